@@ -1,1 +1,1 @@
-"""Prepared queries: definitions, templates, what they select, and whom they fail over to."""
+"""Prepared queries: definitions, templates, instance selection and datacenter failover."""

@@ -1,7 +1,7 @@
-"""Instances on their way from one data center to another: rows as msgpack carries them, and back.
+"""The msgpack encoding of prepared queries and their results for RPCs between datacenters.
 
-Records are on their way as the catalog has them (`_Row`). What comes back are rows like those of
-the view, which belong to no view.
+Records use the catalog's own encoding (see `_Row`). Decoded rows have the same types as those of a
+`CatalogView`, but are not part of any view.
 """
 
 from collections.abc import Iterable, Iterator
@@ -22,7 +22,7 @@ from svcmesh.errors import DecodeError
 from svcmesh.net.rpc.bodies import read_untrusted
 
 Packed = list[Any]
-"""What msgpack carries."""
+"""A list that msgpack can serialize."""
 
 R = TypeVar("R", NodeRecord, ServiceRecord, CheckRecord, QueryRecord)
 
@@ -30,30 +30,30 @@ REASON: Final = "query-instances"
 
 
 def pack_query(record: QueryRecord) -> Packed:
-    """A query, to be executed elsewhere."""
+    """Encode a prepared query for sending to another datacenter."""
     return [record.id, encode_body(record)]
 
 
 def unpack_query_untrusted(packed: object) -> QueryRecord:
-    """The query again.
+    """Decode a prepared query that `pack_query` encoded.
 
     Raises:
-        DecodeError: It is none.
+        DecodeError: `packed` is not a valid query.
     """
     query_id, raw = read_untrusted(packed, tuple[str, bytes], "query-malformed")
     return _record(Kind.QUERY, query_id, raw, QueryRecord)
 
 
 def pack_rows(rows: Iterable[ServiceRow]) -> Iterator[Packed]:
-    """Instances with their nodes and checks, one by one."""
+    """Lazily encode service instances, each with its node and checks."""
     return map(_pack_row, rows)
 
 
 def unpack_rows_untrusted(packed: object) -> Iterator[ServiceRow]:
-    """Instances that another data center has sent, one by one.
+    """Lazily decode the service instances that another datacenter sent.
 
     Raises:
-        DecodeError: They are none; also while they are iterated.
+        DecodeError: `packed` is malformed. This can also be raised during iteration.
     """
     if not isinstance(packed, list):
         raise DecodeError(REASON, "expected a list")
@@ -79,7 +79,7 @@ def _pack_row(row: ServiceRow) -> Packed:
 
 
 _Indexes = tuple[int, int]
-"""Of the creation and of the last change."""
+"""The create index and the modify index."""
 _Check = tuple[str, bytes, int, int]
 _Row = tuple[str, str | None, bytes, _Indexes, str, bytes, _Indexes, list[_Check]]
 
@@ -104,5 +104,5 @@ def _unpack_row(packed: object) -> ServiceRow:
 def _record(kind: Kind, record_id: str, raw: bytes, form: type[R]) -> R:
     record = decode_body_untrusted(kind, record_id, raw)
     if not isinstance(record, form):
-        raise DecodeError(REASON, f"no record of a {kind.name.lower()}")
+        raise DecodeError(REASON, f"expected a {kind.name.lower()} record")
     return record

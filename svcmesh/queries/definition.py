@@ -1,7 +1,7 @@
-"""Prepared queries as JSON: reading the bodies of requests, and showing what is stored.
+"""Parsing, validation and JSON output of prepared query definitions.
 
-Consul's words for what is refused. Whether a name is free, a session there and a template sound is
-the business of whoever stores the query.
+Error messages match Consul's. Checks that need the catalog or the session store are in
+`prepared.py`.
 """
 
 from collections.abc import Mapping
@@ -18,30 +18,30 @@ from svcmesh.lib.golang.json_fields import FieldError, JsonFields
 from svcmesh.queries.templates import TemplateError, compiled
 from svcmesh.services.definitions.services import check_metadata
 
-HIDDEN_TOKEN: Final = "<hidden>"  # noqa: S105 -- what Consul shows in place of one
+HIDDEN_TOKEN: Final = "<hidden>"  # noqa: S105 -- Consul's placeholder for a token
 UUID_LENGTH: Final = 36
 NEAREST_MAX: Final = 2**63 - 1
 
-_NO_PEERINGS: Final = "there are no peerings, only data centers joined by WAN"
+_NO_PEERINGS: Final = "cluster peering is not supported; use WAN federation"
 _ENTERPRISE: Final = ("Namespace", "Partition")
 
 JsonObject = dict[str, object]
 
 
 class QueryError(SvcmeshError):
-    """A query is refused; the text is Consul's. Nothing has changed."""
+    """A prepared query request was rejected. Nothing has changed."""
 
     http_status = 500
 
 
 def parse_query(body: object) -> tuple[QueryRecord, str]:
-    """Read a definition; and the id that it gives itself, which only a stored one has.
+    """Parse a prepared query definition. Return the record and the body's `ID` field.
 
-    The record has neither id nor claim yet.
+    The record's `id` and `claim` are left for the caller to assign.
 
     Raises:
-        FieldError: It cannot be decoded.
-        QueryError: It makes no sense.
+        FieldError: The body cannot be decoded.
+        QueryError: The body has conflicting or unsupported fields.
     """
     fields = JsonFields(body)
     given_id = fields.string("ID")
@@ -64,11 +64,7 @@ def parse_query(body: object) -> tuple[QueryRecord, str]:
 
 
 def check_query(record: QueryRecord) -> None:
-    """Refuse what makes no sense by itself.
-
-    Raises:
-        QueryError: It does not.
-    """
+    """Raise `QueryError` if the query's fields are invalid or it cannot be replicated."""
     problem = _problem(record)
     if problem is not None:
         raise QueryError(f"Invalid prepared query: {problem}")
@@ -77,11 +73,7 @@ def check_query(record: QueryRecord) -> None:
 
 
 def check_template(record: QueryRecord) -> None:
-    """Refuse a template that cannot be compiled.
-
-    Raises:
-        QueryError: It cannot.
-    """
+    """Raise `QueryError` if the query is a template that does not compile."""
     if not record.template_type:
         return
     try:
@@ -91,7 +83,7 @@ def check_template(record: QueryRecord) -> None:
 
 
 def uuid_problem(text: str) -> str | None:
-    """Why a text is no id that could be looked up, in Consul's words; None when it is one."""
+    """Return Consul's error message if `text` is not a valid UUID, or None if it is."""
     if len(text) != UUID_LENGTH:
         return f"UUID must be {UUID_LENGTH} characters"
     try:
@@ -104,9 +96,9 @@ def uuid_problem(text: str) -> str | None:
 def query_json(
     record: QueryRecord, *, create_index: int, modify_index: int, name_held_by: str = ""
 ) -> JsonObject:
-    """A query as the API shows it.
+    """Return a prepared query in the JSON form of the HTTP API.
 
-    `name_held_by` is the id of the query that has the name in place of this one.
+    If a different query owns this query's name, `name_held_by` is that query's ID.
     """
     failover: JsonObject = {"NearestN": record.nearest_n, "Datacenters": record.datacenters}
     if record.are_targets:
@@ -178,7 +170,7 @@ def _with_service(record: QueryRecord, fields: JsonFields) -> QueryRecord:
     )
     _refuse(fields, ("Connect",), "execute it with ?connect=true instead")
     _refuse(fields, ("SamenessGroup", "Peer"), _NO_PEERINGS)
-    _refuse(fields, _ENTERPRISE, "there is no such thing")
+    _refuse(fields, _ENTERPRISE, "not supported")
     fields.finish()
     return record
 
@@ -186,13 +178,12 @@ def _with_service(record: QueryRecord, fields: JsonFields) -> QueryRecord:
 def _target(fields: JsonFields) -> str:
     datacenter = fields.string("Datacenter")
     _refuse(fields, ("Peer",), _NO_PEERINGS)
-    _refuse(fields, _ENTERPRISE, "there is no such thing")
+    _refuse(fields, _ENTERPRISE, "not supported")
     fields.finish()
     return datacenter
 
 
 def _refuse(fields: JsonFields, keys: tuple[str, ...], why: str) -> None:
-    """Accept these fields only while they ask for nothing."""
     if key := fields.asking(*keys):
         raise QueryError(f"Invalid prepared query: {key}: {why}")
 

@@ -1,7 +1,6 @@
-"""Executing prepared queries on one agent, from its own catalog: which query, who, in which order.
+"""Resolves prepared queries and orders their results, using the local catalog. No I/O.
 
-What happens when nobody is found here, asking other data centers, is `failover.py`'s business. No
-I/O.
+`failover.py` queries other datacenters when no local instance matches.
 """
 
 from collections.abc import Callable, Iterator, Sequence
@@ -27,7 +26,7 @@ T = TypeVar("T")
 
 
 class QueryNotFoundError(SvcmeshError):
-    """No query has this id or name, and no template takes it."""
+    """No prepared query has this ID or name, and no template matches the name."""
 
     http_status = 404
 
@@ -36,18 +35,18 @@ class QueryNotFoundError(SvcmeshError):
 
 
 class QuerySource(Struct, frozen=True):
-    """Who executes a query, as far as the answer depends on it."""
+    """The properties of the calling client that affect a prepared query's result."""
 
     near: str = ""
-    """A node that the answer is to be near to, in place of the query's own wish; or `_agent`."""
+    """A node name, `_agent` or `_ip` to sort by distance from. Overrides the query's `Near`."""
     address: str = ""
     """The client's address, for `_ip`."""
     rights: Authorizer | None = None
-    """What the client may see; None: what the token of the call may (`net/rpc/token_context.py`)."""
+    """The client's permissions. None: use the request's token (`net/rpc/token_context.py`)."""
 
 
 class QueryEngine:
-    """Prepared queries on one agent. `rng` decides the order of what is not sorted."""
+    """Resolves prepared queries against a catalog view. `rng` shuffles unsorted results."""
 
     def __init__(
         self, view: CatalogView, coordinates: NodeCoordinates, *, node_name: str, rng: Random
@@ -56,11 +55,11 @@ class QueryEngine:
         self._coordinates, self._node_name, self._rng = coordinates, node_name, rng
 
     def resolve(self, name: str) -> tuple[QueryRecord, QueryRow]:
-        """The query of an id or a name, rendered if it is a template; and what it comes from.
+        """Look up a query by ID or name. Return it, rendered if a template, and its row.
 
         Raises:
-            QueryNotFoundError: There is none.
-            QueryError: It is a template that cannot be rendered for this name.
+            QueryNotFoundError: No query or template matches.
+            QueryError: A template was requested by ID, or cannot be rendered for `name`.
         """
         queries = self.view.queries
         row = queries.get(name)
@@ -79,9 +78,9 @@ class QueryEngine:
             raise QueryError(str(error)) from None
 
     def asking_for(self, service: str) -> Iterator[tuple[str, QueryRow, Selection]]:
-        """Queries for a service: the name to ask, the query, and which instances it selects.
+        """Yield the lookup name, row and selection of each query that targets `service`.
 
-        Of a template that is its own name with the service's behind it, if that leads there.
+        A template is tried with its prefix followed by the service name.
         """
         for row in tuple(self.view.queries):
             record = row.record
@@ -89,12 +88,12 @@ class QueryEngine:
             with suppress(QueryNotFoundError, QueryError):
                 query, found = self.resolve(name)
                 selection = Selection.of(query)
-                # Another one may have the name.
+                # The name may resolve to a different query.
                 if found is row and selection.service == service.lower():
                     yield name, row, selection
 
     def near_node(self, query: QueryRecord, asker: QuerySource) -> str:
-        """The node that an answer is to be near to; empty: none, or none that is known."""
+        """Return the node to sort results by distance from, or "" if unset or unknown."""
         near = asker.near or query.near
         if near == NEAR_AGENT:
             return self._node_name
@@ -104,13 +103,13 @@ class QueryEngine:
         return near
 
     def drawn(self, rows: Sequence[T], count_max: int) -> list[T]:
-        """So many of the rows at most, in random order."""
+        """Return up to `count_max` of `rows`, in random order."""
         return self._rng.sample(rows, min(len(rows), count_max))
 
     def distance(self, near: str) -> Callable[[str], float]:
-        """How far a node is from the node `near`, in estimated round trips."""
+        """Return a function that maps a node name to its estimated RTT from node `near`."""
         return distance_key(self._coordinates.of, near)
 
     def is_placed(self, node: str) -> bool:
-        """Whether it is known where a node is in the network."""
+        """Return whether the node's network coordinate is known."""
         return self._coordinates.of(node) is not None

@@ -1,13 +1,13 @@
-"""Which other data centers a prepared query is executed in when it selects nobody here.
+"""Runs a prepared query in other datacenters when no local instance matches.
 
-| call | body | answer (`remote_methods.py`) |
+| RPC | request | response (`remote_methods.py`) |
 | --- | --- | --- |
 | `query.execute` | [query, limit] | instances (`codec.py`) |
-| `query.named` | [name, client, limit] | [query, data center, failovers, instances] |
+| `query.named` | [name, client, limit] | [query, datacenter, failovers, instances] |
 
-Data centers are asked in the order of preference. One that is silent does not hold the others up:
-after a moment the next one is asked as well, and who names instances first is taken. An answer is
-good for a moment: as many clients may ask as there are, the link carries a call a second.
+Datacenters are tried in order of preference. If one is slow, the next is queried in parallel after
+`HEDGE_DELAY_S`, and the first response with instances is used. Such responses are cached for
+`CACHE_TTL_S`, so identical queries from many clients cause about one RPC per second.
 """
 
 import asyncio
@@ -39,47 +39,50 @@ logger = logging.getLogger("agent.queries")
 EXECUTE, NAMED = "query.execute", "query.named"
 
 TIMEOUT_S: Final = 3.0
-"""For one data center to answer."""
+"""Timeout of an RPC to one datacenter."""
 PATIENCE_S: Final = 0.3
-"""After which the next one is asked as well."""
+"""How long to wait for a datacenter before also querying the next one."""
 KEEP_S: Final = 1.0
-"""How long an answer is given again."""
+"""How long a failover result is reused."""
 KEPT_MAX: Final = 256
-"""Answers that are kept or under way."""
+"""Maximum number of cached and in-flight failover results."""
 KEPT_ROWS_MAX: Final = 1000
-"""An answer with more instances is not given again."""
+"""Results with more instances than this are not cached."""
 PLACES_S: Final = 5.0
-"""How long the order of data centers is taken for granted."""
+"""How long the list of datacenters, sorted by distance, is cached."""
 
 NOT_FOUND: Final = "query-not-found"
 REFUSED: Final = "refused"
 
 
 class QueryResult(Struct, frozen=True):
-    """What executing a query has found."""
+    """The result of executing a prepared query."""
 
     query: QueryRecord
-    """As it was executed: a template is rendered."""
+    """The query that was executed, rendered if it is a template."""
     datacenter: str
-    """Where the instances are."""
+    """The datacenter that the instances are in."""
     rows: Sequence[ServiceRow]
-    """Instances, in the order of the answer."""
+    """The matching instances, in response order."""
     failovers: int = 0
-    """How many other data centers were asked."""
+    """The number of other datacenters that were queried."""
 
     @property
     def service(self) -> str:
-        """The service whose instances they are, or are called in place of."""
+        """The name of the queried service, without the prefix that marks a mesh query."""
         return self.query.service.removeprefix(CONNECT)
 
 
 def has_failover(query: QueryRecord) -> bool:
-    """Whether other data centers may be asked."""
+    """Return whether the query is configured to fail over to other datacenters."""
     return query.nearest_n > 0 or bool(query.datacenters)
 
 
 def candidates(query: QueryRecord, others: Sequence[str]) -> list[str]:
-    """The data centers to ask, in order. `others` are those that are known, the nearest first."""
+    """Return the datacenters to fail over to, in order of preference.
+
+    `others` lists the known remote datacenters, nearest first.
+    """
     chosen = list(others[: query.nearest_n])
     known = {name.lower(): name for name in others}
     for wanted in query.datacenters or ():
@@ -90,37 +93,40 @@ def candidates(query: QueryRecord, others: Sequence[str]) -> list[str]:
 
 
 def local_part(query: QueryRecord) -> QueryRecord:
-    """What another data center is to execute: it asks nobody else, and the call has the token."""
+    """Return the query without failover, `Near` and token, to run in another datacenter.
+
+    The token is sent with the RPC instead.
+    """
     return replace(query, nearest_n=0, datacenters=None, near="", token="")
 
 
 _Question = tuple[QueryRecord, int, str | None]
-"""A rendered query, how many instances are wanted, and for whose token."""
+"""The rendered query, the instance limit and the ACL token."""
 _Asking = asyncio.Task[QueryResult | None]
 
 
 class QueryFailover:
-    """The way to the queries and instances of other data centers."""
+    """Executes prepared queries in other datacenters, and caches failover results briefly."""
 
     def __init__(
         self,
         remote: Calls,
         places: Callable[[], Awaitable[Sequence[DcPlace]]],
     ) -> None:
-        """`places` gives the data centers that are known, our own first, then by distance."""
+        """`places` returns the known datacenters: the local one first, then by distance."""
         self._remote, self._all_places = remote, places
         self._loop = asyncio.get_running_loop()
         self._others: Sequence[str] = ()
         self._others_at = -PLACES_S
         self._kept: BoundedDict[_Question, tuple[float, _Asking]] = BoundedDict(KEPT_MAX)
-        """Answers and those under way, with when they were asked for; the oldest first."""
+        """Finished and in-flight failovers with their start times, oldest first."""
 
     async def execute(
         self, query: QueryRecord, *, limit: int, token: str | None = None
     ) -> QueryResult | None:
-        """Ask as the query's failover says; None: there is nobody to ask, or nobody answers.
+        """Run `query` in its failover datacenters. Return None if none exists or responds.
 
-        The answer has what `token` may see there, or else that of whoever asks.
+        The remote datacenter filters the result by `token`, or else by the current request's token.
         """
         token = token or TOKEN.get()
         key = (query, limit, token)
@@ -129,11 +135,11 @@ class QueryFailover:
             task = self._loop.create_task(self._ask_all(query, limit, token))
             self._kept[key] = self._loop.time(), task
             task.add_done_callback(lambda task: self._note_answer(key, task))
-        # The others still want it when this client hangs up.
+        # Other clients may share the task, so it must survive this client's cancellation.
         return await asyncio.shield(task)
 
     def _is_good(self, task: _Asking, asked_at: float) -> bool:
-        """Whether what was answered may be given again: instances, for a moment."""
+        """Return whether a finished task's result is recent, non-empty and small enough."""
         if task.cancelled() or self._loop.time() - asked_at > KEEP_S:
             return False
         outcome = task.result()
@@ -150,16 +156,16 @@ class QueryFailover:
             del self._kept[key]
 
     async def close(self) -> None:
-        """Give up what is under way."""
+        """Cancel all in-flight failovers."""
         await end_all(task for _, task in self._kept.values())
 
     async def execute_named(self, datacenter: str, name: str, *, client: str) -> QueryResult:
-        """Execute a query of another data center, for a client at this address.
+        """Execute the query stored as `name` in `datacenter`, for the IP address `client`.
 
         Raises:
-            QueryNotFoundError: It has none of this name.
-            QueryError: It cannot be executed under this name.
-            NoPathError, UnreachableError, RpcError, DecodeError: It cannot be asked.
+            QueryNotFoundError: The datacenter has no such query.
+            QueryError: The datacenter cannot execute the query under this name.
+            NoPathError, UnreachableError, RpcError, DecodeError: The RPC failed.
         """
         try:
             answer = await self._remote.call(
@@ -179,7 +185,10 @@ class QueryFailover:
     async def _ask_all(
         self, query: QueryRecord, limit: int, token: str | None
     ) -> QueryResult | None:
-        """Ask one after the other; the first that has instances, or else the last that answers."""
+        """Query the failover datacenters in order, and return the first non-empty result.
+
+        If all results are empty, return the last one. Return None if no datacenter responds.
+        """
         TOKEN.set(token)
         waiting = candidates(query, await self._places())
         asked: dict[asyncio.Task[QueryResult | None], int] = {}
@@ -221,7 +230,7 @@ class QueryFailover:
         return QueryResult(query, datacenter, rows)
 
     async def _places(self) -> Sequence[str]:
-        """The other data centers, by distance."""
+        """Return the names of the other datacenters, nearest first."""
         now = self._loop.time()
         if now - self._others_at > PLACES_S:
             self._others = [place.name for place in (await self._all_places())[1:]]

@@ -1,12 +1,11 @@
-"""The language inside the texts of a query template: `${...}`, as Consul understands it.
+"""Parser and evaluator for Consul's `${...}` interpolation in prepared query templates.
 
-    text    = letters, `$$` for a plain `$`, and `${` sum `}` in any number
-    sum     = term (("+" | "-" | "*" | "/" | "%") term)*     from left to right, all of one rank
+    text    = any sequence of characters, `$$` for a literal `$`, and `${` sum `}`
+    sum     = term (("+" | "-" | "*" | "/" | "%") term)*     left to right, equal precedence
     term    = "-" term | number | '"' text '"' | "(" sum ")" | name | name "(" [sum ("," sum)*] ")"
 
-The first operand decides whether a sum is one of whole numbers; text in it is read as a number.
-Consul's own releases end with a crash on some of these (a division by zero); here all that is wrong
-is an error.
+The first operand decides between integer and float arithmetic. String operands are parsed as
+integers. Consul crashes on some expressions, such as a division by zero; here they raise an error.
 """
 
 import re
@@ -19,7 +18,7 @@ Value = str | int | float
 Function = Callable[[int], str]
 
 DEPTH_MAX: Final = 32
-"""Expressions in expressions."""
+"""Maximum nesting depth of expressions."""
 INT_MAX: Final = 2**63 - 1
 NUMBER_CHARACTERS_MAX: Final = 100
 
@@ -35,15 +34,15 @@ _OPERATORS: Final = "+-*/%"
 
 
 class SyntaxProblemError(SvcmeshError):
-    """A text cannot be read."""
+    """A template string has a syntax error."""
 
 
 class EvaluationError(SvcmeshError):
-    """A text can be read, and has no value."""
+    """A syntactically valid template string cannot be evaluated."""
 
 
 class Scope(NamedTuple):
-    """What an expression may refer to."""
+    """The variables and functions available to an expression."""
 
     names: Mapping[str, str]
     functions: Mapping[str, Function]
@@ -53,25 +52,21 @@ Expression = Callable[[Scope], Value]
 
 
 def parse(text: str) -> Expression:
-    """Read a text.
-
-    Raises:
-        SyntaxProblemError: It cannot be read.
-    """
+    """Parse a template string. Raise `SyntaxProblemError` if it is malformed."""
     return _Parser(text).whole()
 
 
 def evaluate(text: Expression, names: Mapping[str, str], functions: Mapping[str, Function]) -> str:
-    """The value of a text.
+    """Evaluate a parsed template string with the given variables and functions.
 
     Raises:
-        EvaluationError: An unknown name, or a value that cannot be worked out.
+        EvaluationError: A name is unknown, or a call or arithmetic operation is invalid.
     """
     return _as_text(text(Scope(names, functions)))
 
 
 class _Parser:
-    """Reads one text from left to right."""
+    """A recursive descent parser for one template string."""
 
     def __init__(self, text: str) -> None:
         self._text = text
@@ -81,7 +76,7 @@ class _Parser:
         return _joined([*self._pieces(ends_at=None, depth=0)])
 
     def _pieces(self, *, ends_at: str | None, depth: int) -> Iterator[str | Expression]:
-        """Yield what comes until the end, or the closing quote."""
+        """Yield literal strings and expressions up to `ends_at` or the end of the input."""
         letters: list[str] = []
         while self._at < len(self._text):
             letter = self._text[self._at]
@@ -121,7 +116,7 @@ class _Parser:
         token = self._next()
         if number := token["number"]:
             if len(number) > NUMBER_CHARACTERS_MAX:
-                # `int` refuses thousands of digits with an error of its own.
+                # For thousands of digits, `int` would raise ValueError instead.
                 self._fail()
             value = float(number) if "." in number else int(number)
             if value > INT_MAX:
@@ -166,7 +161,7 @@ class _Parser:
         return token
 
     def _peek(self) -> str | None:
-        """The sign that comes next; None when something else does."""
+        """Return the next token if it is punctuation or an operator, otherwise None."""
         token = _TOKEN.match(self._text, self._at)
         return None if token is None else token["sign"]
 
@@ -221,7 +216,10 @@ def _added(first: Expression, others: Sequence[tuple[str, Expression]]) -> Expre
 
 
 def _calculate(left: int | float, sign: str, right: int | float) -> int | float:
-    """One step of a sum, in the kind of number that the left one is; Go rounds towards zero."""
+    """Apply the operator `sign`, converting `right` to the type of `left`.
+
+    Integer division truncates toward zero, as in Go.
+    """
     right = int(right) if isinstance(left, int) else float(right)
     match sign:
         case "+":
@@ -235,7 +233,7 @@ def _calculate(left: int | float, sign: str, right: int | float) -> int | float:
         case "/" if isinstance(left, float):
             return _bounded(left / right)
         case "%" if isinstance(left, float):
-            raise EvaluationError("a remainder of whole numbers only")
+            raise EvaluationError("the % operator requires integers")
     quotient = abs(int(left)) // abs(int(right))
     quotient = quotient if (left < 0) == (right < 0) else -quotient
     return quotient if sign == "/" else left - quotient * right
@@ -243,7 +241,7 @@ def _calculate(left: int | float, sign: str, right: int | float) -> int | float:
 
 def _bounded(value: int | float) -> int | float:
     if abs(value) > INT_MAX:
-        raise EvaluationError("a number out of range")
+        raise EvaluationError("number out of range")
     return value
 
 

@@ -1,7 +1,7 @@
-"""Prepared queries on one agent: storing them, and executing them here or elsewhere.
+"""Creates, updates, deletes and executes prepared queries.
 
-They are records that any agent may write, like those of nodes without an agent, so nothing waits
-for a quorum; only for a query that is bound to a session the consistent store is asked for that.
+Queries are catalog records that any agent can write, like those of external nodes, so writes need
+no quorum. The Raft store is consulted only to validate the session of a session-bound query.
 """
 
 from collections.abc import Awaitable, Callable
@@ -44,7 +44,7 @@ from svcmesh.store.forwarding.client import StoreClient
 BY_ACCESSOR: Final = "accessor:"
 
 Admit = Callable[[QueryRecord], Awaitable[QueryRecord]]
-"""Judges a query that is to be stored, and gives it as it may be; it may raise."""
+"""Authorizes a submitted query and returns the record to use. Raises to deny it."""
 
 
 async def _as_it_is(record: QueryRecord) -> QueryRecord:
@@ -62,14 +62,14 @@ class PreparedQueries:
         failover: QueryFailover,
         judge: AclResolver | None = None,
     ) -> None:
-        """Begin.
+        """Create the prepared query service.
 
         Args:
-            engine: Executes on our own catalog.
-            records: Where queries are written to.
-            sessions: The consistent store, which knows the sessions.
-            failover: The way to other data centers.
-            judge: Knows what tokens may see; None: there is no access control.
+            engine: Resolves queries against the local catalog.
+            records: The catalog that queries are written to.
+            sessions: The Raft store client, used to look up sessions.
+            failover: Executes queries in other datacenters.
+            acl: Resolves ACL tokens. None if ACLs are disabled.
         """
         self.engine = engine
         self._records, self._sessions = records, sessions
@@ -78,11 +78,11 @@ class PreparedQueries:
     # -- storing ----------------------------------------------------------------------------
 
     async def create(self, body: object, admit: Admit = _as_it_is) -> str:
-        """Store a new query; its id.
+        """Store a new prepared query and return its ID.
 
         Raises:
-            FieldError, QueryError: It is refused.
-            NameReservedError, NoLeaderError, StorageError: It cannot be stored now.
+            FieldError, QueryError: The definition is invalid.
+            NameReservedError, NoLeaderError, StorageError: It cannot be stored right now.
         """
         record, given_id = parse_query(body)
         if given_id:
@@ -92,20 +92,20 @@ class PreparedQueries:
         return query_id
 
     async def update(self, query_id: str, body: object, admit: Admit = _as_it_is) -> None:
-        """Replace a query.
+        """Replace a prepared query's definition.
 
-        Raises:
-            As `create`; QueryError too when there is no such query.
+        Raises the same errors as `create`, and `QueryError` if the query does not exist.
         """
         record, _ = parse_query(body)
         self._check_exists(query_id)
         await self._store(replace(await admit(record), id=query_id.lower()), is_new=False)
 
     async def delete(self, query_id: str) -> None:
-        """Remove a query.
+        """Delete a prepared query.
 
         Raises:
-            As `update`.
+            QueryError: The query does not exist.
+            NameReservedError, StorageError: The deletion cannot be stored right now.
         """
         self._check_exists(query_id)
         self._records.check_identity()
@@ -119,7 +119,7 @@ class PreparedQueries:
             await self._check_session(record.session)
         check_template(record)
         self._records.check_identity()
-        # The query may have gone, and the name been taken, while the store was asked.
+        # During the session lookup, the query may have been deleted or its name taken.
         if not is_new:
             self._check_exists(record.id)
         self._check_name(record)
@@ -127,7 +127,7 @@ class PreparedQueries:
         await self._records.saved()
 
     def _claim(self, record: QueryRecord) -> int:
-        """When the query took its name: it keeps the claim as long as it keeps the name."""
+        """Return the catalog clock value at which the query acquired its current name."""
         old = self.engine.view.queries.get(record.id)
         if old is not None and old.record.name.lower() == record.name.lower():
             return old.record.claim
@@ -160,11 +160,11 @@ class PreparedQueries:
             raise QueryError(f"Cannot modify non-existent prepared query: '{query_id}'")
 
     def resolve(self, name: str) -> tuple[QueryRecord, QueryRow]:
-        """The query of an id or a name, rendered if it is a template; and what it comes from.
+        """Look up a query by ID or name. Return it, rendered if a template, and its row.
 
         Raises:
-            QueryNotFoundError: There is none.
-            QueryError: It is a template that cannot be rendered for this name.
+            QueryNotFoundError: No query or template matches.
+            QueryError: A template was requested by ID, or cannot be rendered for `name`.
         """
         return self.engine.resolve(name)
 
@@ -173,17 +173,17 @@ class PreparedQueries:
     async def execute(
         self, name: str, asker: QuerySource, *, limit: int = 0, is_connect: bool = False
     ) -> QueryResult:
-        """Execute the query of this name or id; `limit` above 0 is the most instances wanted.
+        """Execute the query with this name or ID. A positive `limit` caps the instances.
 
-        With `is_connect` it finds what the service mesh calls in place of the instances.
+        With `is_connect`, return the service's mesh endpoints instead of its instances.
 
         Raises:
-            QueryNotFoundError: There is none.
-            QueryError: It cannot be executed under this name.
+            QueryNotFoundError: No query or template matches.
+            QueryError: The query cannot be executed under this name.
         """
         query, _ = self.engine.resolve(name)
         if is_connect:
-            # Another data center is asked with the query itself: by its name it would not know.
+            # Fail over with the modified query, because its name does not convey `is_connect`.
             query, name = replace(query, service=CONNECT + query.service), ""
         return await self._execute(query, asker, limit=limit, name=name)
 
@@ -196,14 +196,14 @@ class PreparedQueries:
         limit: int = 0,
         admit: Admit = _as_it_is,
     ) -> QueryResult:
-        """Execute a definition that is not stored; a template under `name`.
+        """Execute a query definition without storing it. A template is rendered for `name`.
 
         Raises:
-            FieldError, QueryError: It is refused.
+            FieldError, QueryError: The definition is invalid.
         """
         record, _ = parse_query(body)
         query = await admit(record)
-        # One that is being written may have no name yet.
+        # A draft may not have a name yet.
         check_query(query if query.name else replace(query, name="preview"))
         check_template(query)
         if query.template_type:
@@ -216,14 +216,17 @@ class PreparedQueries:
     async def _execute(
         self, query: QueryRecord, asker: QuerySource, *, limit: int, name: str = ""
     ) -> QueryResult:
-        """Execute a query that is rendered; `name` is what it was asked for by, if it is stored."""
+        """Execute a rendered query locally, and fail over if no instance matches.
+
+        `name` is the name or ID that a stored query was requested by, otherwise empty.
+        """
         outcome = await self.execute_here(query, asker, limit=limit)
         if outcome.rows or not has_failover(query):
             return outcome
         secret = secret_inside(query, self._judge)
         if secret is not None or not name:
             return await self.failover.execute(query, limit=limit, token=secret) or outcome
-        # Our servers know the token by which others are to be asked.
+        # Only servers know the secret ID of the query's token, so a local server must fail over.
         with suppress(SvcmeshError):
             client = asker.address
             return await self.failover.execute_named(outcome.datacenter, name, client=client)
@@ -232,7 +235,7 @@ class PreparedQueries:
     async def execute_here(
         self, query: QueryRecord, asker: QuerySource, *, limit: int = 0
     ) -> QueryResult:
-        """Execute a query that is rendered, in our data center only."""
+        """Execute a rendered query in the local datacenter, without failover."""
         engine, selection = self.engine, Selection.of(query)
         sight = await self._sight(query, asker)
         sees = None if sight is None else sight.instances
@@ -252,10 +255,12 @@ class PreparedQueries:
         return QueryResult(query, engine.view.datacenter, rows)
 
     async def _sight(self, query: QueryRecord, asker: QuerySource) -> ResultFilter | None:
-        """Which instances are seen: by the token in the query, else by whoever asks.
+        """Return the ACL filter for the query's token, or for the client's if it has none.
+
+        Return None if ACLs are disabled.
 
         Raises:
-            QueryError: It is not known now.
+            QueryError: The token cannot be resolved right now.
         """
         judge = self._judge
         if judge is None:
@@ -275,11 +280,11 @@ class PreparedQueries:
         return ResultFilter(rights)
 
     async def _note_hidden(self, query: QueryRecord, need: RequiredAccess) -> None:
-        """Record the missing permission for the token that `_sight` used."""
+        """Record the missing permission for the token that `_result_filter` used."""
         judge, what = self._judge, f"the prepared query {query.name or query.service}"
         assert judge is not None
         if query.token:
-            with suppress(UnknownTokenError, AclUnavailableError):  # `_sight` has reported these.
+            with suppress(UnknownTokenError, AclUnavailableError):  # Already reported.
                 judge.hide(await bearer_inside(query, judge), need, what)
         else:
             await judge.hide_from_token(TOKEN.get() or "", need, what)
@@ -291,12 +296,13 @@ class PreparedQueries:
 
 
 async def with_named_token(query: QueryRecord, judge: AclResolver) -> QueryRecord:
-    """A query with its token by accessor, not by its secret, which every agent would know then.
+    """Return the query with its token's secret ID replaced by the accessor ID.
 
-    One that nobody knows stays: while nobody is refused, it may be made later.
+    Queries are replicated to every agent, so they should not contain secrets. While ACLs are not
+    enforced, an unknown token is left unchanged, because it may be created later.
 
     Raises:
-        UnknownTokenError, NotKnownNowError: As `AclResolver.find`.
+        UnknownTokenError, AclUnavailableError: See `AclResolver.find`.
     """
     bearer = await judge.find(query.token)
     if bearer.accessor == UNKNOWN.accessor:
@@ -305,7 +311,10 @@ async def with_named_token(query: QueryRecord, judge: AclResolver) -> QueryRecor
 
 
 def secret_inside(query: QueryRecord, judge: AclResolver | None) -> str | None:
-    """The secret of the token that a query names; None: only servers know it."""
+    """Return the secret ID of the query's token, or None if this agent does not know it.
+
+    Return "" if the query has no token.
+    """
     accessor = query.token.removeprefix(BY_ACCESSOR)
     if accessor == query.token or judge is None:
         return query.token
@@ -313,12 +322,12 @@ def secret_inside(query: QueryRecord, judge: AclResolver | None) -> str | None:
 
 
 async def bearer_inside(query: QueryRecord, judge: AclResolver) -> ResolvedToken:
-    """Who has the token that a query names.
+    """Resolve the ACL token stored in a prepared query.
 
     Raises:
-        UnknownTokenError, NotKnownNowError: As `AclResolver.find`.
+        UnknownTokenError, AclUnavailableError: See `AclResolver.find`.
     """
     if query.token.startswith(BY_ACCESSOR):
         return await judge.find_accessor(query.token.removeprefix(BY_ACCESSOR))
-    # Of an older release, or from before there was access control.
+    # A secret ID, stored by an older version or before ACLs were enabled.
     return await judge.find(query.token)

@@ -1,4 +1,4 @@
-"""What a server executes of prepared queries for other data centers (`failover.py` asks)."""
+"""Server-side handlers for the prepared query RPCs that `failover.py` sends."""
 
 from collections.abc import Awaitable, Callable
 from typing import Any, Final
@@ -18,24 +18,24 @@ from svcmesh.queries.failover import EXECUTE, NAMED, NOT_FOUND, REFUSED
 from svcmesh.queries.prepared import PreparedQueries
 
 ROWS_MAX: Final = 8192
-"""Instances in one answer, drawn at random from more."""
+"""Maximum number of instances in one RPC response."""
 
 
 class QueryMethods:
-    """What a server executes for other data centers."""
+    """RPC handlers that execute prepared queries on behalf of other agents."""
 
     def __init__(self, queries: PreparedQueries, is_ready: Callable[[], bool]) -> None:
-        """`is_ready` says whether the catalog is whole. Till then another server may answer."""
+        """Until `is_ready` reports a synced catalog, RPCs fail so callers try another server."""
         self._queries, self._is_ready = queries, is_ready
 
     @property
     def methods(self) -> dict[str, Callable[[Body, float], Awaitable[Body]]]:
-        """By name."""
+        """The handlers by RPC method name."""
         return {EXECUTE: self._handle_execute, NAMED: self._handle_named}
 
     async def _handle_execute(self, body: Body, _: float) -> Body:
         packed, limit = read_call_untrusted(body, tuple[Any, int], EXECUTE)
-        # Anybody could name a token in it. What counts is that of the call.
+        # The caller could put any accessor ID in the query, so use only the RPC's token.
         query = replace(_query_untrusted(packed), token="")
         self._check_ready()
         outcome = await self._queries.execute_here(query, QuerySource(), limit=_bounded(limit))

@@ -1,4 +1,4 @@
-"""Which instances of its service a prepared query selects, by Consul's rules."""
+"""Filters and sorts the service instances of a prepared query, following Consul's rules."""
 
 from collections.abc import Sequence
 from itertools import chain
@@ -14,7 +14,7 @@ NEAR_AGENT: Final = "_agent"
 NEAR_IP: Final = "_ip"
 
 DEPTH_OF_ITSELF: Final = 10
-"""A node is put first among those near to it when it is among so many already."""
+"""The `Near` node is moved to the front only if it is within this many leading results."""
 
 _node_name: Final = attrgetter("node.name")
 
@@ -22,21 +22,21 @@ T = TypeVar("T")
 
 
 class Selection(Struct, frozen=True):
-    """What an instance must be like. Selections that are equal select the same."""
+    """A prepared query's criteria for instances. Equal selections match the same instances."""
 
     service: str
-    """In lower case."""
+    """The service name, in lowercase."""
     only_passing: bool = False
     ignored_checks: frozenset[str] = frozenset()
-    """Ids of checks that do not count."""
+    """IDs of checks whose status is ignored."""
     tags: tuple[str, ...] = ()
-    """In lower case; behind a `!` those that it must not have."""
+    """Required tags, in lowercase. A `!` prefix marks a tag that must be absent."""
     node_meta: tuple[tuple[str, str], ...] = ()
     service_meta: tuple[tuple[str, str], ...] = ()
 
     @classmethod
     def of(cls, query: QueryRecord) -> "Selection":
-        """What a query asks for; a template is rendered first."""
+        """Return the criteria of `query`. A template must already be rendered."""
         return cls(
             service=query.service.lower(),
             only_passing=query.only_passing,
@@ -47,11 +47,14 @@ class Selection(Struct, frozen=True):
         )
 
     def takes(self, row: ServiceRow) -> bool:
-        """Whether an instance of the service is selected."""
+        """Return whether an instance meets the health, tag and metadata criteria.
+
+        The service name is not compared.
+        """
         return self._is_well(row) and self._has_tags(row) and self._has_metadata(row)
 
     def is_for(self, row: ServiceRow) -> bool:
-        """Whether an instance of any service is selected while its checks pass."""
+        """Return whether an instance has the right service name, tags and metadata."""
         is_of_service = row.record.name.lower() == self.service
         return is_of_service and self._has_tags(row) and self._has_metadata(row)
 
@@ -78,11 +81,12 @@ class Selection(Struct, frozen=True):
 
 
 def nearest_first(rows: Sequence[T], distances: Sequence[float], near: str) -> list[T]:
-    """Rows by the distances given, which are those of their nodes to `near`; itself before all.
+    """Return `rows` stably sorted by `distances`, their nodes' distances from node `near`.
 
-    Rows that are equally far stay in the order in which they are.
+    An instance on `near` itself is swapped to the front if it is among the first
+    `NEAR_NODE_SEARCH_DEPTH`.
     """
-    # By plain numbers, which is several times faster than by tuples.
+    # Sorting by floats is several times faster than sorting tuples.
     found = [rows[place] for place in sorted(range(len(rows)), key=distances.__getitem__)]
     for place, row in enumerate(found[:DEPTH_OF_ITSELF]):
         if _node_name(row).lower() == near.lower():

@@ -1,4 +1,4 @@
-"""Prepared queries that are bound to a session go when it ends: the leader sees to it."""
+"""Deletes session-bound prepared queries when their session is invalidated."""
 
 import asyncio
 import logging
@@ -18,11 +18,11 @@ if TYPE_CHECKING:
 logger = logging.getLogger("agent.queries")
 
 LOOK_S: Final = 1.0
-"""Between two looks for queries whose session ended while somebody else led."""
+"""Interval between scans for queries whose session was invalidated under another leader."""
 
 
 class BoundQueries:
-    """On a server, from `start` on. A session that ends takes its queries along at once."""
+    """Deletes prepared queries whose session is gone. Runs on servers; only the leader acts."""
 
     def __init__(
         self, view: CatalogView, records: Catalog, service: StoreClient, server: "StoreServer"
@@ -30,10 +30,13 @@ class BoundQueries:
         self._view, self._records, self._service = view, records, service
         self._store, self._consensus = server.state, server.consensus
         self._seen: set[str] = set()
-        """Sessions of queries that the state here has had: when one is missing it has ended."""
+        """IDs of bound sessions seen in the local store.
+
+        If one goes missing, it was invalidated.
+        """
 
     async def run(self) -> None:
-        """Look after the queries, until cancelled."""
+        """Delete the queries of invalidated sessions until canceled."""
         self._watch_sessions()
         self._watch_queries()
         while True:
@@ -41,8 +44,10 @@ class BoundQueries:
                 try:
                     await self._look()
                 except SvcmeshError as error:
-                    # Leadership was lost: the next look is somebody else's.
-                    logger.debug("queries of ended sessions: %s", error)
+                    # Leadership was lost. The next leader repeats the scan.
+                    logger.debug(
+                        "cannot clean up prepared queries of invalidated sessions: %s", error
+                    )
             await asyncio.sleep(LOOK_S)
 
     def _watch_sessions(self) -> None:
@@ -72,7 +77,7 @@ class BoundQueries:
                 self._remove(query)
 
     async def _has_ended(self, session_id: str) -> bool:
-        """Ask in a way that a state which lags behind cannot answer wrongly."""
+        """Return whether the session is gone, using a store query because local state may lag."""
         return (await self._service.query("session.get", session_id)).value is None
 
     def _bound(self) -> list[QueryRecord]:
@@ -82,5 +87,5 @@ class BoundQueries:
         return self._store.sessions.get(session_id) is None
 
     def _remove(self, query: QueryRecord) -> None:
-        logger.info("prepared query %s goes with its session %s", query.id, query.session)
+        logger.info("deleting prepared query %s: session %s is gone", query.id, query.session)
         self._records.delete_external("", Kind.QUERY, query.id)

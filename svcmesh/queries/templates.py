@@ -1,7 +1,7 @@
-"""Query templates: one definition for all names that begin with its own.
+"""Prepared query templates: one definition that serves every name with a given prefix.
 
-The texts of its `Service` part may refer to the name that was asked and to what a regular
-expression finds in it. Templates are compiled once and kept by what they say.
+Strings in the `Service` block can refer to the requested name and to the groups that a regular
+expression captures from it. Compiled templates are cached by their record.
 """
 
 from collections.abc import Callable, Iterable
@@ -22,30 +22,30 @@ from svcmesh.queries.interpolation import (
 )
 
 NAME_PREFIX_MATCH: Final = "name_prefix_match"
-"""The one type of templates that there is."""
+"""The only supported template type."""
 
 TEMPLATES_MAX: Final = 1024
-"""Templates kept compiled; the least recently used goes first."""
+"""Size of the LRU cache of compiled templates."""
 
 
 class TemplateError(SvcmeshError):
-    """A template cannot be compiled, or not be rendered for a name."""
+    """A template cannot be compiled, or cannot be rendered for a name."""
 
 
 class Template:
     """A compiled template."""
 
     def __init__(self, record: QueryRecord) -> None:
-        """Compile, and render for the template's own name to see whether it can be.
+        """Compile the template, and validate it by rendering it for its own name.
 
         Raises:
-            TemplateError: It makes no sense.
+            TemplateError: The type, the regular expression or an interpolation is invalid.
         """
         if record.template_type != NAME_PREFIX_MATCH:
             raise TemplateError(f"Bad Template.Type '{record.template_type}'")
         self._record = record
         self._texts: dict[str, tuple[str, Expression]] = {}
-        """Every text that is not as plain as it looks, with what it was read as, by its field."""
+        """The source and parsed expression of each string that contains `$`, by field path."""
         _fill(record, self._compile)
         self._groups: Callable[[str], tuple[str, ...]] = lambda _: ()
         if record.template_regexp:
@@ -56,17 +56,17 @@ class Template:
         self.render(record.name)
 
     def render(self, name: str) -> QueryRecord:
-        """The query for a name that begins with the template's.
+        """Return the query with its strings interpolated for the requested `name`.
 
         Raises:
-            TemplateError: A text has no value for this name.
+            TemplateError: An expression cannot be evaluated for this name.
         """
         prefix, groups = self._record.name, self._groups(name)
         names = {
             "name.full": name,
             "name.prefix": prefix,
             "name.suffix": name.removeprefix(prefix),
-            # Network segments are a feature that only a paid Consul has.
+            # Network segments exist only in Consul Enterprise.
             "agent.segment": "",
         }
 
@@ -84,7 +84,7 @@ class Template:
 
         query = _fill(self._record, render)
         if query.removes_empty_tags:
-            # As in Consul: what is left is a list, be it empty, where there was none.
+            # As in Consul, the result is a list even if `Tags` was null.
             query = replace(query, tags=tuple(tag for tag in query.tags or () if tag))
         return query
 
@@ -100,16 +100,12 @@ class Template:
 
 @lru_cache(maxsize=TEMPLATES_MAX)
 def compiled(record: QueryRecord) -> Template:
-    """The template that a record describes.
-
-    Raises:
-        TemplateError: It makes no sense.
-    """
+    """Return the compiled template for `record`. Raise `TemplateError` if it is invalid."""
     return Template(record)
 
 
 def _fill(record: QueryRecord, new: Callable[[str, str], str]) -> QueryRecord:
-    """The record with `new(field, text)` in place of every text of its `Service` part."""
+    """Return `record` with each string of its `Service` block replaced by `new(field, text)`."""
 
     def texts(at: str, given: Iterable[str] | None) -> tuple[str, ...] | None:
         if given is None:

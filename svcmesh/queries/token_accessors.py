@@ -1,6 +1,6 @@
-"""Prepared queries that hold the secret of a token get its accessor in place of it.
+"""Replaces token secret IDs in stored prepared queries with accessor IDs.
 
-So they were stored before there was access control, and agents of older releases still do.
+A query contains a secret ID if it was stored before ACLs were enabled, or by an older version.
 """
 
 import asyncio
@@ -14,18 +14,22 @@ from svcmesh.queries.prepared import BY_ACCESSOR, with_named_token
 
 LOOK_S: Final = 5.0
 SOON_S: Final = 1.0
-"""Likewise, while there are some."""
+"""The scan interval while any query still contains a secret ID."""
 
 
 class TokenAccessorRewriter:
-    """On each server. The one that leads changes them, and all clear their disks."""
+    """Removes token secret IDs from stored prepared queries.
+
+    Runs on every server. The leader rewrites the queries, and each server purges the old versions
+    from its disk.
+    """
 
     def __init__(self, catalog: Catalog, judge: AclResolver, is_leader: Callable[[], bool]) -> None:
         self._catalog, self._judge, self._is_leader = catalog, judge, is_leader
 
     async def run(self) -> None:
-        """Look for such queries, until cancelled."""
-        # An earlier run may have ended too soon for this.
+        """Periodically scan for queries that contain a secret ID, until canceled."""
+        # The previous process may have exited before it purged old versions.
         self._catalog.forget_past()
         before = set[str]()
         while True:
@@ -38,18 +42,18 @@ class TokenAccessorRewriter:
             await asyncio.sleep(SOON_S if secrets else LOOK_S)
 
     async def look(self) -> None:
-        """Name the tokens of all queries that do not."""
+        """Replace the secret ID with the accessor ID in each query whose token resolves."""
         for row in self._with_secret():
             try:
                 named = await with_named_token(row.record, self._judge)
             except (UnknownTokenError, AclUnavailableError):
-                # It lets nobody in, or not yet.
+                # The token does not exist, or cannot be resolved yet.
                 continue
             if named != row.record and self._catalog.view.queries.get(row.record.id) is row:
                 self._catalog.put_external("", named)
 
     def _with_secret(self) -> list[QueryRow]:
-        """Queries that name their token by its secret."""
+        """Return the queries whose token is stored as a secret ID."""
         return [
             row
             for row in self._catalog.view.queries

@@ -1,1 +1,1 @@
-"""What this agent runs: its registered services, their checks, and nodes without an agent."""
+"""The agent's local services and health checks, and the registration of external nodes."""

@@ -1,6 +1,6 @@
-"""This agent's services and checks as they are now: in memory, as probes, and in the catalog.
+"""The in-memory state of this agent's services and checks, their probes and catalog records.
 
-Nothing here waits for a disk: who changes it has seen to that (`local.py`, `configured.py`).
+This module does no disk I/O. Its callers (`local.py`, `configured.py`) handle persistence.
 """
 
 import asyncio
@@ -30,9 +30,9 @@ NO_STATES: Final[Mapping[str, ProbeResult]] = MappingProxyType({})
 
 
 class ActiveServices:
-    """Publishes and withdraws the records of services and checks.
+    """Holds the local services, runs their checks, and publishes both to the catalog.
 
-    A service's definition here is without its checks: those are in the table, like all others.
+    Service definitions are stored without their checks. All checks are in `table`.
     """
 
     def __init__(
@@ -46,34 +46,38 @@ class ActiveServices:
         on_checked: Callable[[str], object],
         on_expired: Callable[[str], object],
     ) -> None:
-        """`on_checked` is told of a check's state, `on_expired` of a service that is to go."""
+        """Start with no services or checks.
+
+        `on_checked` is called with a check's ID when a new result is published. `on_expired` is
+        called with the ID of a service that was critical for too long and must be deregistered.
+        """
         self._catalog, self._on_checked, self._on_expired = catalog, on_checked, on_expired
         self._loop = asyncio.get_running_loop()
         self._services: dict[str, ServiceDefinition] = {}
         self.services: Final[Mapping[str, ServiceDefinition]] = self._services
-        """By id."""
+        """Service definitions by ID."""
         self.table: Final = CheckTable(checks, rng=rng)
-        """All checks, by id."""
+        """All checks by ID."""
         self.configured_services: set[str] = set()
-        """Ids of those that a file defines."""
+        """IDs of the services defined in configuration files."""
         self.configured_checks: set[str] = set()
-        """Likewise."""
+        """IDs of the checks defined in configuration files."""
         self.failed: dict[tuple[Kind, str], str] = {}
-        """Which of them nobody sees, though this agent has them, and why."""
+        """Why a local service or check is missing from the catalog, by record kind and ID."""
         self._checks_of: dict[str, dict[str, None]] = {}
-        """Ids of checks by service, in the order of their registration; empty: of the node."""
+        """Check IDs by service ID, in registration order. Node checks are under ""."""
         self._service_then: dict[str, ServiceDefinition | None] = {}
-        """By check: its service as it was when the check was registered."""
+        """By check ID, the definition that its service had when the check was registered."""
         self._runner = CheckRunner(self.table, on_fact=self._on_fact, docker_socket=docker_socket)
         nodes = CatalogNodes(catalog.view, catalog.readiness, own_name=node_name)
         self._aliases = AliasFollower(self, self._runner, nodes)
 
     def follow_by(self, nodes: OtherNodes) -> None:
-        """Have aliases of other nodes follow these."""
+        """Use `nodes` to evaluate alias checks that target other nodes."""
         self._aliases.follow_by(nodes)
 
     async def close(self) -> None:
-        """End all probes."""
+        """Cancel all probes and alias watches."""
         self._aliases.close()
         await self._runner.close()
 
@@ -81,35 +85,35 @@ class ActiveServices:
 
     @property
     def failures(self) -> dict[str, str]:
-        """`failed` by kind and name, in words."""
+        """Why records are missing from the catalog, keyed by labels such as "service web"."""
         return {f"{kind.name.lower()} {name}": why for (kind, name), why in self.failed.items()}
 
     def service_records(self) -> list[ServiceRecord]:
-        """Services as the catalog shows them."""
+        """Return the catalog records of all local services."""
         return [definition.record for definition in self.services.values()]
 
     def check_ids(self, service_id: str) -> Iterator[str]:
-        """The checks of a service, or of the node if the id is empty, as they were registered."""
+        """Return the check IDs of a service, or of the node for "", in registration order."""
         return iter(self._checks_of.get(service_id, ()))
 
     def check_record(self, check_id: str) -> CheckRecord:
-        """A check as it is now, with output that may not be published yet.
+        """Return a check's current record, including output that is not yet published.
 
-        As in Consul, with the name and tags that its service had when it was registered; in the
-        catalog it has those of when it was published.
+        As in Consul, the service name and tags are those from when the check was registered. The
+        catalog has those from when it was last published.
         """
         state = self.table[check_id]
         service = self._service_then[check_id]
         return check_record(state.definition, service, state.status, state.output)
 
     def find_check(self, check_id: str) -> CheckRecord | None:
-        """A check as `check_record` gives it; None if there is none."""
+        """Return a check's current record, or None if the check does not exist."""
         return self.check_record(check_id) if check_id in self.table else None
 
     # -- services ---------------------------------------------------------------------------
 
     def expect(self, services: Iterable[ServiceDefinition]) -> None:
-        """Know services before they are published, so that their checks may come first."""
+        """Add services without publishing them, so that their checks can be published first."""
         for one in services:
             self._services[one.id] = replace(one, checks=())
 
@@ -120,18 +124,18 @@ class ActiveServices:
         *,
         is_configured: bool = False,
     ) -> None:
-        """Add or replace a service with its checks. `states`: what checks said before."""
+        """Add or replace a service and its checks. `states` has saved results by check ID."""
         self.expect([definition])
         _mark(self.configured_services, definition.id, is_configured)
         with self._catalog.view.one_step():
-            # The checks first: nobody is to see the new service without them, and so passing.
+            # Publish the checks first, because a service without checks appears healthy.
             for check in definition.checks:
                 self.put_check(check, states.get(check.id), is_configured=is_configured)
             self.publish(definition.record)
         self._aliases.services_changed()
 
     def drop_service(self, service_id: str) -> None:
-        """Remove a service with its checks; one that is not there is fine."""
+        """Remove a service and its checks. Do nothing if it does not exist."""
         if self._services.pop(service_id, None) is None:
             return
         self.configured_services.discard(service_id)
@@ -143,12 +147,12 @@ class ActiveServices:
         self._aliases.services_changed()
 
     def publish(self, body: Body) -> None:
-        """Publish a record; one that other agents could not take is logged instead."""
+        """Publish a record. If it exceeds a catalog limit, log it and add it to `failed`."""
         key = body_key(body)
         try:
             self._catalog.put_own(body)
         except (CatalogFullError, RecordTooLargeError) as error:
-            logger.error("not published: %s", error)
+            logger.error("cannot publish a record to the catalog: %s", error)
             self.failed[Kind(key.kind), key.id] = f"is not published, {error}"
         else:
             self.failed.pop((Kind(key.kind), key.id), None)
@@ -162,11 +166,11 @@ class ActiveServices:
         *,
         is_configured: bool = False,
     ) -> None:
-        """Add or replace a check. `state`: what it said before."""
+        """Add or replace a check. `state` is a saved result for a new check to start with."""
         check_id = definition.id
         if check_id in self.table:
             if self.table[check_id].definition.service_id != definition.service_id:
-                # A file has given the id to another service, of which that state says nothing.
+                # The configuration moved this ID to a different service, so discard the old state.
                 self.drop_check(check_id)
             else:
                 self._unlist(check_id)
@@ -178,7 +182,7 @@ class ActiveServices:
         self._runner.carry_out(effects)
 
     def drop_check(self, check_id: str) -> None:
-        """Remove a check; one that is not there is fine."""
+        """Remove a check. Do nothing if it does not exist."""
         if check_id not in self.table:
             return
         service_id = self._unlist(check_id)
@@ -190,12 +194,12 @@ class ActiveServices:
         self._aliases.check_dropped(check_id, service_id)
 
     def hurry(self, check_id: str) -> None:
-        """Run a new check soon: its state may not hold any more."""
+        """Run a newly added check early, because its restored state may be stale."""
         self.table.hurry(check_id)
         self._runner.carry_out(())
 
     def report(self, check_id: str, status: HealthStatus, output: str) -> None:
-        """Take what a service says of its TTL check."""
+        """Update a TTL check's status and output, and restart its TTL."""
         self._runner.carry_out(self.table.report(check_id, status, output, now=self._loop.time()))
 
     def _unlist(self, check_id: str) -> str:

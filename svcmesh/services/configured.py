@@ -1,7 +1,7 @@
-"""What configuration files define, in the place of what they defined before.
+"""Applies the services and checks from configuration files, at startup and on reload.
 
-What is registered stays, unless a file defines the same: then the file's counts, and what was kept
-of the other on disk is forgotten, or it would be back after a restart.
+Registrations made through the API are kept, unless a file defines the same ID. Then the file takes
+precedence and the persisted registration is deleted, so that it does not return after a restart.
 """
 
 import asyncio
@@ -24,7 +24,7 @@ logger = logging.getLogger("agent.checks")
 
 
 class Configured:
-    """Puts them among what runs."""
+    """Applies the services and checks from configuration files to `ActiveServices`."""
 
     def __init__(
         self, running: ActiveServices, committer: GroupCommitter, scripts: ScriptPolicy
@@ -37,10 +37,13 @@ class Configured:
         checks: Sequence[CheckDefinition],
         states: Mapping[str, ProbeResult] = NO_STATES,
     ) -> Generator[None, None, None]:
-        """Define these, in short steps. `states`: what checks said last in an earlier run.
+        """Replace the configured services and checks, yielding between short steps.
+
+        `states` has the check results saved before the last restart, by check ID.
 
         Raises:
-            ConfigError: A check may not be, or its service is unknown. Nothing has changed.
+            ConfigError: A check runs commands while scripts are disabled, or its service is
+                unknown. Nothing has changed.
         """
         running = self._running
         ids = CheckIds(
@@ -67,11 +70,11 @@ class Configured:
         old_of: dict[str, list[str]] = {}
         for service_id in running.configured_services - wanted.keys():
             old_of.setdefault(running.services[service_id].name, []).append(service_id)
-        # Between two steps anything may be registered, which then is no longer configured, or go.
+        # Between steps, the API may deregister any entry, or re-register it as non-configured.
         for name in old_of.keys() - {service.name for service in wanted.values()}:
             self._drop(old_of.pop(name))
             yield
-        # New ones first: one may take the place of the only instance of its service.
+        # Add new IDs first, because one may replace the only instance of its service.
         for service in sorted(wanted.values(), key=lambda one: one.id in running.services):
             complete = replace(service, checks=(*service.checks, *checks_of.pop(service.id, ())))
             plan = service_plan(service.id, None)
@@ -79,7 +82,7 @@ class Configured:
                 plan |= check_plan(check.id, None)
             self.forget(plan)
             running.put_service(complete, states, is_configured=True)
-            # In the same step: nobody finds the service without instances, or with both.
+            # Do this in the same step, so that clients never see zero instances, or old and new.
             self._drop(old_of.pop(service.name, ()))
             yield
         for check in chain.from_iterable(checks_of.values()):
@@ -87,7 +90,7 @@ class Configured:
                 self.forget(check_plan(check.id, None))
                 running.put_check(check, states.get(check.id), is_configured=True)
             yield
-        # Old checks last: without any, an instance would be passing until it has its new ones.
+        # Remove old checks last, because an instance without checks appears healthy.
         for check_id in running.configured_checks - wanted_checks.keys():
             if check_id in running.configured_checks:
                 running.drop_check(check_id)
@@ -95,12 +98,12 @@ class Configured:
             yield
 
     def forget(self, plan: Plan) -> None:
-        """Take off the disk what a file has replaced or removed."""
+        """Delete the files named in `plan` from the data directory, in the background."""
         if kept := {name: None for name in plan if self._committer.data_dir.holds(name)}:
             self._committer.submit(kept).add_done_callback(_log_failure)
 
     def _drop(self, service_ids: Iterable[str]) -> None:
-        """Remove services, but not those that were registered since they were configured."""
+        """Remove configured services, except those since re-registered through the API."""
         for service_id in service_ids:
             if service_id in self._running.configured_services:
                 plan = service_removal(service_id, self._running.check_ids(service_id))

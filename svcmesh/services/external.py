@@ -1,8 +1,7 @@
-"""Nodes without an agent: what a registration of theirs changes in the catalog.
+"""Computes the catalog changes for registering and deregistering external nodes.
 
-Given what is registered already, a registration becomes records to publish or to withdraw. The
-rules and their words are Consul's, but for nodes with an agent: those are written by their agent
-only.
+An external node is one without an agent. Rules and error messages follow Consul, except that a node
+with an agent can be written only by that agent.
 """
 
 from msgspec.structs import replace
@@ -21,10 +20,10 @@ from svcmesh.services.external_draft import ItemKey, NodeDraft
 
 
 def plan_registration(registration: Registration, view: CatalogView) -> list[Body]:
-    """The records to publish, in order.
+    """Return the catalog records to publish for a registration, in order.
 
     Raises:
-        RegistrationError: The node has an agent, or a check's service is missing.
+        RegistrationError: The node has an agent, or a service or check is invalid.
     """
     name = registration.node
     refuse_agents(name, view)
@@ -34,7 +33,7 @@ def plan_registration(registration: Registration, view: CatalogView) -> list[Bod
         if record.id and view.has_agent(record.id):
             reserved = f'Node ID "{record.id}" is reserved by an agent'
             raise RegistrationError(f"failed inserting node: {reserved}")
-        # A coordinate comes by another way, and stays.
+        # Coordinates are updated separately, so preserve the existing one.
         own, _ = node.find((Kind.NODE, ""))
         kept = own.coordinate if isinstance(own, NodeRecord) else None
         bodies.append(replace(record, datacenter=view.datacenter, coordinate=kept))
@@ -50,7 +49,7 @@ def plan_registration(registration: Registration, view: CatalogView) -> list[Bod
 
 
 def renamed_nodes(registration: Registration, view: CatalogView) -> list[str]:
-    """The names that the node had before, by its id: they go, with all that is on them."""
+    """Return other names registered with this node ID. The caller must remove those nodes."""
     node_id, name = registration.node_record.id, registration.node.lower()
     if not node_id or not _writes_node(registration, view):
         return []
@@ -58,13 +57,15 @@ def renamed_nodes(registration: Registration, view: CatalogView) -> list[str]:
 
 
 def _writes_node(registration: Registration, view: CatalogView) -> bool:
-    """As in Consul: nothing is skipped for a node that is not there, whatever is known of it."""
+    """Return whether to write the node record. `SkipNodeUpdate` applies only if it exists."""
     node = view.external_node(registration.node)
     return not registration.keeps_node or node is None or node.record is None
 
 
 def plan_deregistration(deregistration: Deregistration, view: CatalogView) -> tuple[ItemKey, ...]:
-    """The records to withdraw, in order: what is asked for also if it is not known here.
+    """Return the keys of the records to delete for a deregistration, in order.
+
+    The requested record is included even if this agent does not have it.
 
     Raises:
         RegistrationError: The node has an agent.
@@ -80,7 +81,7 @@ def plan_deregistration(deregistration: Deregistration, view: CatalogView) -> tu
 
 
 def _with_service(check: CheckRecord, node: NodeDraft, name: str) -> CheckRecord:
-    """The check with name and tags of its service, which it keeps from now on."""
+    """Validate a check against its node, and return it with its service's name and tags."""
     there, _ = node.find((Kind.CHECK, check.id))
     if isinstance(there, CheckRecord) and (owner := there.service_id) != check.service_id:
         whose = f'service "{owner}"' if owner else "the node"
@@ -99,11 +100,7 @@ def _with_service(check: CheckRecord, node: NodeDraft, name: str) -> CheckRecord
 
 
 def refuse_agents(name: str, view: CatalogView) -> None:
-    """Refuse to write to a node that has an agent.
-
-    Raises:
-        RegistrationError: It has.
-    """
+    """Raise `RegistrationError` if the named node has an agent."""
     node = view.node(name)
     if node is not None and node.is_own:
         raise RegistrationError(

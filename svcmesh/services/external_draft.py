@@ -1,4 +1,4 @@
-"""A node without an agent, as the writes so far would leave it. Nothing is written here."""
+"""Tracks uncommitted changes to an external node. Nothing is written to the catalog."""
 
 from collections.abc import Mapping
 from typing import Final
@@ -7,17 +7,17 @@ from svcmesh.catalog.records import CheckRecord, Kind, NodeRecord, ServiceRecord
 from svcmesh.catalog.view.rows import CheckRow, NodeRow, ServiceRow
 
 _TOUCHED: Final = -1
-"""Index of what an earlier operation has written: nobody can have seen it yet."""
+"""The index of a record that an earlier operation drafted. No client can have read it yet."""
 
 WrittenRecord = NodeRecord | ServiceRecord | CheckRecord
 ItemKey = tuple[Kind, str]
-"""Kind and id; a node has no id here."""
+"""A record's kind and ID. The ID of the node record is empty."""
 
 
 class NodeDraft:
-    """What a node has: the catalog's rows under what has been drafted.
+    """A node's catalog records, overlaid with uncommitted changes.
 
-    Rows are looked at when they are asked for, since a node may have thousands.
+    Rows are read on demand, because a node may have thousands.
     """
 
     def __init__(self, row: NodeRow | None) -> None:
@@ -26,10 +26,10 @@ class NodeDraft:
             self._rows = {Kind.NODE: {"": row}, Kind.SERVICE: row.services, Kind.CHECK: row.checks}
         self._checks_of = {} if row is None else row.checks_by_service
         self._drafted: dict[ItemKey, WrittenRecord | None] = {}
-        """None: withdrawn."""
+        """Uncommitted records. None marks a deletion."""
 
     def find(self, key: ItemKey) -> tuple[WrittenRecord | None, int]:
-        """A record and its index; None and 0 for what is not there."""
+        """Return a record and its modify index, or `(None, 0)` if it does not exist."""
         if key in self._drafted:
             record = self._drafted[key]
             return record, 0 if record is None else _TOUCHED
@@ -38,11 +38,11 @@ class NodeDraft:
         return (None, 0) if row is None or row.record is None else (row.record, row.modify_index)
 
     def put(self, key: ItemKey, record: WrittenRecord) -> None:
-        """Draft a record."""
+        """Add or replace a record in the draft."""
         self._drafted[key] = record
 
     def withdraw(self, key: ItemKey) -> tuple[ItemKey, ...]:
-        """Drop a record with all that is on it; the keys of those that were there."""
+        """Delete a record and its dependents from the draft. Return the keys that existed."""
         kind, id_ = key
         keys = [key]
         if kind is Kind.SERVICE:

@@ -1,8 +1,8 @@
-"""Operations of `/v1/txn` on the catalog: Consul's verbs, on nodes without an agent.
+"""The node, service and check operations of `/v1/txn`. Writes apply to external nodes only.
 
-`CatalogDraft` checks one operation after the other against the catalog as those before it leave it,
-and notes what to publish; nothing is written here. The catalog has no leader: what is checked is
-this agent's copy, and another agent may write in between.
+`CatalogDraft` validates each operation against the catalog as modified by the preceding ones, and
+returns the changes without writing them. The catalog has no leader, so validation uses this agent's
+replica, and another agent may write concurrently.
 """
 
 from typing import Final, Literal
@@ -29,40 +29,40 @@ READ: Final = "get"
 VERBS: Final = frozenset({"set", "cas", "get", "delete", "delete-cas"})
 
 NodeKind = Literal[Kind.NODE, Kind.SERVICE, Kind.CHECK]
-"""Kinds of records that belong to a node: a transaction is about no others."""
+"""The kinds of catalog record that a transaction can operate on."""
 
 KINDS: Final[dict[str, NodeKind]] = {
     "node": Kind.NODE,
     "service": Kind.SERVICE,
     "check": Kind.CHECK,
 }
-"""What operations are on, by the name of their field in lower case."""
+"""Record kinds by the lowercase name of the operation's JSON field."""
 
 
 class Operation(Struct, frozen=True):
-    """One operation, decoded. `record` holds no more than the verb needs."""
+    """A decoded node, service or check operation of a transaction."""
 
     verb: str
     kind: NodeKind
     node: str = ""
     node_id: str = ""
-    """Says which node is meant, when `node` is empty."""
+    """Identifies the node if `node` is empty."""
     id: str = ""
-    """Of the service or check."""
+    """The service ID or check ID."""
     index: int = 0
     record: WrittenRecord | None = None
-    """What to write; None for verbs that do not."""
+    """The record to write. None for reads and deletions."""
     problem: str = ""
-    """Why it is refused, whatever the catalog holds."""
+    """A validation error found during parsing, or "" if there is none."""
 
     @property
     def key(self) -> ItemKey:
-        """The record that it reads, writes or deletes."""
+        """The key of the record that the operation reads, writes or deletes."""
         return self.kind, self.id
 
 
 class CatalogStep(Struct, frozen=True):
-    """What an operation comes to: records to publish or to withdraw, and one to show."""
+    """The outcome of a transaction operation: records to write, delete and return."""
 
     node: str
     bodies: tuple[Body, ...] = ()
@@ -71,10 +71,10 @@ class CatalogStep(Struct, frozen=True):
 
 
 def parse_operation(kind: NodeKind, value: object) -> Operation:
-    """Read what an operation's `Node`, `Service` or `Check` holds.
+    """Parse the `Node`, `Service` or `Check` object of a transaction operation.
 
     Raises:
-        FieldError: It cannot be decoded.
+        FieldError: `value` cannot be decoded.
     """
     fields = JsonFields(value)
     verb = fields.string("Verb")
@@ -101,12 +101,12 @@ def parse_operation(kind: NodeKind, value: object) -> Operation:
             case Kind.CHECK:
                 of_node = inner.string("Node")
                 if writes:
-                    # As in Consul: a registration finds the type that is not given, this does not.
+                    # As in Consul, a transaction does not infer a missing check type.
                     record = parse_check(inner, of_node, finds_type=False)
                     item_id = record.id
                 else:
                     check_id, named = inner.string("CheckID"), inner.string("Name")
-                    # As in Consul: a write may give the name only, a read may not.
+                    # As in Consul, `Name` can substitute for `CheckID`, except in a read.
                     item_id = check_id or ("" if verb == READ else named)
     except RegistrationError as error:
         return Operation(verb, kind, problem=str(error))
@@ -114,7 +114,7 @@ def parse_operation(kind: NodeKind, value: object) -> Operation:
 
 
 def node_name(operation: Operation, view: CatalogView) -> str:
-    """The name of the node that an operation means; empty: there is none."""
+    """Return the name of the node that an operation targets, or "" if it is unknown."""
     if operation.node or not operation.node_id:
         return operation.node
     wanted = operation.node_id.lower()
@@ -122,17 +122,17 @@ def node_name(operation: Operation, view: CatalogView) -> str:
 
 
 class CatalogDraft:
-    """The catalog as the operations so far would leave it."""
+    """The catalog as modified by a transaction's operations so far, without committing them."""
 
     def __init__(self, view: CatalogView) -> None:
         self._view = view
         self._nodes: dict[str, NodeDraft] = {}
 
     def take(self, operation: Operation) -> CatalogStep:
-        """Check one operation, and see what it comes to.
+        """Validate an operation, apply it to the draft, and return the resulting changes.
 
         Raises:
-            RegistrationError: It fails, in Consul's words. The draft is as before.
+            RegistrationError: The operation fails. The draft is unchanged.
         """
         if operation.problem:
             raise RegistrationError(operation.problem)
@@ -149,7 +149,7 @@ class CatalogDraft:
         if not name:
             raise RegistrationError("Must provide node")
         refuse_agents(name, self._view)
-        # As in Consul: of what is not there no index is the right one to delete it by.
+        # As in Consul, `delete-cas` of a missing record fails for every index.
         if (verb == "cas" and index != operation.index) or (
             verb == "delete-cas" and (found is None or index != operation.index)
         ):
@@ -175,7 +175,7 @@ class CatalogDraft:
         if isinstance(record, NodeRecord):
             if record.id and self._view.has_agent(record.id):
                 raise RegistrationError(f'Node ID "{record.id}" is reserved by an agent')
-            # A coordinate comes by another way, and stays.
+            # Coordinates are updated separately, so preserve the existing one.
             kept = own.coordinate if isinstance(own, NodeRecord) else None
             return replace(record, datacenter=self._view.datacenter, coordinate=kept)
         if own is None:
@@ -195,7 +195,7 @@ def _node(fields: JsonFields) -> NodeRecord:
     record = NodeRecord(
         name=fields.string("Node"),
         address=fields.string("Address"),
-        # Always ours; said with every record that a client has read before.
+        # Clients echo this field from earlier reads. The local datacenter replaces it later.
         datacenter=fields.string("Datacenter"),
         tagged_addresses=fields.strings_map("TaggedAddresses"),
         meta=fields.strings_map("Meta"),

@@ -1,7 +1,7 @@
-"""What checks said last, kept for the time after a restart.
+"""Persists the latest result of each health check so that it survives an agent restart.
 
-A report that changes a TTL check is written at once. One that only renews it, and new states of
-other checks, are written a moment later.
+An update that changes a TTL check's status is written immediately. Other TTL updates, and the
+results of other checks, are written after a short delay.
 """
 
 import asyncio
@@ -23,26 +23,28 @@ from svcmesh.services.persistence import LastState, last_state_plan
 logger = logging.getLogger("agent.checks")
 
 RESTART_S: Final = 15.0
-"""So long after our end the last state of a check that we run still counts. A host that was started
-anew takes longer, and what was well on it may not run yet. If we were killed, nobody knows for how
-long we were away: the state counts, and the check is run soon."""
+"""How long a probe's saved result stays valid after a clean shutdown.
+
+A host reboot takes longer, and its services may not be running yet. After a crash the downtime is
+unknown, so within the same boot the result is restored and the check is run early.
+"""
 
 SAVE_PAUSE_S: Final = 2.0
-"""How much later a report is on disk that only renews its check."""
+"""Delay before the states passed to `save_soon` are written."""
 
 SAVED_AT_ONCE: Final = 250
-"""States that are written out together: a thousand would hold up the event loop for 20 ms."""
+"""States written per commit. A thousand would block the event loop for 20 ms."""
 
 BOOT_ID: Final = Path("/proc/sys/kernel/random/boot_id")
 
 
 class LastStateKeeper:
-    """Writes the states of the checks in a table."""
+    """Saves the states of a `CheckTable`'s checks to the data directory."""
 
     def __init__(self, committer: GroupCommitter, table: CheckTable) -> None:
         self._committer, self._table = committer, table
         self._boot = boot_id()
-        """Written with the states as long as we have not ended in order."""
+        """The boot ID saved with each state. Cleared on a clean shutdown."""
         self._loop = asyncio.get_running_loop()
         self._renewed: dict[str, None] = {}
         self._timer: asyncio.TimerHandle | None = None
@@ -50,7 +52,7 @@ class LastStateKeeper:
         self._is_closed = False
 
     async def close(self) -> None:
-        """Write what all checks said last: no more comes of them."""
+        """Save the final state of every check, and stop the save timer."""
         self._boot, self._is_closed = "", True
         self._renewed = dict.fromkeys(self._table)
         if self._timer is not None:
@@ -61,21 +63,17 @@ class LastStateKeeper:
         await self._save_renewed()
 
     def still_holds(self, state: LastState, *, now_utc: float) -> bool:
-        """Whether a state of an earlier run counts."""
+        """Return whether a state saved before the restart is still valid and can be restored."""
         return state.expires_utc > now_utc or bool(state.boot and state.boot == self._boot)
 
     def save_soon(self, check_id: str) -> None:
-        """Let the state be on disk within about `SAVE_PAUSE_S`."""
+        """Schedule a check's state to be saved within about `SAVE_PAUSE_S`."""
         self._renewed[check_id] = None
         if self._timer is None:
             self._timer = self._loop.call_later(SAVE_PAUSE_S, self._on_timer)
 
     async def save(self, check_id: str) -> None:
-        """Make the state durable.
-
-        Raises:
-            StorageError: The disk refused.
-        """
+        """Save a check's state durably. Raise `StorageError` if the write fails."""
         self._renewed.pop(check_id, None)
         await self._committer.commit(self._plan([check_id]))
 
@@ -97,30 +95,30 @@ class LastStateKeeper:
     def _plan(self, check_ids: Iterable[str]) -> Plan:
         plan: Plan = {}
         for check_id in check_ids:
-            # A check that is gone meanwhile was forgotten with its definition.
+            # The state of a removed check was already deleted along with its definition.
             if (state := self._state(check_id)) is not None:
                 plan |= last_state_plan(check_id, state)
         return plan
 
     def _state(self, check_id: str) -> LastState | None:
-        """What is kept of a check now; None: nothing."""
+        """Return the state to persist, or None for a removed or maintenance check."""
         if check_id not in self._table:
             return None
         state = self._table[check_id]
         match state.definition.source:
             case Ttl(ttl_s):
-                # Nobody can report while we are restarted.
+                # Services cannot send TTL updates while the agent restarts.
                 holds_s, boot = max(ttl_s, RESTART_S), ""
             case Maintenance():
                 return None
             case _:
-                # Until it is run again: a restart of the agent changes nothing for the service.
+                # Valid until the next run, because an agent restart does not affect the service.
                 holds_s, boot = RESTART_S, self._boot
         return LastState(check_id, state.status, state.output, time.time() + holds_s, boot)
 
 
 def boot_id() -> str:
-    """Name the time since this host was started; empty where nobody knows."""
+    """Return the kernel's ID for the current boot, or "" if it is unavailable."""
     try:
         return read_limited(BOOT_ID, SYSTEM_FILE).decode().strip()
     except OSError:

@@ -1,15 +1,15 @@
-"""The agent's own services and checks: registered over HTTP and kept on disk, or configured.
+"""The agent's local services and checks, registered over HTTP or defined in configuration.
 
-What is registered is on disk before it is published; what a configuration file defines is not kept:
-its file is read again at the next start.
+HTTP registrations are persisted before they are published. Definitions from configuration files
+are not persisted, because the files are read again at the next start.
 
-| | |
+| topic | module |
 | --- | --- |
-| what there is: in memory, as probes, and in the catalog | `active.py` |
-| what files define | `configured.py` |
-| proxies beside services | `sidecars.py` |
-| what is on disk | `persistence.py`, `last_states.py` |
-| what is refused | `validation.py` |
+| in-memory state, probes and catalog records | `active.py` |
+| definitions from configuration files | `configured.py` |
+| sidecar proxies | `sidecars.py` |
+| persistence | `persistence.py`, `last_states.py` |
+| validation | `validation.py` |
 """
 
 import asyncio
@@ -54,23 +54,23 @@ logger = logging.getLogger("agent.checks")
 services_logger = logging.getLogger("agent.services")
 
 CLOCK_LOOK_S: Final = 30.0
-"""So often the clock is looked at for the end of a maintenance."""
+"""How often the wall clock is checked for the expiry of maintenance mode."""
 
 
 class LocalSettings(Struct, frozen=True):
-    """What the agent's settings say about its services and checks."""
+    """Agent settings for local services and checks."""
 
     node_name: str
     checks: CheckConfig = field(default_factory=CheckConfig)
     scripts: ScriptPolicy = field(default_factory=ScriptPolicy)
     docker_socket: str = ""
-    """For checks in containers; empty: where Docker has it."""
+    """The socket path for Docker checks. Empty means Docker's default."""
     sidecar_ports: range = range(21000, 21256)
-    """For proxies that say none; empty: each has to say one."""
+    """Ports assigned to sidecars that specify none. If empty, each must specify its port."""
 
 
 class LocalState:
-    """Registers services and checks, and brings them back after a restart."""
+    """Registers local services and checks, and restores them after a restart."""
 
     def __init__(
         self,
@@ -91,22 +91,22 @@ class LocalState:
             on_checked=lambda check_id: self._last_states.save_soon(check_id),
             on_expired=lambda service_id: self._expiring.spawn(self._expire(service_id)),
         )
-        """All that there is now, to read."""
+        """The current services and checks. Callers should treat them as read-only."""
         self._configured = Configured(running, committer, settings.scripts)
         self._sidecars = Sidecars(settings.sidecar_ports, running.services, committer)
         self._last_states = LastStateKeeper(committer, running.table)
         self._claimed: dict[str, str] = {}
-        """Service by id of a check that is being registered."""
+        """Service IDs by check ID, for checks whose registration is in progress."""
         self._changing: WeakValueDictionary[str, asyncio.Lock] = WeakValueDictionary()
         self._expiring = BackgroundTasks()
 
     async def close(self) -> None:
-        """End all probes, and save what checks said last."""
+        """Cancel all probes and save the latest check results."""
         await self._expiring.end()
         await self.running.close()
         await self._last_states.close()
         with suppress(StorageError):
-            # What was to be forgotten is to be so on disk.
+            # Flush pending deletions to disk.
             await self._committer.commit({})
 
     # -- loading ----------------------------------------------------------------------------
@@ -117,13 +117,15 @@ class LocalState:
         services: Iterable[ServiceDefinition],
         checks: Sequence[CheckDefinition] = (),
     ) -> None:
-        """Publish what earlier runs kept and what configuration defines; the latter wins.
+        """Publish the persisted and the configured services and checks at startup.
+
+        Configuration takes precedence if both define the same ID.
 
         Raises:
-            ConfigError: Configuration has a check that may not run.
+            ConfigError: The configuration has a script check, but scripts are disabled.
         """
         running, now_utc = self.running, time.time()
-        # First, for sidecars keep the ports that they had.
+        # Add these first, so that sidecars keep their previous ports.
         running.expect(kept.services)
         services = self._sidecars.restore(services)
         states = {
@@ -131,7 +133,7 @@ class LocalState:
             for state in kept.last_states
             if self._last_states.still_holds(state, now_utc=now_utc)
         }
-        # Checks may have been registered for services of files, too.
+        # Persisted checks may also belong to configured services.
         running.expect(services)
         for check in kept.checks:
             self._restore(check, states.get(check.id), is_whole=kept.is_whole)
@@ -139,11 +141,11 @@ class LocalState:
         for service in kept.services:
             if service.id not in configured:
                 running.publish(service.record)
-        # Its service may have been registered over HTTP, and removed. An agent that did not start
-        # for that would take everything else on this host out of DNS.
+        # A configured check's service may have been registered over HTTP and then removed. Failing
+        # to start because of that would remove every other service on this host from DNS.
         lost = [one for one in checks if one.service_id and one.service_id not in running.services]
         for check in lost:
-            logger.error("check %s: its service %s is not there", check.id, check.service_id)
+            logger.error("check %s: its service %s is not registered", check.id, check.service_id)
             running.failed[Kind.CHECK, check.id] = f"has no service {check.service_id}"
         found = [one for one in checks if one not in lost]
         for _ in self._configured.replace(services, found, states):
@@ -159,16 +161,20 @@ class LocalState:
     def _restore(
         self, check: CheckDefinition, state: ProbeResult | None, *, is_whole: bool
     ) -> None:
-        """Put back a check that was registered; `is_whole`: nothing that was kept is missing."""
+        """Restore a persisted check, unless it is orphaned, expired or a disallowed script.
+
+        An orphaned check is deleted from disk only if `is_complete`, meaning that all persisted
+        files were readable.
+        """
         if check.service_id and check.service_id not in self.running.services:
-            logger.warning("check %s: its service is gone", check.id)
+            logger.warning("check %s: not restored, its service is gone", check.id)
             if is_whole:
                 self._configured.forget(check_removal(check.id))
         elif check.runs_commands and not self._scripts.registered:
             logger.error("check %s: not restored, %s", check.id, SCRIPTS_DISABLED)
             self.running.failed[Kind.CHECK, check.id] = f"is not restored, {SCRIPTS_DISABLED}"
         elif isinstance(check.source, Maintenance) and 0 < check.source.ends_utc <= time.time():
-            logger.info("check %s: its time was over while the agent was away", check.id)
+            logger.info("check %s: maintenance expired while the agent was down", check.id)
             self._configured.forget(check_removal(check.id))
         else:
             self._put_check(check, state)
@@ -176,10 +182,11 @@ class LocalState:
     async def reconfigure(
         self, services: Iterable[ServiceDefinition], checks: Sequence[CheckDefinition] = ()
     ) -> None:
-        """Replace the configured services and checks by these; registered ones stay.
+        """Replace the configured services and checks. HTTP registrations of other IDs remain.
 
         Raises:
-            ConfigError: A check may not be, or its service is unknown. Nothing has changed.
+            ConfigError: A check runs commands while scripts are disabled, or its service is
+                unknown. Nothing has changed.
         """
         await in_turns(self._configured.replace(self._sidecars.add_to(services), checks))
 
@@ -188,13 +195,14 @@ class LocalState:
     async def register_service(
         self, definition: ServiceDefinition, *, replaces_checks: bool = False
     ) -> None:
-        """Add or replace a service with its checks, and its sidecar; durable when this returns.
+        """Durably add or replace a service, its checks and its sidecar.
 
-        Its other checks stay, unless `replaces_checks`; maintenance mode stays in any case.
+        The service's other checks are kept unless `replaces_checks` is set. Maintenance mode is
+        always kept.
 
         Raises:
-            ScriptsDisabledError, ConfigError: A check is refused. Nothing has changed.
-            StorageError: It could not be kept; nothing was published.
+            ScriptsDisabledError, ConfigError: The definition is rejected. Nothing has changed.
+            StorageError: It could not be persisted. Nothing was published.
         """
         self._catalog.check_identity()
         async with self._alone(definition.id):
@@ -206,7 +214,7 @@ class LocalState:
                     claims.enter_context(self._claiming(one.checks, one))
                     self._sidecars.promised.add(one.record.port)
                     claims.callback(self._sidecars.promised.discard, one.record.port)
-                    # Wherever a crash cuts this short, the service is never without a check.
+                    # Write the checks first, so that a crash never leaves the service without them.
                     for check in one.checks:
                         plan |= check_plan(check.id, check)
                     plan |= service_plan(one.id, one)
@@ -224,11 +232,11 @@ class LocalState:
                 self.running.drop_check(check_id)
 
     async def deregister_service(self, service_id: str) -> None:
-        """Remove a service with its checks, and its sidecar.
+        """Remove a service, its checks and its sidecar.
 
         Raises:
-            UnknownServiceError: There is none of this id.
-            StorageError: It could not be forgotten; it stays published.
+            UnknownServiceError: No service has this ID.
+            StorageError: The removal could not be persisted. The service stays published.
         """
         async with self._alone(service_id):
             if service_id not in self.running.services:
@@ -243,13 +251,15 @@ class LocalState:
             for one in together:
                 services_logger.info("deregistered: service=%s", one)
                 if one in self.running.configured_services:
-                    services_logger.warning("service %s: its file brings it back at a reload", one)
+                    services_logger.warning(
+                        "service %s: a reload restores it from its configuration file", one
+                    )
                 self.running.drop_service(one)
 
     def _alone(self, service_id: str) -> asyncio.Lock:
-        """Held by who changes a service, or its sidecar: what is decided now holds when it is done.
+        """Return the lock that serializes changes to a service and its sidecar.
 
-        Others are changed meanwhile, and share an fsync.
+        Changes to different services run concurrently and share an fsync.
         """
         return self._changing.setdefault(service_id.removesuffix(SIDECAR), asyncio.Lock())
 
@@ -265,12 +275,12 @@ class LocalState:
     # -- checks -----------------------------------------------------------------------------
 
     async def register_check(self, definition: CheckDefinition) -> None:
-        """Add or replace a check of the node or of a service; durable when this returns.
+        """Durably add or replace a node check or service check.
 
         Raises:
-            UnknownServiceError: There is no such service.
-            ScriptsDisabledError, ConfigError: It is refused. Nothing has changed.
-            StorageError: It could not be kept; nothing was published.
+            UnknownServiceError: The check's service does not exist.
+            ScriptsDisabledError, ConfigError: The check is rejected. Nothing has changed.
+            StorageError: It could not be persisted. Nothing was published.
         """
         self._catalog.check_identity()
         async with self._alone(definition.service_id or definition.id):
@@ -283,23 +293,23 @@ class LocalState:
                 self._put_check(definition)
 
     async def deregister_check(self, check_id: str) -> None:
-        """Remove a check; one that is not there is fine.
+        """Remove a check. Do nothing if it does not exist.
 
         Raises:
-            StorageError: It could not be forgotten; it stays published.
+            StorageError: The removal could not be persisted. The check stays published.
         """
         if check_id in self.running.table:
             await self._committer.commit(check_removal(check_id))
             self.running.drop_check(check_id)
 
     async def report(self, check_id: str, status: HealthStatus, output: str) -> None:
-        """Take what a service says of its TTL check; durable when this returns.
+        """Update a TTL check's status and output, and restart its TTL.
 
-        A report that only renews the check is on disk a moment later.
+        A status change is durable when this returns. Other updates are saved shortly afterward.
 
         Raises:
-            UnknownCheckError: There is no such check with a TTL.
-            StorageError: It could not be kept. It counts all the same.
+            UnknownCheckError: No TTL check has this ID.
+            StorageError: The update could not be persisted. It still takes effect.
         """
         table = self.running.table
         if check_id not in table or not isinstance(table[check_id].definition.source, Ttl):
@@ -314,14 +324,14 @@ class LocalState:
     async def set_maintenance(
         self, service_id: str, reason: str | None, *, ends_utc: float = 0.0
     ) -> None:
-        """Put a service, or the node if the id is empty, into maintenance, or end it with None.
+        """Enable maintenance mode, or disable it if `reason` is None.
 
-        Maintenance that is on already keeps its reason, unless it gets an end now (`ends_utc`, by
-        the wall clock): from then on it is over by itself.
+        An empty `service_id` means the node. A nonzero `ends_utc` is the Unix time at which
+        maintenance expires. Existing maintenance keeps its reason unless `ends_utc` is given.
 
         Raises:
-            UnknownServiceError: There is no such service.
-            StorageError: It could not be kept. Nothing has changed.
+            UnknownServiceError: The service does not exist.
+            StorageError: The change could not be persisted. Nothing has changed.
         """
         if service_id and service_id not in self.running.services:
             raise UnknownServiceError(service_id)
@@ -336,20 +346,22 @@ class LocalState:
         while check_id in table and table[check_id].definition.source is maintenance:
             left_s = maintenance.ends_utc - time.time()
             if left_s <= 0:
-                logger.info("check %s: its time is over", check_id)
+                logger.info("check %s: maintenance expired", check_id)
                 try:
                     await self.deregister_check(check_id)
                 except StorageError as error:
-                    logger.error("check %s: not ended yet: %s", check_id, error)
+                    logger.error(
+                        "check %s: cannot end maintenance, will retry: %s", check_id, error
+                    )
                     left_s = CLOCK_LOOK_S
-            # Not in one go: the host may sleep, or its clock be set.
+            # Sleep in short steps, because the host may be suspended or its clock changed.
             await asyncio.sleep(min(left_s, CLOCK_LOOK_S))
 
     @contextmanager
     def _claiming(
         self, checks: Sequence[CheckDefinition], service: ServiceDefinition | None
     ) -> Iterator[None]:
-        """Refuse checks that may not be registered; keep the others' ids while they are written."""
+        """Validate `checks`, and reserve their IDs while they are being persisted."""
         for check in checks:
             owner = self._claimed.get(check.id)
             if check.id in self.running.table:

@@ -1,4 +1,4 @@
-"""The agent's services and checks as they are kept on disk, and what the checks said last."""
+"""The on-disk format of the agent's services, checks and last check results."""
 
 import hashlib
 import json
@@ -24,42 +24,48 @@ from svcmesh.services.definitions.services import (
 SERVICES: Final = "services"
 CHECKS: Final = "checks"
 CHECK_STATES: Final = "ttl-states"
-"""Of all checks. Release 0.1.0, which named it, reads it too and keeps those of TTL checks."""
+"""Holds the states of all check types.
+
+Release 0.1.0 chose the name and restores only TTL checks.
+"""
 
 IS_SIDECAR: Final = "LocallyRegisteredAsSidecar"
-"""Of a kept service, as in the files of Consul's agent."""
+"""The JSON key that marks a persisted service as a sidecar, as in Consul's agent files."""
 
 REGISTRATIONS: Final = tuple(f"{folder}/" for folder in (SERVICES, CHECKS, CHECK_STATES))
-"""Names in the data directory that begin so are written here. They come by the thousand."""
+"""Path prefixes in the data directory that this module writes. They can hold thousands of files."""
 
 JsonObject = dict[str, Any]
 
 
 class LastState(Struct, frozen=True):
-    """What a check said last, and until when it holds."""
+    """A check's last saved result and its expiry time."""
 
     check_id: str
     status: HealthStatus
     output: str
     expires_utc: float
-    """Wall clock, seconds."""
+    """Unix time in seconds."""
     boot: str = ""
-    """The host's id of the time since it was started: while that is the same, it holds in any case,
-    unless the agent has ended in order."""
+    """The host's boot ID.
+
+    While it matches, the state is valid even after `expires_utc`. Empty for TTL checks and after a
+    clean shutdown.
+    """
 
 
 class KeptState(Struct, frozen=True):
-    """What earlier runs have kept: services, their checks and the node's, and what these said."""
+    """The services, checks and check results loaded from the data directory."""
 
     services: Iterable[ServiceDefinition] = ()
     checks: Iterable[CheckDefinition] = ()
     last_states: Iterable[LastState] = ()
     is_whole: bool = True
-    """Whether everything could be read. Else a check may be here whose service is not."""
+    """Whether every file was readable. If not, a check's service may be missing."""
 
 
 def load_kept(data_dir: DataDir) -> KeptState:
-    """Load everything; what cannot be read is set aside, with a warning of the data directory."""
+    """Load the persisted services, checks and results. Bad files are set aside with a warning."""
     services = data_dir.load_all(SERVICES, _parse_service)
     checks = data_dir.load_all(CHECKS, _parse_check)
     states = data_dir.load_all(CHECK_STATES, _parse_last_state)
@@ -67,7 +73,7 @@ def load_kept(data_dir: DataDir) -> KeptState:
 
 
 def service_plan(service_id: str, definition: ServiceDefinition | None) -> Plan:
-    """What keeps a service, or with None forgets it. Its checks are kept by themselves."""
+    """Return the write plan that saves a service without its checks, or deletes it for None."""
     content = None
     if definition is not None:
         content = definition_to_json(replace(definition, checks=()))
@@ -76,7 +82,7 @@ def service_plan(service_id: str, definition: ServiceDefinition | None) -> Plan:
 
 
 def service_removal(service_id: str, check_ids: Iterable[str]) -> Plan:
-    """What forgets a service with its checks and what they said."""
+    """Return the write plan that deletes a service, its checks and their saved results."""
     plan = service_plan(service_id, None)
     for check_id in check_ids:
         plan |= check_removal(check_id)
@@ -84,7 +90,7 @@ def service_removal(service_id: str, check_ids: Iterable[str]) -> Plan:
 
 
 def check_plan(check_id: str, definition: CheckDefinition | None) -> Plan:
-    """What keeps a check, or with None forgets it, but not what it said."""
+    """Return the write plan that saves a check's definition, or deletes it for None."""
     match definition:
         case None:
             content = None
@@ -99,12 +105,12 @@ def check_plan(check_id: str, definition: CheckDefinition | None) -> Plan:
 
 
 def check_removal(check_id: str) -> Plan:
-    """What forgets a check and what it said."""
+    """Return the write plan that deletes a check and its saved result."""
     return {**check_plan(check_id, None), **last_state_plan(check_id, None)}
 
 
 def last_state_plan(check_id: str, state: LastState | None) -> Plan:
-    """What keeps the last word of a check, or with None forgets it."""
+    """Return the write plan that saves a check's last result, or deletes it for None."""
     content = None if state is None else asdict(state)
     return {f"{CHECK_STATES}/{_digest(check_id)}": _encoded(content)}
 
@@ -122,17 +128,17 @@ def _parse_check(raw: bytes, where: str) -> CheckDefinition:
         found = maintenance_check(fields.string("ServiceID"), fields.string("Notes"))
         return replace(found, source=Maintenance(fields.number("EndsUtc")))
     found = parse_check_definition(content, where=where, strict=False)
-    # Only sidecars have such a check, whoever has registered it.
+    # Only sidecars have a check with this name, however it was registered.
     return with_listening_defaults(found)
 
 
 def _parse_last_state(raw: bytes, _: str) -> LastState:
-    # Not by msgspec's own reader: an output may have halves of surrogate pairs.
+    # msgspec's decoder would reject output that contains unpaired surrogates.
     return convert(json.loads(raw), LastState)
 
 
 def _digest(name: str) -> str:
-    """A file name for any text."""
+    """Return the SHA-256 hex digest of `name`, for use as a file name."""
     return hashlib.sha256(name.encode("utf-8", "surrogateescape")).hexdigest()
 
 

@@ -99,10 +99,10 @@ class Sidecars:
         return ports
 
     def _fail(self, service_id: str) -> NoReturn:
-        # Consul's words, unless the ports are taken.
+        # The first message is Consul's.
         why = "no port provided for sidecar_service and auto-assignment disabled in config"
         if self._ports:
-            why = f"all ports for sidecars are taken, from {self._ports[0]} to {self._ports[-1]}"
+            why = f"all sidecar ports are in use, from {self._ports[0]} to {self._ports[-1]}"
         raise FieldError(f'service "{service_id}": {why}')
 
     def _remember(self, ports: dict[str, int]) -> None:

@@ -1,6 +1,6 @@
-"""What may not be registered with this agent: commands that are not allowed, ids that others have.
+"""Rejects local registrations that run disallowed commands, reuse IDs or are too large.
 
-Texts are Consul's where that refuses the same.
+Where Consul rejects the same input, the error text is Consul's.
 """
 
 from msgspec import Struct
@@ -16,17 +16,13 @@ class ScriptPolicy(Struct, frozen=True):
     """Which checks may run commands."""
 
     configured: bool = False
-    """Those of configuration files."""
+    """Whether checks from configuration files may run commands."""
     registered: bool = False
-    """Those that come over HTTP."""
+    """Whether checks registered over HTTP may run commands."""
 
 
 def refuse_service(service: ServiceDefinition, there: ServiceDefinition | None) -> None:
-    """Refuse a service that would replace another one, which has the same id by mistake.
-
-    Raises:
-        ConfigError: It would.
-    """
+    """Raise `ConfigError` if `service` would replace a different service with the same ID."""
     if there is not None and are_two(there, service):
         raise ConfigError(
             f'Service ID "{service.id}" is taken by the service "{there.name}" at port '
@@ -40,10 +36,14 @@ def refuse_check(
     owner: str | None,
     scripts: ScriptPolicy,
 ) -> None:
-    """Refuse a check of a request. `owner`: the service, or the node, that has one of this id.
+    """Validate a check that is being registered over HTTP.
+
+    `owner` is the service ID of an existing check with the same ID: "" for a node check, or None if
+    there is no such check.
 
     Raises:
-        ScriptsDisabledError, ConfigError: It may not run, is another's, or too large.
+        ScriptsDisabledError: The check runs a command, and remote scripts are disabled.
+        ConfigError: The ID belongs to a different owner, or the check is too large.
     """
     if check.runs_commands and not scripts.registered:
         raise ScriptsDisabledError(
@@ -63,11 +63,7 @@ def refuse_check(
 
 
 def refuse_configured(check: CheckDefinition, scripts: ScriptPolicy, *, has_service: bool) -> None:
-    """Refuse a check of a file that may not run, or whose service is not there.
-
-    Raises:
-        ConfigError: Why.
-    """
+    """Raise `ConfigError` if a configured check is a disallowed script or lacks its service."""
     why = ""
     if check.runs_commands and not scripts.configured:
         why = SCRIPTS_DISABLED

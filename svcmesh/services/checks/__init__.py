@@ -1,6 +1,6 @@
-"""Health checks: their definitions, the table of their states, and the probes that it starts.
+"""Health check state, scheduling and publishing.
 
-A service is published after its checks: the other way round it would be passing for a moment. A new
-status is published at once, new output alone only once in `check_update_interval`, because a check
-that prints the time would keep the whole cluster busy.
+A service is published after its checks, because it would otherwise appear healthy for a moment. A
+status change is published immediately. A change of output alone is published only about once per
+`check_update_interval`, because a check that prints the time would keep the whole cluster busy.
 """

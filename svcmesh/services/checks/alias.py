@@ -1,9 +1,10 @@
-"""What an alias check says: the worst of the checks that it follows, in Consul's words.
+"""Alias checks, which mirror the worst status among the checks of a service or node.
 
-Differs from Consul: an alias never follows itself, and what another alias says counts by the checks
-which that one follows. In Consul two aliases that follow each other stay critical for ever.
+Output text matches Consul's. Differs from Consul: an alias never follows itself, and a local alias
+that it follows is replaced by that alias's own targets. In Consul, two aliases that follow each
+other stay critical indefinitely.
 
-Aliases are kept up to date with this node's checks, and by the catalog with those of other nodes.
+Local targets are tracked directly, and targets on other nodes through the catalog.
 """
 
 import asyncio
@@ -22,7 +23,7 @@ from svcmesh.services.probes.kind import ProbeResult
 
 
 def alias_result(checks: Iterable[CheckRecord]) -> ProbeResult:
-    """The state of an alias of what has these checks."""
+    """Return an alias check's result: the worst status among the aliased `checks`."""
     status, output = HealthStatus.PASSING, "No checks found."
     for check in checks:
         if check.status == HealthStatus.PASSING:
@@ -37,22 +38,22 @@ def alias_result(checks: Iterable[CheckRecord]) -> ProbeResult:
 
 
 def missing_service(service_id: str, node: str) -> ProbeResult:
-    """The state of an alias of a service that is not there."""
+    """Return the critical result for an alias check whose target service does not exist."""
     return ProbeResult(
         HealthStatus.CRITICAL, f"Service {service_id} could not be found on node {node}"
     )
 
 
 def missing_node(node: str) -> ProbeResult:
-    """The state of an alias of a node that is not there. Consul has it passing."""
+    """Return the critical result for an alias of a missing node. Consul reports passing."""
     return ProbeResult(HealthStatus.CRITICAL, f"Node {node} could not be found")
 
 
 def followed_services(alias: Alias, aliases_of: Callable[[str], Iterable[Alias]]) -> list[str]:
-    """The services of this node whose own checks count for an alias, the node itself as the last.
+    """Return the IDs of the local services that `alias` depends on, with "" for the node.
 
-    `aliases_of` gives a service's checks that are aliases on this node. Each service is followed
-    once, so a ring of aliases ends.
+    `aliases_of` returns a service's alias checks that have local targets. These are followed
+    transitively. Each service is visited once, so cycles terminate.
     """
     found = dict.fromkeys((alias.service_id, ""))
     pending = list(found)
@@ -65,26 +66,28 @@ def followed_services(alias: Alias, aliases_of: Callable[[str], Iterable[Alias]]
 
 
 class NotKnownYetError(Exception):
-    """What is asked about may exist, and nobody can say now."""
+    """The state of another node is not available yet, so an alias cannot be evaluated."""
 
 
 class OtherNodes(Protocol):
-    """What is known of other nodes."""
+    """A source of other nodes' health checks, used to evaluate alias checks."""
 
     @property
     def own_name(self) -> str:
         """The name of this node."""
 
     def checks(self, node: str, service_id: str) -> list[CheckRecord] | None:
-        """The checks of a node, and of one of its services unless the id is empty.
+        """Return a node's own checks, plus those of `service_id` unless it is empty.
+
+        Return None if the node does not exist.
 
         Raises:
-            KeyError: The node has no such service. None: there is no such node.
-            NotKnownYetError: Whoever watches the node is called when it is known.
+            KeyError: The node has no such service.
+            NotKnownYetError: No data is available yet. Watchers are notified when it is.
         """
 
     def watch(self, node: str, on_change: Callable[[], None]) -> Callable[[], None]:
-        """Call `on_change` once, when the node or its checks change; returns how to forget it."""
+        """Call `on_change` once when the node or its checks change. Return a cancel function."""
 
 
 class LocalChecks(Protocol):
@@ -104,9 +107,9 @@ class LocalChecks(Protocol):
 
 
 class AliasFollower:
-    """Sets the state of every alias whenever what it follows has changed.
+    """Updates alias checks when their targets change.
 
-    Changes are gathered for one turn of the event loop, and looked at together.
+    Changes are batched for one event loop iteration.
     """
 
     def __init__(self, local: LocalChecks, runner: CheckRunner, nodes: OtherNodes) -> None:
@@ -114,9 +117,9 @@ class AliasFollower:
         self._loop = asyncio.get_running_loop()
         self._aliases: dict[str, Alias] = {}
         self._followed: dict[str, list[str]] = {}
-        """Services of this node by the alias that follows them; emptied when that may change."""
+        """Cache of the local service IDs that each alias check depends on, by check ID."""
         self._watches: dict[str, Callable[[], None]] = {}
-        """How to stop watching other nodes, by alias."""
+        """Functions that cancel the watches on other nodes, by alias check ID."""
         self._stale: dict[str, None] = {}
         self._is_due = False
 
@@ -128,18 +131,18 @@ class AliasFollower:
         self._aliases.clear()
 
     def follow_by(self, nodes: OtherNodes) -> None:
-        """Know other nodes by these from now on."""
+        """Use `nodes` as the source of other nodes' checks, and re-evaluate all aliases."""
         self._nodes = nodes
         self._refresh(self._aliases)
 
     # -- local changes ---------------------------------------------------------------------
 
     def services_changed(self) -> None:
-        """A service came, changed or went."""
+        """Re-evaluate all aliases after a local service was added, changed or removed."""
         self._refresh(self._aliases)
 
     def check_put(self, definition: CheckDefinition) -> None:
-        """A check came, or was replaced."""
+        """Update the tracked aliases after a local check was added or replaced."""
         if self._aliases.pop(definition.id, None) is not None:
             self._stop_watching(definition.id)
             self._followed.clear()
@@ -149,7 +152,7 @@ class AliasFollower:
             self._refresh(self._aliases)
 
     def check_dropped(self, check_id: str, service_id: str) -> None:
-        """A check is gone."""
+        """Re-evaluate the affected aliases after a local check was removed."""
         if self._aliases.pop(check_id, None) is not None:
             self._stop_watching(check_id)
             self._followed.clear()
@@ -158,7 +161,7 @@ class AliasFollower:
             self._followers_refresh(service_id)
 
     def check_changed(self, definition: CheckDefinition) -> None:
-        """The state of a check has changed."""
+        """Re-evaluate the aliases that depend on a local check whose state changed."""
         if definition.id not in self._aliases:
             self._followers_refresh(definition.service_id)
 
@@ -211,7 +214,7 @@ class AliasFollower:
                 try:
                     result = self._remote_result(alias)
                 except NotKnownYetError:
-                    continue  # the last state counts
+                    continue  # Keep the previous state.
             self._runner.carry_out(
                 self._local.table.follow(
                     alias_id, result.status, result.output, now=self._loop.time()
@@ -243,13 +246,12 @@ class AliasFollower:
 
 
 class CatalogNodes:
-    """`OtherNodes` from the catalog view."""
+    """An `OtherNodes` implementation that reads the local catalog view."""
 
     def __init__(self, view: CatalogView, readiness: Readiness, *, own_name: str) -> None:
         self._view, self._readiness, self.own_name = view, readiness, own_name
 
     def checks(self, node: str, service_id: str) -> list[CheckRecord] | None:
-        """As `OtherNodes.checks`."""
         if not self._readiness.is_ready:
             raise NotKnownYetError
         row = self._view.node(node)
@@ -261,7 +263,6 @@ class CatalogNodes:
         return [check.record for check in rows]
 
     def watch(self, node: str, on_change: Callable[[], None]) -> Callable[[], None]:
-        """As `OtherNodes.watch`."""
         if not self._readiness.is_ready:
             return self._readiness.when_ready(on_change)
         watch = self._view.watch((node_topic(node), node_checks_topic(node)), on_change)

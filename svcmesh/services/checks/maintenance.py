@@ -13,14 +13,14 @@ _NO_REASON: Final = (
 
 
 def maintenance_id(service_id: str) -> str:
-    """The id of the check for a service, or for the node if the id is empty."""
+    """Return the ID of a service's maintenance check, or of the node's if the ID is empty."""
     return SERVICE_MAINTENANCE_PREFIX + service_id if service_id else NODE_MAINTENANCE
 
 
 def maintenance_check(service_id: str, reason: str, *, ends_utc: float = 0.0) -> CheckDefinition:
-    """The check that puts a service, or the node if the id is empty, into maintenance.
+    """Return the check that puts a service, or the node for "", into maintenance mode.
 
-    `ends_utc`: until then; 0: until somebody ends it.
+    `ends_utc` is the Unix time at which maintenance expires. 0 means that it never does.
     """
     what = "service" if service_id else "node"
     notes = reason or _NO_REASON.format(what)

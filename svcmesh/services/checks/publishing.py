@@ -1,4 +1,4 @@
-"""What the catalog and the log get of a check."""
+"""Converts the state of a health check into a catalog record or a log line."""
 
 import logging
 from typing import Final
@@ -13,21 +13,21 @@ from svcmesh.services.definitions.services import ServiceDefinition
 logger = logging.getLogger("agent.checks")
 
 PUBLISHED_OUTPUT_CHARS_MAX: Final = 8192
-"""Of a check's output, whatever the limits on it: every agent holds what is published."""
+"""Hard limit on published check output, regardless of settings, since every agent stores it."""
 
 LOGGED_OUTPUT_CHARS_MAX: Final = 200
-"""Of the first line of a check's output, when its status has changed."""
+"""Limit on the first line of output that is logged when a check's status changes."""
 
 
 def check_record(
     check: CheckDefinition, service: ServiceDefinition | None, status: HealthStatus, output: str
 ) -> CheckRecord:
-    """A check in the catalog, with name and tags of its service."""
+    """Build a check's catalog record, including the name and tags of its service."""
     return CheckRecord(
         id=check.id,
         name=check.name,
         status=status,
-        # Other agents read no record with a text that is no UTF-8, and would keep the last one.
+        # Other agents reject a record with invalid UTF-8, and would keep the previous version.
         output=valid_utf8(redact_text(output)[:PUBLISHED_OUTPUT_CHARS_MAX]),
         notes=check.notes,
         service_id=check.service_id,
@@ -40,7 +40,6 @@ def check_record(
 
 
 def log_turn(state: CheckState) -> None:
-    """Log the new status of a check."""
     level = logging.INFO if state.status is HealthStatus.PASSING else logging.WARNING
     first_line = redact_text(state.output).strip().partition("\n")[0][:LOGGED_OUTPUT_CHARS_MAX]
     logger.log(level, "check %s is now %s: %s", state.definition.id, state.status.value, first_line)

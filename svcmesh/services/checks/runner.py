@@ -1,4 +1,4 @@
-"""The asyncio shell around a `CheckTable`: its clock, its timer, and the probes that it starts."""
+"""The asyncio driver for `CheckTable`: supplies its clock and timer, and runs its probes."""
 
 import asyncio
 import logging
@@ -33,13 +33,13 @@ PROBES_MAX: Final = 4096
 
 
 def most_probes() -> int:
-    """How many probes may run at the same time: an eighth of the process's file descriptors."""
+    """Return the limit on concurrent probes: 1/8 of the open file limit, from 16 to 4096."""
     descriptors, _ = resource.getrlimit(resource.RLIMIT_NOFILE)
     return max(16, min(PROBES_MAX, descriptors // 8))
 
 
 class CheckRunner:
-    """Runs what the table starts; `on_fact` gets all its other effects."""
+    """Starts and cancels probes for a `CheckTable`, and passes other effects to `on_fact`."""
 
     def __init__(
         self, table: CheckTable, *, on_fact: Callable[[Fact], None], docker_socket: str = ""
@@ -54,14 +54,14 @@ class CheckRunner:
         self._monitor = LoopMonitor(self._on_stall)
 
     async def close(self) -> None:
-        """End all probes."""
+        """Cancel all probes and timers."""
         self._alarm.end()
         self._monitor.close()
         await end_all(self._tasks.values())
         self._dialer.close()
 
     def carry_out(self, effects: Iterable[CheckEffect]) -> None:
-        """Do what the table asks for, and re-arm its timer."""
+        """Apply the effects that the check table returned, and re-arm its timer."""
         for effect in effects:
             match effect:
                 case StartProbe():
@@ -97,8 +97,8 @@ class CheckRunner:
         try:
             result = await self._probe(start)
         except Exception:
-            # The last line of defence: a probe that fails by our fault must not end the check.
-            logger.exception("check %s: the probe has failed", start.check_id)
+            # A bug in a probe must not stop the check from being scheduled again.
+            logger.exception("check %s: internal error in the probe", start.check_id)
             result = ProbeResult(HealthStatus.CRITICAL, "Internal error")
         self._tasks.pop(start.run, None)
         self.carry_out(
@@ -109,7 +109,7 @@ class CheckRunner:
 async def run_probe(
     definition: CheckDefinition, dialer: Dialer, *, output_bytes_max: int
 ) -> ProbeResult:
-    """Run a probe to its end; a failure to reach what it probes is a critical result."""
+    """Run a check's probe once. A timeout or `ProbeError` becomes a critical result."""
     probe, timeout_s = definition.probe, definition.timeout_s
     assert probe is not None
     try:

@@ -1,20 +1,20 @@
-"""The checks of one agent: their states, and when which of them is run. No I/O.
+"""State machine for the status and scheduling of an agent's health checks. No I/O.
 
-| input                      | does                                                            |
-|----------------------------|-----------------------------------------------------------------|
-| `put`, `remove`            | add, replace or drop a check                                    |
-| `handle_timer`             | start probes that are due, expire TTLs, publish late output     |
-| `handle_result`            | take the result of a probe, by the check's thresholds           |
-| `report`, `follow`         | take the state of a TTL check; of an alias                      |
+| input              | action                                                    |
+|--------------------|-----------------------------------------------------------|
+| `put`, `remove`    | add, replace or remove a check                            |
+| `handle_timer`     | start due probes, expire TTLs, publish deferred output    |
+| `handle_result`    | apply a probe's result, subject to the check's thresholds |
+| `report`, `follow` | set the state of a TTL check or of an alias check         |
 
-What comes out are the effects below. The shell runs probes, publishes records, and re-arms one
-timer at `next_deadline_at`. One call handles no more than `BATCH` deadlines, so that a late one
-does not stall the loop; `next_deadline_at` is in the past then.
+Inputs return the effects defined below. The driver runs probes, publishes records, and re-arms one
+timer at `next_deadline_at`. A call handles at most `BATCH` deadlines so that a backlog does not
+stall the event loop. In that case `next_deadline_at` stays in the past.
 
-Probes keep a fixed rate: a run is due one interval after the last one was due, however late that
-one came. A run that has not ended when the next is due delays it; two runs of one check never
-overlap. Each check has a phase of its own, so runs are spread over the interval from the start.
-Critical checks have their first run as soon as there is room: nobody finds their service before.
+Probes run at a fixed rate: a run is due one interval after the previous run was due, even if that
+run started late. Runs of one check never overlap, so an unfinished run delays the next. Each check
+has a random phase, which spreads runs over the interval. A critical check gets its first run as
+soon as a slot is free, because its service is not discoverable until then.
 """
 
 import heapq
@@ -32,41 +32,47 @@ from svcmesh.services.definitions.checks import OUTPUT_BYTES_MAX, CheckDefinitio
 from svcmesh.services.probes.kind import ProbeResult
 
 FIRST_AT_ONCE: Final = 4
-"""First runs of critical checks at the same time: all may be for one small server."""
+"""Limit on concurrent early first runs, which may all target the same small server."""
 
 FIRST_S_MIN: Final = 0.01
 FIRST_S_MAX: Final = 3.0
-"""So long each of them keeps others from their turn. So at most 400 are begun in a second, and a
-new service does not wait for all that are dead."""
+"""Bounds on how long a first run holds its slot.
+
+The minimum limits the rate to 400 per second. The maximum keeps unresponsive targets from blocking
+a new service.
+"""
 
 BATCH: Final = 8
-"""Probes started and deadlines handled in one call; opening a connection takes some 0.2 ms."""
+"""Limit on probes started and deadlines handled per call. Connecting takes about 0.2 ms."""
 
 SLOW_S: Final = 1.0
-"""A check whose probe takes longer waits in a queue of its own."""
+"""A check whose last probe took longer than this waits in a separate queue."""
 
 LATE_S: Final = 1.0
-"""A probe that starts so much later than it was due counts as late."""
+"""A probe is late if it starts more than this long after it was due."""
 
 SPREAD_S_MAX: Final = 60.0
-"""New checks, and those that were missed, are spread over their interval, but no longer."""
+"""New and missed runs are spread over the check's interval, capped at this duration."""
 
 
 class CheckConfig(Struct, frozen=True):
-    """What the agent's settings say about all checks."""
+    """Agent settings that apply to all health checks."""
 
     output_bytes_max: int = OUTPUT_BYTES_MAX
     discards_output: bool = False
-    """Keep no output of any check."""
+    """Whether to discard the output of all checks."""
     update_interval_s: float = 300.0
-    """How often output alone, without a change of status, is published; 0: at once."""
+    """How often changed output is published if the status is unchanged. 0: immediately."""
     probes_max: int = 1024
-    """Probes that run at the same time; more of them wait, and start late. Slow ones, whose last
-    run took over `SLOW_S`, get half of them at most: dead targets do not delay the others."""
+    """Limit on concurrent probes; the rest wait.
+
+    Checks whose last run took over `SLOW_S` get at most half of the slots, so that unresponsive
+    targets do not delay the others.
+    """
 
 
 class StartProbe(Struct, frozen=True):
-    """Run this now, and hand the result in with its number."""
+    """Effect: run a check's probe now, and pass `run` and the result to `handle_result`."""
 
     check_id: str
     run: int
@@ -75,21 +81,21 @@ class StartProbe(Struct, frozen=True):
 
 
 class CancelProbe(Struct, frozen=True):
-    """End this run, if it has not ended: nobody waits for its result."""
+    """Effect: cancel a probe run whose result is no longer needed."""
 
     run: int
 
 
 class CheckChanged(Struct, frozen=True):
-    """The state of a check has changed, or output is due: publish it."""
+    """Effect: publish a check, because it was added or its status or output changed."""
 
     check_id: str
     has_turned: bool = False
-    """Whether this is news: another status, but not that a new check passes."""
+    """Whether the status changed. False if a new check's first result is passing."""
 
 
 class ServiceExpired(Struct, frozen=True):
-    """A check of a service was critical for too long: deregister the service."""
+    """Effect: deregister a service because one of its checks was critical for too long."""
 
     service_id: str
     check_id: str
@@ -99,24 +105,24 @@ CheckEffect = StartProbe | CancelProbe | CheckChanged | ServiceExpired
 
 
 class CheckState(Struct, frozen=True):
-    """A check as the API shows it."""
+    """A read-only snapshot of a health check's definition, status and output."""
 
     definition: CheckDefinition
     status: HealthStatus
     output: str
     since: float
-    """Monotonic instant of the last change of status."""
+    """Monotonic time of the last status change."""
     checked_at: float | None
-    """Monotonic instant of the last result or report."""
+    """Monotonic time of the last result or TTL update. None if there has been none."""
     last_result: HealthStatus | None = None
     """The outcome of the latest probe, before thresholds apply; None until a probe has finished."""
 
 
 class _Check(Struct, eq=False):
-    """One check. Its deadlines are infinite while they do not apply.
+    """The mutable state of one check. Deadlines that do not apply are infinite.
 
-    Invariant: `run` is the number of the probe that is on its way or waits for its turn, 0 without
-    one; `run_at` is infinite then.
+    Invariant: `run` is the number of the running or queued probe, or 0 if there is none. While
+    `run` is not 0, `run_at` is infinite.
     """
 
     definition: CheckDefinition
@@ -129,7 +135,7 @@ class _Check(Struct, eq=False):
     failures: int = 0
     run: int = 0
     last_report: str = ""
-    """Output of the last report of a TTL check."""
+    """Output of a TTL check's last update."""
     run_at: float = inf
     expire_at: float = inf
     publish_at: float = inf
@@ -137,29 +143,29 @@ class _Check(Struct, eq=False):
     due_at: float = inf
     """When the current run was due."""
     next_at: float = inf
-    """When the next run is due by the check's rate. The first one may be earlier."""
+    """When the next fixed-rate run is due. The first run may be earlier."""
     is_untried: bool = False
     """Whether there has been no result since it was scheduled."""
     was_put_off: bool = False
-    """Whether the run that is due was due before, while this process stood still."""
+    """Whether the pending run was already postponed because this process was paused."""
     was_given_time: bool = False
-    """Whether its deadlines were put off since its last result, while this process stood still."""
+    """Whether a process pause has extended the deadlines since the last result."""
     started_at: float = 0.0
     """When the current run was started."""
     is_slow: bool = False
     is_new: bool = True
-    """Whether it has had no result yet, nor a report."""
+    """Whether the check has had no result or TTL update yet."""
     heap_at: float = inf
-    """The earliest entry of the table's heap for this check."""
+    """The time of this check's earliest entry in the table's heap."""
 
     @property
     def deadline_at(self) -> float:
-        """When something is to be done about the check."""
+        """The earliest of the check's deadlines."""
         return min(self.run_at, self.expire_at, self.publish_at, self.deregister_at)
 
 
 class CheckTable:
-    """All checks of one agent by id. `rng` spreads runs and publications, and nothing else."""
+    """The state and schedule of an agent's checks, by ID. `rng` is used only for jitter."""
 
     def __init__(self, config: CheckConfig, *, rng: Random) -> None:
         self._config, self._rng = config, rng
@@ -168,18 +174,18 @@ class CheckTable:
         self._entries = 0
         self._runs = 0
         self._running: dict[int, bool] = {}
-        """Numbers of the runs that have been started, and whether each is of a slow check."""
+        """Maps the number of each running probe to whether its check is slow."""
         self._slow_running = 0
         self._waiting: deque[tuple[str, int]] = deque()
         self._slow_waiting: deque[tuple[str, int]] = deque()
         self._untried: deque[str] = deque()
-        """Checks that wait for their first run, before it is due."""
+        """IDs of the checks that are waiting for an early first run."""
         self._first: dict[int, float] = {}
-        """Their runs that keep others waiting, and until when."""
+        """Maps each first run that holds a slot to the time at which it releases the slot."""
         self._effects: list[CheckEffect] = []
         self.probes_started = 0
         self.probes_late = 0
-        """Those that started more than `LATE_S` after they were due."""
+        """The number of probes that started more than `LATE_S` after they were due."""
 
     # -- reading ----------------------------------------------------------------------------
 
@@ -204,12 +210,12 @@ class CheckTable:
         )
 
     def count(self, source: type) -> int:
-        """How many checks have this kind of source."""
+        """Return the number of checks whose source has the given type, such as `Ttl`."""
         return sum(isinstance(check.definition.source, source) for check in self._checks.values())
 
     @property
     def next_deadline_at(self) -> float:
-        """When `handle_timer` is due; infinite when there is nothing to wait for."""
+        """When to call `handle_timer` next. Infinite if nothing is scheduled."""
         if self._next_queue() is not None:
             return -inf
         at = self._heap[0][0] if self._heap else inf
@@ -220,14 +226,14 @@ class CheckTable:
 
     @property
     def counters(self) -> Mapping[str, int]:
-        """Totals since the start, and what is going on."""
+        """The totals of started and late probes, and the number running now."""
         return {
             "probes_started": self.probes_started,
             "probes_late": self.probes_late,
             "probes_running": len(self._running),
         }
 
-    # -- checks come and go -----------------------------------------------------------------
+    # -- adding and removing ----------------------------------------------------------------
 
     def put(
         self,
@@ -238,8 +244,9 @@ class CheckTable:
     ) -> list[CheckEffect]:
         """Add or replace a check.
 
-        A check that was there keeps its state, and its schedule unless that changes; a new one
-        starts with `state`, or else as its definition says. A TTL begins anew in any case.
+        An existing check keeps its state, and also its schedule unless the source, interval or
+        timeout changed. A new check starts with `state`, or else with the status in its definition.
+        A TTL always restarts.
         """
         old = self._checks.get(definition.id)
         check = _Check(definition, definition.status, now)
@@ -259,16 +266,16 @@ class CheckTable:
         self._arm(check)
         self._effects.append(CheckChanged(definition.id))
         if old is not None and old.run != check.run:
-            # A run of another definition says nothing about this one.
+            # The result of a run of the old definition does not apply to the new one.
             self._cancel_run(old)
         return self._taken()
 
     def hurry(self, check_id: str) -> None:
-        """Let a new check run as soon as there is room: its state may not hold any more."""
+        """Queue a newly added check for an early first run, as its saved state may be stale."""
         self._untried.append(check_id)
 
     def remove(self, check_id: str) -> list[CheckEffect]:
-        """Drop a check; one that is not there is fine."""
+        """Remove a check and cancel its probe. Do nothing if it does not exist."""
         check = self._checks.pop(check_id, None)
         if check is not None:
             self._cancel_run(check)
@@ -288,10 +295,10 @@ class CheckTable:
         if check.status is HealthStatus.CRITICAL:
             self._untried.append(definition.id)
 
-    # -- what happens -----------------------------------------------------------------------
+    # -- inputs ----- -----------------------------------------------------------------------
 
     def handle_timer(self, *, now: float) -> list[CheckEffect]:
-        """Advance to `now`. An early call does nothing."""
+        """Process the deadlines that are due at `now`, and start waiting probes."""
         for _ in range(BATCH):
             if not self._heap or self._heap[0][0] > now:
                 break
@@ -322,13 +329,13 @@ class CheckTable:
     def handle_result(
         self, check_id: str, run: int, result: ProbeResult, *, now: float
     ) -> list[CheckEffect]:
-        """Take the result of a probe; one of a check that is gone or changed has no effect."""
+        """Apply a probe's result. It is ignored if the check was removed or rescheduled."""
         self._end_run(run)
         check = self._checks.get(check_id)
         if check is not None and check.run == run:
             check.run, check.is_untried = 0, False
             check.is_slow = now - check.started_at > SLOW_S
-            # More than an interval late: what was missed is not made up for.
+            # If the check is more than an interval behind, skip the missed runs.
             is_late = check.next_at <= now - check.definition.interval_s
             check.run_at = now if is_late else check.next_at
             check.checked_at, check.last_result = now, result.status
@@ -341,10 +348,10 @@ class CheckTable:
     def report(
         self, check_id: str, status: HealthStatus, output: str, *, now: float
     ) -> list[CheckEffect]:
-        """Take what a service says of its TTL check, which lives on for its TTL.
+        """Update a TTL check's status and output, and restart its TTL.
 
         Raises:
-            KeyError: There is no such check, or it has no TTL.
+            KeyError: The check does not exist or is not a TTL check.
         """
         check = self._checks[check_id]
         if not isinstance(check.definition.source, Ttl):
@@ -359,7 +366,7 @@ class CheckTable:
     def follow(
         self, check_id: str, status: HealthStatus, output: str, *, now: float
     ) -> list[CheckEffect]:
-        """Set the state of an alias, as what it follows has it."""
+        """Set an alias check's status and output to those computed from its target."""
         check = self._checks[check_id]
         check.checked_at = now
         self._set(check, status, output, now)
@@ -380,12 +387,12 @@ class CheckTable:
             check.publish_at = inf
             self._effects.append(CheckChanged(check.definition.id))
         if check.deregister_at <= now:
-            # Again after the same time, if the disk refuses now.
+            # Retry after the same delay, in case the deregistration cannot be persisted.
             check.deregister_at = now + check.definition.deregister_after_s
             self._effects.append(ServiceExpired(check.definition.service_id, check.definition.id))
         late_s = now - check.run_at
         if late_s > LATE_S and not check.was_put_off:
-            # This process stood still. What all checks have missed is not to come in one burst.
+            # This process was paused. Spread the missed runs to avoid a burst.
             check.was_put_off = True
             check.run_at = now + self._rng.uniform(
                 0, min(check.definition.interval_s, SPREAD_S_MAX)
@@ -395,7 +402,10 @@ class CheckTable:
             self._queue(check, check.run_at)
 
     def _give_time(self, check: _Check, now: float) -> None:
-        """This process stood still, and perhaps its whole host: nobody could report, or recover."""
+        """Restart the TTL and deregistration deadlines after this process was paused.
+
+        The whole host may have been paused, so the service had no chance to report or recover.
+        """
         check.was_given_time = True
         if isinstance(check.definition.source, Ttl) and check.expire_at < inf:
             check.expire_at = now + check.definition.source.ttl_s
@@ -412,7 +422,7 @@ class CheckTable:
         queue.append((check.definition.id, check.run))
 
     def _queue_untried(self, now: float) -> None:
-        """Let them have their turn, as far as there is room."""
+        """Queue early first runs while slots are free."""
         if self._first:
             self._first = {run: until for run, until in self._first.items() if until > now}
         while self._untried and len(self._first) < FIRST_AT_ONCE:
@@ -422,7 +432,6 @@ class CheckTable:
                 self._first[check.run] = now + FIRST_S_MAX
 
     def _judge(self, check: _Check, result: ProbeResult, now: float) -> None:
-        """Apply the thresholds of the check."""
         definition, status = check.definition, result.status
         if status is not HealthStatus.CRITICAL:
             check.successes, check.failures = check.successes + 1, 0
@@ -449,7 +458,7 @@ class CheckTable:
             self._effects.append(CheckChanged(check_id, has_turned=is_news))
         elif output != check.output:
             check.output = output
-            # Why a new check fails is what others ask for first.
+            # Publish a new check's first failure immediately, so that operators see the reason.
             is_first_failure = check.is_new and status is not HealthStatus.PASSING
             wait_s = 0.0 if is_first_failure else self._config.update_interval_s
             if wait_s <= 0:
@@ -463,13 +472,12 @@ class CheckTable:
         is_watched = definition.deregister_after_s > 0 and definition.service_id
         if is_watched and check.status is HealthStatus.CRITICAL:
             check.deregister_at = check.since + definition.deregister_after_s
-            # A definition that comes late to a critical check counts from now.
+            # The check may have been critical for longer than its new definition allows.
             check.deregister_at = max(check.deregister_at, now)
         else:
             check.deregister_at = inf
 
     def _taken(self) -> list[CheckEffect]:
-        """The effects of an input, which are then forgotten."""
         effects, self._effects = self._effects, []
         return effects
 
@@ -494,7 +502,7 @@ class CheckTable:
             )
 
     def _next_queue(self) -> deque[tuple[str, int]] | None:
-        """Whose turn it is to start a probe; None when nobody waits who may."""
+        """Return the queue to start the next probe from, or None if no probe can start."""
         probes_max = self._config.probes_max
         if len(self._running) >= probes_max:
             return None
@@ -505,7 +513,7 @@ class CheckTable:
         return None
 
     def _end_run(self, run: int) -> bool:
-        """Let another probe take the place of a run; False if it had none."""
+        """Release a run's concurrency slot. Return False if it was not running."""
         is_slow = self._running.pop(run, None)
         if run in self._first:
             self._first[run] -= FIRST_S_MAX - FIRST_S_MIN
@@ -517,7 +525,7 @@ class CheckTable:
             self._effects.append(CancelProbe(check.run))
 
     def _arm(self, check: _Check) -> None:
-        """Let the heap have an entry at the check's deadline, or earlier."""
+        """Ensure that the heap has an entry at or before the check's next deadline."""
         at = check.deadline_at
         if at < check.heap_at:
             check.heap_at = at
@@ -533,7 +541,7 @@ class CheckTable:
 
 
 def shorten(output: str, bytes_max: int) -> str:
-    """Cut an output to so many bytes; it says so itself then."""
+    """Truncate `output` to `bytes_max` bytes, and append a notice if it was truncated."""
     if len(output) <= bytes_max // 4:
         return output
     raw = valid_utf8(output).encode()

@@ -1,1 +1,1 @@
-"""What a service, a check and a registration are, and how they are read."""
+"""Types and parsers for service, check, watch and configuration entry definitions."""

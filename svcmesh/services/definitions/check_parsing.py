@@ -1,7 +1,7 @@
-"""Check definitions, in every shape that Consul accepts them, and as JSON that is read again.
+"""Parses health check definitions in every form that Consul accepts, and serializes them.
 
-A check stands alone (`check` in a file, `/v1/agent/check/register`) or inside its service; a few
-names differ between files and requests, as they do in Consul.
+A check is either standalone (`check` in a file, `/v1/agent/check/register`) or embedded in its
+service. As in Consul, a few field names differ between files and requests.
 """
 
 from typing import Final
@@ -24,8 +24,11 @@ from svcmesh.services.definitions.checks import (
 from svcmesh.services.probes.kinds import probe_to_json, read_probes
 
 CHECKS_MAX: Final = 256
-"""Of one service or registration. Differs from Consul, which has no bound: each takes a fraction of
-a millisecond, and a body of 512 KiB has room for enough of them to stop the agent for seconds."""
+"""Limit on checks per service or registration.
+
+Consul has none, but each check takes a fraction of a millisecond, and a 512 KiB body holds enough
+to block the agent for seconds.
+"""
 
 NOT_BUILT: Final = {
     "checks of operating system services": ("OSService",),
@@ -35,21 +38,24 @@ NOT_BUILT: Final = {
     "namespaces": ("Namespace",),
     "admin partitions": ("Partition",),
 }
-"""Fields of Consul's that must be empty, by the feature that they belong to."""
+"""Consul fields that must be empty, by the unsupported feature that they belong to."""
 
 
 DURATIONS: Final = ("Interval", "Timeout", "TTL", "DeregisterCriticalServiceAfter")
 _DURATION_S_MIN: Final = 1e-3
-"""Of all of them. Differs from Consul, which takes `"TTL": 60` in a request for 60 nanoseconds:
-nobody means them, and the check would be critical for good."""
+"""Minimum for all durations.
+
+Differs from Consul, which reads `"TTL": 60` in a request as 60 nanoseconds. That is never intended,
+and would leave the check permanently critical.
+"""
 _STATUSES: Final = frozenset(HealthStatus)
 
 
 def parse_check_definition(obj: object, *, where: str, strict: bool) -> CheckDefinition:
-    """Read a decoded JSON value as a check that stands alone; see `DecodeOptions` for the arguments.
+    """Parse a standalone check from decoded JSON. See `DecodeOptions` for `where` and `strict`.
 
     Raises:
-        FieldError: It is none, or asks for what is not built.
+        FieldError: The definition is invalid or uses an unsupported feature.
     """
     fields = JsonFields(obj, DecodeOptions(where, takes_snake_case=True, is_strict=strict))
     check_id, name = fields.string("ID"), fields.string("Name")
@@ -65,15 +71,15 @@ def parse_check_definition(obj: object, *, where: str, strict: bool) -> CheckDef
 def parse_service_check(
     fields: JsonFields, service: ServiceRecord, *, default_id: str
 ) -> CheckDefinition:
-    """Read a check out of its service's definition.
+    """Parse a check that is embedded in the definition of `service`.
 
     Raises:
-        FieldError: It is none, or asks for what is not built.
+        FieldError: The definition is invalid or uses an unsupported feature.
     """
     check_id = fields.string("CheckID")
     if fields.form.where:
         check_id = fields.string("ID") or check_id
-    fields.string("ServiceID")  # It is this service's.
+    fields.string("ServiceID")  # Ignored: the check belongs to the enclosing service.
     return _definition(
         fields,
         check_id=check_id or default_id,
@@ -86,7 +92,7 @@ def parse_service_check(
 def check_to_json(
     definition: CheckDefinition, *, inside_service: bool = False
 ) -> dict[str, object]:
-    """The definition as a JSON object that is read again, as a body, with nothing that is empty."""
+    """Serialize a check in the form of a registration request, omitting empty fields."""
     durations = {
         "Interval": definition.interval_s,
         "Timeout": definition.timeout_s,
@@ -131,14 +137,14 @@ def _definition(
     other = fields.string("AliasService"), fields.string("AliasNode")
     alias = Alias(*other) if any(other) else None
     probes = read_probes(fields)
-    # As in Consul, it counted only for commands that were one text, and there are none any more.
+    # As in Consul, `Shell` is ignored. It applied only to the obsolete single-string commands.
     fields.string("Shell")
     runs_commands = bool(probes) and probes[0].RUNS_COMMANDS
     default_s = SCRIPT_TIMEOUT_S if runs_commands else PROBE_TIMEOUT_S
     definition = CheckDefinition(
         id=check_id,
         name=name,
-        # Of several probes the first counts, as in Consul.
+        # As in Consul, the first probe type takes precedence if several are given.
         source=probes[0] if probes else alias or Ttl(ttl_s),
         notes=fields.string("Notes"),
         service_id=service_id,
@@ -152,7 +158,7 @@ def _definition(
         output_bytes_max=fields.integer("OutputMaxSize"),
         token=token,
     )
-    # What Consul's own clients echo and nobody sets.
+    # Consul's clients echo these internal fields back.
     fields.skip("ProxyHTTP", "ProxyGRPC")
     fields.refuse(NOT_BUILT)
     fields.finish()
@@ -162,7 +168,7 @@ def _definition(
         raise fields.error(bad_status)
     for key, given_s in durations.items():
         if 0 < given_s < _DURATION_S_MIN:
-            text = f'{duration_string(given_s)} is no {key}: give a text such as "30s"'
+            text = f'{key} of {duration_string(given_s)} is too short: use a string such as "30s"'
             raise fields.error(f"Invalid check: {text}")
     if interval_s > 0 and ttl_s > 0:
         problem = "Interval and TTL cannot both be specified"
@@ -175,7 +181,7 @@ def _definition(
     elif isinstance(definition.source, Ttl) and ttl_s <= 0:
         problem = "TTL must be > 0 for TTL checks"
     elif any(valid_utf8(text) != text for text in (check_id, name, definition.notes)):
-        problem = "ID, Name and Notes must be text in UTF-8"
+        problem = "ID, Name and Notes must be valid UTF-8"
     elif definition.output_bytes_max < 0:
         problem = "MaxOutputMaxSize must be positive"
     else:

@@ -1,4 +1,4 @@
-"""What a health check is: how its state comes about, how often, and what its results mean."""
+"""Health check definitions: the source of the status, the schedule and the thresholds."""
 
 from typing import ClassVar, Final
 
@@ -9,26 +9,26 @@ from svcmesh.lib.golang.formats import format_duration
 from svcmesh.services.probes.kind import Probe
 
 INTERVAL_S_MIN: Final = 1.0
-"""As in Consul: a shorter interval is raised to it."""
+"""Shorter check intervals are raised to this value, as in Consul."""
 
 DEREGISTER_S_MIN: Final = 60.0
-"""As in Consul: a critical service is kept for at least so long."""
+"""Minimum for `DeregisterCriticalServiceAfter`, as in Consul."""
 
 OUTPUT_BYTES_MAX: Final = 4096
-"""Of a result's output, unless the agent or the check asks for less or more."""
+"""Default limit on the size of a check's output."""
 
 SCRIPTS_DISABLED: Final = (
     "Scripts are disabled on this agent; to enable, configure 'enable_script_checks' or "
     "'enable_local_script_checks' to true"
 )
-"""Why a configured check that runs a command is refused, in Consul's words."""
+"""Consul's error message for a configured script check when scripts are disabled."""
 
 PROBE_TIMEOUT_S: Final = 10.0
 SCRIPT_TIMEOUT_S: Final = 30.0
 
 
 class Ttl(Struct, frozen=True):
-    """The service reports; without a report for `ttl_s` it is critical."""
+    """A TTL check, which turns critical unless the service updates it within `ttl_s`."""
 
     TYPE: ClassVar = "ttl"
 
@@ -36,83 +36,83 @@ class Ttl(Struct, frozen=True):
 
 
 class Alias(Struct, frozen=True):
-    """As healthy as a service or node is."""
+    """An alias check, which mirrors the health of a service or node."""
 
     TYPE: ClassVar = "alias"
 
     service_id: str = ""
-    """Empty: the node's checks alone."""
+    """The target service. If empty, only the node's checks are mirrored."""
     node: str = ""
-    """Empty: this agent's node."""
+    """The target node. Empty means the local node."""
 
 
 class Maintenance(Struct, frozen=True):
-    """Critical for as long as it exists."""
+    """A maintenance mode check, which is critical for as long as it exists."""
 
     TYPE: ClassVar = "maintenance"
 
     ends_utc: float = 0.0
-    """When it is taken away by itself, by the wall clock; 0: it is not."""
+    """Unix time at which the check is removed automatically. 0 means never."""
 
 
 CheckSource = Probe | Ttl | Alias | Maintenance
-"""Where the state of a check comes from. A `Probe` is run by us, in intervals."""
+"""The source of a check's status. The agent runs a `Probe` periodically."""
 
 
 class CheckDefinition(Struct, frozen=True):
-    """One health check of this agent's node or of one of its services, valid."""
+    """A validated health check definition for the local node or one of its services."""
 
     id: str
     name: str
     source: CheckSource
     notes: str = ""
     service_id: str = ""
-    """Empty: a check of the node."""
+    """Empty for a node check."""
     status: HealthStatus = HealthStatus.CRITICAL
-    """Until the first result."""
+    """The initial status, used until the first result."""
     interval_s: float = 0.0
-    """Between the starts of two runs; at least `INTERVAL_S_MIN` for a `Probe`, else unused."""
+    """Time between the starts of two runs. At least `INTERVAL_S_MIN` for a `Probe`, else unused."""
     retry_s: float = 0.0
-    """Between the starts of two runs while it is critical; 0: `interval_s`."""
+    """The interval while the check is critical. 0 means `interval_s`."""
     timeout_s: float = 0.0
-    """Of one run of a `Probe`."""
+    """Timeout of one probe run."""
     success_before_passing: int = 0
-    """Results in a row, passing or warning, before the first of them counts; 0 and 1: at once."""
+    """Consecutive passing or warning results needed to take effect. 0 and 1 mean immediately."""
     failures_before_warning: int = 0
-    """Critical results in a row before the check warns; 0: as `failures_before_critical`."""
+    """Consecutive failures before the status is warning. 0 means `failures_before_critical`."""
     failures_before_critical: int = 0
-    """Critical results in a row before the check is critical; 0 and 1: at once."""
+    """Consecutive failures before the status is critical. 0 and 1 mean immediately."""
     deregister_after_s: float = 0.0
-    """A service that is critical for so long is deregistered; 0: never."""
+    """Deregister the service after the check has been critical for this long. 0 means never."""
     output_bytes_max: int = 0
-    """Of the output that is kept; 0: as the agent's setting says."""
+    """Limit on the stored output. 0 means the agent's limit."""
     token: str = ""
-    """A secret: who may write it in Consul's catalog."""
+    """Secret ID of the ACL token used to register the check in a Consul catalog."""
 
     @property
     def type(self) -> str:
-        """The name of the kind of check in the API."""
+        """The check type as the API reports it, such as "http" or "ttl"."""
         return self.source.TYPE
 
     @property
     def interval(self) -> str:
-        """How often it is run, or has to be heard of; empty: neither."""
+        """The probe interval or TTL as a duration string. Empty if the check has neither."""
         if isinstance(self.source, Ttl):
             return format_duration(self.source.ttl_s)
         return "" if self.probe is None else format_duration(self.interval_s)
 
     @property
     def timeout(self) -> str:
-        """How long one run may take; empty: it is not run."""
+        """The probe timeout as a duration string. Empty if the check has no probe."""
         return "" if self.probe is None else format_duration(self.timeout_s)
 
     @property
     def runs_commands(self) -> bool:
-        """Whether it has to be allowed, as it runs commands."""
+        """Whether the check runs a command, which requires script checks to be enabled."""
         return self.probe is not None and self.probe.RUNS_COMMANDS
 
     @property
     def probe(self) -> Probe | None:
-        """What we run in intervals; None: the state comes from elsewhere."""
+        """The probe that the agent runs, or None for TTL, alias and maintenance checks."""
         source = self.source
         return None if isinstance(source, Ttl | Alias | Maintenance) else source

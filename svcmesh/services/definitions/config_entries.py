@@ -1,4 +1,4 @@
-"""Config entries and intentions as users write them: over HTTP, in files, in Consul's snapshots."""
+"""Parses and validates config entries and intentions from HTTP, files and Consul snapshots."""
 
 from typing import Any, Final
 
@@ -22,7 +22,7 @@ NOT_BUILT: Final = (
 PROTOCOLS: Final = ("", "tcp", "http", "http2", "grpc")
 NAME_BYTES_MAX: Final = 255
 ALL: Final = "*"
-"""In place of a name: every service."""
+"""The wildcard that matches every service name."""
 ALLOW: Final = "allow"
 DENY: Final = "deny"
 
@@ -33,14 +33,14 @@ class EntryDefinition(Struct, frozen=True):
     kind: str
     name: str
     fields: dict[str, Any]
-    """As the API shows them."""
+    """The remaining fields, in the JSON form of the HTTP API."""
 
 
 def parse_entry(fields: JsonFields) -> EntryDefinition:
-    """Read an entry, as the API and `config_entries.bootstrap` have it.
+    """Parse a config entry from an API request or from `config_entries.bootstrap`.
 
     Raises:
-        FieldError, IntentionError: It is none, or asks for what is not built.
+        FieldError, IntentionError: The entry is invalid or uses an unsupported feature.
     """
     kind, name = fields.string("Kind").lower(), fields.string("Name")
     if problem := kind_problem(kind):
@@ -58,22 +58,22 @@ def parse_entry(fields: JsonFields) -> EntryDefinition:
     else:
         shown["Sources"] = _sources(fields)
     if not name:
-        raise FieldError("Bad request: Name: a config entry needs one")
+        raise FieldError("Bad request: Name: a config entry requires a name")
     if meta := fields.strings_map("Meta"):
         shown["Meta"] = meta
     fields.refuse(
         {
             "mesh gateways": ("MeshGateway",),
-            "paths without a certificate for a whole service": ("Expose",),
+            "exposed paths in config entries": ("Expose",),
             "transparent proxies": ("Mode", "TransparentProxy"),
-            "upstreams in settings": ("UpstreamConfig",),
-            "destinations outside": ("Destination", "ExternalSNI"),
-            "extensions of Envoy": ("EnvoyExtensions",),
-            "access logs of proxies": ("AccessLogs",),
-            "limits of connections": ("MaxInboundConnections", "RateLimits"),
-            "tokens in calls": ("JWT",),
-            "calls without certificates": ("MutualTLSMode",),
-            "balancing connections within a proxy": ("BalanceInboundConnections",),
+            "upstream defaults": ("UpstreamConfig",),
+            "external destinations": ("Destination", "ExternalSNI"),
+            "Envoy extensions": ("EnvoyExtensions",),
+            "proxy access logs": ("AccessLogs",),
+            "connection and rate limits": ("MaxInboundConnections", "RateLimits"),
+            "JWT requirements": ("JWT",),
+            "mutual TLS modes": ("MutualTLSMode",),
+            "inbound connection balancers": ("BalanceInboundConnections",),
         }
     )
     fields.skip("CreateIndex", "ModifyIndex", "Hash", "Status")
@@ -87,7 +87,9 @@ def _sources(fields: JsonFields) -> list[dict[str, Any]]:
         if one is None:
             continue
         if one.nested_list("Permissions"):
-            raise FieldError("Sources.Permissions: rules about paths and methods are not built")
+            raise FieldError(
+                "Sources.Permissions: L7 intentions (paths and methods) are not supported"
+            )
         source = {
             "Name": one.string("Name"),
             "Action": one.string("Action").lower(),
@@ -102,37 +104,31 @@ def _sources(fields: JsonFields) -> list[dict[str, Any]]:
         sources.append(source)
     names = [source["Name"].lower() for source in sources]
     if twice := next((name for name in names if names.count(name) > 1), None):
-        raise FieldError(f"Sources: {twice!r} is there twice")
+        raise FieldError(f"Sources: {twice!r} is listed more than once")
     return sources
 
 
 def refuse_tenants(fields: JsonFields, *names: str) -> None:
-    """Read fields that name a namespace or partition: there is one, called `default`.
-
-    Raises:
-        FieldError: One names another.
-    """
+    """Raise `FieldError` unless each namespace or partition field is empty or `default`."""
     for name in names:
         if (given := fields.string(name)) not in ("", "default"):
-            raise fields.error(f"{name}: there is only one, 'default', got {given!r:.60}")
+            raise fields.error(f"{name}: only 'default' is supported, got {given!r:.60}")
 
 
 def kind_problem(kind: str) -> str:
-    """Why there are no entries of a kind; empty: there are."""
+    """Return an error message if a config entry kind is unsupported or invalid, else ""."""
     if kind in KINDS:
         return ""
     if kind in NOT_BUILT:
         hint = ": for failover to another datacenter, use a prepared query as the upstream"
-        return f"config entries of kind {kind!r} are not built{hint if kind == RESOLVER else ''}"
+        return (
+            f"config entries of kind {kind!r} are not supported{hint if kind == RESOLVER else ''}"
+        )
     return f"invalid config entry kind: {kind!r}"
 
 
 def check_intention(source: str, destination: str, action: str, kind: str = "consul") -> None:
-    """Go on if an intention makes sense.
-
-    Raises:
-        IntentionError: With what is wrong.
-    """
+    """Raise `IntentionError` if an intention's names, action or source type are invalid."""
     if action not in (ALLOW, DENY):
         raise IntentionError(f"Action must be set to 'allow' or 'deny', got {action!r}")
     if kind != "consul":

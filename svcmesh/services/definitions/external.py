@@ -1,6 +1,6 @@
-"""Registrations of external nodes: the bodies of `/v1/catalog/register` and `.../deregister`.
+"""Parses `/v1/catalog/register` and `/v1/catalog/deregister` requests for external nodes.
 
-What they come to, given what is registered already, is the business of `services/external.py`.
+`services/external.py` turns the parsed requests into catalog changes.
 """
 
 from collections.abc import Mapping
@@ -29,25 +29,25 @@ _DEFINITION_TEXTS: Final = ("HTTP", "Method", "Body", "TCP", "GRPC", "AliasNode"
 
 
 class RegistrationError(SvcmeshError):
-    """A registration can be read and is refused; nothing has changed."""
+    """A catalog write was decoded but rejected. Nothing has changed."""
 
     http_status = 500
 
 
 class Registration(Struct, frozen=True):
-    """A node, with at most one service and any number of checks."""
+    """A catalog registration request: a node, at most one service, and any checks."""
 
     node: str
     node_record: NodeRecord
     keeps_node: bool = False
-    """Whether a node that is registered already stays as it is (`SkipNodeUpdate`)."""
+    """Whether to leave an existing node record unchanged (`SkipNodeUpdate`)."""
     datacenter: str = ""
     service: ServiceRecord | None = None
     checks: tuple[CheckRecord, ...] = ()
 
 
 class Deregistration(Struct, frozen=True):
-    """What to remove: a service, else a check, else the whole node."""
+    """A request to remove a service, or else a check, or the whole node if neither is set."""
 
     node: str
     datacenter: str = ""
@@ -56,11 +56,11 @@ class Deregistration(Struct, frozen=True):
 
 
 def parse_registration(body: object) -> Registration:
-    """Read the body of a registration.
+    """Parse the body of a `/v1/catalog/register` request.
 
     Raises:
-        FieldError: It cannot be decoded.
-        RegistrationError: It makes no sense.
+        FieldError: The body cannot be decoded.
+        RegistrationError: A value is missing or invalid.
     """
     fields = JsonFields(body)
     name, address = fields.string("Node"), fields.string("Address")
@@ -69,7 +69,7 @@ def parse_registration(body: object) -> Registration:
     given_empty = read_empty_maps(fields, meta="NodeMeta", tagged_addresses="TaggedAddresses")
     meta, tagged = fields.strings_map("NodeMeta"), fields.strings_map("TaggedAddresses")
     service_fields = fields.nested("Service")
-    # As in Consul: of two checks with one id the later one counts, and the single one is the last.
+    # As in Consul, the last check with a given ID wins, and `Check` comes after `Checks`.
     given_checks = [*fields.nested_list("Checks"), fields.nested("Check")]
     check_fields = [check for check in given_checks if check is not None]
     if len(check_fields) > CHECKS_MAX:
@@ -97,11 +97,11 @@ def parse_registration(body: object) -> Registration:
 
 
 def parse_deregistration(body: object) -> Deregistration:
-    """Read the body of a deregistration.
+    """Parse the body of a `/v1/catalog/deregister` request.
 
     Raises:
-        FieldError: It cannot be decoded.
-        RegistrationError: It makes no sense.
+        FieldError: The body cannot be decoded.
+        RegistrationError: The node name is missing.
     """
     fields = JsonFields(body)
     deregistration = Deregistration(
@@ -110,7 +110,7 @@ def parse_deregistration(body: object) -> Deregistration:
         service_id=fields.string("ServiceID"),
         check_id=fields.string("CheckID"),
     )
-    # An obsolete field that Go clients still send, and a token: the request's counts.
+    # Go clients still send the obsolete `Address`. The request's token is used, not `Token`.
     fields.skip("Address")
     fields.string("Token")
     fields.refuse(NOT_BUILT)
@@ -121,10 +121,10 @@ def parse_deregistration(body: object) -> Deregistration:
 
 
 def parse_service(fields: JsonFields) -> ServiceRecord:
-    """Read a service of a node.
+    """Parse the `Service` object of a catalog registration or transaction.
 
     Raises:
-        FieldError, RegistrationError: It is none.
+        FieldError, RegistrationError: The service is invalid.
     """
     fields.skip("CreateIndex", "ModifyIndex")
     given_empty = read_empty_maps(fields, meta="Meta")
@@ -132,7 +132,7 @@ def parse_service(fields: JsonFields) -> ServiceRecord:
         fields, name_as="Service", weight_absent=0, is_native=read_connect(fields)[0]
     )
     if record.weight_passing == 0:
-        # As in Consul: a passing instance always weighs something, or the whole is void.
+        # As in Consul, a passing weight of 0 resets both weights to their defaults.
         record = replace(record, weight_passing=1, weight_warning=1)
     if not record.name:
         raise RegistrationError("Must provide service name with ID")
@@ -142,11 +142,7 @@ def parse_service(fields: JsonFields) -> ServiceRecord:
 
 
 def check_service_meta(service: ServiceRecord, node: str) -> None:
-    """Refuse metadata that breaks Consul's limits.
-
-    Raises:
-        RegistrationError: It does.
-    """
+    """Raise `RegistrationError` if the service's metadata violates Consul's rules."""
     if (problem := check_metadata(service.meta)) is not None:
         text = (
             f"failed inserting service: Invalid Service Meta for node {node} and serviceID "
@@ -156,10 +152,12 @@ def check_service_meta(service: ServiceRecord, node: str) -> None:
 
 
 def parse_check(fields: JsonFields, node: str, *, finds_type: bool = True) -> CheckRecord:
-    """Read a check of a node; `finds_type`: a type that is not given is seen by the definition.
+    """Parse a check of a catalog registration or transaction.
+
+    With `infers_type`, a missing `Type` is inferred from the check's `Definition`.
 
     Raises:
-        FieldError, RegistrationError: It is none.
+        FieldError, RegistrationError: The check is invalid.
     """
     of_node, name = fields.string("Node"), fields.string("Name")
     definition = _definition(fields.raw("Definition"))
@@ -186,12 +184,15 @@ def parse_check(fields: JsonFields, node: str, *, finds_type: bool = True) -> Ch
 
 
 def read_empty_maps(fields: JsonFields, **keys: str) -> tuple[str, ...] | None:
-    """Which of these maps are there and empty, if any; asked before they are taken."""
+    """Return the names in `keys` whose JSON field is an empty object, or None if none is.
+
+    Call this before the fields are consumed.
+    """
     return tuple(name for name, key in keys.items() if fields.has_empty_object(key)) or None
 
 
 def _definition(given: object) -> dict[str, object]:
-    """How the check is to be run, without the empty fields, durations as Consul writes them."""
+    """Normalize a check's `Definition`: drop empty fields and format durations like Consul."""
     if given is None:
         return {}
     if isinstance(given, dict):
@@ -211,17 +212,17 @@ def _definition(given: object) -> dict[str, object]:
     if abs(ttl_ns) >= 2**63:
         raise fields.error("Definition.TTL: expected a duration that fits in 64-bit nanoseconds")
     definition["TTL"] = round(ttl_ns)
-    # What else is there goes without a word, as in Consul, here and nowhere else.
+    # As in Consul, unknown fields are silently ignored here, unlike everywhere else.
     return {key: value for key, value in definition.items() if not is_empty(value)}
 
 
 def _duration_s(fields: JsonFields, key: str) -> float:
-    """A duration under one of the two names that it has in Consul's own answers."""
+    """Read a duration from `key` or `<key>Duration`. Consul's responses use both names."""
     return fields.duration_s(key) or fields.duration_s(f"{key}Duration")
 
 
 def _check_type(definition: Mapping[str, object]) -> str:
-    """The kind of check that a definition makes, as Consul names it."""
+    """Infer Consul's check type from a check's `Definition`. Return "" if none applies."""
     is_timed = "Interval" in definition
     for key, name in (("GRPC", "grpc"), ("HTTP", "http")):
         if is_timed and key in definition:
@@ -238,10 +239,10 @@ def _check_type(definition: Mapping[str, object]) -> str:
 
 
 def parse_node_id(text: str) -> str:
-    """Read the UUID of a node, in lower case; it may be empty.
+    """Return a node ID as a lowercase UUID, or "" if `text` is empty.
 
     Raises:
-        RegistrationError: It is none.
+        RegistrationError: `text` is not a UUID.
     """
     if not text:
         return ""

@@ -1,6 +1,6 @@
-"""How a service takes part in the service mesh: by itself, as a proxy, or beside a sidecar.
+"""Parses the service mesh parts of a service definition: native, proxy and sidecar.
 
-A sidecar is a service of its own. What of it is not said follows from the service it stands for.
+A sidecar is registered as a separate service, with defaults taken from its parent service.
 """
 
 from collections.abc import Iterator, Mapping
@@ -23,16 +23,17 @@ LOOPBACK: Final = "127.0.0.1"
 UPSTREAM_KINDS: Final = ("service", "prepared_query")
 LISTENING: Final = "Connect Sidecar Listening"
 LISTENING_RETRY_S: Final = 1.0
-"""Callers find a sidecar as soon as it listens."""
+"""Retry interval of a failing sidecar check, so that clients find the proxy soon after it starts.
+"""
 SAID: Final = DecodeOptions(failed="Connect.SidecarService", takes_snake_case=True)
-"""What a service says of its sidecar, in a request or in a file."""
+"""Options for decoding `Connect.SidecarService`, from a request or a file."""
 
 
 def read_connect(fields: JsonFields) -> tuple[bool, Mapping[str, Any] | None]:
-    """Whether a service takes certificates itself, and what is said of its sidecar, if it has one.
+    """Return a service's `Connect.Native` flag and its `Connect.SidecarService`, if any.
 
     Raises:
-        FieldError: It is none of both.
+        FieldError: The `Connect` block is invalid.
     """
     connect = fields.nested("Connect")
     if connect is None:
@@ -41,20 +42,20 @@ def read_connect(fields: JsonFields) -> tuple[bool, Mapping[str, Any] | None]:
     sidecar = connect.raw("SidecarService")
     if sidecar is not None and not isinstance(sidecar, dict):
         raise fields.error("Connect.SidecarService: expected an object")
-    connect.refuse({"proxies that the agent starts": ("Proxy",)})
+    connect.refuse({"managed proxies": ("Proxy",)})
     connect.finish()
     return is_native, sidecar
 
 
 def with_role(record: ServiceRecord, fields: JsonFields, *, is_native: bool) -> ServiceRecord:
-    """The record with what it is in the mesh; unchanged if it is an ordinary service.
+    """Return `record` as a mesh record if it is a proxy or mesh-native, otherwise unchanged.
 
     Raises:
-        FieldError: It is a proxy of nobody, or of a kind that is not built.
+        FieldError: The proxy definition is invalid, or `Kind` is unsupported.
     """
     kind, proxy = fields.string("Kind"), fields.nested("Proxy")
     if kind in GATEWAYS:
-        raise fields.error(f"Kind: {kind}: gateways are not built")
+        raise fields.error(f"Kind: {kind}: gateways are not supported")
     if kind not in (*ORDINARY, PROXY_KIND):
         raise fields.error(f"Kind: expected {PROXY_KIND!r} or nothing, got {kind!r}")
     shown = {} if proxy is None else _read_proxy(proxy)
@@ -76,24 +77,26 @@ def with_role(record: ServiceRecord, fields: JsonFields, *, is_native: bool) -> 
 
 
 def sidecar_body(record: ServiceRecord, given: Mapping[str, Any], *, port: int) -> dict[str, Any]:
-    """The registration of a service's sidecar.
+    """Build the registration body for a service's sidecar proxy, filling in defaults.
 
     Args:
-        record: The service that it stands for.
-        given: What is said of it.
-        port: Its own, if that is not said.
+        record: The parent service.
+        given: The service's `Connect.SidecarService` object.
+        port: The sidecar's port, unless `given` specifies one.
 
     Raises:
-        FieldError: It cannot be a sidecar.
+        FieldError: `given` is not a valid sidecar definition.
     """
     said = JsonFields(given, SAID)
     if said.string("ID"):
-        raise said.error("Connect.SidecarService: ID: a sidecar has that of its service")
+        raise said.error(
+            "Connect.SidecarService: ID: cannot be set; it is derived from the service ID"
+        )
     if said.raw("Connect"):
-        raise said.error("Connect.SidecarService: a sidecar has none itself")
+        raise said.error("Connect.SidecarService: a sidecar cannot have its own Connect block")
     address, port = said.string("Address"), said.integer("Port") or port
     if not address and spell_address(record.address):
-        # Where the service is, and not at another address of the node. Envoy binds no host name.
+        # Use the service's address, not the node's. Envoy can bind only an IP address.
         address = record.address
     body: dict[str, Any] = {
         "Name": record.name + SIDECAR,
@@ -149,15 +152,15 @@ def listener_ports(proxy: JsonFields) -> Iterator[int]:
 
 
 def _completed(given: object, defaults: Mapping[str, Any]) -> dict[str, Any]:
-    """Fields, and for those that say nothing, be they there or not, the defaults."""
+    """Return the JSON object `given` with `defaults` for its missing or empty fields."""
     said = JsonFields(given, SAID)
     assert isinstance(given, dict)
-    # Of two spellings of a field the last one counts.
+    # If a field appears in two spellings, the last one takes precedence.
     return given | {name: one for name, one in defaults.items() if not said.asking(name)}
 
 
 def _read_proxy(fields: JsonFields) -> dict[str, Any]:
-    """What a proxy does, as the API shows it."""
+    """Parse a service's `Proxy` block into the JSON form of the HTTP API."""
     shown: dict[str, Any] = {"DestinationServiceName": fields.string("DestinationServiceName")}
     for name in "DestinationServiceID", "LocalServiceAddress":
         if text := fields.string(name):
@@ -173,10 +176,10 @@ def _read_proxy(fields: JsonFields) -> dict[str, Any]:
     fields.refuse(
         {
             "mesh gateways": ("MeshGateway",),
-            "Unix sockets of services": ("LocalServiceSocketPath",),
+            "Unix socket services": ("LocalServiceSocketPath",),
             "transparent proxies": ("Mode", "TransparentProxy"),
-            "extensions of Envoy": ("EnvoyExtensions",),
-            "access logs of proxies": ("AccessLogs",),
+            "Envoy extensions": ("EnvoyExtensions",),
+            "proxy access logs": ("AccessLogs",),
         }
     )
     fields.finish()
@@ -199,13 +202,13 @@ def _read_upstream(fields: JsonFields) -> dict[str, Any]:
         "DestinationName": fields.string("DestinationName"),
     }
     if not shown["DestinationName"]:
-        raise fields.error("Upstreams.DestinationName: an upstream needs one")
+        raise fields.error("Upstreams.DestinationName: an upstream requires a destination name")
     for name in "Datacenter", "LocalBindAddress":
         if text := fields.string(name):
             shown[name] = text
     shown["LocalBindPort"] = _read_port(fields, "LocalBindPort", "Upstreams")
     if not shown["LocalBindPort"]:
-        raise fields.error("Upstreams.LocalBindPort: an upstream needs a port of this host")
+        raise fields.error("Upstreams.LocalBindPort: an upstream requires a local port")
     if config := fields.mapping("Config"):
         shown["Config"] = config
     fields.refuse(
@@ -214,7 +217,7 @@ def _read_upstream(fields: JsonFields) -> dict[str, Any]:
             "namespaces": ("DestinationNamespace",),
             "admin partitions": ("DestinationPartition",),
             "cluster peerings": ("DestinationPeer",),
-            "Unix sockets of upstreams": ("LocalBindSocketPath", "LocalBindSocketMode"),
+            "Unix socket upstreams": ("LocalBindSocketPath", "LocalBindSocketMode"),
         }
     )
     fields.skip("CentrallyConfigured")

@@ -1,8 +1,8 @@
-"""Service definitions, in every shape that Consul accepts them.
+"""Parses service definitions in every form that Consul accepts.
 
-One reader for configuration files, bodies of `/v1/agent/service/register`, files of
-`services register`, what the agent itself keeps on disk, and the services of
-`/v1/catalog/register`, which are read here and judged in `external.py`.
+One parser handles configuration files, `/v1/agent/service/register`, files for `services register`,
+and the agent's persisted services. `external.py` also uses it for `/v1/catalog/register`, with its
+own validation.
 """
 
 import re
@@ -36,58 +36,61 @@ META_KEY_BYTES_MAX: Final = 128
 META_VALUE_BYTES_MAX: Final = 512
 META_RESERVED_PREFIX: Final = "consul-"
 NUMBER_MAX: Final = 65535
-"""Of ports and weights: what SRV records can carry."""
+"""The largest port or weight that an SRV record can hold."""
 DNS_LABEL_BYTES_MAX: Final = 63
 
 _META_KEY: Final = re.compile(r"[A-Za-z0-9_-]+")
 _DNS_LABEL: Final = re.compile(r"[A-Za-z0-9-]+")
 _HOST_NAME: Final = re.compile(r"(?:[\w-]+\.)*[\w-]*[^\W\d][\w-]*\.?")
-_ANY_ADDRESSES: Final = frozenset({"0.0.0.0", "::"})  # noqa: S104 -- refused, not bound
+_ANY_ADDRESSES: Final = frozenset({"0.0.0.0", "::"})  # noqa: S104 -- rejected, not bound
 
 NOT_BUILT: Final = {
-    "Unix sockets of services": ("SocketPath",),
+    "Unix socket services": ("SocketPath",),
     "namespaces": ("Namespace",),
     "admin partitions": ("Partition",),
     "cluster peerings": ("PeerName",),
     "localities": ("Locality",),
     "named ports": ("Ports",),
 }
-"""Fields of Consul's that must be empty, by the feature that they belong to."""
+"""Consul fields that must be empty, by the unsupported feature that they belong to."""
 
 
 class ServiceDefinition(Struct, frozen=True):
-    """A service instance to run on this agent, valid."""
+    """A validated definition of a service instance on this agent."""
 
     record: ServiceRecord
-    """What the catalog holds of it."""
+    """The record that is published to the catalog."""
     checks: tuple[CheckDefinition, ...] = ()
-    """Of this instance; those that are registered by themselves are not among them."""
+    """The checks embedded in the definition. Separately registered checks are not included."""
     sidecar: Mapping[str, Any] | None = None
-    """What is said of the proxy beside it; None: there is to be none."""
+    """The `Connect.SidecarService` object, or None if the service has no sidecar."""
     token: str = ""
-    """A secret: who may write it in Consul's catalog. Ours takes it from its agent without one."""
+    """Secret ID of the ACL token for writes to a Consul catalog. The svcmesh catalog needs none."""
     is_sidecar: bool = False
-    """Whether it was made for the service that it stands beside, and goes with that."""
+    """Whether this is a generated sidecar, which is deregistered with its parent service."""
 
     @property
     def id(self) -> str:
-        """Unique on its node."""
+        """The service ID, which is unique on its node."""
         return self.record.id
 
     @property
     def name(self) -> str:
-        """The name of the service, which other instances share."""
+        """The service name, which all instances share."""
         return self.record.name
 
 
 def are_two(one: ServiceDefinition, other: ServiceDefinition) -> bool:
-    """Whether definitions of one id are of two services, and not an older and a newer of one."""
+    """Return whether two definitions with the same ID differ in both name and nonzero port.
+
+    Such a pair is an ID collision rather than an update of one service.
+    """
     ports = one.record.port, other.record.port
     return one.name != other.name and all(ports) and ports[0] != ports[1]
 
 
 def with_id(service: ServiceDefinition, service_id: str) -> ServiceDefinition:
-    """The same service under another id."""
+    """Return a copy of `service` with a new ID, which its checks are updated to use."""
     return replace(
         service,
         record=replace(service.record, id=service_id),
@@ -99,24 +102,24 @@ def with_id(service: ServiceDefinition, service_id: str) -> ServiceDefinition:
 
 
 class CheckIds:
-    """Whose the ids of checks are. A definition that was copied has that of another service."""
+    """Keeps check IDs unique when a copied definition reuses another service's check ID."""
 
     def __init__(self, owners: dict[str, str] | None = None) -> None:
-        """`owners` has the service of each check that is there already."""
+        """`owners` maps the ID of each existing check to its service ID."""
         self._owners = {} if owners is None else owners
 
     def own(self, check: CheckDefinition) -> CheckDefinition:
-        """The check; under another id if that is taken by another service, or by the node."""
+        """Return `check`, with a suffix on its ID if another service or the node uses that ID."""
         if self._owners.setdefault(check.id, check.service_id) == check.service_id:
             return check
         return replace(check, id=f"{check.id}:{check.service_id or 'node'}")
 
 
 def parse_service_definition(obj: object, *, where: str, strict: bool) -> ServiceDefinition:
-    """Read a decoded JSON value as a service definition; see `DecodeOptions` for the arguments.
+    """Parse a service from decoded JSON. See `DecodeOptions` for `where` and `strict`.
 
     Raises:
-        FieldError: It is not one, or asks for what is not built.
+        FieldError: The definition is invalid or uses an unsupported feature.
     """
     form = DecodeOptions(where, takes_snake_case=True, is_strict=strict)
     fields = JsonFields(obj, form)
@@ -125,13 +128,13 @@ def parse_service_definition(obj: object, *, where: str, strict: bool) -> Servic
     check, checks = fields.raw("Check"), fields.nested_list("Checks")
     given = [] if _asks_for_nothing(check) else [JsonFields(check, form, at="Check")]
     given += [one or JsonFields({}, form, at="Checks") for one in checks]
-    # As in Consul: a weight that is left out is 1 in a file and 0 in the body of a request.
+    # As in Consul, an omitted weight is 1 in a file and 0 in a request body.
     record = read_service(
         fields, name_as="Name", weight_absent=1 if where else 0, is_native=is_native
     )
     if not record.name:
         raise fields.error("Missing service name")
-    # What an agent has kept on disk was judged when it came.
+    # Persisted definitions were validated when they were registered.
     if strict and (problem := check_metadata(record.meta)):
         raise beyond("meta", fields.error(f"Invalid Service Meta: {problem}"))
     if problem := _weights_problem(record) or service_problem(record):
@@ -141,11 +144,11 @@ def parse_service_definition(obj: object, *, where: str, strict: bool) -> Servic
         raise beyond("checks", fields.error(text))
     found = {}
     for number, one in enumerate(given, 1):
-        # Of two with one id the later one counts.
+        # If two checks have the same ID, the later one takes precedence.
         default_id = f"service:{record.id}" + (f":{number}" if len(given) > 1 else "")
         definition = parse_service_check(one, record, default_id=default_id)
         found[definition.id] = definition
-    # Imported here: a configuration without services is read without all that.
+    # Imported lazily, so that loading a configuration without services stays fast.
     from svcmesh.catalog.replica.bodies import replication_problem
 
     if (problem := replication_problem(record)) is not None:
@@ -154,10 +157,12 @@ def parse_service_definition(obj: object, *, where: str, strict: bool) -> Servic
 
 
 def sidecar_of(service: ServiceDefinition, *, port: int) -> ServiceDefinition | None:
-    """The proxy that a service asks for, with a port if none is said; None: it asks for none.
+    """Return the definition of a service's sidecar proxy, or None if it has no sidecar.
+
+    `port` is used unless the sidecar specifies its own.
 
     Raises:
-        FieldError: It cannot be one.
+        FieldError: The sidecar definition is invalid.
     """
     if service.sidecar is None:
         return None
@@ -170,10 +175,12 @@ def sidecar_of(service: ServiceDefinition, *, port: int) -> ServiceDefinition | 
 def read_service(
     fields: JsonFields, *, name_as: str, weight_absent: int, is_native: bool
 ) -> ServiceRecord:
-    """Read what makes a service in the catalog, wherever it is registered, without judging it.
+    """Read the service fields common to agent and catalog registrations into a record.
+
+    The caller validates the name, address, port, weights and metadata.
 
     Raises:
-        FieldError: A field is unknown or of the wrong type.
+        FieldError: A field is unknown, unsupported or mistyped, or the proxy is invalid.
     """
     name = fields.string(name_as)
     passing = warning = 1
@@ -204,10 +211,10 @@ def read_service(
 
 
 def service_problem(record: ServiceRecord) -> str | None:
-    """Say why nobody could reach the service; None: nothing is wrong with it."""
+    """Return an error message if the address, a port or a weight is invalid, else None."""
     if spell_address(record.address.strip("[]")) in _ANY_ADDRESSES:
         return "Invalid service address"
-    # Differs from Consul, which takes any numbers and answers DNS with their low 16 bits.
+    # Differs from Consul, which accepts any number and uses its low 16 bits in DNS responses.
     numbers = {
         "Port": record.port,
         "Weights.Passing": record.weight_passing,
@@ -221,7 +228,7 @@ def service_problem(record: ServiceRecord) -> str | None:
 
 
 def definition_to_json(definition: ServiceDefinition) -> dict[str, object]:
-    """The definition as a JSON object that `parse_service_definition` reads again."""
+    """Serialize a service definition as JSON that `parse_service_definition` accepts."""
     record = definition.record
     value: dict[str, object] = {
         "ID": record.id,
@@ -250,7 +257,7 @@ def definition_to_json(definition: ServiceDefinition) -> dict[str, object]:
 
 
 def definition_warnings(definition: ServiceDefinition) -> tuple[str, ...]:
-    """What an operator should know of a valid definition: how nobody can find or reach it."""
+    """Return warnings about a service name that DNS cannot serve or an unusable address."""
     found, address = dns_warnings("Service", definition.name), definition.record.address
     if address and not (spell_address(address) or _HOST_NAME.fullmatch(address)):
         found.append(
@@ -261,7 +268,7 @@ def definition_warnings(definition: ServiceDefinition) -> tuple[str, ...]:
 
 
 def dns_warnings(what: str, name: str) -> list[str]:
-    """Why DNS cannot spell the name of a service or node, if it cannot."""
+    """Return a warning if `name` is not a valid DNS label. `what` is "Service" or "Node"."""
     if not _DNS_LABEL.fullmatch(name):
         why = "invalid characters. Valid characters include all alpha-numerics and dashes."
     elif len(name) > DNS_LABEL_BYTES_MAX:
@@ -272,9 +279,9 @@ def dns_warnings(what: str, name: str) -> list[str]:
 
 
 def check_metadata(meta: Mapping[str, str], *, is_filter: bool = False) -> str | None:
-    """Say what is wrong with metadata of a node or service, in Consul's words; None: nothing.
+    """Return Consul's error message for invalid node or service metadata, or None if valid.
 
-    With `is_filter` they are what is looked for, and the reserved keys may be among them.
+    With `is_filter`, `meta` is a search filter and may contain reserved keys.
     """
     if len(meta) > META_PAIRS_MAX:
         return f"Node metadata cannot contain more than {META_PAIRS_MAX} key/value pairs"
@@ -306,10 +313,10 @@ def _weights_problem(record: ServiceRecord) -> str | None:
 
 
 def _asks_for_nothing(check: object) -> bool:
-    """Whether a service's `Check` is as good as absent, as some clients send it."""
+    """Return whether a service's `Check` is absent or has only zero values, as clients send."""
     if not isinstance(check, dict):
         return check is None
-    # An empty text is none of the durations, and is to be refused.
+    # An empty string is not a valid duration, and must be rejected later.
     durations = {key.lower() for key in DURATIONS}
     return all(
         value == "0s" or (is_empty(value) and not (value == "" and key.lower() in durations))

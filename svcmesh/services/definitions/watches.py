@@ -1,8 +1,8 @@
-"""What can be watched, by `watches` in a file and by `svcmesh watch`, and who is told of it.
+"""Watch types and handlers, for the `watches` setting and for `svcmesh watch`.
 
-A type of watch is a question with parameters, and its answer as Consul hands it on: Consul's
-reads answers into its own structures and writes those, so the order of fields and the fields that
-an answer leaves out are its. `shape` does the same for the parts that differ.
+Each watch type maps to a blocking query. Consul decodes the response into its Go structs and
+re-encodes it for the handler, which changes the field order and adds omitted fields.
+`WatchRequest.shape` reproduces those differences.
 """
 
 from collections.abc import Callable, Mapping
@@ -16,12 +16,12 @@ from svcmesh.lib.golang.json_fields import DecodeOptions, JsonFields
 from svcmesh.lib.golang.urls import key_path, path_segment
 
 Json = Any
-"""A decoded JSON value: checked by whoever made the answer."""
+"""A decoded JSON value from an API response. It is not validated here."""
 
 HTTP_TIMEOUT_S: Final = 10.0
 
 CONNECT_TYPES: Final = frozenset({"agent_service", "connect_leaf", "connect_roots"})
-"""Types that Consul's agent has and its tool refuses."""
+"""Watch types that the Consul agent supports but the Consul CLI rejects."""
 
 _TEXTS: Final = ("key", "prefix", "service", "state", "name")
 NO_DEFINITION: Final[Json] = {
@@ -35,7 +35,7 @@ NO_DEFINITION: Final[Json] = {
     "TLSSkipVerify": False,
     "TCP": "",
 }
-"""How a check is run, in full, of one that says nothing of it."""
+"""The zero value of a check's `Definition`, with all fields present."""
 
 _PAIR_FIELDS: Final = (
     "Key", "CreateIndex", "ModifyIndex", "LockIndex", "Flags", "Value", "Session",
@@ -44,35 +44,38 @@ _SERVICE_FIELDS: Final = ("ID", "Service", "Tags", "Meta", "Port", "Address")
 
 
 class Parameters(Struct, frozen=True):
-    """What the flags say; a type takes some of them and refuses the others."""
+    """The parameters of a watch. Each watch type accepts some and rejects the rest."""
 
     values: Mapping[str, str | bool | tuple[str, ...]]
-    """By the name of the parameter, those that were given only."""
+    """The parameters that were given, by name."""
 
     def text(self, name: str) -> str:
-        """A parameter that is a word; empty when it was not given."""
+        """Return a string parameter, or "" if it was not given."""
         return str(self.values.get(name, ""))
 
 
 class WatchRequest(Struct, frozen=True):
-    """A request to the API that is repeated to notice changes."""
+    """The API request that a watch repeats to detect changes."""
 
     path: str
     query: tuple[tuple[str, str], ...] = ()
     shape: Callable[[Json], Json] = lambda value: value
-    """A function with a name where it does anything, so that equal questions are equal."""
+    """Converts the response for the handler.
+
+    Use named functions, so that requests compare equal.
+    """
     is_event: bool = False
-    """Whether the answer is a log, of which only what is new is handed on."""
+    """Whether the response is an event list, of which only new events go to the handler."""
 
 
 class ScriptHandler(Struct, frozen=True):
-    """A command that gets the result on its standard input."""
+    """A watch handler that runs a command with the result on standard input."""
 
     args: tuple[str, ...]
 
 
 class HttpHandler(Struct, frozen=True):
-    """A request that has the result as its body."""
+    """A watch handler that sends the result as the body of an HTTP request."""
 
     url: str
     method: str = "POST"
@@ -82,7 +85,7 @@ class HttpHandler(Struct, frozen=True):
 
 
 class WatchDefinition(Struct, frozen=True):
-    """One of an agent's own watches, valid."""
+    """A validated entry of the agent's `watches` setting."""
 
     type: str
     question: "WatchRequest"
@@ -90,11 +93,7 @@ class WatchDefinition(Struct, frozen=True):
 
 
 def parse_watch_definition(obj: object, *, where: str) -> WatchDefinition:
-    """Read an entry of `watches`.
-
-    Raises:
-        ConfigError: It is none.
-    """
+    """Parse an entry of the `watches` setting. Raise `ConfigError` if it is invalid."""
     fields = JsonFields(obj, DecodeOptions(where))
     kind, command = fields.string("type"), fields.string("handler")
     datacenter, token = fields.string("datacenter"), fields.string("token")
@@ -120,7 +119,7 @@ def parse_watch_definition(obj: object, *, where: str) -> WatchDefinition:
     if handler_type not in ("script", "http"):
         raise fields.error(f"handler_type: must be script or http, got {handler_type}")
     if isinstance(handler, HttpHandler) != (handler_type == "http"):
-        raise fields.error("http_handler_config and handler_type = http: one needs the other")
+        raise fields.error("http_handler_config and handler_type = http must be set together")
     if isinstance(handler, HttpHandler) and not handler.url:
         raise fields.error("http_handler_config.path: must be a URL")
     if isinstance(handler, ScriptHandler) and not (args or command):
@@ -131,10 +130,10 @@ def parse_watch_definition(obj: object, *, where: str) -> WatchDefinition:
 
 
 def question(kind: str, parameters: Parameters) -> WatchRequest:
-    """The question of one type.
+    """Return the API request for a watch of type `kind`.
 
     Raises:
-        ConfigError: There is no such type, or its parameters are wrong.
+        ConfigError: The type is unknown or its parameters are invalid.
     """
     if kind in CONNECT_TYPES:
         raise ConfigError(f"Type {kind} is not supported in the CLI tool")
@@ -235,13 +234,13 @@ def _shape_check(check: dict[str, Json]) -> dict[str, Json]:
 
 
 def event_index(event_id: str) -> int:
-    """The index that stands for a user event: its UUID's halves, combined."""
+    """Return the blocking query index of a user event: the XOR of its UUID's two halves."""
     digits = event_id.replace("-", "")
     return int(digits[:16], 16) ^ int(digits[16:], 16)
 
 
 def events_after(events: list[dict[str, Json]], index: int) -> list[dict[str, Json]]:
-    """What came after the event that `index` stands for; all when it is not among them."""
+    """Return the events after the one with this `index`, or all if none has it."""
     for position, event in enumerate(events):
         if event_index(event["ID"]) == index:
             return events[position + 1 :]

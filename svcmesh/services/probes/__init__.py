@@ -1,5 +1,5 @@
-"""Kinds of health checks that an agent runs, each in a module: how it is written, and what it does.
+"""The health check types that the agent runs, each in its own module.
 
-`kinds.py` lists them. The modules of kinds are read with every configuration, before the agent
-listens: what takes time to import (asyncio and all that needs it) is imported by `probe` itself.
+`kinds.py` lists them. These modules are imported with every configuration, before the agent
+listens, so slow imports (asyncio and its dependents) are deferred to each `probe` method.
 """

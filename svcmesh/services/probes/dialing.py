@@ -1,6 +1,6 @@
-"""Connecting to what is probed, and what went wrong in the words of Go's network library.
+"""Opens connections for probes, and reports errors with the text of Go's `net` package.
 
-Operators search their logs for those words, and Consul's check output is full of them.
+Consul's check output uses that text, and operators search their logs for it.
 """
 
 import asyncio
@@ -20,11 +20,11 @@ from svcmesh.services.probes.lookups import Lookups
 P = TypeVar("P", bound=asyncio.BaseProtocol)
 
 DOCKER_SOCKET: Final = "/var/run/docker.sock"
-"""Where Docker has it, unless told otherwise."""
+"""Docker's default socket path."""
 
 
 class Dialer:
-    """Looks host names up and opens connections."""
+    """Resolves host names and opens connections for health check probes."""
 
     def __init__(self, *, docker_socket: str = "") -> None:
         self.docker_socket = docker_socket or DOCKER_SOCKET
@@ -32,7 +32,7 @@ class Dialer:
         self._contexts: dict[tuple[bool, tuple[str, ...]], ssl.SSLContext] = {}
 
     def close(self) -> None:
-        """Cancel look-ups of host names."""
+        """Cancel pending host name lookups."""
         self._lookups.close()
 
     async def connect(
@@ -43,10 +43,10 @@ class Dialer:
         tls: ssl.SSLContext | None = None,
         server_name: str = "",
     ) -> P:
-        """Open a TCP connection to `host:port`, trying the host's addresses in turn.
+        """Open a TCP connection to `host:port`, trying each of the host's addresses in order.
 
         Raises:
-            ProbeError: None could be reached, or the TLS handshake failed.
+            ProbeError: No address was reachable, or the TLS handshake failed.
         """
         host, port = split_address(address)
         number = port_number(port)
@@ -71,24 +71,20 @@ class Dialer:
         raise first
 
     async def reach(self, address: str) -> None:
-        """Open a TCP connection, and hang up at once.
-
-        Raises:
-            ProbeError: Nobody accepts.
-        """
+        """Open a TCP connection and close it immediately. Raise `ProbeError` on failure."""
         protocol = await self.connect(_Closing, address)
         protocol.transport.abort()
 
     async def knock(self, address: str, *, wait_s: float) -> None:
-        """Send an empty UDP datagram, and wait for an answer or a refusal.
+        """Send an empty UDP datagram and wait up to `wait_s` for a reply. No reply is success.
 
         Raises:
-            ProbeError: The host refused it.
+            ProbeError: The address is invalid or unreachable, or the port is closed.
         """
         host, port = split_address(address)
         ip, number = (await self.lookup(host, "udp"))[0], port_number(port)
         family = socket.AF_INET6 if ":" in ip else socket.AF_INET
-        # Not by a transport: asyncio's do not send empty datagrams.
+        # Use a plain socket, because asyncio transports do not send empty datagrams.
         with socket.socket(family, socket.SOCK_DGRAM) as sock:
             sock.setblocking(False)
             try:
@@ -103,11 +99,7 @@ class Dialer:
                 raise ProbeError(f"read udp {where}: {os_reason(error)}") from error
 
     async def lookup(self, host: str, network: str = "tcp") -> list[str]:
-        """The addresses of a host.
-
-        Raises:
-            ProbeError: There are none.
-        """
+        """Return a host's IP addresses. Raise `ProbeError` if it cannot be resolved."""
         if pack_address(host) is not None:
             return [host]
         try:
@@ -118,9 +110,9 @@ class Dialer:
     async def tls_context(
         self, *, skip_verify: bool, protocols: tuple[str, ...] = ()
     ) -> ssl.SSLContext:
-        """The context for a TLS connection that offers these protocols.
+        """Return a cached client TLS context that offers `protocols` through ALPN.
 
-        It is made on a thread, as reading the host's certificates takes its time.
+        It is created in a worker thread, because loading the system CA certificates is slow.
         """
         context = self._contexts.get((skip_verify, protocols))
         if context is None:
@@ -138,11 +130,7 @@ class _Closing(asyncio.Protocol):
 
 
 def split_address(address: str) -> tuple[str, str]:
-    """Split `host:port` or `[v6]:port`.
-
-    Raises:
-        ProbeError: It is neither.
-    """
+    """Split `host:port` or `[v6]:port`. Raise `ProbeError` if `address` is malformed."""
     if address.startswith("["):
         host, bracket, port = address[1:].partition("]:")
         if bracket and port:
@@ -156,11 +144,7 @@ def split_address(address: str) -> tuple[str, str]:
 
 
 def port_number(port: str) -> int:
-    """The number of a port or service name.
-
-    Raises:
-        ProbeError: There is none.
-    """
+    """Convert a numeric port or a service name to a number. Raise `ProbeError` if invalid."""
     try:
         number = int(port) if port.isascii() and port.isdigit() else socket.getservbyname(port)
     except OSError:
@@ -171,7 +155,7 @@ def port_number(port: str) -> int:
 
 
 def tls_failure(error: ssl.SSLError) -> str:
-    """Why a TLS handshake failed."""
+    """Return a Go-style error message for a failed TLS handshake."""
     if isinstance(error, ssl.SSLCertVerificationError):
         return f"x509: {error.verify_message}"
     reason = (error.reason or str(error)).lower().replace("_", " ")
@@ -182,7 +166,7 @@ def tls_failure(error: ssl.SSLError) -> str:
 
 def _tls_context(protocols: tuple[str, ...], *, skip_verify: bool) -> ssl.SSLContext:
     context = TlsFiles(is_verified=not skip_verify).context()
-    # As Go's client: a service that speaks TLS 1.0, or has a short key, is old and not down.
+    # Like Go's client, accept TLS 1.0 and short keys. Such a service is outdated, not down.
     context.minimum_version = ssl.TLSVersion.MINIMUM_SUPPORTED
     context.set_ciphers("DEFAULT:@SECLEVEL=0")
     if protocols:

@@ -1,4 +1,4 @@
-"""Docker checks: a command in a running container, judged like a script."""
+"""Docker checks, which run a command in a running container."""
 
 import json
 from typing import ClassVar
@@ -11,27 +11,26 @@ from svcmesh.services.probes.script import command_result, command_timed_out
 
 
 class DockerProbe(Struct, frozen=True):
-    """A command in a container. Its exit code counts as that of a script."""
+    """Runs a command in a container. Exit code 0 is passing, 1 warning, others critical."""
 
     TYPE: ClassVar = "docker"
     RUNS_COMMANDS: ClassVar = True
 
     container: str = field(name="DockerContainerID")
-    """Id or name."""
+    """The container's ID or name."""
     args: Texts = field(name="Args")
 
     async def probe(self, context: ProbeContext) -> ProbeResult:
-        """Run the command."""
         from svcmesh.lib.loop.threads import imported
 
-        # Most agents have no such check, and aiohttp takes much memory.
+        # Imported lazily: most agents have no Docker check, and aiohttp uses a lot of memory.
         api = await imported("svcmesh.services.probes.docker_api")
         docker = api.Docker(context.dialer.docker_socket)
         command = {"AttachStdout": True, "AttachStderr": True, "Cmd": self.args}
         try:
             made = await docker.post(api.container_path(self.container, "exec"), command)
             run = str(json.loads(made)["Id"])
-            # As of a terminal: without headers between the pieces of the output.
+            # With a TTY, Docker sends raw output without stream multiplexing headers.
             start = {"Detach": False, "Tty": True}
             output = await docker.post(f"/exec/{run}/start", start, within_s=None)
             code = json.loads(await docker.get(f"/exec/{run}/json"))["ExitCode"]

@@ -1,7 +1,7 @@
-"""Docker's API, which Podman has as well, by its Unix socket: few requests, all of them bounded.
+"""A minimal client for the Docker and Podman API on a Unix socket, with bounded responses.
 
-Whoever may use that socket is root on this host. So nothing but ids that Docker has given, or that
-a check names, becomes a part of a path.
+Access to that socket is equivalent to root on the host. Request paths therefore contain only IDs
+that Docker returned or that a check specifies.
 """
 
 import asyncio
@@ -17,8 +17,11 @@ import aiohttp
 from svcmesh.errors import SvcmeshError
 
 NEWEST_VERSION: Final = (1, 44)
-"""Of the API that this is written for. Docker 29 takes none that is older, and others no newer one
-than they name themselves."""
+"""The API version that this client targets.
+
+Docker 29 rejects older versions, and other daemons reject versions newer than the one they
+advertise.
+"""
 
 ANSWER_BYTES_MAX: Final = 16 * 1024 * 1024
 EVENT_BYTES_MAX: Final = 1024 * 1024
@@ -28,22 +31,22 @@ _DECODER: Final = json.JSONDecoder()
 
 
 class DockerError(SvcmeshError):
-    """Docker cannot be reached, or refuses."""
+    """Docker is unreachable, or returned an error or an invalid response."""
 
     def __init__(self, text: str, status: int = 0) -> None:
         super().__init__(text)
         self.status = status
-        """Of its answer; 0 without one."""
+        """The HTTP status code of the error response, or 0 if there was none."""
 
 
 class Docker:
-    """One socket, with connections that are kept until `close`."""
+    """A Docker API client for one Unix socket. Connections are reused until `close`."""
 
     def __init__(self, socket: str) -> None:
         self.socket = socket
         self._session: aiohttp.ClientSession | None = None
         self._prefix = ""
-        """Of all paths: the version of the API that both sides speak."""
+        """The path prefix with the negotiated API version."""
 
     async def close(self) -> None:
         """Close the connections."""
@@ -52,10 +55,10 @@ class Docker:
             self._session = None
 
     async def get(self, path: str, **query: object) -> bytes:
-        """Ask for something; the answer is JSON. Query parameters with structure are JSON too.
+        """Send a GET request with JSON-encoded query parameters, and return the response body.
 
         Raises:
-            DockerError: There is no answer, or a refusal.
+            DockerError: The request failed.
         """
         async with self._request("GET", path, query=query) as answer:
             return await _whole(answer)
@@ -63,20 +66,22 @@ class Docker:
     async def post(
         self, path: str, body: Mapping[str, object], *, within_s: float | None = ANSWER_S
     ) -> bytes:
-        """Have something done; what comes of it. The answer is complete when that has ended.
+        """POST `body` as JSON, and return the response body once it is complete.
+
+        `within_s` is the timeout for reading the body. None means no timeout.
 
         Raises:
-            DockerError: There is no answer, or a refusal.
+            DockerError: The request failed.
         """
         async with self._request("POST", path, body=body) as answer:
             return await _whole(answer, within_s)
 
     @asynccontextmanager
     async def events(self, **filters: list[str]) -> AsyncIterator[AsyncIterator[Any]]:
-        """Give what happens from now on, as decoded JSON, for as long as Docker answers.
+        """Subscribe to Docker events, and provide an iterator of them as decoded JSON.
 
         Raises:
-            DockerError: There is no answer, or a refusal.
+            DockerError: The request failed.
         """
         async with self._request("GET", "/events", query={"filters": filters}) as answer:
             yield _values(answer)
@@ -91,7 +96,7 @@ class Docker:
         body: Mapping[str, object] | None = None,
     ) -> AsyncIterator[aiohttp.ClientResponse]:
         if self._session is None:
-            # Events come when something happens: only the beginning of an answer has its time.
+            # No total timeout, because the event stream can be idle indefinitely.
             self._session = aiohttp.ClientSession(
                 "http://docker",
                 connector=aiohttp.UnixConnector(self.socket),
@@ -109,7 +114,7 @@ class Docker:
                     raise DockerError(_reason(await _whole(answer)), answer.status)
                 yield answer
         except (aiohttp.ClientError, OSError) as error:
-            # It may be another release when it is back.
+            # Docker may come back with a different API version.
             self._prefix = ""
             reason = str(error) or type(error).__name__
             if isinstance(error, OSError) and error.errno == errno.EACCES:
@@ -121,13 +126,13 @@ class Docker:
             text = answer.headers.get("Api-Version", "")
         numbers = text.split(".")
         if len(numbers) != 2 or not all(one.isdecimal() for one in numbers):
-            raise DockerError(f"{self.socket}: no Docker answers there")
+            raise DockerError(f"{self.socket}: the socket does not serve the Docker API")
         major, minor = min((int(numbers[0]), int(numbers[1])), NEWEST_VERSION)
         return f"/v{major}.{minor}"
 
 
 def container_path(container: str, what: str) -> str:
-    """The path of something about a container."""
+    """Return the API path `/containers/<container>/<what>`, with `container` escaped."""
     return f"/containers/{quote(container, safe='')}/{what}"
 
 
@@ -138,12 +143,12 @@ async def _whole(answer: aiohttp.ClientResponse, within_s: float | None = ANSWER
             parts.append(part)
             size += len(part)
             if size > ANSWER_BYTES_MAX:
-                raise DockerError(f"an answer has more than {ANSWER_BYTES_MAX} bytes")
+                raise DockerError(f"Docker response exceeds {ANSWER_BYTES_MAX} bytes")
     return b"".join(parts)
 
 
 async def _values(answer: aiohttp.ClientResponse) -> AsyncIterator[Any]:
-    """JSON values as they come, however they are cut into pieces."""
+    """Yield the JSON values of a streamed response, regardless of chunk boundaries."""
     text = ""
     async for part in answer.content.iter_any():
         text += part.decode("utf-8", "replace")
@@ -155,11 +160,11 @@ async def _values(answer: aiohttp.ClientResponse) -> AsyncIterator[Any]:
             yield value
             text = text[end:]
         if len(text) > EVENT_BYTES_MAX:
-            raise DockerError("an event is no JSON, or too long")
+            raise DockerError("Docker event is too long or is not valid JSON")
 
 
 def _reason(body: bytes) -> str:
-    """The message in the body of a refusal."""
+    """Return the error message from the body of a Docker error response."""
     try:
         return str(json.loads(body)["message"])
     except (ValueError, KeyError, TypeError):

@@ -8,7 +8,7 @@ from svcmesh.services.probes.kind import ProbeContext, ProbeResult
 
 
 class GrpcProbe(Struct, frozen=True):
-    """The standard health protocol, `grpc.health.v1.Health/Check`."""
+    """A check that calls the standard gRPC health method, `grpc.health.v1.Health/Check`."""
 
     TYPE: ClassVar = "grpc"
     RUNS_COMMANDS: ClassVar = False
@@ -20,10 +20,10 @@ class GrpcProbe(Struct, frozen=True):
     tls_skip_verify: bool = field(default=False, name="TLSSkipVerify")
 
     async def probe(self, context: ProbeContext) -> ProbeResult:
-        """Ask for the health of the service in the target, or of the whole server."""
+        """Request the health of the service named in `target`, or of the whole server."""
         from svcmesh.lib.loop.threads import imported
 
-        # Most agents have no such check: HTTP/2 takes its memory, and the import its time.
+        # Imported lazily: most agents have no gRPC check, and HTTP/2 costs memory and time.
         calls = await imported("svcmesh.services.probes.grpc_call")
         result: ProbeResult = await calls.probe_grpc(self, context.dialer)
         return result

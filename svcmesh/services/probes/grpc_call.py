@@ -1,7 +1,7 @@
-"""The call of gRPC checks: the standard health protocol, over HTTP/2 by the `h2` library.
+"""A minimal client for the gRPC health checking protocol, built on the `h2` library.
 
-One call needs few words: its request and answer have one field each. grpcio would bring them with
-ten times the memory and threads of its own.
+The request and the response have one field each. grpcio would need ten times the memory, and its
+own threads.
 """
 
 import asyncio
@@ -32,10 +32,10 @@ _CODES: Final = (
 
 
 async def probe_grpc(probe: GrpcProbe, dialer: Dialer) -> ProbeResult:
-    """Ask for the health of the service in the target, or of the whole server.
+    """Request the health of the service named in `probe.target`, or of the whole server.
 
     Raises:
-        ProbeError: It is not serving, or could not be asked.
+        ProbeError: The RPC failed, or the status is not SERVING.
     """
     address, _, service = probe.target.partition("/")
     tls = None
@@ -65,7 +65,7 @@ async def probe_grpc(probe: GrpcProbe, dialer: Dialer) -> ProbeResult:
 
 
 class _Call(asyncio.Protocol):
-    """One call; `done` is the health it was told, or a `ProbeError`."""
+    """One gRPC health RPC. `done` resolves to the serving status or fails with `ProbeError`."""
 
     transport: asyncio.Transport
 
@@ -144,17 +144,17 @@ class _Call(asyncio.Protocol):
     def _fail(self, code: str, why: str) -> None:
         if not self.done.done():
             self.done.set_exception(ProbeError(f"rpc error: code = {code} desc = {why}"))
-            self.done.exception()  # Time may be over before anybody waits for it.
+            self.done.exception()  # Mark as retrieved: the probe may have timed out.
 
 
 def _request(service: str) -> bytes:
-    """A length-prefixed `HealthCheckRequest`: the name is its field 1."""
+    """Encode a length-prefixed `HealthCheckRequest` with the service name in field 1."""
     message = text(1, service) if service else b""
     return b"\x00" + len(message).to_bytes(4, "big") + message
 
 
 def _health_untrusted(framed: bytes) -> int:
-    """Field 1 of a length-prefixed, uncompressed `HealthCheckResponse`; 0 when it has none."""
+    """Return the status in an uncompressed, length-prefixed `HealthCheckResponse`, or 0."""
     message = framed[5 : 5 + int.from_bytes(framed[1:5], "big")]
     with suppress(MessageError):
         for field, value in fields_untrusted(message if framed[:1] == b"\x00" else b""):

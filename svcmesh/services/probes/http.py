@@ -9,7 +9,7 @@ from svcmesh.services.probes.kind import Header, ProbeContext, ProbeResult
 
 
 class HttpProbe(Struct, frozen=True):
-    """Passing: 2xx; warning: 429; critical: all else."""
+    """An HTTP check. Status 2xx is passing, 429 is warning, and anything else is critical."""
 
     TYPE: ClassVar = "http"
     RUNS_COMMANDS: ClassVar = False
@@ -19,11 +19,10 @@ class HttpProbe(Struct, frozen=True):
     header: Header = field(default=(), name="Header")
     body: str = field(default="", name="Body")
     tls_server_name: str = field(default="", name="TLSServerName")
-    """Empty: the host of the URL."""
+    """If empty, the host of the URL is used."""
     tls_skip_verify: bool = field(default=False, name="TLSSkipVerify")
 
     async def probe(self, context: ProbeContext) -> ProbeResult:
-        """Send the request, and judge by the status code."""
         from svcmesh.services.probes.http_exchange import HttpTarget, probe_http
 
         target = HttpTarget(

@@ -1,4 +1,4 @@
-"""The exchange of HTTP checks: one request on a connection of its own, and what came back."""
+"""The HTTP client for health checks. Each request uses a new connection."""
 
 import asyncio
 import base64
@@ -19,20 +19,22 @@ from svcmesh.services.probes.kind import Header, ProbeContext, ProbeResult
 
 REDIRECTS_MAX: Final = 10
 READ_BYTES_MAX: Final = 256 * 1024
-"""Of the body and of the headers; what comes after is not read."""
+"""Limit on the bytes read from a response, including headers. The rest is ignored."""
 
 BODY_SHARE: Final = 0.9
-"""Of the time that a check has: a body that goes on after it is taken as it is. Many a small server
-leaves the end to its client, and some answers are streams."""
+"""The fraction of the check's timeout after which a partial body is accepted.
+
+Many small servers wait for the client to close the connection, and some responses are streams.
+"""
 
 USER_AGENT: Final = "Consul Health Check"
-"""What services know health checks by."""
+"""Services recognize health checks by this user agent."""
 
 _TOKEN: Final = re.compile(r"[!#$%&'*+.^_`|~0-9A-Za-z-]+")
 _BAD_VALUE: Final = re.compile(r"[\x00-\x08\x0a-\x1f\x7f]")
 _REDIRECTS: Final = frozenset({301, 302, 303, 307, 308})
 _SECRETS: Final = frozenset({"authorization", "www-authenticate", "cookie", "cookie2"})
-"""Headers that do not follow a redirect to another host."""
+"""Headers that are dropped on a redirect to a different host."""
 
 
 class HttpTarget(Struct, frozen=True):
@@ -47,10 +49,10 @@ class HttpTarget(Struct, frozen=True):
 
 
 async def probe_http(target: HttpTarget, context: ProbeContext) -> ProbeResult:
-    """Send the request, follow redirects, judge by the status code.
+    """Send the request, follow redirects, and map the status code to a check result.
 
     Raises:
-        ProbeError: There was no answer; the text says why.
+        ProbeError: The request is invalid or no final response arrived.
     """
     verb = target.method[:1].upper() + target.method[1:].lower()
     method, url = target.method, target.url
@@ -96,12 +98,12 @@ def _result(
         status = HealthStatus.WARNING
     reason = answer.reason.decode("utf-8", "replace")
     line = f"HTTP {method} {shown_url}: {answer.status} {reason} Output: "
-    # The end of the output is what counts, as in Consul.
+    # Keep the end of the output, as Consul does.
     return ProbeResult(status, line + answer.body[-output_bytes_max:].decode("utf-8", "replace"))
 
 
 class _Request(Struct, frozen=True):
-    """A request that is ready to be sent, but for its body."""
+    """A serialized HTTP request without its body, and the address to send it to."""
 
     address: str
     host: str
@@ -113,10 +115,10 @@ class _Request(Struct, frozen=True):
 
 @lru_cache(maxsize=16384)
 def _request(method: str, url: str, header: Header, body_bytes: int) -> _Request:
-    """Prepare a request. Cached: it is the same each time, unless it is of a watch.
+    """Build the request line and headers. Cached, because a check repeats the same request.
 
     Raises:
-        ProbeError: It cannot be sent.
+        ProbeError: The method, the URL or a header is invalid.
     """
     if not _TOKEN.fullmatch(method):
         raise ProbeError(f'net/http: invalid method "{method}"')
@@ -166,7 +168,7 @@ def _header_lines(header: Header, verb: str, shown: str) -> Iterable[str]:
         if not _TOKEN.fullmatch(name):
             raise ProbeError(f'{verb} "{shown}": net/http: invalid header field name "{name}"')
         if name.lower() in ("connection", "transfer-encoding"):
-            # The connection is ours, and so is the framing.
+            # This client controls connection handling and framing.
             continue
         for value in values:
             if _BAD_VALUE.search(value):
@@ -195,9 +197,10 @@ async def _exchange(
 
 
 class _Exchange(asyncio.Protocol):
-    """Sends a request and takes the answer; `done` when that is complete, or with `ProbeError`.
+    """Sends one HTTP request. `done` resolves to the response or fails with `ProbeError`.
 
-    What comes of the body until it ends, or `body_until`, is enough: the status says it all.
+    Only the status code determines health, so a partial body is accepted when the connection closes
+    or at `body_until`.
     """
 
     transport: asyncio.Transport
@@ -249,4 +252,4 @@ class _Exchange(asyncio.Protocol):
 
     def _fail(self, why: str) -> None:
         self.done.set_exception(ProbeError(why))
-        self.done.exception()  # Time may be over before anybody waits for it.
+        self.done.exception()  # Mark as retrieved: the probe may have timed out.

@@ -1,4 +1,4 @@
-"""What a kind of health check has to have, and what its probes get and give."""
+"""The `Probe` interface that each check type implements, with its input and result types."""
 
 from typing import TYPE_CHECKING, ClassVar, NamedTuple, Protocol
 
@@ -11,44 +11,44 @@ if TYPE_CHECKING:
 
 Texts = tuple[str, ...]
 Header = tuple[tuple[str, Texts], ...]
-"""Values by the name of their header."""
+"""HTTP headers as pairs of a name and its values."""
 
 
 class ProbeResult(Struct, frozen=True):
-    """How a probe ended. A shortened output says so itself."""
+    """The status and output of one run of a health check."""
 
     status: HealthStatus
     output: str
 
 
 class ProbeContext(NamedTuple):
-    """What a probe works with."""
+    """The dialer and limits for one probe run."""
 
     dialer: "Dialer"
     output_bytes_max: int
-    """Of the result: the end of a longer output is kept."""
+    """Limit on the output. Longer output is truncated from the start."""
     timeout_s: float
-    """It is cancelled after that."""
+    """The probe is canceled after this long."""
 
 
 class Probe(Protocol):
-    """A kind: a frozen `Struct` whose fields are named as in definitions.
+    """A check type: a frozen `Struct` whose encoded field names match the check definition.
 
-    They are texts, booleans, `Texts` or a `Header`. The first one asks for the kind; others without
-    a default have to be given with it.
+    Fields are strings, booleans, `Texts` or a `Header`. Setting the first field selects the check
+    type. Other fields without a default are then required.
     """
 
     TYPE: ClassVar[str]
-    """Its name in the API."""
+    """The check type as the API reports it."""
     RUNS_COMMANDS: ClassVar[bool]
-    """Whether it has to be allowed, as scripts have to."""
+    """Whether the check runs a command, which requires script checks to be enabled."""
 
     async def probe(self, context: ProbeContext) -> ProbeResult:
-        """Run once.
+        """Run the check once and return its result.
 
         Raises:
-            ProbeError: It is critical, and why.
+            ProbeError: The check is critical. The message becomes its output.
         """
 
     def timed_out(self, timeout_s: float) -> str:
-        """The output when it takes too long; Consul's, where that has this kind."""
+        """Return the check output for a timeout, matching Consul's where it has this type."""

@@ -1,4 +1,4 @@
-"""All kinds of checks that an agent runs, and how their definitions are read and written."""
+"""The list of probe types, and the parsing and serialization of their definitions."""
 
 from collections.abc import Callable, Mapping
 from typing import Any, Final, cast
@@ -23,7 +23,7 @@ KINDS: Final[tuple[type[Probe], ...]] = (
     DockerProbe,
     ScriptProbe,
 )
-"""Of several that a definition asks for the first counts, as in Consul."""
+"""In order of precedence if a definition specifies several, as in Consul."""
 
 _FIELDS: Final = {kind: fields(cast("type[Struct]", kind)) for kind in KINDS}
 _READERS: Final[Mapping[object, Callable[[JsonFields, str], object]]] = {
@@ -35,15 +35,15 @@ _READERS: Final[Mapping[object, Callable[[JsonFields, str], object]]] = {
 
 
 def read_probes(given: JsonFields) -> list[Probe]:
-    """Every probe that a definition asks for, the one that counts first.
+    """Return every probe that a check definition specifies, in order of precedence.
 
     Raises:
-        FieldError: A field is of the wrong type, or missing.
+        FieldError: A field is missing or has the wrong type.
     """
-    # Kinds share some of them.
+    # Read each field once, because probe types share some fields.
     types = {one.encode_name: one.type for kind in KINDS for one in _FIELDS[kind]}
     values = {key: _READERS[type_](given, key) for key, type_ in types.items()}
-    # The same under another name, as in Consul.
+    # `ScriptArgs` is an alias of `Args`, as in Consul.
     script_args = given.strings("ScriptArgs")
     values["Args"] = values["Args"] or script_args
     found = []
@@ -61,7 +61,7 @@ def read_probes(given: JsonFields) -> list[Probe]:
 
 
 def probe_to_json(probe: Probe) -> dict[str, object]:
-    """The fields that `read_probes` makes it of."""
+    """Serialize a probe as the JSON fields that `read_probes` accepts."""
     values: dict[str, Any] = json.decode(json.encode(probe))
     if "Header" in values:
         values["Header"] = dict(values["Header"])

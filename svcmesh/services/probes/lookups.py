@@ -1,9 +1,9 @@
-"""The addresses of host names for checks, however long the resolver takes.
+"""Host name resolution for health checks that tolerates a slow resolver.
 
-getaddrinfo(3) waits for a silent name server as long as resolv.conf(5) says, and nothing ends it.
-So each name is looked up by itself, and what the hosts file has needs no resolver. While the
-resolver is silent a name has its last addresses: whether somebody answers there is for the check
-to find out.
+getaddrinfo(3) waits for an unresponsive name server for as long as resolv.conf(5) specifies, and
+cannot be canceled. Each name is therefore resolved in its own thread, and names in the hosts file
+bypass the resolver. While the resolver is unresponsive, the last known addresses are used, and the
+check itself determines whether they still work.
 """
 
 import asyncio
@@ -20,15 +20,15 @@ from svcmesh.lib.loop.callbacks import seen
 from svcmesh.lib.loop.threads import in_thread
 
 FRESH_S: Final = 5.0
-"""How long an answer is used without asking again."""
+"""How long a lookup result is used before it is refreshed."""
 PATIENCE_S: Final = 0.3
-"""A new answer is waited for no longer when there is an older one ..."""
+"""How long to wait for a refresh before falling back to a stale result."""
 LAST_S: Final = 600.0
-"""... of this age at most."""
+"""Maximum age of a stale result that can be used as a fallback."""
 NAMES_MAX: Final = 1024
-"""Host names whose addresses are kept."""
+"""Maximum number of cached host names."""
 AT_ONCE_MAX: Final = 128
-"""Names that are looked up at the same time, on a thread each."""
+"""Maximum number of concurrent lookups. Each uses a thread."""
 HOSTS_FILE: Final = Path("/etc/hosts")
 
 Addresses = list[str]
@@ -36,7 +36,7 @@ T = TypeVar("T")
 
 
 class Lookups:
-    """Looks host names up; its methods belong to the loop."""
+    """A caching host name resolver. Use it only from the event loop's thread."""
 
     def __init__(self) -> None:
         self._listed = _Kept(lambda: in_thread(_read_hosts))
@@ -44,17 +44,17 @@ class Lookups:
         self._at_once = asyncio.Semaphore(AT_ONCE_MAX)
 
     def close(self) -> None:
-        """Cancel all look-ups."""
+        """Cancel all pending lookups."""
         self._listed.close()
         for kept in self._names.values():
             kept.close()
 
     async def find(self, host: str) -> Addresses:
-        """The addresses of a host, those of IPv4 first.
+        """Return a host's IP addresses, IPv4 first.
 
         Raises:
-            OSError: There are none, or the resolver does not say.
-            UnicodeError: This is no name.
+            OSError: The name does not exist, or the resolver did not respond.
+            UnicodeError: `host` is not a valid host name.
         """
         listed = await self._listed.get()
         if found := listed.get(host.lower()):
@@ -71,7 +71,7 @@ class Lookups:
 
 
 class _Kept(Generic[T]):
-    """An answer that is asked for again when it is old, and holds until there is a new one."""
+    """A cached lookup result that is refreshed when old, and served stale in the meantime."""
 
     def __init__(self, ask: Callable[[], Awaitable[T]]) -> None:
         self._ask = ask
@@ -81,16 +81,19 @@ class _Kept(Generic[T]):
 
     @property
     def is_asking(self) -> bool:
-        """Whether a question is on its way."""
         return self._asking is not None and not self._asking.done()
 
     def close(self) -> None:
-        """Cancel the question that is on its way."""
+        """Cancel the refresh in progress, if any."""
         if self._asking is not None:
             self._asking.cancel()
 
     async def get(self) -> T:
-        """The answer; raises what asking raises, unless there is an older one."""
+        """Return the lookup result, refreshing it if it is older than `FRESH_S`.
+
+        If the refresh is slow or fails temporarily, return a stale result if there is one. Other
+        lookup errors are raised.
+        """
         now = asyncio.get_running_loop().time()
         if self._asking is None or (self._asking.done() and now >= self._asked_at + FRESH_S):
             self._asked_at = now
@@ -109,19 +112,19 @@ class _Kept(Generic[T]):
 
 
 def _is_silence(error: BaseException | None) -> bool:
-    """Whether a resolver has not answered, as opposed to: there is no such name."""
+    """Return whether `error` is a temporary resolver failure rather than an unknown name."""
     return isinstance(error, socket.gaierror) and error.errno == socket.EAI_AGAIN
 
 
 def _resolve(host: str) -> Addresses:
     found = socket.getaddrinfo(host, None, type=socket.SOCK_STREAM)
-    # IPv4 first, as Go prefers it when it tries one after the other.
+    # IPv4 first, as Go prefers when it tries addresses sequentially.
     found.sort(key=lambda info: info[0] != socket.AF_INET)
     return list(dict.fromkeys(str(info[4][0]) for info in found))
 
 
 def _read_hosts() -> dict[str, Addresses]:
-    """What the hosts file says (hosts(5)), by name in lower case."""
+    """Return the addresses in the hosts file (hosts(5)), by lowercase host name."""
     listed: dict[str, Addresses] = {}
     try:
         lines = read_limited(HOSTS_FILE, SYSTEM_FILE).decode(errors="replace").splitlines()
@@ -136,5 +139,5 @@ def _read_hosts() -> dict[str, Addresses]:
         for name in names:
             known = listed.setdefault(name.lower(), [])
             known.insert(0 if is_v4 and known and ":" in known[0] else len(known), address)
-    # Ours without anybody's help (RFC 6761, 6.3).
+    # `localhost` resolves even without an entry (RFC 6761, section 6.3).
     return {"localhost": ["127.0.0.1", "::1"], **listed}

@@ -1,4 +1,4 @@
-"""Script checks: a command in a process group of its own, which ends with its time."""
+"""Script checks, which run a command in its own process group and kill it on timeout."""
 
 from typing import ClassVar, Final
 
@@ -16,7 +16,7 @@ _STATUSES: Final = {0: HealthStatus.PASSING, 1: HealthStatus.WARNING}
 
 
 class ScriptProbe(Struct, frozen=True):
-    """A command. Passing: exit code 0; warning: 1; critical: all else."""
+    """A script check. Exit code 0 is passing, 1 is warning, and anything else is critical."""
 
     TYPE: ClassVar = "script"
     RUNS_COMMANDS: ClassVar = True
@@ -24,7 +24,7 @@ class ScriptProbe(Struct, frozen=True):
     args: Texts = field(name="Args")
 
     async def probe(self, context: ProbeContext) -> ProbeResult:
-        """Run the command; when cancelled, kill it with all that it has started."""
+        """Run the command. On cancellation, kill its whole process group."""
         from asyncio.subprocess import DEVNULL, PIPE, STDOUT
 
         from svcmesh.lib.loop.children import running
@@ -36,7 +36,7 @@ class ScriptProbe(Struct, frozen=True):
                 while chunk := await process.stdout.read(READ_BYTES):
                     total += len(chunk)
                     kept += chunk
-                    # The end of the output is what counts, as in Consul.
+                    # Keep the end of the output, as Consul does.
                     del kept[: -context.output_bytes_max]
                 code = await process.wait()
         except (OSError, ValueError) as error:
@@ -49,12 +49,12 @@ class ScriptProbe(Struct, frozen=True):
 
 
 def command_timed_out(timeout_s: float) -> str:
-    """The output of a command that took too long."""
+    """Return the check output for a command that timed out."""
     return f"Timed out ({duration_string(timeout_s)}) running check"
 
 
 def command_result(code: int, kept: bytes | bytearray, *, total_bytes: int) -> ProbeResult:
-    """Judge a command by its exit code; `kept` is the end of an output of `total_bytes`."""
+    """Map an exit code to a check result. `tail` is the end of `total_bytes` of output."""
     output = kept.decode("utf-8", "replace")
     if total_bytes > len(kept):
         output = f"Captured {len(kept)} of {total_bytes} bytes\n...\n{output}"

@@ -12,7 +12,7 @@ from svcmesh.services.probes.localnet import is_local_address
 
 
 class TcpProbe(Struct, frozen=True):
-    """Passing when a connection is accepted."""
+    """A TCP check, which passes if the address accepts a connection."""
 
     TYPE: ClassVar = "tcp"
     RUNS_COMMANDS: ClassVar = False
@@ -21,7 +21,6 @@ class TcpProbe(Struct, frozen=True):
     """`host:port`."""
 
     async def probe(self, context: ProbeContext) -> ProbeResult:
-        """Connect, and hang up at once."""
         await context.dialer.reach(self.address)
         return ProbeResult(HealthStatus.PASSING, f"TCP connect {self.address}: Success")
 

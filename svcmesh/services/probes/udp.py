@@ -8,11 +8,11 @@ from svcmesh.catalog.records import HealthStatus
 from svcmesh.services.probes.kind import ProbeContext, ProbeResult
 
 REFUSAL_S: Final = 1.0
-"""How long an answer or a refusal is waited for: silence is passing, as in Consul."""
+"""How long to wait for a reply or an ICMP error. As in Consul, no reply means passing."""
 
 
 class UdpProbe(Struct, frozen=True):
-    """Critical when the host says that nobody listens."""
+    """A UDP check, which is critical if the host reports that the port is unreachable."""
 
     TYPE: ClassVar = "udp"
     RUNS_COMMANDS: ClassVar = False
@@ -21,10 +21,10 @@ class UdpProbe(Struct, frozen=True):
     """`host:port`."""
 
     async def probe(self, context: ProbeContext) -> ProbeResult:
-        """Send an empty datagram."""
+        """Send an empty datagram, and pass unless the network reports an error."""
         await context.dialer.knock(self.address, wait_s=min(REFUSAL_S, context.timeout_s / 2))
         return ProbeResult(HealthStatus.PASSING, f"UDP connect {self.address}: Success")
 
     def timed_out(self, timeout_s: float) -> str:
-        """Only a host name that is looked up takes so long."""
+        """Return the check output for a timeout, which only a host name lookup can cause."""
         return "i/o timeout"
