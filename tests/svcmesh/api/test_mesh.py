@@ -106,9 +106,9 @@ async def test_intentions_of_a_destination_are_also_a_config_entry(client: Clien
 @pytest.mark.parametrize(
     ("entry", "why"),
     [
-        ({"Kind": "service-router", "Name": "web"}, "are not built"),
+        ({"Kind": "service-router", "Name": "web"}, "are not supported"),
         ({"Kind": "teapot", "Name": "web"}, "invalid config entry kind"),
-        ({"Kind": "service-defaults"}, "needs one"),
+        ({"Kind": "service-defaults"}, "requires a name"),
         ({"Kind": "service-defaults", "Name": "a", "Protocol": "ftp"}, "Protocol: expected one of"),
         ({"Kind": "service-defaults", "Name": "a", "Mode": "transparent"}, "transparent proxies"),
     ],

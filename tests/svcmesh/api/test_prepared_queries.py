@@ -115,7 +115,7 @@ async def test_a_query_is_stored_listed_replaced_and_removed(client: Client) -> 
         (
             {"Service": {"Service": "web", "Failover": {"Targets": [{"Peer": "x"}]}}},
             500,
-            "Invalid prepared query: Peer: there are no peerings, only data centers joined by WAN",
+            "Invalid prepared query: Peer: cluster peering is not supported; use WAN federation",
         ),
         (
             {"Service": {"Service": "web", "Failover": {"NearestN": 1, "Targets": [{}]}}},

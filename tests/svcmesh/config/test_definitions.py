@@ -43,7 +43,7 @@ def test_script_watches_require_scripts_to_be_enabled(write: Write) -> None:
         ({"type": "key", "args": ["x"]}, "watches[0]: Must specify a single key to watch"),
         ({"type": "nodes", "key": "a", "args": ["x"]}, "watches[0]: Invalid parameters: [key]"),
         ({"type": "nodes"}, "watches[0]: args: must be a command to run"),
-        ({"type": "nodes", "handler_type": "http"}, "one needs the other"),
+        ({"type": "nodes", "handler_type": "http"}, "must be set together"),
         ({"type": "nodes", "args": ["x"], "kye": "a"}, "invalid config key watches[0].kye"),
     ],
 )

@@ -180,7 +180,7 @@ def test_dashboard_templates_require_the_service_key_and_an_http_url(write: Writ
         ({"node_meta": ("a:caf\udce9",)}, "node_meta: expected valid UTF-8"),
         (
             {"hcl": (r'check { name = "caf\xe9" ttl = "5s" }',)},
-            "Invalid check: ID, Name and Notes must be text in UTF-8",
+            "Invalid check: ID, Name and Notes must be valid UTF-8",
         ),
         ({"hcl": (r'service { name = "a" meta { b = "\xe9" } }',)}, "text in UTF-8"),
         ({"domain": "a..b"}, 'domain cannot be "a..b"'),

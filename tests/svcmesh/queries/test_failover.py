@@ -1,4 +1,4 @@
-"""Prepared queries that fail over: whom is asked, in which order, and what comes of the answers."""
+"""Prepared query failover: datacenter order, caching, ACL tokens and error handling."""
 
 import asyncio
 import gc
@@ -36,7 +36,7 @@ def add(agent: FakeAgent, name: str, service: str = "web") -> None:
 
 
 class Datacenters:
-    """Other data centers, each an agent's; how long they take and what fails is up to the test."""
+    """Fake remote datacenters, each backed by one agent, with configurable delays and failures."""
 
     def __init__(self) -> None:
         self.agents: dict[str, FakeAgent] = {}
@@ -45,7 +45,7 @@ class Datacenters:
         self.order = ["dc1", "dc2", "dc3", "dc4"]
         self.calls: list[str] = []
         self.tokens: list[str | None] = []
-        """Of the calls."""
+        """The ACL token of each RPC."""
         self.asked_for_order = 0
 
     def with_instance(self, name: str, node: str) -> None:

@@ -1,4 +1,4 @@
-"""The language of query templates. What Consul 1.8.7 makes of the same texts is the oracle."""
+"""Template interpolation. Expected values are those that Consul 1.8.7 produces."""
 
 import pytest
 from hypothesis import given
@@ -97,7 +97,7 @@ def test_what_cannot_be_read_is_a_syntax_error(text: str) -> None:
         ),
         ("${1/0}", "division by zero"),
         ("${1%0}", "division by zero"),
-        ("${9223372036854775807+1}", "a number out of range"),
+        ("${9223372036854775807+1}", "number out of range"),
     ],
 )
 def test_what_has_no_value_says_why(text: str, problem: str) -> None:

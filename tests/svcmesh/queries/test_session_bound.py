@@ -1,4 +1,4 @@
-"""Queries bound to sessions: who removes them, when, and when not."""
+"""Deletion of session-bound prepared queries when their session is invalidated."""
 
 import asyncio
 from collections.abc import Awaitable, Callable
@@ -26,7 +26,7 @@ class FakeConsensus:
 
 @dataclass
 class FakeService:
-    """A server's: `knows` are sessions that the cluster has and the state here not yet."""
+    """A fake server. `knows` has the sessions that are committed but not yet applied locally."""
 
     state: StoreState = field(default_factory=StoreState)
     consensus: FakeConsensus = field(default_factory=FakeConsensus)

@@ -1,4 +1,4 @@
-"""Query templates: what is filled in, and what is refused."""
+"""Rendering and validation of prepared query templates."""
 
 import pytest
 from msgspec.structs import replace

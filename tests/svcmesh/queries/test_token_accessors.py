@@ -1,4 +1,4 @@
-"""Secrets that older releases have put into prepared queries."""
+"""Rewriting of token secret IDs that older versions stored in prepared queries."""
 
 import asyncio
 from types import SimpleNamespace

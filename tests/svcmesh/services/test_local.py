@@ -83,7 +83,7 @@ def test_reloading_replaces_configured_services_and_keeps_registered_ones(tmp_pa
 def pause_once(
     monkeypatch: pytest.MonkeyPatch, meanwhile: Callable[[], Awaitable[None]], *, after: int = 1
 ) -> None:
-    """Let a reload pause after so many steps, and only then."""
+    """Make a reload pause once, after `after` steps, and run `meanwhile`."""
 
     async def in_turns(steps: Generator[None, None, None]) -> None:
         for _ in range(after):
@@ -190,7 +190,7 @@ def test_an_id_is_not_taken_from_another_service(tmp_path: Path) -> None:
         with pytest.raises(ConfigError, match='taken by the service "orders" at port 1'):
             await local.register_service(invoices)
         assert published.ports == {"orders": 1}
-        # Under a new name it is still the same.
+        # With the same port, a new name is an update of the same service.
         await local.register_service(ServiceDefinition(ServiceRecord("orders", "new", port=1)))
         await local.reconfigure([service("bills", 3, ttl("health", "bills"))])
         assert {*published.statuses} == {"health", "health:bills"}
@@ -230,7 +230,7 @@ def test_what_comes_while_a_service_goes_leaves_nothing_behind(tmp_path: Path) -
             return_exceptions=True,
         )
         assert isinstance(refused, UnknownServiceError)
-        # Else it would be back with the next service of this id, after a restart.
+        # A leftover check would attach to the next service with this ID after a restart.
         assert kept_checks(data_dir) == {*published.statuses} == set()
 
     play(tmp_path, story)
@@ -275,11 +275,11 @@ async def test_a_new_service_is_published_after_its_checks(tmp_path: Path) -> No
     local = local_state(data_dir, Ordered())
     await local.register_service(service("web", 80, ttl("c", "web")))
     assert order == ["c", "web"]
-    # New tags show in a check that was registered before when it is published again.
+    # An existing check gets the service's new tags only when it is published again.
     await local.register_service(ServiceDefinition(ServiceRecord("web", "web", ("v2",))))
     assert order == ["c", "web", "web"]
     assert local.running.check_record("c").service_tags == ()
-    # Other agents hear of it in this order, too, and may have a part first.
+    # Other agents receive the changes in this order, and may see only the first ones.
     order.clear()
     await local.register_service(service("web", 80, ttl("new", "web")), replaces_checks=True)
     assert order == ["new", "web", "no c"]
@@ -299,7 +299,7 @@ def test_reloading_keeps_the_state_of_configured_checks(tmp_path: Path) -> None:
             "new": "critical",
             "http": "critical",
         }
-        # Those of files are not kept: their files are read again.
+        # Configured checks are not persisted, because their files are read again.
         assert kept_checks(data_dir) == {"http"}
         with pytest.raises(ConfigError, match='ServiceID "nobody" does not exist'):
             await local.reconfigure([], [ttl("lost", "nobody")])
@@ -332,7 +332,7 @@ async def test_scripts_run_only_where_they_are_allowed(tmp_path: Path) -> None:
             with pytest.raises(ConfigError, match="Scripts are disabled on this agent"):
                 await local.reconfigure([], [script])
         await local.close()
-    # What was registered while it was allowed does not come back when it no longer is.
+    # A registered script check is not restored once scripts are disabled.
     later = Published()
     local_state(data_dir, later).load(load_kept(data_dir), [])
     assert later.statuses == {}

@@ -56,7 +56,7 @@ def test_what_a_file_has_replaced_does_not_come_back_when_the_file_goes(tmp_path
         assert {*published.statuses} == {"w", "disk", "_service_maintenance:web"}
 
     async def second(local: LocalState, published: Published, data_dir: DataDir) -> None:
-        # What was registered for a service of a file outlives a restart, but not the service.
+        # Checks registered for a configured service survive a restart, but not its removal.
         local.load(load_kept(data_dir), [service("web", 80)])
         assert {*published.statuses} == {"w", "_service_maintenance:web"}
         await local.reconfigure([])
@@ -126,7 +126,7 @@ def test_a_proxy_that_was_kept_has_its_port_also_for_a_service_in_a_file(tmp_pat
         later.load(load_kept(data_dir), found)
         assert published.ports["api-sidecar-proxy"] == 21000
         assert published.ports["web-sidecar-proxy"] == 21007
-        # It is found as soon as it listens.
+        # The short retry interval makes the sidecar discoverable soon after it listens.
         assert later.running.table["service:web-sidecar-proxy:1"].definition.retry_s == 1.0
         await later.close()
 
@@ -137,7 +137,7 @@ def test_what_a_ttl_check_said_survives_the_end_of_the_process(tmp_path: Path) -
     async def first(local: LocalState, published: Published, data_dir: DataDir) -> None:
         await local.register_service(service("web", 80, ttl("c", "web")))
         await local.report("c", HealthStatus.PASSING, "fine")
-        # No closing: this is all that a killed process leaves.
+        # Read before closing, to see what a killed process would leave on disk.
         [kept] = load_kept(data_dir).last_states
         assert (kept.check_id, kept.output) == ("c", "fine")
 
@@ -175,7 +175,7 @@ def test_the_state_of_a_check_that_is_run_counts_after_the_agent_was_killed(
 
     async def first(local: LocalState, published: Published, data_dir: DataDir) -> None:
         local.load(KeptState(), [], [definition])
-        while not (kept := load_kept(data_dir).last_states):  # noqa: ASYNC110 -- a disk tells nobody
+        while not (kept := load_kept(data_dir).last_states):  # noqa: ASYNC110 -- polls the disk
             await asyncio.sleep(0.01)
         [state] = kept
         assert state.status == "passing"
@@ -316,7 +316,7 @@ def test_maintenance_that_the_disk_keeps_from_ending_ends_once_it_can_be_written
         journal.unlink()
         journal.mkdir()
         now_utc += 60
-        await until(lambda: "not ended yet" in caplog.text)
+        await until(lambda: "cannot end maintenance" in caplog.text)
         assert [*published.statuses] == ["_node_maintenance"]
         journal.rmdir()
         await until(lambda: not published.statuses)

@@ -31,7 +31,7 @@ def allocator(
 async def test_when_all_ports_are_taken_a_sidecar_may_still_say_its_own() -> None:
     sidecars = allocator(range(7, 8))
     assert ports(sidecars, web("a"), web("b", Port=9)) == [7, 9]
-    with pytest.raises(FieldError, match='service "b": all ports for sidecars are taken, from 7'):
+    with pytest.raises(FieldError, match='service "b": all sidecar ports are in use, from 7'):
         sidecars.add_to([web("a"), web("b")])
 
 
@@ -73,7 +73,7 @@ async def test_port_that_another_process_listens_on_is_skipped() -> None:
     with socket.create_server(("127.0.0.1", 0)) as other:
         port = other.getsockname()[1]
         sidecars = Sidecars(range(port, port + 1), {}, GroupCommitter(DataDir(None)))
-        with pytest.raises(FieldError, match="all ports for sidecars are taken"):
+        with pytest.raises(FieldError, match="all sidecar ports are in use"):
             sidecars.add_to([web()])
 
 

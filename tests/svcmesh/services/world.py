@@ -17,7 +17,7 @@ from svcmesh.services.validation import ScriptPolicy
 
 
 class Published:
-    """What the catalog would show of this agent: ports by service id, statuses by check id."""
+    """A fake catalog that records ports by service ID and statuses by check ID."""
 
     def __init__(self) -> None:
         self.ports: dict[str, int] = {}
@@ -27,7 +27,7 @@ class Published:
         self.readiness = Readiness(is_ready=True)
 
     def check_identity(self) -> None:
-        """It is ours."""
+        """Do nothing: the fake catalog has no node name conflicts."""
 
     def put_own(self, body: Body) -> None:
         match body:

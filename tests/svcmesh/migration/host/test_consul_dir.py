@@ -54,7 +54,7 @@ def test_unsupported_services_and_checks_are_reported_by_id(tmp_path: Path) -> N
     directory = write_consul_dir(tmp_path, services=(gateway, tenant), checks=(unknown,))
     of_gateway, of_tenant, h2 = read_consul_dir(directory).refusals
     assert 'service "g"' in of_gateway
-    assert "gateways are not built" in of_gateway
+    assert "gateways are not supported" in of_gateway
     assert "namespace" in of_tenant
     assert 'check "h2"' in h2
 

@@ -1,4 +1,4 @@
-"""A check table with a clock that a test moves, and probes that end as the test says."""
+"""A test driver for `CheckTable`, with a simulated clock and scripted probe results."""
 
 from collections.abc import Callable, Iterable
 from random import Random
@@ -39,7 +39,7 @@ def ttl_check(ttl_s: float = 10.0, **more: object) -> CheckDefinition:
 
 
 class Bench:
-    """Runs a table. `outcome(check_id, now)` gives the result of a probe; None: it hangs."""
+    """Drives a check table. `outcome(check_id, now)` returns a probe's result, or None to hang."""
 
     def __init__(self, config: CheckConfig | None = None, outcome: Outcome | None = None) -> None:
         self.table = CheckTable(config or CheckConfig(update_interval_s=0.0), rng=Random(7))
@@ -92,7 +92,7 @@ class Bench:
 
     @property
     def statuses(self) -> list[str]:
-        """What was published, in order."""
+        """The published statuses, in order."""
         return [status for _, _, status in self.published]
 
     def starts_of(self, check_id: str) -> list[float]:
@@ -100,7 +100,7 @@ class Bench:
 
 
 def results(*statuses: HealthStatus) -> Outcome:
-    """One result after the other, the last one for ever."""
+    """Return an outcome function that yields `statuses` in order, then repeats the last."""
     left = list(statuses)
 
     def outcome(check_id: str, now: float) -> ProbeResult:

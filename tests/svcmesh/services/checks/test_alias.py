@@ -12,14 +12,14 @@ GOOD, SO_SO, BAD = (
 
 
 @pytest.mark.parametrize(
-    ("checks", "status", "output"),  # Consul's words
+    ("checks", "status", "output"),  # Consul's output
     [
         ([], "passing", "No checks found."),
         ([GOOD], "passing", "All checks passing."),
         ([GOOD, SO_SO], "warning", 'Aliased check "w" failing: hm'),
         ([SO_SO, GOOD], "warning", 'Aliased check "w" failing: hm'),
         ([SO_SO, BAD, GOOD], "critical", 'Aliased check "b" failing: ow'),
-        # An external check may have any word as its status.
+        # An external check can have any string as its status.
         ([CheckRecord("4", "x", "maintenance", "no")], "warning", 'Aliased check "x" failing: no'),
     ],
 )

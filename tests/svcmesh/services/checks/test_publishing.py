@@ -1,4 +1,4 @@
-"""What is published about a check."""
+"""The catalog record of a health check."""
 
 from svcmesh.catalog.records import HealthStatus
 from svcmesh.services.checks.publishing import check_record

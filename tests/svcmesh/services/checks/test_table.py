@@ -79,7 +79,7 @@ def test_a_check_that_was_held_up_does_not_make_up_for_missed_runs() -> None:
     bench.put(check(interval_s=10.0))
     bench.run(20.0)
     before = len(bench.starts)
-    # The process stood still for ten minutes.
+    # The process was paused for ten minutes.
     bench.now += 600.0
     bench.run(10.0)
     assert len(bench.starts) - before <= 3
@@ -95,7 +95,7 @@ def test_runs_are_spread_over_the_interval_from_the_start(
     bench.run(60.0)
     seconds = [int(at - begin) for at, _ in bench.starts]
     by_second = [seconds.count(second) for second in range(60)]
-    # 500 a second are due, evenly to a quarter, and besides the first runs of critical ones.
+    # 500 runs are due per second, within 25%, plus the first runs of critical checks.
     assert max(by_second[:10]) <= 625 + first_per_s
     assert all(375 <= count <= 625 for count in by_second[15:])
     assert bench.batch_max <= 3 * BATCH
@@ -161,7 +161,7 @@ def test_dead_targets_do_not_delay_the_others() -> None:
 @pytest.mark.parametrize(
     ("thresholds", "probes", "published"),
     [
-        # Without thresholds each result counts.
+        # Without thresholds, every result takes effect.
         ({}, [PASSING, CRITICAL, WARNING], ["passing", "critical", "warning"]),
         ({"success_before_passing": 3}, [PASSING] * 2 + [CRITICAL] + [PASSING] * 3, ["passing"]),
         ({"success_before_passing": 2}, [WARNING, PASSING, WARNING], ["passing", "warning"]),
@@ -200,7 +200,7 @@ def test_a_ttl_check_turns_critical_when_nobody_reports() -> None:
     assert bench.table["c"].status == "passing"
     bench.run(0.2)
     state = bench.table["c"]
-    # Consul's words.
+    # Consul's output.
     output = "TTL expired (last output before timeout follows): fine"
     assert (state.status, state.output) == ("critical", output)
 

@@ -1,4 +1,4 @@
-"""Sidecars and proxies, as files and requests define them."""
+"""Parsing of sidecar and proxy definitions from files and requests."""
 
 import json
 from typing import Any
@@ -38,7 +38,7 @@ def test_what_is_not_said_of_a_sidecar_follows_from_its_service():
 
 
 @pytest.mark.parametrize(
-    ("address", "said", "expected"),
+    ("address", "sidecar", "expected"),
     [
         ("127.0.0.5", {}, "127.0.0.5"),
         ("127.0.0.5", {"Address": "127.0.0.6"}, "127.0.0.6"),
@@ -46,9 +46,9 @@ def test_what_is_not_said_of_a_sidecar_follows_from_its_service():
     ],
 )
 def test_a_sidecar_is_called_where_its_service_is(
-    address: str, said: dict[str, str], expected: str
+    address: str, sidecar: dict[str, str], expected: str
 ):
-    web = parse({"Name": "web", "Address": address, "Connect": {"SidecarService": said}})
+    web = parse({"Name": "web", "Address": address, "Connect": {"SidecarService": sidecar}})
     found = sidecar_of(web, port=21000)
     assert found is not None
     assert found.record.address == expected
@@ -92,7 +92,7 @@ def test_a_proxy_is_read_again_as_it_was_kept():
         ({"Proxy": {}}, "DestinationServiceName must be non-empty"),
         ({"Connect": {"Native": True}}, "cannot also be Connect Native"),
         ({"Kind": "teapot"}, "expected 'connect-proxy'"),
-        ({"Kind": "mesh-gateway"}, "gateways are not built"),
+        ({"Kind": "mesh-gateway"}, "gateways are not supported"),
         ({"Proxy": {"DestinationServiceName": "a", "Mode": "transparent"}}, "transparent proxies"),
         ({"Proxy": {"DestinationServiceName": "a", "Upstreams": [{}]}}, "DestinationName"),
     ],
@@ -106,7 +106,7 @@ def test_a_wrong_proxy_is_refused_with_the_reason(change, why):
     ("sidecar", "why"),
     [
         ({"ID": "x"}, "ID"),
-        ({"Connect": {"SidecarService": {}}}, "a sidecar has none itself"),
+        ({"Connect": {"SidecarService": {}}}, "cannot have its own Connect block"),
         ({"Proxy": "x"}, "Connect.SidecarService: json: cannot unmarshal string"),
         ({"Address": 5}, "cannot unmarshal number into Go struct field .Address"),
     ],

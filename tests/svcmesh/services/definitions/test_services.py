@@ -1,4 +1,4 @@
-"""Service definitions. Error texts are those of a recorded Consul 1.8.7, unless marked as ours."""
+"""Parsing of service definitions. Errors that Consul also has were recorded from 1.8.7."""
 
 import json
 from typing import Any
@@ -21,7 +21,7 @@ Json = dict[str, Any]
 
 
 def parse(obj: object) -> ServiceDefinition:
-    """As the body of a request."""
+    """Parse `obj` as a request body."""
     return parse_service_definition(obj, where="", strict=True)
 
 
@@ -51,7 +51,7 @@ def test_a_name_is_enough_and_the_rest_has_consuls_defaults() -> None:
             "enable_tag_override": True,
         },
     ],
-    ids=["as the API has it", "as files have it"],
+    ids=["api-style", "file-style"],
 )  # fmt: skip
 def test_camel_and_snake_case_mean_the_same(obj: Json) -> None:
     assert parse(obj).record == ServiceRecord(
@@ -164,7 +164,7 @@ def test_metadata_is_limited_to_128_bytes_a_key_and_512_a_value(
 def test_a_wrong_type_names_the_field_and_what_was_expected(
     obj: Json, field: str, got: str, expected: str
 ) -> None:
-    # As Consul: the outermost field, and Go's names of types.
+    # As in Consul, the error names the outermost field and uses Go type names.
     outer = field.split(".")[0]
     go_type = {"array of strings": "[]string", "object": "struct"}.get(expected, expected)
     assert refusal(obj) == (
@@ -186,29 +186,29 @@ def test_a_definition_that_cannot_be_replicated_is_refused() -> None:
 
 
 @pytest.mark.parametrize(
-    ("key", "value"),
+    ("key", "value", "reason"),
     [
-        ("Kind", "mesh-gateway"),
-        ("socket_path", "/secret"),
+        ("Kind", "mesh-gateway", "gateways are not supported"),
+        ("socket_path", "/secret", "Unix socket services are not "),
     ],
 )
-def test_what_is_not_built_is_refused_by_name_and_without_its_value(
-    key: str, value: object
+def test_unsupported_field_is_rejected_by_name_without_leaking_its_value(
+    key: str, value: object, reason: str
 ) -> None:
     text = refusal({"name": "x", key: value}, "services[1]")
     assert text.startswith(f"services[1]: {key}: ")
-    assert "not built" in text
+    assert reason in text
     assert "secret" not in text
 
 
 def test_a_duration_without_unit_is_refused_and_never_nanoseconds() -> None:
     obj = {"Name": "x", "Check": {"TTL": 60}}
-    assert refusal(obj) == 'Invalid check: 60ns is no TTL: give a text such as "30s"'
+    assert refusal(obj) == 'Invalid check: TTL of 60ns is too short: use a string such as "30s"'
     assert refusal(obj, "service") == (
         'service.Check.TTL: expected duration such as "30s", got number'
     )
     check = {"HTTP": "http://x/", "Interval": 10_000_000_000, "Timeout": 5}
-    assert "5ns is no Timeout" in refusal({"Name": "x", "Check": check})
+    assert "Timeout of 5ns is too short" in refusal({"Name": "x", "Check": check})
 
 
 def test_a_whole_number_may_have_a_point_in_a_file_but_not_in_a_request() -> None:

@@ -1,4 +1,4 @@
-"""What whoever adds a kind of check may forget: each test says so by its failure."""
+"""Checks that catch steps forgotten when a new check type is added."""
 
 import importlib
 import pkgutil

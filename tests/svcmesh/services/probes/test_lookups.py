@@ -1,4 +1,4 @@
-"""A resolver that is silent costs nobody its health but the names that only it knows."""
+"""An unresponsive resolver affects only the checks whose host names depend on it."""
 
 import asyncio
 import socket
@@ -15,7 +15,7 @@ from tests.patience import until
 
 
 class Resolver:
-    """The system's, as far as it is looked up here: it answers, refuses, or is silent."""
+    """A fake system resolver that can respond, fail or hang."""
 
     def __init__(self) -> None:
         self.speaks = threading.Event()
@@ -41,7 +41,7 @@ def resolver(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> Iterator[Resolv
     resolver = Resolver()
     monkeypatch.setattr(socket, "getaddrinfo", resolver.getaddrinfo)
     monkeypatch.setattr(lookups, "HOSTS_FILE", tmp_path / "hosts")
-    # A busy machine takes its time to begin a thread.
+    # Starting a thread can be slow on a busy machine.
     monkeypatch.setattr(lookups, "PATIENCE_S", 60.0)
     yield resolver
     resolver.speaks.set()
@@ -105,7 +105,7 @@ def test_while_the_resolver_is_silent_a_name_has_its_last_addresses(
             resolver.failure = socket.gaierror(socket.EAI_AGAIN, "Temporary failure")
         for _ in range(3):
             assert await found.find("db.example") == before
-        # One that hangs is not asked again meanwhile.
+        # A hanging lookup is not started a second time.
         await until(lambda: len(resolver.asked) == (2 if is_slow else 4))
 
     run(scenario)

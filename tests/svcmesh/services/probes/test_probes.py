@@ -38,7 +38,7 @@ def run(scenario: Coroutine[Any, Any, None]) -> None:
     async def main() -> None:
         async with asyncio.timeout(60):
             await scenario
-            # The servers' side ends too.
+            # Wait for the servers' tasks to finish too.
             await asyncio.gather(*asyncio.all_tasks() - {asyncio.current_task()})
 
     asyncio.run(main())
@@ -59,7 +59,7 @@ async def probe(
 async def serving(
     answer: Answer, *, tls: ssl.SSLContext | None = None, until: bytes = b"\r\n\r\n"
 ) -> AsyncIterator[int]:
-    """A server that answers what comes up to an empty line, and hangs up."""
+    """Run a server that reads a request up to `until`, responds, and closes the connection."""
 
     async def serve(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         try:
@@ -82,7 +82,7 @@ async def serving(
 
 @pytest.fixture
 def unused_port() -> Iterator[int]:
-    """Nobody listens there, and nobody else can."""
+    """Reserve a port without listening on it, so that connections are refused."""
     with socket.socket() as taken:
         taken.bind(("127.0.0.1", 0))
         yield taken.getsockname()[1]
@@ -113,10 +113,10 @@ def http(status: str, body: bytes = b"", *headers: str) -> bytes:
             "passing",
             "200 OK Output: abcde",
         ),
-        # As with Consul, whose status is that of the first line too.
+        # As in Consul, the status line determines the result even if the body is broken.
         (b"HTTP/1.1 200 OK\r\nContent-Length: 9\r\n\r\nabc", "passing", "200 OK Output: abc"),
         (b"HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\nok", "passing", "200 OK Output: "),
-        # As shell scripts write it.
+        # Bare newlines, as shell scripts write them.
         (b"HTTP/1.1 200 OK\nX-A: 1\n\nfine\n", "passing", "200 OK Output: fine\n"),
         (b"HTTP/1.1 100 Continue\r\n\r\n" + http("200 OK", b"x"), "passing", "200 OK Output: x"),
     ],
@@ -132,10 +132,10 @@ def test_an_http_check_goes_by_the_status_code(answer: bytes, status: str, outpu
 
 
 def test_what_a_request_has_sent_is_not_kept() -> None:
-    """A watch sends another body each time, of megabytes perhaps."""
+    """A watch handler sends a different body each time, possibly megabytes in size."""
 
     class Body(str):
-        """One that can be followed."""
+        """A string that supports weak references."""
 
     async def scenario() -> None:
         async with serving(lambda _: http("200 OK")) as port:
@@ -173,7 +173,7 @@ def test_the_request_is_what_was_asked_for() -> None:
 @pytest.mark.parametrize(
     ("probe_of", "output"),
     [
-        # Consul's words.
+        # Consul's output.
         (HttpProbe("not a url"), 'Get "not a url": unsupported protocol scheme ""'),
         (
             HttpProbe("ftp://127.0.0.1/"),
@@ -310,7 +310,7 @@ def test_nobody_there_and_nobody_answering_say_so(unused_port: int) -> None:
 
     async def scenario() -> None:
         refused = await probe(HttpProbe(f"http://127.0.0.1:{unused_port}/x"))
-        # Consul's words, as below.
+        # This output and the next are Consul's.
         why = f"dial tcp 127.0.0.1:{unused_port}: connect: connection refused"
         assert refused.output == f'Get "http://127.0.0.1:{unused_port}/x": {why}'
         server = await asyncio.start_server(hangs, "127.0.0.1", 0)
@@ -327,7 +327,7 @@ def test_nobody_there_and_nobody_answering_say_so(unused_port: int) -> None:
 
 @pytest.fixture(scope="module")
 def certificate(tmp_path_factory: pytest.TempPathFactory) -> ssl.SSLContext:
-    """A server's context with a certificate for web.example that nobody has signed."""
+    """Return a server TLS context with a self-signed certificate for web.example."""
     key = ec.generate_private_key(ec.SECP256R1())
     name = x509.Name([x509.NameAttribute(x509.NameOID.COMMON_NAME, "web.example")])
     now = datetime.now(UTC)
@@ -426,7 +426,7 @@ def test_an_address_that_is_none_says_so(
 ) -> None:
     lookup = socket.getaddrinfo
 
-    # The host's own resolver may take longer to find out than a check may take.
+    # The host's real resolver may take longer than the check's timeout.
     def refuse(host: str, *rest: Any, **more: Any) -> object:  # passed on
         if host.endswith(".invalid"):
             raise socket.gaierror(socket.EAI_NONAME, "Name or service not known")
@@ -495,11 +495,11 @@ def test_a_script_check_goes_by_the_exit_code(script: str, status: str, output: 
 
 
 def test_a_command_that_is_not_there_says_so(monkeypatch: pytest.MonkeyPatch) -> None:
-    # Where a folder of it may not be read, that is the error.
+    # An unreadable directory in PATH would cause a different error.
     monkeypatch.setenv("PATH", "/usr/bin:/bin")
 
     async def scenario() -> None:
-        # Consul's words.
+        # Consul's output.
         result = await probe(ScriptProbe(("/nonexistent", "x")))
         assert result.output == "fork/exec /nonexistent: no such file or directory"
         result = await probe(ScriptProbe(("echo hi",)))
@@ -649,7 +649,7 @@ def test_a_grpc_check_speaks_tls(certificate: ssl.SSLContext) -> None:
 def test_no_grpc_server_is_critical(unused_port: int) -> None:
     async def scenario() -> None:
         refused = await probe(GrpcProbe(f"127.0.0.1:{unused_port}"))
-        # Consul's words.
+        # Consul's output.
         assert refused.output == (
             "rpc error: code = Unavailable desc = connection error: desc = "
             f'"transport: Error while dialing dial tcp 127.0.0.1:{unused_port}: connect: '
@@ -663,7 +663,7 @@ def test_no_grpc_server_is_critical(unused_port: int) -> None:
 
 
 class LateDialer(Dialer):
-    """Time is over as soon as a connection is made."""
+    """A dialer that times out just as the connection is established."""
 
     async def connect(self, protocol: Callable[[], Any], *_: object, **__: object) -> Any:
         protocol().connection_lost(None)
