@@ -93,11 +93,14 @@ def _unpack_row(packed: object) -> ServiceRow:
     node.create_index, node.modify_index = node_indexes
     service = _record(Kind.SERVICE, service_id, raw_service, ServiceRecord)
     row = node.services[service_id] = ServiceRow(node, service, *indexes)
-    held = node.checks_by_service
+    checks_by_service = node.checks_by_service
     for check_id, raw, *check_indexes in checks:
         record = _record(Kind.CHECK, check_id, raw, CheckRecord)
         check = node.checks[check_id] = CheckRow(node, record, *check_indexes)
-        held[record.service_id] = (*held.get(record.service_id, ()), check)
+        checks_by_service[record.service_id] = (
+            *checks_by_service.get(record.service_id, ()),
+            check,
+        )
     return row
 
 

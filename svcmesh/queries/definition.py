@@ -168,22 +168,22 @@ def _with_service(record: QueryRecord, fields: JsonFields) -> QueryRecord:
         node_meta=_pairs(fields.given_strings_map("NodeMeta")),
         service_meta=_pairs(fields.given_strings_map("ServiceMeta")),
     )
-    _refuse(fields, ("Connect",), "execute it with ?connect=true instead")
-    _refuse(fields, ("SamenessGroup", "Peer"), _NO_PEERINGS)
-    _refuse(fields, _ENTERPRISE, "not supported")
+    _reject_if_set(fields, ("Connect",), "execute it with ?connect=true instead")
+    _reject_if_set(fields, ("SamenessGroup", "Peer"), _NO_PEERINGS)
+    _reject_if_set(fields, _ENTERPRISE, "not supported")
     fields.finish()
     return record
 
 
 def _target(fields: JsonFields) -> str:
     datacenter = fields.string("Datacenter")
-    _refuse(fields, ("Peer",), _NO_PEERINGS)
-    _refuse(fields, _ENTERPRISE, "not supported")
+    _reject_if_set(fields, ("Peer",), _NO_PEERINGS)
+    _reject_if_set(fields, _ENTERPRISE, "not supported")
     fields.finish()
     return datacenter
 
 
-def _refuse(fields: JsonFields, keys: tuple[str, ...], why: str) -> None:
+def _reject_if_set(fields: JsonFields, keys: tuple[str, ...], why: str) -> None:
     if key := fields.asking(*keys):
         raise QueryError(f"Invalid prepared query: {key}: {why}")
 

@@ -44,11 +44,11 @@ PATIENCE_S: Final = 0.3
 """How long to wait for a datacenter before also querying the next one."""
 KEEP_S: Final = 1.0
 """How long a failover result is reused."""
-KEPT_MAX: Final = 256
+CACHE_ENTRIES_MAX: Final = 256
 """Maximum number of cached and in-flight failover results."""
-KEPT_ROWS_MAX: Final = 1000
+CACHED_ROWS_MAX: Final = 1000
 """Results with more instances than this are not cached."""
-PLACES_S: Final = 5.0
+DATACENTER_ORDER_TTL_S: Final = 5.0
 """How long the list of datacenters, sorted by distance, is cached."""
 
 NOT_FOUND: Final = "query-not-found"
@@ -100,9 +100,9 @@ def local_part(query: QueryRecord) -> QueryRecord:
     return replace(query, nearest_n=0, datacenters=None, near="", token="")
 
 
-_Question = tuple[QueryRecord, int, str | None]
+_CacheKey = tuple[QueryRecord, int, str | None]
 """The rendered query, the instance limit and the ACL token."""
-_Asking = asyncio.Task[QueryResult | None]
+_FailoverTask = asyncio.Task[QueryResult | None]
 
 
 class QueryFailover:
@@ -117,8 +117,10 @@ class QueryFailover:
         self._remote, self._all_places = remote, places
         self._loop = asyncio.get_running_loop()
         self._others: Sequence[str] = ()
-        self._others_at = -PLACES_S
-        self._kept: BoundedDict[_Question, tuple[float, _Asking]] = BoundedDict(KEPT_MAX)
+        self._others_at = -DATACENTER_ORDER_TTL_S
+        self._cache: BoundedDict[_CacheKey, tuple[float, _FailoverTask]] = BoundedDict(
+            CACHE_ENTRIES_MAX
+        )
         """Finished and in-flight failovers with their start times, oldest first."""
 
     async def execute(
@@ -130,34 +132,34 @@ class QueryFailover:
         """
         token = token or TOKEN.get()
         key = (query, limit, token)
-        asked_at, task = self._kept.get(key, (0.0, None))
-        if task is None or (task.done() and not self._is_good(task, asked_at)):
-            task = self._loop.create_task(self._ask_all(query, limit, token))
-            self._kept[key] = self._loop.time(), task
-            task.add_done_callback(lambda task: self._note_answer(key, task))
+        started_at, task = self._cache.get(key, (0.0, None))
+        if task is None or (task.done() and not self._is_reusable(task, started_at)):
+            task = self._loop.create_task(self._query_candidates(query, limit, token))
+            self._cache[key] = self._loop.time(), task
+            task.add_done_callback(lambda task: self._on_done(key, task))
         # Other clients may share the task, so it must survive this client's cancellation.
         return await asyncio.shield(task)
 
-    def _is_good(self, task: _Asking, asked_at: float) -> bool:
+    def _is_reusable(self, task: _FailoverTask, asked_at: float) -> bool:
         """Return whether a finished task's result is recent, non-empty and small enough."""
         if task.cancelled() or self._loop.time() - asked_at > KEEP_S:
             return False
         outcome = task.result()
-        return outcome is not None and 0 < len(outcome.rows) <= KEPT_ROWS_MAX
+        return outcome is not None and 0 < len(outcome.rows) <= CACHED_ROWS_MAX
 
-    def _note_answer(self, key: _Question, task: _Asking) -> None:
-        if not task.cancelled() and self._is_good(task, self._loop.time()):
-            self._loop.call_later(KEEP_S, self._forget, key, task)
+    def _on_done(self, key: _CacheKey, task: _FailoverTask) -> None:
+        if not task.cancelled() and self._is_reusable(task, self._loop.time()):
+            self._loop.call_later(KEEP_S, self._evict, key, task)
         else:
-            self._forget(key, task)
+            self._evict(key, task)
 
-    def _forget(self, key: _Question, task: _Asking) -> None:
-        if self._kept.get(key, (0.0, None))[1] is task:
-            del self._kept[key]
+    def _evict(self, key: _CacheKey, task: _FailoverTask) -> None:
+        if self._cache.get(key, (0.0, None))[1] is task:
+            del self._cache[key]
 
     async def close(self) -> None:
         """Cancel all in-flight failovers."""
-        await end_all(task for _, task in self._kept.values())
+        await end_all(task for _, task in self._cache.values())
 
     async def execute_named(self, datacenter: str, name: str, *, client: str) -> QueryResult:
         """Execute the query stored as `name` in `datacenter`, for the IP address `client`.
@@ -168,7 +170,7 @@ class QueryFailover:
             NoPathError, UnreachableError, RpcError, DecodeError: The RPC failed.
         """
         try:
-            answer = await self._remote.call(
+            response = await self._remote.call(
                 datacenter, NAMED, [name, client, 0], timeout_s=TIMEOUT_S
             )
         except RpcError as error:
@@ -177,12 +179,16 @@ class QueryFailover:
             if error.code == REFUSED:
                 raise QueryError(error.text) from error
             raise
-        form = tuple[Any, str, int, Any]
-        packed, where, failovers, rows = read_untrusted(answer, form, "query-malformed")
+        response_type = tuple[Any, str, int, Any]
+        packed, result_datacenter, failovers, rows = read_untrusted(
+            response, response_type, "query-malformed"
+        )
         query = unpack_query_untrusted(packed)
-        return QueryResult(query, where, await collect(unpack_rows_untrusted(rows)), failovers)
+        return QueryResult(
+            query, result_datacenter, await collect(unpack_rows_untrusted(rows)), failovers
+        )
 
-    async def _ask_all(
+    async def _query_candidates(
         self, query: QueryRecord, limit: int, token: str | None
     ) -> QueryResult | None:
         """Query the failover datacenters in order, and return the first non-empty result.
@@ -190,49 +196,53 @@ class QueryFailover:
         If all results are empty, return the last one. Return None if no datacenter responds.
         """
         TOKEN.set(token)
-        waiting = candidates(query, await self._places())
-        asked: dict[asyncio.Task[QueryResult | None], int] = {}
-        nobody: QueryResult | None = None
+        waiting = candidates(query, await self._remote_datacenters())
+        in_flight: dict[asyncio.Task[QueryResult | None], int] = {}
+        empty_result: QueryResult | None = None
         count = 0
         try:
-            while waiting or asked:
+            while waiting or in_flight:
                 if waiting:
                     count += 1
-                    work = self._ask(waiting.pop(0), query, limit)
-                    asked[self._loop.create_task(work)] = count
+                    work = self._query_datacenter(waiting.pop(0), query, limit)
+                    in_flight[self._loop.create_task(work)] = count
                 done, _ = await asyncio.wait(
-                    asked,
+                    in_flight,
                     timeout=PATIENCE_S if waiting else None,
                     return_when=asyncio.FIRST_COMPLETED,
                 )
-                for task in sorted(done, key=asked.__getitem__):
-                    number, outcome = asked.pop(task), task.result()
+                for task in sorted(done, key=in_flight.__getitem__):
+                    number, outcome = in_flight.pop(task), task.result()
                     if outcome is None:
                         continue
                     outcome = QueryResult(query, outcome.datacenter, outcome.rows, number)
                     if outcome.rows:
                         return outcome
-                    nobody = outcome
+                    empty_result = outcome
         finally:
-            for task in asked:
+            for task in in_flight:
                 task.cancel()
-        return None if nobody is None else QueryResult(query, nobody.datacenter, (), count)
+        return (
+            None if empty_result is None else QueryResult(query, empty_result.datacenter, (), count)
+        )
 
-    async def _ask(self, datacenter: str, query: QueryRecord, limit: int) -> QueryResult | None:
+    async def _query_datacenter(
+        self, datacenter: str, query: QueryRecord, limit: int
+    ) -> QueryResult | None:
         try:
-            answer = await self._remote.call(
+            response = await self._remote.call(
                 datacenter, EXECUTE, [pack_query(local_part(query)), limit], timeout_s=TIMEOUT_S
             )
-            rows = await collect(unpack_rows_untrusted(answer))
+            rows = await collect(unpack_rows_untrusted(response))
         except SvcmeshError as error:
             logger.warning("Failed querying for service in datacenter %s: %s", datacenter, error)
             return None
         return QueryResult(query, datacenter, rows)
 
-    async def _places(self) -> Sequence[str]:
+    async def _remote_datacenters(self) -> Sequence[str]:
         """Return the names of the other datacenters, nearest first."""
         now = self._loop.time()
-        if now - self._others_at > PLACES_S:
+        if now - self._others_at > DATACENTER_ORDER_TTL_S:
             self._others = [place.name for place in (await self._all_places())[1:]]
             self._others_at = now
         return self._others

@@ -29,7 +29,7 @@ _OPENING: Final = "${"
 _TOKEN: Final = re.compile(
     r"[ \t\r\n]*(?:(?P<number>\d+(?:\.\d+)?)|(?P<name>[A-Za-z_][\w\-]*(?:\.[\w\-]+)*)|(?P<sign>.))"
 )
-_LETTERS: Final = {"n": "\n", '"': '"', "\\": "\\", "t": "\t"}
+_ESCAPED_CHARACTERS: Final = {"n": "\n", '"': '"', "\\": "\\", "t": "\t"}
 _OPERATORS: Final = "+-*/%"
 
 
@@ -77,30 +77,30 @@ class _Parser:
 
     def _pieces(self, *, ends_at: str | None, depth: int) -> Iterator[str | Expression]:
         """Yield literal strings and expressions up to `ends_at` or the end of the input."""
-        letters: list[str] = []
+        characters: list[str] = []
         while self._at < len(self._text):
-            letter = self._text[self._at]
-            if letter == ends_at:
+            character = self._text[self._at]
+            if character == ends_at:
                 break
             if self._text.startswith(_ESCAPE, self._at):
-                letters.append("$")
+                characters.append("$")
                 self._at += len(_ESCAPE)
             elif self._text.startswith(_OPENING, self._at):
-                if letters:
-                    yield "".join(letters)
-                    letters = []
+                if characters:
+                    yield "".join(characters)
+                    characters = []
                 self._at += len(_OPENING)
                 yield self._sum(depth + 1)
                 self._expect("}")
-            elif letter == "\\" and ends_at is not None:
+            elif character == "\\" and ends_at is not None:
                 escaped = self._text[self._at : self._at + 2]
-                letters.append(_LETTERS.get(escaped[1:], escaped))
+                characters.append(_ESCAPED_CHARACTERS.get(escaped[1:], escaped))
                 self._at += len(escaped)
             else:
-                letters.append(letter)
+                characters.append(character)
                 self._at += 1
-        if letters:
-            yield "".join(letters)
+        if characters:
+            yield "".join(characters)
 
     def _sum(self, depth: int) -> Expression:
         if depth > DEPTH_MAX:
@@ -123,7 +123,7 @@ class _Parser:
                 self._fail()
             return lambda _: value
         if name := token["name"]:
-            at = self._place(token.start("name"))
+            at = self._line_and_column(token.start("name"))
             if self._peek() != "(":
                 return _named(name, at)
             self._expect("(")
@@ -170,7 +170,7 @@ class _Parser:
             self._fail()
         self._next()
 
-    def _place(self, at: int) -> str:
+    def _line_and_column(self, at: int) -> str:
         before = self._text[:at]
         return f"{before.count(chr(10)) + 1}:{at - before.rfind(chr(10))}"
 
@@ -180,7 +180,9 @@ class _Parser:
 
 def _joined(pieces: Sequence[str | Expression]) -> Expression:
     def join(scope: Scope) -> Value:
-        return "".join(one if isinstance(one, str) else _as_text(one(scope)) for one in pieces)
+        return "".join(
+            piece if isinstance(piece, str) else _as_text(piece(scope)) for piece in pieces
+        )
 
     return join
 

@@ -47,7 +47,7 @@ Admit = Callable[[QueryRecord], Awaitable[QueryRecord]]
 """Authorizes a submitted query and returns the record to use. Raises to deny it."""
 
 
-async def _as_it_is(record: QueryRecord) -> QueryRecord:
+async def _admit_unchanged(record: QueryRecord) -> QueryRecord:
     return record
 
 
@@ -64,20 +64,16 @@ class PreparedQueries:
     ) -> None:
         """Create the prepared query service.
 
-        Args:
-            engine: Resolves queries against the local catalog.
-            records: The catalog that queries are written to.
-            sessions: The Raft store client, used to look up sessions.
-            failover: Executes queries in other datacenters.
-            acl: Resolves ACL tokens. None if ACLs are disabled.
+        Queries are written to `records`, and `sessions` is used to look up their sessions. The ACL
+        resolver is None if ACLs are disabled.
         """
         self.engine = engine
         self._records, self._sessions = records, sessions
-        self.failover, self._judge = failover, judge
+        self.failover, self._acl = failover, judge
 
     # -- storing ----------------------------------------------------------------------------
 
-    async def create(self, body: object, admit: Admit = _as_it_is) -> str:
+    async def create(self, body: object, admit: Admit = _admit_unchanged) -> str:
         """Store a new prepared query and return its ID.
 
         Raises:
@@ -91,7 +87,7 @@ class PreparedQueries:
         await self._store(replace(await admit(record), id=query_id), is_new=True)
         return query_id
 
-    async def update(self, query_id: str, body: object, admit: Admit = _as_it_is) -> None:
+    async def update(self, query_id: str, body: object, admit: Admit = _admit_unchanged) -> None:
         """Replace a prepared query's definition.
 
         Raises the same errors as `create`, and `QueryError` if the query does not exist.
@@ -194,7 +190,7 @@ class PreparedQueries:
         asker: QuerySource,
         *,
         limit: int = 0,
-        admit: Admit = _as_it_is,
+        admit: Admit = _admit_unchanged,
     ) -> QueryResult:
         """Execute a query definition without storing it. A template is rendered for `name`.
 
@@ -223,7 +219,7 @@ class PreparedQueries:
         outcome = await self.execute_here(query, asker, limit=limit)
         if outcome.rows or not has_failover(query):
             return outcome
-        secret = secret_inside(query, self._judge)
+        secret = secret_inside(query, self._acl)
         if secret is not None or not name:
             return await self.failover.execute(query, limit=limit, token=secret) or outcome
         # Only servers know the secret ID of the query's token, so a local server must fail over.
@@ -237,16 +233,18 @@ class PreparedQueries:
     ) -> QueryResult:
         """Execute a rendered query in the local datacenter, without failover."""
         engine, selection = self.engine, Selection.of(query)
-        sight = await self._sight(query, asker)
-        sees = None if sight is None else sight.instances
+        acl_filter = await self._result_filter(query, asker)
+        can_read = None if acl_filter is None else acl_filter.instances
         rows = await collect(
             tuple(engine.view.service_rows(selection.service)),
-            lambda row: row.node.is_shown and (sees is None or sees(row)) and selection.takes(row),
+            lambda row: (
+                row.node.is_shown and (can_read is None or can_read(row)) and selection.takes(row)
+            ),
         )
-        if sight is not None and not rows:
-            need = sight.missing_for_all(engine.view.service_rows(selection.service))
-            if need is not None:
-                await self._note_hidden(query, need)
+        if acl_filter is not None and not rows:
+            missing = acl_filter.missing_for_all(engine.view.service_rows(selection.service))
+            if missing is not None:
+                await self._record_filtered(query, missing)
         rows = engine.drawn(rows, len(rows))
         if near := engine.near_node(query, asker):
             rows = await self._nearest_first(rows, near)
@@ -254,7 +252,7 @@ class PreparedQueries:
             rows = rows[:limit]
         return QueryResult(query, engine.view.datacenter, rows)
 
-    async def _sight(self, query: QueryRecord, asker: QuerySource) -> ResultFilter | None:
+    async def _result_filter(self, query: QueryRecord, asker: QuerySource) -> ResultFilter | None:
         """Return the ACL filter for the query's token, or for the client's if it has none.
 
         Return None if ACLs are disabled.
@@ -262,32 +260,32 @@ class PreparedQueries:
         Raises:
             QueryError: The token cannot be resolved right now.
         """
-        judge = self._judge
-        if judge is None:
+        acl = self._acl
+        if acl is None:
             return None
         try:
             if query.token:
-                bearer = await bearer_inside(query, judge)
-                rights = bearer.rights
+                token = await resolve_query_token(query, acl)
+                authorizer = token.rights
             else:
-                rights = asker.rights or (await judge.find(TOKEN.get() or "")).rights
+                authorizer = asker.rights or (await acl.find(TOKEN.get() or "")).rights
         except UnknownTokenError as error:
             what = f"found nothing for the prepared query {query.name or query.id}, by its token"
-            judge.refusals.note_unknown(query.id, what, str(error))
-            rights = Authorizer(())
+            acl.refusals.note_unknown(query.id, what, str(error))
+            authorizer = Authorizer(())
         except AclUnavailableError as error:
             raise QueryError(str(error)) from error
-        return ResultFilter(rights)
+        return ResultFilter(authorizer)
 
-    async def _note_hidden(self, query: QueryRecord, need: RequiredAccess) -> None:
+    async def _record_filtered(self, query: QueryRecord, missing: RequiredAccess) -> None:
         """Record the missing permission for the token that `_result_filter` used."""
-        judge, what = self._judge, f"the prepared query {query.name or query.service}"
-        assert judge is not None
+        acl, what = self._acl, f"the prepared query {query.name or query.service}"
+        assert acl is not None
         if query.token:
             with suppress(UnknownTokenError, AclUnavailableError):  # Already reported.
-                judge.hide(await bearer_inside(query, judge), need, what)
+                acl.hide(await resolve_query_token(query, acl), missing, what)
         else:
-            await judge.hide_from_token(TOKEN.get() or "", need, what)
+            await acl.hide_from_token(TOKEN.get() or "", missing, what)
 
     async def _nearest_first(self, rows: list[ServiceRow], near: str) -> list[ServiceRow]:
         distance = self.engine.distance(near)
@@ -304,10 +302,10 @@ async def with_named_token(query: QueryRecord, judge: AclResolver) -> QueryRecor
     Raises:
         UnknownTokenError, AclUnavailableError: See `AclResolver.find`.
     """
-    bearer = await judge.find(query.token)
-    if bearer.accessor == UNKNOWN.accessor:
+    token = await judge.find(query.token)
+    if token.accessor == UNKNOWN.accessor:
         return query
-    return replace(query, token=f"{BY_ACCESSOR}{bearer.accessor}")
+    return replace(query, token=f"{BY_ACCESSOR}{token.accessor}")
 
 
 def secret_inside(query: QueryRecord, judge: AclResolver | None) -> str | None:
@@ -321,7 +319,7 @@ def secret_inside(query: QueryRecord, judge: AclResolver | None) -> str | None:
     return judge.secret_of(accessor)
 
 
-async def bearer_inside(query: QueryRecord, judge: AclResolver) -> ResolvedToken:
+async def resolve_query_token(query: QueryRecord, judge: AclResolver) -> ResolvedToken:
     """Resolve the ACL token stored in a prepared query.
 
     Raises:

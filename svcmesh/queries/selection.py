@@ -13,7 +13,7 @@ from svcmesh.catalog.view.rows import ServiceRow
 NEAR_AGENT: Final = "_agent"
 NEAR_IP: Final = "_ip"
 
-DEPTH_OF_ITSELF: Final = 10
+NEAR_NODE_SEARCH_DEPTH: Final = 10
 """The `Near` node is moved to the front only if it is within this many leading results."""
 
 _node_name: Final = attrgetter("node.name")
@@ -51,14 +51,14 @@ class Selection(Struct, frozen=True):
 
         The service name is not compared.
         """
-        return self._is_well(row) and self._has_tags(row) and self._has_metadata(row)
+        return self._is_healthy(row) and self._has_tags(row) and self._has_metadata(row)
 
     def is_for(self, row: ServiceRow) -> bool:
         """Return whether an instance has the right service name, tags and metadata."""
         is_of_service = row.record.name.lower() == self.service
         return is_of_service and self._has_tags(row) and self._has_metadata(row)
 
-    def _is_well(self, row: ServiceRow) -> bool:
+    def _is_healthy(self, row: ServiceRow) -> bool:
         for check in chain(row.node.node_checks, row.checks):
             status = check.record.status
             if status == HealthStatus.PASSING or check.record.id in self.ignored_checks:
@@ -70,13 +70,13 @@ class Selection(Struct, frozen=True):
     def _has_tags(self, row: ServiceRow) -> bool:
         if not self.tags:
             return True
-        own = {tag.lower() for tag in row.record.tags}
-        return all(tag[1:] not in own if tag.startswith("!") else tag in own for tag in self.tags)
+        tags = {tag.lower() for tag in row.record.tags}
+        return all(tag[1:] not in tags if tag.startswith("!") else tag in tags for tag in self.tags)
 
     def _has_metadata(self, row: ServiceRow) -> bool:
-        node, own = row.node.body.meta, row.record.meta
-        return all(node.get(key) == value for key, value in self.node_meta) and all(
-            own.get(key) == value for key, value in self.service_meta
+        node_meta, service_meta = row.node.body.meta, row.record.meta
+        return all(node_meta.get(key) == value for key, value in self.node_meta) and all(
+            service_meta.get(key) == value for key, value in self.service_meta
         )
 
 
@@ -88,7 +88,7 @@ def nearest_first(rows: Sequence[T], distances: Sequence[float], near: str) -> l
     """
     # Sorting by floats is several times faster than sorting tuples.
     found = [rows[place] for place in sorted(range(len(rows)), key=distances.__getitem__)]
-    for place, row in enumerate(found[:DEPTH_OF_ITSELF]):
+    for place, row in enumerate(found[:NEAR_NODE_SEARCH_DEPTH]):
         if _node_name(row).lower() == near.lower():
             found[0], found[place] = found[place], found[0]
             break

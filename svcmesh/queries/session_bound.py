@@ -73,10 +73,10 @@ class BoundQueries:
         for query in bound:
             if not self._is_missing(query.session):
                 self._seen.add(query.session)
-            elif query.session in self._seen or await self._has_ended(query.session):
+            elif query.session in self._seen or await self._is_invalidated(query.session):
                 self._remove(query)
 
-    async def _has_ended(self, session_id: str) -> bool:
+    async def _is_invalidated(self, session_id: str) -> bool:
         """Return whether the session is gone, using a store query because local state may lag."""
         return (await self._service.query("session.get", session_id)).value is None
 

@@ -12,8 +12,8 @@ from svcmesh.catalog.catalog import Catalog
 from svcmesh.catalog.view.queries import QueryRow
 from svcmesh.queries.prepared import BY_ACCESSOR, with_named_token
 
-LOOK_S: Final = 5.0
-SOON_S: Final = 1.0
+SCAN_INTERVAL_S: Final = 5.0
+PENDING_SCAN_INTERVAL_S: Final = 1.0
 """The scan interval while any query still contains a secret ID."""
 
 
@@ -25,7 +25,7 @@ class TokenAccessorRewriter:
     """
 
     def __init__(self, catalog: Catalog, judge: AclResolver, is_leader: Callable[[], bool]) -> None:
-        self._catalog, self._judge, self._is_leader = catalog, judge, is_leader
+        self._catalog, self._acl, self._is_leader = catalog, judge, is_leader
 
     async def run(self) -> None:
         """Periodically scan for queries that contain a secret ID, until canceled."""
@@ -39,18 +39,18 @@ class TokenAccessorRewriter:
             before = secrets
             if secrets and self._is_leader() and self._catalog.is_ready:
                 await self.look()
-            await asyncio.sleep(SOON_S if secrets else LOOK_S)
+            await asyncio.sleep(PENDING_SCAN_INTERVAL_S if secrets else SCAN_INTERVAL_S)
 
     async def look(self) -> None:
         """Replace the secret ID with the accessor ID in each query whose token resolves."""
         for row in self._with_secret():
             try:
-                named = await with_named_token(row.record, self._judge)
+                rewritten = await with_named_token(row.record, self._acl)
             except (UnknownTokenError, AclUnavailableError):
                 # The token does not exist, or cannot be resolved yet.
                 continue
-            if named != row.record and self._catalog.view.queries.get(row.record.id) is row:
-                self._catalog.put_external("", named)
+            if rewritten != row.record and self._catalog.view.queries.get(row.record.id) is row:
+                self._catalog.put_external("", rewritten)
 
     def _with_secret(self) -> list[QueryRow]:
         """Return the queries whose token is stored as a secret ID."""

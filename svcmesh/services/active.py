@@ -66,7 +66,7 @@ class ActiveServices:
         """Why a local service or check is missing from the catalog, by record kind and ID."""
         self._checks_of: dict[str, dict[str, None]] = {}
         """Check IDs by service ID, in registration order. Node checks are under ""."""
-        self._service_then: dict[str, ServiceDefinition | None] = {}
+        self._service_at_registration: dict[str, ServiceDefinition | None] = {}
         """By check ID, the definition that its service had when the check was registered."""
         self._runner = CheckRunner(self.table, on_fact=self._on_fact, docker_socket=docker_socket)
         nodes = CatalogNodes(catalog.view, catalog.readiness, own_name=node_name)
@@ -103,7 +103,7 @@ class ActiveServices:
         catalog has those from when it was last published.
         """
         state = self.table[check_id]
-        service = self._service_then[check_id]
+        service = self._service_at_registration[check_id]
         return check_record(state.definition, service, state.status, state.output)
 
     def find_check(self, check_id: str) -> CheckRecord | None:
@@ -114,8 +114,8 @@ class ActiveServices:
 
     def expect(self, services: Iterable[ServiceDefinition]) -> None:
         """Add services without publishing them, so that their checks can be published first."""
-        for one in services:
-            self._services[one.id] = replace(one, checks=())
+        for service in services:
+            self._services[service.id] = replace(service, checks=())
 
     def put_service(
         self,
@@ -175,7 +175,7 @@ class ActiveServices:
             else:
                 self._unlist(check_id)
         self._checks_of.setdefault(definition.service_id, {})[check_id] = None
-        self._service_then[check_id] = self.services.get(definition.service_id)
+        self._service_at_registration[check_id] = self.services.get(definition.service_id)
         _mark(self.configured_checks, check_id, is_configured)
         effects = self.table.put(definition, now=self._loop.time(), state=state)
         self._aliases.check_put(definition)
@@ -187,7 +187,7 @@ class ActiveServices:
             return
         service_id = self._unlist(check_id)
         self.configured_checks.discard(check_id)
-        del self._service_then[check_id]
+        del self._service_at_registration[check_id]
         self._runner.carry_out(self.table.remove(check_id))
         self._catalog.delete_own(Kind.CHECK, check_id)
         self.failed.pop((Kind.CHECK, check_id), None)

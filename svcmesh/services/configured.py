@@ -75,7 +75,9 @@ class Configured:
             self._drop(old_of.pop(name))
             yield
         # Add new IDs first, because one may replace the only instance of its service.
-        for service in sorted(wanted.values(), key=lambda one: one.id in running.services):
+        for service in sorted(
+            wanted.values(), key=lambda candidate: candidate.id in running.services
+        ):
             complete = replace(service, checks=(*service.checks, *checks_of.pop(service.id, ())))
             plan = service_plan(service.id, None)
             for check in complete.checks:
@@ -99,8 +101,8 @@ class Configured:
 
     def forget(self, plan: Plan) -> None:
         """Delete the files named in `plan` from the data directory, in the background."""
-        if kept := {name: None for name in plan if self._committer.data_dir.holds(name)}:
-            self._committer.submit(kept).add_done_callback(_log_failure)
+        if deletions := {name: None for name in plan if self._committer.data_dir.holds(name)}:
+            self._committer.submit(deletions).add_done_callback(_log_failure)
 
     def _drop(self, service_ids: Iterable[str]) -> None:
         """Remove configured services, except those since re-registered through the API."""

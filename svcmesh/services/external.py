@@ -34,9 +34,9 @@ def plan_registration(registration: Registration, view: CatalogView) -> list[Bod
             reserved = f'Node ID "{record.id}" is reserved by an agent'
             raise RegistrationError(f"failed inserting node: {reserved}")
         # Coordinates are updated separately, so preserve the existing one.
-        own, _ = node.find((Kind.NODE, ""))
-        kept = own.coordinate if isinstance(own, NodeRecord) else None
-        bodies.append(replace(record, datacenter=view.datacenter, coordinate=kept))
+        existing, _ = node.find((Kind.NODE, ""))
+        coordinate = existing.coordinate if isinstance(existing, NodeRecord) else None
+        bodies.append(replace(record, datacenter=view.datacenter, coordinate=coordinate))
     if registration.service is not None:
         check_service_meta(registration.service, name)
         node.put((Kind.SERVICE, registration.service.id), registration.service)
@@ -82,12 +82,12 @@ def plan_deregistration(deregistration: Deregistration, view: CatalogView) -> tu
 
 def _with_service(check: CheckRecord, node: NodeDraft, name: str) -> CheckRecord:
     """Validate a check against its node, and return it with its service's name and tags."""
-    there, _ = node.find((Kind.CHECK, check.id))
-    if isinstance(there, CheckRecord) and (owner := there.service_id) != check.service_id:
-        whose = f'service "{owner}"' if owner else "the node"
+    existing, _ = node.find((Kind.CHECK, check.id))
+    if isinstance(existing, CheckRecord) and (owner := existing.service_id) != check.service_id:
+        owner_label = f'service "{owner}"' if owner else "the node"
         raise RegistrationError(
             f'failed inserting check: CheckID "{check.id}" on node "{name}" is taken by a check of '
-            f"{whose}"
+            f"{owner_label}"
         )
     if not check.service_id:
         return check

@@ -46,14 +46,14 @@ class NodeDraft:
         kind, id_ = key
         keys = [key]
         if kind is Kind.SERVICE:
-            known = [(Kind.CHECK, one.record.id) for one in self._checks_of.get(id_, ())]
+            known = [(Kind.CHECK, check.record.id) for check in self._checks_of.get(id_, ())]
             checks = dict.fromkeys([*known, *self._drafted])
-            keys = [*(each for each in checks if self._is_of(each, id_)), key]
+            keys = [*(item_key for item_key in checks if self._is_of(item_key, id_)), key]
         elif kind is Kind.NODE:
             keys = [*self._keys(Kind.CHECK), *self._keys(Kind.SERVICE), key]
-        gone = tuple(each for each in keys if self.find(each)[0] is not None)
-        self._drafted |= dict.fromkeys(gone)
-        return gone
+        deleted = tuple(each for each in keys if self.find(each)[0] is not None)
+        self._drafted |= dict.fromkeys(deleted)
+        return deleted
 
     def _keys(self, kind: Kind) -> list[ItemKey]:
         rows = [(kind, id_) for id_ in self._rows.get(kind, {})]

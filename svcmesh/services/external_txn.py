@@ -171,14 +171,14 @@ class CatalogDraft:
 
     def _completed(self, record: WrittenRecord, name: str, node: NodeDraft) -> WrittenRecord:
         """Fill in what a record inherits from its node or service."""
-        own, _ = node.find((Kind.NODE, ""))
+        node_record, _ = node.find((Kind.NODE, ""))
         if isinstance(record, NodeRecord):
             if record.id and self._view.has_agent(record.id):
                 raise RegistrationError(f'Node ID "{record.id}" is reserved by an agent')
             # Coordinates are updated separately, so preserve the existing one.
-            kept = own.coordinate if isinstance(own, NodeRecord) else None
-            return replace(record, datacenter=self._view.datacenter, coordinate=kept)
-        if own is None:
+            coordinate = node_record.coordinate if isinstance(node_record, NodeRecord) else None
+            return replace(record, datacenter=self._view.datacenter, coordinate=coordinate)
+        if node_record is None:
             raise RegistrationError("Missing node registration")
         if isinstance(record, ServiceRecord):
             check_service_meta(record, name)

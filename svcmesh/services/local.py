@@ -53,7 +53,7 @@ from svcmesh.services.validation import ScriptPolicy, refuse_check, refuse_servi
 logger = logging.getLogger("agent.checks")
 services_logger = logging.getLogger("agent.services")
 
-CLOCK_LOOK_S: Final = 30.0
+MAINTENANCE_POLL_S: Final = 30.0
 """How often the wall clock is checked for the expiry of maintenance mode."""
 
 
@@ -143,11 +143,15 @@ class LocalState:
                 running.publish(service.record)
         # A configured check's service may have been registered over HTTP and then removed. Failing
         # to start because of that would remove every other service on this host from DNS.
-        lost = [one for one in checks if one.service_id and one.service_id not in running.services]
-        for check in lost:
+        orphaned = [
+            check
+            for check in checks
+            if check.service_id and check.service_id not in running.services
+        ]
+        for check in orphaned:
             logger.error("check %s: its service %s is not registered", check.id, check.service_id)
             running.failed[Kind.CHECK, check.id] = f"has no service {check.service_id}"
-        found = [one for one in checks if one not in lost]
+        found = [check for check in checks if check not in orphaned]
         for _ in self._configured.replace(services, found, states):
             pass
         for state in kept.last_states:
@@ -205,30 +209,30 @@ class LocalState:
             StorageError: It could not be persisted. Nothing was published.
         """
         self._catalog.check_identity()
-        async with self._alone(definition.id):
-            together = self._sidecars.add_to([definition])
-            gone, plan = list[str](), Plan()
+        async with self._service_lock(definition.id):
+            services = self._sidecars.add_to([definition])
+            obsolete_checks, plan = list[str](), Plan()
             with ExitStack() as claims:
-                for one in together:
-                    refuse_service(one, self.running.services.get(one.id))
-                    claims.enter_context(self._claiming(one.checks, one))
-                    self._sidecars.promised.add(one.record.port)
-                    claims.callback(self._sidecars.promised.discard, one.record.port)
+                for service in services:
+                    refuse_service(service, self.running.services.get(service.id))
+                    claims.enter_context(self._claiming(service.checks, service))
+                    self._sidecars.promised.add(service.record.port)
+                    claims.callback(self._sidecars.promised.discard, service.record.port)
                     # Write the checks first, so that a crash never leaves the service without them.
-                    for check in one.checks:
+                    for check in service.checks:
                         plan |= check_plan(check.id, check)
-                    plan |= service_plan(one.id, one)
-                    gone += self._replaced(one) if replaces_checks else []
-                for check_id in gone:
+                    plan |= service_plan(service.id, service)
+                    obsolete_checks += self._replaced(service) if replaces_checks else []
+                for check_id in obsolete_checks:
                     plan |= check_removal(check_id)
                 await self._committer.commit(plan)
-            for one in together:
-                if one.id not in self.running.services:
-                    services_logger.info("registered: service=%s", one.id)
-                    for warning in definition_warnings(one):
+            for service in services:
+                if service.id not in self.running.services:
+                    services_logger.info("registered: service=%s", service.id)
+                    for warning in definition_warnings(service):
                         services_logger.warning("%s", warning)
-                self.running.put_service(one)
-            for check_id in gone:
+                self.running.put_service(service)
+            for check_id in obsolete_checks:
                 self.running.drop_check(check_id)
 
     async def deregister_service(self, service_id: str) -> None:
@@ -238,25 +242,25 @@ class LocalState:
             UnknownServiceError: No service has this ID.
             StorageError: The removal could not be persisted. The service stays published.
         """
-        async with self._alone(service_id):
+        async with self._service_lock(service_id):
             if service_id not in self.running.services:
                 raise UnknownServiceError(service_id)
-            beside = self.running.services.get(service_id + SIDECAR)
-            has_sidecar = beside is not None and beside.is_sidecar
-            together = [service_id + SIDECAR, service_id] if has_sidecar else [service_id]
+            sidecar = self.running.services.get(service_id + SIDECAR)
+            has_sidecar = sidecar is not None and sidecar.is_sidecar
+            service_ids = [service_id + SIDECAR, service_id] if has_sidecar else [service_id]
             plan = Plan()
-            for one in together:
-                plan |= service_removal(one, self.running.check_ids(one))
+            for removed_id in service_ids:
+                plan |= service_removal(removed_id, self.running.check_ids(removed_id))
             await self._committer.commit(plan)
-            for one in together:
-                services_logger.info("deregistered: service=%s", one)
-                if one in self.running.configured_services:
+            for removed_id in service_ids:
+                services_logger.info("deregistered: service=%s", removed_id)
+                if removed_id in self.running.configured_services:
                     services_logger.warning(
-                        "service %s: a reload restores it from its configuration file", one
+                        "service %s: a reload restores it from its configuration file", removed_id
                     )
-                self.running.drop_service(one)
+                self.running.drop_service(removed_id)
 
-    def _alone(self, service_id: str) -> asyncio.Lock:
+    def _service_lock(self, service_id: str) -> asyncio.Lock:
         """Return the lock that serializes changes to a service and its sidecar.
 
         Changes to different services run concurrently and share an fsync.
@@ -264,11 +268,11 @@ class LocalState:
         return self._changing.setdefault(service_id.removesuffix(SIDECAR), asyncio.Lock())
 
     def _replaced(self, definition: ServiceDefinition) -> list[str]:
-        kept = {check.id for check in definition.checks}
+        new_ids = {check.id for check in definition.checks}
         return [
             check_id
             for check_id in self.running.check_ids(definition.id)
-            if check_id not in kept
+            if check_id not in new_ids
             and not isinstance(self.running.table[check_id].definition.source, Maintenance)
         ]
 
@@ -283,7 +287,7 @@ class LocalState:
             StorageError: It could not be persisted. Nothing was published.
         """
         self._catalog.check_identity()
-        async with self._alone(definition.service_id or definition.id):
+        async with self._service_lock(definition.service_id or definition.id):
             service = self.running.services.get(definition.service_id)
             if definition.service_id and service is None:
                 raise UnknownServiceError(definition.service_id)
@@ -341,7 +345,7 @@ class LocalState:
         elif check_id not in self.running.table or ends_utc:
             await self.register_check(maintenance_check(service_id, reason, ends_utc=ends_utc))
 
-    async def _end_in_time(self, check_id: str, maintenance: Maintenance) -> None:
+    async def _expire_maintenance(self, check_id: str, maintenance: Maintenance) -> None:
         table = self.running.table
         while check_id in table and table[check_id].definition.source is maintenance:
             left_s = maintenance.ends_utc - time.time()
@@ -353,9 +357,9 @@ class LocalState:
                     logger.error(
                         "check %s: cannot end maintenance, will retry: %s", check_id, error
                     )
-                    left_s = CLOCK_LOOK_S
+                    left_s = MAINTENANCE_POLL_S
             # Sleep in short steps, because the host may be suspended or its clock changed.
-            await asyncio.sleep(min(left_s, CLOCK_LOOK_S))
+            await asyncio.sleep(min(left_s, MAINTENANCE_POLL_S))
 
     @contextmanager
     def _claiming(
@@ -378,7 +382,7 @@ class LocalState:
     def _put_check(self, definition: CheckDefinition, state: ProbeResult | None = None) -> None:
         self.running.put_check(definition, state)
         if isinstance(definition.source, Maintenance) and definition.source.ends_utc:
-            self._expiring.spawn(self._end_in_time(definition.id, definition.source))
+            self._expiring.spawn(self._expire_maintenance(definition.id, definition.source))
 
     async def _expire(self, service_id: str) -> None:
         try:

@@ -32,7 +32,7 @@ Release 0.1.0 chose the name and restores only TTL checks.
 IS_SIDECAR: Final = "LocallyRegisteredAsSidecar"
 """The JSON key that marks a persisted service as a sidecar, as in Consul's agent files."""
 
-REGISTRATIONS: Final = tuple(f"{folder}/" for folder in (SERVICES, CHECKS, CHECK_STATES))
+REGISTRATIONS: Final = tuple(f"{directory}/" for directory in (SERVICES, CHECKS, CHECK_STATES))
 """Path prefixes in the data directory that this module writes. They can hold thousands of files."""
 
 JsonObject = dict[str, Any]

@@ -65,9 +65,10 @@ class Sidecars:
         self, services: list[ServiceDefinition], is_busy: Callable[[int], bool]
     ) -> list[ServiceDefinition]:
         automatic = [
-            one.id
-            for one in services
-            if one.sidecar is not None and not JsonFields(one.sidecar, SAID).integer("Port")
+            candidate.id
+            for candidate in services
+            if candidate.sidecar is not None
+            and not JsonFields(candidate.sidecar, SAID).integer("Port")
         ]
         ports = self._choose_ports(automatic, services, is_busy) if automatic else {}
         found = list[ServiceDefinition]()
@@ -83,7 +84,7 @@ class Sidecars:
     ) -> dict[str, int]:
         """Return a port for the sidecar of each of `ids`. Existing assignments come first."""
         own = {service_id + SIDECAR for service_id in ids}
-        others = (one for one in self._services.values() if one.id not in own)
+        others = (service for service in self._services.values() if service.id not in own)
         taken = self.promised | {port for one in (*others, *services) for port in _ports_of(one)}
         ports = dict[str, int]()
         for service_id in ids:

@@ -21,12 +21,12 @@ class ScriptPolicy(Struct, frozen=True):
     """Whether checks registered over HTTP may run commands."""
 
 
-def refuse_service(service: ServiceDefinition, there: ServiceDefinition | None) -> None:
+def refuse_service(service: ServiceDefinition, existing: ServiceDefinition | None) -> None:
     """Raise `ConfigError` if `service` would replace a different service with the same ID."""
-    if there is not None and are_two(there, service):
+    if existing is not None and are_two(existing, service):
         raise ConfigError(
-            f'Service ID "{service.id}" is taken by the service "{there.name}" at port '
-            f"{there.record.port}: choose another ID, or deregister that one first"
+            f'Service ID "{service.id}" is taken by the service "{existing.name}" at port '
+            f"{existing.record.port}: choose another ID, or deregister that one first"
         )
 
 
@@ -51,9 +51,9 @@ def refuse_check(
             "'enable_script_checks' to true"
         )
     if owner not in (None, check.service_id):
-        whose = f'the service "{owner}"' if owner else "the node"
+        owner_label = f'the service "{owner}"' if owner else "the node"
         raise ConfigError(
-            f'CheckID "{check.id}" is taken by a check of {whose}: choose another one, or '
+            f'CheckID "{check.id}" is taken by a check of {owner_label}: choose another one, or '
             "deregister that check first"
         )
     longest = "\U0001f600" * PUBLISHED_OUTPUT_CHARS_MAX
@@ -64,10 +64,10 @@ def refuse_check(
 
 def refuse_configured(check: CheckDefinition, scripts: ScriptPolicy, *, has_service: bool) -> None:
     """Raise `ConfigError` if a configured check is a disallowed script or lacks its service."""
-    why = ""
+    reason = ""
     if check.runs_commands and not scripts.configured:
-        why = SCRIPTS_DISABLED
+        reason = SCRIPTS_DISABLED
     elif check.service_id and not has_service:
-        why = f'ServiceID "{check.service_id}" does not exist'
-    if why:
-        raise ConfigError(f'Failed to register check "{check.id}": {why}')
+        reason = f'ServiceID "{check.service_id}" does not exist'
+    if reason:
+        raise ConfigError(f'Failed to register check "{check.id}": {reason}')

@@ -261,14 +261,14 @@ class CheckTable:
             check.expire_at = now + definition.source.ttl_s
         elif definition.probe is not None:
             self._schedule(check, old, now)
-        self._watch_criticality(check, now)
+        self._schedule_deregistration(check, now)
         self._checks[definition.id] = check
         self._arm(check)
         self._effects.append(CheckChanged(definition.id))
         if old is not None and old.run != check.run:
             # The result of a run of the old definition does not apply to the new one.
             self._cancel_run(old)
-        return self._taken()
+        return self._drain_effects()
 
     def hurry(self, check_id: str) -> None:
         """Queue a newly added check for an early first run, as its saved state may be stale."""
@@ -279,7 +279,7 @@ class CheckTable:
         check = self._checks.pop(check_id, None)
         if check is not None:
             self._cancel_run(check)
-        return self._taken()
+        return self._drain_effects()
 
     def _schedule(self, check: _Check, old: _Check | None, now: float) -> None:
         definition = check.definition
@@ -311,7 +311,7 @@ class CheckTable:
             self._arm(check)
         self._queue_untried(now)
         self._start_waiting(now)
-        return self._taken()
+        return self._drain_effects()
 
     def handle_pause(self, paused_s: float, *, now: float) -> None:
         """Extend TTL and deregistration deadlines by the time the process was not running.
@@ -339,11 +339,11 @@ class CheckTable:
             is_late = check.next_at <= now - check.definition.interval_s
             check.run_at = now if is_late else check.next_at
             check.checked_at, check.last_result = now, result.status
-            self._judge(check, result, now)
+            self._apply_thresholds(check, result, now)
             if check.definition.retry_s and check.status is HealthStatus.CRITICAL:
                 check.run_at = max(now, check.started_at + check.definition.retry_s)
             self._arm(check)
-        return self._taken()
+        return self._drain_effects()
 
     def report(
         self, check_id: str, status: HealthStatus, output: str, *, now: float
@@ -361,7 +361,7 @@ class CheckTable:
         check.last_report = self._shortened(check.definition, output)
         self._set(check, status, check.last_report, now)
         self._arm(check)
-        return self._taken()
+        return self._drain_effects()
 
     def follow(
         self, check_id: str, status: HealthStatus, output: str, *, now: float
@@ -371,12 +371,12 @@ class CheckTable:
         check.checked_at = now
         self._set(check, status, output, now)
         self._arm(check)
-        return self._taken()
+        return self._drain_effects()
 
     def _advance(self, check: _Check, now: float) -> None:
         is_late = now - min(check.expire_at, check.deregister_at) > LATE_S
         if is_late and not check.was_given_time:
-            self._give_time(check, now)
+            self._restart_deadlines(check, now)
         if check.expire_at <= now:
             check.expire_at = inf
             output = "TTL expired"
@@ -401,7 +401,7 @@ class CheckTable:
         elif late_s >= 0:
             self._queue(check, check.run_at)
 
-    def _give_time(self, check: _Check, now: float) -> None:
+    def _restart_deadlines(self, check: _Check, now: float) -> None:
         """Restart the TTL and deregistration deadlines after this process was paused.
 
         The whole host may have been paused, so the service had no chance to report or recover.
@@ -431,7 +431,7 @@ class CheckTable:
                 self._queue(check, now)
                 self._first[check.run] = now + FIRST_S_MAX
 
-    def _judge(self, check: _Check, result: ProbeResult, now: float) -> None:
+    def _apply_thresholds(self, check: _Check, result: ProbeResult, now: float) -> None:
         definition, status = check.definition, result.status
         if status is not HealthStatus.CRITICAL:
             check.successes, check.failures = check.successes + 1, 0
@@ -453,9 +453,9 @@ class CheckTable:
         if status is not check.status:
             check.status, check.output, check.since = status, output, now
             check.publish_at = inf
-            self._watch_criticality(check, now)
-            is_news = not check.is_new or status is not HealthStatus.PASSING
-            self._effects.append(CheckChanged(check_id, has_turned=is_news))
+            self._schedule_deregistration(check, now)
+            is_status_change = not check.is_new or status is not HealthStatus.PASSING
+            self._effects.append(CheckChanged(check_id, has_turned=is_status_change))
         elif output != check.output:
             check.output = output
             # Publish a new check's first failure immediately, so that operators see the reason.
@@ -467,7 +467,7 @@ class CheckTable:
                 check.publish_at = now + wait_s * self._rng.uniform(0.5, 1.5)
         check.is_new = False
 
-    def _watch_criticality(self, check: _Check, now: float) -> None:
+    def _schedule_deregistration(self, check: _Check, now: float) -> None:
         definition = check.definition
         is_watched = definition.deregister_after_s > 0 and definition.service_id
         if is_watched and check.status is HealthStatus.CRITICAL:
@@ -477,7 +477,7 @@ class CheckTable:
         else:
             check.deregister_at = inf
 
-    def _taken(self) -> list[CheckEffect]:
+    def _drain_effects(self) -> list[CheckEffect]:
         effects, self._effects = self._effects, []
         return effects
 
@@ -533,8 +533,8 @@ class CheckTable:
             heapq.heappush(self._heap, (at, self._entries, check.definition.id))
 
     def _output_max(self, definition: CheckDefinition) -> int:
-        own, agents = definition.output_bytes_max, self._config.output_bytes_max
-        return min(own, agents) if own else agents
+        check_limit, agent_limit = definition.output_bytes_max, self._config.output_bytes_max
+        return min(check_limit, agent_limit) if check_limit else agent_limit
 
     def _shortened(self, definition: CheckDefinition, output: str) -> str:
         return shorten(output, self._output_max(definition))
@@ -547,8 +547,8 @@ def shorten(output: str, bytes_max: int) -> str:
     raw = valid_utf8(output).encode()
     if len(raw) <= bytes_max:
         return output
-    kept = raw[:bytes_max].decode("utf-8", "ignore")
-    return f"{kept} ... (captured {bytes_max} of {len(raw)} bytes)"
+    truncated = raw[:bytes_max].decode("utf-8", "ignore")
+    return f"{truncated} ... (captured {bytes_max} of {len(raw)} bytes)"
 
 
 def _schedule_of(definition: CheckDefinition) -> tuple[object, ...]:

@@ -46,21 +46,21 @@ def parse_entry(fields: JsonFields) -> EntryDefinition:
     if problem := kind_problem(kind):
         raise FieldError(problem)
     refuse_tenants(fields, "Namespace", "Partition")
-    shown: dict[str, Any] = {}
+    parsed: dict[str, Any] = {}
     if kind == PROXY:
         name = GLOBAL
-        shown["Config"] = fields.mapping("Config")
+        parsed["Config"] = fields.mapping("Config")
     elif kind == DEFAULTS:
-        shown["Protocol"] = fields.string("Protocol").lower()
-        if shown["Protocol"] not in PROTOCOLS:
+        parsed["Protocol"] = fields.string("Protocol").lower()
+        if parsed["Protocol"] not in PROTOCOLS:
             expected = ", ".join(filter(None, PROTOCOLS))
             raise FieldError(f"Protocol: expected one of {expected}")
     else:
-        shown["Sources"] = _sources(fields)
+        parsed["Sources"] = _sources(fields)
     if not name:
         raise FieldError("Bad request: Name: a config entry requires a name")
     if meta := fields.strings_map("Meta"):
-        shown["Meta"] = meta
+        parsed["Meta"] = meta
     fields.refuse(
         {
             "mesh gateways": ("MeshGateway",),
@@ -78,33 +78,35 @@ def parse_entry(fields: JsonFields) -> EntryDefinition:
     )
     fields.skip("CreateIndex", "ModifyIndex", "Hash", "Status")
     fields.finish()
-    return EntryDefinition(kind, name, shown)
+    return EntryDefinition(kind, name, parsed)
 
 
 def _sources(fields: JsonFields) -> list[dict[str, Any]]:
     sources = []
-    for one in fields.nested_list("Sources"):
-        if one is None:
+    for source_fields in fields.nested_list("Sources"):
+        if source_fields is None:
             continue
-        if one.nested_list("Permissions"):
+        if source_fields.nested_list("Permissions"):
             raise FieldError(
                 "Sources.Permissions: L7 intentions (paths and methods) are not supported"
             )
         source = {
-            "Name": one.string("Name"),
-            "Action": one.string("Action").lower(),
-            "Description": one.string("Description"),
+            "Name": source_fields.string("Name"),
+            "Action": source_fields.string("Action").lower(),
+            "Description": source_fields.string("Description"),
         }
-        kind = one.string("Type") or "consul"
-        one.skip("Precedence", "LegacyID", "LegacyMeta", "LegacyCreateTime", "LegacyUpdateTime")
-        refuse_tenants(one, "Namespace", "Partition")
-        one.refuse({"cluster peerings": ("Peer", "SamenessGroup")})
-        one.finish()
+        kind = source_fields.string("Type") or "consul"
+        source_fields.skip(
+            "Precedence", "LegacyID", "LegacyMeta", "LegacyCreateTime", "LegacyUpdateTime"
+        )
+        refuse_tenants(source_fields, "Namespace", "Partition")
+        source_fields.refuse({"cluster peerings": ("Peer", "SamenessGroup")})
+        source_fields.finish()
         check_intention(source["Name"], "any", source["Action"], kind)
         sources.append(source)
     names = [source["Name"].lower() for source in sources]
-    if twice := next((name for name in names if names.count(name) > 1), None):
-        raise FieldError(f"Sources: {twice!r} is listed more than once")
+    if duplicate := next((name for name in names if names.count(name) > 1), None):
+        raise FieldError(f"Sources: {duplicate!r} is listed more than once")
     return sources
 
 

@@ -58,18 +58,20 @@ def with_role(record: ServiceRecord, fields: JsonFields, *, is_native: bool) -> 
         raise fields.error(f"Kind: {kind}: gateways are not supported")
     if kind not in (*ORDINARY, PROXY_KIND):
         raise fields.error(f"Kind: expected {PROXY_KIND!r} or nothing, got {kind!r}")
-    shown = {} if proxy is None else _read_proxy(proxy)
+    proxy_json = {} if proxy is None else _read_proxy(proxy)
     base = asdict(record)
     if kind == PROXY_KIND:
-        if not shown.get("DestinationServiceName"):
+        if not proxy_json.get("DestinationServiceName"):
             raise fields.error("Proxy.DestinationServiceName must be non-empty for Connect proxy")
         if record.port == 0:
             raise fields.error("Port must be set for a Connect proxy")
         if is_native:
             raise fields.error("A Proxy cannot also be Connect Native, only typical services")
-        text = orjson.dumps({**shown, "MeshGateway": {}, "Expose": shown.get("Expose", {})})
+        text = orjson.dumps(
+            {**proxy_json, "MeshGateway": {}, "Expose": proxy_json.get("Expose", {})}
+        )
         return MeshServiceRecord(
-            **base, kind=kind, stands_for=shown["DestinationServiceName"], proxy=text.decode()
+            **base, kind=kind, stands_for=proxy_json["DestinationServiceName"], proxy=text.decode()
         )
     if is_native:
         return MeshServiceRecord(**base, stands_for=record.name, is_native=True)
@@ -87,14 +89,14 @@ def sidecar_body(record: ServiceRecord, given: Mapping[str, Any], *, port: int) 
     Raises:
         FieldError: `given` is not a valid sidecar definition.
     """
-    said = JsonFields(given, SAID)
-    if said.string("ID"):
-        raise said.error(
+    fields = JsonFields(given, SAID)
+    if fields.string("ID"):
+        raise fields.error(
             "Connect.SidecarService: ID: cannot be set; it is derived from the service ID"
         )
-    if said.raw("Connect"):
-        raise said.error("Connect.SidecarService: a sidecar cannot have its own Connect block")
-    address, port = said.string("Address"), said.integer("Port") or port
+    if fields.raw("Connect"):
+        raise fields.error("Connect.SidecarService: a sidecar cannot have its own Connect block")
+    address, port = fields.string("Address"), fields.integer("Port") or port
     if not address and spell_address(record.address):
         # Use the service's address, not the node's. Envoy can bind only an IP address.
         address = record.address
@@ -104,23 +106,23 @@ def sidecar_body(record: ServiceRecord, given: Mapping[str, Any], *, port: int) 
         "Tags": list(record.tags),
         "Meta": dict(record.meta),
     }
-    if not said.asking("Check"):
-        listens = {
+    if not fields.asking("Check"):
+        listening_check = {
             "Name": LISTENING,
             "TCP": join_host_port(_listening_host(given, address), port),
             "Interval": "10s",
         }
         alias = {"Name": f"Connect Sidecar Aliasing {record.id}", "AliasService": record.id}
-        body["Checks"] = [listens, alias]
+        body["Checks"] = [listening_check, alias]
     proxy = {
         "DestinationServiceName": record.name,
         "DestinationServiceID": record.id,
         "LocalServiceAddress": LOOPBACK,
         "LocalServicePort": record.port,
     }
-    proxy = _completed(said.raw("Proxy") or {}, proxy)
-    its_own = {"ID": record.id + SIDECAR, "Port": port, "Kind": PROXY_KIND, "Proxy": proxy}
-    return _completed(given, body) | its_own
+    proxy = _with_defaults(fields.raw("Proxy") or {}, proxy)
+    overrides = {"ID": record.id + SIDECAR, "Port": port, "Kind": PROXY_KIND, "Proxy": proxy}
+    return _with_defaults(given, body) | overrides
 
 
 def _listening_host(sidecar: Mapping[str, Any], address: str) -> str:
@@ -146,33 +148,35 @@ def with_listening_defaults(check: CheckDefinition) -> CheckDefinition:
 
 def listener_ports(proxy: JsonFields) -> Iterator[int]:
     """Yield the local ports of a proxy's upstreams and exposed paths."""
-    yield from (one.integer("LocalBindPort") for one in proxy.nested_list("Upstreams") if one)
+    yield from (item.integer("LocalBindPort") for item in proxy.nested_list("Upstreams") if item)
     if (expose := proxy.nested("Expose")) is not None:
         yield from (one.integer("ListenerPort") for one in expose.nested_list("Paths") if one)
 
 
-def _completed(given: object, defaults: Mapping[str, Any]) -> dict[str, Any]:
+def _with_defaults(given: object, defaults: Mapping[str, Any]) -> dict[str, Any]:
     """Return the JSON object `given` with `defaults` for its missing or empty fields."""
-    said = JsonFields(given, SAID)
+    fields = JsonFields(given, SAID)
     assert isinstance(given, dict)
     # If a field appears in two spellings, the last one takes precedence.
-    return given | {name: one for name, one in defaults.items() if not said.asking(name)}
+    return given | {name: default for name, default in defaults.items() if not fields.asking(name)}
 
 
 def _read_proxy(fields: JsonFields) -> dict[str, Any]:
     """Parse a service's `Proxy` block into the JSON form of the HTTP API."""
-    shown: dict[str, Any] = {"DestinationServiceName": fields.string("DestinationServiceName")}
+    parsed: dict[str, Any] = {"DestinationServiceName": fields.string("DestinationServiceName")}
     for name in "DestinationServiceID", "LocalServiceAddress":
         if text := fields.string(name):
-            shown[name] = text
+            parsed[name] = text
     if port := _read_port(fields, "LocalServicePort", "Proxy"):
-        shown["LocalServicePort"] = port
+        parsed["LocalServicePort"] = port
     if config := fields.mapping("Config"):
-        shown["Config"] = config
-    if upstreams := [_read_upstream(one) for one in fields.nested_list("Upstreams") if one]:
-        shown["Upstreams"] = upstreams
+        parsed["Config"] = config
+    if upstreams := [
+        _read_upstream(upstream) for upstream in fields.nested_list("Upstreams") if upstream
+    ]:
+        parsed["Upstreams"] = upstreams
     if (expose := fields.nested("Expose")) is not None and (found := _read_expose(expose)):
-        shown["Expose"] = found
+        parsed["Expose"] = found
     fields.refuse(
         {
             "mesh gateways": ("MeshGateway",),
@@ -183,7 +187,7 @@ def _read_proxy(fields: JsonFields) -> dict[str, Any]:
         }
     )
     fields.finish()
-    return shown
+    return parsed
 
 
 def _read_port(fields: JsonFields, name: str, of: str) -> int:
@@ -197,20 +201,20 @@ def _read_upstream(fields: JsonFields) -> dict[str, Any]:
     kind = fields.string("DestinationType") or UPSTREAM_KINDS[0]
     if kind not in UPSTREAM_KINDS:
         raise fields.error(f"Upstreams.DestinationType: expected {' or '.join(UPSTREAM_KINDS)}")
-    shown: dict[str, Any] = {
+    parsed: dict[str, Any] = {
         "DestinationType": kind,
         "DestinationName": fields.string("DestinationName"),
     }
-    if not shown["DestinationName"]:
+    if not parsed["DestinationName"]:
         raise fields.error("Upstreams.DestinationName: an upstream requires a destination name")
     for name in "Datacenter", "LocalBindAddress":
         if text := fields.string(name):
-            shown[name] = text
-    shown["LocalBindPort"] = _read_port(fields, "LocalBindPort", "Upstreams")
-    if not shown["LocalBindPort"]:
+            parsed[name] = text
+    parsed["LocalBindPort"] = _read_port(fields, "LocalBindPort", "Upstreams")
+    if not parsed["LocalBindPort"]:
         raise fields.error("Upstreams.LocalBindPort: an upstream requires a local port")
     if config := fields.mapping("Config"):
-        shown["Config"] = config
+        parsed["Config"] = config
     fields.refuse(
         {
             "mesh gateways": ("MeshGateway",),
@@ -222,24 +226,24 @@ def _read_upstream(fields: JsonFields) -> dict[str, Any]:
     )
     fields.skip("CentrallyConfigured")
     fields.finish()
-    return {**shown, "MeshGateway": {}}
+    return {**parsed, "MeshGateway": {}}
 
 
 def _read_expose(fields: JsonFields) -> dict[str, Any]:
     paths = []
-    for one in fields.nested_list("Paths"):
-        if one is None:
+    for path in fields.nested_list("Paths"):
+        if path is None:
             continue
         paths.append(
             {
-                "ListenerPort": _read_port(one, "ListenerPort", "Expose.Paths"),
-                "Path": one.string("Path"),
-                "LocalPathPort": _read_port(one, "LocalPathPort", "Expose.Paths"),
-                "Protocol": one.string("Protocol") or "http",
+                "ListenerPort": _read_port(path, "ListenerPort", "Expose.Paths"),
+                "Path": path.string("Path"),
+                "LocalPathPort": _read_port(path, "LocalPathPort", "Expose.Paths"),
+                "Protocol": path.string("Protocol") or "http",
             }
         )
-        one.skip("ParsedFromCheck")
-        one.finish()
+        path.skip("ParsedFromCheck")
+        path.finish()
     checks = fields.boolean("Checks")
     fields.finish()
     return {**({"Checks": True} if checks else {}), **({"Paths": paths} if paths else {})}

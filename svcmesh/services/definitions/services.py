@@ -121,13 +121,13 @@ def parse_service_definition(obj: object, *, where: str, strict: bool) -> Servic
     Raises:
         FieldError: The definition is invalid or uses an unsupported feature.
     """
-    form = DecodeOptions(where, takes_snake_case=True, is_strict=strict)
-    fields = JsonFields(obj, form)
+    options = DecodeOptions(where, takes_snake_case=True, is_strict=strict)
+    fields = JsonFields(obj, options)
     is_native, sidecar = read_connect(fields)
     token = fields.string("Token")
     check, checks = fields.raw("Check"), fields.nested_list("Checks")
-    given = [] if _asks_for_nothing(check) else [JsonFields(check, form, at="Check")]
-    given += [one or JsonFields({}, form, at="Checks") for one in checks]
+    given = [] if _is_empty_check(check) else [JsonFields(check, options, at="Check")]
+    given += [one or JsonFields({}, options, at="Checks") for one in checks]
     # As in Consul, an omitted weight is 1 in a file and 0 in a request body.
     record = read_service(
         fields, name_as="Name", weight_absent=1 if where else 0, is_native=is_native
@@ -143,10 +143,10 @@ def parse_service_definition(obj: object, *, where: str, strict: bool) -> Servic
         text = f"Checks: at most {CHECKS_MAX} may be given, got {len(given)}"
         raise beyond("checks", fields.error(text))
     found = {}
-    for number, one in enumerate(given, 1):
+    for number, check_fields in enumerate(given, 1):
         # If two checks have the same ID, the later one takes precedence.
         default_id = f"service:{record.id}" + (f":{number}" if len(given) > 1 else "")
-        definition = parse_service_check(one, record, default_id=default_id)
+        definition = parse_service_check(check_fields, record, default_id=default_id)
         found[definition.id] = definition
     # Imported lazily, so that loading a configuration without services stays fast.
     from svcmesh.catalog.replica.bodies import replication_problem
@@ -312,7 +312,7 @@ def _weights_problem(record: ServiceRecord) -> str | None:
     return None
 
 
-def _asks_for_nothing(check: object) -> bool:
+def _is_empty_check(check: object) -> bool:
     """Return whether a service's `Check` is absent or has only zero values, as clients send."""
     if not isinstance(check, dict):
         return check is None

@@ -113,7 +113,9 @@ def parse_watch_definition(obj: object, *, where: str) -> WatchDefinition:
     given["passingonly"] = fields.boolean("passingonly")
     fields.finish()
     try:
-        asked = question(kind, Parameters({name: one for name, one in given.items() if one}))
+        request = question(
+            kind, Parameters({name: parameter for name, parameter in given.items() if parameter})
+        )
     except ConfigError as error:
         raise fields.error(str(error)) from None
     if handler_type not in ("script", "http"):
@@ -124,9 +126,9 @@ def parse_watch_definition(obj: object, *, where: str) -> WatchDefinition:
         raise fields.error("http_handler_config.path: must be a URL")
     if isinstance(handler, ScriptHandler) and not (args or command):
         raise fields.error("args: must be a command to run")
-    own = {"dc": datacenter, "token": token}
-    query = (*asked.query, *((name, value) for name, value in own.items() if value))
-    return WatchDefinition(kind, replace(asked, query=query), handler)
+    common = {"dc": datacenter, "token": token}
+    query = (*request.query, *((name, value) for name, value in common.items() if value))
+    return WatchDefinition(kind, replace(request, query=query), handler)
 
 
 def question(kind: str, parameters: Parameters) -> WatchRequest:
@@ -139,12 +141,12 @@ def question(kind: str, parameters: Parameters) -> WatchRequest:
         raise ConfigError(f"Type {kind} is not supported in the CLI tool")
     if kind not in _TYPES:
         raise ConfigError(f"Unsupported watch type: {kind}")
-    takes, make = _TYPES[kind]
-    made = make(parameters)
-    foreign = sorted(set(parameters.values) - takes)
-    if foreign:
-        raise ConfigError(f"Invalid parameters: [{' '.join(foreign)}]")
-    return made
+    accepted, build = _TYPES[kind]
+    request = build(parameters)
+    unexpected = sorted(set(parameters.values) - accepted)
+    if unexpected:
+        raise ConfigError(f"Invalid parameters: [{' '.join(unexpected)}]")
+    return request
 
 
 def _key(parameters: Parameters) -> WatchRequest:

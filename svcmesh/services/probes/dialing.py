@@ -50,10 +50,10 @@ class Dialer:
         """
         host, port = split_address(address)
         number = port_number(port)
-        first: ProbeError | None = None
+        first_error: ProbeError | None = None
         for ip in await self.lookup(host):
             try:
-                _, made = await asyncio.get_running_loop().create_connection(
+                _, connection = await asyncio.get_running_loop().create_connection(
                     protocol,
                     ip,
                     number,
@@ -64,11 +64,13 @@ class Dialer:
                 raise ProbeError(tls_failure(error)) from error
             except OSError as error:
                 where = join_host_port(ip, number)
-                first = first or ProbeError(f"dial tcp {where}: connect: {os_reason(error)}")
+                first_error = first_error or ProbeError(
+                    f"dial tcp {where}: connect: {os_reason(error)}"
+                )
             else:
-                return made
-        assert first is not None
-        raise first
+                return connection
+        assert first_error is not None
+        raise first_error
 
     async def reach(self, address: str) -> None:
         """Open a TCP connection and close it immediately. Raise `ProbeError` on failure."""

@@ -28,12 +28,12 @@ class DockerProbe(Struct, frozen=True):
         docker = api.Docker(context.dialer.docker_socket)
         command = {"AttachStdout": True, "AttachStderr": True, "Cmd": self.args}
         try:
-            made = await docker.post(api.container_path(self.container, "exec"), command)
-            run = str(json.loads(made)["Id"])
+            created = await docker.post(api.container_path(self.container, "exec"), command)
+            exec_id = str(json.loads(created)["Id"])
             # With a TTY, Docker sends raw output without stream multiplexing headers.
             start = {"Detach": False, "Tty": True}
-            output = await docker.post(f"/exec/{run}/start", start, within_s=None)
-            code = json.loads(await docker.get(f"/exec/{run}/json"))["ExitCode"]
+            output = await docker.post(f"/exec/{exec_id}/start", start, within_s=None)
+            code = json.loads(await docker.get(f"/exec/{exec_id}/json"))["ExitCode"]
         except (api.DockerError, LookupError, TypeError, ValueError) as error:
             raise ProbeError(f"container {self.container}: {error}") from error
         finally:

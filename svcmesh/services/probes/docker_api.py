@@ -23,9 +23,9 @@ Docker 29 rejects older versions, and other daemons reject versions newer than t
 advertise.
 """
 
-ANSWER_BYTES_MAX: Final = 16 * 1024 * 1024
+RESPONSE_BYTES_MAX: Final = 16 * 1024 * 1024
 EVENT_BYTES_MAX: Final = 1024 * 1024
-ANSWER_S: Final = 10.0
+RESPONSE_TIMEOUT_S: Final = 10.0
 
 _DECODER: Final = json.JSONDecoder()
 
@@ -60,11 +60,11 @@ class Docker:
         Raises:
             DockerError: The request failed.
         """
-        async with self._request("GET", path, query=query) as answer:
-            return await _whole(answer)
+        async with self._request("GET", path, query=query) as response:
+            return await _read_body(response)
 
     async def post(
-        self, path: str, body: Mapping[str, object], *, within_s: float | None = ANSWER_S
+        self, path: str, body: Mapping[str, object], *, within_s: float | None = RESPONSE_TIMEOUT_S
     ) -> bytes:
         """POST `body` as JSON, and return the response body once it is complete.
 
@@ -73,8 +73,8 @@ class Docker:
         Raises:
             DockerError: The request failed.
         """
-        async with self._request("POST", path, body=body) as answer:
-            return await _whole(answer, within_s)
+        async with self._request("POST", path, body=body) as response:
+            return await _read_body(response, within_s)
 
     @asynccontextmanager
     async def events(self, **filters: list[str]) -> AsyncIterator[AsyncIterator[Any]]:
@@ -83,8 +83,8 @@ class Docker:
         Raises:
             DockerError: The request failed.
         """
-        async with self._request("GET", "/events", query={"filters": filters}) as answer:
-            yield _values(answer)
+        async with self._request("GET", "/events", query={"filters": filters}) as response:
+            yield _values(response)
 
     @asynccontextmanager
     async def _request(
@@ -100,19 +100,19 @@ class Docker:
             self._session = aiohttp.ClientSession(
                 "http://docker",
                 connector=aiohttp.UnixConnector(self.socket),
-                timeout=aiohttp.ClientTimeout(total=None, connect=ANSWER_S),
+                timeout=aiohttp.ClientTimeout(total=None, connect=RESPONSE_TIMEOUT_S),
             )
         try:
             self._prefix = self._prefix or await self._find_version(self._session)
             params = {key: json.dumps(value) for key, value in (query or {}).items()}
-            async with asyncio.timeout(ANSWER_S):
-                answer = await self._session.request(
+            async with asyncio.timeout(RESPONSE_TIMEOUT_S):
+                response = await self._session.request(
                     method, self._prefix + path, params=params, json=body
                 )
-            async with answer:
-                if answer.status >= 400:
-                    raise DockerError(_reason(await _whole(answer)), answer.status)
-                yield answer
+            async with response:
+                if response.status >= 400:
+                    raise DockerError(_reason(await _read_body(response)), response.status)
+                yield response
         except (aiohttp.ClientError, OSError) as error:
             # Docker may come back with a different API version.
             self._prefix = ""
@@ -122,10 +122,10 @@ class Docker:
             raise DockerError(f"{self.socket}: {reason}") from error
 
     async def _find_version(self, session: aiohttp.ClientSession) -> str:
-        async with asyncio.timeout(ANSWER_S), session.get("/_ping") as answer:
-            text = answer.headers.get("Api-Version", "")
+        async with asyncio.timeout(RESPONSE_TIMEOUT_S), session.get("/_ping") as response:
+            text = response.headers.get("Api-Version", "")
         numbers = text.split(".")
-        if len(numbers) != 2 or not all(one.isdecimal() for one in numbers):
+        if len(numbers) != 2 or not all(number.isdecimal() for number in numbers):
             raise DockerError(f"{self.socket}: the socket does not serve the Docker API")
         major, minor = min((int(numbers[0]), int(numbers[1])), NEWEST_VERSION)
         return f"/v{major}.{minor}"
@@ -136,14 +136,16 @@ def container_path(container: str, what: str) -> str:
     return f"/containers/{quote(container, safe='')}/{what}"
 
 
-async def _whole(answer: aiohttp.ClientResponse, within_s: float | None = ANSWER_S) -> bytes:
+async def _read_body(
+    answer: aiohttp.ClientResponse, within_s: float | None = RESPONSE_TIMEOUT_S
+) -> bytes:
     parts, size = [], 0
     async with asyncio.timeout(within_s):
         async for part in answer.content.iter_any():
             parts.append(part)
             size += len(part)
-            if size > ANSWER_BYTES_MAX:
-                raise DockerError(f"Docker response exceeds {ANSWER_BYTES_MAX} bytes")
+            if size > RESPONSE_BYTES_MAX:
+                raise DockerError(f"Docker response exceeds {RESPONSE_BYTES_MAX} bytes")
     return b"".join(parts)
 
 

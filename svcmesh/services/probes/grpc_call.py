@@ -21,7 +21,7 @@ from svcmesh.services.probes.grpc import GrpcProbe
 from svcmesh.services.probes.kind import ProbeResult
 
 METHOD: Final = "/grpc.health.v1.Health/Check"
-ANSWER_BYTES_MAX: Final = 64 * 1024
+RESPONSE_BYTES_MAX: Final = 64 * 1024
 SERVING: Final = 1
 
 _CODES: Final = (
@@ -75,7 +75,7 @@ class _Call(asyncio.Protocol):
         self._h2 = h2.connection.H2Connection(
             h2.config.H2Configuration(client_side=True, header_encoding="utf-8")
         )
-        self._answer = bytearray()
+        self._response = bytearray()
         self._headers: dict[str, str] = {}
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
@@ -113,15 +113,15 @@ class _Call(asyncio.Protocol):
             case h2.events.ResponseReceived() | h2.events.TrailersReceived():
                 self._headers.update((str(name), str(value)) for name, value in event.headers or ())
             case h2.events.DataReceived():
-                self._answer += event.data or b""
-                if len(self._answer) > ANSWER_BYTES_MAX:
+                self._response += event.data or b""
+                if len(self._response) > RESPONSE_BYTES_MAX:
                     self._fail("ResourceExhausted", "received message larger than max")
                 elif event.flow_controlled_length:
                     self._h2.acknowledge_received_data(
                         event.flow_controlled_length, event.stream_id or 0
                     )
             case h2.events.StreamEnded():
-                self._judge()
+                self._finish()
             case h2.events.StreamReset():
                 self._fail("Unavailable", "stream terminated by RST_STREAM")
             case h2.events.ConnectionTerminated():
@@ -129,7 +129,7 @@ class _Call(asyncio.Protocol):
             case _:
                 return
 
-    def _judge(self) -> None:
+    def _finish(self) -> None:
         code = self._headers.get("grpc-status")
         if code is None:
             status = self._headers.get(":status", "")
@@ -139,7 +139,7 @@ class _Call(asyncio.Protocol):
             name = _CODES[number] if number < len(_CODES) else f"Code({number})"
             self._fail(name, self._headers.get("grpc-message", ""))
         elif not self.done.done():
-            self.done.set_result(_health_untrusted(bytes(self._answer)))
+            self.done.set_result(_health_untrusted(bytes(self._response)))
 
     def _fail(self, code: str, why: str) -> None:
         if not self.done.done():

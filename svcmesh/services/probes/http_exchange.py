@@ -63,16 +63,16 @@ async def probe_http(target: HttpTarget, context: ProbeContext) -> ProbeResult:
         request = _request(method, url, header, len(body))
         first = first or request
         try:
-            answer = await _exchange(request, body, target, context, body_until)
+            response = await _exchange(request, body, target, context, body_until)
         except ProbeError as error:
             raise ProbeError(f'{verb} "{request.shown_url}": {error}') from error
-        if answer.status not in _REDIRECTS:
-            return _result(target.method, first.shown_url, answer, context.output_bytes_max)
-        named = (value for name, value in answer.fields if name.lower() == b"location")
+        if response.status not in _REDIRECTS:
+            return _result(target.method, first.shown_url, response, context.output_bytes_max)
+        named = (value for name, value in response.fields if name.lower() == b"location")
         location = next(named, b"").decode("utf-8", "replace")
         if not location:
             raise ProbeError(
-                f'{verb} "{request.shown_url}": {answer.status} response missing Location header'
+                f'{verb} "{request.shown_url}": {response.status} response missing Location header'
             )
         try:
             former, url = url, urljoin(url, location)
@@ -81,7 +81,7 @@ async def probe_http(target: HttpTarget, context: ProbeContext) -> ProbeResult:
                 f'{verb} "{request.shown_url}": '
                 f'failed to parse Location header "{redact_url(location)}"'
             ) from None
-        if answer.status < 307 and method != "HEAD":
+        if response.status < 307 and method != "HEAD":
             method, body = "GET", b""
         if urlsplit(url).hostname != urlsplit(former).hostname:
             header = tuple(pair for pair in header if pair[0].lower() not in _SECRETS)
@@ -208,9 +208,9 @@ class _Exchange(asyncio.Protocol):
     def __init__(self, request: bytes, *, is_head: bool, body_until: float) -> None:
         self._loop = asyncio.get_running_loop()
         self.done: asyncio.Future[ResponseReader] = self._loop.create_future()
-        self._request, self._answer = request, ResponseReader(is_head=is_head, is_lenient=True)
+        self._request, self._response = request, ResponseReader(is_head=is_head, is_lenient=True)
         self._body_until = body_until
-        self._patience: asyncio.TimerHandle | None = None
+        self._body_timer: asyncio.TimerHandle | None = None
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         assert isinstance(transport, asyncio.Transport)
@@ -220,32 +220,32 @@ class _Exchange(asyncio.Protocol):
     def data_received(self, data: bytes) -> None:
         if self.done.done():
             return
-        answer = self._answer
+        response = self._response
         try:
-            answer.feed(data)
+            response.feed(data)
         except NoAnswerError as error:
-            if answer.has_header:
-                self._take()
+            if response.has_header:
+                self._accept_response()
             else:
                 self._fail(f"net/http: HTTP/1.x transport connection broken: {error}")
             return
-        is_enough = answer.read_bytes > READ_BYTES_MAX
-        if answer.is_whole or (is_enough and answer.has_header):
-            self.done.set_result(answer)
+        is_enough = response.read_bytes > READ_BYTES_MAX
+        if response.is_whole or (is_enough and response.has_header):
+            self.done.set_result(response)
         elif is_enough:
             self._fail("net/http: server response headers exceeded their limit")
-        elif answer.has_header and self._patience is None:
-            self._patience = self._loop.call_at(self._body_until, self._take)
+        elif response.has_header and self._body_timer is None:
+            self._body_timer = self._loop.call_at(self._body_until, self._accept_response)
 
-    def _take(self) -> None:
+    def _accept_response(self) -> None:
         if not self.done.done():
-            self.done.set_result(self._answer)
+            self.done.set_result(self._response)
 
     def connection_lost(self, exc: Exception | None) -> None:
-        if self._patience is not None:
-            self._patience.cancel()
-        if self._answer.has_header:
-            self._take()
+        if self._body_timer is not None:
+            self._body_timer.cancel()
+        if self._response.has_header:
+            self._accept_response()
         elif not self.done.done():
             is_reset = isinstance(exc, ConnectionResetError)
             self._fail("read: connection reset by peer" if is_reset else "EOF")

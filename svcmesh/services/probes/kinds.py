@@ -41,7 +41,7 @@ def read_probes(given: JsonFields) -> list[Probe]:
         FieldError: A field is missing or has the wrong type.
     """
     # Read each field once, because probe types share some fields.
-    types = {one.encode_name: one.type for kind in KINDS for one in _FIELDS[kind]}
+    types = {info.encode_name: info.type for kind in KINDS for info in _FIELDS[kind]}
     values = {key: _READERS[type_](given, key) for key, type_ in types.items()}
     # `ScriptArgs` is an alias of `Args`, as in Consul.
     script_args = given.strings("ScriptArgs")

@@ -23,7 +23,7 @@ FRESH_S: Final = 5.0
 """How long a lookup result is used before it is refreshed."""
 PATIENCE_S: Final = 0.3
 """How long to wait for a refresh before falling back to a stale result."""
-LAST_S: Final = 600.0
+STALE_S_MAX: Final = 600.0
 """Maximum age of a stale result that can be used as a fallback."""
 NAMES_MAX: Final = 1024
 """Maximum number of cached host names."""
@@ -39,15 +39,15 @@ class Lookups:
     """A caching host name resolver. Use it only from the event loop's thread."""
 
     def __init__(self) -> None:
-        self._listed = _Kept(lambda: in_thread(_read_hosts))
-        self._names: dict[str, _Kept[Addresses]] = {}
-        self._at_once = asyncio.Semaphore(AT_ONCE_MAX)
+        self._listed = _CachedLookup(lambda: in_thread(_read_hosts))
+        self._names: dict[str, _CachedLookup[Addresses]] = {}
+        self._slots = asyncio.Semaphore(AT_ONCE_MAX)
 
     def close(self) -> None:
         """Cancel all pending lookups."""
         self._listed.close()
-        for kept in self._names.values():
-            kept.close()
+        for cached in self._names.values():
+            cached.close()
 
     async def find(self, host: str) -> Addresses:
         """Return a host's IP addresses, IPv4 first.
@@ -61,32 +61,34 @@ class Lookups:
             return found
         if host not in self._names:
             if len(self._names) >= NAMES_MAX:
-                self._names = {name: kept for name, kept in self._names.items() if kept.is_asking}
-            self._names[host] = _Kept(partial(self._ask, host))
+                self._names = {
+                    name: cached for name, cached in self._names.items() if cached.is_asking
+                }
+            self._names[host] = _CachedLookup(partial(self._lookup, host))
         return await self._names[host].get()
 
-    async def _ask(self, host: str) -> Addresses:
-        async with self._at_once:
+    async def _lookup(self, host: str) -> Addresses:
+        async with self._slots:
             return await in_thread(partial(_resolve, host))
 
 
-class _Kept(Generic[T]):
+class _CachedLookup(Generic[T]):
     """A cached lookup result that is refreshed when old, and served stale in the meantime."""
 
     def __init__(self, ask: Callable[[], Awaitable[T]]) -> None:
         self._ask = ask
-        self._asking: asyncio.Task[T] | None = None
-        self._asked_at = self._answered_at = -inf
+        self._task: asyncio.Task[T] | None = None
+        self._started_at = self._succeeded_at = -inf
         self._last: T | None = None
 
     @property
     def is_asking(self) -> bool:
-        return self._asking is not None and not self._asking.done()
+        return self._task is not None and not self._task.done()
 
     def close(self) -> None:
         """Cancel the refresh in progress, if any."""
-        if self._asking is not None:
-            self._asking.cancel()
+        if self._task is not None:
+            self._task.cancel()
 
     async def get(self) -> T:
         """Return the lookup result, refreshing it if it is older than `FRESH_S`.
@@ -95,23 +97,25 @@ class _Kept(Generic[T]):
         lookup errors are raised.
         """
         now = asyncio.get_running_loop().time()
-        if self._asking is None or (self._asking.done() and now >= self._asked_at + FRESH_S):
-            self._asked_at = now
-            self._asking = asyncio.create_task(self._refresh())
-            self._asking.add_done_callback(seen)
-        last = self._last if now < self._answered_at + LAST_S else None
-        await asyncio.wait((self._asking,), timeout=None if last is None else PATIENCE_S)
-        if last is not None and (not self._asking.done() or _is_silence(self._asking.exception())):
+        if self._task is None or (self._task.done() and now >= self._started_at + FRESH_S):
+            self._started_at = now
+            self._task = asyncio.create_task(self._refresh())
+            self._task.add_done_callback(seen)
+        last = self._last if now < self._succeeded_at + STALE_S_MAX else None
+        await asyncio.wait((self._task,), timeout=None if last is None else PATIENCE_S)
+        if last is not None and (
+            not self._task.done() or _is_temporary_failure(self._task.exception())
+        ):
             return last
-        return self._asking.result()
+        return self._task.result()
 
     async def _refresh(self) -> T:
         self._last = await self._ask()
-        self._answered_at = asyncio.get_running_loop().time()
+        self._succeeded_at = asyncio.get_running_loop().time()
         return self._last
 
 
-def _is_silence(error: BaseException | None) -> bool:
+def _is_temporary_failure(error: BaseException | None) -> bool:
     """Return whether `error` is a temporary resolver failure rather than an unknown name."""
     return isinstance(error, socket.gaierror) and error.errno == socket.EAI_AGAIN
 

@@ -29,19 +29,19 @@ class ScriptProbe(Struct, frozen=True):
 
         from svcmesh.lib.loop.children import running
 
-        kept, total = bytearray(), 0
+        tail, total = bytearray(), 0
         try:
             async with running(self.args, stdin=DEVNULL, stdout=PIPE, stderr=STDOUT) as process:
                 assert process.stdout is not None
                 while chunk := await process.stdout.read(READ_BYTES):
                     total += len(chunk)
-                    kept += chunk
+                    tail += chunk
                     # Keep the end of the output, as Consul does.
-                    del kept[: -context.output_bytes_max]
+                    del tail[: -context.output_bytes_max]
                 code = await process.wait()
         except (OSError, ValueError) as error:
             raise ProbeError(with_sandbox_hint(_start_failure(self.args[0], error))) from error
-        result = command_result(code, kept, total_bytes=total)
+        result = command_result(code, tail, total_bytes=total)
         return ProbeResult(result.status, with_sandbox_hint(result.output)) if code else result
 
     def timed_out(self, timeout_s: float) -> str:

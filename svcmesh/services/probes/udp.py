@@ -7,7 +7,7 @@ from msgspec import Struct, field
 from svcmesh.catalog.records import HealthStatus
 from svcmesh.services.probes.kind import ProbeContext, ProbeResult
 
-REFUSAL_S: Final = 1.0
+REPLY_WAIT_S: Final = 1.0
 """How long to wait for a reply or an ICMP error. As in Consul, no reply means passing."""
 
 
@@ -22,7 +22,7 @@ class UdpProbe(Struct, frozen=True):
 
     async def probe(self, context: ProbeContext) -> ProbeResult:
         """Send an empty datagram, and pass unless the network reports an error."""
-        await context.dialer.knock(self.address, wait_s=min(REFUSAL_S, context.timeout_s / 2))
+        await context.dialer.knock(self.address, wait_s=min(REPLY_WAIT_S, context.timeout_s / 2))
         return ProbeResult(HealthStatus.PASSING, f"UDP connect {self.address}: Success")
 
     def timed_out(self, timeout_s: float) -> str:

@@ -91,7 +91,7 @@ def in_loop(work: Callable[[], Awaitable[None]]) -> None:
     asyncio.run(scenario())
 
 
-def test_the_nearest_are_asked_first_then_those_that_are_named_and_known() -> None:
+def test_failover_tries_nearest_datacenters_then_known_listed_ones() -> None:
     async def work() -> None:
         world = Datacenters()
         world.with_instance("dc4", "far")
@@ -102,7 +102,7 @@ def test_the_nearest_are_asked_first_then_those_that_are_named_and_known() -> No
     in_loop(work)
 
 
-def test_an_instance_comes_with_all_that_is_known_of_it() -> None:
+def test_remote_instance_includes_its_node_checks_and_index() -> None:
     async def work() -> None:
         world = Datacenters()
         world.with_instance("dc2", "Near")
@@ -119,7 +119,7 @@ def test_an_instance_comes_with_all_that_is_known_of_it() -> None:
     in_loop(work)
 
 
-def test_an_answer_is_for_who_has_the_same_token() -> None:
+def test_cached_result_is_reused_only_for_the_same_token() -> None:
     async def work() -> None:
         world = Datacenters()
         world.with_instance("dc2", "near")
@@ -133,7 +133,7 @@ def test_an_answer_is_for_who_has_the_same_token() -> None:
     in_loop(work)
 
 
-def test_a_token_that_a_query_from_elsewhere_names_opens_nothing() -> None:
+def test_token_embedded_in_a_remote_query_grants_no_access() -> None:
     async def work() -> None:
         agent = guarded(Tokens({"root": "node:r:* service:r:*", "anonymous": ""}))
         add(agent, "near")
@@ -147,7 +147,7 @@ def test_a_token_that_a_query_from_elsewhere_names_opens_nothing() -> None:
     in_loop(work)
 
 
-def test_a_query_with_a_token_fails_over_with_that_one_and_by_a_server() -> None:
+def test_failover_uses_the_query_token_or_delegates_to_a_server() -> None:
     tokens = Tokens({"see": "node:r:* service:r:*", "anonymous": ""})
 
     async def work() -> None:
@@ -169,7 +169,7 @@ def test_a_query_with_a_token_fails_over_with_that_one_and_by_a_server() -> None
     in_loop(work)
 
 
-def test_one_that_fails_is_passed_over_and_counted() -> None:
+def test_failing_datacenter_is_skipped_and_counted() -> None:
     async def work() -> None:
         world = Datacenters()
         world.failures = {"dc2": UnreachableError(), "dc3": NoPathError()}
@@ -180,7 +180,7 @@ def test_one_that_fails_is_passed_over_and_counted() -> None:
     in_loop(work)
 
 
-def test_without_instances_anywhere_the_last_that_answers_is_named() -> None:
+def test_empty_result_reports_the_last_datacenter_that_responded() -> None:
     async def work() -> None:
         world = Datacenters()
         world.failures = {"dc4": UnreachableError()}
@@ -192,7 +192,7 @@ def test_without_instances_anywhere_the_last_that_answers_is_named() -> None:
     in_loop(work)
 
 
-def test_a_silent_one_does_not_hold_up_the_next(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_slow_datacenter_does_not_block_the_next(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(failover, "PATIENCE_S", 0.01)
 
     async def work() -> None:
@@ -208,7 +208,7 @@ def test_a_silent_one_does_not_hold_up_the_next(monkeypatch: pytest.MonkeyPatch)
     in_loop(work)
 
 
-def test_many_that_ask_at_once_share_one_call_and_its_answer_for_a_moment(
+def test_identical_queries_share_one_rpc_and_its_cached_result(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     async def work() -> None:
@@ -228,25 +228,25 @@ def test_many_that_ask_at_once_share_one_call_and_its_answer_for_a_moment(
     in_loop(work)
 
 
-def test_answers_are_not_kept_beyond_their_time(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_cached_results_are_evicted_after_their_ttl(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(failover, "KEEP_S", 0.01)
 
     async def work() -> None:
         world = Datacenters()
         world.with_instance("dc2", "near")
         subject = QueryFailover(world, world.places)
-        of_others = outcomes()
+        existing = outcomes()
         await subject.execute(QUERY, limit=0)
-        await until(lambda: len(outcomes()) <= len(of_others))
+        await until(lambda: len(outcomes()) <= len(existing))
 
     def outcomes() -> list[QueryResult]:
         gc.collect()
-        return [one for one in gc.get_objects() if isinstance(one, QueryResult)]
+        return [obj for obj in gc.get_objects() if isinstance(obj, QueryResult)]
 
     in_loop(work)
 
 
-def test_that_nobody_is_there_is_not_remembered() -> None:
+def test_empty_result_is_not_cached() -> None:
     async def work() -> None:
         world = Datacenters()
         subject = QueryFailover(world, world.places)
@@ -258,7 +258,7 @@ def test_that_nobody_is_there_is_not_remembered() -> None:
     in_loop(work)
 
 
-def test_a_client_that_hangs_up_does_not_end_it_for_the_others() -> None:
+def test_canceling_one_client_does_not_cancel_a_shared_failover() -> None:
     async def work() -> None:
         world = Datacenters()
         world.with_instance("dc2", "near")
@@ -274,7 +274,7 @@ def test_a_client_that_hangs_up_does_not_end_it_for_the_others() -> None:
     in_loop(work)
 
 
-def test_what_is_executed_elsewhere_does_not_fail_over_from_there() -> None:
+def test_forwarded_query_does_not_fail_over_again() -> None:
     async def work() -> None:
         bodies: list[Any] = []
 
@@ -290,7 +290,7 @@ def test_what_is_executed_elsewhere_does_not_fail_over_from_there() -> None:
     in_loop(work)
 
 
-def test_a_query_of_another_data_center_is_executed_there() -> None:
+def test_named_query_is_executed_in_the_remote_datacenter() -> None:
     async def work() -> None:
         world = Datacenters()
         world.with_instance("dc2", "near")
@@ -308,7 +308,7 @@ def test_a_query_of_another_data_center_is_executed_there() -> None:
 
 
 @pytest.mark.parametrize("body", [None, [], ["x"], [["id", b"x"], 1], [1, 2, 3], ["q", 7, 0]])
-def test_a_malformed_call_is_refused(body: object) -> None:
+def test_malformed_rpc_is_rejected(body: object) -> None:
     async def work() -> None:
         for handle in QueryMethods(FakeAgent().queries, lambda: True).methods.values():
             with pytest.raises(RpcError) as caught:
@@ -321,7 +321,7 @@ def test_a_malformed_call_is_refused(body: object) -> None:
 @pytest.mark.parametrize(
     "answer", [None, 7, [1], [[]], [["n", None, b"", [1, 2], "s", b"", [1, 2], []]]]
 )
-def test_an_answer_that_is_none_counts_as_none(answer: object) -> None:
+def test_malformed_response_is_treated_as_no_response(answer: object) -> None:
     async def work() -> None:
         class Odd(Datacenters):
             async def call(self, datacenter: str, method: str, body: Any, **_: Any) -> Any:

@@ -66,7 +66,7 @@ def value(text: str) -> str:
         ("\\${name.full}", "\\tt-5-abc"),
     ],
 )
-def test_a_text_has_the_value_that_consul_gives_it(text: str, expected: str) -> None:
+def test_interpolation_matches_consul(text: str, expected: str) -> None:
     assert value(text) == expected
 
 
@@ -76,7 +76,7 @@ def test_a_text_has_the_value_that_consul_gives_it(text: str, expected: str) -> 
      "${!true}", "${name.full:x}", '${"open}', "${" + "(" * 100 + "1" + ")" * 100 + "}",
      "${99999999999999999999}", "${" + "9" * 5000 + "}"],
 )  # fmt: skip
-def test_what_cannot_be_read_is_a_syntax_error(text: str) -> None:
+def test_malformed_template_is_a_syntax_error(text: str) -> None:
     with pytest.raises(SyntaxProblemError, match="parse error: syntax error"):
         parse(text)
 
@@ -100,14 +100,14 @@ def test_what_cannot_be_read_is_a_syntax_error(text: str) -> None:
         ("${9223372036854775807+1}", "number out of range"),
     ],
 )
-def test_what_has_no_value_says_why(text: str, problem: str) -> None:
+def test_evaluation_error_reports_the_cause(text: str, problem: str) -> None:
     with pytest.raises(EvaluationError) as caught:
         value(text)
     assert str(caught.value) == problem
 
 
 @given(st.text(alphabet='${}()"\\ +-*/%,.19azmatchnmeful'))
-def test_any_text_has_a_value_or_one_of_two_errors(text: str) -> None:
+def test_any_string_evaluates_or_raises_a_template_error(text: str) -> None:
     try:
         assert isinstance(value(text), str)
     except (SyntaxProblemError, EvaluationError):
@@ -115,5 +115,5 @@ def test_any_text_has_a_value_or_one_of_two_errors(text: str) -> None:
 
 
 @given(st.text().filter(lambda text: "$" not in text))
-def test_a_text_without_dollars_is_its_own_value(text: str) -> None:
+def test_string_without_dollar_sign_is_unchanged(text: str) -> None:
     assert value(text) == text

@@ -70,11 +70,11 @@ def run(work: Callable[[FakeService, FakeRecords], Awaitable[None]]) -> None:
 
 
 @pytest.fixture(autouse=True)
-def _looks_often(monkeypatch: pytest.MonkeyPatch) -> None:
+def _scan_continuously(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(session_bound, "LOOK_S", 0.0)
 
 
-async def looks(count: int = 20) -> None:
+async def run_scans(count: int = 20) -> None:
     for _ in range(count):
         await asyncio.sleep(0)
 
@@ -83,7 +83,7 @@ def names(records: FakeRecords) -> list[str]:
     return [row.record.name for row in records.view.queries]
 
 
-def test_a_query_goes_with_its_session_in_the_same_turn_and_others_stay() -> None:
+def test_destroying_a_session_immediately_deletes_only_its_queries() -> None:
     async def work(service: FakeService, records: FakeRecords) -> None:
         service.begin_session()
         records.put_external("", query_record("bound", number=1, session=SESSION))
@@ -94,42 +94,42 @@ def test_a_query_goes_with_its_session_in_the_same_turn_and_others_stay() -> Non
     run(work)
 
 
-def test_who_does_not_lead_removes_nothing_and_its_successor_does() -> None:
+def test_query_is_deleted_only_once_the_server_is_leader() -> None:
     async def work(service: FakeService, records: FakeRecords) -> None:
         service.consensus.is_leader = False
         service.begin_session()
         records.put_external("", query_record("bound", session=SESSION))
         service.end_session()
-        await looks()
+        await run_scans()
         assert names(records) == ["bound"]
         service.consensus.is_leader = True
-        await looks()
+        await run_scans()
         assert names(records) == []
 
     run(work)
 
 
-def test_a_session_that_the_state_has_not_yet_is_asked_for_and_its_query_stays() -> None:
+def test_query_is_kept_if_its_session_is_not_yet_applied_locally() -> None:
     async def work(service: FakeService, records: FakeRecords) -> None:
         service.knows.add(SESSION)
         records.put_external("", query_record("bound", session=SESSION))
-        await looks()
+        await run_scans()
         assert names(records) == ["bound"]
         service.knows.clear()
-        await looks()
+        await run_scans()
         assert names(records) == []
 
     run(work)
 
 
-def test_without_a_quorum_queries_stay() -> None:
+def test_queries_are_kept_without_a_quorum() -> None:
     async def work(service: FakeService, records: FakeRecords) -> None:
         service.failure = NoLeaderError()
         records.put_external("", query_record("bound", session=SESSION))
-        await looks()
+        await run_scans()
         assert names(records) == ["bound"]
         service.failure = None
-        await looks()
+        await run_scans()
         assert names(records) == []
 
     run(work)

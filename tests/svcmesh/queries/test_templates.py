@@ -21,7 +21,7 @@ GEO = query_record(
 )
 
 
-def test_every_text_of_the_service_part_is_filled_in() -> None:
+def test_every_string_in_the_service_block_is_interpolated() -> None:
     found = Template(GEO).render("geo-web-prod")
     assert found.service == "web"
     assert found.tags == ("prod", "ageo-b")
@@ -33,13 +33,13 @@ def test_every_text_of_the_service_part_is_filled_in() -> None:
     assert found.name == "geo-"
 
 
-def test_a_prefix_in_other_letter_case_is_no_prefix_and_the_expression_does_not_match() -> None:
+def test_prefix_and_regexp_are_case_sensitive_when_rendering() -> None:
     found = Template(GEO).render("GEO-Web-Prod")
     assert (found.service, found.tags) == ("", ("ageo-b",))
     assert found.service_meta == (("s", "GEO-Web-Prod"),)
 
 
-def test_empty_tags_stay_unless_they_are_to_go() -> None:
+def test_empty_tags_are_kept_by_default() -> None:
     record = query_record("t-", template_type="name_prefix_match", tags=("${name.suffix}",))
     assert Template(record).render("t-").tags == ("",)
 
@@ -62,12 +62,12 @@ def test_empty_tags_stay_unless_they_are_to_go() -> None:
         ),
     ],
 )
-def test_a_template_that_makes_no_sense_is_refused(fields: dict[str, object], problem: str) -> None:
+def test_invalid_template_is_rejected(fields: dict[str, object], problem: str) -> None:
     with pytest.raises(TemplateError) as caught:
         Template(query_record("q", **{"template_type": "name_prefix_match", **fields}))
     assert str(caught.value) == problem
 
 
-def test_where_empty_tags_are_to_go_there_is_a_list_of_tags_be_it_empty() -> None:
+def test_remove_empty_tags_turns_null_tags_into_an_empty_list() -> None:
     assert Template(replace(GEO, tags=None)).render("geo-web-prod").tags == ()
     assert Template(replace(GEO, tags=None, removes_empty_tags=False)).render("geo-x").tags is None

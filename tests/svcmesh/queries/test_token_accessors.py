@@ -16,19 +16,19 @@ from tests.svcmesh.api.test_permissions import Tokens
 
 
 @pytest.mark.parametrize("is_lenient", [False, True])
-def test_a_secret_in_a_query_becomes_the_accessor_of_its_token(is_lenient: bool) -> None:
+def test_secret_id_in_a_query_is_replaced_by_the_accessor_id(is_lenient: bool) -> None:
     async def main() -> list[str]:
         agent = FakeAgent()
         records = FakeRecords(agent.view)
         for id_, token in (("1", "known"), ("2", "unknown"), ("3", ""), ("4", "accessor:x")):
             query = QueryRecord(id=id_, name=id_, claim=1, service="web", token=token)
             records.put_external("", query)
-        own = AgentTokenStore(agent.config.acl, GroupCommitter(DataDir(None)))
-        judge = AclResolver(
-            own, Tokens({"known": ""}), node_name="n1", is_lenient=lambda: is_lenient
+        agent_tokens = AgentTokenStore(agent.config.acl, GroupCommitter(DataDir(None)))
+        acl = AclResolver(
+            agent_tokens, Tokens({"known": ""}), node_name="n1", is_lenient=lambda: is_lenient
         )
         catalog = SimpleNamespace(view=agent.view, put_external=records.put_external)
-        await TokenAccessorRewriter(catalog, judge, lambda: True).look()
+        await TokenAccessorRewriter(catalog, acl, lambda: True).look()
         return sorted(row.record.token for row in agent.view.queries)
 
     assert asyncio.run(main()) == ["", "accessor:of-known", "accessor:x", "unknown"]

@@ -41,7 +41,7 @@ def test_a_registered_service_is_published_and_on_disk(tmp_path: Path) -> None:
     play(tmp_path, story)
 
 
-def test_a_service_of_any_id_is_kept(tmp_path: Path) -> None:
+def test_service_id_with_path_characters_is_persisted(tmp_path: Path) -> None:
     async def story(local: LocalState, _: Published, data_dir: DataDir) -> None:
         await local.register_service(service("db/../1", 80))
         assert kept(data_dir) == {"db/../1": 80}
@@ -49,7 +49,7 @@ def test_a_service_of_any_id_is_kept(tmp_path: Path) -> None:
     play(tmp_path, story)
 
 
-def test_other_agents_can_read_whatever_a_check_says(tmp_path: Path) -> None:
+def test_check_output_with_invalid_utf8_can_be_replicated(tmp_path: Path) -> None:
     async def story(local: LocalState, published: Published, _: DataDir) -> None:
         await local.register_check(ttl("c"))
         await local.report("c", HealthStatus.CRITICAL, "caf\udce9 \ud83d\ude00 \0 \x1b[31m")
@@ -95,7 +95,7 @@ def pause_once(
     monkeypatch.setattr(local_module, "in_turns", in_turns)
 
 
-def test_what_is_registered_during_a_reload_stays(
+def test_registration_during_a_reload_is_kept(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     async def story(local: LocalState, published: Published, data_dir: DataDir) -> None:
@@ -119,7 +119,7 @@ def test_what_is_registered_during_a_reload_stays(
     play(tmp_path, story)
 
 
-def test_a_service_that_goes_during_a_reload_leaves_no_check_behind(
+def test_service_deregistered_during_a_reload_leaves_no_checks(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     async def story(local: LocalState, published: Published, data_dir: DataDir) -> None:
@@ -131,7 +131,7 @@ def test_a_service_that_goes_during_a_reload_leaves_no_check_behind(
     play(tmp_path, story)
 
 
-def test_an_instance_under_another_id_takes_its_place_in_one_step(
+def test_reload_swaps_an_instance_id_atomically(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     async def story(local: LocalState, published: Published, data_dir: DataDir) -> None:
@@ -149,7 +149,7 @@ def test_an_instance_under_another_id_takes_its_place_in_one_step(
     play(tmp_path, story)
 
 
-def test_an_instance_whose_check_gets_another_id_is_never_without_one(
+def test_instance_always_has_a_check_while_a_reload_changes_the_check_id(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     async def story(local: LocalState, published: Published, data_dir: DataDir) -> None:
@@ -164,7 +164,7 @@ def test_an_instance_whose_check_gets_another_id_is_never_without_one(
     play(tmp_path, story)
 
 
-def test_a_new_service_comes_with_the_checks_that_are_defined_beside_it(
+def test_new_configured_service_is_published_with_its_standalone_checks(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     async def story(local: LocalState, published: Published, data_dir: DataDir) -> None:
@@ -177,7 +177,7 @@ def test_a_new_service_comes_with_the_checks_that_are_defined_beside_it(
     play(tmp_path, story)
 
 
-def test_an_id_is_not_taken_from_another_service(tmp_path: Path) -> None:
+def test_id_of_a_different_service_cannot_be_reused(tmp_path: Path) -> None:
     async def story(local: LocalState, published: Published, data_dir: DataDir) -> None:
         orders = service("orders", 1, ttl("health", "orders"))
         await local.register_service(orders)
@@ -198,21 +198,21 @@ def test_an_id_is_not_taken_from_another_service(tmp_path: Path) -> None:
     play(tmp_path, story)
 
 
-def test_of_two_who_come_at_once_with_one_id_the_first_has_it(tmp_path: Path) -> None:
+def test_first_of_two_concurrent_registrations_gets_the_check_id(tmp_path: Path) -> None:
     async def story(local: LocalState, published: Published, data_dir: DataDir) -> None:
         both = [service(name, 80, ttl("health", name)) for name in ("orders", "invoices")]
-        came = await asyncio.gather(*map(local.register_service, both), return_exceptions=True)
-        assert [type(one) for one in came] == [type(None), ConfigError]
+        outcomes = await asyncio.gather(*map(local.register_service, both), return_exceptions=True)
+        assert [type(outcome) for outcome in outcomes] == [type(None), ConfigError]
         assert published.ports == kept(data_dir) == {"orders": 80}
 
     play(tmp_path, story)
 
 
-def test_proxies_that_are_made_at_once_have_ports_of_their_own(tmp_path: Path) -> None:
-    asked = [{"Name": name, "Connect": {"SidecarService": {}}} for name in ("web", "api")]
+def test_concurrently_registered_sidecars_get_distinct_ports(tmp_path: Path) -> None:
+    bodies = [{"Name": name, "Connect": {"SidecarService": {}}} for name in ("web", "api")]
 
     async def story(local: LocalState, published: Published, data_dir: DataDir) -> None:
-        wanted = [parse_service_definition(one, where="", strict=True) for one in asked]
+        wanted = [parse_service_definition(body, where="", strict=True) for body in bodies]
         await asyncio.gather(*map(local.register_service, wanted))
         proxies = {name: port for name, port in published.ports.items() if "proxy" in name}
         assert proxies == {"web-sidecar-proxy": 21000, "api-sidecar-proxy": 21001}
@@ -220,7 +220,7 @@ def test_proxies_that_are_made_at_once_have_ports_of_their_own(tmp_path: Path) -
     play(tmp_path, story)
 
 
-def test_what_comes_while_a_service_goes_leaves_nothing_behind(tmp_path: Path) -> None:
+def test_registrations_concurrent_with_deregistration_leave_no_checks(tmp_path: Path) -> None:
     async def story(local: LocalState, published: Published, data_dir: DataDir) -> None:
         await local.register_service(service("web", 80))
         _, _, refused = await asyncio.gather(
@@ -236,7 +236,7 @@ def test_what_comes_while_a_service_goes_leaves_nothing_behind(tmp_path: Path) -
     play(tmp_path, story)
 
 
-def test_a_check_in_a_file_whose_service_has_gone_keeps_no_agent_from_starting(
+def test_configured_check_without_its_service_does_not_prevent_startup(
     tmp_path: Path,
 ) -> None:
     async def story(local: LocalState, published: Published, data_dir: DataDir) -> None:
@@ -247,7 +247,7 @@ def test_a_check_in_a_file_whose_service_has_gone_keeps_no_agent_from_starting(
     play(tmp_path, story)
 
 
-def test_checks_go_with_their_service(tmp_path: Path) -> None:
+def test_deregistering_a_service_removes_its_checks(tmp_path: Path) -> None:
     async def story(local: LocalState, published: Published, data_dir: DataDir) -> None:
         await local.register_service(service("web", 80, ttl("c1", "web"), ttl("c2", "web")))
         await local.register_check(ttl("node"))
@@ -338,7 +338,7 @@ async def test_scripts_run_only_where_they_are_allowed(tmp_path: Path) -> None:
     assert later.statuses == {}
 
 
-def test_services_that_come_and_go_are_in_the_log_once(
+def test_registration_and_deregistration_are_logged_once(
     tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
     caplog.set_level("INFO", logger="agent.services")

@@ -39,7 +39,7 @@ from tests.svcmesh.services.world import (
 RUN = {"interval_s": 30.0, "timeout_s": 3.0}
 
 
-def test_a_configured_service_wins_over_a_kept_one(tmp_path: Path) -> None:
+def test_configured_service_overrides_a_persisted_one(tmp_path: Path) -> None:
     async def story(local: LocalState, published: Published, data_dir: DataDir) -> None:
         local.load(KeptState(services=[service("web", 1)]), [service("web", 80)])
         assert published.ports == {"web": 80}
@@ -47,7 +47,7 @@ def test_a_configured_service_wins_over_a_kept_one(tmp_path: Path) -> None:
     play(tmp_path, story)
 
 
-def test_what_a_file_has_replaced_does_not_come_back_when_the_file_goes(tmp_path: Path) -> None:
+def test_overridden_registration_does_not_return_when_the_file_is_removed(tmp_path: Path) -> None:
     async def first(local: LocalState, published: Published, data_dir: DataDir) -> None:
         await local.register_service(service("web", 1, ttl("w", "web")))
         await local.register_check(ttl("disk"))
@@ -70,7 +70,7 @@ def test_what_a_file_has_replaced_does_not_come_back_when_the_file_goes(tmp_path
     play(tmp_path, third)
 
 
-def test_a_service_has_a_check_wherever_a_crash_has_cut_its_registration_short(
+def test_service_has_a_check_after_a_crash_at_any_point_in_registration(
     tmp_path: Path,
 ) -> None:
     journal = tmp_path / "registrations.journal"
@@ -94,7 +94,7 @@ def test_a_service_has_a_check_wherever_a_crash_has_cut_its_registration_short(
     assert found == [set(), set(), {"old"}, both, both, new, new, new]
 
 
-def test_a_proxy_goes_with_its_service_if_it_was_made_for_that_also_after_a_restart(
+def test_only_generated_sidecars_are_deregistered_with_their_service_after_restart(
     tmp_path: Path,
 ) -> None:
     web = {"Name": "web", "Port": 80, "Connect": {"SidecarService": {}}}
@@ -102,8 +102,8 @@ def test_a_proxy_goes_with_its_service_if_it_was_made_for_that_also_after_a_rest
     other |= {"Name": "db-sidecar-proxy", "Port": 6}
 
     async def story(local: LocalState, published: Published, data_dir: DataDir) -> None:
-        for asked in (web, {"Name": "db", "Port": 5}, other):
-            await local.register_service(parse_service_definition(asked, where="", strict=True))
+        for body in (web, {"Name": "db", "Port": 5}, other):
+            await local.register_service(parse_service_definition(body, where="", strict=True))
         await local.close()
         later = local_state(data_dir, published)
         later.load(load_kept(data_dir), [])
@@ -115,14 +115,14 @@ def test_a_proxy_goes_with_its_service_if_it_was_made_for_that_also_after_a_rest
     play(tmp_path, story)
 
 
-def test_a_proxy_that_was_kept_has_its_port_also_for_a_service_in_a_file(tmp_path: Path) -> None:
+def test_persisted_sidecar_keeps_its_port_when_its_service_moves_to_a_file(tmp_path: Path) -> None:
     web = {"Name": "web", "Port": 80, "Connect": {"SidecarService": {"Port": 21007}}}
 
     async def story(local: LocalState, published: Published, data_dir: DataDir) -> None:
         await local.register_service(parse_service_definition(web, where="", strict=True))
         later = local_state(data_dir, published)
         services = [{"Name": name, "Connect": {"SidecarService": {}}} for name in ("api", "web")]
-        found = [parse_service_definition(one, where="f", strict=True) for one in services]
+        found = [parse_service_definition(body, where="f", strict=True) for body in services]
         later.load(load_kept(data_dir), found)
         assert published.ports["api-sidecar-proxy"] == 21000
         assert published.ports["web-sidecar-proxy"] == 21007
@@ -133,7 +133,7 @@ def test_a_proxy_that_was_kept_has_its_port_also_for_a_service_in_a_file(tmp_pat
     play(tmp_path, story)
 
 
-def test_what_a_ttl_check_said_survives_the_end_of_the_process(tmp_path: Path) -> None:
+def test_ttl_check_state_survives_a_restart(tmp_path: Path) -> None:
     async def first(local: LocalState, published: Published, data_dir: DataDir) -> None:
         await local.register_service(service("web", 80, ttl("c", "web")))
         await local.report("c", HealthStatus.PASSING, "fine")
@@ -150,7 +150,7 @@ def test_what_a_ttl_check_said_survives_the_end_of_the_process(tmp_path: Path) -
     play(tmp_path, second)
 
 
-def test_a_check_that_is_run_goes_on_from_its_last_state_after_a_restart(tmp_path: Path) -> None:
+def test_probe_check_resumes_from_its_last_state_after_a_restart(tmp_path: Path) -> None:
     def configured(status: HealthStatus) -> CheckDefinition:
         return CheckDefinition("c", "c", TcpProbe("127.0.0.1:1"), interval_s=60.0, status=status)
 
@@ -165,7 +165,7 @@ def test_a_check_that_is_run_goes_on_from_its_last_state_after_a_restart(tmp_pat
     play(tmp_path, second)
 
 
-def test_the_state_of_a_check_that_is_run_counts_after_the_agent_was_killed(
+def test_probe_check_state_is_restored_after_a_crash_within_the_same_boot(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("svcmesh.services.last_states.SAVE_PAUSE_S", 0.0)
@@ -194,7 +194,7 @@ def test_the_state_of_a_check_that_is_run_counts_after_the_agent_was_killed(
         play(tmp_path, first)
 
 
-def test_a_ttl_that_has_ended_is_not_begun_anew_after_the_agent_was_killed(
+def test_expired_ttl_stays_critical_after_a_crash(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("svcmesh.services.last_states.SAVE_PAUSE_S", 0.0)
@@ -212,7 +212,7 @@ def test_a_ttl_that_has_ended_is_not_begun_anew_after_the_agent_was_killed(
     play(tmp_path, first)
 
 
-def test_a_short_ttl_does_not_end_while_the_agent_is_restarted(tmp_path: Path) -> None:
+def test_short_ttl_does_not_expire_during_a_restart(tmp_path: Path) -> None:
     async def story(local: LocalState, published: Published, data_dir: DataDir) -> None:
         await local.register_check(replace(ttl("c"), source=Ttl(1.0)))
         began_utc = time.time()
@@ -223,7 +223,7 @@ def test_a_short_ttl_does_not_end_while_the_agent_is_restarted(tmp_path: Path) -
     play(tmp_path, story)
 
 
-def test_what_a_ttl_check_said_too_long_ago_is_not_restored(tmp_path: Path) -> None:
+def test_expired_ttl_state_is_not_restored(tmp_path: Path) -> None:
     async def story(local: LocalState, published: Published, data_dir: DataDir) -> None:
         await local.register_check(ttl("c"))
         await local.report("c", HealthStatus.PASSING, "fine")
@@ -264,12 +264,12 @@ def test_maintenance_survives_a_restart_with_its_reason(tmp_path: Path) -> None:
     play(tmp_path, second)
 
 
-def test_maintenance_ends_when_its_time_is_over_also_after_a_restart(
+def test_maintenance_expires_on_time_across_restarts(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     now_utc = 1_700_000_000.0
     monkeypatch.setattr(local_module.time, "time", lambda: now_utc)
-    monkeypatch.setattr(local_module, "CLOCK_LOOK_S", 0.001)
+    monkeypatch.setattr(local_module, "MAINTENANCE_POLL_S", 0.001)
 
     async def first(local: LocalState, published: Published, data_dir: DataDir) -> None:
         nonlocal now_utc
@@ -303,10 +303,10 @@ def test_maintenance_ends_when_its_time_is_over_also_after_a_restart(
         play(tmp_path, story)
 
 
-def test_maintenance_that_the_disk_keeps_from_ending_ends_once_it_can_be_written(
+def test_maintenance_expiry_is_retried_after_a_disk_error(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
-    monkeypatch.setattr(local_module, "CLOCK_LOOK_S", 0.001)
+    monkeypatch.setattr(local_module, "MAINTENANCE_POLL_S", 0.001)
     journal = tmp_path / "registrations.journal"
 
     async def story(local: LocalState, published: Published, data_dir: DataDir) -> None:
@@ -324,7 +324,7 @@ def test_maintenance_that_the_disk_keeps_from_ending_ends_once_it_can_be_written
     play(tmp_path, story)
 
 
-def test_every_kind_of_check_is_kept_as_it_is(tmp_path: Path) -> None:
+def test_check_definitions_are_persisted_unchanged(tmp_path: Path) -> None:
     sources: list[tuple[CheckSource, dict[str, float]]] = [
         (HttpProbe("http://x/", "PUT", (("A", ("b", "c")),), "body", "name", True), RUN),
         (TcpProbe("x:1"), RUN),
@@ -353,12 +353,12 @@ def test_every_kind_of_check_is_kept_as_it_is(tmp_path: Path) -> None:
     async def story(local: LocalState, published: Published, data_dir: DataDir) -> None:
         for definition in definitions.values():
             await local.register_check(definition)
-        assert {one.id: one for one in load_kept(data_dir).checks} == definitions
+        assert {check.id: check for check in load_kept(data_dir).checks} == definitions
 
     play(tmp_path, story)
 
 
-def test_reports_that_only_renew_a_check_share_a_write(tmp_path: Path) -> None:
+def test_ttl_renewals_share_one_write(tmp_path: Path) -> None:
     async def story(local: LocalState, published: Published, data_dir: DataDir) -> None:
         await local.register_check(ttl("c"))
         await local.report("c", HealthStatus.PASSING, "1")
@@ -372,7 +372,7 @@ def test_reports_that_only_renew_a_check_share_a_write(tmp_path: Path) -> None:
     play(tmp_path, story)
 
 
-async def test_the_states_of_many_checks_are_written_out_in_parts(tmp_path: Path) -> None:
+async def test_check_states_are_saved_in_batches(tmp_path: Path) -> None:
     written: list[int] = []
 
     class Committer(GroupCommitter):
@@ -403,7 +403,7 @@ async def test_failed_write_of_a_check_state_is_retried(
     await until(lambda: attempts == [1, 1])
 
 
-def test_a_check_that_may_not_be_run_any_more_is_known_to_be_missing(tmp_path: Path) -> None:
+def test_disallowed_persisted_script_check_is_reported_as_a_failure(tmp_path: Path) -> None:
     script = CheckDefinition("s", "s", ScriptProbe(("/bin/true",)), interval_s=60, timeout_s=1)
 
     async def run() -> None:

@@ -19,7 +19,7 @@ def web(name: str = "web", **sidecar: object) -> ServiceDefinition:
 
 
 def ports(sidecars: Sidecars, *services: ServiceDefinition) -> list[int]:
-    return [one.record.port for one in sidecars.add_to(services) if one.is_sidecar]
+    return [service.record.port for service in sidecars.add_to(services) if service.is_sidecar]
 
 
 def allocator(
@@ -28,14 +28,14 @@ def allocator(
     return Sidecars(range_, {}, disk or GroupCommitter(DataDir(None)), is_busy=busy.__contains__)
 
 
-async def test_when_all_ports_are_taken_a_sidecar_may_still_say_its_own() -> None:
+async def test_explicit_sidecar_port_works_when_the_range_is_exhausted() -> None:
     sidecars = allocator(range(7, 8))
     assert ports(sidecars, web("a"), web("b", Port=9)) == [7, 9]
     with pytest.raises(FieldError, match='service "b": all sidecar ports are in use, from 7'):
         sidecars.add_to([web("a"), web("b")])
 
 
-async def test_where_the_range_is_turned_off_each_sidecar_has_to_say_its_port() -> None:
+async def test_sidecar_port_is_required_when_auto_assignment_is_disabled() -> None:
     off = "ports { sidecar_min_port = 0, sidecar_max_port = 0 }"
     settings = local_settings(load_config({"dev": True, "hcl": (off,)}, []))
     sidecars = allocator(settings.sidecar_ports)

@@ -23,14 +23,14 @@ GOOD, SO_SO, BAD = (
         ([CheckRecord("4", "x", "maintenance", "no")], "warning", 'Aliased check "x" failing: no'),
     ],
 )
-def test_an_alias_is_as_bad_as_the_worst_of_what_it_follows(
+def test_alias_has_the_worst_status_of_its_targets(
     checks: list[CheckRecord], status: str, output: str
 ) -> None:
     result = alias_result(checks)
     assert (result.status, result.output) == (status, output)
 
 
-def test_an_alias_follows_through_other_aliases_and_a_ring_ends() -> None:
+def test_aliases_are_followed_transitively_and_cycles_terminate() -> None:
     aliases = {"web": [Alias("db")], "db": [Alias("disk"), Alias("web")], "": [Alias("x")]}
     followed = followed_services(Alias("web"), lambda service: aliases.get(service, []))
     assert sorted(followed) == ["", "db", "disk", "web", "x"]

@@ -28,7 +28,7 @@ from tests.svcmesh.services.checks.tables import (
 # -- when probes run ----------------------------------------------------------------------------
 
 
-def test_a_new_check_runs_within_a_second_however_long_its_interval() -> None:
+def test_new_check_runs_within_a_second_regardless_of_interval() -> None:
     bench = Bench()
     bench.put(check(interval_s=3600.0))
     bench.run(1.0)
@@ -36,7 +36,7 @@ def test_a_new_check_runs_within_a_second_however_long_its_interval() -> None:
     assert bench.statuses == ["critical", "passing"]
 
 
-def test_a_check_with_a_retry_runs_more_often_as_long_as_it_is_critical() -> None:
+def test_retry_interval_applies_only_while_critical() -> None:
     bench = Bench(outcome=lambda _, __: ProbeResult(CRITICAL, "nobody listens"))
     bench.put(check(interval_s=10.0, retry_s=1.0))
     bench.run(20.0)
@@ -48,7 +48,7 @@ def test_a_check_with_a_retry_runs_more_often_as_long_as_it_is_critical() -> Non
     assert len(bench.starts) - count == 4
 
 
-def test_a_check_runs_at_a_fixed_rate_whatever_its_probes_take() -> None:
+def test_check_runs_at_a_fixed_rate_regardless_of_probe_duration() -> None:
     bench = Bench()
     bench.put(check(interval_s=10.0))
     bench.run(15.0)
@@ -74,7 +74,7 @@ def test_two_runs_of_a_check_never_overlap() -> None:
     assert len(bench.starts) == 2
 
 
-def test_a_check_that_was_held_up_does_not_make_up_for_missed_runs() -> None:
+def test_missed_runs_are_skipped_after_a_pause() -> None:
     bench = Bench()
     bench.put(check(interval_s=10.0))
     bench.run(20.0)
@@ -101,7 +101,7 @@ def test_runs_are_spread_over_the_interval_from_the_start(
     assert bench.batch_max <= 3 * BATCH
 
 
-def test_few_critical_checks_have_their_first_run_at_once_and_none_waits_for_dead_ones() -> None:
+def test_first_runs_are_limited_and_not_blocked_by_hanging_probes() -> None:
     bench = Bench(outcome=lambda check_id, now: None)
     bench.put(*[check(f"dead{n}", interval_s=3600.0) for n in range(20)], check("new"))
     bench.run(0.0)
@@ -110,7 +110,7 @@ def test_few_critical_checks_have_their_first_run_at_once_and_none_waits_for_dea
     assert len(bench.starts_of("new")) == 1
 
 
-def test_what_was_missed_while_the_process_stood_still_is_spread() -> None:
+def test_runs_missed_during_a_pause_are_spread_out() -> None:
     bench = Bench()
     bench.put(*[check(f"c{n}", interval_s=10.0, status=PASSING) for n in range(1000)])
     bench.run(30.0)
@@ -121,7 +121,7 @@ def test_what_was_missed_while_the_process_stood_still_is_spread() -> None:
     assert 100 <= len(first_second) <= 300
 
 
-def test_no_more_probes_run_at_once_than_allowed() -> None:
+def test_concurrent_probes_are_limited() -> None:
     bench = Bench(CheckConfig(probes_max=3), lambda check_id, now: None)
     bench.put(*[check(f"c{n}") for n in range(10)])
     bench.run(5.0)
@@ -178,7 +178,7 @@ def test_dead_targets_do_not_delay_the_others() -> None:
         ({"failures_before_critical": 1}, [PASSING, CRITICAL], ["passing", "critical"]),
     ],
 )
-def test_thresholds_are_results_in_a_row(
+def test_thresholds_count_consecutive_results(
     thresholds: dict[str, int], probes: list[HealthStatus], published: list[str]
 ) -> None:
     bench = Bench(outcome=results(*probes))
@@ -192,7 +192,7 @@ def test_thresholds_are_results_in_a_row(
 # -- time to live -------------------------------------------------------------------------------
 
 
-def test_a_ttl_check_turns_critical_when_nobody_reports() -> None:
+def test_ttl_check_turns_critical_without_updates() -> None:
     bench = Bench()
     bench.put(ttl_check(10.0))
     bench.report(PASSING, "fine")
@@ -215,7 +215,7 @@ def test_each_report_renews_a_ttl_check() -> None:
     assert bench.statuses == ["critical", "passing"]
 
 
-def test_who_stood_still_with_his_host_has_a_ttl_to_report_again() -> None:
+def test_ttl_restarts_after_a_host_pause() -> None:
     bench = Bench()
     bench.put(ttl_check(10.0))
     bench.report(PASSING)
@@ -237,7 +237,7 @@ def test_registering_a_ttl_check_again_keeps_its_state_and_renews_it() -> None:
     assert (bench.table["c"].status, bench.table["c"].output) == ("passing", "fine")
 
 
-def test_only_ttl_checks_can_be_reported_on() -> None:
+def test_only_ttl_checks_accept_updates() -> None:
     bench = Bench()
     bench.put(check("tcp"))
     for check_id in ("tcp", "nothing"):
@@ -248,7 +248,7 @@ def test_only_ttl_checks_can_be_reported_on() -> None:
 # -- what is published --------------------------------------------------------------------------
 
 
-def test_new_output_alone_is_published_once_in_the_update_interval() -> None:
+def test_output_change_is_published_once_per_update_interval() -> None:
     bench = Bench(CheckConfig(update_interval_s=300.0))
     count = 0
 
@@ -266,14 +266,14 @@ def test_new_output_alone_is_published_once_in_the_update_interval() -> None:
     assert bench.table["c"].output == f"answer {count}"
 
 
-def test_a_new_status_is_published_at_once_and_takes_the_output_along() -> None:
+def test_status_change_is_published_immediately() -> None:
     bench = Bench(CheckConfig(update_interval_s=300.0), results(PASSING, PASSING, CRITICAL))
     bench.put(check(interval_s=1.0))
     bench.run(10.0)
     assert bench.statuses == ["critical", "passing", "critical"]
 
 
-def test_why_a_new_check_fails_is_published_at_once_although_it_was_critical_before() -> None:
+def test_first_failure_of_a_new_check_is_published_immediately() -> None:
     failures = iter(range(100))
     bench = Bench(
         CheckConfig(update_interval_s=300.0),
@@ -291,7 +291,7 @@ def test_output_can_be_discarded() -> None:
     assert (bench.table["c"].status, bench.table["c"].output) == ("passing", "")
 
 
-def test_a_long_report_is_cut_and_says_so() -> None:
+def test_long_ttl_output_is_truncated_with_a_notice() -> None:
     bench = Bench(CheckConfig(output_bytes_max=10, update_interval_s=0.0))
     bench.put(ttl_check())
     bench.report(PASSING, "0123456789ab")
@@ -299,11 +299,11 @@ def test_a_long_report_is_cut_and_says_so() -> None:
 
 
 @given(st.text(), st.integers(1, 20))
-def test_a_cut_text_is_valid_and_within_its_bytes(text: str, bytes_max: int) -> None:
+def test_truncated_output_is_a_prefix_within_the_byte_limit(text: str, bytes_max: int) -> None:
     cut = shorten(text, bytes_max)
-    kept = cut.rpartition(" ... (captured ")[0] if cut != text else cut
-    assert len(kept.encode()) <= max(bytes_max, 0)
-    assert text.startswith(kept)
+    prefix = cut.rpartition(" ... (captured ")[0] if cut != text else cut
+    assert len(prefix.encode()) <= max(bytes_max, 0)
+    assert text.startswith(prefix)
 
 
 # -- replacing and removing ---------------------------------------------------------------------
@@ -318,7 +318,7 @@ def test_registering_the_same_probe_again_does_not_starve_it() -> None:
     assert 6 <= len(bench.starts) <= 8
 
 
-def test_a_result_of_a_replaced_probe_says_nothing_about_the_new_one() -> None:
+def test_result_of_a_replaced_probe_is_ignored() -> None:
     bench = Bench(outcome=lambda check_id, now: None)
     bench.put(check())
     bench.run(1.0)
@@ -331,7 +331,7 @@ def test_a_result_of_a_replaced_probe_says_nothing_about_the_new_one() -> None:
     assert len(bench.starts) == 2
 
 
-def test_a_removed_check_is_run_no_more() -> None:
+def test_removed_check_stops_running() -> None:
     bench = Bench(outcome=lambda check_id, now: None)
     bench.put(check())
     bench.run(1.0)
@@ -346,7 +346,7 @@ def test_a_removed_check_is_run_no_more() -> None:
 # -- services that stay critical ----------------------------------------------------------------
 
 
-def test_a_service_is_given_up_when_its_check_was_critical_for_so_long() -> None:
+def test_service_expires_after_being_critical_for_the_configured_time() -> None:
     bench = Bench()
     bench.put(ttl_check(30.0, service_id="web", deregister_after_s=60.0))
     begin = bench.now
@@ -358,7 +358,7 @@ def test_a_service_is_given_up_when_its_check_was_critical_for_so_long() -> None
     assert bench.expired == [(pytest.approx(begin + 50 + 30 + 60), "web")]
 
 
-def test_a_service_is_not_given_up_for_the_time_in_which_its_host_stood_still() -> None:
+def test_host_pause_does_not_count_toward_service_expiry() -> None:
     bench = Bench()
     bench.put(ttl_check(30.0, service_id="web", deregister_after_s=60.0))
     bench.run(50.0)
@@ -369,21 +369,21 @@ def test_a_service_is_not_given_up_for_the_time_in_which_its_host_stood_still() 
     assert [service_id for _, service_id in bench.expired] == ["web"]
 
 
-def test_a_service_that_is_still_there_is_given_up_again() -> None:
+def test_service_expiry_repeats_until_it_is_deregistered() -> None:
     bench = Bench()
     bench.put(ttl_check(3000.0, service_id="web", deregister_after_s=60.0))
     bench.run(130.0)
     assert [service_id for _, service_id in bench.expired] == ["web", "web"]
 
 
-def test_a_check_of_the_node_gives_up_nothing() -> None:
+def test_critical_node_check_expires_no_service() -> None:
     bench = Bench()
     bench.put(ttl_check(30.0, deregister_after_s=60.0))
     bench.run(1000.0)
     assert bench.expired == []
 
 
-def test_critical_since_before_the_definition_said_so_counts() -> None:
+def test_time_critical_before_a_redefinition_counts_toward_expiry() -> None:
     bench = Bench()
     bench.put(ttl_check(3000.0, service_id="web"))
     bench.run(100.0)

@@ -21,7 +21,7 @@ def parse(obj: dict[str, Any]):
     return parse_service_definition(obj, where="", strict=True)
 
 
-def test_what_is_not_said_of_a_sidecar_follows_from_its_service():
+def test_sidecar_defaults_come_from_its_service():
     web = parse({"ID": "w1", "Name": "web", "Port": 80, "Tags": ["a"],
                  "Connect": {"SidecarService": {}}})  # fmt: skip
     sidecar = sidecar_of(web, port=21000)
@@ -45,7 +45,7 @@ def test_what_is_not_said_of_a_sidecar_follows_from_its_service():
         ("web.example", {}, ""),
     ],
 )
-def test_a_sidecar_is_called_where_its_service_is(
+def test_sidecar_address_defaults_to_the_service_ip(
     address: str, sidecar: dict[str, str], expected: str
 ):
     web = parse({"Name": "web", "Address": address, "Connect": {"SidecarService": sidecar}})
@@ -55,7 +55,7 @@ def test_a_sidecar_is_called_where_its_service_is(
     assert found.checks[0].source == SidecarProbe(f"{expected or '127.0.0.1'}:21000")
 
 
-def test_what_is_said_of_a_sidecar_counts_in_the_spelling_of_files_too():
+def test_sidecar_fields_accept_snake_case():
     sidecar = {"port": 9, "tags": ["b"], "proxy": {"upstreams": [
         {"destination_name": "db", "local_bind_port": 5432}]}}  # fmt: skip
     web = parse({"name": "web", "connect": {"sidecar_service": sidecar}})
@@ -66,18 +66,25 @@ def test_what_is_said_of_a_sidecar_counts_in_the_spelling_of_files_too():
     assert (upstream["DestinationName"], upstream["LocalBindPort"]) == ("db", 5432)
 
 
-def test_fields_of_a_sidecar_that_say_nothing_are_as_if_they_were_not_there():
+def test_empty_sidecar_fields_are_treated_as_absent():
     service = {"Name": "web", "Port": 80, "Tags": ["a"]}
     proxy = {"DestinationServiceName": "", "local_service_port": 0, "Config": None}
-    said = {"name": None, "Tags": None, "Meta": {}, "Checks": None, "Port": 0, "Proxy": proxy}
+    empty_fields = {
+        "name": None,
+        "Tags": None,
+        "Meta": {},
+        "Checks": None,
+        "Port": 0,
+        "Proxy": proxy,
+    }
     bare, full = (
-        sidecar_of(parse(service | {"Connect": {"SidecarService": one}}), port=21000)
-        for one in ({}, said)
+        sidecar_of(parse(service | {"Connect": {"SidecarService": sidecar}}), port=21000)
+        for sidecar in ({}, empty_fields)
     )
     assert full == bare
 
 
-def test_a_proxy_is_read_again_as_it_was_kept():
+def test_mesh_definitions_round_trip_through_json():
     definition = parse(PROXY | {"Proxy": {"DestinationServiceName": "a", "Config": {"x": 1}}})
     assert parse(definition_to_json(definition)) == definition
     native = parse({"Name": "n", "Connect": {"Native": True}})
@@ -97,7 +104,7 @@ def test_a_proxy_is_read_again_as_it_was_kept():
         ({"Proxy": {"DestinationServiceName": "a", "Upstreams": [{}]}}, "DestinationName"),
     ],
 )
-def test_a_wrong_proxy_is_refused_with_the_reason(change, why):
+def test_invalid_proxy_is_rejected_with_the_reason(change, why):
     with pytest.raises(ConfigError, match=why):
         parse(PROXY | change)
 
@@ -111,7 +118,7 @@ def test_a_wrong_proxy_is_refused_with_the_reason(change, why):
         ({"Address": 5}, "cannot unmarshal number into Go struct field .Address"),
     ],
 )
-def test_what_cannot_be_said_of_a_sidecar_is_refused_with_the_reason(sidecar, why):
+def test_invalid_sidecar_is_rejected_with_the_reason(sidecar, why):
     web = parse({"Name": "web", "Connect": {"SidecarService": sidecar}})
     with pytest.raises(ConfigError, match=why):
         sidecar_of(web, port=1)

@@ -25,13 +25,13 @@ def parse(obj: object) -> ServiceDefinition:
     return parse_service_definition(obj, where="", strict=True)
 
 
-def refusal(obj: object, where: str = "") -> str:
+def parse_error(obj: object, where: str = "") -> str:
     with pytest.raises(FieldError) as caught:
         parse_service_definition(obj, where=where, strict=True)
     return str(caught.value)
 
 
-def test_a_name_is_enough_and_the_rest_has_consuls_defaults() -> None:
+def test_only_name_is_required_and_defaults_match_consul() -> None:
     assert parse({"Name": "web"}) == ServiceDefinition(ServiceRecord(id="web", name="web"))
 
 
@@ -68,7 +68,7 @@ def test_camel_and_snake_case_mean_the_same(obj: Json) -> None:
     )
 
 
-def test_of_two_spellings_of_a_field_the_later_one_counts() -> None:
+def test_last_spelling_of_a_duplicate_field_wins() -> None:
     assert parse({"name": "y", "NAME": "z"}).name == "z"
 
 
@@ -120,16 +120,16 @@ def test_null_and_empty_fields_count_as_absent() -> None:
         ),
     ],
 )
-def test_what_consul_refuses_is_refused_in_its_words(obj: object, text: str) -> None:
-    assert refusal(obj) == text
+def test_invalid_definition_is_rejected_with_consul_error_text(obj: object, text: str) -> None:
+    assert parse_error(obj) == text
 
 
-def test_more_checks_than_an_agent_takes_up_in_a_moment_are_refused() -> None:
+def test_more_than_256_checks_are_rejected() -> None:
     def checked(count: int) -> Json:
         return {"Name": "x", "Checks": [{"TTL": "10s"}] * count}
 
     assert len(parse_service_definition(checked(256), where="", strict=True).checks) == 256
-    assert refusal(checked(257)) == "Checks: at most 256 may be given, got 257"
+    assert parse_error(checked(257)) == "Checks: at most 256 may be given, got 257"
 
 
 @pytest.mark.parametrize(
@@ -143,7 +143,7 @@ def test_metadata_is_limited_to_128_bytes_a_key_and_512_a_value(
     if is_accepted:
         assert parse(obj).record.meta
     else:
-        assert "is too long" in refusal(obj)
+        assert "is too long" in parse_error(obj)
 
 
 @pytest.mark.parametrize(
@@ -167,22 +167,22 @@ def test_a_wrong_type_names_the_field_and_what_was_expected(
     # As in Consul, the error names the outermost field and uses Go type names.
     outer = field.split(".")[0]
     go_type = {"array of strings": "[]string", "object": "struct"}.get(expected, expected)
-    assert refusal(obj) == (
+    assert parse_error(obj) == (
         f"Request decode failed: json: cannot unmarshal {got} into Go struct field .{outer} "
         f"of type {go_type}"
     )
-    assert refusal(obj, "service") == f"service.{field}: expected {expected}, got {got}"
+    assert parse_error(obj, "service") == f"service.{field}: expected {expected}, got {got}"
 
 
 @pytest.mark.parametrize("port", [-1, 65536])
-def test_a_port_that_dns_cannot_carry_is_refused(port: int) -> None:
-    assert "between 0 and 65535" in refusal({"Name": "x", "Port": port})
+def test_out_of_range_port_is_rejected(port: int) -> None:
+    assert "between 0 and 65535" in parse_error({"Name": "x", "Port": port})
     tagged = {"lan": {"Address": "10.0.0.1", "Port": port}}
-    assert "TaggedAddresses.lan.Port" in refusal({"Name": "x", "TaggedAddresses": tagged})
+    assert "TaggedAddresses.lan.Port" in parse_error({"Name": "x", "TaggedAddresses": tagged})
 
 
-def test_a_definition_that_cannot_be_replicated_is_refused() -> None:
-    assert "may not exceed 65536 bytes" in refusal({"Name": "x", "Tags": ["t" * 100] * 700})
+def test_definition_too_large_to_replicate_is_rejected() -> None:
+    assert "may not exceed 65536 bytes" in parse_error({"Name": "x", "Tags": ["t" * 100] * 700})
 
 
 @pytest.mark.parametrize(
@@ -195,52 +195,52 @@ def test_a_definition_that_cannot_be_replicated_is_refused() -> None:
 def test_unsupported_field_is_rejected_by_name_without_leaking_its_value(
     key: str, value: object, reason: str
 ) -> None:
-    text = refusal({"name": "x", key: value}, "services[1]")
+    text = parse_error({"name": "x", key: value}, "services[1]")
     assert text.startswith(f"services[1]: {key}: ")
     assert reason in text
     assert "secret" not in text
 
 
-def test_a_duration_without_unit_is_refused_and_never_nanoseconds() -> None:
+def test_duration_without_a_unit_is_rejected() -> None:
     obj = {"Name": "x", "Check": {"TTL": 60}}
-    assert refusal(obj) == 'Invalid check: TTL of 60ns is too short: use a string such as "30s"'
-    assert refusal(obj, "service") == (
+    assert parse_error(obj) == 'Invalid check: TTL of 60ns is too short: use a string such as "30s"'
+    assert parse_error(obj, "service") == (
         'service.Check.TTL: expected duration such as "30s", got number'
     )
     check = {"HTTP": "http://x/", "Interval": 10_000_000_000, "Timeout": 5}
-    assert "Timeout of 5ns is too short" in refusal({"Name": "x", "Check": check})
+    assert "Timeout of 5ns is too short" in parse_error({"Name": "x", "Check": check})
 
 
-def test_a_whole_number_may_have_a_point_in_a_file_but_not_in_a_request() -> None:
+def test_integral_float_is_accepted_in_a_file_but_not_in_a_request() -> None:
     obj = {"name": "x", "port": 80.0}
     assert parse_service_definition(obj, where="service", strict=True).record.port == 80
-    assert "number 80.0" in refusal(obj)
-    assert "expected int" in refusal({"name": "x", "port": 80.5}, "service")
+    assert "number 80.0" in parse_error(obj)
+    assert "expected int" in parse_error({"name": "x", "port": 80.5}, "service")
 
 
-def test_a_token_is_kept_for_consuls_catalog() -> None:
+def test_token_is_stored_in_the_definition() -> None:
     assert parse({"Name": "x", "Token": "t"}).token == "t"
-    assert "Token of type string" in refusal({"Name": "x", "Token": 1})
+    assert "Token of type string" in parse_error({"Name": "x", "Token": 1})
 
 
-def test_in_a_file_an_unknown_field_is_named_by_its_whole_path() -> None:
+def test_unknown_field_in_a_file_is_reported_with_its_full_path() -> None:
     obj = {"name": "x", "weights": {"pasing": 1}}
-    assert refusal(obj, "services[2]") == "invalid config key services[2].Weights.pasing"
+    assert parse_error(obj, "services[2]") == "invalid config key services[2].Weights.pasing"
 
 
-def test_a_weight_left_out_is_1_in_a_file_and_0_in_a_request() -> None:
+def test_omitted_weight_is_1_in_a_file_and_0_in_a_request() -> None:
     obj = {"name": "x", "weights": {"passing": 3}}
     assert parse(obj).record.weight_warning == 0
     assert parse_service_definition(obj, where="service", strict=True).record.weight_warning == 1
 
 
-def test_unless_strict_unknown_fields_are_ignored() -> None:
+def test_unknown_fields_are_ignored_unless_strict() -> None:
     obj = {"Name": "x", "FromTheFuture": 1, "Weights": {"Passing": 1, "Warning": 1, "Other": 2}}
     assert parse_service_definition(obj, where="services/x", strict=False).name == "x"
 
 
 @pytest.mark.parametrize("name", ["foo_bar", "a b", "x.y", "n" * 64])
-def test_a_name_that_dns_cannot_ask_for_is_a_warning(name: str) -> None:
+def test_name_that_is_not_a_dns_label_causes_a_warning(name: str) -> None:
     assert name in definition_warnings(parse({"Name": name}))[0]
     assert definition_warnings(parse({"Name": "web-1"})) == ()
 
@@ -248,7 +248,7 @@ def test_a_name_that_dns_cannot_ask_for_is_a_warning(name: str) -> None:
 @pytest.mark.parametrize(
     "address", ["10.0.0.1 ", "10.0.0.300", "10.0.0.1:80", "http://db", "$HOST_IP", "[::1]"]
 )
-def test_an_address_that_is_none_is_a_warning(address: str) -> None:
+def test_invalid_address_causes_a_warning(address: str) -> None:
     (warning,) = definition_warnings(parse({"Name": "web", "Address": address}))
     assert f'its address "{address}" is neither an IP address nor a host name' in warning
     for good in ("10.0.0.1", "::1", "db", "db-1.example.com.", "db_1.k8s", "3com", "müller.de", ""):
@@ -275,10 +275,10 @@ records = values(
 
 
 @given(records)
-def test_a_kept_definition_reads_back_as_itself(record: ServiceRecord) -> None:
+def test_definition_round_trips_through_json(record: ServiceRecord) -> None:
     definition = ServiceDefinition(record)
-    kept = json.loads(json.dumps(definition_to_json(definition)))
-    assert parse_service_definition(kept, where="services/x", strict=False) == definition
+    stored = json.loads(json.dumps(definition_to_json(definition)))
+    assert parse_service_definition(stored, where="services/x", strict=False) == definition
 
 
 json_values = st.recursive(
@@ -300,7 +300,7 @@ def test_any_json_is_a_definition_or_a_definition_error(obj: object, strict: boo
     assert definition.record.name == definition.name
 
 
-def test_more_tags_than_agents_exchange_are_refused() -> None:
+def test_too_many_tags_are_rejected() -> None:
     body = {"Name": "web", "Tags": ["t"] * 8193}
     with pytest.raises(FieldError, match="at most 8192 tags"):
         parse_service_definition(body, where="", strict=True)

@@ -20,22 +20,24 @@ EXAMPLES = {str: "x", bool: True, Texts: ("a", "b"), Header: (("A", ("b", "c")),
 
 def test_every_kind_is_in_the_list() -> None:
     modules = [
-        importlib.import_module(f"{probes.__name__}.{one.name}")
-        for one in pkgutil.iter_modules(probes.__path__)
+        importlib.import_module(f"{probes.__name__}.{module_info.name}")
+        for module_info in pkgutil.iter_modules(probes.__path__)
     ]
-    classes = {one for module in modules for one in vars(module).values() if hasattr(one, "TYPE")}
+    classes = {
+        value for module in modules for value in vars(module).values() if hasattr(value, "TYPE")
+    }
     # A subclass of a listed kind is a variant that the agent chooses; definitions never name it.
-    variants = {one for one in classes if {*one.__mro__[1:]} & {*KINDS}}
+    variants = {cls for cls in classes if {*cls.__mro__[1:]} & {*KINDS}}
     assert classes - variants - {Probe} == {*KINDS}, "add it to KINDS in probes/kinds.py"
 
 
 @pytest.mark.parametrize("kind", KINDS)
-def test_a_definition_is_read_as_it_was_written(kind: type[Probe]) -> None:
-    needed = {one for one in (*vars(Probe), *Probe.__annotations__) if one[0] != "_"}
+def test_probe_definition_round_trips_through_json(kind: type[Probe]) -> None:
+    needed = {name for name in (*vars(Probe), *Probe.__annotations__) if name[0] != "_"}
     assert needed - {*dir(kind)} == set()
-    types = {one.type for one in fields(kind)}
+    types = {field.type for field in fields(kind)}
     assert types - {*EXAMPLES} == set(), "svcmesh/services/probes/kind.py says what fields may be"
-    probe = kind(**{one.name: EXAMPLES[one.type] for one in fields(kind)})
+    probe = kind(**{field.name: EXAMPLES[field.type] for field in fields(kind)})
     given = {"Name": "c", "Interval": "9s", **probe_to_json(probe)}
     definition = parse_check_definition(given, where="", strict=True)
     assert (definition.source, definition.type) == (probe, kind.TYPE)
@@ -43,13 +45,13 @@ def test_a_definition_is_read_as_it_was_written(kind: type[Probe]) -> None:
 
 
 @pytest.mark.parametrize("kind", KINDS)
-def test_the_manual_has_it(kind: type[Probe]) -> None:
+def test_check_type_is_documented(kind: type[Probe]) -> None:
     manual = Path(__file__).parents[4] / "docs/checks.md"
-    settings = {one.replace("_", "") for one in re.findall(r"`(\w+)`", manual.read_text())}
+    settings = {name.replace("_", "") for name in re.findall(r"`(\w+)`", manual.read_text())}
     assert fields(kind)[0].encode_name.lower() in settings, "add a row to docs/checks.md"
 
 
-def test_reading_definitions_imports_nothing_that_is_slow_to_import() -> None:
+def test_importing_probe_types_does_not_import_asyncio() -> None:
     program = "import sys, svcmesh.services.probes.kinds; print(*sys.modules)"
     loaded = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True)
     assert "asyncio" not in loaded.stdout.split(), "import it in `probe`, not at the top"

@@ -59,7 +59,7 @@ def run(scenario: Callable[[Lookups], Coroutine[Any, Any, None]]) -> None:
     asyncio.run(main())
 
 
-def test_an_answer_is_used_for_a_while_and_ipv4_comes_first(resolver: Resolver) -> None:
+def test_lookup_is_cached_and_lists_ipv4_first(resolver: Resolver) -> None:
     async def scenario(found: Lookups) -> None:
         for _ in range(3):
             assert await found.find("db.example") == ["192.0.2.1", "2001:db8::1"]
@@ -68,7 +68,7 @@ def test_an_answer_is_used_for_a_while_and_ipv4_comes_first(resolver: Resolver) 
     run(scenario)
 
 
-def test_what_the_hosts_file_has_needs_no_resolver(
+def test_names_in_the_hosts_file_bypass_the_resolver(
     resolver: Resolver, monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
     (tmp_path / "hosts").write_text(
@@ -85,13 +85,13 @@ def test_what_the_hosts_file_has_needs_no_resolver(
         assert await found.find("DB.lan") == ["2001:db8::2"]
         assert len(resolver.asked) == 2
         resolver.speaks.set()
-        assert [await one for one in silent] == [["192.0.2.1", "2001:db8::1"]] * 5
+        assert [await task for task in silent] == [["192.0.2.1", "2001:db8::1"]] * 5
 
     run(scenario)
 
 
 @pytest.mark.parametrize("is_slow", [True, False])
-def test_while_the_resolver_is_silent_a_name_has_its_last_addresses(
+def test_stale_addresses_are_used_while_the_resolver_is_unresponsive(
     resolver: Resolver, monkeypatch: pytest.MonkeyPatch, is_slow: bool
 ) -> None:
     monkeypatch.setattr(lookups, "FRESH_S", 0.0)
@@ -111,7 +111,7 @@ def test_while_the_resolver_is_silent_a_name_has_its_last_addresses(
     run(scenario)
 
 
-def test_a_name_that_is_gone_is_gone_at_once(
+def test_deleted_name_fails_without_using_stale_addresses(
     resolver: Resolver, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(lookups, "FRESH_S", 0.0)

@@ -121,7 +121,7 @@ def http(status: str, body: bytes = b"", *headers: str) -> bytes:
         (b"HTTP/1.1 100 Continue\r\n\r\n" + http("200 OK", b"x"), "passing", "200 OK Output: x"),
     ],
 )
-def test_an_http_check_goes_by_the_status_code(answer: bytes, status: str, output: str) -> None:
+def test_http_check_status_follows_the_status_code(answer: bytes, status: str, output: str) -> None:
     async def scenario() -> None:
         async with serving(lambda _: answer) as port:
             url = f"http://127.0.0.1:{port}/health"
@@ -131,7 +131,7 @@ def test_an_http_check_goes_by_the_status_code(answer: bytes, status: str, outpu
     run(scenario())
 
 
-def test_what_a_request_has_sent_is_not_kept() -> None:
+def test_request_body_is_not_retained() -> None:
     """A watch handler sends a different body each time, possibly megabytes in size."""
 
     class Body(str):
@@ -149,7 +149,7 @@ def test_what_a_request_has_sent_is_not_kept() -> None:
     run(scenario())
 
 
-def test_the_request_is_what_was_asked_for() -> None:
+def test_request_has_the_configured_method_headers_and_body() -> None:
     async def scenario() -> None:
         seen: list[bytes] = []
 
@@ -194,7 +194,7 @@ def test_the_request_is_what_was_asked_for() -> None:
         (HttpProbe("http://[::1/"), 'parse "http://[::1/": '),
     ],
 )
-def test_a_request_that_cannot_be_sent_says_why(probe_of: HttpProbe, output: str) -> None:
+def test_invalid_request_is_critical_with_the_reason(probe_of: HttpProbe, output: str) -> None:
     async def scenario() -> None:
         result = await probe(probe_of)
         assert result.status == "critical"
@@ -203,7 +203,7 @@ def test_a_request_that_cannot_be_sent_says_why(probe_of: HttpProbe, output: str
     run(scenario())
 
 
-def test_redirects_are_followed_and_a_ring_ends() -> None:
+def test_redirects_are_followed_and_loops_stop() -> None:
     def answer(request: bytes) -> bytes:
         path = request.split()[1]
         if path == b"/there":
@@ -262,7 +262,7 @@ def test_secrets_do_not_follow_a_redirect_to_another_host() -> None:
     ],
     ids=["nothing", "half", "zeros", "ssh", "short", "endless-header"],
 )
-def test_what_is_no_answer_is_critical(garbage: bytes) -> None:
+def test_malformed_response_is_critical(garbage: bytes) -> None:
     async def scenario() -> None:
         async with serving(lambda _: garbage) as port:
             assert (await probe(HttpProbe(f"http://127.0.0.1:{port}/"))).status == "critical"
@@ -270,7 +270,7 @@ def test_what_is_no_answer_is_critical(garbage: bytes) -> None:
     run(scenario())
 
 
-def test_the_end_of_a_long_body_is_kept_and_an_endless_one_is_not_read_on() -> None:
+def test_output_is_the_end_of_the_body_and_reading_is_bounded() -> None:
     async def scenario() -> None:
         body = b"a" * 5000 + b"the end"
         async with serving(lambda _: http("200 OK", body)) as port:
@@ -285,7 +285,7 @@ def test_the_end_of_a_long_body_is_kept_and_an_endless_one_is_not_read_on() -> N
     run(scenario())
 
 
-def test_an_answer_without_an_end_counts_when_time_is_nearly_over() -> None:
+def test_unfinished_body_is_accepted_shortly_before_the_timeout() -> None:
     async def stays(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         # As a shell's `nc -l` does.
         writer.write(b"HTTP/1.1 200 OK\r\n\r\nwell")
@@ -302,7 +302,7 @@ def test_an_answer_without_an_end_counts_when_time_is_nearly_over() -> None:
     run(scenario())
 
 
-def test_nobody_there_and_nobody_answering_say_so(unused_port: int) -> None:
+def test_refused_connection_and_timeout_have_consul_output(unused_port: int) -> None:
     async def hangs(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         await reader.read()
         writer.close()
@@ -341,8 +341,8 @@ def certificate(tmp_path_factory: pytest.TempPathFactory) -> ssl.SSLContext:
         .not_valid_after(now + timedelta(days=1))
         .sign(key, hashes.SHA256())
     )
-    folder = tmp_path_factory.mktemp("tls")
-    path = folder / "pair.pem"
+    directory = tmp_path_factory.mktemp("tls")
+    path = directory / "pair.pem"
     path.write_bytes(
         key.private_bytes(
             serialization.Encoding.PEM,
@@ -358,7 +358,7 @@ def certificate(tmp_path_factory: pytest.TempPathFactory) -> ssl.SSLContext:
 
 
 @pytest.mark.filterwarnings("ignore:ssl.TLSVersion.TLSv1")
-def test_a_service_that_speaks_an_old_tls_passes(certificate: ssl.SSLContext) -> None:
+def test_service_with_tls_1_0_passes(certificate: ssl.SSLContext) -> None:
     async def scenario() -> None:
         async with serving(lambda _: http("200 OK"), tls=certificate) as port:
             old = HttpProbe(f"https://127.0.0.1:{port}/", tls_skip_verify=True)
@@ -378,9 +378,9 @@ def test_a_certificate_is_verified_unless_that_is_skipped(certificate: ssl.SSLCo
     async def scenario() -> None:
         async with serving(lambda _: http("200 OK"), tls=certificate) as port:
             url = f"https://127.0.0.1:{port}/"
-            doubtful = await probe(HttpProbe(url))
-            assert doubtful.status == "critical"
-            assert doubtful.output.startswith(f'Get "{url}": x509: ')
+            untrusted = await probe(HttpProbe(url))
+            assert untrusted.status == "critical"
+            assert untrusted.output.startswith(f'Get "{url}": x509: ')
             skipping = HttpProbe(url, tls_skip_verify=True, tls_server_name="web.example")
             assert (await probe(skipping)).status == "passing"
         # The first byte of a ClientHello.
@@ -394,7 +394,7 @@ def test_a_certificate_is_verified_unless_that_is_skipped(certificate: ssl.SSLCo
 # -- TCP and UDP --------------------------------------------------------------------------------
 
 
-def test_a_tcp_check_goes_by_whether_somebody_accepts(unused_port: int) -> None:
+def test_tcp_check_passes_only_if_the_connection_is_accepted(unused_port: int) -> None:
     async def scenario() -> None:
         async with serving(lambda _: b"") as port:
             result = await probe(TcpProbe(f"127.0.0.1:{port}"))
@@ -421,7 +421,7 @@ def test_a_tcp_check_goes_by_whether_somebody_accepts(unused_port: int) -> None:
         ("no.such.host.invalid:80", "dial tcp: lookup no.such.host.invalid: "),
     ],
 )
-def test_an_address_that_is_none_says_so(
+def test_invalid_address_is_critical_with_the_reason(
     address: str, output: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     lookup = socket.getaddrinfo
@@ -442,7 +442,7 @@ def test_an_address_that_is_none_says_so(
     run(scenario())
 
 
-def test_a_udp_check_takes_an_answer_or_silence_for_well_and_a_refusal_not() -> None:
+def test_udp_check_passes_on_reply_or_silence_and_fails_on_refusal() -> None:
     class Echo(asyncio.DatagramProtocol):
         def connection_made(self, transport: asyncio.BaseTransport) -> None:
             self.transport = transport
@@ -486,7 +486,7 @@ def test_a_udp_check_takes_an_answer_or_silence_for_well_and_a_refusal_not() -> 
         ("yes | head -c 9000", "passing", "Captured 100 of 9000 bytes\n...\n" + "y\n" * 50),
     ],
 )
-def test_a_script_check_goes_by_the_exit_code(script: str, status: str, output: str) -> None:
+def test_script_check_status_follows_the_exit_code(script: str, status: str, output: str) -> None:
     async def scenario() -> None:
         result = await probe(ScriptProbe(("/bin/sh", "-c", script)), output_bytes_max=100)
         assert (result.status, result.output) == (status, output)
@@ -494,7 +494,7 @@ def test_a_script_check_goes_by_the_exit_code(script: str, status: str, output: 
     run(scenario())
 
 
-def test_a_command_that_is_not_there_says_so(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_missing_command_is_critical_with_the_reason(monkeypatch: pytest.MonkeyPatch) -> None:
     # An unreadable directory in PATH would cause a different error.
     monkeypatch.setenv("PATH", "/usr/bin:/bin")
 
@@ -510,7 +510,7 @@ def test_a_command_that_is_not_there_says_so(monkeypatch: pytest.MonkeyPatch) ->
     run(scenario())
 
 
-def test_a_script_that_a_sandbox_stops_says_where_to_loosen_it(
+def test_script_blocked_by_the_sandbox_gets_a_hint(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setenv("SVCMESH_SANDBOX", "/usr/share/loosen.conf")
@@ -519,8 +519,8 @@ def test_a_script_that_a_sandbox_stops_says_where_to_loosen_it(
         script = "echo ping: Operation not permitted; exit $0"
         stopped = await probe(ScriptProbe(("/bin/sh", "-c", script, "2")))
         assert stopped.output.endswith("if that is why, see /usr/share/loosen.conf)")
-        well = await probe(ScriptProbe(("/bin/sh", "-c", script, "0")))
-        assert well.output == "ping: Operation not permitted\n"
+        passing = await probe(ScriptProbe(("/bin/sh", "-c", script, "0")))
+        assert passing.output == "ping: Operation not permitted\n"
         silent = await probe(ScriptProbe(("/bin/sh", "-c", "exit 2")))
         assert silent.output.startswith("(the agent's systemd sandbox hides")
         hidden = await probe(ScriptProbe(("/home/absent/check",)))
@@ -529,7 +529,7 @@ def test_a_script_that_a_sandbox_stops_says_where_to_loosen_it(
     run(scenario())
 
 
-def test_a_script_out_of_time_goes_with_its_children(tmp_path: Path) -> None:
+def test_timed_out_script_is_killed_with_its_children(tmp_path: Path) -> None:
     async def scenario(pipe: Path) -> None:
         script = f"sleep 600 >'{pipe}' & wait"
         result = await probe(ScriptProbe(("/bin/sh", "-c", script)), timeout_s=0.3)
@@ -615,7 +615,7 @@ def test_a_grpc_server_that_is_not_serving_is_critical(
     run(scenario())
 
 
-def test_a_grpc_check_asks_for_the_service_of_its_target() -> None:
+def test_grpc_check_requests_the_service_in_its_target() -> None:
     async def scenario() -> None:
         async with grpc_server(SERVING, OK) as (port, seen):
             for target, message in (
@@ -635,13 +635,13 @@ def test_a_grpc_check_asks_for_the_service_of_its_target() -> None:
     run(scenario())
 
 
-def test_a_grpc_check_speaks_tls(certificate: ssl.SSLContext) -> None:
+def test_grpc_check_supports_tls(certificate: ssl.SSLContext) -> None:
     async def scenario() -> None:
         async with grpc_server(SERVING, OK, tls=certificate) as (port, _):
             target = f"127.0.0.1:{port}"
             assert (await probe(GrpcProbe(target, True, "", True))).status == "passing"
-            doubtful = await probe(GrpcProbe(target, True))
-            assert "authentication handshake failed: x509: " in doubtful.output
+            untrusted = await probe(GrpcProbe(target, True))
+            assert "authentication handshake failed: x509: " in untrusted.output
 
     run(scenario())
 
@@ -671,7 +671,7 @@ class LateDialer(Dialer):
 
 
 @pytest.mark.parametrize("source", [HttpProbe("http://h/"), GrpcProbe("h:1")], ids=["http", "grpc"])
-def test_time_that_is_over_when_the_connection_stands_is_no_fault_of_ours(source: Probe) -> None:
+def test_timeout_right_after_connecting_leaves_no_unhandled_exception(source: Probe) -> None:
     async def scenario() -> None:
         faults: list[object] = []
         asyncio.get_running_loop().set_exception_handler(lambda _, fault: faults.append(fault))
