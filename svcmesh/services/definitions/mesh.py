@@ -180,7 +180,7 @@ def _read_proxy(fields: JsonFields) -> dict[str, Any]:
     fields.refuse(
         {
             "mesh gateways": ("MeshGateway",),
-            "Unix socket services": ("LocalServiceSocketPath",),
+            "Unix sockets of services": ("LocalServiceSocketPath",),
             "transparent proxies": ("Mode", "TransparentProxy"),
             "Envoy extensions": ("EnvoyExtensions",),
             "proxy access logs": ("AccessLogs",),
@@ -221,7 +221,7 @@ def _read_upstream(fields: JsonFields) -> dict[str, Any]:
             "namespaces": ("DestinationNamespace",),
             "admin partitions": ("DestinationPartition",),
             "cluster peerings": ("DestinationPeer",),
-            "Unix socket upstreams": ("LocalBindSocketPath", "LocalBindSocketMode"),
+            "Unix sockets of upstreams": ("LocalBindSocketPath", "LocalBindSocketMode"),
         }
     )
     fields.skip("CentrallyConfigured")

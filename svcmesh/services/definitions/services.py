@@ -45,7 +45,7 @@ _HOST_NAME: Final = re.compile(r"(?:[\w-]+\.)*[\w-]*[^\W\d][\w-]*\.?")
 _ANY_ADDRESSES: Final = frozenset({"0.0.0.0", "::"})  # noqa: S104 -- rejected, not bound
 
 NOT_BUILT: Final = {
-    "Unix socket services": ("SocketPath",),
+    "Unix sockets of services": ("SocketPath",),
     "namespaces": ("Namespace",),
     "admin partitions": ("Partition",),
     "cluster peerings": ("PeerName",),
