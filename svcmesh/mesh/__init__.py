@@ -1,8 +1,8 @@
-"""The service mesh: a certificate for every service, and who may call whom.
+"""The service mesh: leaf certificates for services, and intentions between them.
 
-The truth is in the servers' store: the authority, intentions and settings (`records.py`). Agents
-have a copy (`replica.py`), and decide and go on by it while no server answers. A service's key is made
-by the agent that asks, and any one server signs its certificate.
+The servers' store holds the CA, intentions and configuration entries (`records.py`). Client agents
+keep a replica (`replica.py`), so they can authorize connections while no server is reachable. Each
+agent generates its services' private keys, and any server can sign their certificates.
 
-`certificates.py` is loaded with the first certificate.
+`certificates.py` is imported when the first certificate is needed.
 """

@@ -1,4 +1,4 @@
-"""Which services a change of the mesh concerns: on a host with many sidecars that is mostly one."""
+"""Works out which services a mesh change affects, so that only their sidecars are updated."""
 
 from collections.abc import Callable
 from typing import Final
@@ -13,14 +13,14 @@ _EVERYBODY: Final = ALL
 
 
 class AffectedServices:
-    """Watches by the service whose callers are judged."""
+    """Notifies watchers of mesh changes that affect a given destination service."""
 
     def __init__(self, known: MeshState) -> None:
         self._known = known
         self._watches: WatchRegistry[str] = WatchRegistry()
         self._edition = NOTHING
         self._destinations: dict[Key, str] = {}
-        """Of the intentions as they were when somebody was told last."""
+        """Each intention's destination at the last notification."""
         self._look()
 
     def watch(self, service: str, on_change: Callable[[], None]) -> Callable[[], object]:
@@ -31,7 +31,7 @@ class AffectedServices:
         self._known.watch(self._look)
         table = self._known.table
         if table.edition == self._edition:
-            # It may be another's table by now, or nobody may have one.
+            # The table may have been replaced, or may have become unavailable.
             self._watches.fire((_EVERYBODY,))
             return
         changed = table.changed_since(self._edition)
@@ -48,7 +48,7 @@ class AffectedServices:
                 self._destinations[key] = record.destination
                 concerned[record.destination] = None
             elif before is None:
-                # The authority, or settings that others look at, too.
+                # The CA or a configuration entry changed, which can affect any service.
                 concerned[_EVERYBODY] = None
             if before is not None:
                 concerned[before] = None

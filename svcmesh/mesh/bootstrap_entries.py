@@ -1,4 +1,4 @@
-"""Config entries of the configuration, which a server writes when it begins to lead."""
+"""Writes the entries of `config_entries.bootstrap` when a server becomes the leader."""
 
 import asyncio
 import logging
@@ -19,7 +19,10 @@ AGAIN_S: Final = 60.0
 
 
 async def write_missing(store: MeshStore, entries: Sequence[EntryDefinition]) -> None:
-    """Do it until cancelled. What somebody has changed since stays as it is."""
+    """Write the missing `entries` whenever this server becomes the leader, until canceled.
+
+    Existing entries are not overwritten.
+    """
     has_written = False
     while entries:
         if has_written or not store.leads:
@@ -30,7 +33,7 @@ async def write_missing(store: MeshStore, entries: Sequence[EntryDefinition]) ->
             await _write(store, entries)
             has_written = True
         except SvcmeshError as error:
-            logger.warning("config_entries.bootstrap is not written: %s", error)
+            logger.warning("cannot write config_entries.bootstrap: %s", error)
             await asyncio.sleep(AGAIN_S)
 
 

@@ -1,9 +1,9 @@
-"""Certificates of the mesh: roots, and leaves that name a service by a SPIFFE URI.
+"""Creates mesh certificates: CA roots, and leaves that identify a service by SPIFFE URI.
 
-They say what Consul's say, so that both can talk. Beyond that a leaf has the DNS names of its
-service, by which every TLS client can check it.
+They have the same contents as Consul's, so the two interoperate. A leaf also has its service's DNS
+names, so that any TLS client can verify it.
 
-Imported when the first one is made: `cryptography.x509` takes 5 MB.
+Imported on first use, because `cryptography.x509` takes 5 MB of memory.
 """
 
 import re
@@ -34,7 +34,7 @@ from svcmesh.net.tls.signing import (
 )
 
 SERIAL_BITS: Final = 62
-"""They are numbers in JSON, and Consul's clients have 64 bits for them."""
+"""Serial numbers appear as JSON numbers, which Consul clients parse into 64 bits."""
 SERIAL_MASK: Final = 2**64 - 1
 """As in Consul, the API reports the low 64 bits of a root's serial number, which can have 160."""
 CURVES: Final = (ec.SECP224R1, ec.SECP256R1, ec.SECP384R1, ec.SECP521R1)
@@ -42,28 +42,28 @@ CURVES: Final = (ec.SECP224R1, ec.SECP256R1, ec.SECP384R1, ec.SECP521R1)
 ROOT_DAYS: Final = 3653
 """Ten years, with their leap days."""
 SKEW: Final = timedelta(hours=1)
-"""Certificates count from so long ago, since clocks differ; of a short life a quarter at most."""
+"""Certificates are backdated by this for clock skew; leaves by at most a quarter of their TTL."""
 COMMON_NAME_MAX: Final = 64
 _LABEL: Final = re.compile(r"[a-z0-9]([a-z0-9-]{0,61}[a-z0-9])?")
 _PATH: Final = re.compile(r"[A-Za-z0-9._~!$&'()*+,;=:@-]+")
 
 
 class AuthorityError(SvcmeshError):
-    """A key or certificate cannot be used; the text says why."""
+    """A private key or certificate is invalid, or cannot be used for signing."""
 
 
 def make_key() -> str:
-    """Make a private key, in PEM."""
+    """Generate a P-256 private key in PEM format."""
     return key_pem(ec.generate_private_key(ec.SECP256R1())).decode()
 
 
 def public_key(key: str) -> bytes:
-    """What others may know of a private key."""
+    """Return the DER-encoded public key of a PEM private key."""
     return public_der(_load_key(key).public_key())
 
 
 def make_authority(settings: dict[str, str], *, now_utc: float) -> CertificateAuthority:
-    """Make an authority for a new trust domain."""
+    """Create a CA with a new trust domain, key and self-signed root."""
     cluster_id = str(uuid4())
     key = make_key()
     return CertificateAuthority(
@@ -79,17 +79,17 @@ def with_root(
     leaf_life_s: float,
     now_utc: float,
 ) -> CertificateAuthority:
-    """Have an authority sign by another root from now on; the ones before stay trusted.
+    """Return the CA rotated to a new root. Previous roots remain trusted.
 
     Args:
-        authority: As it is.
-        key: The new root's, in PEM; empty: a new one.
-        certificate: A company's own; empty: it is made.
-        leaf_life_s: So long the former root is needed yet.
-        now_utc: The time.
+        authority: The current CA.
+        key: The new root's PEM private key; empty to generate one.
+        certificate: An operator-provided PEM root certificate; empty to generate one.
+        leaf_life_s: The leaf TTL, for which the previous root must remain trusted.
+        now_utc: The current Unix time.
 
     Raises:
-        AuthorityError: They cannot be used.
+        AuthorityError: The key or certificate is invalid.
     """
     key = key or make_key()
     root = _root(authority.cluster_id, key, certificate, now_utc=now_utc)
@@ -102,7 +102,7 @@ def with_root(
         # An expired root cannot cross-sign, and all of its leaves have expired with it.
         return replace(authority, roots=(root, *others), key=new_key)
     subject, issuer = _load(root.certificate), _load(former.certificate)
-    # The former root vouches for the new one.
+    # The previous root cross-signs the new one.
     bridge = sign(
         _load_key(key).public_key(),
         _load_key(authority.key),
@@ -120,7 +120,7 @@ def with_root(
 
 
 def without_former(authority: CertificateAuthority) -> CertificateAuthority:
-    """The same with no trust in any root but the one that signs, as when a key was stolen."""
+    """Return the CA with only its active root, for example after a key was compromised."""
     return replace(authority, roots=(replace(authority.roots[0], bridge=""),))
 
 
@@ -134,19 +134,19 @@ def sign_leaf(
     life_s: float,
     now_utc: float,
 ) -> Leaf:
-    """Sign the certificate of a service.
+    """Sign a leaf certificate for a service.
 
     Args:
-        authority: With its key.
-        service: The name, as it was asked for.
-        key: The public one that the service has, as `public_key` gives it.
-        datacenter: Where it runs.
-        domains: Those of DNS.
-        life_s: How long it is valid.
-        now_utc: The time.
+        authority: The CA, including its private key.
+        service: The service name, as requested.
+        key: The service's DER public key, from `public_key`.
+        datacenter: The service's datacenter.
+        domains: The DNS domains for the certificate's DNS names.
+        life_s: The certificate's TTL.
+        now_utc: The current Unix time.
 
     Raises:
-        AuthorityError: The name or the key cannot be in a certificate.
+        AuthorityError: The name or key is invalid, or the CA certificate has expired.
     """
     root = authority.roots[0]
     issuer = _load(authority.intermediate or root.certificate)
@@ -154,7 +154,7 @@ def sign_leaf(
     issuer_key = _load_key(authority.key)
     subject_key = _load_public(key)
     if not _PATH.fullmatch(service):
-        raise AuthorityError(f"a certificate cannot name the service {service!r}")
+        raise AuthorityError(f"invalid service name for a certificate: {service!r}")
     now = datetime.fromtimestamp(int(now_utc), UTC)
     begins = now - min(SKEW, timedelta(seconds=life_s / 4))
     ends = min(begins + timedelta(seconds=life_s), issuer.not_valid_after_utc)
@@ -177,14 +177,9 @@ def sign_leaf(
 def request_leaf(
     uri: str, service: str, key: str, *, datacenter: str, domains: Iterable[str]
 ) -> str:
-    """Write what another authority signs a certificate by (PKCS #10), in PEM.
+    """Return a PEM certificate signing request (PKCS #10) for a service.
 
-    Args:
-        uri: The name by which all decide.
-        service: The name, as it was asked for.
-        key: The private key, in PEM.
-        datacenter: Where the service runs.
-        domains: Those of DNS.
+    `uri` is the service's SPIFFE ID, `key` its PEM private key, and `domains` the DNS domains.
     """
     request = (
         x509.CertificateSigningRequestBuilder()
@@ -196,10 +191,10 @@ def request_leaf(
 
 
 def read_leaf(chain: str, root_id: str) -> Leaf:
-    """Take what another authority has signed, by the root with this id.
+    """Parse a PEM leaf certificate chain that an external CA issued under `root_id`.
 
     Raises:
-        AuthorityError: It is no certificate.
+        AuthorityError: `chain` is not a PEM certificate.
     """
     return _leaf(_load(chain), chain, root_id)
 
@@ -207,10 +202,10 @@ def read_leaf(chain: str, root_id: str) -> Leaf:
 def certify_authority(
     authority: CertificateAuthority, key: bytes, *, datacenter: str, now_utc: float
 ) -> str:
-    """Sign for the authority of another data center, in PEM.
+    """Sign and return the PEM intermediate CA certificate of a secondary datacenter.
 
     Raises:
-        AuthorityError: The key is none.
+        AuthorityError: The public key is invalid, or the root has expired.
     """
     issuer = _load(authority.roots[0].certificate)
     _check_not_expired(issuer, now_utc=now_utc)
@@ -259,9 +254,9 @@ def _load_public(key: bytes) -> PublicKey:
     try:
         found = serialization.load_der_public_key(key)
     except ValueError as error:
-        raise AuthorityError(f"no public key: {error}") from None
+        raise AuthorityError(f"invalid public key: {error}") from None
     if not isinstance(found, PublicKey):
-        raise AuthorityError("no key for a certificate: expected an EC or RSA key")
+        raise AuthorityError("unsupported public key type: expected an EC or RSA key")
     return found
 
 
@@ -278,7 +273,7 @@ def _root(cluster_id: str, key: str, certificate: str, *, now_utc: float) -> Roo
     is_ec = isinstance(public, ec.EllipticCurvePublicKey)
     names = made.subject.get_attributes_for_oid(NameOID.COMMON_NAME)
     return Root(
-        id=_hex_pairs(made.fingerprint(hashes.SHA1())),  # noqa: S303 -- a name, as Consul's
+        id=_hex_pairs(made.fingerprint(hashes.SHA1())),  # noqa: S303 -- an ID, as in Consul
         name=str(names[0].value) if names else "Root",
         certificate=_pem(made),
         serial=made.serial_number & SERIAL_MASK,
@@ -306,24 +301,23 @@ def _make_root(cluster_id: str, key: PrivateKey, *, now_utc: float) -> x509.Cert
 
 
 def _check_own(root: x509.Certificate, key: PrivateKey, *, now_utc: float) -> None:
-    """Refuse a company's certificate that could sign nothing."""
+    """Reject an operator-provided root certificate that cannot be used for signing."""
     if root.public_key() != key.public_key():
-        raise AuthorityError("RootCert: its key is not PrivateKey")
+        raise AuthorityError("RootCert: certificate does not match PrivateKey")
     try:
         root.verify_directly_issued_by(root)
     except (ValueError, TypeError, InvalidSignature):
-        text = (
-            "RootCert: it is not signed by itself, or with an unsupported algorithm such as SHA-1"
-        )
+        text = "RootCert: not self-signed, or signed with an unsupported algorithm such as SHA-1"
         raise AuthorityError(text) from None
     try:
         is_authority = root.extensions.get_extension_for_class(x509.BasicConstraints).value.ca
     except x509.ExtensionNotFound:
         is_authority = False
     if not is_authority:
-        raise AuthorityError("RootCert: it is no certificate of an authority")
+        raise AuthorityError("RootCert: not a CA certificate")
     if root.not_valid_after_utc.timestamp() <= now_utc:
-        raise AuthorityError(f"RootCert: it has ended on {root.not_valid_after_utc:%Y-%m-%d}")
+        expired_utc = root.not_valid_after_utc
+        raise AuthorityError(f"RootCert: certificate expired on {expired_utc:%Y-%m-%d}")
     if (begins := root.not_valid_before_utc).timestamp() > now_utc + SKEW.total_seconds():
         raise AuthorityError(f"RootCert: certificate is not valid before {begins:%Y-%m-%d %H:%M}")
     for extension in root.extensions:
@@ -343,14 +337,14 @@ def _load(certificate: str) -> x509.Certificate:
     try:
         return x509.load_pem_x509_certificate(certificate.encode())
     except ValueError as error:
-        raise AuthorityError(f"RootCert: no certificate in PEM: {error}") from None
+        raise AuthorityError(f"RootCert: invalid PEM certificate: {error}") from None
 
 
 def _load_key(key: str) -> PrivateKey:
     try:
         loaded = serialization.load_pem_private_key(key.encode(), None)
     except (ValueError, TypeError, UnsupportedAlgorithm) as error:
-        raise AuthorityError(f"PrivateKey: no key in PEM: {error}") from None
+        raise AuthorityError(f"PrivateKey: invalid PEM key: {error}") from None
     if not isinstance(loaded, ec.EllipticCurvePrivateKey | rsa.RSAPrivateKey):
         raise AuthorityError("PrivateKey: expected an EC or RSA key")
     if isinstance(loaded, ec.EllipticCurvePrivateKey) and not isinstance(loaded.curve, CURVES):

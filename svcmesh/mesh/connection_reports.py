@@ -1,4 +1,4 @@
-"""What each agent's sidecars have seen, told to all servers: one answer has all of it."""
+"""Reports the connections that sidecars observed to all servers, which aggregate them."""
 
 import logging
 import time
@@ -16,15 +16,15 @@ from svcmesh.mesh.connection_stats import ConnectionStatsTable
 logger = logging.getLogger("mesh")
 
 METHOD: Final = "mesh.seen"
-"""Tells a server: [node, packed `ConnectionStatsTable`]."""
+"""The RPC that reports to a server: [node, packed `ConnectionStatsTable`]."""
 FILE: Final = "mesh-seen"
 
 
 class ConnectionReports:
-    """Keeps and tells our own, and as a server those of all agents."""
+    """Persists and reports local connection statistics; on a server, also collects all agents'."""
 
     def __init__(self, servers: ServerSync, disk: GroupCommitter) -> None:
-        """Begin with what earlier runs have kept."""
+        """Load the statistics persisted by earlier runs."""
         form = tuple[str, bytes]
         self._told = AgentReports(servers, disk, method=METHOD, form=form, file=FILE)
         self._node_name = servers.node_name
@@ -32,17 +32,17 @@ class ConnectionReports:
         if kept := disk.data_dir.load(FILE, bytes):
             try:
                 for _ in self.own.merge_untrusted(kept):
-                    pass  # Nothing waits yet.
+                    pass  # At startup, there is no other work to yield to.
             except DecodeError as error:
                 logger.warning("%s: %s", FILE, error)
 
     @property
     def methods(self) -> Offers:
-        """What other agents may tell a server."""
+        """The RPC method through which agents report to a server."""
         return self._told.methods()
 
     async def all(self) -> ConnectionStatsTable:
-        """What all agents have seen; those that have been silent for long are left out."""
+        """Return the merged statistics of all agents, except those whose reports have expired."""
         return await in_turns(self._merge())
 
     def _merge(self) -> Generator[None, None, ConnectionStatsTable]:
@@ -51,11 +51,13 @@ class ConnectionReports:
             try:
                 yield from together.merge_untrusted(packed)
             except DecodeError as error:
-                logger.debug("a report of a later release: %s", error)
+                logger.debug(
+                    "cannot decode a connection report, possibly from a newer version: %s", error
+                )
         return together
 
     async def run(self) -> None:
-        """Keep and tell what is new, until cancelled; where nothing was seen, say nothing."""
+        """Persist and report changes until canceled. Nothing is sent if nothing was observed."""
         await self._told.run(lambda: self.own.version or None, lambda: [self._pack()], self._pack)
 
     def _pack(self) -> bytes:

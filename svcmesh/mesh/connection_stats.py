@@ -1,4 +1,4 @@
-"""Who was seen calling whom, as sidecars tell it: how often, and why some were refused. No I/O."""
+"""Counts of allowed and denied connections between services, as sidecars report them. No I/O."""
 
 from collections.abc import Generator, Iterable
 from typing import Any, Final
@@ -11,38 +11,38 @@ from svcmesh.lib.loop.bounded_dict import BoundedDict
 from svcmesh.net.rpc.bodies import decoded_untrusted
 
 PAIRS_MAX: Final = 10_000
-"""Those that nobody has met for the longest time go first."""
+"""The least recently observed pairs are evicted first."""
 REFUSALS_MAX: Final = 20
-"""Kinds of one pair."""
+"""The maximum number of distinct denial reasons per pair."""
 KEPT_S: Final = 7 * 86400.0
 TEXT_MAX: Final = 200
 
 Pair = tuple[str, str]
-"""Who calls, and whom. An empty caller has shown no certificate that says so."""
+"""Source and destination service. The source is empty if no certificate identified it."""
 
 
 class DeniedConnections(Struct, array_like=True):
-    """Calls that one thing has ended."""
+    """The connections that were denied for one reason."""
 
     count: int = 0
     last_s_utc: float = 0.0
     address: str = ""
-    """Where the last one came from."""
+    """The source address of the latest denied connection."""
     proxy: str = ""
-    """Who has refused it."""
+    """The ID of the proxy that denied the latest connection."""
 
 
 class ConnectionStats(Struct, array_like=True):
-    """Calls of one service to another."""
+    """Statistics of the connections from one service to another."""
 
     allowed: int = 0
     last_s_utc: float = 0.0
-    """When one was let in."""
+    """When an allowed connection was last observed."""
     refused: dict[str, DeniedConnections] = field(default_factory=dict)
-    """By the intention, or by what was wrong with the certificate; empty: none allows it."""
+    """Denials by intention ID or TLS error. The empty key stands for the default policy."""
 
     def add(self, other: "ConnectionStats") -> None:
-        """Take in what somebody else has seen."""
+        """Add the statistics in `other` to this object."""
         self.allowed += other.allowed
         self.last_s_utc = max(self.last_s_utc, other.last_s_utc)
         for why, one in other.refused.items():
@@ -59,7 +59,7 @@ class ConnectionStats(Struct, array_like=True):
 
     @property
     def latest_s_utc(self) -> float:
-        """When the last call was seen."""
+        """When the latest connection, allowed or denied, was observed."""
         return max([self.last_s_utc, *(one.last_s_utc for one in self.refused.values())])
 
 
@@ -68,15 +68,15 @@ _DECODER: Final = msgspec.msgpack.Decoder(_Rows)
 
 
 class ConnectionStatsTable:
-    """All pairs that one agent, or many together, have seen."""
+    """Connection statistics by source and destination service."""
 
     def __init__(self) -> None:
         self._pairs: BoundedDict[Pair, ConnectionStats] = BoundedDict(PAIRS_MAX)
         self.version = 0
-        """Rises with each call."""
+        """Incremented by each `note`."""
 
     def note(self, source: str, destination: str, seen: ConnectionStats) -> None:
-        """Add calls of one service to another."""
+        """Add statistics for connections from `source` to `destination`."""
         self.version += 1
         pair = source[:TEXT_MAX], destination[:TEXT_MAX]
         known = self._pairs.get(pair) or ConnectionStats()
@@ -84,7 +84,7 @@ class ConnectionStatsTable:
         self._pairs[pair] = known
 
     def since(self, at_s_utc: float) -> Iterable[tuple[Pair, ConnectionStats]]:
-        """Those with a call after a time, by name."""
+        """Return the pairs with a connection after `at_s_utc`, sorted by name."""
         found = [(pair, one) for pair, one in self._pairs.items() if one.latest_s_utc > at_s_utc]
         return sorted(found, key=lambda row: row[0])
 
@@ -97,17 +97,17 @@ class ConnectionStatsTable:
         return total
 
     def pack(self, *, now_utc: float) -> bytes:
-        """All that are not too old, for a file or another agent."""
+        """Encode the pairs observed in the last seven days as msgpack."""
         return msgspec.msgpack.encode([[*pair, one] for pair, one in self.since(now_utc - KEPT_S)])
 
     def merge_untrusted(
         self,
-        packed: Any,  # noqa: ANN401 -- bytes, if it is right
+        packed: Any,  # noqa: ANN401 -- bytes, if valid
     ) -> Generator[None, None, None]:
-        """Add what `pack` gave, here or elsewhere, in short steps.
+        """Merge the output of `pack` into this table, yielding after each row.
 
         Raises:
-            DecodeError: It is something else.
+            DecodeError: `packed` is malformed.
         """
         for source, destination, seen in decoded_untrusted(_DECODER.decode, packed, "mesh-seen"):
             self.note(source, destination, seen)

@@ -1,8 +1,8 @@
 """Decides which lanes of a sidecar to drain, so that callers that lost access are disconnected.
 
-`svcmesh/integrations/xds/lanes.py` defines lanes. A lane is drained by changing its generation, and only if a
-caller that is denied now was reported to have a connection open in it. Sidecars repeat these
-reports, so a lost report delays the drain but does not prevent it.
+`xds/lanes.py` defines lanes. A lane is drained by changing its generation, and only if a caller
+that is denied now was reported to have a connection open in it. Sidecars repeat these reports, so
+a lost report delays the drain but does not prevent it.
 
 The state is persisted: a generation that reverted after a restart would drain its lane again.
 """

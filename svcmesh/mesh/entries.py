@@ -1,6 +1,6 @@
-"""How config entries are kept. No I/O.
+"""Maps configuration entries to stored records. No I/O.
 
-`service-intentions` is another form of the intentions of one destination, and is kept as these.
+A `service-intentions` entry is stored as the individual intentions of its destination.
 """
 
 from uuid import uuid4
@@ -15,7 +15,7 @@ from svcmesh.services.definitions.config_entries import INTENTIONS, EntryDefinit
 def as_kept(
     entry: EntryDefinition, table: MeshTable, *, now_ns: int
 ) -> tuple[list[Record], list[Key]]:
-    """What to write and to delete for an entry."""
+    """Return the records to write and the keys to delete in order to store `entry`."""
     if entry.kind != INTENTIONS:
         stored = table.entry_spellings(entry.kind, entry.name)
         replaced = [key_of(one) for one in stored if one.name != entry.name]
@@ -43,13 +43,13 @@ def as_kept(
 
 
 def kept_as(table: MeshTable, kind: str, name: str) -> list[Key]:
-    """The records that are an entry."""
+    """Return the keys of the records that store a configuration entry."""
     if kind == INTENTIONS:
         return [key_of(one) for one in to(table, name)]
     return [key_of(one) for one in table.entry_spellings(kind, name)]
 
 
 def to(table: MeshTable, destination: str) -> list[Intention]:
-    """The intentions of exactly one destination."""
+    """Return the intentions with exactly this destination, without wildcard matching."""
     found = table.about(destination=destination)
     return [one for one in found if one.destination.lower() == destination.lower()]

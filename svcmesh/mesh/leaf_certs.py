@@ -1,8 +1,9 @@
-"""Certificates of the services on this host: asked for, renewed in time, kept on disk.
+"""Requests, renews and persists the leaf certificates of this host's services.
 
-A key is made here and never leaves the host. Any server signs. A certificate is renewed after a
-third of its life, so servers may be away for the rest of it, and soon when another root signs. That
-is done by the right of the token that asked last: when it is revoked, the certificate goes.
+Private keys are generated locally and never leave the host. Any server can sign. A certificate is
+renewed after a third of its lifetime, so servers can be down for the remainder, and soon after a CA
+rotation. Renewal uses the token of the latest request. If that token loses its permission, the
+certificate is dropped.
 """
 
 import asyncio
@@ -35,33 +36,33 @@ logger = logging.getLogger("mesh")
 
 FILE: Final = "mesh-leaves"
 KEPT_S: Final = 30 * 86400.0
-"""So long after the last use a certificate is renewed and kept."""
+"""A certificate is renewed and retained for this long after its last use."""
 RENEWED_AT: Final = 1 / 3
-"""Of its life."""
+"""The fraction of a certificate's lifetime after which it is renewed."""
 LOOK_S: Final = 5.0
 RETRY_S: Final = 60.0
 REPEAT_LOG_S: Final = 3600.0
 USED_S: Final = 3600.0
-"""The last use is kept no more exactly than this."""
+"""The resolution of the persisted last-use time."""
 
 
 class ServiceLeaf(Struct, frozen=True, array_like=True):
-    """A certificate of a service, with its key."""
+    """A service's leaf certificate, with its private key and renewal state."""
 
     service: str
     uri: str
     key: str
     leaf: Leaf
     index: int
-    """Rises with each renewal."""
+    """Increases with each renewal."""
     token: str
-    """The secret by whose right it is renewed."""
+    """The secret ID of the ACL token that renews the certificate."""
     used_s_utc: int
     received_s_utc: int = 0
     """When it arrived, by this host's clock; 0 if an earlier release stored it."""
 
     def __repr__(self) -> str:
-        """Without key and token: this may end up in a log."""
+        """Omit the key and token, because this text may be logged."""
         return f"ServiceLeaf({self.service})"
 
     @property
@@ -87,7 +88,7 @@ _DECODER: Final = msgspec.msgpack.Decoder(list[ServiceLeaf])
 
 
 class LeafCertManager:
-    """All certificates of this host, from `run` on."""
+    """Caches, persists and renews the leaf certificates of this host's services."""
 
     def __init__(
         self,
@@ -98,15 +99,7 @@ class LeafCertManager:
         datacenter: str,
         rng: Random,
     ) -> None:
-        """Begin with what earlier runs have kept.
-
-        Args:
-            known: The roots.
-            disk: Where certificates and keys are kept.
-            signer: Who signs them.
-            datacenter: Ours.
-            rng: Spreads renewals.
-        """
+        """Load the unexpired certificates from `disk`. `rng` adds jitter to renewals."""
         self._known, self._file, self._signer = known, WriteBehindFile(disk, FILE), signer
         self._datacenter, self._rng = datacenter, rng
         self._watches: WatchRegistry[str] = WatchRegistry()
@@ -114,26 +107,26 @@ class LeafCertManager:
         self._tried_at: dict[str, float] = {}
         self._complaints = RepeatSuppressor(REPEAT_LOG_S)
         self._is_unsaved = False
-        """Whether one was renewed since the last write."""
+        """Whether a certificate was renewed since the last write."""
         disk.data_dir.protect(FILE)
         kept = disk.data_dir.load(FILE, _DECODER.decode) or []
         self._leaves = {one.service: one for one in kept if one.expires_s_utc > time.time()}
 
     @property
     def all(self) -> Sequence[ServiceLeaf]:
-        """The certificates of all services here."""
+        """All cached leaf certificates."""
         return [*self._leaves.values()]
 
     def get(self, service: str) -> ServiceLeaf | None:
-        """One that is there; None: there is none."""
+        """Return a service's cached leaf certificate, or None."""
         return self._leaves.get(service)
 
     def watch(self, service: str, on_change: Callable[[], None]) -> Callable[[], object]:
-        """Call `on_change` once, when a certificate is renewed or gone."""
+        """Call `on_change` once, when the service's certificate is renewed or dropped."""
         return self._watches.watch((service,), on_change)
 
     async def wait(self, service: str, index: int, *, wait_s: float) -> None:
-        """Return when the certificate is another than `index`, or when `wait_s` is over."""
+        """Wait up to `wait_s` until the service's certificate is missing or has a new index."""
 
         def is_other() -> bool:
             one = self._leaves.get(service)
@@ -142,12 +135,12 @@ class LeafCertManager:
         await holds_within(is_other, wait_s, partial(self.watch, service))
 
     async def find(self, service: str, token: str) -> ServiceLeaf:
-        """The certificate of a service; its first one is signed now.
+        """Return a service's leaf certificate, requesting one if none is cached and valid.
 
-        `token` has the right to it: who asks has made sure.
+        The caller must have checked that `token` is allowed to obtain it.
 
         Raises:
-            SvcmeshError: No server signs it.
+            SvcmeshError: No server signed the certificate.
         """
         now = time.time()
         found = self._leaves.get(service)
@@ -195,7 +188,7 @@ class LeafCertManager:
         return made
 
     async def run(self) -> None:
-        """Renew what is due, until cancelled."""
+        """Renew certificates as they become due, until canceled."""
         while True:
             await next_tick(LOOK_S)
             await self._look(time.time())
@@ -205,14 +198,14 @@ class LeafCertManager:
         signing = "" if authority is None else authority.roots[0].id
         for one in self.all:
             if now - one.used_s_utc > KEPT_S or one.expires_s_utc <= now:
-                await self._forget(one, "it has ended" if one.expires_s_utc <= now else "")
+                await self._forget(one, "it expired" if one.expires_s_utc <= now else "")
                 continue
             is_for_root = bool(signing) and one.leaf.root_id != signing
             is_due = one.is_due(now)
             was_tried = abs(now - self._tried_at.get(one.service, 0.0)) < RETRY_S
             if was_tried or not (is_due or is_for_root):
                 continue
-            # Spread, also over agents that have learned of another root together.
+            # Add jitter, because all agents learn of a CA rotation at the same time.
             self._tried_at[one.service] = now + self._rng.uniform(0.0, LOOK_S)
             try:
                 made = await self._renew(
@@ -225,14 +218,14 @@ class LeafCertManager:
                 if isinstance(error, RpcError) and error.code == REFUSED:
                     await self._forget(one, str(error))
                 elif self._complaints.is_due((one.service, str(error)), now=now):
-                    logger.warning("the certificate of %s is not renewed: %s", one.service, error)
-        # All together: until then the disk has certificates that are still valid.
+                    logger.warning("cannot renew the certificate of %s: %s", one.service, error)
+        # Save once for all renewals. Until then, the certificates on disk are still valid.
         if self._is_unsaved:
             await self._save()
 
     async def _forget(self, one: ServiceLeaf, why: str) -> None:
         if why:
-            logger.warning("the certificate of %s is gone: %s", one.service, why)
+            logger.warning("dropped the certificate of %s: %s", one.service, why)
         if self._leaves.pop(one.service, None) is not None:
             self._tried_at.pop(one.service, None)
             await self._save()

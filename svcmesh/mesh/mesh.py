@@ -1,4 +1,4 @@
-"""What one agent has of the service mesh, put together."""
+"""Assembles an agent's service mesh components."""
 
 from collections.abc import Coroutine, Iterable, Iterator
 from random import Random
@@ -17,17 +17,17 @@ from svcmesh.mesh.state import MeshState
 
 
 class HostCluster(Protocol):
-    """A cluster that we are a guest of: its store counts, until ours takes over."""
+    """The Consul cluster whose mesh state is authoritative until the store cutover."""
 
     def known(self, own: MeshState) -> MeshState:
-        """What is known there, and later by `own`."""
+        """Return a mesh state that reads from Consul, and from `own` after the cutover."""
 
     def signer(self, own: Signer) -> Signer:
-        """Who signs there, and later `own`."""
+        """Return a signer that uses Consul's CA, and `own` after the cutover."""
 
 
 class Mesh:
-    """The parts of an agent that make its service mesh."""
+    """An agent's service mesh components: state, leaf certificates and connection reports."""
 
     def __init__(
         self,
@@ -42,24 +42,24 @@ class Mesh:
         primary: str = "",
         host: HostCluster | None = None,
     ) -> None:
-        """Begin with what earlier runs have kept.
+        """Create the components and load their persisted state.
 
         Args:
-            store: A server's; None: we are no server.
-            servers: Who gives copies and certificates.
-            disk: Where they are kept.
-            datacenter: Ours.
-            domains: Those of DNS.
-            is_enabled: Whether a server may make an authority (`connect.enabled`).
-            allows_by_default: What counts without an intention.
-            primary: The data center that ours follows; empty: none.
-            host: None: we are nobody's guest.
+            store: The mesh store on a server; None on a client agent.
+            servers: The servers that provide replica updates and sign certificates.
+            disk: Persists the replica and certificates.
+            datacenter: The local datacenter.
+            domains: The DNS domains for leaf certificates.
+            is_enabled: Whether a server may create a CA (`connect.enabled`).
+            allows_by_default: Whether connections without a matching intention are allowed.
+            primary: The primary datacenter if this is a secondary one; otherwise empty.
+            host: The Consul cluster in coexistence mode; otherwise None.
         """
         self.store, self.allows_by_default = store, allows_by_default
         self._copy: MeshReplica | None = None
         self.offer: MeshEndpoint | None = None
         self.known: MeshState
-        """Where decisions come from."""
+        """The mesh state used for authorization decisions."""
         if store is not None:
             self.known = store
             self.offer = MeshEndpoint(
@@ -81,17 +81,17 @@ class Mesh:
 
     @property
     def is_enabled(self) -> bool:
-        """Whether certificates are to be had, as far as that is decided here: servers do it."""
-        # Whoever signs for others says so, if not.
+        """False only on a server that has no CA and is not allowed to create one."""
+        # Other agents learn from the signer's error that the mesh is disabled.
         return self.offer is None or self._is_guest or self.offer.is_enabled
 
     @property
     def methods(self) -> Offers:
-        """What other agents may call of a server."""
+        """The mesh RPC methods that a server offers. Empty on a client agent."""
         return {} if self.offer is None else {**self.offer.methods, **self.seen.methods}
 
     def work(self) -> Iterator[Coroutine[None, None, None]]:
-        """What has to run as long as the agent does."""
+        """Yield the background coroutines that must run for the agent's lifetime."""
         if self._copy is not None:
             yield self._copy.run()
         if self.offer is not None:

@@ -1,7 +1,6 @@
-"""What the mesh is made of, as the store keeps it: the authority, intentions and settings.
+"""The stored records of the service mesh: the CA, intentions and configuration entries.
 
-Fields are only ever appended: each has a default, and an older release passes over those it does
-not know.
+New fields are only appended and have defaults. Older versions ignore fields that they do not know.
 """
 
 from base64 import b64encode
@@ -21,17 +20,17 @@ SETTINGS: Final[Mapping[str, str]] = {
     "LeafCertTTL": "72h",
     "RotationPeriod": "2160h",
 }
-"""What the authority works by, if nobody says otherwise (as in Consul)."""
+"""The default CA configuration, as in Consul."""
 
 
 class Root(Struct, frozen=True, array_like=True):
-    """A certificate that everybody trusts."""
+    """A trusted root CA certificate."""
 
     id: str
-    """Its fingerprint."""
+    """The certificate's SHA-1 fingerprint."""
     name: str
     certificate: str
-    """In PEM, as all of them."""
+    """In PEM format."""
     serial: int
     key_id: str
     key_type: str
@@ -39,65 +38,71 @@ class Root(Struct, frozen=True, array_like=True):
     begins_s_utc: int
     ends_s_utc: int
     bridge: str = ""
-    """The same key, signed by the root before. It goes with leaves to who knows only that one."""
+    """This root cross-signed by the previous one.
+
+    Sent with leaves, for peers that trust only that.
+    """
     is_ours: bool = True
-    """Whether it was made here: a company's own is renewed by the company."""
+    """Whether svcmesh generated this root.
+
+    Operator-provided roots are not rotated automatically.
+    """
     last_leaf_ends_s_utc: int = 0
-    """Of a root that signs no more: nobody needs it afterwards."""
+    """For a retired root, when its last leaf expires and the root can be removed."""
 
 
 class CertificateAuthority(Struct, frozen=True, array_like=True, tag="authority"):
-    """Who signs the certificates of services."""
+    """The certificate authority that signs services' leaf certificates."""
 
     cluster_id: str
     roots: tuple[Root, ...]
-    """The one that signs first."""
+    """The trusted roots, the active one first."""
     key: str = ""
-    """Its private key. Only servers have it."""
+    """The CA's private key. Only servers have it."""
     settings: dict[str, str] = {}
     create_index: int = 0
     modify_index: int = 0
     intermediate: str = ""
-    """Outside of the primary data center: the certificate of its key, which a root there signed."""
+    """In a secondary datacenter, the certificate for `key`, signed by the primary's root."""
 
     @property
     def id(self) -> str:
-        """The same for every authority: there is one."""
+        """Always empty, because there is only one CA record."""
         return ""
 
     @property
     def trust_domain(self) -> str:
-        """What all names in certificates begin with. It never changes, whatever the domain is."""
+        """The SPIFFE trust domain. It never changes and does not depend on the DNS domain."""
         return f"{self.cluster_id}.consul"
 
     @property
     def leaf_life_s(self) -> float:
-        """How long certificates of services are valid."""
+        """The lifetime of leaf certificates (`LeafCertTTL`)."""
         return parse_duration(self.settings["LeafCertTTL"])
 
     def uri_of(self, datacenter: str, service: str) -> str:
-        """The name of a service in certificates."""
+        """Return the SPIFFE URI that identifies a service in certificates."""
         return f"spiffe://{self.trust_domain}/ns/default/dc/{datacenter}/svc/{service}"
 
     def __repr__(self) -> str:
-        """Without the key: this may end up in a log."""
+        """Omit the private key, because this text may be logged."""
         return f"Authority({self.cluster_id})"
 
 
 class Leaf(Struct, frozen=True, array_like=True):
-    """A signed certificate of a service, without its key."""
+    """A service's signed leaf certificate, without its private key."""
 
     chain: str
-    """The leaf, and what lies between it and a root that others may know."""
+    """The PEM leaf, followed by any intermediate and cross-signed certificates."""
     serial: str
     root_id: str
-    """Of the root that signed it."""
+    """The ID of the root that the leaf was issued under."""
     begins_s_utc: int
     ends_s_utc: int
 
 
 class Intention(Struct, frozen=True, array_like=True, tag="intention"):
-    """Whether one service may call another."""
+    """A rule that allows or denies connections from one service to another."""
 
     id: str
     source: str
@@ -112,47 +117,47 @@ class Intention(Struct, frozen=True, array_like=True, tag="intention"):
 
     @property
     def precedence(self) -> int:
-        """The highest decides: exact names go before all, and the destination's first."""
+        """The highest precedence applies. Exact names outrank `*`, the destination's first."""
         if self.destination == ALL:
             return 5 if self.source == ALL else 6
         return 8 if self.source == ALL else 9
 
     @property
     def hash(self) -> str:
-        """A text that changes with the content."""
+        """A base64 hash of the intention's content."""
         texts = self.source, self.destination, self.action, self.description, *self.meta.items()
         return b64encode(blake2b(repr(texts).encode(), digest_size=32).digest()).decode()
 
     def __str__(self) -> str:
-        """Write it as Consul does, for answers and errors."""
+        """Format the intention as Consul does in responses and errors."""
         pair = f"default/{self.source} => default/{self.destination}"
         return f"{self.action.upper()} {pair} (ID: {self.id}, Precedence: {self.precedence})"
 
 
 class ConfigEntry(Struct, frozen=True, array_like=True, tag="entry"):
-    """Settings that many proxies share."""
+    """A configuration entry, such as `service-defaults`."""
 
     kind: str
     name: str
     fields: dict[str, Any] = {}
-    """As the API shows them."""
+    """The entry's fields as the HTTP API returns them."""
     create_index: int = 0
     modify_index: int = 0
 
     @property
     def id(self) -> str:
-        """Kind and name."""
+        """The entry's identifier, `KIND/NAME`."""
         return f"{self.kind}/{self.name}"
 
 
 Record = CertificateAuthority | Intention | ConfigEntry
 Key = tuple[str, str]
-"""Tag and id of a record."""
+"""A record's type tag and ID."""
 AUTHORITY: Final[Key] = ("authority", "")
 
 
 def key_of(record: Record) -> Key:
-    """By what a record is known."""
+    """Return a record's key: its type tag and ID."""
     return str(record.__struct_config__.tag), record.id
 
 
@@ -160,14 +165,10 @@ _DECODER: Final = msgspec.msgpack.Decoder(list[Record])
 
 
 def pack_records(records: list[Record]) -> bytes:
-    """Write records as they stand in the log."""
+    """Encode mesh records as msgpack, the format used in the Raft log."""
     return msgspec.msgpack.encode(records)
 
 
 def unpack_records_untrusted(data: bytes) -> list[Record]:
-    """Read what `pack_records` of this or another release wrote.
-
-    Raises:
-        DecodeError: They are none.
-    """
+    """Decode the output of `pack_records` from any version, or raise DecodeError."""
     return decoded_untrusted(_DECODER.decode, data, "mesh-records")

@@ -1,6 +1,6 @@
-"""The copy of the mesh that every agent keeps which is no server, in memory and on disk.
+"""A client agent's replica of the mesh state, in memory and on disk.
 
-It begins with the first use: an agent without sidecars asks for nothing (`acl/server_sync.py`).
+Replication starts on first use, so an agent without sidecars sends no requests (`server_sync.py`).
 """
 
 import asyncio
@@ -23,16 +23,16 @@ from svcmesh.net.rpc import Body
 from svcmesh.net.rpc.bodies import decoded_untrusted
 
 METHOD: Final = "mesh.copy"
-"""Asks a server for what is new: [node, *edition]; answers packed `MeshUpdate`."""
+"""The long-poll RPC for changes: [node, *edition]. Returns a packed `MeshUpdate`."""
 WAIT_S: Final = 30.0
-"""After which a server answers that nothing is: so old is a copy at most that is current."""
+"""The long-poll timeout, and therefore the maximum age of an up-to-date replica."""
 FIRST_S: Final = 8.0
-"""So long the first use waits for something to be known."""
+"""How long the first use waits for the initial state."""
 FILE: Final = "mesh"
 
 
 class MeshUpdate(Struct, frozen=True, array_like=True):
-    """What has changed since an earlier edition, or all there is."""
+    """The changes since an earlier revision, or the full state if `is_whole` is set."""
 
     edition: Edition
     is_whole: bool
@@ -44,27 +44,23 @@ _DECODER: Final = msgspec.msgpack.Decoder(MeshUpdate)
 
 
 def unpack_news_untrusted(packed: Body) -> MeshUpdate:
-    """Read what a server says is new.
-
-    Raises:
-        DecodeError: It is something else.
-    """
+    """Decode a mesh update from a server. Raise DecodeError if it is malformed."""
     return decoded_untrusted(_DECODER.decode, packed, "mesh-news")
 
 
 class MeshReplica:
-    """What is known here; see `known.Known`."""
+    """A client agent's replica of the mesh records. Implements `MeshState`."""
 
     def __init__(self, servers: ServerSync, disk: GroupCommitter) -> None:
-        """Begin with what earlier runs have kept on `disk`."""
+        """Load the replica that earlier runs persisted on `disk`."""
         self._servers, self._file = servers, WriteBehindFile(disk, FILE)
         self._watches: WatchRegistry[str] = WatchRegistry()
         self._used = asyncio.Event()
         self._heard_at = asyncio.get_running_loop().time()
-        """Or when we started."""
+        """The time of the last server response, or of startup."""
         self._why = "no server has answered yet"
         self._is_refused = False
-        """Whether servers do not give it to us."""
+        """Whether the servers deny this agent's replication requests."""
         self.table = MeshTable(NOTHING)
         kept = disk.data_dir.load(FILE, _unpack_kept)
         if kept is not None:
@@ -73,14 +69,14 @@ class MeshReplica:
 
     @property
     def age_s(self) -> float:
-        """How long no server has told us anything."""
+        """The seconds since the last server response, or since startup."""
         return asyncio.get_running_loop().time() - self._heard_at
 
     async def use(self, service: str = "", token: str = "") -> MeshTable:
-        """All that is known; the first use waits for it.
+        """Return the mesh records, starting replication and waiting for them on first use.
 
         Raises:
-            MeshUnknownError: No server answers, or none gives it to us.
+            MeshUnknownError: No server responded, or the servers denied the request.
         """
         self._used.set()
         if self.table.edition == NOTHING:
@@ -88,7 +84,7 @@ class MeshReplica:
                 self, lambda table: table.edition != NOTHING or self._is_refused, wait_s=FIRST_S
             )
         if self.table.edition == NOTHING:
-            raise MeshUnknownError(f"nothing is known of the service mesh here: {self._why}")
+            raise MeshUnknownError(f"this agent has no service mesh state: {self._why}")
         return self.table
 
     def watch(self, on_change: Callable[[], None]) -> Callable[[], object]:
@@ -96,26 +92,26 @@ class MeshReplica:
         return self._watches.watch(("",), on_change)
 
     async def run(self) -> None:
-        """Ask for what is new, until cancelled."""
+        """Replicate changes from the servers, from the first use until canceled."""
         await self._used.wait()
         await self._servers.follow(METHOD, self, wait_s=WAIT_S)
 
     @property
     def edition(self) -> Edition:
-        """The edition of what is known here."""
+        """The replica's current revision."""
         return self.table.edition
 
     def miss(self, error: SvcmeshError, *, is_refused: bool) -> None:
-        """What is known goes on to count."""
+        """Record a failed replication request. The existing records remain in effect."""
         self._why, self._is_refused = str(error), is_refused
         if is_refused:
-            self._watches.fire(("",))  # Nobody needs to wait for it.
+            self._watches.fire(("",))  # Wake waiters so that they fail immediately.
 
     async def take_untrusted(self, answer: Body) -> None:
-        """Take what a server says is new.
+        """Apply and persist an update from a server.
 
         Raises:
-            DecodeError: It is something else. Nothing has changed.
+            DecodeError: The update is malformed. The replica is unchanged.
         """
         news = unpack_news_untrusted(answer)
         records = unpack_records_untrusted(news.records)

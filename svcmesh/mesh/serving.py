@@ -1,7 +1,7 @@
-"""What a server does for the mesh of other agents: it gives the copy, and signs certificates.
+"""The server's mesh RPCs: replicating mesh state and signing leaf certificates.
 
-Signing changes nothing in the store, so any one server can do it, also without a majority. Only the
-authority itself takes one: it is made when somebody first asks for it.
+Signing does not write to the store, so any server can sign, even without quorum. Only creating the
+CA, which happens on first use, needs quorum.
 """
 
 import asyncio
@@ -34,31 +34,30 @@ from svcmesh.net.rpc.bodies import read_call_untrusted
 logger = logging.getLogger("mesh")
 
 SIGN: Final = "mesh.sign"
-"""Asks for a certificate: [service, public key, whether a new root is why]; answers a packed
-`Leaf`."""
+"""The signing RPC: [service, public key, is it for a CA rotation]. Returns a packed `Leaf`."""
 GATHER_S: Final = 0.05
-"""Changes that come within it are told together."""
+"""Changes within this interval are sent in one update."""
 RENEWED_PER_S: Final = 50
-"""Certificates that are signed only because there is another root."""
+"""The rate limit for certificates that are reissued only because of a CA rotation."""
 RENEWAL_WAIT_S: Final = 5.0
 RENEWED_BEFORE_S: Final = 365 * 86400.0
-"""A root of ours has a successor so long before its end."""
+"""A generated root is rotated this long before it expires."""
 LOOK_S: Final = 60.0
 
 
 class MeshStore(MeshState, Protocol):
-    """The mesh as a server has it."""
+    """A server's readable and writable mesh state."""
 
     async def read(self, *, index: int = 0, wait_s: float = 0.0) -> MeshTable:
-        """All records as they are now; with `index` not before one changes, or `wait_s` is over.
+        """Return the current records. With `index`, wait up to `wait_s` for a change first.
 
         Raises:
-            SvcmeshError: Nobody can be sure of them.
+            SvcmeshError: The records cannot be confirmed to be up to date.
         """
 
     @property
     def leads(self) -> bool:
-        """Whether we lead the servers."""
+        """Whether this server is the Raft leader."""
 
     async def change(
         self,
@@ -66,15 +65,15 @@ class MeshStore(MeshState, Protocol):
         gone: Iterable[Key] = (),
         seen: Iterable[tuple[Key, int]] = (),
     ) -> bool:
-        """Write and delete, if all records that were `seen` still have these indexes.
+        """Write and delete records if each key in `seen` still has the given modify index.
 
         Raises:
-            SvcmeshError: Nobody leads, or it was refused.
+            SvcmeshError: There is no leader, or the write was rejected.
         """
 
 
 class MeshEndpoint:
-    """What one server offers."""
+    """Serves mesh replication and signing requests, and maintains the CA's roots."""
 
     def __init__(
         self,
@@ -85,15 +84,15 @@ class MeshEndpoint:
         is_enabled: bool,
         primary: str = "",
     ) -> None:
-        """Begin.
+        """Create the endpoint. The CA is created on first use.
 
         Args:
-            store: What there is.
-            datacenter: Ours.
-            domains: Those of DNS.
-            is_enabled: Whether one may be made. One that came along from Consul signs in any case:
-                there only its servers had to have the setting, and these may be others.
-            primary: The data center whose root ours is below; empty: ours has its own.
+            store: This server's mesh state.
+            datacenter: The local datacenter.
+            domains: The DNS domains for leaf certificates.
+            is_enabled: Whether a CA may be created. A CA migrated from Consul signs regardless,
+                because only the Consul servers needed the setting, and these hosts may lack it.
+            primary: The datacenter whose root signs this CA; empty if the CA has its own root.
         """
         self._primary = primary
         self._store, self._datacenter = store, datacenter
@@ -103,22 +102,22 @@ class MeshEndpoint:
 
     @property
     def is_enabled(self) -> bool:
-        """Whether there is an authority, or will be with the first need for one."""
+        """Whether a CA exists or can be created on first use."""
         return self._may_make or self._store.table.authority is not None
 
     @property
     def methods(self) -> Offers:
-        """What other agents may call."""
+        """The mesh RPC methods offered to other agents."""
         return {
             replica.METHOD: RpcMethod(self._tell, takes_node),
             SIGN: RpcMethod(self._sign, takes_named(Resource.SERVICE)),
         }
 
     async def authority(self) -> CertificateAuthority:
-        """Who signs; made when there is none.
+        """Return the CA, creating it if there is none.
 
         Raises:
-            SvcmeshError: It cannot be made now.
+            SvcmeshError: The CA cannot be created now.
         """
         if (found := (await self._store.use()).authority) is not None:
             root = found.roots[0]
@@ -128,17 +127,18 @@ class MeshEndpoint:
         if not self.is_enabled:
             raise NotEnabledError
         if self._primary:
-            text = f"the authority of {self._primary} has not signed for this data center yet"
+            text = f"the CA of {self._primary} has not signed this datacenter's intermediate yet"
             raise SvcmeshError(text)
         async with self._making:
             while (found := self._store.table.authority) is None:
-                # Later imports find it there: the first one would hold up the event loop.
+                # Import in the background, because the first import would block the event loop.
                 await imported("svcmesh.mesh.certificates")
                 from svcmesh.mesh.certificates import make_authority
 
                 made = make_authority(dict(SETTINGS), now_utc=time.time())
                 await self._store.change([made], seen=[(AUTHORITY, 0)])
-                # Another server may have been first; either way it is on its way to us.
+                # Another server may have won the race. Either way, wait for the CA to be
+                # replicated.
                 await wait_for(self._store, lambda table: table.authority is not None, wait_s=1.0)
         return found
 
@@ -152,10 +152,10 @@ class MeshEndpoint:
         return self._store.table.authority or expired
 
     async def sign(self, service: str, key: bytes) -> Body:
-        """Sign a certificate, as `SIGN` answers it.
+        """Sign a leaf certificate for the public `key`, and return it as a packed `Leaf`.
 
         Raises:
-            SvcmeshError: There is no authority, or the name cannot be in one.
+            SvcmeshError: No CA is available, or the service name or key is invalid.
         """
         authority = await self.authority()
         await imported("svcmesh.mesh.certificates")
@@ -173,7 +173,7 @@ class MeshEndpoint:
         return msgspec.msgpack.encode(leaf)
 
     async def run(self) -> None:
-        """Look after roots on the server that leads, until cancelled."""
+        """Rotate and prune CA roots while this server is the leader, until canceled."""
         while True:
             await asyncio.sleep(LOOK_S)
             authority = self._store.table.authority
@@ -182,10 +182,10 @@ class MeshEndpoint:
             try:
                 await self._renew(authority, time.time())
             except SvcmeshError as error:
-                logger.warning("the roots of the service mesh are not renewed: %s", error)
+                logger.warning("cannot renew the service mesh CA roots: %s", error)
 
     async def _renew(self, authority: CertificateAuthority, now: float) -> None:
-        """Let go of roots that nobody needs, and have a next one before ours ends."""
+        """Remove retired roots, and rotate a generated root before it expires."""
         active, *former = authority.roots
         kept = [one for one in former if one.last_leaf_ends_s_utc > now]
         changed = replace(authority, roots=(active, *kept))
@@ -207,20 +207,16 @@ class MeshEndpoint:
             raise RpcError("unsigned", str(error)) from error
 
     async def _take_turn(self) -> None:
-        """Wait for one of the places that there are each second.
-
-        Raises:
-            RpcError: There are too many before.
-        """
+        """Wait for a slot under the `RENEWED_PER_S` rate limit, or raise RpcError if busy."""
         now = asyncio.get_running_loop().time()
         at = max(now, self._next_renewal_at)
         if at - now > RENEWAL_WAIT_S:
-            raise RpcError("busy", "too many certificates are asked for: try again later")
+            raise RpcError("busy", "too many certificate requests: try again later")
         self._next_renewal_at = at + 1 / RENEWED_PER_S
         await asyncio.sleep(at - now)
 
     async def _tell(self, body: Body, _: float) -> Body:
-        """Answer what is new, when there is something or after `copy.WAIT_S`."""
+        """Return an update once the state differs from the caller's, or after `replica.WAIT_S`."""
         _, index, changed_ms = read_call_untrusted(body, tuple[str, int, int], replica.METHOD)
         edition = index, changed_ms
         if self.is_enabled and self._store.table.authority is None:
@@ -234,7 +230,7 @@ class MeshEndpoint:
 
 
 class NotEnabledError(SvcmeshError):
-    """The servers are told not to sign anything."""
+    """The service mesh is disabled on the servers (`connect.enabled`)."""
 
     def __init__(self) -> None:
         super().__init__("Connect must be enabled in order to use this endpoint")
@@ -260,7 +256,7 @@ async def packed_news(store: MeshStore, edition: tuple[int, int]) -> bytes:
 
 
 def news(table: MeshTable, edition: tuple[int, int]) -> replica.MeshUpdate:
-    """What is new to who knows an edition. Nobody but servers has the authority's key."""
+    """Return the update for a replica at `edition`, with the CA's private key removed."""
     changed = table.changed_since(edition)
     if changed is None:
         records, gone = table.every(), list[Key]()

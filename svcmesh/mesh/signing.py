@@ -1,4 +1,4 @@
-"""Who signs the certificates of services: any server that answers."""
+"""Requests leaf certificate signatures from any reachable server."""
 
 from typing import Final, Protocol
 
@@ -14,38 +14,38 @@ from svcmesh.net.rpc.token_context import TOKEN
 
 SIGN_S: Final = 10.0
 REFUSED: Final = "refused"
-"""The code of an `RpcError`: the token has no right to the certificate any more."""
+"""The `RpcError` code for a token that is not allowed to obtain the certificate."""
 
 _LEAF: Final = msgspec.msgpack.Decoder(Leaf)
 
 
 class Signer(Protocol):
-    """Has certificates signed."""
+    """The interface for getting leaf certificates signed."""
 
     async def sign(self, service: str, key: str, token: str, *, is_for_root: bool) -> Leaf:
-        """Sign for the private key that a service has.
+        """Return a signed leaf certificate for a service's key.
 
         Args:
-            service: Its name.
-            key: In PEM. It stays here.
-            token: By whose right.
-            is_for_root: Whether that is done only because there is another root.
+            service: The service name.
+            key: The PEM private key, which never leaves this agent.
+            token: The ACL token that authorizes the request.
+            is_for_root: Whether the only reason for the request is a CA rotation.
 
         Raises:
-            RpcError: With `REFUSED`: the token has no such right.
-            SvcmeshError: Nobody signs now.
+            RpcError: With the code `REFUSED`, if the token lacks permission.
+            SvcmeshError: No server can sign now.
         """
 
 
 class OwnServers:
-    """Has our servers sign; one of them does it itself."""
+    """A `Signer` that uses the svcmesh servers, or signs locally on a server."""
 
     def __init__(self, offer: MeshEndpoint | None, servers: ServerSync) -> None:
-        """`offer` is there on a server."""
+        """`offer` is the local endpoint on a server, and None on a client agent."""
         self._offer, self._servers = offer, servers
 
     async def sign(self, service: str, key: str, token: str, *, is_for_root: bool) -> Leaf:
-        """See `Signer`."""
+        """Sign locally, or try the live servers in random order; see `Signer.sign`."""
         from svcmesh.mesh.certificates import public_key
 
         public = public_key(key)
@@ -73,4 +73,4 @@ def _read(answer: Body) -> Leaf:
     try:
         return _LEAF.decode(answer)
     except (TypeError, msgspec.DecodeError) as error:
-        raise SvcmeshError(f"a server has signed no certificate: {error}") from None
+        raise SvcmeshError(f"a server returned an invalid leaf certificate: {error}") from None

@@ -1,4 +1,4 @@
-"""What one agent knows of the mesh: a server by its store, any other by its copy."""
+"""The interface to an agent's mesh state: the store on a server, a replica elsewhere."""
 
 from collections.abc import Callable
 from typing import Protocol
@@ -9,39 +9,39 @@ from svcmesh.mesh.table import MeshTable
 
 
 class MeshUnknownError(SvcmeshError):
-    """Nothing is known of the mesh here, and nobody can be asked. The text says why."""
+    """This agent lacks the mesh state that it needs, and cannot fetch it."""
 
     http_status = 500
 
 
 class MeshState(Protocol):
-    """Where decisions and certificates come from."""
+    """Read access to the CA, intentions and configuration entries."""
 
     @property
     def table(self) -> MeshTable:
-        """All that is known; another object after a snapshot was restored."""
+        """The current records. The object is replaced after a snapshot restore."""
 
     @property
     def age_s(self) -> float:
-        """So long ago it was last sure to be what servers have."""
+        """The seconds since the state was last confirmed to match the servers'."""
 
     async def use(self, service: str = "", token: str = "") -> MeshTable:
-        """All that is known, once that is something.
+        """Return the mesh records, waiting for the initial state if necessary.
 
         Args:
-            service: Whose callers are to be judged by it; empty: nobody's.
-            token: By whose right, if others have to be asked about them.
+            service: The destination whose intentions are needed; empty if none are.
+            token: The ACL token to use if those intentions must be fetched.
 
         Raises:
-            MeshUnknownError: It is nothing yet.
+            MeshUnknownError: No state is available yet.
         """
 
     def watch(self, on_change: Callable[[], None]) -> Callable[[], object]:
-        """Call `on_change` once, at the next change; what is returned has it forgotten."""
+        """Call `on_change` once, at the next change. Return a function that cancels."""
 
 
 async def wait_for(
     known: MeshState, is_news: Callable[[MeshTable], bool], *, wait_s: float
 ) -> None:
-    """Return when `is_news` says so, or when `wait_s` is over."""
+    """Wait up to `wait_s` until `condition` is true of the mesh table."""
     await holds_within(lambda: is_news(known.table), wait_s, known.watch)

@@ -1,6 +1,6 @@
-"""All records of the mesh in memory, and which intention decides. No I/O.
+"""The in-memory table of mesh records, and intention matching. No I/O.
 
-Servers have one as a part of their store, other agents as a copy.
+On servers it is part of the store; on client agents it is a replica.
 
 Service names are case-insensitive, as in DNS and the catalog; records keep their original spelling.
 The API rejects a second spelling of the same names, but earlier releases stored both. If two such
@@ -29,21 +29,21 @@ from svcmesh.mesh.records import (
 from svcmesh.services.definitions.config_entries import ALL, ALLOW
 
 CHANGES_MAX: Final = 1000
-"""The latest that are remembered."""
+"""The number of recent revisions whose changed keys are retained."""
 
 _R = TypeVar("_R", Intention, ConfigEntry)
 
 
 class Decision(Struct, frozen=True):
-    """Whether a service may call another, and why."""
+    """Whether a service is allowed to connect to another, and by which intention."""
 
     is_allowed: bool
     intention: Intention | None
-    """None: there is none for the two, and the default counts."""
+    """None if no intention matches and the default policy applies."""
 
 
 class MeshTable:
-    """Records by tag and id, and intentions by the services they are about."""
+    """Mesh records by key, with intentions also indexed by destination and source."""
 
     def __init__(self, edition: Edition = (0, 0), records: Iterable[Record] = ()) -> None:
         self.edition = edition
@@ -53,7 +53,7 @@ class MeshTable:
         self._entries: dict[str, list[ConfigEntry]] = {}
         """By lowercase ID: every spelling, sorted by name."""
         self._changes: BoundedDict[Edition, list[Key]] = BoundedDict(CHANGES_MAX)
-        """By the edition that came of them; first, where we began."""
+        """The keys changed by each revision, starting with the initial revision."""
         self._changes[edition] = []
         for record in records:
             self._put(record)
@@ -62,25 +62,24 @@ class MeshTable:
 
     @property
     def index(self) -> int:
-        """Of the last change of anything here; 0: there was none."""
+        """The Raft index of the last change to any record; 0 if there was none."""
         return self.edition[0]
 
     @property
     def authority(self) -> CertificateAuthority | None:
-        """Who signs certificates; None: nobody has needed one yet."""
+        """The CA, or None if it has not been created yet."""
         found = self._records.get(AUTHORITY)
         return found if isinstance(found, CertificateAuthority) else None
 
     def every(self) -> list[Record]:
-        """All records."""
+        """Return all records."""
         return [*self._records.values()]
 
     def get(self, key: Key) -> Record | None:
-        """One record."""
         return self._records.get(key)
 
     def intention(self, id_: str) -> Intention | None:
-        """One by its id."""
+        """Return the intention with this case-insensitive ID, or None."""
         found = self._records.get(("intention", id_.lower()))
         return found if isinstance(found, Intention) else None
 
@@ -94,11 +93,11 @@ class MeshTable:
         return next(chain(exact, found), None)
 
     def intentions(self) -> list[Intention]:
-        """All of them, the one that decides first."""
+        """Return all intentions, highest precedence first."""
         return _ordered(found for sources in self._by_pair.values() for found in sources.values())
 
     def about(self, *, source: str = "", destination: str = "") -> list[Intention]:
-        """Those that may decide about calls of one service or to it, the one that does first."""
+        """Return the intentions matching `destination`, or else `source`, in precedence order."""
         if destination:
             both = (self._by_pair.get(name, {}) for name in {destination.lower(), ALL})
             return _ordered(found for sources in both for found in sources.values())
@@ -108,7 +107,7 @@ class MeshTable:
         )
 
     def decide(self, source: str, destination: str, *, default: bool) -> Decision:
-        """Whether one service may call another; `default` is what counts without an intention."""
+        """Decide whether `source` may connect to `destination`, by intention or `default`."""
         for target in (destination.lower(), ALL):
             sources = self._by_pair.get(target)
             found = sources and (sources.get(source.lower()) or sources.get(ALL))
@@ -126,12 +125,12 @@ class MeshTable:
         return sorted(found, key=lambda one: one.name != name)
 
     def entries(self, kind: str) -> list[ConfigEntry]:
-        """All settings of a kind, by name."""
+        """Return all configuration entries of one kind, sorted by name."""
         found = (one for one in self._records.values() if isinstance(one, ConfigEntry))
         return sorted((one for one in found if one.kind == kind), key=lambda one: one.name)
 
     def changed_since(self, edition: Edition) -> set[Key] | None:
-        """What may not be as it was then; None: nobody here remembers."""
+        """Return the keys changed since `edition`, or None if that revision is not retained."""
         if edition not in self._changes:
             return None
         later = takewhile(lambda made: made != edition, reversed(self._changes))
@@ -140,7 +139,7 @@ class MeshTable:
     # -- changing -------------------------------------------------------------------------------
 
     def change(self, edition: Edition, written: Iterable[Record], gone: Iterable[Key]) -> None:
-        """Take out and put in; `edition` is what came of it."""
+        """Delete the keys in `gone`, store `written`, and advance the table to `edition`."""
         changed = self._changes.setdefault(edition, [])
         for key in gone:
             self._drop(key)

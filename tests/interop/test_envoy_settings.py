@@ -112,7 +112,7 @@ def test_metrics_reach_every_sink_and_listener(agent: Svcmesh, tmp_path: Path) -
         assert 'envoy_server_uptime{team="shop"}' in get(PROMETHEUS, "/metrics")
         assert get(STATS, "/config_dump") == ""
         assert '"stats_flush_interval": "0.100s"' in get(ADMIN, "/config_dump")
-        assert "without effect" not in agent.output()
+        assert "ignored settings" not in agent.output()
 
 
 def test_traces_and_an_extra_listener_reach_an_extra_cluster(

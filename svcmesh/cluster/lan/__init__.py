@@ -1,1 +1,1 @@
-"""The LAN gossip pool as the agent uses it: who is in it, joining, keys, user events."""
+"""The agent's LAN gossip pool: membership, joining, encryption keys and user events."""

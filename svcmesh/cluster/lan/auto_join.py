@@ -1,4 +1,4 @@
-"""Finding whom to join where no address is given: by a program, or in Kubernetes."""
+"""Auto-join: discovers join addresses by running a program or querying Kubernetes."""
 
 import asyncio
 import logging
@@ -26,14 +26,14 @@ logger = logging.getLogger("agent.join")
 
 TIMEOUT_S: Final = 30.0
 SERVICE_ACCOUNT: Final = Path("/var/run/secrets/kubernetes.io/serviceaccount")
-"""Where Kubernetes puts a pod's token, and the authority of its API server."""
+"""Where Kubernetes mounts a pod's token and the API server's CA certificate."""
 PORT_ANNOTATION: Final = "consul.hashicorp.com/auto-join-port"
-"""Of a pod: the number or name of the port to join, as for Consul."""
+"""The pod annotation with the number or name of the port to join, as in Consul."""
 
 
 class _Listed(Struct):
     items: list[msgspec.Raw]
-    """Each is read by itself: one that is odd costs nobody the others."""
+    """Decoded one by one, so that a malformed pod does not hide the others."""
 
 
 class _Metadata(Struct):
@@ -68,7 +68,7 @@ class _Status(Struct):
 
 
 class _Pod(Struct):
-    """What Kubernetes says of a pod, as far as it matters here."""
+    """The fields of a Kubernetes pod that auto-join uses."""
 
     metadata: _Metadata
     spec: _Spec
@@ -76,12 +76,12 @@ class _Pod(Struct):
 
     @property
     def is_ready(self) -> bool:
-        """Whether it runs, and is ready if it can say so."""
+        """Whether the pod is running and its Ready condition, if it has one, is true."""
         states = {one.status for one in self.status.conditions or () if one.type == "Ready"}
         return self.status.phase == "Running" and states <= {"True"}
 
     def port(self, wanted: str, *, of_host: bool) -> int:
-        """The port that is given by its name or number; 0: there is none."""
+        """Resolve a port name or number. Return 0 if there is no such port."""
         for container in self.spec.containers or ():
             for one in container.ports or ():
                 if one.name == wanted:
@@ -91,10 +91,10 @@ class _Pod(Struct):
 
 
 async def find_addresses(places: Sequence[str]) -> list[str]:
-    """Replace what is no address among `places` by the addresses that it finds now.
+    """Expand the auto-join entries in `places` to addresses, keeping literal addresses.
 
     Raises:
-        JoinError: Nothing is found, and nothing else is given; the text says why.
+        JoinError: Discovery failed and no address remains.
     """
     found: list[str] = []
     problems = []
@@ -119,7 +119,7 @@ async def _run(command: Sequence[str]) -> list[str]:
         async with running(command, stdin=DEVNULL, stdout=PIPE, stderr=PIPE) as child:
             out, err = await asyncio.wait_for(child.communicate(), TIMEOUT_S)
     except TimeoutError:
-        raise JoinError(f"{command[0]}: no answer in {TIMEOUT_S:g}s") from None
+        raise JoinError(f"{command[0]}: timed out after {TIMEOUT_S:g}s") from None
     except OSError as error:
         raise JoinError(with_sandbox_hint(f"{command[0]}: {error.strerror}")) from error
     addresses = out.decode(errors="replace").split()
@@ -130,13 +130,13 @@ async def _run(command: Sequence[str]) -> list[str]:
 
 
 def _ask_kubernetes(pods: Pods) -> list[str]:
-    """Ask the API server for the pods; blocking."""
-    # Imported here: most agents are elsewhere.
+    """Return the addresses of matching pods from the Kubernetes API server. Blocks."""
+    # Imported lazily because most agents do not run in Kubernetes.
     from http.client import HTTPException, HTTPSConnection
 
     host, port = (os.environ.get(f"KUBERNETES_SERVICE_{name}") for name in ("HOST", "PORT"))
     if not host:
-        raise JoinError("provider=k8s: this agent runs in no pod of Kubernetes")
+        raise JoinError("provider=k8s: this agent is not running in a Kubernetes pod")
     selectors = {"labelSelector": pods.label_selector, "fieldSelector": pods.field_selector}
     query = urlencode({key: value for key, value in selectors.items() if value})
     path = f"/api/v1/namespaces/{quote(pods.namespace, safe='')}/pods?{query}"
@@ -151,21 +151,23 @@ def _ask_kubernetes(pods: Pods) -> list[str]:
         finally:
             connection.close()
         if answer.status != 200:
-            raise JoinError(f"provider=k8s: the API server says {answer.status} {answer.reason}")
+            raise JoinError(
+                f"provider=k8s: the API server returned {answer.status} {answer.reason}"
+            )
         items = msgspec.json.decode(body, type=_Listed).items
     except (AccessError, OSError, HTTPException, ValueError) as error:
         raise JoinError(f"provider=k8s: {error}") from error
     addresses, odd = _addresses(items, pods)
     if not addresses:
-        why = "; ".join(odd) or "no pod is running that is asked for"
+        why = "; ".join(odd) or "no running pod matches the selectors"
         raise JoinError(f"provider=k8s: {why}")
     if odd:
-        logger.warning("provider=k8s: pods are left out: %s", "; ".join(odd))
+        logger.warning("provider=k8s: skipped pods: %s", "; ".join(odd))
     return addresses
 
 
 def _addresses(items: Sequence[msgspec.Raw], pods: Pods) -> tuple[list[str], list[str]]:
-    """Where the pods are that run, and what is wrong with those that nobody can be sent to."""
+    """Return the addresses of ready pods, and an error message for each unusable pod."""
     found, odd = [], []
     for item in items:
         try:
@@ -182,5 +184,5 @@ def _addresses(items: Sequence[msgspec.Raw], pods: Pods) -> tuple[list[str], lis
         elif port := pod.port(wanted, of_host=pods.host_network):
             found.append(join_host_port(host, port))
         else:
-            odd.append(f"{pod.metadata.name}: {PORT_ANNOTATION}: it has no port {wanted!r}")
+            odd.append(f"{pod.metadata.name}: {PORT_ANNOTATION}: the pod has no port {wanted!r}")
     return found, odd

@@ -1,7 +1,7 @@
-"""Which group of servers is asked, where gossip knows more than one.
+"""Selects the Raft cluster to send requests to when gossip reports more than one.
 
-Two may be in one data center by mistake, for a while after a majority was lost, or when servers
-were founded anew. Whoever asks stays with one, and goes on with its successor.
+A datacenter can have two by mistake, temporarily after a loss of quorum, or after servers were
+bootstrapped again. An agent stays with one cluster, then moves to the cluster that replaces it.
 """
 
 from collections import defaultdict
@@ -11,27 +11,27 @@ from svcmesh.cluster.lan.tags import STATE_WITHOUT_GROUP, StoreTag
 
 
 class SelectedCluster:
-    """The choice of one agent for one data center. It lasts as long as the group is there."""
+    """One agent's choice of Raft cluster in one datacenter, kept while that cluster exists."""
 
     def __init__(self) -> None:
         self._group = ""
-        """Empty: none yet."""
+        """The selected cluster ID; empty until one is selected."""
         self._servers: frozenset[str] = frozenset()
-        """The node ids of its servers, as they were when it was last chosen."""
+        """The node IDs of the cluster's servers when it was last selected."""
 
     def choose(self, servers: Mapping[str, StoreTag], alive: Collection[str]) -> Collection[str]:
-        """Whom to ask, by node id.
+        """Return the node IDs of the servers to send requests to.
 
         Args:
-            servers: What every server agent says of itself.
-            alive: Those that may answer.
+            servers: Each server's store tag, by node ID.
+            alive: The node IDs of the live servers.
         """
         groups: defaultdict[str, set[str]] = defaultdict(set)
         for node_id in alive:
             groups[_group_of(servers[node_id])].add(node_id)
         joining = groups.pop("", set())
         if not groups:
-            # They take nobody's side yet.
+            # No live server belongs to a cluster yet.
             return joining if not self._group else ()
         wanted = self._next(servers, groups)
         if wanted is None:
@@ -43,16 +43,16 @@ class SelectedCluster:
     def _next(
         self, servers: Mapping[str, StoreTag], groups: Mapping[str, Collection[str]]
     ) -> str | None:
-        """The group to ask from now on; None: ours is silent, and another is no substitute."""
+        """Return the cluster ID to use, or None if the selected cluster is only down."""
         own = self._group
         successors = {
             name: ids for name, ids in groups.items() if any(own in servers[i].former for i in ids)
         }
         left = len(groups.get(own, ()))
-        # A server that went on alone beside most of its group, which lives, succeeds nobody.
+        # A recovered server does not replace its old cluster while more servers of that are alive.
         if own and any(len(ids) >= left for ids in successors.values()):
             return _largest(successors)
-        # Its servers have got a name, or were founded anew.
+        # The selected cluster's servers have received a cluster ID, or were bootstrapped again.
         renamed = {name: ids for name, ids in groups.items() if self._servers.intersection(ids)}
         if own == STATE_WITHOUT_GROUP and len(renamed) > 1:
             del renamed[own]
@@ -65,7 +65,7 @@ class SelectedCluster:
 
 
 def _group_of(tag: StoreTag) -> str:
-    # A release without the tag may have a store, and that has no name.
+    # A version without the tag may have a store, which has no cluster ID.
     return tag.group if tag.reads else STATE_WITHOUT_GROUP
 
 

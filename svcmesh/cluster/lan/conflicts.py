@@ -1,4 +1,4 @@
-"""Names that two members claim. Gossip repeats each claim as long as there are both."""
+"""Tracks node name conflicts. Gossip repeats a conflict for as long as both members exist."""
 
 from collections.abc import Callable, Sequence
 from typing import Final
@@ -11,12 +11,12 @@ from gossip.types import Address
 from svcmesh.lib.loop.bounded_dict import BoundedDict
 
 SILENT_S: Final = 120.0
-"""A claim that is not repeated for so long has ended."""
+"""A conflict that is not repeated for this long is considered resolved."""
 NAMES_MAX: Final = 64
 
 
 class NameClaim(Struct, frozen=True):
-    """Two agents with one name, and where they are."""
+    """The addresses of two agents that use the same node name."""
 
     name: str
     holder: Address
@@ -33,7 +33,7 @@ class NameClaims:
         self._claims: BoundedDict[str, NameClaim] = BoundedDict(NAMES_MAX)
 
     def note(self, conflict: NameConflict, *, now: float, now_utc: float) -> None:
-        """Take in a conflict, or that there still is one."""
+        """Record a new name conflict, or refresh a known one."""
         name, other = conflict.name, conflict.claimant
         claimant = Address.from_packed(other.addr, other.port)
         old = self._claims.get(name)
@@ -45,9 +45,9 @@ class NameClaims:
     def current(
         self, *, now: float, place_of: Callable[[str], Address | None]
     ) -> Sequence[NameClaim]:
-        """The conflicts that go on, as far as is known; `place_of` says where a member is.
+        """Return the unresolved name conflicts. `place_of` returns a member's current address.
 
-        Who has moved was a claimant until the others had noticed.
+        A member that changed its address looks like a conflict until the pool notices the change.
         """
         return [
             one

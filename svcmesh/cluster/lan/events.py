@@ -1,7 +1,7 @@
-"""User events as Consul sends them, and the last of those that were for this node.
+"""Sends user events in Consul's format, and buffers the latest events for this node.
 
-They travel as Serf user events named `consul:event:NAME`, so that agents of both kinds in one pool
-understand each other. The filters are evaluated by the receiver.
+They are Serf user events named `consul:event:NAME`, so Consul and svcmesh agents in one pool can
+exchange them. The receiver evaluates the filters.
 """
 
 import logging
@@ -30,13 +30,13 @@ _TEXT_FIELDS: Final = (b"ID", b"n", b"nf", b"sf", b"tf")
 
 
 class UserEventError(SvcmeshError):
-    """An event is refused; nothing was sent. The text is Consul's."""
+    """A user event was rejected and not sent. The message matches Consul's."""
 
     http_status = 500
 
 
 class UserEvent(Struct, frozen=True):
-    """One event. The filters are regular expressions in Go's syntax; an empty one lets all in."""
+    """A user event. Filters are Go regular expressions; an empty filter matches everything."""
 
     id: str
     name: str
@@ -55,9 +55,9 @@ class UserEvent(Struct, frozen=True):
 
 
 class UserEvents:
-    """Sends events, and has the last `KEPT_EVENTS` for this node, in order of arrival.
+    """Sends user events and buffers the last `KEPT_EVENTS` for this node, in arrival order.
 
-    Invariant: every kept event passed its filters when it came, and has a valid id.
+    Invariant: every buffered event passed its filters on arrival and has a valid ID.
     """
 
     def __init__(
@@ -67,17 +67,17 @@ class UserEvents:
         services: Callable[[], Iterable[ServiceRecord]],
         send: Callable[[str, bytes], int],
     ) -> None:
-        """`send` sends a Serf user event, and gives its Lamport time."""
+        """`send` broadcasts a Serf user event and returns its Lamport time."""
         self._node, self._services, self._send = node, services, send
         self._kept: deque[UserEvent] = deque(maxlen=KEPT_EVENTS)
         self._watches: dict[Callable[[], None], None] = {}
 
     def recent(self, name: str = "") -> list[UserEvent]:
-        """Events of one name, or all of them, the latest last."""
+        """Return the buffered events, oldest first, filtered by `name` unless it is empty."""
         return [event for event in self._kept if not name or event.name == name]
 
     def watch(self, on_event: Callable[[], None]) -> Callable[[], None]:
-        """Call `on_event` at every event; what is returned ends that."""
+        """Call `on_event` for each new event. Return a function that unsubscribes."""
         self._watches[on_event] = None
         return lambda: self._watches.pop(on_event, None)
 
@@ -90,10 +90,10 @@ class UserEvents:
         service_filter: str = "",
         tag_filter: str = "",
     ) -> UserEvent:
-        """Send an event to every node, ours included.
+        """Broadcast a user event to every node, including this one.
 
         Raises:
-            UserEventError: A filter is wrong, the event is too large, or we are leaving.
+            UserEventError: A filter is invalid, the event is too large, or the agent is leaving.
         """
         event = UserEvent(str(uuid4()), name, payload, node_filter, service_filter, tag_filter)
         check_user_event(event)
@@ -106,14 +106,14 @@ class UserEvents:
         return replace(event, ltime=ltime)
 
     def receive(self, received: UserEventReceived) -> None:
-        """Take a Serf user event, if it is one of Consul's and for this node."""
+        """Buffer a Serf user event if it is a Consul event whose filters match this node."""
         if not received.name.startswith(PREFIX):
             return
         try:
             event = decode_user_event_untrusted(received.payload, ltime=received.ltime)
             is_for_us = self._is_for_us(event)
         except DecodeError as error:
-            logger.warning("a user event is not readable: %s", ascii(str(error)))
+            logger.warning("cannot decode a user event: %s", ascii(str(error)))
             return
         if is_for_us:
             logger.debug("new event: %s (%s)", ascii(event.name), event.id)
@@ -136,10 +136,10 @@ class UserEvents:
 
 
 def check_user_event(event: UserEvent) -> None:
-    """Check an event that is about to be sent.
+    """Validate a user event before it is sent.
 
     Raises:
-        UserEventError: It has no name, or a filter is wrong.
+        UserEventError: The name is missing or a filter is invalid.
     """
     if not event.name:
         raise UserEventError("Event name missing")
@@ -158,7 +158,7 @@ def check_user_event(event: UserEvent) -> None:
 
 
 def encode_user_event(event: UserEvent) -> bytes:
-    """The payload of the Serf user event that carries `event`."""
+    """Encode `event` as the payload of a Serf user event."""
     fields: dict[str, object] = {"ID": event.id, "n": event.name}
     optional = (
         ("nf", event.node_filter),
@@ -174,10 +174,10 @@ def encode_user_event(event: UserEvent) -> bytes:
 
 
 def decode_user_event_untrusted(payload: bytes, *, ltime: int) -> UserEvent:
-    """Read the payload of a Serf user event.
+    """Decode the payload of a Serf user event.
 
     Raises:
-        DecodeError: It is no event of this version.
+        DecodeError: The payload is malformed or has an unsupported version.
     """
     try:
         # Raw: payloads may come as text, names as bytes, depending on the sender's codec.
@@ -198,7 +198,7 @@ def decode_user_event_untrusted(payload: bytes, *, ltime: int) -> UserEvent:
     try:
         event_id = str(UUID(event_id))
     except ValueError as error:
-        raise DecodeError("user-event-malformed", "the id is no UUID") from error
+        raise DecodeError("user-event-malformed", "the ID is not a UUID") from error
     return UserEvent(event_id, name, body, node_filter, service_filter, tag_filter, version, ltime)
 
 

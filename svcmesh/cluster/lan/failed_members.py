@@ -1,7 +1,7 @@
-"""Members that had failed when an agent ended, and why: its next run goes on from there.
+"""Persists failed members and their suspicion history across agent restarts.
 
-Otherwise it would take all for well, and after a restart of every agent nobody would miss them.
-Whoever has left or come back meanwhile is known to the others, who tell when we join.
+Otherwise, after all agents restart, none would report the failed members. If a member left or
+recovered in the meantime, this agent learns of it when it rejoins.
 """
 
 from typing import Final
@@ -17,23 +17,23 @@ from gossip.types import MemberName
 FAILED_MAX: Final = 1000
 ACCUSED_MAX: Final = 100
 STEPS_MAX: Final = 10
-"""So many failed members are kept, members that were doubted last, and steps of each."""
+"""Limits on persisted failed members, recently suspected members, and state changes for each."""
 
 
 class FailedMembersSnapshot(Struct, frozen=True):
-    """Times are the wall clock's."""
+    """Failed members and suspicion history, with wall-clock timestamps."""
 
     failed: list[tuple[Member, float]] = []
-    """The longest gone first."""
+    """Oldest failure first."""
     accusations: dict[MemberName, list[tuple[float, StateChange]]] = {}
-    """Who was doubted by whom and why; the member that was accused last at the end."""
+    """Each member's state changes, with the most recently suspected member last."""
 
 
 _read: Final = msgspec.json.Decoder(FailedMembersSnapshot).decode
 
 
 def fallen_in(gossip: Gossip) -> FailedMembersSnapshot:
-    """Those that this run knows of."""
+    """Return the failed members and suspicion history that `gossip` currently has."""
     names = reversed(gossip.accused(ACCUSED_MAX))
     return FailedMembersSnapshot(
         gossip.failed()[-FAILED_MAX:],
@@ -42,14 +42,14 @@ def fallen_in(gossip: Gossip) -> FailedMembersSnapshot:
 
 
 def recall(gossip: Gossip, fallen: FailedMembersSnapshot) -> None:
-    """Have a run that has not joined yet know them."""
+    """Load a snapshot of failed members into `gossip`. Call this before joining."""
     gossip.recall_failed(fallen.failed)
     for name, steps in fallen.accusations.items():
         gossip.recall(name, steps)
 
 
 def pack_fallen(fallen: FailedMembersSnapshot) -> bytes:
-    """As a file, without those whose names are no text."""
+    """Encode the snapshot as JSON, omitting entries that are not valid UTF-8."""
     accused = fallen.accusations.items()
     return msgspec.json.encode(
         FailedMembersSnapshot(
@@ -60,11 +60,7 @@ def pack_fallen(fallen: FailedMembersSnapshot) -> bytes:
 
 
 def unpack_fallen(raw: bytes) -> FailedMembersSnapshot:
-    """Read `pack_fallen`.
-
-    Raises:
-        ValueError: It is something else.
-    """
+    """Decode a JSON snapshot of failed members. Raise ValueError if it is malformed."""
     return _read(raw)
 
 

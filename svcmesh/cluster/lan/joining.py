@@ -1,7 +1,7 @@
-"""Joining a gossip pool: once, or in the background until somebody answers.
+"""Joins a gossip pool, either once or with retries in the background.
 
-Who was to be joined counts again whenever somebody is missing that gossip cannot find: all servers
-may have been replaced by others, at addresses that nobody here has known.
+The configured addresses are tried again whenever required members go missing, because all servers
+may have been replaced by new ones at addresses that gossip does not know.
 """
 
 import asyncio
@@ -23,23 +23,23 @@ logger = logging.getLogger("agent.join")
 
 CLUSTER: Final = "the cluster"
 LOOK_S: Final = 5.0
-"""Between two looks whether somebody is missing."""
+"""The interval between checks for missing members."""
 SHARED_BY: Final = 16
-"""So many members try as often as one alone does; more of them together, too."""
+"""In larger pools, members slow their retries so that the total rate is that of this many."""
 
 Join = Callable[[Sequence[str]], Awaitable[object]]
-"""Joins by any of these addresses, or raises `JoinError`."""
+"""Joins through any of the given addresses, or raises `JoinError`."""
 
 
 class JoinFailure(Struct, frozen=True):
-    """Why those whom the configuration names are not joined."""
+    """Why joining the configured addresses fails, and since when."""
 
     why: str
     since_utc: float
 
 
 class Joiner:
-    """Joins one pool, once it is started."""
+    """Joins a started gossip pool, and rejoins it when required members go missing."""
 
     def __init__(
         self,
@@ -50,13 +50,13 @@ class Joiner:
         who_is_missing: Callable[[], str] = str,
         is_complete: Callable[[], bool] = lambda: True,
     ) -> None:
-        """Prepare.
+        """Create the joiner without contacting any member.
 
         Args:
-            pool: To join others with.
-            replays: Joining by ourselves, we want the events that were missed meanwhile.
-            what: The pool, for the log.
-            who_is_missing: Says who has to be looked for again; empty: nobody.
+            pool: The gossip pool to join through.
+            replays: Whether automatic joins replay the user events that this agent missed.
+            what: The pool's name in log messages.
+            who_is_missing: Describes the missing members; returns "" if there are none.
             is_complete: Whether the pool has all the members that it needs. Until it does, a join
                 in which some configured addresses did not respond is repeated.
         """
@@ -67,11 +67,11 @@ class Joiner:
         """Whether a configured address did not respond in the last attempt."""
         self._tasks = BackgroundTasks()
         self.has_answer = False
-        """Whether somebody has let us join, now or earlier."""
+        """Whether any join has succeeded."""
         self.failure: JoinFailure | None = None
-        """Of joining in the background, as long as it fails."""
+        """The current failure of the background join, or None."""
         self.on_only_ourselves: Callable[[], object] = lambda: None
-        """Called when all addresses that were to be joined are our own."""
+        """Called when all configured join addresses belong to this agent."""
         self._reaches_itself = False
         self._retrying: asyncio.Task[None] | None = None
 
@@ -82,16 +82,16 @@ class Joiner:
     async def join(
         self, addresses: Sequence[str], *, is_start: bool = False, seeks_others: bool = False
     ) -> int:
-        """Join by any of these addresses; the number of members reached.
+        """Join the pool through `addresses` and return the number of members contacted.
 
         Args:
-            addresses: All are tried. Ours may be among them.
-            is_start: This belongs to starting, and nobody has asked for it since. Only then may
-                programs and clouds stand for addresses: who reaches the API must not name programs.
-            seeks_others: While others are silent, it is not enough to have reached ourselves.
+            addresses: All are tried. They may include this agent's own address.
+            is_start: True for joins from the configuration. Only these expand auto-join entries,
+                because an API client must not be able to run programs.
+            seeks_others: Fail if only this agent responded and other addresses did not.
 
         Raises:
-            JoinError: None was reached.
+            JoinError: No member was reached.
         """
         if is_start:
             addresses = await find_addresses(addresses)
@@ -119,10 +119,10 @@ class Joiner:
         attempts_max: int,
         on_exhausted: Callable[[], None],
     ) -> None:
-        """Join by these addresses in the background, in place of what was tried so far.
+        """Retry joining `addresses` in the background, replacing any earlier retry loop.
 
-        `on_exhausted` is called when nobody has answered in `attempts_max` attempts. Later, when
-        somebody is missing again, there is no such end.
+        `on_exhausted` is called if no member responds in `attempts_max` attempts. Later rejoins,
+        after members go missing, have no attempt limit.
         """
         if self._retrying is not None:
             self._retrying.cancel()
@@ -145,11 +145,11 @@ class Joiner:
             interval_s=interval_s,
             attempts_max=attempts_max,
         )
-        # The first of a cluster may be joined by the others yet.
+        # The first agent of a cluster keeps running, because others may still join it.
         if not has_joined and not self._reaches_itself:
             on_exhausted()
             return
-        # Whom it sees now may be missing later.
+        # Record the members present now, to detect later that they are missing.
         self._who_is_missing()
         clock = asyncio.get_running_loop().time
         tried_at = clock()
@@ -174,7 +174,7 @@ class Joiner:
             self.failure = None
 
     async def _join_again(self, addresses: Sequence[str], interval_s: float) -> None:
-        """Join until nobody is missing. Of many members that miss the same, a few try at a time."""
+        """Rejoin until no required member is missing. Large pools stagger their attempts."""
         pauses_s = first_pauses_s(interval_s)
         said = ""
         while True:
@@ -189,7 +189,7 @@ class Joiner:
             except JoinError as error:
                 if str(error) != said:
                     said = str(error)
-                    logger.warning("joining %s failed, and is tried on: %s", self.what, said)
+                    logger.warning("joining %s failed, retrying: %s", self.what, said)
             await asyncio.sleep(pauses_s.pop(0) if len(pauses_s) > 1 else interval_s)
 
     async def _join_as_configured(self, addresses: Sequence[str]) -> None:
@@ -210,9 +210,9 @@ async def retry_join(
     interval_s: float,
     attempts_max: int,
 ) -> bool:
-    """Try until somebody answers; False when nobody has in `attempts_max` attempts, 0: for ever.
+    """Retry `join`. Return False if it fails `attempts_max` times (0 means unlimited).
 
-    Within the first interval it is tried more often (`first_pauses_s`); that does not count.
+    The extra attempts during the first interval (`first_pauses_s`) do not count toward the limit.
     """
     attempt, pauses_s = 1, first_pauses_s(interval_s)
     while True:
@@ -224,7 +224,7 @@ async def retry_join(
         if not pauses_s:
             attempt, pauses_s = attempt + 1, [interval_s]
         if attempts_max and attempt >= attempts_max:
-            logger.error("joining %s failed for the last time: %s", what, why)
+            logger.error("joining %s failed, giving up: %s", what, why)
             return False
         pause_s = pauses_s.pop(0)
         logger.warning("joining %s failed, next attempt in %gs: %s", what, pause_s, why)
@@ -232,10 +232,10 @@ async def retry_join(
 
 
 def first_pauses_s(interval_s: float) -> list[float]:
-    """How the first interval is divided: 1, 2, 4 s and so on, then what is left of it.
+    """Split the first retry interval into delays of 1, 2, 4, ... seconds and the remainder.
 
-    Differs from Consul, which waits for all of it: agents that are started together find nobody
-    with their first attempt, and somebody a second later.
+    Differs from Consul, which waits the full interval. Agents that start together often fail their
+    first attempt and succeed a second later.
     """
     pauses_s: list[float] = []
     left_s, pause_s = interval_s, 1.0

@@ -16,7 +16,7 @@ logger = logging.getLogger("agent")
 
 
 class PoolKeyring:
-    """The keys of one pool, as `keys` has them in memory; None: it has none, and plain text."""
+    """A gossip pool's encryption keys. `keys` is None if the pool uses plaintext."""
 
     def __init__(
         self,
@@ -28,13 +28,13 @@ class PoolKeyring:
         default: Keyring | None = None,
         is_kept: bool = True,
     ) -> None:
-        """Load the keys. Where none are kept, the one that is `configured` starts the keyring.
+        """Load the keyring file, or initialize it from `configured` or else from `default`.
 
-        Without that, the keys of `default` do. Once there are others, the log says that the
-        `setting` has no effect. Unless they are kept, all that is in memory only.
+        If the file exists and lacks `configured`, a warning says that `setting` is ignored. If
+        `is_kept` is False, the keys are held in memory only.
 
         Raises:
-            StorageError: The data directory refuses.
+            StorageError: The data directory cannot be read or written.
         """
         self._committer, self._pool, self._is_kept = committer, pool, is_kept
         data_dir = committer.data_dir
@@ -46,19 +46,16 @@ class PoolKeyring:
             data_dir.commit(_plan(pool, keys) if keys and is_kept else {})
         elif configured is not None and configured not in keys:
             logger.warning(
-                "%s: ignored, as the keys in data_dir/%s count, and it is none of them. After a "
-                "change of keys set it to the new one; if it is right, delete the file and restart",
+                "%s: ignored because the keyring in data_dir/%s takes precedence and lacks this "
+                "key. After a key rotation, set it to the new key; if the setting is correct, "
+                "delete the file and restart",
                 setting,
                 pool.keyring,
             )
         self.keys = Keyring(keys) if keys else None
 
     async def save(self, keys: Sequence[bytes]) -> None:
-        """Make changed `keys` durable, the primary one first.
-
-        Raises:
-            OSError: The disk refuses.
-        """
+        """Persist `keys`, primary key first. Raise OSError if the write fails."""
         if not self._is_kept:
             return
         try:

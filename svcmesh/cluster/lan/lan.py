@@ -1,4 +1,4 @@
-"""This agent's member of its data center's gossip pool: settings, tags, and what its events do."""
+"""This agent's membership in the LAN gossip pool: settings, tags and event handling."""
 
 import asyncio
 import logging
@@ -58,24 +58,25 @@ logger = logging.getLogger("agent.serf")
 WILDCARDS: Final = ("0.0.0.0", "::")  # noqa: S104 -- compared with, not bound
 
 DEAD_NODE_RECLAIM_S: Final = 5.0
-"""After this long a failed member's name may return from another address, as that of a container
-that was killed and made anew. Consul's 30 s are an outage for what runs there."""
+"""After this long, a failed member's name can be reused from another address, for example by a
+recreated container. Consul's 30 s would be an outage for that container's services.
+"""
 
 
 class LanPool:
-    """Our member of the data center's pool, from `start` to `close`."""
+    """This agent's membership in its datacenter's LAN gossip pool."""
 
     def __init__(
         self, config: AgentConfig, disk: GroupCommitter, node_id: str, state: PoolState
     ) -> None:
-        """Load the pool's keys; `state` is what earlier runs knew of it.
+        """Load the pool's keyring. `state` is the pool state persisted by earlier runs.
 
         Raises:
-            StorageError: The data directory refuses.
+            StorageError: The data directory cannot be read or written.
         """
         self._config, self.node_id = config, node_id
         self.knew_others = bool(state.known_peers)
-        """Whether there are members of the last run to be looked for."""
+        """Whether the previous run left peers to reconnect to."""
         self.pool = GossipPool(
             state,
             PoolKeyring(
@@ -105,17 +106,18 @@ class LanPool:
         self._on_change: list[Callable[[], None]] = [state.note_change]
         self._is_guest = config.consul.is_guest
         self.servers: tuple[Member, ...] = ()
-        """The members whose tags say so, Consul's included, as gossip last told of them: not of who
-        is about to leave, or stays after all. Another tuple whenever one of them has changed.
+        """The server members, including Consul's, as of the latest member event. Starting or
+        canceling a leave is not reflected. The tuple is replaced whenever a server changes.
 
-        The only place that finds them: they are asked for all the time, and a pool has thousands of
-        members."""
+        Cached here because servers are looked up constantly and a pool can have thousands of
+        members.
+        """
         self._changed: dict[MemberName, None] = {}
-        """Members that came, went or changed since `moves` was last asked."""
+        """Members that joined, left or changed since the last call to `moves`."""
         self._moves_seen = 0
 
     async def start(self, members: Catalog, events: UserEvents) -> None:
-        """Become a member, of a pool of one as yet, and tell of the others and of user events.
+        """Start gossip without joining, and deliver its events to `members` and `events`.
 
         Raises:
             GossipError, OSError: The address cannot be bound.
@@ -144,7 +146,7 @@ class LanPool:
         self._recall_failed(members)
 
     def _recall_failed(self, members: Catalog) -> None:
-        """Tell of members that failed while an earlier run was there: they have not come back."""
+        """Mark the members that had failed before this agent restarted as failed in the catalog."""
         for member, _ in self.pool.gossip.failed():
             self._note_server(member)
             node_id = member.tags.get("id")
@@ -155,7 +157,7 @@ class LanPool:
             on_change()
 
     async def close(self) -> None:
-        """End without leaving: to the others we have failed."""
+        """Stop gossip without leaving, so other members will see this agent as failed."""
         await self.joiner.close()
         await self.pool.close()
 
@@ -164,7 +166,7 @@ class LanPool:
         self._on_change.append(on_change)
 
     def listen_for_twins(self, on_twin: Callable[[tuple[str, int]], None]) -> None:
-        """Call `on_twin` with where a server takes calls that has our node id."""
+        """Call `on_twin` with the RPC address of any server that has this agent's node ID."""
         self._on_twin.append(on_twin)
 
     def _meet_twin(self, host: str, tags: Mapping[str, str]) -> None:
@@ -173,12 +175,12 @@ class LanPool:
                 on_twin((host, server_port(tags)))
 
     def members(self) -> Sequence[Member]:
-        """The member table, ourselves included."""
+        """Return all members of the pool, including this agent."""
         return self.pool.members()
 
     @property
     def consul_servers(self) -> dict[str, Member]:
-        """Those that are real Consul's, by name; who has failed may come back."""
+        """The Consul servers that have not left, by name. Failed servers are included."""
         return {
             member.name: member
             for member in self.servers
@@ -186,7 +188,7 @@ class LanPool:
         }
 
     def name_claims(self) -> Sequence[NameClaim]:
-        """Names that two agents use."""
+        """Return the current node name conflicts."""
         now = asyncio.get_running_loop().time()
         return self._claims.current(now=now, place_of=self._place_of)
 
@@ -195,15 +197,15 @@ class LanPool:
         return None if member is None else member.address
 
     def namesake(self, node_id: str) -> str:
-        """Where another agent is that has our name, or else its node id."""
+        """Return the address of another agent with this node's name, or `node_id` if unknown."""
         own_name = self._config.node_name
         found = (one for one in self.name_claims() if one.name == own_name)
         return next((str(one.claimant) for one in found), node_id)
 
     def moves(self) -> Iterator[tuple[str, Coordinate | None]]:
-        """Who may have moved since this was last asked, and where they are; None: nobody knows.
+        """Yield the name and coordinate of each member that may have moved since the last call.
 
-        Nobody moves if we do not say where we are either.
+        The coordinate is None if it is unknown. Yields nothing if coordinates are disabled.
         """
         changed, self._changed = self._changed, {}
         if self._config.disable_coordinates:
@@ -216,15 +218,15 @@ class LanPool:
             yield name, gossip.cached_coordinate(name) if is_here else None
 
     def be_guest(self, *, is_guest: bool) -> None:
-        """Say that we live in Consul's pool, or no longer do: so servers of both tell each other.
+        """Update this agent's gossip tags when it enters or leaves coexistence mode.
 
-        A server of ours that is no guest would be made a voter by Consul's.
+        Without the coexistence tags, Consul servers would add a svcmesh server as a Raft voter.
         """
         if is_guest is self._is_guest:
             return
         self._is_guest = is_guest
         before = _tags(self._config, self.node_id, is_guest=not is_guest)
-        # The others were set while we ran.
+        # Preserve the tags that were set at runtime.
         kept = {
             name: value
             for name, value in self.pool.gossip.local.tags.items()
@@ -233,21 +235,21 @@ class LanPool:
         self.pool.set_tags(_tags(self._config, self.node_id, is_guest=is_guest) | kept)
 
     def tell_enforced(self, config: AgentConfig) -> None:
-        """Tell the others whether access control refuses anybody here from now on."""
+        """Advertise in a gossip tag whether this agent enforces ACLs."""
         if config.acl.enabled:
             self.pool.set_tag(ENFORCED_TAG, str(int(config.acl.enforce)))
 
     def send_user_event(self, name: str, payload: bytes) -> int:
-        """Send a user event to every member; its Lamport time.
+        """Broadcast a user event and return its Lamport time.
 
         Raises:
-            TooLargeError: It exceeds what gossip carries.
+            TooLargeError: The event exceeds the gossip size limit.
         """
         return self.pool.gossip.user_event(name, payload)
 
     def _on_event(self, members: Catalog, events: UserEvents, event: Event) -> None:
         if isinstance(event, UserPayloadReceived):
-            # First, as nearly all events are such.
+            # Checked first because nearly all events are of this type.
             members.receive(event.payload, event.source)
             return
         now = asyncio.get_running_loop().time()
@@ -293,13 +295,13 @@ class LanPool:
             return
         self.servers = tuple(by_name.values())
         if self.pool.is_started:
-            # While there are servers of Consul's, we are as patient as its agents: they forgive a
-            # restart of some seconds, and know no tag that asks them to wait.
+            # While Consul servers are present, do not treat a refused connection as a failure.
+            # Consul agents tolerate a restart of a few seconds, and have no tag to announce one.
             self.pool.gossip.heed_refusals(is_heeded=not self.consul_servers)
 
 
 def gossip_config(config: AgentConfig) -> GossipConfig:
-    """The gossip library's settings in the LAN pool."""
+    """Build the gossip library's configuration for the LAN pool."""
     return GossipConfig(
         pool=PoolConfig(
             verify_incoming=config.encrypt_verify_incoming,
@@ -311,14 +313,14 @@ def gossip_config(config: AgentConfig) -> GossipConfig:
             coordinates=not config.disable_coordinates,
             # As in Consul: the name's first holder keeps it, and the catalog shows no other.
             resolve_name_conflicts=False,
-            # What Consul's agents speak.
+            # The version that Consul agents use.
             delegate_version=4,
         ),
     )
 
 
 def _tags(config: AgentConfig, node_id: str, *, is_guest: bool) -> dict[str, str]:
-    # Our servers look for us in the WAN pool where we are in the LAN, unless told otherwise.
+    # Other servers assume that the WAN address equals the LAN address unless a tag overrides it.
     is_elsewhere = config.serf_wan_addr not in (config.bind_addr, *WILDCARDS)
     return local_tags(
         version=__version__,

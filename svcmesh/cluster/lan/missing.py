@@ -1,4 +1,4 @@
-"""Whether a pool lacks those without whom it is of little use."""
+"""Detects when a gossip pool has lost required members, such as all its servers."""
 
 from collections.abc import Callable, Iterable
 from typing import Final
@@ -9,7 +9,7 @@ _PRESENT: Final = (MemberStatus.ALIVE, MemberStatus.LEAVING)
 
 
 class MissingMembers:
-    """Remembers from look to look whom there has been."""
+    """Remembers which kinds of member have been seen, and reports those that disappear."""
 
     def __init__(
         self,
@@ -35,7 +35,7 @@ class MissingMembers:
         return {self._kind(member) for member in self._needed() if member.status in _PRESENT}
 
     def look(self) -> str:
-        """Who is gone, in words; empty: nobody, or there never was one."""
+        """Describe the previously seen members that are missing, or return "" if none are."""
         has_others, present = self._count() > 1, self.present_kinds()
         self._had_others |= has_others
         self._kinds_seen |= present

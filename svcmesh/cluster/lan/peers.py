@@ -1,4 +1,4 @@
-"""What is kept of a gossip pool from run to run: whom we knew in it, and what its clocks said."""
+"""Gossip pool state that persists across restarts: known peers and Lamport clocks."""
 
 import json
 from collections.abc import Callable
@@ -41,7 +41,7 @@ WAN_FILES: Final = PoolFiles(
 
 
 class PoolState:
-    """What earlier runs knew of one gossip pool, and what this one keeps of it."""
+    """Loads a gossip pool's persisted state and produces the files that update it."""
 
     def __init__(
         self,
@@ -52,42 +52,45 @@ class PoolState:
         rejoin_after_leave: bool,
         note_change: Callable[[], None],
     ) -> None:
-        """Load; `note_change` is to be called when members have changed."""
+        """Load the state from `data_dir`. The pool calls `note_change` when members change."""
         self._files, self.note_change = files, note_change
         self.incarnation = incarnation
-        """The first to use."""
+        """The incarnation number to start with."""
         self._gossip: Gossip | None = None
         self._peers, left_before = data_dir.load(files.peers, unpack_peers) or ([], False)
         self.clocks = data_dir.load(files.clocks, unpack_clocks)
         """The latest Lamport times that were seen; None when there was no earlier run."""
         stays = not left_before or rejoin_after_leave
         self.known_peers = list(self._peers) if stays else []
-        """Members of the last run that had not left, to be looked for."""
+        """Peers from the previous run to reconnect to."""
         self.replays = self.clocks is not None and stays
-        """Whether events that were missed while we were down are wanted."""
+        """Whether to replay the events that this agent missed while it was down."""
         self._peers_plan: Plan = {}
         self._fallen = data_dir.load(files.fallen, unpack_fallen) or FailedMembersSnapshot()
         self._fallen_revision: object = None
         self._fallen_plan: Plan = {}
 
     def follow(self, gossip: Gossip) -> None:
-        """Keep from now on what our member of the pool knows."""
+        """Restore failed members into `gossip`, and persist its state from now on."""
         self._gossip = gossip
         recall(gossip, self._fallen)
 
     def note_leave(self) -> None:
-        """Our member has left the pool: the next one of this run begins with what it knew."""
+        """Record that this agent left the pool, keeping peers and clocks for a later rejoin."""
         assert self._gossip is not None
         gossip, self._gossip = self._gossip, None
         self.known_peers, self.clocks = gossip.peers(), gossip.clocks
         self.incarnation = Incarnation(gossip.incarnation + 1)
 
     def counted(self) -> tuple[LamportTimes, Incarnation] | None:
-        """What moves on without `note_change`; None while we are not in the pool."""
+        """Return the Lamport clocks and incarnation, or None if this agent is not in the pool.
+
+        These values advance without a call to `note_change`.
+        """
         return None if self._gossip is None else (self._gossip.clocks, self._gossip.incarnation)
 
     def plan(self, *, has_left: bool) -> Plan:
-        """What is to be on disk now."""
+        """Return the current contents of the pool's state files, by path."""
         if self._gossip is None:
             return {}
         gossip = self._gossip
@@ -104,7 +107,7 @@ class PoolState:
 
 
 def pack_peers(peers: list[Peer], *, has_left: bool) -> bytes:
-    """The members to look for, and whether we have left the pool."""
+    """Encode the peers to reconnect to, and whether this agent has left the pool, as JSON."""
     found = [
         {"name": peer.name, "host": peer.address.host, "port": peer.address.port} for peer in peers
     ]
@@ -112,11 +115,7 @@ def pack_peers(peers: list[Peer], *, has_left: bool) -> bytes:
 
 
 def unpack_peers(raw: bytes) -> tuple[list[Peer], bool]:
-    """Read `pack_peers`.
-
-    Raises:
-        ValueError: It is something else.
-    """
+    """Decode the output of `pack_peers`. Raise ValueError if it is malformed."""
     content = json.loads(raw)
     if not isinstance(content, dict) or not isinstance(content.get("peers"), list):
         raise ValueError("expected an object with a list of peers")
@@ -124,16 +123,12 @@ def unpack_peers(raw: bytes) -> tuple[list[Peer], bool]:
 
 
 def pack_clocks(times: LamportTimes) -> bytes:
-    """The latest Lamport times seen."""
+    """Encode the member, event and query Lamport clocks as JSON."""
     return json.dumps(dict(zip(_CLOCKS, times, strict=True))).encode()
 
 
 def unpack_clocks(raw: bytes) -> LamportTimes:
-    """Read `pack_clocks`.
-
-    Raises:
-        ValueError: It is something else.
-    """
+    """Decode the output of `pack_clocks`. Raise ValueError if it is malformed."""
     content = json.loads(raw)
     if not isinstance(content, dict):
         raise ValueError("expected an object")

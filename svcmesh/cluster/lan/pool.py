@@ -1,4 +1,4 @@
-"""Our member of a gossip pool: what LAN and WAN have in common."""
+"""Gossip pool membership code shared by the LAN and WAN pools."""
 
 import asyncio
 from collections.abc import Callable, Mapping, Sequence
@@ -17,18 +17,19 @@ from svcmesh.cluster.lan.peers import PoolState
 from svcmesh.errors import UnknownMemberError
 
 AWAY_S: Final = 10
-"""Two to three seconds are usual, ten with thousands of own services on a busy host. Whoever waits
-longer is sent to services that may have ended with their host."""
+"""The grace period for an agent restart, which usually takes 2 to 3 s, or 10 s with thousands of
+local services on a busy host. A longer one routes traffic to services whose host may be down.
+"""
 AWAY_ALONE_S: Final = AWAY_S_MAX
-"""The same where it is known that the host goes on: then only its agent is away."""
+"""The grace period when only the agent restarts and its host is known to stay up."""
 TOLD_S: Final = 0.5
-"""Until enough members know that we end; they tell the others."""
+"""The time for a restart announcement to reach enough members, which gossip it to the rest."""
 
 
 class GossipPool:
-    """Our member of one pool, from `start` to `close`.
+    """This agent's membership in one gossip pool.
 
-    Until `start` there are no members, and what is sent is lost.
+    Before `start`, there are no members and sent messages are dropped.
     """
 
     def __init__(self, state: PoolState, keyring: PoolKeyring) -> None:
@@ -46,7 +47,7 @@ class GossipPool:
         admit: Callable[[Sequence[Member]], str | None],
         on_event: Callable[[Event], None],
     ) -> None:
-        """Become a member, of a pool of one as yet; see `Gossip.create`.
+        """Start gossip without joining any member; see `Gossip.create`.
 
         Raises:
             GossipError, OSError: The address cannot be bound.
@@ -70,84 +71,83 @@ class GossipPool:
         state.follow(self._gossip)
 
     async def leave(self) -> None:
-        """Be no member any more, and tell the others; `start` makes another one."""
+        """Leave the pool gracefully and stop gossip. `start` can be called again afterward."""
         await self.gossip.leave()
         await self.gossip.close()
         self._state.note_leave()
         self._gossip = None
 
     async def close(self) -> None:
-        """End without leaving: to the others we have failed."""
+        """Stop gossip without leaving, so other members will see this agent as failed."""
         if self._gossip is not None:
             await self._gossip.close()
 
     @property
     def gossip(self) -> Gossip:
-        """The running member."""
+        """The running gossip instance. The pool must be started."""
         assert self._gossip is not None
         return self._gossip
 
     @property
     def is_started(self) -> bool:
-        """Whether there is a running member."""
         return self._gossip is not None
 
     @property
     def keys(self) -> Keyring | None:
-        """The keys of the pool; None: it sends plain text."""
+        """The pool's encryption keys, or None if it uses plaintext."""
         return self._keyring.keys
 
     def members(self) -> Sequence[Member]:
-        """The member table, ourselves included."""
+        """Return all members of the pool, including this agent."""
         return () if self._gossip is None else self._gossip.members()
 
     def present_count(self) -> int:
-        """How many members have neither failed nor left, ourselves included."""
+        """Return the number of members that have neither failed nor left, including this one."""
         if self._gossip is None:
             return 0
         counted = self._gossip.stats()
         return counted["members"] - counted["failed"] - counted["left"]
 
     def set_tag(self, name: str, value: str) -> None:
-        """Change one thing that we say of ourselves; empty: say nothing of it."""
+        """Set one of this agent's gossip tags. An empty `value` removes the tag."""
         tags = self.gossip.local.tags
         if tags.get(name, "") != value:
             others = {one: text for one, text in tags.items() if one != name}
             self.set_tags({**others, name: value} if value else others)
 
     def set_tags(self, tags: Mapping[str, str]) -> None:
-        """Change all that we say of ourselves."""
+        """Replace all of this agent's gossip tags."""
         with suppress(StateError):
-            # Else we are leaving, and nobody asks any more.
+            # StateError means that the agent is leaving, so its tags no longer matter.
             self.gossip.set_tags(tags)
 
     async def ask_to_wait(self, seconds: float) -> None:
-        """Say that we end and will be back, so that nobody takes us for failed meanwhile."""
+        """Announce a restart, so that members wait `seconds` before marking this agent failed."""
         if seconds and self.present_count() > 1:
             self.set_tag(AWAY_TAG, str(ceil(seconds)))
             await asyncio.sleep(TOLD_S)
 
     def send_payload(self, to: MemberName | Address, payload: bytes) -> None:
-        """Send a direct message, or lose it."""
+        """Send a best-effort message directly to one member."""
         if self._gossip is not None:
             self._gossip.send_payload(to, payload)
 
     async def change_keys(
         self, operation: KeyOperation, key: bytes = b"", *, relay_factor: int = 0
     ) -> KeyReport:
-        """Have every member change or list its keys.
+        """Run a keyring operation on every member.
 
         Raises:
-            StateError: We are leaving, or too many such operations are under way.
+            StateError: The agent is leaving, or too many keyring operations are in progress.
         """
         return await self.gossip.change_keys(operation, key, relay_factor=relay_factor)
 
     def force_leave(self, name: str, *, prune: bool) -> None:
-        """Have a failed member listed as left, or with `prune` forgotten, everywhere.
+        """Mark a failed member as left on all agents, or remove it entirely if `prune` is set.
 
         Raises:
-            UnknownMemberError: There is none of that name.
-            StateError: We are leaving.
+            UnknownMemberError: No member has this name.
+            StateError: This agent is leaving.
         """
         if self.gossip.member(MemberName(name)) is None:
             raise UnknownMemberError(name)

@@ -1,4 +1,4 @@
-"""What an operator reads of a gossip pool: who came and went, name conflicts, our own stalls."""
+"""Logs gossip events for operators: membership changes, name conflicts and local stalls."""
 
 from logging import Logger
 from typing import Final
@@ -25,11 +25,11 @@ STALL_LOG_S: Final = 10.0
 """At most one line about stalls in this time; `svcmesh info` counts all of them."""
 
 LOST_S_MIN: Final = 1.0
-"""Who is found sooner was not lost: an agent that starts dials all whom it knew."""
+"""Faster reconnects are not logged, because a starting agent dials all its known peers."""
 
 
 class PoolLog:
-    """The log of one pool. `role` is what its members are called, `own_name` ours among them."""
+    """Logs one gossip pool's events. `role` is the noun used for its members in log lines."""
 
     def __init__(self, logger: Logger, *, role: str, own_name: str) -> None:
         self._logger, self._role, self._own_name = logger, role, own_name
@@ -39,7 +39,7 @@ class PoolLog:
         )
 
     def note(self, event: Event, pool: GossipPool, *, now: float) -> None:
-        """Log an event, if it is one for an operator; the first ones come while `pool` starts."""
+        """Log `event` if it matters to operators. May be called while `pool` is starting."""
         match event:
             case MemberJoined(member):
                 self._log_member("joined", member)
@@ -51,14 +51,14 @@ class PoolLog:
                 self._log_member("reaped", member)
             case PeerFound(peer, lost_s) if lost_s >= LOST_S_MIN:
                 self._logger.info(
-                    "found a lost %s again: %s %s after %.0f s", self._role, *peer, lost_s
+                    "reconnected to %s: %s %s after %.0f s", self._role, *peer, lost_s
                 )
             case NameConflict():
                 self._log_conflict(event, now=now)
             case StallNoticed(stalled_s) if self._stalls.is_due(now=now):
                 self._logger.warning(
-                    "this process did not run for %.2f s: nobody is accused for it (health score "
-                    "%d)",
+                    "this process did not run for %.2f s: no member is suspected because of the "
+                    "stall (health score %d)",
                     stalled_s,
                     pool.gossip.stats()["health_score"],
                 )
@@ -74,7 +74,9 @@ class PoolLog:
             return
         claimant = Address.from_packed(conflict.claimant.addr, conflict.claimant.port)
         if conflict.name == self._own_name:
-            self._logger.error("another agent at %s uses our node name %s", claimant, conflict.name)
+            self._logger.error(
+                "another agent at %s uses this node's name %s", claimant, conflict.name
+            )
         else:
             self._logger.warning(
                 "name conflict: %s is at %s, also claimed from %s",

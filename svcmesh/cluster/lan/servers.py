@@ -1,4 +1,4 @@
-"""The servers of our data center, as gossip knows them: who is alive, and where its calls go."""
+"""The local datacenter's servers according to gossip: their liveness and RPC addresses."""
 
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from enum import Enum
@@ -22,16 +22,16 @@ from svcmesh.lib.loop.coalesced import Coalesced
 from svcmesh.net.rpc import Address, RpcPool
 
 LOOK_S: Final = 0.25
-"""Until it is looked which servers have failed: a pool that comes together changes many times."""
+"""The delay before checking for failed servers, which batches the changes of a forming pool."""
 
 
 class ServerLiveness(Enum):
-    """What gossip says of a server."""
+    """A server's status according to gossip."""
 
     ALIVE = "alive"
     FAILED = "failed"
     LEFT = "left"
-    """Left on purpose, or forgotten."""
+    """Left gracefully, or was reaped."""
 
 
 PRESENCE: Final = {
@@ -46,21 +46,21 @@ class KnownServer(Struct, frozen=True):
     """A server agent in the member table."""
 
     id: str
-    """Its node id."""
+    """The server's node ID."""
     name: str
     address: Address
-    """Where its calls go."""
+    """The server's RPC address."""
     expects: int
-    """Its `bootstrap_expect`, 1 for `bootstrap`; 0: it waits to be taken in."""
+    """The server's `bootstrap_expect`, 1 for `bootstrap`, or 0 if it waits to be added."""
     presence: ServerLiveness
     version: str = ""
-    """Of the program that it runs."""
+    """The server's svcmesh version."""
     store: StoreTag = NO_STORE_TAG
-    """Of which group of servers it is, and what its release can read."""
+    """The server's cluster ID and the highest cluster version that it supports."""
 
 
 class Servers:
-    """What the member table says of them; ourselves included, if we are one."""
+    """The svcmesh servers in the member table, including this agent if it is a server."""
 
     def __init__(
         self,
@@ -69,23 +69,23 @@ class Servers:
         *,
         is_server: bool = False,
     ) -> None:
-        """Prepare.
+        """Create a view of the member table.
 
         Args:
-            members: Those that are servers; another sequence if any of them has changed.
-            everybody: All members.
-            is_server: We are one, and need no choice of a group: we know ours.
+            members: Returns the server members, as a new sequence whenever one has changed.
+            everybody: Returns all members.
+            is_server: Whether this agent is a server, which needs no Raft cluster selection.
         """
         self._members, self._everybody = members, everybody
         self._followed = None if is_server else SelectedCluster()
         self._seen: Sequence[Member] = ()
         self._known: Sequence[KnownServer] = ()
-        """What `_seen` says."""
+        """The servers parsed from `_seen`."""
 
     def known(self) -> Sequence[KnownServer]:
-        """All of them; those that are alive come last.
+        """Return all known servers, with the live ones last.
 
-        One whose disk has moved to another host is there twice, by one id: the last one counts.
+        A server whose disk moved to another host appears twice with one ID; the last entry applies.
         """
         members = self._members()
         if members is not self._seen:
@@ -95,7 +95,7 @@ class Servers:
         return self._known
 
     def alive(self) -> list[KnownServer]:
-        """Servers that may answer calls; if we are none of them, of one group."""
+        """Return the live servers. On a client agent, only those of the selected Raft cluster."""
         known = self.known()
         alive = [one for one in known if one.presence is ServerLiveness.ALIVE]
         if self._followed is None:
@@ -105,50 +105,50 @@ class Servers:
         return [one for one in alive if one.id in asked]
 
     def hears_most(self) -> bool:
-        """Whether of the other agents that are no servers more are alive than have failed.
+        """Return True if more of the other client agents are alive than have failed.
 
-        If so it is not we who are cut off, most likely, when servers are silent.
+        If so, unresponsive servers probably do not mean that this agent is partitioned.
         """
         found = [PRESENCE.get(one.status) for one in self._everybody() if not is_server(one.tags)]
         ourselves = 0 if self._followed is None else 1
         return found.count(ServerLiveness.ALIVE) - ourselves > found.count(ServerLiveness.FAILED)
 
     def addresses(self) -> list[Address]:
-        """Where those that are alive take calls."""
+        """Return the RPC addresses of the live servers."""
         return [known.address for known in self.alive()]
 
     def address_of(self, node_id: str) -> Address | None:
-        """Where a server's calls go; None when it is not known."""
+        """Return a server's RPC address, or None if the server is unknown."""
         return next((one.address for one in self._named(node_id)), None)
 
     def name_of(self, node_id: str) -> str:
-        """Its node's name; its id when it is not known."""
+        """Return a server's node name, or `node_id` if the server is unknown."""
         return next((one.name for one in self._named(node_id)), node_id)
 
     def _named(self, node_id: str) -> Iterator[KnownServer]:
-        """Those with this id, the one that counts first."""
+        """Return the servers with this node ID, live ones first."""
         return (one for one in reversed(self.known()) if one.id == node_id)
 
 
 class FailedServers:
-    """Ends the connections to servers that failed: no answer will come."""
+    """Closes RPC connections to servers that gossip no longer reports as alive."""
 
     def __init__(self, servers: Servers, calls: RpcPool) -> None:
         self._servers, self._calls = servers, calls
         self._alive: dict[str, Address] = {}
-        """As they were when we looked last."""
+        """The live servers at the last check."""
         self._looking = Coalesced(self._look, delay_s=LOOK_S)
 
     def note_members(self) -> None:
-        """Members have changed: look soon who is gone."""
+        """Schedule a check for failed servers after a membership change."""
         self._looking.soon()
 
     async def close(self) -> None:
-        """Stop looking who is gone."""
+        """Cancel any scheduled check."""
         self._looking.close()
 
     def _look(self) -> None:
-        # Not `Servers.alive`: who belongs to another group than we ask now still answers.
+        # Not `Servers.alive`, because servers of a different Raft cluster can still respond.
         alive = (one for one in self._servers.known() if one.presence is ServerLiveness.ALIVE)
         before, self._alive = self._alive, {one.id: one.address for one in alive}
         for node_id in before.keys() - self._alive.keys():
@@ -156,12 +156,12 @@ class FailedServers:
 
 
 def server_address(member: Member) -> str:
-    """Where a server takes agent-to-agent RPC, as `host:port`."""
+    """Return a server's RPC address as `host:port`."""
     return join_host_port(member.address.host, server_port(member.tags))
 
 
 def known_server(member: Member) -> KnownServer | None:
-    """What a member says of itself as a server; None: it is none of svcmesh's."""
+    """Parse a member's tags. Return None if it is not a svcmesh server."""
     tags = member.tags
     presence = PRESENCE.get(member.status)
     if presence is None or not is_server(tags) or is_consul_server(tags) or "id" not in tags:
@@ -179,5 +179,5 @@ def known_server(member: Member) -> KnownServer | None:
 
 
 def levels_read(servers: Iterable[KnownServer]) -> dict[str, int]:
-    """The level that each server's release can read, by name; who has left does not count."""
+    """Return the highest cluster version supported by each server that has not left, by name."""
     return {one.name: one.store.reads for one in servers if one.presence is not ServerLiveness.LEFT}

@@ -1,4 +1,4 @@
-"""What members have said of another one that seemed to be dead, in sentences."""
+"""Describes a member's suspicion history in text for operators."""
 
 import time
 from collections.abc import Callable
@@ -12,23 +12,23 @@ _BECAUSE: Final = {
     None: "",
     Reason.TIMEOUT: ": no answer",
     Reason.REFUSED: ": its host refused the connection",
-    Reason.HEARSAY: ": another member's state had it so",
+    Reason.HEARSAY: ": learned from another member's state",
     Reason.LEAVE: ": on purpose",
 }
 
 PROBE_S: Final = 1.0
-"""So long somebody waits for an answer before he says that there is none."""
+"""How long a member waits for a probe response before it reports a timeout."""
 _SILENT: Final = frozenset({Step.SUSPECTED, Step.CONFIRMED, Step.ANSWERED, Step.FAILED})
 
 
 def verdict(gossip: Gossip, name: MemberName) -> str:
-    """By whom and why a member was declared failed."""
+    """Describe which member declared `name` failed, and why."""
     steps = gossip.accusations(name)
-    return sentence(steps[-1][1]) if steps else "with too many others to remember why"
+    return sentence(steps[-1][1]) if steps else "reason not retained: too many members failed"
 
 
 def silent_s(gossip: Gossip, name: MemberName) -> float:
-    """How long ago somebody first missed a member that has not answered since; 0: nobody knows."""
+    """Return the seconds since a suspected member stopped responding, or 0 if unknown."""
     since_utc = now_utc = time.time()
     for at_utc, accusation in reversed(gossip.accusations(name)):
         if accusation.step not in _SILENT:
@@ -38,7 +38,7 @@ def silent_s(gossip: Gossip, name: MemberName) -> float:
 
 
 def sentence(step: StateChange, call: Callable[[str], str] = str) -> str:
-    """One step of a timeline in words; `call` says how others may be called."""
+    """Describe one state change. `call` maps a member's name to the name to display."""
     because, by = _BECAUSE[step.reason], call(step.by)
     match step.step:
         case Step.SUSPECTED:
@@ -46,7 +46,7 @@ def sentence(step: StateChange, call: Callable[[str], str] = str) -> str:
         case Step.CONFIRMED:
             return f"suspected by {by} too{because}"
         case Step.ANSWERED:
-            return f"answered or was silent when {by} dialled once more: full suspicion"
+            return f"not refused when {by} redialed: the full suspicion timeout applies"
         case Step.REFUTED:
             return f"refuted by itself at incarnation {step.incarnation}"
         case Step.FAILED:

@@ -1,9 +1,8 @@
-"""What an agent says of itself in its gossip tags, and whom it accepts in the LAN and WAN pools.
+"""This agent's gossip tags, and the admission checks of the LAN and WAN pools.
 
-Tags and admission are those of Consul's pools (gossip protocol, 12), so that a client agent of ours
-passes for one of Consul's, and a server for one in the WAN pool. The tag `svcmesh` marks members
-that understand our own messages. Without `raft_vsn` Consul takes nobody in the WAN pool for a
-server.
+Both follow Consul (gossip protocol, section 12), so Consul accepts a svcmesh client agent in its
+LAN pool and a svcmesh server in its WAN pool. The tag `svcmesh` marks members that understand
+svcmesh's own messages. Consul requires `raft_vsn` of servers in the WAN pool.
 """
 
 from collections.abc import Callable, Mapping, Sequence
@@ -21,21 +20,24 @@ SERVER_ROLE: Final = "consul"
 SERVER_PORT_DEFAULT: Final = 8300
 STORE_TAG: Final = "store"
 STATE_WITHOUT_GROUP: Final = "-"
-"""In place of a group: there is a store, from before groups had names."""
+"""The placeholder cluster ID of a store that was created before cluster IDs existed."""
 FORMER_TOLD: Final = 2
 READS_DIGITS: Final = 6
 CLIENT_ROLE: Final = "node"
 GUEST_SERVER_TAG: Final = "svcmesh_server"
-"""Of a server of ours in a pool of Consul's, whose servers make everybody with their role a voter.
-It is a server to us only."""
+"""Marks a svcmesh server in coexistence mode.
+
+It cannot use the server role, because Consul servers add every member with that role as a Raft
+voter.
+"""
 ENFORCED_TAG: Final = "acls_enforced"
-"""With access control: "0" while nobody is refused (`acl.enforce`)."""
+"""With ACLs enabled, "0" while they are not enforced (`acl.enforce`)."""
 
 BACKUPS_DENIED_TAG: Final = "backups_denied"
 """Set while ACLs deny the snapshot agent's requests to this agent (`agent/backups.py`)."""
 
 CUT_OFF_TAG: Final = "cut_off"
-"""Of an agent that no server answers: why, in a word (`store/server_connectivity.py`)."""
+"""A reason code, set while the agent cannot reach any server (`server_connectivity.py`)."""
 
 
 def local_tags(
@@ -54,12 +56,13 @@ def local_tags(
     revision: str = "",
     is_guest: bool = False,
 ) -> dict[str, str]:
-    """Tags of our own member in the LAN pool; all values are text.
+    """Build this agent's tags for the LAN pool.
 
-    `wan_join_port` is where servers of our own data center find us in the WAN pool, -1 if we are
-    not in it; `wan_join_addr` the address, empty if it is that of the LAN. Differs from Consul,
-    whose servers always try the LAN's. `revision` is that of the program's source. A guest lives in
-    a pool of Consul's, and is not in the WAN pool: Consul's servers would refuse it there.
+    `wan_join_port` is this server's WAN gossip port, or -1 if it is not in the WAN pool.
+    `wan_join_addr` is its WAN address, or empty if that equals the LAN address. Differs from
+    Consul, whose servers always try the LAN address. `revision` is the source revision. In
+    coexistence mode (`is_guest`), a server stays out of the WAN pool, where Consul servers would
+    reject it.
     """
     tags = {
         "role": SERVER_ROLE if is_server and not is_guest else CLIENT_ROLE,
@@ -91,9 +94,9 @@ def local_tags(
 
 
 def wan_tags(lan_tags: Mapping[str, str]) -> dict[str, str]:
-    """Tags of a server in the WAN pool, from those in the LAN pool.
+    """Derive a server's WAN pool tags from its LAN pool tags.
 
-    Consul takes nobody for a server who does not say which Raft it speaks.
+    Consul only recognizes a server that advertises its Raft protocol version.
     """
     left_out = ("wan_join_port", "wan_join_addr", GUEST_SERVER_TAG)
     tags = {key: value for key, value in lan_tags.items() if key not in left_out}
@@ -116,26 +119,26 @@ def is_consul_server(tags: Mapping[str, str]) -> bool:
 
 
 class StoreTag(NamedTuple):
-    """What a server says of its part in the consistent store, in one tag.
+    """The gossip tag with a server's supported cluster version and its cluster ID.
 
-    "1", "1:GROUP" or "1:GROUP:FORMER,FORMER": metadata is short.
+    The format is "1", "1:ID" or "1:ID:FORMER,FORMER", because gossip metadata is small.
     """
 
     reads: int = 0
-    """The level that its release can read; 0: one that does not have this tag."""
+    """The highest cluster version that the server supports; 0 if it predates this tag."""
     group: str = ""
-    """The group that it belongs to; empty: none yet."""
+    """The server's cluster ID; empty if it has none yet."""
     former: tuple[str, ...] = ()
-    """The groups that this one succeeds, the latest last."""
+    """The IDs of the clusters that this one replaced after recovery, newest last."""
 
     def pack(self) -> str:
-        """Write it as the value of a tag."""
+        """Encode the fields as a tag value."""
         fields = [str(self.reads), self.group, ",".join(self.former[-FORMER_TOLD:])]
         return ":".join(fields).rstrip(":")
 
     @classmethod
     def unpack(cls, value: str) -> "StoreTag":
-        """Read it from the value of a tag, which anybody may have written."""
+        """Parse an untrusted tag value. Return the defaults if it is malformed."""
         reads, _, rest = value.partition(":")
         group, _, former = rest.partition(":")
         if not (reads.isascii() and reads.isdecimal() and len(reads) < READS_DIGITS):
@@ -147,18 +150,18 @@ NO_STORE_TAG: Final = StoreTag()
 
 
 def port_of(tags: Mapping[str, str], name: str) -> int | None:
-    """The port that a tag names; None if it does not."""
+    """Return the port in the tag `name`, or None if it is missing or invalid."""
     port = number_of(tags, name)
     return port if port is not None and 0 < port <= PORT_MAX else None
 
 
 def server_port(tags: Mapping[str, str]) -> int:
-    """Where a server takes agent-to-agent RPC."""
+    """Return a server's RPC port, or the default if its tag is missing or invalid."""
     return port_of(tags, "port") or SERVER_PORT_DEFAULT
 
 
 def number_of(tags: Mapping[str, str], name: str) -> int | None:
-    """The number that a tag has; None if it has none. Anybody may be a member, with any tags."""
+    """Return the unsigned integer in the tag `name`, or None if it is missing or invalid."""
     try:
         return parse_uint(tags.get(name, ""))
     except ValueError:
@@ -166,7 +169,7 @@ def number_of(tags: Mapping[str, str], name: str) -> int | None:
 
 
 def wan_join_target(member: Member) -> str | None:
-    """Where a server of the LAN pool is found in the WAN pool, as a target to join."""
+    """Return the WAN join address of a LAN server member, or None if it has none."""
     port = port_of(member.tags, "wan_join_port")
     host = member.tags.get("wan_join_addr") or member.address.host
     try:
@@ -179,9 +182,9 @@ def wan_join_target(member: Member) -> str | None:
 
 
 class LanAdmission:
-    """Decides on members of a join, and on every member newly heard of.
+    """Admission check for the LAN pool, applied to joins and to newly discovered members.
 
-    Members without Consul's tags pass: plain Serf agents may take part.
+    Members without Consul's tags are admitted, so plain Serf agents can take part.
     """
 
     def __init__(
@@ -195,16 +198,17 @@ class LanAdmission:
         is_guest: bool = False,
         on_twin: Callable[[Member], None] = lambda _: None,
     ) -> None:
-        """`name`, `node_id` and `address` are ours; `on_twin` is told of another with our id.
+        """`name`, `node_id` and `address` identify this agent.
 
-        `is_guest`: we live in a pool of Consul's, and our tags say so.
+        `on_twin` is called with any other member that has this agent's node ID. `is_guest` is True
+        in coexistence mode.
         """
         self._name, self._node_id, self._address = name, node_id, address
         self._on_twin = on_twin
         self._datacenter, self._shuns_consul = datacenter, is_server and not is_guest
 
     def __call__(self, members: Sequence[Member]) -> str | None:
-        """The first reason to refuse any of `members`, None to admit them all."""
+        """Return the first reason to reject any of `members`, or None to admit them all."""
         return next(filter(None, map(self._refusal, members)), None)
 
     def _refusal(self, member: Member) -> str | None:
@@ -216,7 +220,7 @@ class LanAdmission:
         if tags.get("segment", ""):
             return f"Member '{member.name}' part of segment '{tags['segment']}', expected ''"
         is_other = tags.get("id") == self._node_id and member.name != self._name
-        # At our own address, or away, it is ourselves under a former name.
+        # A member at this agent's address, or restarting, is this agent under a former name.
         is_former = member.address == self._address or AWAY_TAG in tags
         if is_other and member.status is MemberStatus.ALIVE and not is_former:
             self._on_twin(member)
@@ -225,20 +229,20 @@ class LanAdmission:
             # A real Consul server would make us a Raft voter.
             return (
                 f"Member '{member.name}' is a Consul server: a svcmesh agent joins such a pool "
-                "as a client, without -server, or as a guest with consul.servers"
+                "as a client, without -server, or in coexistence mode with consul.servers"
             )
         return None
 
 
 class WanAdmission:
-    """Admits servers only, under the name that belongs to their data center."""
+    """Admission check for the WAN pool: admits only servers named NODE.DATACENTER."""
 
     def __init__(self, *, name: str, node_id: str, address: Address) -> None:
-        """`name` and `address` are ours in the WAN pool."""
+        """`name` and `address` identify this server in the WAN pool."""
         self._name, self._node_id, self._address = name, node_id, address
 
     def __call__(self, members: Sequence[Member]) -> str | None:
-        """The first reason to refuse any of `members`, None to admit them all."""
+        """Return the first reason to reject any of `members`, or None to admit them all."""
         return next(filter(None, map(self._refusal, members)), None)
 
     def _refusal(self, member: Member) -> str | None:
@@ -250,7 +254,7 @@ class WanAdmission:
         if not member.name.endswith(f".{tags.get('dc', '')}"):
             return f"Member '{member.name}' is not named after its datacenter"
         is_other = tags.get("id") == self._node_id and member.name != self._name
-        # At our own address it is ourselves under a former name.
+        # A member at this server's address is this server under a former name.
         if is_other and member.status is MemberStatus.ALIVE and member.address != self._address:
             return f"Member '{member.name}' has conflicting node ID '{self._node_id}'"
         return None

@@ -1,4 +1,4 @@
-"""An errand, and why one was not done."""
+"""The messages and errors of remote commands."""
 
 from enum import StrEnum
 from typing import Final
@@ -9,13 +9,13 @@ from svcmesh.errors import SvcmeshError
 from svcmesh.net.rpc import RpcError
 
 SEND: Final = "errand.send"
-"""Asks a server to have one done: [errand, how many servers have passed it on]."""
+"""The RPC that submits a command to a server: [command, number of times forwarded]."""
 FETCH: Final = "errand.fetch"
-"""Waits at a server for one: [node, what came of the last]; answers `DispatchedCommand`, or None."""
+"""The long-poll RPC: [node, previous outcome]. Returns a `DispatchedCommand` or None."""
 
 
 class Action(StrEnum):
-    """What is to be done. Later releases may know more."""
+    """The action of a remote command. Newer versions may add more."""
 
     BEGIN_MAINTENANCE = "maintenance.begin"
     END_MAINTENANCE = "maintenance.end"
@@ -23,29 +23,29 @@ class Action(StrEnum):
 
 
 class RemoteCommand(Struct, frozen=True, array_like=True):
-    """Something that the agent of a node is to do."""
+    """A command for the agent on `node` to execute."""
 
     node: str
     action: str
-    """One of `Action`, or of a later release."""
+    """An `Action` value, or an action from a newer version."""
     service_id: str = ""
-    """Empty: it is about the whole node."""
+    """Empty if the command applies to the whole node."""
     reason: str = ""
     ends_utc: float = 0.0
-    """When maintenance ends by itself; 0: it does not."""
+    """When maintenance mode expires; 0 means never."""
 
 
 class DispatchedCommand(Struct, frozen=True, array_like=True):
-    """An errand on its way to who does it."""
+    """A remote command as a server delivers it to the target agent."""
 
     id: int
     errand: RemoteCommand
     accessor: str = ""
-    """Of the token that it is for; empty: there is no access control at the server."""
+    """The accessor ID of the caller's token; empty if ACLs are disabled on the server."""
 
 
 class Outcome(Struct, frozen=True, array_like=True):
-    """What came of one; without a code it is done."""
+    """The result of a remote command. An empty `code` means success."""
 
     id: int
     code: str = ""
@@ -55,14 +55,14 @@ class Outcome(Struct, frozen=True, array_like=True):
 DENIED: Final = "denied"
 UNKNOWN_SERVICE: Final = "unknown-service"
 FAILED: Final = "failed"
-"""Also for what a release does not know."""
+"""Also used for actions that the target's version does not support."""
 UNREACHED: Final = "unreached"
-"""Nobody was told."""
+"""The command did not reach the target agent."""
 UNCONFIRMED: Final = "outcome-unknown"
 
 
 class RemoteCommandError(SvcmeshError):
-    """It was not done, or nobody knows; `code` is one of the above."""
+    """A remote command failed or its outcome is unknown, as indicated by `code`."""
 
     def __init__(self, code: str, text: str) -> None:
         super().__init__(text)
@@ -70,5 +70,5 @@ class RemoteCommandError(SvcmeshError):
         self.http_status = {DENIED: 403, UNKNOWN_SERVICE: 404}.get(code, 500)
 
     def for_rpc(self) -> RpcError:
-        """For who has sent it from another agent."""
+        """Convert to an RPC error for the agent that submitted the command."""
         return RpcError(self.code, self.text)

@@ -1,4 +1,4 @@
-"""Brings an errand to the agent that is to do it. On a server, agents wait here for theirs."""
+"""Routes remote commands to their target agents, and serves long polls on servers."""
 
 import asyncio
 from collections.abc import Callable, Sequence
@@ -30,18 +30,18 @@ from svcmesh.net.rpc.bodies import read_call_untrusted
 from svcmesh.net.rpc.token_context import TOKEN
 
 WAIT_S: Final = 60.0
-"""After which an agent that waits is told that there is nothing; it comes again."""
+"""The long-poll timeout, after which the agent receives no command and polls again."""
 SEARCH_S: Final = 2.0
-"""So long an agent is looked for: it may just be on its way back."""
+"""How long to search for the target agent, which may be between two polls."""
 LOOK_AGAIN_S: Final = 0.25
 DONE_S: Final = 8.0
-"""What an agent gets to do it."""
+"""The time that the target agent has to execute a command."""
 ANSWER_S: Final = SEARCH_S + DONE_S + 1.0
 WAITING_MAX: Final = 20_000
 
 
 class Delivery:
-    """The way to other agents' errands, on every agent."""
+    """Routes remote commands to their target agents. Runs on every agent."""
 
     def __init__(
         self,
@@ -53,17 +53,17 @@ class Delivery:
         node_name: str,
         is_server: bool,
     ) -> None:
-        """`servers` gives those that are alive, ourselves included."""
+        """`servers` returns the live servers, including this agent if it is one."""
         self._carrier, self._calls, self._servers, self._judge = carrier, calls, servers, judge
         self._node_name, self._is_server = node_name, is_server
         self._numbers = count(1)
         self._waiting: dict[str, asyncio.Future[DispatchedCommand | None]] = {}
-        """Agents that are no servers, by the names of their nodes."""
+        """The pending long polls of client agents, by node name."""
         self._outcomes: dict[int, asyncio.Future[Outcome]] = {}
 
     @property
     def methods(self) -> Offers:
-        """What other agents may call of a server. An errand is judged by who does it."""
+        """The RPC methods that a server offers. The target agent authorizes each command."""
         if not self._is_server:
             return {}
         return {
@@ -72,15 +72,15 @@ class Delivery:
         }
 
     def close(self) -> None:
-        """Let all go who wait here."""
+        """Complete all pending long polls without a command."""
         for waiting in self._waiting.values():
             settle(waiting, None)
 
     async def send(self, errand: RemoteCommand) -> None:
-        """Have an errand done for the token of the request that is being worked on.
+        """Execute a command on its target node, using the current request's ACL token.
 
         Raises:
-            RemoteCommandError: It was not, or nobody knows.
+            RemoteCommandError: The command failed or its outcome is unknown.
         """
         if errand.node == self._node_name:
             await self._carrier.carry_out(errand)
@@ -90,7 +90,7 @@ class Delivery:
             await self._ask(self._servers(), errand, passed=0)
 
     async def _search(self, errand: RemoteCommand) -> None:
-        """As a server: hand it over, or have the server do so where the agent waits."""
+        """Dispatch the command from this server, or forward it to the one its target polls."""
         others = [one for one in self._servers() if one.name != self._node_name]
         there = [one for one in others if one.name == errand.node]
         ends_at = asyncio.get_running_loop().time() + SEARCH_S
@@ -110,7 +110,7 @@ class Delivery:
     async def _ask(
         self, servers: Sequence[KnownServer], errand: RemoteCommand, *, passed: int
     ) -> None:
-        """Ask one server after the other, as long as nobody was told."""
+        """Send the command to each server in order, until one reaches the target agent."""
         for server in servers:
             try:
                 body = [msgspec.to_builtins(errand), passed]
@@ -122,13 +122,13 @@ class Delivery:
             except RpcTimeoutError as error:
                 raise _unconfirmed(errand) from error
             except SvcmeshError:
-                continue  # another may know
+                continue  # Another server may reach the target.
         why = (
-            "it is cut off, of an older release, or has no token that may write its node"
+            "it is partitioned, runs an older version, or has no token with node:write"
             if servers or self._is_server
-            else "no server is alive that could tell it"
+            else "no server is alive to forward the command"
         )
-        raise RemoteCommandError(UNREACHED, f"the agent of {errand.node} cannot be asked: {why}")
+        raise RemoteCommandError(UNREACHED, f"the agent of {errand.node} cannot be reached: {why}")
 
     # -- on a server ----------------------------------------------------------------------------
 
@@ -140,7 +140,7 @@ class Delivery:
             elif errand.node in self._waiting:
                 await self._hand_over(errand)
             else:
-                raise RemoteCommandError(UNREACHED, f"{errand.node} does not wait here")
+                raise RemoteCommandError(UNREACHED, f"{errand.node} is not polling this server")
         except RemoteCommandError as error:
             raise error.for_rpc() from error
         return None
@@ -149,7 +149,7 @@ class Delivery:
         accessor = await self._accessor()
         waiting = self._waiting.pop(errand.node, None)
         if waiting is None or waiting.done():
-            raise RemoteCommandError(UNREACHED, f"{errand.node} does not wait here any more")
+            raise RemoteCommandError(UNREACHED, f"{errand.node} stopped polling this server")
         number = next(self._numbers)
         outcome = self._outcomes[number] = asyncio.get_running_loop().create_future()
         waiting.set_result(DispatchedCommand(number, errand, accessor))
@@ -164,7 +164,7 @@ class Delivery:
             raise RemoteCommandError(done.code, done.text)
 
     async def _accessor(self) -> str:
-        """Of the token that the present call is for. Its secret is no other agent's business."""
+        """Return the accessor ID of the caller's token, so that its secret is not forwarded."""
         if self._judge is None:
             return ""
         return (await known_bearer(self._judge.find(TOKEN.get() or ""))).accessor
@@ -174,7 +174,7 @@ class Delivery:
         if last is not None and (told := self._outcomes.get(last.id)) and not told.done():
             told.set_result(last)
         if len(self._waiting) >= WAITING_MAX:
-            raise RpcError("refused", "too many agents wait here")
+            raise RpcError("refused", "too many agents are polling this server for commands")
         waiting: asyncio.Future[DispatchedCommand | None] = (
             asyncio.get_running_loop().create_future()
         )
@@ -193,5 +193,5 @@ class Delivery:
 
 def _unconfirmed(errand: RemoteCommand) -> RemoteCommandError:
     return RemoteCommandError(
-        UNCONFIRMED, f"the agent of {errand.node} has not confirmed it, and may have done it"
+        UNCONFIRMED, f"the agent of {errand.node} did not confirm the command, but may have run it"
     )

@@ -1,4 +1,4 @@
-"""Does what an agent was asked for by way of another one, if the token may have it."""
+"""Authorizes and executes remote commands on the target agent."""
 
 from collections.abc import Awaitable
 
@@ -25,12 +25,12 @@ class CommandExecutor:
         self._local, self._judge, self._node_name = local, judge, node_name
 
     async def carry_out(self, errand: RemoteCommand, accessor: str | None = None) -> None:
-        """Do it for the token with this accessor, which a server has found out.
+        """Authorize a command for the token with this accessor ID, then execute it.
 
-        None: for the token of the call that is being worked on.
+        If `accessor` is None, the current request's token is used.
 
         Raises:
-            RemoteCommandError: It was not done.
+            RemoteCommandError: The command was denied or failed.
         """
         if (judge := self._judge) is not None:
             if accessor is None:
@@ -46,7 +46,7 @@ class CommandExecutor:
         if service is not None:
             need = RequiredAccess(Resource.SERVICE, AccessLevel.WRITE, service.name)
         if not bearer.rights.allows(*need):
-            what = f"{errand.action} of {errand.service_id or 'the node'}, asked of another agent"
+            what = f"{errand.action} of {errand.service_id or 'the node'}, sent via another agent"
             raise RemoteCommandError(DENIED, judge.refuse(bearer, need, what))
 
     async def _do(self, errand: RemoteCommand) -> None:
@@ -60,7 +60,7 @@ class CommandExecutor:
                 case Action.DEREGISTER:
                     await local.deregister_service(service_id)
                 case action:
-                    text = f"the release of {self._node_name} does not know {action!r:.40}"
+                    text = f"the version on {self._node_name} does not support {action!r:.40}"
                     raise RemoteCommandError(FAILED, text)
         except UnknownServiceError as error:
             text = f'No service registered with ID "{service_id}" on {self._node_name}'
@@ -70,10 +70,10 @@ class CommandExecutor:
 
 
 async def known_bearer(finding: Awaitable[ResolvedToken]) -> ResolvedToken:
-    """Who has a token.
+    """Await an ACL token lookup and return the resolved token.
 
     Raises:
-        RemoteCommandError: Nobody, or nobody can say.
+        RemoteCommandError: The token is unknown or cannot be resolved.
     """
     try:
         return await finding

@@ -1,4 +1,4 @@
-"""Waits at a server for errands, on an agent that cannot be called."""
+"""Long-polls a server for remote commands on a client agent, which accepts no RPCs."""
 
 import asyncio
 import logging
@@ -24,16 +24,16 @@ from svcmesh.net.rpc.bodies import read_untrusted
 logger = logging.getLogger("agent")
 
 ANSWER_S: Final = 10.0
-"""What an answer may take longer than `WAIT_S`."""
+"""The extra time allowed for a response beyond `WAIT_S`."""
 RETRY_S: Final = 1.0
 NO_SERVER_S: Final = 5.0
-"""Between two looks for servers where there are none: in a large pool that is some work."""
+"""The interval between server lookups while there are none. Lookups are slow in a large pool."""
 REFUSED_S: Final = 30.0
-"""Until a server is asked again that refuses, or whose release knows of no errands."""
+"""The retry delay after a server rejects a poll or does not support remote commands."""
 
 
 class CommandPoller:
-    """Asks for the errands that are meant for this agent."""
+    """Fetches and executes the remote commands addressed to this agent."""
 
     def __init__(
         self,
@@ -45,12 +45,12 @@ class CommandPoller:
         *,
         node_name: str,
     ) -> None:
-        """`act_as_agent` makes the calls of a task for the agent itself."""
+        """`act_as_agent` makes the current task's RPCs use the agent's own token."""
         self._carrier, self._calls, self._servers = carrier, calls, servers
         self._act_as_agent, self._rng, self._node_name = act_as_agent, rng, node_name
 
     async def run(self) -> None:
-        """Fetch and carry out, until cancelled."""
+        """Fetch and execute commands until canceled."""
         server: Address | None = None
         last: Outcome | None = None
         while True:
@@ -66,7 +66,7 @@ class CommandPoller:
                 told = await self._calls.call(server, FETCH, body, timeout_s=WAIT_S + ANSWER_S)
                 handed = read_untrusted(told, DispatchedCommand | None, FETCH)
             except SvcmeshError as error:
-                logger.debug("no errands are to be had: %s", error)
+                logger.debug("cannot poll for remote commands: %s", error)
                 server = last = None
                 pause_s = REFUSED_S if isinstance(error, RpcError) else RETRY_S
                 await asyncio.sleep(self._rng.uniform(pause_s / 2, pause_s))
@@ -76,7 +76,7 @@ class CommandPoller:
     async def _carry_out(self, handed: DispatchedCommand) -> Outcome:
         errand = handed.errand
         logger.info(
-            "%s of %s, asked of another agent with token %s",
+            "%s of %s, sent via another agent with token %s",
             errand.action,
             errand.service_id or "the node",
             handed.accessor or "-",

@@ -1,7 +1,7 @@
-"""Other data centers: the WAN pool, calls to them, and summaries of their services.
+"""WAN federation: the WAN gossip pool, cross-datacenter RPC and service summaries.
 
-A server is a member of two gossip pools: the same library twice, with other settings, tags and
-files. In the WAN pool it looks like a server of Consul's. HTTP requests for another data center are
-carried whole, and answered there by the same endpoints; to forward call by call, as Consul does,
-would be a second API.
+A server runs the gossip library twice, with separate settings, tags and files. In the WAN pool it
+looks like a Consul server. HTTP requests for a remote datacenter are forwarded as a whole and
+served there by the same endpoints. Forwarding individual RPCs, as Consul does, would require a
+second API.
 """

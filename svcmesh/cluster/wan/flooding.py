@@ -1,7 +1,7 @@
-"""Servers of one data center bring each other into the WAN pool, as in Consul.
+"""Join flooding: servers of a datacenter add each other to the WAN pool, as in Consul.
 
-One of them is told a server of another data center; the others hear from gossip in the LAN that it
-is in the WAN pool (the tag `wan_join_port`), and join it there.
+Only one server needs the address of a remote server. The others see its `wan_join_port` tag in the
+LAN pool and join it in the WAN pool.
 """
 
 from collections.abc import Iterable
@@ -12,21 +12,24 @@ from gossip.types import MemberName
 from svcmesh.cluster.lan.tags import wan_join_target, wan_name
 
 RETRY_S: Final = 30.0
-"""Between two attempts to join the same server."""
+"""The interval between attempts to join the same server."""
 
-# Who has left is on its way out of the LAN too; if it has come back, it joins us.
+# A server that left the WAN pool is leaving the LAN pool too. If it returns, it joins this one.
 _PRESENT: Final = (MemberStatus.ALIVE, MemberStatus.LEAVING, MemberStatus.LEFT)
 
 
 class Flooding:
-    """Decides whom to join; told the time, without I/O."""
+    """Decides which LAN servers to join in the WAN pool. No I/O."""
 
     def __init__(self, *, node_name: str, datacenter: str) -> None:
         self._node_name, self._datacenter = node_name, datacenter
         self._tried_at: dict[str, float] = {}
 
     def targets(self, lan: Iterable[Member], wan: Iterable[Member], *, now: float) -> list[str]:
-        """Where to join by now: servers of our LAN that are missing in the WAN."""
+        """Return the join targets of LAN servers that are missing from the WAN pool.
+
+        Each server is returned at most once per `RETRY_S`.
+        """
         standing = {member.name: member.status for member in wan}
         wanted: dict[str, str] = {}
         for member in lan:

@@ -1,6 +1,6 @@
-"""How each data center does: how many of its servers are alive, and whether they take calls.
+"""Datacenter health: how many servers are alive in each, and whether they accept RPCs.
 
-Servers know it by the WAN pool, and try the way to those that seem well. Any other agent asks one.
+A server reads the WAN member table and pings the live servers. A client agent queries a server.
 """
 
 import asyncio
@@ -28,29 +28,29 @@ from svcmesh.net.rpc import (
 from svcmesh.net.rpc.bodies import read_untrusted
 
 METHOD: Final = "wan.standing"
-"""The call: no body; the answer is a list of `DcHealth`."""
+"""The RPC takes no body and returns a list of `DcHealth`."""
 ASK_TIMEOUT_S: Final = 2.0
 TRY_TIMEOUT_S: Final = 1.0
 TRIED_MAX: Final = 2
-"""Servers of a data center that are called."""
+"""The maximum number of servers pinged per datacenter."""
 
 
 class DcHealth(Struct, frozen=True, array_like=True):
-    """One data center, as a server of ours sees it."""
+    """The health of one datacenter, as seen by a local server."""
 
     name: str
     servers: int
     alive: int
     rtt_ms: float | None = None
-    """To the nearest server; None: nobody has measured it."""
+    """The round-trip time to the nearest live server; None if it is not measured."""
     failed_utc: float | None = None
     """When the last server was declared failed, if none is left."""
     why: str = ""
-    """Why none of those alive takes calls; empty: one does."""
+    """Why the pinged servers do not accept RPCs; empty if one does or none is alive."""
 
     @property
     def is_lost(self) -> bool:
-        """Whether nobody there can be asked."""
+        """Whether the datacenter is unreachable."""
         return not self.alive or bool(self.why)
 
 
@@ -58,7 +58,7 @@ _Standings = Annotated[list[DcHealth], Meta(max_length=DATACENTERS_MAX)]
 
 
 class DcHealthTable:
-    """Finds out how data centers do."""
+    """Reports the health of all known datacenters."""
 
     def __init__(
         self,
@@ -68,19 +68,25 @@ class DcHealthTable:
         datacenter: str,
         asked: Callable[[], Sequence[Address]] | None,
     ) -> None:
-        """`datacenter` is ours; `asked` gives its servers, or is None on a server."""
+        """`datacenter` is the local datacenter.
+
+        `asked` returns the local servers' addresses on a client agent, and is None on a server.
+        """
         self._wan, self._calls, self._datacenter = wan, calls, datacenter
         self._asked = asked
 
     @property
     def methods(self) -> Offers:
-        """What other agents may call of a server."""
+        """The RPC methods that a server offers. Empty on a client agent."""
         return (
             {} if self._asked is not None else {METHOD: RpcMethod(self._handle, AllowedCallers.ALL)}
         )
 
     async def all(self) -> list[DcHealth]:
-        """Ours first, then by distance; none if nobody can say."""
+        """Return each datacenter's health, the local one first and then by distance.
+
+        The list is empty if no server can provide it.
+        """
         if self._asked is None:
             names = self._wan.datacenters()
             return list(await asyncio.gather(*map(self._look, names)))
@@ -90,7 +96,7 @@ class DcHealthTable:
                 found: list[DcHealth] = read_untrusted(answer, _Standings, "data centers")
                 return found
             except RpcError:
-                return []  # an older server, which does not know
+                return []  # An older server lacks this RPC.
             except (RpcRefusedError, RpcClosedError, RpcTimeoutError, DecodeError):
                 continue
         return []
@@ -117,7 +123,7 @@ class DcHealthTable:
         )
 
     async def _try(self, server: DcServer) -> str:
-        """Why it does not take our calls; empty: it does."""
+        """Ping a server. Return the error text, or "" if it responds."""
         call: Awaitable[Body] = self._calls.call(
             server.address, PING, None, timeout_s=TRY_TIMEOUT_S, datacenter=server.datacenter
         )
@@ -126,7 +132,7 @@ class DcHealthTable:
         except (RpcRefusedError, RpcClosedError, RpcTimeoutError) as error:
             return str(error)
         except RpcError:
-            pass  # it is there, and has its reasons
+            pass  # An error response shows that the server is reachable.
         return ""
 
     def _failed_utc(self, servers: Sequence[DcServer]) -> float | None:

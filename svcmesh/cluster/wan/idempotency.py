@@ -1,8 +1,8 @@
-"""Writes by request id: each happens once, and whoever asks again is told the same outcome.
+"""Deduplicates cross-datacenter writes by request ID, so that each is applied at most once.
 
-A write whose connection is lost may have arrived or not. The caller then *settles* it: it gets the
-outcome if the write has arrived; if not, the request is void here, and a copy of it that is still
-on its way does nothing.
+If a connection is lost, the write may or may not have arrived. The caller then *settles* it: if it
+arrived, the caller gets its result. Otherwise the request ID is voided, so a copy still in flight
+has no effect.
 """
 
 import asyncio
@@ -18,78 +18,79 @@ from svcmesh.net.rpc import Body, RpcError
 REMEMBER_S: Final = 60.0
 REQUESTS_MAX: Final = 16_384
 ANSWER_BYTES_MAX: Final = 32 * 1024 * 1024
-"""Of all answers that are remembered."""
+"""The limit on the total size of cached responses."""
 TRANSIT_S: Final = 5.0
-"""A request is taken to be older by this than whoever sent it says: it has been on its way."""
+"""An allowance for network delay, added to the request age that the sender reports."""
 
 VOID: Final = "void"
-"""Code of the error for a request that was settled before it came: it was not done."""
+"""The error code for a write that was voided before it arrived, and was not applied."""
 FORGOTTEN: Final = "forgotten"
-"""Code of the error for a request of which we cannot say whether it came."""
+"""The error code for a write too old for this server to know whether it arrived."""
 
 
 class _Request(Struct):
     began_at: float
     work: "asyncio.Task[Body] | None"
-    """None: it was settled before it came, and is never done."""
+    """None if the request was voided before it arrived."""
     answer_bytes: int = 0
 
 
 class RequestMemory:
-    """What became of the writes of the last `REMEMBER_S`; the oldest go first beyond the bounds."""
+    """Caches write results by request ID for `REMEMBER_S`, evicting the oldest when full."""
 
     def __init__(self) -> None:
         self._loop = asyncio.get_running_loop()
         self._requests: dict[bytes, _Request] = {}
-        """The oldest first."""
+        """Oldest first."""
         self._answer_bytes = 0
         self._complete_since = self._loop.time()
-        """What came later than this is remembered."""
+        """All requests that arrived after this time are still cached."""
 
     async def run(self, request_id: bytes, work: Callable[[], Awaitable[Body]]) -> Body:
-        """Do what a request asks for, or wait for what was begun; the answer.
+        """Run `work` at most once for `request_id`, and return its result.
 
-        The work goes on if whoever waits is cancelled.
+        The work continues if the caller is canceled.
 
         Raises:
-            RpcError: The work's own; `VOID`; or there is too much at once.
+            RpcError: The work failed, the request was voided, or too many are in progress.
         """
         self._forget()
         request = self._requests.get(request_id)
         if request is None:
             if len(self._requests) >= REQUESTS_MAX:
-                raise RpcError("overloaded", "too many writes at once")
+                raise RpcError("overloaded", "too many concurrent writes")
             task = self._loop.create_task(_run(work))
             request = self._requests[request_id] = _Request(self._loop.time(), task)
             task.add_done_callback(lambda _: self._note_answer(request))
         if request.work is None:
-            raise RpcError(VOID, "the write was given up before it arrived: nothing was done")
+            raise RpcError(VOID, "the write was canceled before it arrived and had no effect")
         return await asyncio.shield(request.work)
 
     async def settle(self, request_id: bytes, *, age_s: float) -> Body:
-        """Give the answer of a request that was sent `age_s` ago; if it never came, make it void.
+        """Return the result of a write sent `age_s` ago, or void it if it never arrived.
 
         Raises:
-            RpcError: The work's own; `VOID`: it is; `FORGOTTEN`: it may have come before.
+            RpcError: The work failed, the write is now `VOID`, or its result may have been
+                evicted (`FORGOTTEN`).
         """
         self._forget()
         now = self._loop.time()
         if request_id not in self._requests:
             if now - age_s - TRANSIT_S < self._complete_since:
-                raise RpcError(FORGOTTEN, "this server does not remember as far back")
+                raise RpcError(FORGOTTEN, "the write is older than this server's request history")
             self._requests[request_id] = _Request(now, None)
         request = self._requests[request_id]
         if request.work is None:
-            raise RpcError(VOID, "the write has not arrived and will not be done")
+            raise RpcError(VOID, "the write has not arrived and will not be applied")
         return await asyncio.shield(request.work)
 
     async def close(self) -> None:
-        """Give up what is under way."""
+        """Cancel the writes in progress."""
         await end_all(one.work for one in self._requests.values() if one.work is not None)
 
     def _forget(self) -> None:
         oldest_at = self._loop.time() - REMEMBER_S
-        # Each call may add one, so looking at some more than that suffices.
+        # Each call adds at most one entry, so checking a few is enough.
         for request_id, request in list(islice(self._requests.items(), 8)):
             is_over = request.began_at <= oldest_at
             is_needed = len(self._requests) >= REQUESTS_MAX or self._answer_bytes > ANSWER_BYTES_MAX

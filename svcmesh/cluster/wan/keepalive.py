@@ -1,7 +1,7 @@
-"""Which servers answer: connections that are kept open, pinged, and ended when they are dead.
+"""Keeps server connections open with pings, and closes those that stop responding.
 
-Who is in use, and who may soon be, is pinged. So whoever waits at a server that says nothing any
-more learns it, and who has not answered is known before the next one asks.
+Servers in use or likely to be used are pinged. Requests blocked on an unresponsive server then
+fail, and new requests avoid it.
 """
 
 import asyncio
@@ -28,19 +28,19 @@ logger = logging.getLogger("wan.calls")
 PING: Final = "dc.ping"
 PING_S: Final = 2.0
 PING_DOWN_S: Final = 0.5
-"""The same while somebody does not answer."""
+"""The ping interval while any server is unresponsive."""
 PING_NOBODY_S: Final = 5.0
-"""The same while there is nobody to ping."""
+"""The check interval while there is no server to ping."""
 PING_TIMEOUT_S: Final = 3.0
 WATCHED_MAX: Final = 128
 IN_USE_S: Final = 60.0
-"""A server is watched for so long after it was last asked."""
+"""A server is pinged for this long after its last request."""
 
 
 class KeepaliveMonitor:
-    """What this agent knows of servers that it asks.
+    """Pings the servers that this agent uses, and tracks which are unresponsive.
 
-    `likely` gives those that may soon be asked.
+    `likely` returns servers to ping before they are first used.
     """
 
     def __init__(
@@ -53,19 +53,19 @@ class KeepaliveMonitor:
         self._is_used = asyncio.Event()
 
     def in_order(self, targets: Sequence[ServerAddress]) -> Sequence[ServerAddress]:
-        """Those that answered last before those that did not.
+        """Return `targets` with the recently unresponsive servers last.
 
         Raises:
-            UnreachableError: Nobody has answered for a while.
+            UnreachableError: All targets have been unresponsive for at least `HOLD_S`.
         """
         return self._losses.in_order(targets, now=self._loop.time())
 
     def may_return(self, targets: Sequence[ServerAddress]) -> bool:
-        """Whether all of them are lost, and one only just now."""
+        """Return True if all targets are unresponsive, but one only for less than `HOLD_S`."""
         return self._losses.may_return(targets, now=self._loop.time())
 
     def note_down(self, to: ServerAddress) -> None:
-        """It did not answer somebody."""
+        """Record that a server failed to respond to a request."""
         self._counters["servers_skipped"] += 1
         self._note_loss(to)
 
@@ -84,7 +84,7 @@ class KeepaliveMonitor:
         )
 
     async def run(self) -> None:
-        """Ping until cancelled."""
+        """Ping servers until canceled."""
         while True:
             now = self._loop.time()
             self._used_at = {to: at for to, at in self._used_at.items() if now - at < IN_USE_S}
@@ -97,7 +97,7 @@ class KeepaliveMonitor:
             await asyncio.sleep(PING_DOWN_S if self._losses else PING_S)
 
     async def _next_use(self) -> None:
-        """Wait until a server is asked, or may be."""
+        """Wait until a server is used, or until the next idle check is due."""
         self._is_used.clear()
         now = self._loop.time()
         await is_set_within(self._is_used, next_tick_at(PING_NOBODY_S, now=now) - now)
@@ -108,12 +108,12 @@ class KeepaliveMonitor:
         except RpcRefusedError:
             self._note_loss(to)
         except RpcTimeoutError:
-            # Who waits for an answer from there asks somebody else, or is told.
-            logger.warning("server %s does not answer: its connection is ended", to)
+            # Dropping the connection makes its pending requests fail or move to another server.
+            logger.warning("server %s did not respond to a ping: closing its connection", to)
             self._note_loss(to)
             self._pool.drop(to.address)
         except (RpcClosedError, RpcError):
-            # Dialled anew the next time; or no server that we can ask.
+            # The next ping reconnects. An RpcError means that the peer cannot serve these RPCs.
             self._note_loss(to)
         else:
             self._losses.end(to)

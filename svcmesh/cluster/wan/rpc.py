@@ -1,20 +1,20 @@
-"""Calls to other data centers: from any agent to a server of its own, from that to one of theirs.
+"""Cross-datacenter RPC: from any agent to a local server, and from there to a remote server.
 
-| call | body | who answers it (`serving.py`) |
+| RPC | body | handled by (`serving.py`) |
 | --- | --- | --- |
-| `dc.forward` | a request | a server, for an agent of its own: it calls a server of the target |
-| `dc.call` | a request | a server, for one of another data center: it does what is asked, itself |
-| `dc.settle` | [data center, request id, age in s] | either: what became of a write |
-| `dc.ping` | nothing | a server: it is there |
+| `dc.forward` | a request | a local server, which calls a server in the target datacenter |
+| `dc.call` | a request | a server in the target datacenter, which executes it |
+| `dc.settle` | [datacenter, request ID, age in s] | either; returns the outcome of a write |
+| `dc.ping` | none | any server |
 
-A request is [data center, method, body, id, whether it writes, seconds that it may wait]. Who
-answers `dc.call` does so itself, so a request never goes on to a third data center.
+A request is [datacenter, method, body, ID, is write, seconds it may block]. `dc.call` is never
+forwarded, so a request cannot reach a third datacenter.
 
-A read is sent to at most two servers, the second when the first fails or is slow. A write is sent
-to one; if its connection is lost, that server is asked what became of it (`idempotency.py`), and it
-is sent again only if it was not done. Whom nothing was sent to does not count. Who did not answer
-is asked last for a while. Servers that have all fallen silent just now are asked again for a
-moment (`server_failures.py`): one of them may only have been busy.
+A read is sent to at most two servers, the second if the first fails or is slow. A write is sent to
+one. If its connection is lost, its outcome is queried (`idempotency.py`), and it is resent only if
+it was not applied. Failed connection attempts do not count toward these limits. Unresponsive
+servers are tried last for a while. If all servers have only just stopped responding, they are
+retried briefly (`server_failures.py`), because one may merely be busy.
 """
 
 import asyncio
@@ -46,22 +46,22 @@ from svcmesh.net.rpc import (
 
 FORWARD, CALL, SETTLE = "dc.forward", "dc.call", "dc.settle"
 CANCEL: Final = "dc.cancel"
-"""A note: nobody waits any more for the answer of the read of this id."""
+"""A notification that cancels the read with the given request ID."""
 
 ASKED_MAX: Final = 2
-"""Servers that one read is sent to."""
+"""The maximum number of servers that one read is sent to."""
 WRITES_MAX: Final = 2
-"""How often a write is sent, if it is known not to have been done before."""
+"""The maximum number of attempts for a write that is known not to have been applied."""
 SLOW_S: Final = 1.0
-"""What a server of another data center gets before another one is asked as well ..."""
+"""How long to wait for a remote server before also sending a read to another one."""
 SLOW_FORWARD_S: Final = 1.5
-"""... and one of our own, which may have to do just that."""
+"""The same for a local server, which may itself need to try a second remote server."""
 WARM_SERVERS: Final = 2
-"""Of each other data center: connected to before they are needed."""
+"""The number of servers per remote datacenter to connect to in advance."""
 AGAIN_S: Final = 0.25
-"""Between two attempts to reach anybody."""
+"""The delay between attempts while no server is reachable."""
 SETTLE_S_MIN: Final = 1.0
-"""For finding out what became of a write, also when its time is over."""
+"""The minimum timeout for querying a write's outcome, even after the write's own deadline."""
 
 NO_PATH: Final = "no-path"
 UNREACHABLE: Final = "unreachable"
@@ -69,11 +69,11 @@ UNKNOWN: Final = "outcome-unknown"
 OVERLOADED: Final = "overloaded"
 REFUSED: Final = "refused"
 NOT_DONE: Final = frozenset({NO_PATH, UNREACHABLE, OVERLOADED})
-"""Codes of errors that say that nothing was done, and that another server may do it."""
+"""Error codes meaning that the request had no effect and can be retried on another server."""
 
 
 class Request(Struct, frozen=True):
-    """What is asked of another data center."""
+    """An RPC request for a remote datacenter."""
 
     datacenter: str
     method: str
@@ -81,16 +81,16 @@ class Request(Struct, frozen=True):
     id: bytes
     is_write: bool
     waits_s: float
-    """How long it may take on purpose."""
+    """How long the request may block, as in a blocking query."""
     began_at: float
 
     def pack(self) -> list[Body]:
-        """As the body of a call."""
+        """Encode the request as an RPC body."""
         return [self.datacenter, self.method, self.body, self.id, self.is_write, self.waits_s]
 
 
 class _Hop(Struct, frozen=True):
-    """The next step of a request: whom to send it to, and as what."""
+    """A request's next hop: the RPC method and the candidate servers."""
 
     method: str
     targets: Sequence[ServerAddress]
@@ -98,7 +98,7 @@ class _Hop(Struct, frozen=True):
 
 
 class Calls(Protocol):
-    """The way to other data centers, for who calls them."""
+    """The interface for calling RPC methods in remote datacenters."""
 
     async def call(
         self,
@@ -110,13 +110,13 @@ class Calls(Protocol):
         is_write: bool = False,
         waits_s: float = 0.0,
     ) -> Body:
-        """As `DatacenterRpc.call`."""
+        """Call a method in a remote datacenter; see `DatacenterRpc.call`."""
 
 
 class DatacenterRpc:
-    """The way to other data centers, on every agent.
+    """The client for RPCs to remote datacenters. Every agent has one.
 
-    `run` keeps connections open and notices those that are dead.
+    `run` keeps its connections open and detects dead ones.
     """
 
     def __init__(
@@ -128,19 +128,19 @@ class DatacenterRpc:
         own_servers: Callable[[], Sequence[Address]],
         topology: Topology | None = None,
     ) -> None:
-        """Begin; nobody is called yet.
+        """Create the client without connecting.
 
         Args:
-            pool: The connections of this agent.
-            datacenter: Ours.
-            node_name: Ours; it spreads agents over the servers.
-            own_servers: Where alive servers of our data center take calls. Not used by a server.
-            topology: A server's.
+            pool: This agent's RPC connections.
+            datacenter: The local datacenter.
+            node_name: This node's name, hashed to spread agents across servers.
+            own_servers: Returns the live local servers' RPC addresses. Unused on a server.
+            topology: The WAN topology on a server; None on a client agent.
         """
         self.counters: Counter[str] = Counter()
         self._pool, self._topology = pool, topology
         self.datacenter: Final = datacenter.lower()
-        """Ours, in lower case."""
+        """The local datacenter, in lower case."""
         self._node_name = node_name
         self._own_servers = own_servers
         self._loop = asyncio.get_running_loop()
@@ -156,20 +156,20 @@ class DatacenterRpc:
         is_write: bool = False,
         waits_s: float = 0.0,
     ) -> Body:
-        """Call a method at a server of another data center; its answer.
+        """Call a method on a server in a remote datacenter and return its result.
 
         Args:
-            datacenter: Its name, in any letter case.
-            method: One that every server offers to other data centers.
-            body: What msgpack carries.
-            timeout_s: How long the answer is waited for, all attempts together.
-            is_write: It changes something: it happens once, however often it has to be sent.
-            waits_s: How long the callee may take on purpose, as a blocking query does.
+            datacenter: The target datacenter, case-insensitive.
+            method: A method that servers offer to other datacenters.
+            body: Any value that msgpack can encode.
+            timeout_s: The total timeout for all attempts.
+            is_write: If True, the request is applied at most once, even if it is resent.
+            waits_s: How long the method may block, as in a blocking query.
 
         Raises:
-            NoPathError, UnreachableError: Nothing was done.
-            OutcomeUnknownError: A write may have happened or not.
-            RpcError: The method's own.
+            NoPathError, UnreachableError: The request had no effect.
+            OutcomeUnknownError: A write may or may not have been applied.
+            RpcError: The method returned an error.
         """
         request = Request(datacenter, method, body, _new_id(), is_write, waits_s, self._loop.time())
         self.counters["calls"] += 1
@@ -178,22 +178,22 @@ class DatacenterRpc:
             try:
                 return await self.send(request, ends_at)
             except NotDoneError:
-                # Only whoever made the request may send it under another id: a server that passed
-                # it on might die, and nobody would know to ask for that one.
+                # Only the originator may retry with a new ID. If a forwarding server did so and
+                # then crashed, no agent would know which ID to settle.
                 request = replace(request, id=_new_id())
         raise UnreachableError
 
     async def run(self) -> None:
-        """Look after connections until cancelled."""
+        """Keep connections alive until canceled."""
         await self._reach.run()
 
     # -- sending --------------------------------------------------------------------------------
 
     async def send(self, request: Request, ends_at: float) -> Body:
-        """Have a request answered.
+        """Send a request to its next hop and return the response.
 
         Raises:
-            NotDoneError: It is a write that was sent, and has had no effect.
+            NotDoneError: A write was sent but had no effect.
         """
         attempt = self._write if request.is_write else self._read
         hop = self._hop(request)
@@ -208,10 +208,10 @@ class DatacenterRpc:
             await asyncio.sleep(AGAIN_S)
 
     def _hop(self, request: Request) -> _Hop:
-        """Who is next.
+        """Return the next hop for `request`.
 
         Raises:
-            NoPathError, UnreachableError: Nobody.
+            NoPathError, UnreachableError: The datacenter is unknown, or no local server is known.
         """
         if self._topology is None:
             addresses = sorted(self._own_servers(), key=self._preference)
@@ -222,11 +222,7 @@ class DatacenterRpc:
         return _Hop(CALL, self._servers(request.datacenter), SLOW_S)
 
     def _servers(self, datacenter: str) -> Sequence[ServerAddress]:
-        """The servers of another data center.
-
-        Raises:
-            NoPathError: There is none of this name.
-        """
+        """Return a remote datacenter's servers. Raise NoPathError if it is unknown."""
         wanted = datacenter.lower()
         known = () if self._topology is None else self._topology.datacenters()
         name = next((each for each in known if each.lower() == wanted), None)
@@ -235,18 +231,18 @@ class DatacenterRpc:
         return [ServerAddress(server.address, name) for server in self._topology.servers(name)]
 
     def _nearest(self) -> Sequence[ServerAddress]:
-        """The nearest servers of every other data center, which may soon be asked."""
+        """Return the nearest servers of each remote datacenter."""
         if self._topology is None:
             return ()
         others = [dc for dc in self._topology.datacenters() if dc.lower() != self.datacenter]
         return [place for dc in others for place in self._servers(dc)[:WARM_SERVERS]]
 
     def _preference(self, address: Address) -> int:
-        """Another order of the servers on each agent, and always the same."""
+        """Return a sort key that gives each agent its own stable order of servers."""
         return crc32(f"{self._node_name} {address[0]}:{address[1]}".encode())
 
     async def _read(self, request: Request, hop: _Hop, ends_at: float) -> Body:
-        """The first answer that comes."""
+        """Send a read, hedging to a second server if needed, and return the first response."""
         targets = iter(hop.targets)
         asked: dict[asyncio.Task[Body], ServerAddress] = {}
         sent = 0
@@ -276,15 +272,16 @@ class DatacenterRpc:
                 self._pool.note(to.address, CANCEL, request.id, datacenter=to.datacenter)
 
     def _judge(self, to: ServerAddress, error: BaseException) -> tuple[SvcmeshError, bool]:
-        """What a failed read means if nobody else answers; and whether it had been sent.
+        """Return the error to raise if no other server responds, and whether the read was sent.
 
         Raises:
-            SvcmeshError: It is an answer.
+            SvcmeshError: `error` is a final response that must not be retried.
         """
         match error:
             case RpcError(code=code) if code in NOT_DONE:
                 if to.datacenter:
-                    # It has just started, say. One of ours speaks of the other data center instead.
+                    # The remote server may be starting. From a local server, this error describes
+                    # the remote datacenter instead.
                     self._reach.note_down(to)
                 return _from_rpc(error), True
             case RpcRefusedError():
@@ -294,7 +291,7 @@ class DatacenterRpc:
                 self._reach.note_down(to)
                 return UnreachableError(), True
             case RpcTimeoutError():
-                # It may be busy with just this: whether it is there is found out by pings.
+                # Only this request may be slow. Pings determine whether the server is down.
                 return UnreachableError(), True
             case RpcError():
                 raise _from_rpc(error)
@@ -302,10 +299,10 @@ class DatacenterRpc:
                 raise error
 
     async def _write(self, request: Request, hop: _Hop, ends_at: float) -> Body:
-        """The answer of the first server that takes the request.
+        """Return the response of the first server that accepts the write.
 
         Raises:
-            NotDoneError: It was sent, and has had no effect.
+            NotDoneError: The write was sent but had no effect.
         """
         failure: SvcmeshError = UnreachableError()
         for to in hop.targets:
@@ -330,14 +327,14 @@ class DatacenterRpc:
     async def _settle(
         self, request: Request, hop: _Hop, lost: ServerAddress, error: SvcmeshError, ends_at: float
     ) -> Body:
-        """The answer of a write whose connection was lost.
+        """Query and return the result of a write whose connection was lost.
 
         Raises:
-            NotDoneError: It has had no effect.
-            OutcomeUnknownError: Nobody can say.
+            NotDoneError: The write had no effect.
+            OutcomeUnknownError: The outcome cannot be determined.
         """
         self.counters["settled"] += 1
-        # A server of ours may have sent it to any of theirs; another one of ours asks them all.
+        # The lost local server may have used any remote server, so another one queries them all.
         others = [to for to in hop.targets if to != lost] or [lost]
         to = lost if hop.method == CALL else others[0]
         age_s = self._loop.time() - request.began_at
@@ -349,7 +346,7 @@ class DatacenterRpc:
             if answer.code == VOID:
                 raise NotDoneError from answer
             if answer.code not in (FORGOTTEN, UNKNOWN, NO_PATH, UNREACHABLE, "unknown-method"):
-                # It was done, and refused.
+                # The write was executed and returned an error.
                 raise _from_rpc(answer) from answer
         except (RpcRefusedError, RpcClosedError, RpcTimeoutError):
             self.counters["not_settled"] += 1
@@ -364,10 +361,10 @@ class DatacenterRpc:
     async def settle(
         self, datacenter: str, request_id: bytes, age_s: float, timeout_s: float
     ) -> Body:
-        """Ask every server of a data center what became of a write that we have sent.
+        """Query every server of a datacenter for the result of a forwarded write.
 
         Raises:
-            RpcError: It was refused, nobody can say, or it is void: at all of them.
+            RpcError: The write failed, its outcome is unknown, or all servers voided it.
         """
         try:
             targets = self._servers(datacenter)
@@ -386,12 +383,12 @@ class DatacenterRpc:
             if isinstance(problem, RpcError) and problem.code not in (VOID, FORGOTTEN):
                 raise problem
         if problems and all(isinstance(e, RpcError) and e.code == VOID for e in problems):
-            raise RpcError(VOID, "the write has not arrived anywhere and will not be done")
-        raise RpcError(UNKNOWN, "not every server can say what became of the write")
+            raise RpcError(VOID, "the write did not reach any server and will not be applied")
+        raise RpcError(UNKNOWN, "the write's outcome is unknown: not every server could report it")
 
 
 class NoServersError(UnreachableError):
-    """No server of our own data center is known, which could ask another one."""
+    """No local server is known that could forward the request."""
 
     def __init__(self) -> None:
         SvcmeshError.__init__(self, "No known Consul servers")

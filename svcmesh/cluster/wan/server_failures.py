@@ -1,7 +1,7 @@
-"""Which servers have not answered lately, and what that means for who wants to ask them. No I/O.
+"""Tracks recently unresponsive servers, to order and fail requests. No I/O.
 
-A server that says nothing for a moment is not gone: while nobody else can be asked, it is tried
-again for `HOLD_S`. Only then is a request refused without being sent.
+If no other server is available, an unresponsive server is retried for `HOLD_S`. Only then do
+requests fail without being sent.
 """
 
 from collections.abc import Sequence
@@ -12,59 +12,58 @@ from svcmesh.lib.golang.formats import join_host_port
 from svcmesh.net.rpc import Address
 
 DOWN_S: Final = 10.0
-"""Who did not answer is asked last for so long."""
+"""An unresponsive server is tried last for this long."""
 FAIL_FAST_S: Final = 5.0
-"""If nobody has answered within this time, nobody is asked: pings notice who is back."""
+"""Requests fail immediately if every server failed within this time. Pings detect recovery."""
 HOLD_S: Final = 3.0
-"""But not before the last one has been silent for so long."""
+"""Requests fail immediately only after every server has been unresponsive for this long."""
 
 
 class ServerAddress(NamedTuple):
-    """A server, and what to check its certificate for."""
+    """A server's RPC address, and the datacenter to verify its certificate against."""
 
     address: Address
     datacenter: str
-    """Empty: ours."""
+    """Empty for the local datacenter."""
 
     def __str__(self) -> str:
-        """Its address."""
         return join_host_port(*self.address)
 
 
 class _Loss(NamedTuple):
     began_at: float
     seen_at: float
-    """When it did not answer last."""
+    """The time of the latest failure."""
 
 
 class ServerFailures:
-    """Servers that did not answer, until they do or `DOWN_S` is over."""
+    """Tracks unresponsive servers until they respond or `DOWN_S` has elapsed."""
 
     def __init__(self) -> None:
         self._lost: dict[ServerAddress, _Loss] = {}
 
     def __bool__(self) -> bool:
-        """Whether there are any."""
+        """Return True if any server is recorded as unresponsive."""
         return bool(self._lost)
 
     def note(self, server: ServerAddress, *, now: float) -> None:
-        """It did not answer."""
+        """Record that `server` failed to respond."""
         before = self._lost.get(server)
         self._lost[server] = _Loss(now if before is None else before.began_at, now)
 
     def end(self, server: ServerAddress) -> None:
-        """It has answered."""
+        """Clear the failure record of a server that has responded."""
         self._lost.pop(server, None)
 
     def forget(self, *, now: float) -> None:
-        """Give those another chance that nobody has asked for long."""
+        """Drop the records of servers whose latest failure is at least `DOWN_S` old."""
         self._lost = {to: loss for to, loss in self._lost.items() if now - loss.seen_at < DOWN_S}
 
     def in_order(self, targets: Sequence[ServerAddress], *, now: float) -> Sequence[ServerAddress]:
-        """Those that answered last before those that did not.
+        """Return `targets` with the recently unresponsive servers last.
 
         Raises:
-            UnreachableError: Nobody has answered for a while.
+            UnreachableError: All targets have been unresponsive for at least `HOLD_S`.
         """
         lost = self._among(targets, now)
         is_known = all(now - loss.seen_at < FAIL_FAST_S for loss in lost.values())
@@ -73,7 +72,7 @@ class ServerFailures:
         return sorted(targets, key=lambda to: to in lost)
 
     def may_return(self, targets: Sequence[ServerAddress], *, now: float) -> bool:
-        """Whether all of them are lost, and one only just now."""
+        """Return True if all targets are unresponsive, but one only for less than `HOLD_S`."""
         lost = self._among(targets, now)
         is_recent = any(now - loss.began_at < HOLD_S for loss in lost.values())
         return is_recent and len(lost) == len(targets)

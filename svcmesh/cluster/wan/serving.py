@@ -1,6 +1,7 @@
-"""What a server does for others in the calls between data centers (`rpc.py`).
+"""The server side of cross-datacenter RPC (`rpc.py`).
 
-It passes on what its own agents ask of another data center, and answers what others ask of ours.
+A server forwards local agents' requests to remote datacenters, and executes those it receives from
+them.
 """
 
 import asyncio
@@ -30,32 +31,32 @@ from svcmesh.net.rpc import Body, OutcomeUnknownError, RpcError, seconds_untrust
 from svcmesh.net.rpc.bodies import read_call_untrusted
 
 PASSED_ON: Final = 0.95
-"""Of the time that is left: the answer has to come back in it."""
+"""The fraction of the timeout given to the next hop, leaving time for the response."""
 SECONDS_MAX: Final = 86_400.0
 ID_BYTES_MAX: Final = 64
+"""Request IDs are limited in size because thousands are cached."""
 _Settle = tuple[str, Annotated[bytes, Meta(max_length=ID_BYTES_MAX)], float]
-"""Data center, request id, age in seconds."""
-"""Of a request: thousands of them are remembered."""
+"""Datacenter, request ID, age in seconds."""
 
 Method = Callable[[Body, float], Awaitable[Body]]
 
 
 class RemoteServing:
-    """Answers calls between data centers, on a server."""
+    """Handles cross-datacenter RPCs on a server."""
 
     def __init__(self, calls: DatacenterRpc, methods: Mapping[str, Method]) -> None:
-        """`calls` is our own way to others, `methods` what those may call here."""
+        """`calls` forwards requests; `methods` are those that remote datacenters may call."""
         self._calls, self._methods = calls, methods
         self._datacenter = calls.datacenter
         self._counters = calls.counters
         self._loop = asyncio.get_running_loop()
         self._memory = RequestMemory()
         self._reads: dict[bytes, asyncio.Task[Body]] = {}
-        """Reads that are under way, by id."""
+        """Reads in progress, by request ID."""
 
     @property
     def methods(self) -> Offers:
-        """What other agents may call. What is asked for is judged where it is done."""
+        """The RPC methods offered to all agents. Requests are authorized where they execute."""
         return {
             FORWARD: RpcMethod(self._handle_forward, AllowedCallers.ALL),
             CALL: RpcMethod(self._handle_call, AllowedCallers.ALL),
@@ -65,11 +66,11 @@ class RemoteServing:
         }
 
     async def close(self) -> None:
-        """Give up what is being done for others."""
+        """Cancel the writes in progress."""
         await self._memory.close()
 
     async def _handle_forward(self, body: Body, timeout_s: float) -> Body:
-        """`dc.forward`: pass a request of our own data center on, or answer it if it is for us."""
+        """Handle `dc.forward`: forward the request, or execute it if it is for this datacenter."""
         request = self._request_untrusted(body)
         if request.datacenter.lower() == self._datacenter:
             return await self._handle_call(body, timeout_s)
@@ -78,20 +79,22 @@ class RemoteServing:
         return await _for_rpc(self._cancellable(request, work))
 
     async def _handle_call(self, body: Body, timeout_s: float) -> Body:
-        """`dc.call`: do what another data center asks for."""
+        """Handle `dc.call`: execute a request for this datacenter."""
         request = self._request_untrusted(body)
         if request.datacenter.lower() != self._datacenter:
             raise RpcError(NO_PATH, str(NoPathError()))
         method = self._methods.get(request.method)
         if method is None:
-            raise RpcError("unknown-method", f"{request.method[:100]} is not for other datacenters")
+            raise RpcError(
+                "unknown-method", f"{request.method[:100]} cannot be called from another datacenter"
+            )
         self._counters["served"] += 1
         if request.is_write:
             return await self._memory.run(request.id, lambda: method(request.body, timeout_s))
         return await _for_rpc(self._cancellable(request, method(request.body, timeout_s)))
 
     async def _handle_settle(self, body: Body, timeout_s: float) -> Body:
-        """`dc.settle`: what became of a write of another data center, or of one that we sent."""
+        """Handle `dc.settle`: return the result of a write executed or forwarded here."""
         datacenter, request_id, age_s = read_call_untrusted(body, _Settle, SETTLE)
         age_s = seconds_untrusted(age_s, most_s=SECONDS_MAX)
         if datacenter.lower() == self._datacenter:
@@ -99,7 +102,7 @@ class RemoteServing:
         return await self._calls.settle(datacenter, request_id, age_s, timeout_s)
 
     async def _cancellable(self, request: Request, work: Awaitable[Body]) -> Body:
-        """Do it, unless a note says that nobody waits for it any more."""
+        """Await `work`, allowing `dc.cancel` to cancel it if it is a read."""
         task = asyncio.ensure_future(work)
         if not request.is_write:
             self._reads[request.id] = task
@@ -125,7 +128,7 @@ class RemoteServing:
                     datacenter, method, inner, request_id, is_write, waits_s, self._loop.time()
                 )
             case _:
-                raise RpcError(REFUSED, "expected [data center, method, body, id, ...]")
+                raise RpcError(REFUSED, "expected [datacenter, method, body, id, ...]")
 
 
 async def _handle_ping(_: Body, __: float) -> Body:
@@ -142,4 +145,4 @@ async def _for_rpc(work: Awaitable[Body]) -> Body:
     except OutcomeUnknownError as error:
         raise RpcError(UNKNOWN, str(error)) from error
     except NotDoneError as error:
-        raise RpcError(VOID, "the write was not done") from error
+        raise RpcError(VOID, "the write was not applied") from error

@@ -1,4 +1,4 @@
-"""The asyncio shell around the summaries: their clock, their timer, their messages."""
+"""The asyncio driver of the service summary state machine."""
 
 import asyncio
 import time
@@ -14,7 +14,7 @@ from svcmesh.lib.loop.timer import DeadlineTimer
 
 
 class SummaryRuntime:
-    """A server's part in the summaries, until `close`. `send(to, payload)` reaches a WAN member."""
+    """Runs service summary replication on a server. `send(to, payload)` reaches a WAN member."""
 
     def __init__(
         self,
@@ -35,11 +35,11 @@ class SummaryRuntime:
         self._arm()
 
     def close(self) -> None:
-        """Say nothing any more."""
+        """Stop the timer."""
         self._alarm.end()
 
     def set_members(self, members: Iterable[Member]) -> None:
-        """Take in who is in the WAN pool."""
+        """Update the summary peers from the WAN pool's member table."""
         present = [one for one in members if one.status is not MemberStatus.LEFT]
         alive = [
             Peer(one.name, one.tags["dc"], one.tags["id"])
@@ -51,14 +51,14 @@ class SummaryRuntime:
         self._arm()
 
     def receive(self, payload: bytes) -> None:
-        """Take in a direct message of another server."""
+        """Process a summary message from another server."""
         self._carry_out(self.summaries.handle_message_untrusted(payload, now=self._loop.time()))
 
     async def services(self, datacenters: Sequence[str]) -> list[GlobalService]:
-        """Every service of these data centers, by name, each with its places in this order."""
+        """Return the services of `datacenters`, sorted by name, with counts in that order."""
         said = [(name, dict(self.summaries.entries(name))) for name in datacenters]
         counts = dict(self._counts.all())
-        # With tens of thousands of services it takes too long for the loop.
+        # With tens of thousands of services, this would block the event loop for too long.
         return await asyncio.to_thread(global_services, said, self._me.datacenter, counts)
 
     def _note_counts(self) -> None:

@@ -1,6 +1,6 @@
-"""What the WAN pool's member table says of data centers: which there are, how far, whose servers.
+"""Derives datacenters, their servers and their distances from the WAN member table.
 
-Computed from members and network coordinates; the pool itself is `wan.py`'s.
+`wan.py` runs the pool itself.
 """
 
 from collections.abc import Awaitable, Callable, Iterable, Sequence
@@ -19,40 +19,40 @@ from svcmesh.net.rpc.bodies import read_untrusted
 
 DATACENTERS_MAX: Final = 4096
 SERVERS_MAX: Final = 4096
-"""Of one data center; more than that is no answer."""
+"""Per datacenter. A response with more is rejected."""
 
 
 class DcServer(Struct, frozen=True):
-    """A server of some data center, as the WAN pool, or in its own the LAN pool, has it."""
+    """A server in any datacenter, as reported by the WAN or LAN pool."""
 
     datacenter: str
     name: str
-    """Of the node, without the data center."""
+    """The node name, without the datacenter suffix."""
     node_id: str
     address: tuple[str, int]
-    """Where it takes calls of other agents."""
+    """The server's RPC address."""
     is_alive: bool
     is_svcmesh: bool
-    """False for a real Consul, which understands none of our calls."""
+    """False for a Consul server, which does not support svcmesh RPCs."""
     distance_s: float
-    """Estimated round trip from here; infinite when nobody has measured it."""
+    """The estimated round-trip time from this agent; infinite if it is not measured."""
     coordinate: Coordinate | None
     store: StoreTag = NO_STORE_TAG
-    """Of which group of servers it is."""
+    """Identifies the server's Raft cluster."""
 
 
 class Topology(Protocol):
-    """Which data centers there are, as far as an agent knows without asking."""
+    """An agent's locally available view of the datacenters and their servers."""
 
     def datacenters(self) -> Sequence[str]:
-        """All that are known, our own first, then by distance."""
+        """Return all known datacenters, the local one first and then by distance."""
 
     def servers(self, datacenter: str) -> Sequence[DcServer]:
-        """The servers of one that take our calls: those alive first, nearest first."""
+        """Return a datacenter's svcmesh servers, live ones first and then by distance."""
 
 
 class DcPlace(NamedTuple):
-    """A data center and where its servers are, by node name."""
+    """A datacenter and the network coordinates of its servers, by node name."""
 
     name: str
     servers: Annotated[tuple[tuple[str, Coordinate], ...], Meta(max_length=SERVERS_MAX)]
@@ -64,7 +64,7 @@ _Places = Annotated[list[DcPlace], Meta(max_length=DATACENTERS_MAX)]
 def dc_server(
     member: Member, datacenter: str, where: Coordinate | None, *, here: Coordinate
 ) -> DcServer | None:
-    """What a member of either pool is as a server of `datacenter`; None: none, or ill-formed."""
+    """Convert a gossip member. Return None if it is not a valid server of `datacenter`."""
     tags = member.tags
     port = port_of(tags, "port")
     if port is None or not is_server(tags) or tags.get("dc") != datacenter:
@@ -88,10 +88,10 @@ def wan_servers(
     *,
     here: Coordinate,
 ) -> list[DcServer]:
-    """Every server of the WAN pool that has not left.
+    """Return every server in the WAN pool that has not left.
 
-    One that has started again under another name, or whose data center has another, is known by
-    that only, also while the old name has not failed yet.
+    A server that restarted with a new node or datacenter name is listed only under the new name,
+    even if the old one has not failed yet.
     """
     found: list[tuple[tuple[bool, int], DcServer]] = []
     for member in members:
@@ -100,7 +100,7 @@ def wan_servers(
         where = coordinate(member.name)
         server = dc_server(member, member.tags.get("dc", ""), where, here=here)
         if server is not None:
-            # Ours start above every incarnation they ever had, Consul's do not.
+            # Unlike Consul, svcmesh restarts with an incarnation above all its earlier ones.
             age = int(member.incarnation) if server.is_svcmesh else 0
             found.append(((server.is_alive, age), server))
     latest: dict[str, tuple[bool, int]] = {}
@@ -114,12 +114,12 @@ def wan_servers(
 
 
 def nearest_first(servers: Iterable[DcServer]) -> list[DcServer]:
-    """Those alive first, then by distance."""
+    """Sort servers with the live ones first, then by distance."""
     return sorted(servers, key=lambda one: (not one.is_alive, one.distance_s, one.name))
 
 
 def datacenters_by_distance(servers: Iterable[DcServer], own: str) -> list[str]:
-    """Every data center's name: our own, the others by median distance, lost ones at the end."""
+    """Return datacenter names: `own`, others by median distance, then those with no live server."""
     by_name: dict[str, list[DcServer]] = {own: []}
     for server in servers:
         by_name.setdefault(server.datacenter, []).append(server)
@@ -134,7 +134,7 @@ def datacenters_by_distance(servers: Iterable[DcServer], own: str) -> list[str]:
 
 
 def places(servers: Sequence[DcServer], names: Iterable[str]) -> list[DcPlace]:
-    """Where the servers of each of these data centers are."""
+    """Return the server coordinates of each datacenter in `names`."""
     return [
         DcPlace(
             name,
@@ -149,10 +149,10 @@ def places(servers: Sequence[DcServer], names: Iterable[str]) -> list[DcPlace]:
 
 
 def unpack_places_untrusted(value: object) -> list[DcPlace]:
-    """What another agent said.
+    """Decode a list of datacenters with server coordinates, received from another agent.
 
     Raises:
-        DecodeError: It is no such list, or nobody could be at such a place.
+        DecodeError: The list is malformed or a coordinate is out of range.
     """
     found: list[DcPlace] = read_untrusted(value, _Places, "datacenters")
     if not all(is_believable(where) for place in found for _, where in place.servers):
@@ -163,7 +163,7 @@ def unpack_places_untrusted(value: object) -> list[DcPlace]:
 async def all_places(
     places: Callable[[], Awaitable[Sequence[DcPlace]]], of_consul: Iterable[str]
 ) -> list[DcPlace]:
-    """Every data center, by distance; at the end those that are Consul's, which nobody measures."""
+    """Return all datacenters by distance, then Consul's datacenters, which have no coordinates."""
     known = [*await places()]
     names = {one.name for one in known}
     return [*known, *(DcPlace(name, ()) for name in of_consul if name not in names)]

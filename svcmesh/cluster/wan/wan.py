@@ -1,6 +1,6 @@
-"""A server's member of the WAN pool, where the servers of all data centers gossip.
+"""A server's membership in the WAN gossip pool, which connects all datacenters' servers.
 
-Agents that are not in it ask one that is: `wan_client.py`.
+Client agents query a server instead (`wan_client.py`).
 """
 
 import asyncio
@@ -51,20 +51,20 @@ from svcmesh.lib.loop.tasks import BackgroundTasks
 logger = logging.getLogger("agent.wan")
 
 LOOK_S: Final = 5.0
-"""How often it is looked for servers of the LAN that are missing in the WAN, besides at changes."""
+"""The interval between checks for LAN servers missing from the WAN pool, absent any change."""
 LOOK_PAUSE_S: Final = 0.2
-"""Between two looks, however fast members change."""
+"""The minimum interval between those checks."""
 
 MEET_S: Final = 5.0
-"""So long after a start, whoever asks for all data centers waits for those that are to be found."""
+"""For this long after startup, queries for all datacenters wait for a remote one to appear."""
 MEET_LOOK_S: Final = 0.05
 
 PICTURE_S: Final = 1.0
-"""How long distances are taken for as they were; members that change show at once."""
+"""How long distances are cached. Membership changes invalidate the cache immediately."""
 
 
 class WanPool:
-    """A server's member of the WAN pool, from `start` on."""
+    """A server's membership in the WAN gossip pool."""
 
     def __init__(
         self,
@@ -74,12 +74,12 @@ class WanPool:
         catalog: Catalog,
         state: PoolState,
     ) -> None:
-        """Load the pool's keys; `state` is what earlier runs knew of it.
+        """Load the pool's keyring. `state` is the pool state persisted by earlier runs.
 
         Raises:
-            StorageError: The data directory refuses.
+            StorageError: The data directory cannot be read or written.
         """
-        # As in Consul, the LAN's keys serve if there are no others.
+        # As in Consul, the LAN keys are the default.
         keyring = PoolKeyring(
             disk,
             WAN_FILES,
@@ -91,7 +91,7 @@ class WanPool:
         self._config, self._lan, self._state = config, lan, state
         own = f".{config.datacenter}"
         self._meets_until = 0.0
-        """Before that, others may be missing that our last run knew, or that we are to join."""
+        """Until this time, configured or previously known datacenters may not have joined yet."""
         self._expects_others = bool(config.start_join_wan or config.retry_join_wan) or not all(
             peer.name.endswith(own) for peer in state.known_peers
         )
@@ -113,7 +113,7 @@ class WanPool:
         self._tasks = BackgroundTasks()
         self._changed = asyncio.Event()
         self._picture: tuple[float, list[DcServer]] = (-inf, [])
-        """Every server, and until when that holds."""
+        """The cache's expiry time, and all servers."""
         self._summaries = SummaryRuntime(
             Peer(self.name, config.datacenter, lan.node_id),
             catalog.view,
@@ -121,13 +121,13 @@ class WanPool:
             send=lambda to, payload: pool.send_payload(MemberName(to), payload),
         )
         self._followed: defaultdict[str, SelectedCluster] = defaultdict(SelectedCluster)
-        """Whom of a data center's servers we ask, by its name."""
+        """The selected Raft cluster of each datacenter."""
         self._flooding = Flooding(node_name=config.node_name, datacenter=config.datacenter)
         self._log = PoolLog(logger, role="server", own_name=self.name)
         lan.listen(self._changed.set)
 
     async def start(self) -> None:
-        """Become a member, of a pool of one as yet, and bring in the servers of our LAN.
+        """Start WAN gossip and begin joining the other servers of this datacenter.
 
         Raises:
             GossipError, OSError: The address cannot be bound.
@@ -150,7 +150,7 @@ class WanPool:
         self._tasks.spawn(self._keep_flooding())
 
     async def leave(self) -> None:
-        """Leave the pool; `start` joins it anew."""
+        """Leave the WAN pool gracefully. `start` can be called again afterward."""
         await self._tasks.end()
         await self.joiner.close()
         await self.pool.leave()
@@ -158,7 +158,7 @@ class WanPool:
         self._summaries.set_members(())
 
     async def close(self) -> None:
-        """End without leaving: to the others we have failed."""
+        """Stop gossip without leaving, so other members will see this server as failed."""
         await self._tasks.end()
         await self.joiner.close()
         self._summaries.close()
@@ -178,28 +178,31 @@ class WanPool:
         try:
             await self.joiner.join(targets)
         except JoinError as error:
-            # Tried again later; its own gossip may be up a moment after its tags are known.
+            # Retried later. The server's WAN gossip may start shortly after its tags appear.
             logger.debug("%s", error)
         except StateError:
-            logger.debug("nobody is brought into the WAN pool any more: we are leaving")
+            logger.debug("not joining servers to the WAN pool: this agent is leaving")
 
-    # -- what is known --------------------------------------------------------------------------
+    # -- queries --------------------------------------------------------------------------------
 
     @property
     def methods(self) -> Offers:
-        """What other agents of our data center may call."""
+        """The RPC methods offered to agents in this datacenter."""
         return offered(self)
 
     def members(self) -> Sequence[Member]:
-        """The member table, ourselves included."""
+        """Return all members of the WAN pool, including this server."""
         return self.pool.members()
 
     def datacenters(self) -> list[str]:
-        """Every data center known: our own, then by distance, those that are lost at the end."""
+        """Return all datacenters: the local one, others by distance, then unreachable ones."""
         return datacenters_by_distance(self._servers(), self._config.datacenter)
 
     def servers(self, datacenter: str) -> list[DcServer]:
-        """The servers of one that take our calls: alive ones first, nearest first."""
+        """Return a datacenter's svcmesh servers, live ones first and then by distance.
+
+        Live servers outside the selected Raft cluster are omitted.
+        """
         wanted = datacenter.lower()
         found = [one for one in self._servers() if one.datacenter == wanted and one.is_svcmesh]
         if not found:
@@ -209,46 +212,46 @@ class WanPool:
         return nearest_first(one for one in found if one.node_id in asked or not one.is_alive)
 
     async def places(self) -> list[DcPlace]:
-        """Where the servers of every data center are; in the order of `datacenters`."""
+        """Return the server coordinates of each datacenter, in the order of `datacenters`."""
         await self._meet()
         servers = self._servers()
         return places(servers, datacenters_by_distance(servers, self._config.datacenter))
 
     async def services(self) -> list[GlobalService]:
-        """Every service of every data center, by name; its nearest data centers first."""
+        """Return all datacenters' services by name, each with its nearest datacenter first."""
         await self._meet()
         return await self._summaries.services(self.datacenters())
 
     async def _meet(self) -> None:
-        """After a start, do not take ours for the only data center before others can be here."""
+        """Shortly after startup, wait for an expected remote datacenter to appear."""
         clock = asyncio.get_running_loop().time
-        # Time alone may end it.
+        # Poll, because the wait can also end by timeout.
         while clock() < self._meets_until and len(self.datacenters()) < 2:  # noqa: ASYNC110
             await asyncio.sleep(MEET_LOOK_S)
 
     def counters(self) -> Mapping[str, int]:
-        """Totals since the start, of the pool's gossip and of the summaries."""
+        """Return the gossip and summary counters accumulated since startup."""
         if not self.pool.is_started:
             return {}
         said = self._summaries.summaries.metrics
         return {**self.pool.gossip.counters, **{f"summaries.{key}": said[key] for key in said}}
 
     def stats(self) -> dict[str, object]:
-        """The `serf_wan` group of `info`."""
+        """Return the `serf_wan` section of `svcmesh info`."""
         if not self.pool.is_started:
             return {}
         return {**self.pool.gossip.stats(), "encrypted": self.pool.keys is not None}
 
     async def join(self, address: str) -> int:
-        """Join by the address of a server; the number of members reached.
+        """Join the WAN pool through `address` and return the number of members contacted.
 
         Raises:
-            JoinError: None was reached.
+            JoinError: No member was reached, or WAN gossip has not started.
         """
         if not self.pool.is_started:
             raise JoinError(
-                "This server joins the WAN pool when the store has moved from Consul and no server "
-                "of Consul's is left in the LAN pool"
+                "This server joins the WAN pool only after the store cutover, once no Consul "
+                "server is left in the LAN pool"
             )
         return await self.joiner.join([address])
 
@@ -265,7 +268,7 @@ class WanPool:
         return wan_servers(gossip.members(), gossip.cached_coordinate, here=gossip.coordinate())
 
     async def change_keys(self, change: KeyChange) -> KeyReport | None:
-        """Have every server change or list its keys; as `wan_keys.ChangeKeys`."""
+        """Run a keyring operation on every server; see `wan_keys.ChangeKeys`."""
         if not self.pool.is_started or (change.is_lans and self._config.encrypt_wan is not None):
             return None
         return await self.pool.change_keys(
@@ -275,7 +278,7 @@ class WanPool:
     # -- events ---------------------------------------------------------------------------------
 
     def _on_event(self, event: Event) -> None:
-        if not isinstance(event, StallNoticed):  # which the LAN pool notices, too
+        if not isinstance(event, StallNoticed):  # The LAN pool already logs stalls.
             self._log.note(event, self.pool, now=asyncio.get_running_loop().time())
         if isinstance(event, MemberEvent):
             self._state.note_change()
@@ -284,7 +287,7 @@ class WanPool:
             self._summaries.set_members(self.members())
         elif isinstance(event, UserPayloadReceived):
             self._summaries.receive(event.payload)
-        # No events or queries of ours are in this pool; the rest is the gossip library's.
+        # svcmesh sends no user events or queries in this pool.
 
 
 def _gossip_config(config: AgentConfig) -> GossipConfig:

@@ -1,7 +1,7 @@
-"""The WAN as an agent sees it that is not in its pool.
+"""WAN information for agents that are not in the WAN pool.
 
-A client agent asks a server of its data center. A server whose WAN gossip is turned off knows of
-its own data center only.
+A client agent queries a local server. A server with WAN gossip disabled knows only its own
+datacenter.
 """
 
 import asyncio
@@ -51,16 +51,16 @@ from svcmesh.net.rpc import (
 T = TypeVar("T")
 
 PLACES: Final = "wan.places"
-"""The call: no body; the answer is a list of `DcPlace`."""
+"""The RPC takes no body and returns a list of `DcPlace`."""
 SERVICES: Final = "wan.services"
-"""Likewise, of `GlobalService`."""
+"""The RPC takes no body and returns a list of `GlobalService`."""
 ASK_TIMEOUT_S: Final = 2.0
 ASKED_MAX: Final = 3
-"""Servers that are asked one after the other."""
+"""The maximum number of servers to try, one at a time."""
 
 
 class _Outside:
-    """What is the same for whoever is not in the WAN pool: `why` not, is told to who would join."""
+    """The base class for agents outside the WAN pool. `why` is the error text for joins."""
 
     pool = None
 
@@ -68,23 +68,19 @@ class _Outside:
         self._datacenter, self._lan, self._why = datacenter, lan, why
 
     def members(self) -> Sequence[Member]:
-        """Nobody: we are not in the pool."""
+        """Return no members, because this agent is not in the WAN pool."""
         return ()
 
     def stats(self) -> dict[str, object]:
-        """Nothing: we are not in the pool."""
+        """Return no statistics, because this agent is not in the WAN pool."""
         return {}
 
     async def join(self, address: str) -> int:
-        """Refuse.
-
-        Raises:
-            JoinError: Always.
-        """
+        """Raise JoinError, because this agent cannot join the WAN pool."""
         raise JoinError(self._why)
 
     def servers(self, datacenter: str) -> list[DcServer]:
-        """The servers of our own data center; those of others are not known here."""
+        """Return the local datacenter's svcmesh servers, or [] for any other datacenter."""
         if datacenter.lower() != self._datacenter:
             return []
         gossip = self._lan.pool.gossip
@@ -99,7 +95,7 @@ class _Outside:
 
 
 class WanViaServers(_Outside):
-    """A client agent's: what a server of its data center says, or last said."""
+    """A client agent's view of the WAN, fetched from a local server."""
 
     methods: ClassVar[Offers] = {}
 
@@ -109,24 +105,24 @@ class WanViaServers(_Outside):
         self._places = [DcPlace(datacenter, ())]
 
     def datacenters(self) -> list[str]:
-        """Every data center that a server told of when it was asked last; our own first."""
+        """Return the datacenters from the latest server response, the local one first."""
         return [place.name for place in self._places]
 
     async def places(self) -> list[DcPlace]:
-        """Ask a server; what was known before if none answers."""
+        """Fetch all datacenters' server coordinates. Return cached ones if no server responds."""
         self._places = await self._ask(PLACES, unpack_places_untrusted) or self._places
         return self._places
 
     async def services(self) -> list[GlobalService] | None:
-        """Ask a server; None if none answers."""
+        """Fetch the services of all datacenters. Return None if no server responds."""
         return await self._ask(SERVICES, unpack_services_untrusted)
 
     async def change_keys(self, change: KeyChange) -> KeyReport | None:
-        """Have a server do it; as `wan_keys.ChangeKeys`."""
+        """Forward a WAN keyring operation to a local server; see `wan_keys.ChangeKeys`."""
         for server in self.servers(self._datacenter)[:ASKED_MAX]:
             with suppress(RpcRefusedError):
                 return await ask_server(self._calls, server.address, change)
-        raise WanKeysError("no server answers, which would change the WAN's keys")
+        raise WanKeysError("cannot manage the WAN keyring: no server is reachable")
 
     async def _ask(self, method: str, unpack: Callable[[object], list[T]]) -> list[T] | None:
         for server in self.servers(self._datacenter)[:ASKED_MAX]:
@@ -141,7 +137,7 @@ class WanViaServers(_Outside):
 
 
 class WanDisabled(_Outside):
-    """A server's with `ports.serf_wan` -1: there is its own data center only."""
+    """The WAN view of a server with `ports.serf_wan` set to -1: only the local datacenter."""
 
     def __init__(self, datacenter: str, lan: LanPool, view: CatalogView) -> None:
         super().__init__(datacenter, lan, "WAN gossip is turned off (ports.serf_wan)")
@@ -149,25 +145,25 @@ class WanDisabled(_Outside):
         self.methods = offered(self)
 
     def datacenters(self) -> list[str]:
-        """Our own data center alone."""
+        """Return only the local datacenter."""
         return [self._datacenter]
 
     async def places(self) -> list[DcPlace]:
-        """Where our own servers are in the LAN."""
+        """Return the LAN coordinates of the local datacenter's servers."""
         return places(self.servers(self._datacenter), [self._datacenter])
 
     async def services(self) -> list[GlobalService]:
-        """Those of our own data center."""
+        """Return the local datacenter's services with their instance counts."""
         counts = dict(self._counts.all())
         return global_services([(self._datacenter, {})], self._datacenter, counts)
 
     async def change_keys(self, change: KeyChange) -> KeyReport | None:
-        """Do nothing: there is no pool."""
+        """Return None, because there is no WAN pool."""
         return None
 
 
 class DatacenterSource(Protocol):
-    """What a server knows of all data centers, in the WAN pool or without it."""
+    """A server's source of datacenter information, with or without WAN gossip."""
 
     async def places(self) -> list[DcPlace]: ...
 
@@ -178,7 +174,7 @@ class DatacenterSource(Protocol):
 
 
 def offered(server: DatacenterSource) -> Offers:
-    """What agents that are not in the WAN pool call at a server."""
+    """Return the RPC methods that a server offers to agents outside the WAN pool."""
 
     async def handle_places(_: Body, __: float) -> Body:
         return await server.places()

@@ -1,6 +1,6 @@
-"""The keys of the WAN pool, changed or listed from an agent that is not in it: by a server.
+"""Forwards WAN keyring operations from a client agent to a server.
 
-Otherwise a key that is replaced from a client agent would go on being used between data centers.
+Otherwise, a key rotated from a client agent would remain in use between datacenters.
 """
 
 from collections.abc import Awaitable, Callable
@@ -16,63 +16,60 @@ from svcmesh.net.rpc import Body, RpcClosedError, RpcError, RpcPool, RpcTimeoutE
 from svcmesh.net.rpc.bodies import read_call_untrusted, read_untrusted
 
 KEYS: Final = "wan.keys"
-"""The call: a `KeyChange`; the answer is a packed report, or None when there was nothing to do."""
+"""The RPC takes a `KeyChange` and returns a packed report, or None if there was nothing to do."""
 TIMEOUT_S: Final = 60.0
-"""Every server of every data center is waited for."""
+"""Long, because the operation waits for every server in every datacenter."""
 
 
 def missing_to_change_keys(rights: Authorizer, body: Body) -> RequiredAccess | None:
-    """What is not allowed of a call."""
+    """Return the keyring permission that the caller lacks for this RPC, or None."""
     is_read = isinstance(body, list) and body[:1] == [KeyOperation.LIST.value]
     return takes(Resource.KEYRING, AccessLevel.READ if is_read else AccessLevel.WRITE)(rights, body)
 
 
 class WanKeysError(SvcmeshError):
-    """The keys of the WAN pool cannot be changed from here; the text says why."""
+    """A WAN keyring operation forwarded to a server failed, or its outcome is unknown."""
 
 
 class KeyChange(NamedTuple):
-    """What is to be done with the keys; sent as a list of these."""
+    """A keyring operation and its arguments, sent over RPC as a list."""
 
     operation: KeyOperation
     key: bytes
     relay_factor: int
-    is_lans: bool  # the key is changed in the LAN, too
+    is_lans: bool  # Whether the operation also applies to the LAN keyring.
 
 
 ChangeKeys: TypeAlias = Callable[[KeyChange], Awaitable[KeyReport | None]]
-"""Has every server of every data center do it; None: there is nothing to do.
+"""Runs a keyring operation on all servers of all datacenters.
 
-That is so when there is no such pool, or when the key `is_lans` and the WAN has its own. It raises
-`GossipError` when we are leaving or the key is none, and `WanKeysError` when a server was asked and
-did not do it, or that is unknown."""
+Returns None if there is no WAN pool, or if `is_lans` is set and the WAN has its own key. Raises
+`GossipError` if the agent is leaving or the key is invalid, and `WanKeysError` if a forwarded
+operation failed or its outcome is unknown.
+"""
 
 
 async def ask_server(
     calls: RpcPool, address: tuple[str, int], change: KeyChange
 ) -> KeyReport | None:
-    """Have a server do it.
+    """Forward a WAN keyring operation to the server at `address` and return its report.
 
     Raises:
-        RpcRefusedError: It does not answer: another may.
-        WanKeysError: It does not do it, or it is unknown whether it did.
+        RpcRefusedError: The server is unreachable; another one can be tried.
+        WanKeysError: The operation failed or its outcome is unknown.
     """
     body = [change.operation.value, *change[1:]]
     try:
         return _unpack_untrusted(await calls.call(address, KEYS, body, timeout_s=TIMEOUT_S))
     except RpcError as error:
-        why = "its release cannot" if error.code == "unknown-method" else error.text
-        raise WanKeysError(f"{address[0]} did not change the keys of the WAN: {why}") from error
+        why = "its version does not support this" if error.code == "unknown-method" else error.text
+        raise WanKeysError(f"{address[0]} did not change the WAN keyring: {why}") from error
     except (RpcClosedError, RpcTimeoutError, DecodeError) as error:
-        raise WanKeysError(f"whether the WAN's keys are changed is unknown: {error}") from error
+        raise WanKeysError(f"the WAN keyring change has an unknown outcome: {error}") from error
 
 
-async def serve(change_keys: ChangeKeys, body: Any) -> object:  # noqa: ANN401 -- not looked at yet
-    """Do what another agent has asked for.
-
-    Raises:
-        RpcError: It is refused.
-    """
+async def serve(change_keys: ChangeKeys, body: Any) -> object:  # noqa: ANN401 -- not validated yet
+    """Run a keyring operation received over RPC. Raise RpcError if it is rejected."""
     change = read_call_untrusted(body, KeyChange, KEYS)
     try:
         report = await change_keys(change)

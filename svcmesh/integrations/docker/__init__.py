@@ -1,5 +1,5 @@
-"""Containers that register themselves: what Docker or Podman runs on this host, as services.
+"""Registers this host's Docker or Podman containers as services.
 
-Labels and variables are those of Registrator, which images and compose files out there have.
-Loaded only when `docker.socket` is set.
+It uses Registrator's labels and environment variables, which existing images and Compose files
+already have. Loaded only when `docker.socket` is set.
 """

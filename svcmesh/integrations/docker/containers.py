@@ -1,14 +1,14 @@
-"""From a container to its services, by Registrator's conventions. No I/O.
+"""Derives service registrations from a container, by Registrator's conventions. No I/O.
 
-| `SERVICE_KEY`, `SERVICE_PORT_KEY` | |
+| `SERVICE_KEY`, `SERVICE_PORT_KEY` | meaning |
 | --- | --- |
-| `NAME`, `ID`, `TAGS` | of the service; without a name that of the image |
-| `IGNORE` | not registered |
-| `CHECK_...` | how to check it (`_probe`, `_OF_CHECK`) |
-| any other | its metadata |
+| `NAME`, `ID`, `TAGS` | the service's fields; the name defaults to the image name |
+| `IGNORE` | do not register the service |
+| `CHECK_...` | the health check (`_probe`, `_OF_CHECK`) |
+| any other | service metadata |
 
-Labels win over variables, and what is said for a port over both. What comes out is a registration
-as Consul's API takes it, to be read and judged like one.
+Labels override environment variables, and port-specific keys override both. The result is a
+registration body for Consul's API, which is validated and authorized like any other.
 """
 
 import re
@@ -24,20 +24,20 @@ from svcmesh.services.definitions.services import check_metadata
 
 SHORT_ID_CHARS: Final = 12
 OF_CONTAINER: Final = "container"
-"""Metadata that every service of a container has: the short id."""
+"""The service metadata key that holds the container's short ID."""
 STATE_HOLDS_S: Final = 365 * 86400.0
-"""What Docker says of a container holds until it says something else."""
+"""The TTL of the container state check. Docker's status is valid until it reports a new one."""
 
 PREFIX: Final = "SERVICE_"
-"""Of the labels and variables that are for us."""
+"""The prefix of the labels and environment variables that configure registration."""
 _SECRET: Final = re.compile("pass|secret|token|key|credential|private")
-"""Variables that begin like ours may be the program's own: `SERVICE_PASSWORD`."""
+"""Matches the application's own secrets that share the prefix, such as `SERVICE_PASSWORD`."""
 _URL_WITH_PASSWORD: Final = re.compile("://[^/]*:[^/]*@")
 _TAG_END: Final = re.compile(r"(?<!\\),")
 
 
 class Binding(Struct):
-    """A port of the host that leads to one of a container."""
+    """A host address and port that is published for a container port."""
 
     host: str = field(name="HostIp", default="")
     port: str = field(name="HostPort", default="")
@@ -50,7 +50,7 @@ class Health(Struct, rename="pascal"):
 class State(Struct, rename="pascal"):
     running: bool = False
     restarting: bool = False
-    """It has crashed and waits for its next try; Docker says that it is running, too."""
+    """The container exited and is waiting to restart. Docker also reports it as running."""
     paused: bool = False
     health: Health | None = None
 
@@ -76,7 +76,7 @@ class NetworkSettings(Struct, rename="pascal"):
 
 
 class Container(Struct, rename="pascal"):
-    """What Docker says of a container, as far as it matters here."""
+    """The fields of Docker's container inspection that registration uses."""
 
     id: str
     name: str
@@ -87,12 +87,12 @@ class Container(Struct, rename="pascal"):
 
     @property
     def short_id(self) -> str:
-        """The beginning of the id, as `docker ps` shows it."""
+        """The ID prefix that `docker ps` shows."""
         return self.id[:SHORT_ID_CHARS]
 
     @property
     def condition(self) -> str:
-        """What Docker says of its health; empty: nothing, since it has no check of its own."""
+        """Docker's health status, or "paused". Empty if the container has no health check."""
         if self.state.paused:
             return "paused"
         status = "" if self.state.health is None else self.state.health.status
@@ -100,23 +100,23 @@ class Container(Struct, rename="pascal"):
 
     @property
     def health(self) -> HealthStatus | None:
-        """The same as the status of a check."""
+        """`condition` as a check status, or None if it is empty."""
         if not self.condition:
             return None
         return HealthStatus.PASSING if self.condition == "healthy" else HealthStatus.CRITICAL
 
 
 class Placement(Struct, frozen=True):
-    """Where the containers of this host are reached."""
+    """Host settings that determine containers' service IDs and addresses."""
 
     host: str
-    """The host's name, for ids."""
+    """The host name, used in service IDs."""
     address: str
-    """For published ports that are open at all addresses of the host."""
+    """The address to register for ports published on all interfaces."""
     uses_internal: bool = False
-    """Take the containers' own addresses, and all ports that they expose."""
+    """Whether to register containers' own addresses and all their exposed ports."""
     is_explicit: bool = False
-    """Take only containers that name a service."""
+    """Whether to register only containers that specify a service name."""
 
 
 class _Port(Struct, frozen=True):
@@ -127,7 +127,7 @@ class _Port(Struct, frozen=True):
 
 
 def registrations(container: Container, place: Placement) -> Iterator[dict[str, Any]]:
-    """Its services, as bodies for `/v1/agent/service/register`."""
+    """Yield a container's services as bodies for `/v1/agent/service/register`."""
     ports = [*_ports(container, place)]
     for port in ports:
         said, of_port = _metadata(container.config, port.exposed)
@@ -155,12 +155,12 @@ def registrations(container: Container, place: Placement) -> Iterator[dict[str, 
 
 
 def state_check_id(service_id: str) -> str:
-    """The check of a service that holds what Docker says of its container."""
+    """Return the ID of the check that mirrors Docker's health status for a service."""
     return f"container:{service_id}"
 
 
 def _ports(container: Container, place: Placement) -> Iterator[_Port]:
-    """The ports at which it is called, in order."""
+    """Yield the container's reachable ports in ascending order."""
     exposed = container.config.exposed_ports or {}
     bound = container.network_settings.ports or {}
     own = ""
@@ -181,14 +181,14 @@ def _ports(container: Container, place: Placement) -> Iterator[_Port]:
                 address = binding.host
                 if not address or ip_address(address).is_unspecified:
                     address = place.address
-                # Of what only this host reaches, others should not hear.
+                # Do not advertise loopback-only ports to other hosts.
                 if not ip_address(address).is_loopback or ip_address(place.address).is_loopback:
                     yield _Port(number, is_udp, address, int(binding.port or 0))
                     break
 
 
 def _metadata(config: Config, port: str) -> tuple[dict[str, str], set[str]]:
-    """What is said of the service at a port by keys in lower case; which of it for this port."""
+    """Return a port's `SERVICE_` settings by lowercase key, and the port-specific keys."""
     found: dict[str, str] = {}
     of_port: dict[str, str] = {}
     variables = dict(one.partition("=")[::2] for one in config.env or ())
@@ -205,7 +205,7 @@ def _metadata(config: Config, port: str) -> tuple[dict[str, str], set[str]]:
 
 
 def _service_metadata(said: Mapping[str, str]) -> dict[str, str]:
-    """What is said and means nothing to us, as far as everybody in the cluster may see it."""
+    """Return the settings to publish as metadata, without checks, secrets and invalid pairs."""
     return {
         key: value
         for key, value in said.items()
@@ -228,7 +228,7 @@ _OF_CHECK: Final = {
 def _checks(
     said: Mapping[str, str], container: Container, port: _Port, service_id: str
 ) -> Iterator[dict[str, Any]]:
-    """The check that is asked for, and what Docker itself says of the container."""
+    """Yield the configured health check, and a check that mirrors Docker's health status."""
     if probe := _probe(said, container, port):
         asked = {name: said[key] for key, name in _OF_CHECK.items() if key in said}
         yield {"Interval": "10s"} | asked | probe
@@ -243,7 +243,7 @@ def _checks(
 
 
 def _probe(said: Mapping[str, str], container: Container, port: _Port) -> dict[str, Any] | None:
-    """Of several that are asked for, the first."""
+    """Return the fields of the first configured check type, or None."""
     at = join_host_port(port.address, port.number)
     match said:
         case {"check_http": path}:

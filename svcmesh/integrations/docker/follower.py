@@ -1,9 +1,10 @@
-"""Keeps this agent's services the same as the containers that run.
+"""Keeps this agent's services in sync with the running containers.
 
-An event only says which container to look at again, so events may come late, twice or in any order.
-They are listened for before the containers are listed: none is missed. Which services are of a
-container stands in their metadata, and they are kept on disk like all others: a restart of the
-agent takes nothing out of the catalog, and what ended meanwhile goes with the first list.
+An event only triggers an inspection of its container, so events may be late, duplicated or
+reordered. The event stream is opened before containers are listed, so none is missed. Services
+record their container in their metadata and are persisted like all others. An agent restart
+therefore deregisters nothing, and containers that stopped in the meantime are removed by the first
+scan.
 """
 
 import asyncio
@@ -44,11 +45,13 @@ from svcmesh.services.probes.docker_api import Docker, DockerError, container_pa
 logger = logging.getLogger("agent.docker")
 
 EVENTS: Final = ("start", "die", "health_status", "rename", "pause", "unpause")
-"""How the names begin of those that matter. Looked at here: Podman has other names for some, and
-refuses to be asked for those that it does not know."""
+"""Prefixes of the relevant event names.
+
+Filtered locally, because Podman names some differently and rejects filters that it does not know.
+"""
 RETRY_S: Final = 1.0
 RETRY_S_MAX: Final = 15.0
-"""Pauses double while Docker is away."""
+"""The retry delay doubles up to this while Docker is unavailable."""
 
 T = TypeVar("T")
 
@@ -56,7 +59,7 @@ _SHORT_ID: Final = re.compile(r"[0-9a-f]{12}")
 
 
 class NotAllowedError(SvcmeshError):
-    """Access control forbids a registration."""
+    """ACLs do not allow the agent to register a container's service."""
 
     def __init__(self, service: str) -> None:
         super().__init__(f"the agent's token lacks service:write for {service}")
@@ -67,16 +70,16 @@ class _Listed(msgspec.Struct):
 
 
 class ContainerFollower:
-    """Registers what runs, from `start` to `close`."""
+    """Registers and deregisters services as containers start and stop."""
 
     def __init__(
         self, docker_socket: str, local: LocalState, place: Placement, judge: AclResolver | None
     ) -> None:
-        """`judge` knows what the agent may register by itself; None: everything."""
+        """`resolver` authorizes the registrations; None if ACLs are disabled."""
         self._docker, self._local, self._place = Docker(docker_socket), local, place
         self._judge = judge
         self._turn = asyncio.Lock()
-        """One container at a time: its events may come while it is looked at."""
+        """Serializes updates, because events can arrive while a container is being inspected."""
         if judge is not None:
             judge.agent.listen(self._on_rights)
             judge.listen(self._on_rights)
@@ -86,17 +89,17 @@ class ContainerFollower:
         self.failures: dict[str, str] = {}
 
     async def start(self) -> None:
-        """Begin; whether Docker answers or not."""
+        """Start watching containers in the background, even if Docker is unavailable."""
         self._tasks.spawn(self._run())
         self._tasks.spawn(self._retry_failed())
 
     async def close(self) -> None:
-        """Leave everything as it is."""
+        """Stop watching containers. Their services stay registered."""
         await self._tasks.end()
         await self._docker.close()
 
     def reconfigure(self, config: AgentConfig) -> None:
-        """None of its settings can change while the agent runs."""
+        """Do nothing, because the Docker settings are not reloadable."""
 
     async def _run(self) -> None:
         pause_s = RETRY_S
@@ -105,20 +108,22 @@ class ContainerFollower:
                 async with self._docker.events(type=["container"]) as events:
                     async with self._turn:
                         await self._look_at_all()
-                    logger.info("following the containers of %s", self._docker.socket)
+                    logger.info("watching the containers of %s", self._docker.socket)
                     pause_s = RETRY_S
                     self.failures.clear()
                     async for event in events:
                         if container := _container_of(event):
                             async with self._turn:
                                 await self._look_at(container)
-                reason = "the connection ended"
+                reason = "the connection was closed"
             except SvcmeshError as error:
-                # Of ours too, such as a full disk: everything is looked at again.
+                # This includes local errors such as a full disk. Reconnecting rescans everything.
                 reason = str(error)
-            self.failures["docker.socket"] = f"containers stay as they are: {reason}"
+            self.failures["docker.socket"] = f"container services are not updated: {reason}"
             if pause_s == RETRY_S:
-                logger.warning("containers stay as they are until Docker is back: %s", reason)
+                logger.warning(
+                    "container services are not updated until Docker is back: %s", reason
+                )
             await asyncio.sleep(pause_s)
             pause_s = min(2 * pause_s, RETRY_S_MAX)
 
@@ -153,7 +158,7 @@ class ContainerFollower:
             await self._look_at(container.id)
 
     async def _forget_others(self, running: Iterable[_Listed]) -> None:
-        """Deregister what an earlier run has left of containers that have ended."""
+        """Deregister the services of containers that are not in `running`."""
         ids = {one.id[:SHORT_ID_CHARS] for one in running}
         for service_id, service in [*self._local.running.services.items()]:
             container = service.record.meta.get(OF_CONTAINER, "")
@@ -161,7 +166,7 @@ class ContainerFollower:
                 await self._deregister(service_id)
 
     async def _look_at(self, container_id: str) -> None:
-        """Register what a container has to be registered, and nothing else of it."""
+        """Register a container's current services and deregister its obsolete ones."""
         wanted: dict[str, ServiceDefinition] = {}
         try:
             container = await self._inspect(container_id)
@@ -170,8 +175,8 @@ class ContainerFollower:
         except (DockerError, AclUnavailableError) as error:
             if isinstance(error, DockerError) and not error.status:
                 raise
-            # It is about this one only: the others have their turn.
-            logger.warning("container %s stays as it is: %s", container_id[:SHORT_ID_CHARS], error)
+            # The error affects only this container, so continue with the others.
+            logger.warning("cannot update container %s: %s", container_id[:SHORT_ID_CHARS], error)
             if isinstance(error, DockerError):
                 self._needs_rescan.set()
             return
@@ -184,10 +189,10 @@ class ContainerFollower:
             try:
                 await self._register(definition, container)
             except ConfigError as error:
-                logger.warning("service %s is not registered: %s", definition.id, error)
+                logger.warning("cannot register service %s: %s", definition.id, error)
 
     def _definitions(self, container: Container) -> dict[str, ServiceDefinition]:
-        """Its services by id, without those that cannot be registered: the log says why."""
+        """Return a container's services by ID. Invalid or denied ones are logged and skipped."""
         found: dict[str, ServiceDefinition] = {}
         bodies, name = registrations(container, self._place), container.name.lstrip("/")
         while True:
@@ -197,7 +202,7 @@ class ContainerFollower:
                 definition = parse_service_definition(body, where="", strict=True)
                 self._check_right(definition)
             except (ValueError, NotAllowedError) as error:
-                # Of an address or a port too that is none.
+                # ValueError also covers an invalid address or port.
                 logger.warning("container %s is not registered: %s", name, error)
                 continue
             there = self._local.running.services.get(definition.id)
@@ -212,7 +217,7 @@ class ContainerFollower:
             found[definition.id] = definition
 
     async def _inspect(self, container_id: str) -> Container | None:
-        """What a container is; None: it has gone."""
+        """Inspect a container. Return None if it no longer exists."""
         try:
             answer = await self._docker.get(container_path(container_id, "json"))
         except DockerError as error:
@@ -222,16 +227,16 @@ class ContainerFollower:
         container = _decoded(answer, Container)
         mode, _, other = container.host_config.network_mode.partition(":")
         if mode == "container" and (owner := await self._inspect(other)) is not None:
-            # It is reached at the ports of the one whose network it shares.
+            # The container is reached through the ports of the one whose network it shares.
             container.network_settings = owner.network_settings
         return container
 
     async def _register(self, definition: ServiceDefinition, container: Container) -> None:
-        """Register a service, with what Docker says of its container."""
+        """Register a service and update the check that mirrors Docker's health status."""
         try:
             await self._put(definition)
         except ScriptsDisabledError as error:
-            # Without its check it would pass for healthy.
+            # Register a critical placeholder, or the service would appear healthy.
             refused = CheckDefinition(
                 id=f"{definition.id}:check",
                 name="Check that is refused",
@@ -248,7 +253,7 @@ class ContainerFollower:
                 await self._local.report(check_id, health, container.condition)
 
     async def _put(self, definition: ServiceDefinition) -> None:
-        """Register a service, unless it is so already."""
+        """Register a service unless it is already registered with the same definition."""
         if not self._is_registered(definition):
             await self._local.register_service(definition, replaces_checks=True)
 
@@ -269,29 +274,29 @@ class ContainerFollower:
             await self._local.deregister_service(service_id)
 
     def _check_right(self, service: ServiceDefinition) -> None:
-        """Ask whether the agent may register a service by itself.
+        """Check that the agent token or the default token is allowed to register `service`.
 
         Raises:
-            NotAllowedError: It may not.
-            AclUnavailableError: Nobody can say.
+            NotAllowedError: Neither token has the permission.
+            AclUnavailableError: The service is new and the agent token is unresolved or unknown.
         """
         if self._judge is None:
             return
         agent, default = self._judge.agent.bearer, self._judge.default.bearer
         need = RequiredAccess(Resource.SERVICE, AccessLevel.WRITE, service.name)
-        # The right of everybody does as well: once there was no other way.
+        # The default token is also accepted, because earlier versions supported only that.
         if any(one is not None and one.rights.allows(*need) for one in (agent, default)):
             return
         if agent is not None and agent is not UNKNOWN:
             self._judge.denials.note(agent.accessor, need)
             raise NotAllowedError(service.name)
         if service.id not in self._local.running.services:
-            # Else it was allowed. Its health is news, and a token that has ended takes nothing out.
+            # A registered service was authorized before, and is still updated if the token expires.
             raise AclUnavailableError
 
 
 def _container_of(event: object) -> str:
-    """The id of the container that an event is about; empty if it changes nothing for us."""
+    """Return the container ID of a relevant Docker event, or "" for any other event."""
     match event:
         case {"Action": str(action), "Actor": {"ID": str(container)}} if action.startswith(EVENTS):
             return container
@@ -303,5 +308,5 @@ def _decoded(answer: bytes, type_: type[T]) -> T:
     try:
         return msgspec.json.decode(answer, type=type_)
     except msgspec.DecodeError as error:
-        why = f"an answer is not as it should be: {error}"
+        why = f"unexpected response from Docker: {error}"
         raise DockerError(why, HTTPStatus.OK) from error

@@ -1,6 +1,6 @@
-"""Eureka's REST protocol: Spring Cloud, Steeltoe and others register here and find everything.
+"""Eureka's REST protocol, for Spring Cloud, Steeltoe and other Eureka clients.
 
-Any agent is a Eureka server for the whole cluster, since gossip has all of them know the same. An
-instance is a service of the agent that was asked; services that came in other ways are instances.
-Loaded only when `ports.eureka` is set.
+Every agent has the full catalog, so any agent can act as the cluster's Eureka server. A Eureka
+instance becomes a service on the agent that it registers with, and other services appear as Eureka
+instances. Loaded only when `ports.eureka` is set.
 """

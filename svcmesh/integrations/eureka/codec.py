@@ -1,4 +1,4 @@
-"""Eureka's two forms, JSON and XML, of which the second is made from the first. No I/O.
+"""Eureka's JSON and XML encodings. The XML form is derived from the JSON form. No I/O.
 
 | JSON | XML |
 | --- | --- |
@@ -19,17 +19,17 @@ from svcmesh.errors import ConfigError
 Json = dict[str, Any]
 
 DEPTH_MAX: Final = 16
-"""How deep values may lie inside each other: they are written again for every client."""
+"""The nesting limit for client input, which is encoded again for every client."""
 
 _NAME: Final = re.compile(r"[A-Za-z_][A-Za-z0-9._-]*")
 _NO_CHARACTERS: Final = re.compile("[^\t\n\r\u0020-\ud7ff\ue000-\ufffd\U00010000-\U0010ffff]")
-"""What no XML document may contain, escaped or not."""
+"""Characters that XML does not allow, even when escaped."""
 _LOWERED: Final = {"overriddenStatus": "overriddenstatus"}
-"""Fields that are called otherwise in XML."""
+"""Fields that have a different name in XML."""
 
 
 def xml_bytes(name: str, value: object) -> bytes:
-    """Write a value as a document whose root has this name."""
+    """Encode `value` as an XML document with the root element `name`."""
     return "".join(_element(name, value)).encode()
 
 
@@ -39,7 +39,7 @@ def _element(name: str, value: object) -> Iterator[str]:
             yield from _element(name, one)
         return
     if not _NAME.fullmatch(name):
-        # A key of metadata that cannot be an element; who needs it asks for JSON.
+        # This metadata key is not a valid element name, so it appears only in JSON.
         return
     name = _LOWERED.get(name, name)
     if not isinstance(value, Mapping):
@@ -67,50 +67,46 @@ def _text(value: object) -> str:
 
 class _Tree(TreeBuilder):
     def doctype(self, *_: object) -> None:
-        # Entities are defined there, and made of each other they fill any memory.
-        raise ConfigError("XML with a DOCTYPE is not taken")
+        # A DOCTYPE can define nested entities that exhaust memory.
+        raise ConfigError("XML with a DOCTYPE is not allowed")
 
 
 def read_json_untrusted(body: bytes) -> object:
-    """Read JSON.
-
-    Raises:
-        ConfigError: It is none, or has too many values inside each other.
-    """
+    """Parse JSON. Raise ConfigError if it is invalid or nested too deeply."""
     try:
         value = orjson.loads(body)
     except ValueError as error:
-        raise ConfigError(f"no JSON: {error}") from error
+        raise ConfigError(f"invalid JSON: {error}") from error
     _check_depth(value, DEPTH_MAX)
     return value
 
 
 def _check_depth(value: object, depth: int) -> None:
     if not depth:
-        raise ConfigError(f"JSON with more than {DEPTH_MAX} values inside each other")
+        raise ConfigError(f"JSON is nested more than {DEPTH_MAX} levels deep")
     inner = value.values() if isinstance(value, dict) else value if isinstance(value, list) else ()
     for one in inner:
         _check_depth(one, depth - 1)
 
 
 def read_xml_untrusted(body: bytes) -> Json:
-    """Read a document as the JSON that has the same in it, by the name of its root.
+    """Parse an XML document into its JSON form, keyed by the root element's name.
 
     Raises:
-        ConfigError: It is none, or has a DOCTYPE.
+        ConfigError: The document is invalid, is nested too deeply, or has a DOCTYPE.
     """
-    parser = XMLParser(target=_Tree())  # noqa: S314  # without entities there is nothing to fear
+    parser = XMLParser(target=_Tree())  # noqa: S314  # _Tree rejects entity definitions
     try:
         parser.feed(body)
         root = parser.close()
     except (ParseError, ValueError, LookupError) as error:
-        raise ConfigError(f"no XML: {error}") from error
+        raise ConfigError(f"invalid XML: {error}") from error
     return {root.tag: _value(root, DEPTH_MAX)}
 
 
 def _value(element: Any, depth: int) -> object:  # noqa: ANN401  # whatever the parser makes
     if not depth:
-        raise ConfigError(f"XML with more than {DEPTH_MAX} elements inside each other")
+        raise ConfigError(f"XML is nested more than {DEPTH_MAX} levels deep")
     attributes = {f"@{key}": value for key, value in element.attrib.items()}
     if len(element):
         return attributes | {child.tag: _value(child, depth - 1) for child in element}

@@ -1,7 +1,7 @@
-"""Eureka's instances as services, and services as instances. No I/O.
+"""Converts between Eureka instances and catalog services. No I/O.
 
-An instance has more fields than a service. All of them together are one JSON object in the
-service's metadata (`KEPT`), so every agent can show the instance as it was registered.
+An instance has more fields than a service. It is stored as one JSON object in the service's
+metadata (`META_KEY`), so every agent can return it as it was registered.
 """
 
 from collections.abc import Mapping
@@ -23,7 +23,7 @@ from svcmesh.services.definitions.checks import DEREGISTER_S_MIN, CheckDefinitio
 from svcmesh.services.definitions.services import ServiceDefinition, check_metadata, service_problem
 
 PREFIX: Final = "eureka:"
-"""Of the ids of services that came by Eureka's protocol."""
+"""The ID prefix of services registered through Eureka."""
 KEPT: Final = "eureka"
 
 UP: Final = "UP"
@@ -33,7 +33,7 @@ UNKNOWN: Final = "UNKNOWN"
 STATUSES: Final = frozenset({UP, DOWN, "STARTING", OUT_OF_SERVICE, UNKNOWN})
 
 REASON: Final = "Eureka's client: "
-"""What an instance that is not UP has as the reason of its maintenance mode; the status follows."""
+"""The prefix of the maintenance reason of an instance that is not UP. Its status follows."""
 
 LEASE_S: Final = 90
 LEASE_S_MAX: Final = 86400
@@ -43,29 +43,31 @@ _TEXTS: Final = (
     *("vipAddress", "secureVipAddress", "asgName", "appGroupName"),
     *("homePageUrl", "statusPageUrl", "healthCheckUrl", "secureHealthCheckUrl"),
 )
-"""Fields that are kept as they are, where they are given."""
+"""Optional string fields that are stored unchanged."""
 
 _DATA_CENTERS: Final = {
     "MyOwn": "com.netflix.appinfo.InstanceInfo$DefaultDataCenterInfo",
     "Netflix": "com.netflix.appinfo.InstanceInfo$DefaultDataCenterInfo",
     "Amazon": "com.netflix.appinfo.AmazonInfo",
 }
-"""All that Java's clients know, with the classes that they want to see. For another one, of a
-single instance, they refuse everything."""
+"""The datacenter names that Java clients know, with their classes.
+
+One instance with any other name makes these clients reject the whole response.
+"""
 
 Identity = tuple[str, str]
-"""By what clients know an instance: application in upper case, and id."""
+"""A Eureka instance's uppercase application name and instance ID."""
 
 
 class Port(Struct, frozen=True):
-    """A port, and whether it is to be called."""
+    """A Eureka port number and whether it is enabled."""
 
     number: int
     is_enabled: bool
 
 
 class Instance(Struct, frozen=True, omit_defaults=True):
-    """What a client says of an instance, and what was decided about it."""
+    """A Eureka instance as its client registered it, with any status override."""
 
     id: str
     host: str
@@ -76,35 +78,39 @@ class Instance(Struct, frozen=True, omit_defaults=True):
     metadata: dict[str, str] = {}
     data_center: dict[str, Any] = {}
     status: str = UP
-    """What it says of itself."""
+    """The status that the instance reports."""
     override: str = UNKNOWN
-    """What somebody wants it to count as instead; `UNKNOWN`: nobody does."""
+    """The status override; `UNKNOWN` means none."""
     lease_s: int = LEASE_S
     registered_ms: int = 0
     dirty_ms: int = 0
-    """When the client changed something; of two registrations the greater one is in force."""
+    """Eureka's `lastDirtyTimestamp`. The registration with the later one takes precedence."""
 
     is_overruled: bool = False
-    """Whether somebody has decided since it registered."""
+    """Whether the override was set after the instance registered."""
 
     @property
     def status_in_force(self) -> str:
-        """What it says, unless somebody has decided since, or had before and it could serve."""
+        """The override if it applies, otherwise the reported status.
+
+        An override from before the registration applies only if the instance reports UP or
+        OUT_OF_SERVICE.
+        """
         could_serve = self.status in (UP, OUT_OF_SERVICE)
         is_decided = self.override != UNKNOWN and (self.is_overruled or could_serve)
         return self.override if is_decided else self.status
 
     @property
     def rank(self) -> tuple[int, int]:
-        """Of two registrations of one instance the greater is in force."""
+        """A sort key. Of two registrations of an instance, the greater takes precedence."""
         return self.dirty_ms, self.registered_ms
 
 
 def read_instance_untrusted(app: str, value: object, *, now_ms: int) -> Instance:
-    """Read a registration, with a default for whatever is missing.
+    """Parse a Eureka registration, with defaults for missing optional fields.
 
     Raises:
-        ConfigError: It is none; the text names the field.
+        ConfigError: A field is missing or invalid.
     """
     if not isinstance(value, dict):
         raise ConfigError("instance: expected an object")
@@ -112,7 +118,7 @@ def read_instance_untrusted(app: str, value: object, *, now_ms: int) -> Instance
     if not (host and app):
         raise ConfigError(f"instance.{'hostName' if app else 'app'} is missing")
     if _text(value, "app").upper() != app:
-        raise ConfigError(f'instance.app is not "{app}", as the path has it')
+        raise ConfigError(f'instance.app must match "{app}" in the URL path')
     lease, metadata = value.get("leaseInfo"), value.get("metadata")
     lease_s = whole_number(lease.get("durationInSecs")) if isinstance(lease, dict) else 0
     data_center = value.get("dataCenterInfo")
@@ -139,7 +145,7 @@ def read_instance_untrusted(app: str, value: object, *, now_ms: int) -> Instance
 
 
 def status_word(text: str) -> str:
-    """A status as it is written; empty if there is none."""
+    """Return the uppercase Eureka status, `UNKNOWN` if unrecognized, or "" for empty text."""
     if not text:
         return ""
     return text.upper() if text.upper() in STATUSES else UNKNOWN
@@ -164,7 +170,7 @@ def _port(key: str, value: object, default: Port) -> Port:
 
 
 def whole_number(value: object) -> int:
-    """A number, also as a text; 0 for anything else, and for what 64 bits may not hold."""
+    """Parse a non-negative integer of at most 18 digits. Return 0 for any other value."""
     text = str(value)
     return int(text) if text.isascii() and text.isdecimal() and len(text) < 19 else 0
 
@@ -173,17 +179,17 @@ def whole_number(value: object) -> int:
 
 
 def service_id(identity: Identity) -> str:
-    """The id of the service that an instance is."""
+    """Return the catalog service ID of a Eureka instance."""
     return f"{PREFIX}{identity[0]}:{identity[1]}"
 
 
 def lease_id(identity: Identity) -> str:
-    """The check that its heartbeats renew."""
+    """Return the ID of the TTL check that an instance's heartbeats renew."""
     return f"lease:{service_id(identity)}"
 
 
 def has_ended(row: ServiceRow, identity: Identity) -> bool:
-    """Whether nobody renews an instance any more: its lease is over, or its agent has failed."""
+    """Return True if the instance's lease has expired or its agent has failed."""
     signs = (lease_id(identity), SERF_CHECK_ID)
     return any(
         check.record.id in signs and check.record.status == HealthStatus.CRITICAL
@@ -192,10 +198,10 @@ def has_ended(row: ServiceRow, identity: Identity) -> bool:
 
 
 def definition(app: str, instance: Instance) -> ServiceDefinition:
-    """The service that an instance is, with its lease, and in maintenance unless it is UP.
+    """Build an instance's service with its lease check, in maintenance mode unless it is UP.
 
     Raises:
-        ConfigError: It can be none.
+        ConfigError: The instance is not valid as a service.
     """
     identity = app, instance.id
     ports = instance.port, instance.secure_port
@@ -206,7 +212,7 @@ def definition(app: str, instance: Instance) -> ServiceDefinition:
         port=port.number,
         address=instance.address,
         meta={
-            # For all who find it in other ways, as far as a service can have it.
+            # Copy the valid metadata, for clients that do not use Eureka.
             **{k: v for k, v in instance.metadata.items() if not check_metadata({k: v})},
             KEPT: msgspec.json.encode(instance).decode(),
         },
@@ -228,24 +234,24 @@ def definition(app: str, instance: Instance) -> ServiceDefinition:
 
 
 def kept_instance(record: ServiceRecord) -> Instance | None:
-    """What was registered; None: the service came another way."""
+    """Return the Eureka instance stored in a service, or None if it has none."""
     if not record.id.startswith(PREFIX):
         return None
     try:
         return msgspec.json.decode(record.meta.get(KEPT, ""), type=Instance)
     except (msgspec.DecodeError, RecursionError):
-        # Of a service that somebody has given such an id.
+        # An ordinary service was registered with a Eureka-style ID.
         return None
 
 
 def identity_of(row: ServiceRow, instance: Instance | None) -> Identity:
-    """By what clients know an instance of the catalog; `instance` is what was registered."""
+    """Return a row's Eureka identity. `instance` is its Eureka registration, if any."""
     node, record = row.node, row.record
     return record.name.upper(), f"{node.name}:{record.id}" if instance is None else instance.id
 
 
 def _catalog_status(row: ServiceRow) -> str:
-    """Eureka's word for the health of an instance."""
+    """Map a service's checks and maintenance mode to a Eureka status."""
     maintenance = (NODE_MAINTENANCE, maintenance_id(row.record.id))
     is_critical = False
     for check in chain(row.node.node_checks, row.checks):
@@ -260,14 +266,14 @@ def _catalog_status(row: ServiceRow) -> str:
 
 
 def instance_json(row: ServiceRow, instance: Instance | None) -> dict[str, Any]:
-    """An instance of the catalog; `instance` is what was registered, if it came this way."""
+    """Return a row in Eureka's JSON form. `instance` is its Eureka registration, if any."""
     record = row.record
     if instance is None:
-        # Clients call `hostName`, and their resolver need not know the names of our nodes.
+        # Clients connect to `hostName` and may be unable to resolve node names, so use the address.
         address = record.address or row.node.body.address
         instance = Instance(
             id=f"{row.node.name}:{record.id}",
-            # They put it before the port, in addresses of HTTP.
+            # Clients build URLs from the host and port, so IPv6 needs brackets.
             host=f"[{address}]" if ":" in address else address,
             address=address,
             port=Port(record.port, True),
@@ -278,7 +284,7 @@ def instance_json(row: ServiceRow, instance: Instance | None) -> dict[str, Any]:
 
 
 def deleted_json(identity: Identity) -> dict[str, Any]:
-    """An instance that has gone, for those who follow changes."""
+    """Return the entry for a removed instance in a Eureka delta response."""
     instance = Instance(id=identity[1], host="", address="", port=Port(0, False))
     return {**_json(identity[0], instance, DOWN), "actionType": "DELETED"}
 
@@ -306,7 +312,7 @@ def _json(app: str, instance: Instance, status: str) -> dict[str, Any]:
         },
         "metadata": instance.metadata or {"@class": "java.util.Collections$EmptyMap"},
         "isCoordinatingDiscoveryServer": "false",
-        # Texts, as Netflix' server writes them.
+        # Strings, as in Netflix's server.
         "lastUpdatedTimestamp": str(instance.registered_ms),
         "lastDirtyTimestamp": str(instance.dirty_ms),
         "actionType": "ADDED",

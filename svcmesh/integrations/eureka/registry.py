@@ -1,8 +1,8 @@
-"""Instances written to this agent, and read of the whole cluster. The one place for both.
+"""The Eureka registry: writes go to this agent, and reads cover the whole cluster.
 
-A client that does not reach its agent registers with another one. Of two registrations of one
-instance the later is in force: reads show only that, and the agent that has the earlier drops it
-as soon as it hears of the other. Later is what the client said later, whenever it arrives.
+A client that cannot reach its agent registers with another one. Of two registrations of an
+instance, the one with the later client timestamp takes precedence, regardless of arrival order.
+Reads return only that one, and the agent with the earlier one drops it when it learns of the other.
 """
 
 import asyncio
@@ -44,84 +44,83 @@ from svcmesh.services.local import LocalState
 logger = logging.getLogger("agent.eureka")
 
 CHANGES_S: Final = 180.0
-"""How long a change is told to those who ask for changes only."""
+"""How long a change is included in delta responses."""
 CHANGES_MAX: Final = 10_000
-"""More are forgotten; clients notice it by the count of all instances, and read everything."""
+"""Older changes are dropped. Clients detect this from the instance counts and fetch everything."""
 
 
 class Registered(Struct, frozen=True):
-    """What clients read: everything, at one moment."""
+    """A snapshot of the Eureka registry, as one client is allowed to read it."""
 
     version: int
-    """Another one when anything differs."""
+    """The catalog index, which changes with the contents."""
     instances: dict[Identity, dict[str, Any]]
     changes: list[dict[str, Any]]
-    """Of the last minutes: instances as they are now, or that they have gone."""
+    """The recently changed instances in their current state, and recent deletions."""
 
 
 class InstanceRegistry:
-    """The catalog as Eureka's clients know it."""
+    """Presents the catalog as a Eureka registry, and registers instances on this agent."""
 
     def __init__(self, view: CatalogView, local: LocalState) -> None:
         self._view, self._local = view, local
         self._loop = asyncio.get_running_loop()
         self._tasks = BackgroundTasks()
         self._known: dict[ServiceRow, tuple[Identity, Instance | None]] = {}
-        """All rows that are shown, and what was registered if it came by Eureka's protocol. A row
-        that has gone does not say any more which instance it was."""
+        """The identity and Eureka registration, if any, of each visible row.
+
+        Needed because a removed row no longer identifies its instance.
+        """
         self._changed: BoundedDict[Identity, float] = BoundedDict(CHANGES_MAX)
-        """When each instance changed last, in this order."""
+        """The time of each instance's last change, oldest first."""
         self._turns = WeakValueDictionary[Identity, asyncio.Lock]()
-        """Held while an instance is written: what comes meanwhile is to be judged by the result."""
+        """Serializes the writes to each instance, so that each sees the previous one's result."""
         self._kept_out = set[Identity]()
-        """Those of this agent that an operator has put into maintenance."""
+        """The local instances that an operator has put into maintenance mode."""
         view.listen(self._on_change)
 
     async def close(self) -> None:
-        """Drop nothing more."""
+        """Cancel the registry's background tasks."""
         await self._tasks.end()
 
     # -- writing ----------------------------------------------------------------------------
 
     async def register(self, app: str, instance: Instance) -> None:
-        """Add or replace an instance, unless it has said something later already.
+        """Add or replace an instance, unless it has a newer, unexpired registration.
 
         Raises:
-            ConfigError, NameReservedError, StorageError: It cannot be; nothing has changed.
+            ConfigError, NameReservedError, StorageError: Registration failed; nothing changed.
         """
         identity = app, instance.id
         async with self._turn(identity):
             before, is_over = self._find(identity)
             if before is not None:
                 if before.dirty_ms > instance.dirty_ms and not is_over:
-                    logger.info("%s %s: an earlier registration came after a later one", *identity)
+                    logger.info("%s %s: ignored an outdated registration", *identity)
                     await self.renew(identity, instance.dirty_ms)
                     return
                 if instance.override == UNKNOWN:
-                    # What somebody has decided outlives a restart of the instance.
+                    # A status override survives a restart of the instance.
                     instance = replace(instance, override=before.override)
             await self._put(app, instance)
 
     async def renew(self, identity: Identity, dirty_ms: int) -> bool:
-        """Take a heartbeat; False if the client has to register (again)."""
+        """Process a heartbeat. Return False if the client must register again."""
         instance = self._own(identity)
         if instance is None or dirty_ms > instance.dirty_ms:
             return False
         try:
             await self._local.report(lease_id(identity), HealthStatus.PASSING, "")
         except UnknownCheckError:
-            # Somebody has taken it away.
+            # The lease check was deregistered.
             return False
         return True
 
     async def decide(self, identity: Identity, status: str, *, said: str, dirty_ms: int) -> bool:
-        """Have an instance count as something else than it says; False if it is not here.
+        """Set or clear a status override. Return False if this agent lacks the instance.
 
-        Args:
-            identity: Which one.
-            status: `UNKNOWN` ends that, and `said` may be what it says itself from then on.
-            said: Empty: what it had said.
-            dirty_ms: When the client changed something last.
+        A `status` of `UNKNOWN` clears the override. `reported_status`, unless empty, replaces the
+        status that the instance reported. `dirty_ms` is the client's `lastDirtyTimestamp`.
         """
         return await self._change(
             identity,
@@ -135,7 +134,7 @@ class InstanceRegistry:
         )
 
     async def describe(self, identity: Identity, metadata: Mapping[str, str]) -> bool:
-        """Add to the metadata of an instance; False if this agent does not have it."""
+        """Merge `metadata` into an instance's. Return False if this agent lacks the instance."""
         return await self._change(
             identity, lambda one: replace(one, metadata={**one.metadata, **metadata})
         )
@@ -149,7 +148,7 @@ class InstanceRegistry:
             return True
 
     async def cancel(self, identity: Identity) -> bool:
-        """Remove an instance; False if this agent does not have it."""
+        """Deregister an instance. Return False if this agent does not have it."""
         async with self._turn(identity):
             try:
                 await self._local.deregister_service(service_id(identity))
@@ -164,7 +163,7 @@ class InstanceRegistry:
         wanted = definition(app, instance)
         is_operators = self._is_kept_out(wanted.id)
         if is_operators:
-            # It stays, whatever the instance says of itself.
+            # An operator's maintenance mode is kept, whatever status the instance reports.
             wanted = replace(wanted, checks=wanted.checks[:1])
         await self._local.register_service(wanted, replaces_checks=True)
         await self._local.report(lease_id((app, instance.id)), HealthStatus.PASSING, "")
@@ -172,7 +171,7 @@ class InstanceRegistry:
             await self._local.set_maintenance(wanted.id, None)
 
     def _is_kept_out(self, service: str) -> bool:
-        """Whether an operator has put a service into maintenance, which no client ends."""
+        """Return True if an operator, not a Eureka client, put the service into maintenance."""
         maintenance = self._local.running.find_check(maintenance_id(service))
         return maintenance is not None and not maintenance.notes.startswith(REASON)
 
@@ -183,7 +182,7 @@ class InstanceRegistry:
     # -- reading ----------------------------------------------------------------------------
 
     def _find(self, identity: Identity) -> tuple[Instance | None, bool]:
-        """The registration that is in force, on whatever node, and whether its lease is over."""
+        """Return an instance's effective registration on any node, and whether it has expired."""
         found = []
         for row in self._view.service(identity[0]):
             known = self._known.get(row)
@@ -192,7 +191,7 @@ class InstanceRegistry:
         return max(found, key=lambda one: _rank(one[0]), default=(None, False))
 
     def read(self, rights: Authorizer) -> Generator[None, None, Registered]:
-        """Read all that may be seen, in short steps."""
+        """Return the instances that `rights` may read, yielding often to the event loop."""
         version, sees = self._view.index, ResultFilter(rights).instances
         found: dict[Identity, tuple[ServiceRow, Instance | None]] = {}
         hidden = set[Identity]()
@@ -249,7 +248,7 @@ class InstanceRegistry:
             self._changed.popitem(last=False)
 
     def _compare(self, row: ServiceRow, identity: Identity, instance: Instance) -> None:
-        """Bring what this agent has in line with what has become known."""
+        """Reconcile the local registration of an instance with a changed catalog row."""
         if row.node.node_id == self._view.local_node_id:
             self._look_at_maintenance(identity, instance)
         elif identity in self._turns or service_id(identity) in self._local.running.services:
@@ -262,7 +261,7 @@ class InstanceRegistry:
                 await self._local.deregister_service(service_id(identity))
 
     def _look_at_maintenance(self, identity: Identity, instance: Instance) -> None:
-        """What was said and decided behind an operator's maintenance counts when that ends."""
+        """Reapply an instance's Eureka status when an operator's maintenance mode ends."""
         service = service_id(identity)
         if self._is_kept_out(service):
             self._kept_out.add(identity)

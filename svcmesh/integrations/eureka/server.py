@@ -1,8 +1,8 @@
-"""The port for Eureka's clients: its routes, and whose token may do what.
+"""The HTTP server for Eureka clients: routes and ACL checks.
 
-Both spellings of the tree are served, Spring's `/eureka/apps` and Netflix' `/eureka/v2/apps`, each
-with and without a slash at the end: a redirect would lose the body of a registration. A token is
-the password of the address that clients are given, `http://any:TOKEN@agent:8761/eureka/`.
+Both Spring's `/eureka/apps` and Netflix's `/eureka/v2/apps` are served, with and without a trailing
+slash, because a redirect would lose a registration's body. The ACL token is the password in the
+client's URL: `http://any:TOKEN@agent:8761/eureka/`.
 """
 
 import asyncio
@@ -47,11 +47,11 @@ logger = logging.getLogger("agent.eureka")
 
 TREES: Final = ("/eureka", "/eureka/v2")
 READY_S: Final = 5.0
-"""How long who reads waits for an agent that has just started. Java's clients wait for 8 s."""
+"""How long a read waits for the catalog to sync after startup. Java clients time out at 8 s."""
 KEPT_S: Final = 0.5
-"""Everything is read at most once in this time, however many ask and however much changes."""
+"""A registry snapshot is reused for at least this long, however much the catalog changes."""
 SIGHTS_MAX: Final = 8
-"""Kinds of clients, by what they may see, for whom that is kept: each takes 2 kB an instance."""
+"""The number of distinct permission sets with a cached snapshot. Each takes 2 kB per instance."""
 JSON: Final = "application/json"
 XML: Final = "application/xml"
 
@@ -60,7 +60,7 @@ ServerCall = RequestContext["EurekaServer"]
 
 
 class EurekaServer:
-    """Serves Eureka's clients, from `start` to `close`."""
+    """Serves Eureka's REST API on `ports.eureka`."""
 
     def __init__(
         self,
@@ -72,12 +72,12 @@ class EurekaServer:
         readiness: Readiness,
         bounds: ConnectionBounds,
     ) -> None:
-        """`judge` knows who may do what; None: there is no access control."""
+        """`resolver` is None if ACLs are disabled."""
         self._registry = InstanceRegistry(view, local)
         self._view, self._judge, self._readiness = view, judge, readiness
         self._bodies = SingleFlight[tuple[bytes, dict[str, str]]]()
         self._read: dict[object, tuple[int, float, asyncio.Task[Registered]]] = {}
-        """The last reading by what its clients may see: index of the catalog, time and result."""
+        """The catalog index, time and result of the latest snapshot, by read permissions."""
         guard = RequestGuard(guard_settings(config), hosts=names_of_host())
         self._server = HttpServer(
             Dispatcher(self, self._routes(), guard, meter).handle,
@@ -87,7 +87,7 @@ class EurekaServer:
             unix_sockets=unix_socket_settings(config),
         )
         self.failures: dict[str, str] = {}
-        """None: where its port is taken, the agent does not start."""
+        """Always empty, because the agent does not start if the Eureka port is in use."""
         self._addresses = [
             TcpAddress(host, config.ports.eureka)
             for host in config.http_addrs
@@ -95,22 +95,18 @@ class EurekaServer:
         ]
 
     async def start(self) -> None:
-        """Listen.
-
-        Raises:
-            OSError: An address cannot be bound.
-        """
+        """Start listening. Raise OSError if an address cannot be bound."""
         await self._server.start(self._addresses)
         for address in self._addresses:
             logger.info("Started Eureka server: address=%s", address)
 
     async def close(self) -> None:
-        """Stop listening; what is registered stays."""
+        """Stop listening. Registered instances stay in the catalog."""
         await self._server.close()
         await self._registry.close()
 
     def reconfigure(self, config: AgentConfig) -> None:
-        """None of its settings can change while the agent runs."""
+        """Do nothing, because the Eureka settings are not reloadable."""
 
     def _routes(self) -> Router["EurekaServer"]:
         router = Router["EurekaServer"]()
@@ -129,7 +125,7 @@ class EurekaServer:
     # -- reading ----------------------------------------------------------------------------
 
     async def _get(self, call: ServerCall) -> Response:
-        """Everything, what has changed, an application or an instance."""
+        """Serve all applications, the delta, one application or one instance."""
         app, _, instance_id = call.rest.partition("/")
         found = await self._registered(call)
         if not app or call.rest == "delta":
@@ -167,10 +163,10 @@ class EurekaServer:
         return await self._answer(call, found, "applications", lambda: _all(shown, found))
 
     async def _registered(self, call: ServerCall) -> Registered:
-        """What the client may see, as it was at most `KEPT_S` ago."""
+        """Return the registry as the client may read it, at most `CACHE_S` out of date."""
         rights = (await self._bearer(call)).rights
         if not await self._readiness.wait(READY_S):
-            # An empty list would take away from clients what they know.
+            # An empty list would make clients drop the instances that they know.
             raise ApiError(503, "The agent does not know the whole catalog yet")
         sight = rights.readable(Resource.SERVICE), rights.readable(Resource.NODE)
         now, index = asyncio.get_running_loop().time(), self._view.index
@@ -185,7 +181,7 @@ class EurekaServer:
     async def _answer(
         self, call: ServerCall, found: Registered, name: str, value: Callable[[], Json]
     ) -> Response:
-        """Write an answer as the client wants it, once for all who want the same."""
+        """Encode a response in the requested format, sharing the work among equal requests."""
         is_json = "json" in call.request.headers.get("accept", "")
         is_packed = call.request.takes_gzip
 
@@ -193,7 +189,7 @@ class EurekaServer:
             if is_json:
                 body = orjson.dumps({name: value()})
             else:
-                # It takes its time, in which others have their turn.
+                # XML encoding is slow, so it runs in a worker thread.
                 body = await asyncio.to_thread(xml_bytes, name, value())
             headers = {**BASE_HEADERS, "Content-Type": JSON if is_json else XML}
             if not is_packed or len(body) < COMPRESS_BYTES_MIN:
@@ -214,12 +210,12 @@ class EurekaServer:
         said = value.get("instance") if isinstance(value, dict) else None
         instance = read_instance_untrusted(app, said, now_ms=time.time_ns() // 1_000_000)
         await self._check_write(call, app)
-        # A write is finished even when the client hangs up.
+        # Complete the write even if the client disconnects.
         await asyncio.shield(self._registry.register(app, instance))
         return Response(headers=BASE_HEADERS, status=204)
 
     async def _update(self, call: ServerCall) -> Response:
-        """A heartbeat, or another status or metadata."""
+        """Handle a heartbeat, a status override or a metadata update."""
         identity, what = _addressed(call.rest)
         await self._check_write(call, identity[0])
         if not what:
@@ -228,13 +224,13 @@ class EurekaServer:
         if what == "status":
             value = call.param("value") or ""
             if not value or status_word(value) != value.upper():
-                raise ApiError(500, f'value: "{value}" is no status')
+                raise ApiError(500, f'value: "{value}" is not a valid status')
             return await self._decide(call, identity, value.upper(), said="")
         said = {key: values[0] for key, values in call.params.items()}
         return _found(await asyncio.shield(self._registry.describe(identity, said)))
 
     async def _delete(self, call: ServerCall) -> Response:
-        """Remove an instance, or what was decided about its status."""
+        """Deregister an instance, or clear its status override."""
         identity, what = _addressed(call.rest)
         await self._check_write(call, identity[0])
         if what == "status":
@@ -249,14 +245,14 @@ class EurekaServer:
         work = self._registry.decide(identity, status, said=said, dirty_ms=dirty_ms)
         return _found(await asyncio.shield(work))
 
-    # -- who may do what --------------------------------------------------------------------
+    # -- authorization ----------------------------------------------------------------------
 
     async def _bearer(self, call: ServerCall) -> ResolvedToken:
-        """Who asks.
+        """Resolve the request's ACL token.
 
         Raises:
-            ApiError: 403: nobody has the token.
-            AclUnavailableError: Nobody can be asked now.
+            UnknownTokenError: The token does not exist.
+            AclUnavailableError: The token cannot be resolved now.
         """
         if self._judge is None:
             return ResolvedToken("", EVERYTHING)
@@ -264,12 +260,12 @@ class EurekaServer:
         try:
             return await self._judge.find(secret or self._judge.tokens.default)
         except UnknownTokenError as error:
-            refused = f"refused {described(call.request)}"
+            refused = f"denied {described(call.request)}"
             self._judge.refusals.note_unknown(call.request.remote, refused, str(error))
             raise
 
     async def _note_hidden(self, call: ServerCall, app: str) -> None:
-        """Leave a trace if an application is not found since the client may not see it."""
+        """Record the missing permission if ACLs hide an application from the client."""
         bearer, need = (
             await self._bearer(call),
             RequiredAccess(Resource.SERVICE, AccessLevel.READ, app.lower()),
@@ -285,12 +281,12 @@ class EurekaServer:
 
 
 def _found(is_there: bool) -> Response:
-    # Without the instance, a client registers it again.
+    # A 404 makes the client register again.
     return Response(headers=BASE_HEADERS, status=200 if is_there else 404)
 
 
 def _addressed(rest: str) -> tuple[Identity, str]:
-    """Read `APP/ID`, `APP/ID/status` or `APP/ID/metadata`."""
+    """Split `APP/ID`, `APP/ID/status` or `APP/ID/metadata` into the identity and the suffix."""
     app, _, instance_id = rest.partition("/")
     for what in ("status", "metadata"):
         if instance_id.endswith(f"/{what}"):
@@ -299,7 +295,7 @@ def _addressed(rest: str) -> tuple[Identity, str]:
 
 
 def _all(shown: Iterable[Json], found: Registered) -> Json:
-    """Instances by application. The count by status is of all of them, whatever is shown."""
+    """Group `shown` by application. The hash code counts all instances in `found`."""
     applications: dict[str, list[Json]] = {}
     for one in shown:
         applications.setdefault(one["app"], []).append(one)
@@ -314,7 +310,7 @@ def _all(shown: Iterable[Json], found: Registered) -> Json:
 
 
 def _password(authorization: str) -> str:
-    """The password of basic authentication; empty without one."""
+    """Return the password from a Basic `Authorization` header, or "" if there is none."""
     kind, _, encoded = authorization.partition(" ")
     if kind.lower() != "basic":
         return ""
@@ -325,4 +321,4 @@ def _password(authorization: str) -> str:
 
 
 def _refuse_replication(_: ServerCall) -> Response:
-    raise ApiError(501, "Eureka servers cannot be peers of an agent: gossip keeps agents the same")
+    raise ApiError(501, "Eureka peer replication is not supported: agents replicate by gossip")

@@ -1,5 +1,5 @@
-"""Files from templates, kept up to date with discovery and keys: for programs that read no DNS.
+"""Renders files from templates with catalog and KV data, for applications that do not use DNS.
 
-A client of the agent, in a process of its own. A file is only ever replaced by one that was made
-from answers: while nobody answers, the last one stays.
+It runs in its own process as a client of the agent. A file is replaced only when all its data is
+available, so it stays unchanged while the agent is unreachable.
 """

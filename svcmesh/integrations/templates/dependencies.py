@@ -1,4 +1,4 @@
-"""What templates ask the agent, and its answers, each followed by a blocking query."""
+"""Watches the API requests that templates depend on, with blocking queries."""
 
 import asyncio
 import logging
@@ -13,39 +13,44 @@ from svcmesh.client.watches import BlockingQuery, WatchConfig
 logger = logging.getLogger("svcmesh.template")
 
 CONFIG: Final = WatchConfig(poll_s=1.0, retry_s_max=2.0)
-"""A key that is not there has no index to wait for. An agent that is away is that of this host: it
-may be asked often, and what has changed meanwhile should not wait."""
+"""A missing key has no index to block on, so it is polled.
+
+The agent is local, so frequent retries are cheap and pick up changes soon after it returns.
+"""
 CALL_S: Final = 15.0
-"""An agent that has just started may answer after 10: until then it looks for others."""
+"""An agent that has just started may take 10 s to respond while it discovers its peers."""
 
 
 class Dependency(NamedTuple):
-    """One GET of the agent's API."""
+    """A GET request to the agent's API whose result a template uses."""
 
     path: str
     query: tuple[tuple[str, str], ...] = ()
 
 
 class DependencyCache:
-    """The latest answer to every question that was asked, from then on."""
+    """Caches the latest result of each dependency, and watches it for changes."""
 
     def __init__(self, transport: Transport, on_change: Callable[[], None]) -> None:
-        """`on_change` is called with every new answer, and when a first one fails to come."""
+        """`on_change` is called when a result changes or a dependency starts to fail."""
         self._transport, self._on_change = transport, on_change
         self._rng = Random()
         self._known: dict[Dependency, Any] = {}
         self._tasks: dict[Dependency, asyncio.Task[None]] = {}
         self.failures: dict[Dependency, ClientError] = {}
-        """Why there is no new answer."""
+        """The error of each dependency that is currently failing."""
 
     def get(self, question: Dependency) -> tuple[Any, bool]:
-        """The answer, and whether there is one yet. None: there is no such key."""
+        """Return a dependency's value and whether it has been fetched, and start watching it.
+
+        A fetched value of None means that the key does not exist.
+        """
         if question not in self._tasks:
             self._tasks[question] = asyncio.create_task(self._follow(question))
         return self._known.get(question), question in self._known
 
     def forget_others(self, asked: Set[Dependency] = frozenset()) -> None:
-        """Follow only these any more; nothing, by default."""
+        """Stop watching all dependencies except those in `needed`."""
         for question in self._tasks.keys() - asked:
             self._tasks.pop(question).cancel()
             self._known.pop(question, None)
@@ -61,7 +66,7 @@ class DependencyCache:
             except ClientClosedError:
                 return
             except ClientError as error:
-                # No answer is not "nobody": what is known stays.
+                # An error is not an empty result, so keep the cached value.
                 if question not in self.failures:
                     logger.warning("%s: %s", question.path, error)
                     self.failures[question] = error

@@ -1,7 +1,7 @@
-"""Bringing a running HAProxy to a new configuration by its admin socket, without a reload.
+"""Updates a running HAProxy through its admin socket, without a reload.
 
-That works when nothing but `server` lines differs. A reload makes new processes, which forget what
-they know of their servers; and each connection that goes on keeps an old one alive.
+This works if only `server` lines differ. A reload starts new processes that lose their server
+state, and every open connection keeps an old process alive.
 """
 
 import asyncio
@@ -19,28 +19,29 @@ logger = logging.getLogger("svcmesh.template")
 
 ANSWER_S: Final = 5.0
 DRAIN_S: Final = 5.0
-"""A server that goes may finish what is under way for so long; then its connections are ended.
+"""How long a removed server may finish its requests before its connections are closed.
 
-It is not deleted sooner even when it has none: a request that could not connect tries again after a
-second, and HAProxy 2.6.12 crashes when its server has been deleted meanwhile."""
+Even an idle server is not deleted sooner. A request that failed to connect retries after a second,
+and HAProxy 2.6.12 crashes if the server was deleted in the meantime.
+"""
 DRAIN_PAUSE_S: Final = 0.5
 DRAINED_S_MAX: Final = 10.0
-"""How long whoever is to end waits for all of them."""
+"""The maximum time to wait for draining servers before exiting."""
 ANSWER_BYTES_MAX: Final = 64 * 1024
 NOT_LEAVING: Final = ("Server deleted.", "No such", "Only servers in maintenance mode")
-"""Answers that end the attempts: it has gone, or a reload has brought it back."""
+"""Responses that stop deletion attempts: the server is gone, or a reload has restored it."""
 
 SECTIONS: Final = frozenset({"global", "defaults", "frontend", "backend", "listen"})
 _WORD: Final = re.compile(r"[A-Za-z0-9_.:,/@%+=()\[\]-]+")
-"""What may stand in a command: nothing that ends it, or begins another."""
+"""The characters allowed in a command argument. None can end a command or start another."""
 
 
 class HaproxyError(SvcmeshError):
-    """It has to be reloaded; the text says why."""
+    """A change cannot be applied through the admin socket, so HAProxy must be reloaded."""
 
 
 class RefusedError(HaproxyError):
-    """It does not do what it was told."""
+    """HAProxy rejected an admin socket command."""
 
 
 class Server(Struct, frozen=True):
@@ -55,51 +56,51 @@ Servers = Mapping[str, Server]
 
 
 class Leaving(Struct):
-    """A server that gets no new requests."""
+    """A draining server, which receives no new requests."""
 
     server: Server
     ends_at: float
-    """When it is to be deleted, by the loop's clock."""
+    """When to delete the server, on the event loop's clock."""
     is_shut: bool = False
-    """Whether its connections were ended."""
+    """Whether the server's connections have been closed."""
 
 
 class RunningHaproxy:
-    """The HAProxy behind one admin socket."""
+    """A client for the admin socket of a running HAProxy."""
 
     def __init__(self, socket: Path) -> None:
         self._socket = socket
         self._leaving: dict[str, Leaving] = {}
-        """Servers that get no new requests, and go when the last one has been answered."""
+        """The draining servers, by `BACKEND/NAME`."""
         self._draining: asyncio.Task[None] | None = None
         self._talk = asyncio.Lock()
-        """Held while what is said belongs together."""
+        """Held during a sequence of related commands."""
 
     async def drained(self) -> None:
-        """Return when all servers that were to go have gone, or HAProxy does not let them."""
+        """Wait up to `DRAINED_S_MAX` until all draining servers have been deleted."""
         if self._draining is not None:
             await asyncio.wait([self._draining], timeout=DRAINED_S_MAX)
 
     async def apply(self, old: str, new: str) -> None:
-        """Change it from one configuration to another.
+        """Apply the differences between the configurations `old` and `new` to HAProxy.
 
         Raises:
-            HaproxyError: It has to be reloaded, since it cannot be asked, has refused something, or
-                more than servers differs. Some of the changes may have been made.
+            HaproxyError: A reload is required: the socket is unreachable, a command was rejected,
+                or more than servers changed. Some changes may already have been applied.
         """
         before, rest_before = read_servers(old)
         after, rest_after = read_servers(new)
         if rest_before != rest_after:
-            raise HaproxyError("more than its servers has changed")
+            raise HaproxyError("lines other than server lines have changed")
         if any(line.split()[0] == "default-server" for line in rest_after):
-            raise HaproxyError("new servers would not have what default-server says")
+            raise HaproxyError("new servers would not inherit the default-server options")
         async with self._talk:
-            # One that comes back while it leaves is used again at once, and not when it has gone.
+            # A draining server that returns is re-enabled immediately.
             there = {name: one.server for name, one in self._leaving.items()} | dict(before)
             if any(after[name].options != there[name].options for name in after.keys() & there):
                 raise HaproxyError("options of a server have changed")
             refusals = []
-            # Those that come first: there is always one to use.
+            # Add servers before removing any, so that a backend is never empty in between.
             for name in (*after, *(name for name in before if name not in after)):
                 try:
                     await self._bring(name, there.get(name), after.get(name))
@@ -109,7 +110,7 @@ class RunningHaproxy:
                 raise refusals[0]
 
     async def _bring(self, name: str, old: Server | None, new: Server | None) -> None:
-        """Bring one server from an old state to a new one; None: it is not there."""
+        """Add, update or remove one server. None means that it is absent."""
         if new is None:
             assert old is not None
             await self._remove(name, old)
@@ -140,7 +141,7 @@ class RunningHaproxy:
             self._draining = asyncio.create_task(self._drain())
 
     async def _drain(self) -> None:
-        """Delete servers when their time has come."""
+        """Delete each draining server once its drain time has elapsed."""
         clock = asyncio.get_running_loop().time
         while self._leaving:
             await asyncio.sleep(DRAIN_PAUSE_S)
@@ -154,7 +155,7 @@ class RunningHaproxy:
         self._draining = None
 
     async def _is_gone(self, name: str, leaving: Leaving) -> bool:
-        """Try to delete a server; it stays for as long as it has connections to a dead host."""
+        """Try to delete a server, closing any remaining connections. Return True if done."""
         try:
             if (await self._ask(f"del server {name}")).startswith(NOT_LEAVING):
                 return True
@@ -166,7 +167,7 @@ class RunningHaproxy:
         return False
 
     async def _say(self, command: str, expected: str = "") -> None:
-        """Give a command, and look for a word in its answer; none: it has no answer."""
+        """Run a command and require `expected` in its response, or by default no response."""
         answer = await self._ask(command)
         if expected not in answer or bool(answer) != bool(expected):
             raise RefusedError(f"{command}: {answer}")
@@ -181,14 +182,14 @@ class RunningHaproxy:
                 finally:
                     writer.close()
         except OSError as error:
-            raise HaproxyError(f"{self._socket}: {error.strerror or 'no answer'}") from error
+            raise HaproxyError(f"{self._socket}: {error.strerror or 'timed out'}") from error
 
 
 def read_servers(text: str) -> tuple[Servers, list[str]]:
-    """The servers of a configuration, and all its other lines.
+    """Split an HAProxy configuration into its servers and its other lines.
 
     Raises:
-        HaproxyError: A server has something that no command may have.
+        HaproxyError: A server line cannot be expressed safely as a command.
     """
     servers: dict[str, Server] = {}
     rest: list[str] = []
@@ -200,10 +201,10 @@ def read_servers(text: str) -> tuple[Servers, list[str]]:
         if words[0] in SECTIONS:
             section = words[1] if len(words) > 1 else ""
         if words[0] != "server":
-            # As it is: between quotes, # and spaces mean something.
+            # Keep the line unchanged, because `#` and spaces are significant inside quotes.
             rest.append(line)
             continue
         if len(words) < 3 or not all(_WORD.fullmatch(word) for word in (section, *words)):
-            raise HaproxyError(f"no command can say this line: {line.strip()}")
+            raise HaproxyError(f"cannot apply this line through the socket: {line.strip()}")
         servers[f"{section}/{words[1]}"] = Server(words[2], tuple(words[3:]))
     return servers, rest

@@ -1,4 +1,4 @@
-"""Jinja2 templates with the agent's answers in them."""
+"""Renders Jinja2 templates with data from the agent."""
 
 import base64
 import logging
@@ -24,17 +24,17 @@ from svcmesh.lib.text_decoding import decode_strictly
 logger = logging.getLogger("svcmesh.template")
 
 HOST: Final = re.compile(r"[A-Za-z0-9.:_-]+")
-"""Addresses that cannot be more than that in any file, whoever registered them."""
+"""Addresses that cannot inject syntax into a generated file."""
 _UNSAFE: Final = re.compile(r"[^A-Za-z0-9.:-]")
 _GO: Final = re.compile(r'\{\{-?\s*((range|with)\s+["$.a-z]|(key|service)\s+")')
 
 
 class TemplateError(SvcmeshError):
-    """A template that cannot be read, or that fails; the text says where."""
+    """A template cannot be loaded, rendered or installed, or its command failed."""
 
 
 class ServiceEntry(Struct, frozen=True):
-    """An instance of a service, as templates have it."""
+    """A service instance as templates see it."""
 
     id: str
     name: str
@@ -52,38 +52,34 @@ class ServiceEntry(Struct, frozen=True):
 
     @property
     def label(self) -> str:
-        """A name that no other instance has, safe in any file."""
-        # No safe name has this in it, so it is clear where the second one begins.
+        """A unique name for the instance that is safe in any configuration file."""
+        # Safe names never contain `_-`, so the two parts are unambiguous.
         return f"{safe_name(self.node)}_-{safe_name(self.id)}"
 
 
 class Pair(Struct, frozen=True):
-    """A key below some prefix, and its value."""
+    """A KV entry, with its key relative to the requested prefix."""
 
     key: str
     value: str
 
 
 class Template:
-    """One template, read once."""
+    """A Jinja2 template, loaded once and rendered on demand."""
 
     def __init__(self, path: Path, answers: DependencyCache) -> None:
-        """Read it.
-
-        Raises:
-            TemplateError: It is not there, or is no Jinja2.
-        """
+        """Load the template. Raise TemplateError if it is unreadable or not valid Jinja2."""
         self._answers = answers
         self.asked: set[Dependency] = set()
-        """What it asked when it was made last."""
+        """The dependencies that the latest rendering used."""
         self._is_whole = True
         self._left_out: dict[str, set[str]] = {}
-        """Instances by service that the text could not have; each is logged when it comes."""
+        """The skipped instances by service. Each is logged when it first appears."""
         environment = jinja2.Environment(
-            # Byte order marks and line ends of other systems are no part of the text.
+            # Strip byte order marks and normalize line endings.
             loader=jinja2.FileSystemLoader(path.parent, encoding="utf-8-sig"),
             undefined=jinja2.StrictUndefined,
-            autoescape=False,  # noqa: S701  # what is made is no HTML
+            autoescape=False,  # noqa: S701  # the output is not HTML
             keep_trailing_newline=True,
             trim_blocks=True,
             lstrip_blocks=True,
@@ -103,8 +99,8 @@ class Template:
             text = decode_strictly(read_limited(path, TEMPLATE_FILE))
             if found := _GO.search(text):
                 raise TemplateError(
-                    f"{path}: {found[0]} is of Go's templates: consul-template takes them, "
-                    "this takes Jinja2"
+                    f"{path}: {found[0]} is Go template syntax, as used by consul-template; "
+                    "svcmesh templates use Jinja2"
                 )
             self._template = environment.from_string(text)
         except (OSError, ValueError) as error:
@@ -114,16 +110,16 @@ class Template:
         self._path = path
 
     def make(self) -> str | None:
-        """The text as it should be now; None: the agent has not answered everything yet.
+        """Render the template. Return None if some of its data has not been fetched yet.
 
         Raises:
-            TemplateError: It fails with these answers.
+            TemplateError: Rendering failed with complete data.
         """
         self.asked, self._is_whole = set(), True
         try:
             text = self._template.render()
         except Exception as error:
-            # Whatever a template does with answers that are still to come means nothing.
+            # Errors are meaningless while some data is still missing.
             if not self._is_whole:
                 return None
             raise TemplateError(f"{self._path}: {error}") from error
@@ -141,7 +137,7 @@ class Template:
     def _service(self, name: str, tag: str = "", health: Health = "passing") -> list[ServiceEntry]:
         query = ServiceQuery(name, tags=(tag,) if tag else (), health=health)
         if health not in ("passing", "usable", "any"):
-            raise ValueError(f'health is "passing", "usable" or "any", not "{health}"')
+            raise ValueError(f'health must be "passing", "usable" or "any", not "{health}"')
         answer = self._ask(f"/v1/health/service/{path_segment(name)}", *query.parameters())
         found = query.read([] if answer is None else answer)
         entries = [_entry(one) for one in sorted(found, key=lambda one: (one.node, one.id))]
@@ -150,7 +146,7 @@ class Template:
         return taken
 
     def _servers(self, name: str, tag: str = "", health: Health = "passing") -> list[ServiceEntry]:
-        """Instances that any load balancer takes; most refuse a whole file for one that is odd."""
+        """Return the instances with an IP address and a port, as load balancers require."""
         entries = self._service(name, tag, health)
         taken = [
             replace(one, address=address)
@@ -163,11 +159,11 @@ class Template:
     def _remark(
         self, what: str, why: str, found: list[ServiceEntry], taken: list[ServiceEntry]
     ) -> None:
-        """Log whoever is left out and was not before."""
+        """Log the instances that are skipped for the first time."""
         left_out = {f"{one.id} on {one.node}" for one in found}
         left_out -= {f"{one.id} on {one.node}" for one in taken}
         if news := sorted(left_out - self._left_out.get(what, set())):
-            logger.warning("%s: left out, %s: %.500s", what, why, ", ".join(news))
+            logger.warning("%s: skipped instances with %s: %.500s", what, why, ", ".join(news))
         self._left_out[what] = left_out
 
     def _services(self) -> dict[str, list[str]]:
@@ -186,7 +182,7 @@ class Template:
         if found:
             return _value(found[0])
         if default is None and self._is_whole:
-            raise LookupError(f"there is no key {name}, and no default for it")
+            raise LookupError(f"key {name} does not exist and has no default")
         return default or ""
 
     def _tree(self, prefix: str) -> list[Pair]:
@@ -200,9 +196,9 @@ class Template:
 
 
 def safe_name(text: object) -> str:
-    """A name without anything that means something in a configuration file.
+    """Escape the characters of `text` that could be special in a configuration file.
 
-    Two names that differ still do: what is replaced becomes `_` and its code.
+    Each becomes `_HEX_`, so distinct names stay distinct.
     """
     return _UNSAFE.sub(lambda found: f"_{ord(found[0]):x}_", str(text))
 

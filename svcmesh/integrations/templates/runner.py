@@ -1,10 +1,10 @@
-"""Keeps files the same as their templates say: makes, checks and replaces them, and tells others.
+"""Keeps files in sync with their templates: renders, checks and replaces them, and runs commands.
 
-| | |
+| situation | result |
 | --- | --- |
-| a template fails, or its check refuses | the old file stays, and the log says why |
-| the text is the same as that of the file | nothing happens |
-| something has not been answered | that file waits, the others do not |
+| a template or its check fails | the old file is kept and the error is logged |
+| the output equals the file | nothing happens |
+| some data has not been fetched | that file waits; the others do not |
 | a write, check or command fails | it is retried with backoff until it succeeds |
 
 A marker file, `.NAME.pending`, exists next to a file from just before the file is replaced until
@@ -39,11 +39,11 @@ logger = logging.getLogger("svcmesh.template")
 
 COMMAND_S: Final = 60.0
 GRACE_S: Final = 2.0
-"""For a command to end when it is out of time, or we end."""
+"""The time that a command has to exit after a timeout or at shutdown."""
 
 
 class Job(Struct, frozen=True):
-    """One file to keep."""
+    """A template, its output file and an optional command."""
 
     source: Path
     target: Path
@@ -52,7 +52,7 @@ class Job(Struct, frozen=True):
 
 
 class TemplateRunner:
-    """Keeps some files, by one agent."""
+    """Renders templates to files with data from one agent."""
 
     def __init__(
         self,
@@ -63,17 +63,17 @@ class TemplateRunner:
         check: str = "",
         haproxy_socket: Path | None = None,
     ) -> None:
-        """Read the templates.
+        """Load the templates.
 
         Args:
-            transport: The way to the agent.
-            jobs: What to keep.
-            wait_s: How long to wait for more changes after one.
-            check: A command that must accept a new file, `%s` in it.
-            haproxy_socket: Where a running HAProxy is changed instead of reloaded.
+            transport: The connection to the agent.
+            jobs: The templates and their output files.
+            wait_s: How long to wait after a change, to batch it with further changes.
+            check: A command that must accept each new file, whose path replaces `%s`.
+            haproxy_socket: The admin socket for updating HAProxy without a reload.
 
         Raises:
-            TemplateError: One cannot be read.
+            TemplateError: A template cannot be loaded.
         """
         self._changed = asyncio.Event()
         self._answers = DependencyCache(transport, self._changed.set)
@@ -81,12 +81,12 @@ class TemplateRunner:
         self._wait_s, self._check = wait_s, check
         self._haproxy = None if haproxy_socket is None else RunningHaproxy(haproxy_socket)
         self._failed: dict[Job, str] = {}
-        """The last error of each, which is logged once."""
+        """Each job's last error, so that it is logged only once."""
         self._pending: dict[Job, Path] = {}
         """The marker of each job whose command has not succeeded since its file was written."""
 
     async def run_once(self) -> bool:
-        """Make every file once; whether all went well."""
+        """Render every file once. Return True if all files and commands succeeded."""
         left = dict(self._jobs)
         while left:
             self._changed.clear()
@@ -104,7 +104,7 @@ class TemplateRunner:
         return not (self._failed or self._pending)
 
     async def run(self) -> None:
-        """Make files whenever something changes."""
+        """Update the files whenever their data changes, until canceled."""
         delays_s = retry_delays_s()
         while True:
             self._changed.clear()
@@ -120,11 +120,11 @@ class TemplateRunner:
             else:
                 delays_s = retry_delays_s()
             if await is_set_within(self._changed, retry_s):
-                # A burst is one change.
+                # Batch a burst of changes.
                 await asyncio.sleep(self._wait_s)
 
     async def _keep(self, job: Job) -> bool:
-        """Bring a file up to date; False while answers are missing."""
+        """Update a job's file, logging any error. Return False if data is still missing."""
         try:
             text = self._jobs[job].make()
             if text is None:
@@ -133,7 +133,7 @@ class TemplateRunner:
         except (OSError, SvcmeshError) as error:
             why = getattr(error, "strerror", None) or str(error)
             if self._failed.get(job) != why:
-                logger.error("%s stays as it is: %s", job.target, why)
+                logger.error("cannot update %s: %s", job.target, why)
             self._failed[job] = why
         else:
             self._failed.pop(job, None)
@@ -141,9 +141,9 @@ class TemplateRunner:
 
     async def _put(self, job: Job, text: str) -> None:
         if job.target.exists() and not job.target.is_file():
-            # Such as /dev/stdout: to read it would take forever.
-            raise TemplateError("that is no ordinary file")
-        # What a link leads to is replaced, and not the link.
+            # Reading a device such as /dev/stdout would block forever.
+            raise TemplateError("the target is not a regular file")
+        # Replace the target of a symbolic link, not the link.
         target = job.target.resolve()
         content = text.encode(errors="surrogateescape")
         old = read_limited(target, TEMPLATE_FILE) if target.exists() else None
@@ -192,7 +192,7 @@ class TemplateRunner:
 
 
 def _write(file_path: Path, content: bytes, *, like: Path) -> None:
-    """Write a file with the owner and mode of the one that it is to replace."""
+    """Write a file with the owner and mode of `like`, if that exists."""
     with file_path.open("wb") as file:
         if like.exists():
             copy_permissions(like, file.fileno())
@@ -202,15 +202,15 @@ def _write(file_path: Path, content: bytes, *, like: Path) -> None:
 
 
 async def _run(command: str) -> None:
-    """Run a command by the shell; what it says goes where our log goes.
+    """Run a shell command with this process's stdout and stderr.
 
     Raises:
-        TemplateError: It fails, or takes too long.
+        TemplateError: The command failed or timed out.
     """
     try:
         async with running((SHELL, "-c", command), grace_s=GRACE_S, stdin=DEVNULL) as process:
             status = await asyncio.wait_for(process.wait(), COMMAND_S)
     except TimeoutError:
-        raise TemplateError(f"{redact_text(command)}: not done within {COMMAND_S:.0f} s") from None
+        raise TemplateError(f"{redact_text(command)}: timed out after {COMMAND_S:.0f} s") from None
     if status:
         raise TemplateError(f"{redact_text(command)}: exit status {status}")

@@ -1,7 +1,7 @@
-"""xDS: clients keep a stream open, and are told of every change without asking.
+"""The xDS server, which pushes configuration changes to clients over gRPC streams.
 
-gRPC clients (`xds:///web`) and Envoy get the instances of services (`endpoints.py`), which
-`instances.py` finds, and sidecars of the service mesh all that they do (`proxies.py`). The variants
-of the protocol are `stream.py`, `delta.py`, and `v2.py` for Envoys that Consul 1.8 has
-configured. Loaded only when `ports.grpc` is set.
+gRPC clients (`xds:///web`) and Envoy receive service endpoints (`endpoints.py`, `instances.py`).
+Mesh sidecars receive their full configuration (`proxies.py`). The protocol variants are in
+`stream.py`, `delta.py` and, for Envoys that Consul 1.8 configured, `v2.py`. Loaded only when
+`ports.grpc` is set.
 """

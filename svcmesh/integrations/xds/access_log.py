@@ -1,4 +1,4 @@
-"""Receives the access logs of sidecars (`access_logs.py`): their callers, and denials."""
+"""Envoy's access log service (ALS): records the connections that sidecars allow and deny."""
 
 import re
 import time
@@ -23,7 +23,7 @@ from svcmesh.mesh.connection_stats import (
 
 METHOD: Final = "/envoy.service.accesslog.v3.AccessLogService/StreamAccessLogs"
 HELD_MAX: Final = 100
-"""Messages that wait until it is known who tells."""
+"""The maximum number of messages buffered until the sending proxy is authorized."""
 
 _DENIED: Final = re.compile(r"rbac_access_denied_matched_policy\[(.*)\]")
 _SERVICE: Final = re.compile(r"spiffe://[^/]+/ns/[^/]+/dc/[^/]+/svc/([^/]+)")
@@ -72,7 +72,7 @@ def _read_report_untrusted(entry: bytes) -> Report:
 
 
 class AccessLogStream:
-    """One sidecar, until its call ends."""
+    """Receives one sidecar's access log stream."""
 
     takes = "StreamAccessLogsMessage"
 
@@ -80,14 +80,14 @@ class AccessLogStream:
         self._call, self._proxies, self._seen = call, proxies, seen
         self._tasks = BackgroundTasks()
         self._service = ""
-        """Whose sidecar it is, once that is known."""
+        """The sidecar's service; empty until its token has been authorized."""
         self._proxy = ""
         self._held: list[bytes] = []
 
     def receive(self, message: bytes) -> None:
-        """Take what it tells."""
+        """Record the entries of a log message, or buffer it until the proxy is authorized."""
         if not self._proxy:
-            # Only the first message says whose it is.
+            # Only the first message identifies the proxy.
             self._proxy = text_untrusted(message, 1, 1, 1)
             self._tasks.spawn(self._identify())
         if not self._service:
@@ -97,15 +97,15 @@ class AccessLogStream:
         self._note(message)
 
     def go_on(self) -> None:
-        """Nothing is sent."""
+        """Do nothing, because this stream sends no responses."""
 
     def close(self) -> None:
-        """The proxy has hung up."""
+        """Do nothing, because this stream has no subscriptions to cancel."""
 
     async def _identify(self) -> None:
         record = self._proxies.find(self._proxy)
         if record is None:
-            self._call.end(INVALID_ARGUMENT, f"{self._proxy} is no proxy of this host")
+            self._call.end(INVALID_ARGUMENT, f"{self._proxy} is not a proxy on this host")
             return
         try:
             await self._proxies.check(record.stands_for, self._call.token)

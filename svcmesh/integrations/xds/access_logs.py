@@ -1,7 +1,7 @@
-"""The access logs through which a sidecar reports its callers to the agent. No I/O.
+"""Configures the access logs through which a sidecar reports its callers. No I/O.
 
-`access_log.py` receives them. Closed connections are all reported. Open connections and requests are
-reported once they have lasted for a second, and from then on at random, about once a minute.
+`AccessLogStream` receives them. Closed connections are all reported. Open connections and requests
+are reported once they have lasted for a second, and from then on at random, about once a minute.
 Reporting them every second would overload the agent of a service with many connections.
 """
 

@@ -1,7 +1,7 @@
-"""gRPC calls over HTTP/2, as a server that has one method takes them, by the `h2` library.
+"""A minimal gRPC server over HTTP/2, built on the `h2` library.
 
-Every call is a stream of messages in both directions. What a client sends is bounded, and so is
-what waits for one that does not read: who sends asks first whether there `is_room`.
+Every call is a bidirectional message stream. Incoming messages and unsent responses are limited in
+size. Senders check `is_room` first, for backpressure.
 """
 
 import asyncio
@@ -25,39 +25,39 @@ from svcmesh.lib.loop.transports import receiving, release
 from svcmesh.net.http.limits import ConnectionBounds
 
 MESSAGE_BYTES_MAX: Final = 1024 * 1024
-"""Of one message to us. Envoy lists all its extensions in each."""
+"""The size limit of an incoming message. Envoy lists all its extensions in each one."""
 CALLS_MAX: Final = 16
-"""At the same time on one connection. A client has one, and another while it reconnects."""
+"""Concurrent calls per connection. A client uses one, and a second while it reconnects."""
 UNSENT_BYTES_MAX: Final = 4 * 1024 * 1024
-"""Of answers that wait for their client, before it may ask for more."""
+"""A call is closed if its client sends a request while more than this is unsent."""
 UNREAD_BYTES_MAX: Final = 1024 * 1024
-"""Of answers to pings and the like that a client does not read, before we hang up."""
+"""A connection is aborted if its write buffer, including ping replies, exceeds this."""
 
 KEEPALIVE: Final = {socket.TCP_KEEPIDLE: 60, socket.TCP_KEEPINTVL: 10, socket.TCP_KEEPCNT: 6}
-"""Seconds and tries until a connection ends whose client's host is gone without a word."""
+"""TCP keepalive settings (seconds and probe count) that detect a lost client host."""
 
 PREFIX_BYTES: Final = 5
-"""Before each message: whether it is compressed, and its size."""
+"""The gRPC message prefix: a compression flag and the message length."""
 
 TOKEN_FIELD: Final = b"x-consul-token"
 _DATA: Final = b"\0\0"
-"""Type and flags of a frame with data."""
+"""The type and flags of an HTTP/2 DATA frame."""
 
 _READABLE: Final = " " + punctuation.replace("%", "")
-"""What stands for itself in the text of an error. A header with a line break could not be sent."""
+"""Characters left unescaped in `grpc-message`. A header cannot contain a line break."""
 
 PERMISSION_DENIED: Final = 7
 UNAVAILABLE: Final = 14
 UNIMPLEMENTED: Final = 12
 RESOURCE_EXHAUSTED: Final = 8
 INVALID_ARGUMENT: Final = 3
-"""Statuses of gRPC."""
+"""gRPC status codes."""
 
 
 class CallError(Exception):
-    """Ends a call, with a status of gRPC and the reason.
+    """Closes a gRPC call with a status code and a reason.
 
-    `bound` is the limit that it is beyond, if that is why; such refusals are counted by it.
+    If a limit was exceeded, `bound` names it for the `xds.refused` metric.
     """
 
     def __init__(self, status: int, reason: str, *, bound: str = "") -> None:
@@ -66,46 +66,46 @@ class CallError(Exception):
 
 
 class Listener(Protocol):
-    """What takes the messages of a call."""
+    """The handler for one gRPC call's incoming messages."""
 
     takes: str
-    """What its messages are."""
+    """The protobuf type name of the incoming messages, for error text."""
 
     def receive(self, message: bytes) -> None:
-        """Take a message of the client.
+        """Process a message from the client.
 
         Raises:
-            CallError: To end the call.
-            MessageError, UnicodeDecodeError: It is none; this ends the call, too.
+            CallError: The call must be closed.
+            MessageError, UnicodeDecodeError: The message is malformed, which also closes the call.
         """
 
     def go_on(self) -> None:
-        """All that was sent is on its way: there may be room again."""
+        """Resume sending, now that the call's send buffer is empty."""
 
     def close(self) -> None:
-        """The call has ended."""
+        """Release the handler's resources after the call has closed."""
 
 
 class ResponseStream(Protocol):
-    """A call as who answers it sees it."""
+    """The response side of a gRPC call."""
 
     @property
     def token(self) -> str:
-        """What the client shows; empty: nothing."""
+        """The ACL token that the client presented; empty if none."""
 
     @property
     def is_room(self) -> bool:
-        """Whether all that was sent is on its way."""
+        """Whether the send buffer is empty."""
 
     def send(self, message: bytes) -> None:
         """Send a message."""
 
     def end(self, status: int, reason: str) -> None:
-        """End the call, if the client has not."""
+        """Close the call with a gRPC status, unless it is already closed."""
 
 
 class Translated:
-    """A call whose answers are written in another way: by `send`."""
+    """A `ResponseStream` that passes responses to `send` for conversion to another protocol."""
 
     def __init__(self, call: ResponseStream, send: Callable[[bytes], None]) -> None:
         self.send, self.end, self.token = send, call.end, call.token
@@ -113,29 +113,29 @@ class Translated:
 
     @property
     def is_room(self) -> bool:
-        """Whether all that was sent is on its way."""
+        """Whether the underlying call's send buffer is empty."""
         return self._call.is_room
 
 
 class Call:
-    """One call, until its client ends it."""
+    """One bidirectional streaming gRPC call."""
 
     def __init__(
         self, connection: "Connection", stream: int, answer: "GrpcAnswer", *, token: str
     ) -> None:
         self._connection, self._stream = connection, stream
         self.token = token
-        """What the client shows; empty: nothing."""
+        """The ACL token that the client presented; empty if none."""
         self._received = bytearray()
         self.unsent = bytearray()
-        """What the client has no window for yet."""
+        """Data that is waiting for HTTP/2 flow control."""
         self.answers_later = False
-        """Whether the call goes on when its client has said all."""
+        """Whether the call stays open after the client half-closes it."""
         self.listener = answer(self)
 
     @property
     def is_room(self) -> bool:
-        """Whether all that was sent is on its way."""
+        """Whether the send buffer is empty."""
         return not self.unsent
 
     def send(self, message: bytes) -> None:
@@ -144,54 +144,55 @@ class Call:
         self._connection.send_some(self._stream, self)
 
     def end(self, status: int, reason: str) -> None:
-        """End the call, if the client has not."""
+        """Close the call with a gRPC status, unless it is already closed."""
         self._connection.end_call(self._stream, status, reason)
 
     def take_in(self, data: bytes) -> None:
-        """Hand on the messages that are complete.
+        """Buffer `data` and pass each complete message to the listener.
 
         Raises:
-            CallError: One is too large or compressed, or is refused.
+            CallError: A message is too large, compressed or rejected.
         """
         received = self._received
         received += data
         while len(received) >= PREFIX_BYTES:
             end = PREFIX_BYTES + int.from_bytes(received[1:PREFIX_BYTES], "big")
             if received[0]:
-                raise CallError(UNIMPLEMENTED, "compressed messages are not taken")
+                raise CallError(UNIMPLEMENTED, "compressed messages are not supported")
             if end > PREFIX_BYTES + MESSAGE_BYTES_MAX:
                 raise CallError(
                     RESOURCE_EXHAUSTED,
-                    f"messages have at most {MESSAGE_BYTES_MAX} bytes",
+                    f"message exceeds the limit of {MESSAGE_BYTES_MAX} bytes",
                     bound="message",
                 )
             if len(received) < end:
                 break
             if len(self.unsent) > UNSENT_BYTES_MAX:
                 raise CallError(
-                    RESOURCE_EXHAUSTED, "there are too many answers to read first", bound="unread"
+                    RESOURCE_EXHAUSTED, "the client has too many unread responses", bound="unread"
                 )
             message = bytes(received[PREFIX_BYTES:end])
             del received[:end]
             try:
                 self.listener.receive(message)
             except (MessageError, UnicodeDecodeError) as error:
-                raise CallError(INVALID_ARGUMENT, f"no {self.listener.takes}: {error}") from None
+                reason = f"invalid {self.listener.takes}: {error}"
+                raise CallError(INVALID_ARGUMENT, reason) from None
 
 
 GrpcAnswer = Callable[[Call], Listener]
 
 
 class Connection(asyncio.Protocol):
-    """One client, among `connections` while it is there.
+    """One client's HTTP/2 connection, which is in `connections` while it is open.
 
-    `methods` give the listener for a call, by name; `count_refused` is told which limit a client
-    was beyond.
+    `methods` maps gRPC method paths to listener factories. `count_refused` is called with the name
+    of each limit that the client exceeds.
     """
 
     _transport: asyncio.Transport
     _receiving: asyncio.Transport
-    """The same, or with TLS the one below: see `loop/transports.py`."""
+    """`_transport`, or with TLS the underlying transport; see `loop/transports.py`."""
 
     def __init__(
         self,
@@ -204,7 +205,7 @@ class Connection(asyncio.Protocol):
         self._bounds, self._connections = bounds, connections
         self._count_refused = count_refused
         self._client: str | None = None
-        """Its address, once it is counted."""
+        """The client's address, once it counts toward the connection limits."""
         self._calls: dict[int, Call] = {}
         self._is_paused = False
         self._h2 = h2.connection.H2Connection(
@@ -220,7 +221,7 @@ class Connection(asyncio.Protocol):
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         assert isinstance(transport, asyncio.Transport)
         self._transport, self._receiving = transport, receiving(transport)
-        # Without an address it has hung up already, as health checks do.
+        # There is no address if the peer has already disconnected, as health checks do.
         peer = transport.get_extra_info("peername") or ("",)
         client = client_host(str(peer[0]).partition("%")[0])
         if not client or not self._bounds.take(client):
@@ -243,7 +244,7 @@ class Connection(asyncio.Protocol):
             self._connections.discard(self)
         for stream in [*self._calls]:
             self._forget(stream)
-        # Nothing that is left may keep itself, as `h2` does (`lib/loop/gc_tuning.py`).
+        # Break the reference cycles in `h2` (see `lib/loop/gc_tuning.py`).
         vars(self._h2).clear()
         release(self._receiving)
 
@@ -258,12 +259,12 @@ class Connection(asyncio.Protocol):
         try:
             events = self._h2.receive_data(data)
         except h2.exceptions.ProtocolError:
-            # It has been told why.
+            # `h2` has queued a GOAWAY frame with the reason.
             self._write()
             self._transport.close()
             return
         for event in events:
-            # A call may have ended within the data that began it.
+            # The same data may have both opened and closed a call.
             with suppress(h2.exceptions.ProtocolError):
                 self._handle(event)
         self._write()
@@ -273,20 +274,21 @@ class Connection(asyncio.Protocol):
     # -- calls ------------------------------------------------------------------------------
 
     def close(self) -> None:
-        """Hang up; clients connect again, to another run of the agent or another server."""
+        """Close the connection. The client is expected to reconnect."""
         self._transport.close()
 
     def send_some(self, stream: int, call: Call) -> None:
-        """Send as much of a call as its client has a window for.
+        """Send as much of a call's buffered data as HTTP/2 flow control allows.
 
-        The frames are made here. `h2` takes five times as long, and a change may go to thousands.
+        Frames are built here because `h2` is five times slower, and one change may go to thousands
+        of clients.
         """
         if stream not in self._calls:
             return
         self._write()
         connection, open_stream = self._h2, self._h2.streams.get(stream)
         if open_stream is None:
-            # Reset by its client, of which we are told after what came with it.
+            # The client reset the stream, and that event has not been processed yet.
             return
         unsent, sent = call.unsent, 0
         while sent < len(unsent) and not (self._is_paused or self._transport.is_closing()):
@@ -339,21 +341,22 @@ class Connection(asyncio.Protocol):
     def _open(self, stream: int, headers: dict[bytes, bytes]) -> None:
         answer = self._methods.get(headers.get(b":path", b"").decode("utf-8", "replace"))
         if answer is None:
-            self._end(stream, UNIMPLEMENTED, f"the methods here are {', '.join(self._methods)}")
+            supported = ", ".join(self._methods)
+            self._end(stream, UNIMPLEMENTED, f"unknown method; supported methods: {supported}")
             return
         self._h2.send_headers(stream, [(":status", "200"), ("content-type", "application/grpc")])
         token = headers.get(TOKEN_FIELD, b"").decode("utf-8", "replace")
         self._calls[stream] = Call(self, stream, answer, token=token)
 
     def end_call(self, stream: int, status: int, reason: str) -> None:
-        """End a call, unless it has ended."""
+        """Close a call with a gRPC status, unless it is already closed."""
         if stream in self._calls and not self._transport.is_closing():
             with suppress(h2.exceptions.ProtocolError):
                 self._end(stream, status, reason)
             self._write()
 
     def _end(self, stream: int, status: int, reason: str = "") -> None:
-        """End a call, or refuse one that was not opened."""
+        """Close a call, or reject one that was never opened."""
         told = quote(reason, safe=_READABLE, errors="replace")
         headers = [("grpc-status", str(status)), ("grpc-message", told)]
         if stream not in self._calls:
@@ -364,7 +367,7 @@ class Connection(asyncio.Protocol):
     def _forget(self, stream: int) -> None:
         if (call := self._calls.pop(stream, None)) is not None:
             call.listener.close()
-            del call.listener  # which knows the call
+            del call.listener  # Break the reference cycle.
 
     def _write(self) -> None:
         data = self._h2.data_to_send()

@@ -1,8 +1,8 @@
-"""The incremental variant of xDS: only what has changed is sent, and what is gone is named.
+"""Incremental (delta) xDS, which sends only changed resources and the names of removed ones.
 
-`consul connect envoy` of Consul 1.10 and later has Envoy ask by it. What a client is told is worked
-out as for all others (`stream.py`), and compared here with what it has. After a reconnect it says
-that itself, so an Envoy that another agent has told keeps nothing of that.
+Envoy uses it when started by `consul connect envoy` from Consul 1.10 on. Responses are computed by
+`stream.py` and compared here with the client's versions. A reconnecting client reports its
+versions, so resources that came from a different agent are replaced.
 """
 
 from collections.abc import Iterator
@@ -30,30 +30,30 @@ from svcmesh.lib.golang.protobuf import (
 METHOD: Final = "/envoy.service.discovery.v3.AggregatedDiscoveryService/DeltaAggregatedResources"
 
 WHOLE: Final = (CLUSTER, LISTENER)
-"""Types of which each answer has all there are: what is missing is gone."""
+"""Types for which each response is complete, so that a missing resource was removed."""
 KNOWN: Final = (ENDPOINTS, *TYPES)
 ALL: Final = "*"
-"""In place of names: everything."""
+"""The wildcard resource name."""
 
 
 class DeltaStream:
-    """One client, until its call ends."""
+    """Serves one client's incremental xDS stream."""
 
     takes = "DeltaDiscoveryRequest"
 
     def __init__(self, call: Call, endpoints: ServiceEndpoints, proxies: Proxies | None) -> None:
         self._call = call
         self._asked: dict[str, frozenset[str]] = {}
-        """Names by type."""
+        """Subscribed names by resource type."""
         self._has: dict[str, dict[str, str]] = {}
-        """Versions by type and name."""
+        """The client's resource versions, by type and name."""
         self._answers = 0
         self._answered: set[str] = set()
-        """Types of which something was told."""
+        """The types for which a response has been sent."""
         self._inner = DiscoveryStream(Translated(call, self._send), endpoints, proxies)
 
     def receive(self, request: bytes) -> None:
-        """Take a request: other names than before, or the receipt of an answer."""
+        """Process a `DeltaDiscoveryRequest`: a subscription change, an ACK or a NACK."""
         type_url = text_untrusted(request, 2)
         more = {one.decode() for one in inside_untrusted(request, 3)} - {ALL}
         less = {one.decode() for one in inside_untrusted(request, 4)}
@@ -75,15 +75,15 @@ class DeltaStream:
         self._inner.take(Request(type_url, names, why, node, bool(has)))
 
     def go_on(self) -> None:
-        """Tell what has changed while the client did not read."""
+        """Send the updates that were held back by backpressure."""
         self._inner.go_on()
 
     def close(self) -> None:
-        """Follow nothing more."""
+        """Cancel the stream's subscriptions."""
         self._inner.close()
 
     def _send(self, answer: bytes) -> None:
-        """Send what an answer has that the client has not."""
+        """Convert a state-of-the-world response to a delta, and send it if needed."""
         type_url = text_untrusted(answer, 4)
         had, has = self._has[type_url], dict[str, str]()
         parts = list[bytes]()
@@ -93,11 +93,11 @@ class DeltaStream:
             if had.get(name) != version:
                 parts.append(resource(name, version, packed))
         if type_url == CLUSTER:
-            # They are taken into use with their endpoints, whether these are known or not.
+            # Envoy activates a cluster only after it receives its endpoints again.
             self._has.get(ENDPOINTS, {}).clear()
         gone = had.keys() - has.keys() if type_url in WHOLE else ()
         self._has[type_url] = has if type_url in WHOLE else had | has
-        # The first answer is waited for, also if it has nothing new.
+        # The client waits for a first response, even an empty one.
         if parts or gone or type_url not in self._answered:
             self._answered.add(type_url)
             self._answers += 1
@@ -115,11 +115,11 @@ class DeltaStream:
 
 
 def resource(name: str, version: str, packed: bytes) -> bytes:
-    """Write a field of an answer with a resource, which is packed as an `Any`."""
+    """Encode a `resources` field of a delta response. `packed` is an encoded `Any`."""
     return message(2, text(1, version), message(2, packed), text(3, name))
 
 
 def _versions_untrusted(request: bytes) -> Iterator[tuple[str, str]]:
-    """What a client has from another stream, by name."""
+    """Yield the names and versions in a request's `initial_resource_versions`."""
     for entry in inside_untrusted(request, 5):
         yield text_untrusted(entry, 1), text_untrusted(entry, 2)

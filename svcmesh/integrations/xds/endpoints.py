@@ -1,8 +1,7 @@
-"""The endpoints of the services that clients follow, as messages.
+"""Publishes the endpoints (EDS) of the services that xDS clients subscribe to.
 
-They are packed once for each change, however many clients there are, and in turns with all else:
-nothing waits for a service of ten thousand instances or for its thousand clients. Who the instances
-are is found by `instances.py`.
+Each change is encoded once for all subscribers, in short steps, so that a service with 10,000
+instances or 1,000 clients does not block the event loop. `instances.py` looks up the instances.
 """
 
 import asyncio
@@ -33,43 +32,44 @@ from svcmesh.lib.loop.time_slicing import in_turns
 logger = logging.getLogger("agent.xds")
 
 BURST_S: Final = 0.02
-"""After a change, others are waited for so long."""
+"""The delay after a change, to batch it with further changes."""
 PAUSE_SHARE: Final = 4.0
-"""Between two publications, at least so many times the processor time of one: a very large service
-that never rests must not take the whole processor."""
+"""The minimum pause between publications, as a multiple of the CPU time of the last one.
+
+This keeps a large, constantly changing service from using the whole CPU.
+"""
 RETRY_S: Final = 1.0
-"""While nobody can say who the instances are."""
+"""The retry interval while a service's instances cannot be looked up."""
 FOLLOWED_MAX: Final = 16_384
-"""Names that all clients together may follow."""
+"""The maximum number of subscriptions across all clients."""
 
 _NAME: Final = re.compile(r"[A-Za-z0-9._-]+")
 
 
 class Followed:
-    """One name that clients follow, and what they are told of it."""
+    """The shared subscription to one name with one token, and its current endpoints."""
 
     keeping: asyncio.Task[None]
-    """Keeps it up to date."""
+    """The task that keeps the endpoints up to date."""
 
     def __init__(self, name: str, of: ServiceName | QueryName, token: str) -> None:
         self.name, self.of = name, of
         self.token = token
-        """By which it is followed; empty: the agent's default one."""
+        """The subscribers' ACL token; empty for the agent's default token."""
         self.packed = b""
         """The endpoints; empty until they are known."""
         self.response = b""
-        """The message that tells clients of them."""
+        """The encoded `DiscoveryResponse` for the endpoints."""
         self.left_out: set[str] = set()
-        """Instances that cannot be endpoints; each is logged when it comes."""
+        """Instances that cannot be endpoints. Each is logged when it first appears."""
         self.followers: dict[Callable[[Followed], None], None] = {}
         self.has_changed = asyncio.Event()
 
 
 class ServiceEndpoints:
-    """All that clients follow."""
+    """Manages the endpoint subscriptions of all xDS clients."""
 
     def __init__(self, config: AgentConfig, view: CatalogView, instances: Instances) -> None:
-        """`view` tells of changes."""
         self._view, self._instances = view, instances
         self._zones = Zones(config.dns_server_config())
         self._followed: dict[tuple[str, str], Followed] = {}
@@ -79,18 +79,18 @@ class ServiceEndpoints:
         instances.listen(self._look_again)
 
     async def close(self) -> None:
-        """Follow nothing more."""
+        """Stop updating all subscriptions."""
         await self._tasks.end()
 
     def reconfigure(self, config: AgentConfig) -> None:
-        """Choose anew what is left out."""
+        """Apply `dns.only_passing` from `config` and refresh all subscriptions."""
         self._instances.only_passing = config.dns.only_passing
         self._look_again()
 
     def service(self, name: str) -> ServiceName | None:
-        """Read a name as DNS does, where `service` and the domain may be left out.
+        """Parse a DNS-style service name, or return None if it does not name a service.
 
-        None: it is none of a service.
+        The `service` label and the domain are optional.
         """
         found = self._parse(name)
         return found if isinstance(found, ServiceName) else None
@@ -110,12 +110,13 @@ class ServiceEndpoints:
     def follow(
         self, name: str, tell: Callable[[Followed], None], token: str = ""
     ) -> Followed | None:
-        """Have `tell` called with every change, from now on; None: there is no such name.
+        """Call `on_update` whenever the endpoints of `name` change. Return the subscription.
 
-        `token` says what may be seen; empty: the agent's default one.
+        Returns None if `name` is not a valid service or query name. `token` filters the instances;
+        empty means the agent's default token.
 
         Raises:
-            CallError: Clients follow too many already.
+            CallError: The subscription limit has been reached.
         """
         followed = self._followed.get((name, token))
         if followed is None:
@@ -123,7 +124,7 @@ class ServiceEndpoints:
             if not isinstance(found, ServiceName | QueryName):
                 return None
             if len(self._followed) >= FOLLOWED_MAX:
-                text = f"all clients together can follow {FOLLOWED_MAX} services"
+                text = f"all clients together can watch at most {FOLLOWED_MAX} services"
                 raise CallError(RESOURCE_EXHAUSTED, text, bound="followed")
             followed = self._followed[name, token] = Followed(name, found, token)
             followed.keeping = self._tasks.spawn(self._keep(followed))
@@ -131,7 +132,7 @@ class ServiceEndpoints:
         return followed
 
     def leave(self, followed: Followed, tell: Callable[[Followed], None]) -> None:
-        """Call it no more."""
+        """Remove a subscriber, and stop the subscription if it was the last one."""
         followed.followers.pop(tell, None)
         if not followed.followers:
             del self._followed[followed.name, followed.token]
@@ -142,7 +143,7 @@ class ServiceEndpoints:
             followed.has_changed.set()
 
     async def _keep(self, followed: Followed) -> None:
-        """Pack and tell, and again after every change, until cancelled."""
+        """Publish the subscription's endpoints now and after every change, until canceled."""
         clock, index, rested_at = asyncio.get_running_loop().time, 0, 0.0
         is_noted = False
         while True:
@@ -152,11 +153,11 @@ class ServiceEndpoints:
                 found = await self._instances.find(followed.of, followed.token, index)
                 index, began_s = found.index, thread_time()
                 await self._publish(followed, await in_turns(_pack(followed, found)))
-                # By the clock on the wall, a busy host would make every change wait longer still.
+                # Use CPU time, because wall-clock time would lengthen the pause on a busy host.
                 rested_at = clock() + PAUSE_SHARE * (thread_time() - began_s)
                 await self._wait_for_change(followed, found)
             except SvcmeshError as error:
-                # Without an answer, the last one stays. A token may not be known everywhere yet.
+                # The previous endpoints remain in effect. A new token may not be replicated yet.
                 logger.debug("%s: %s", followed.name, error)
                 if isinstance(error, UnknownTokenError) and not is_noted:
                     is_noted = True
@@ -167,11 +168,11 @@ class ServiceEndpoints:
             await asyncio.sleep(max(BURST_S, rested_at - clock()))
 
     async def _wait_for_change(self, followed: Followed, found: Found) -> None:
-        """Return when something else may have to be told."""
+        """Wait until the subscription's endpoints may have changed."""
         if found.again_s is not None or not followed.token:
             await is_set_within(followed.has_changed, found.again_s)
             return
-        # Nobody says when a token may do something else.
+        # Changes to a token's permissions trigger no notification, so poll for them.
         while not await is_set_within(followed.has_changed, TOKEN_S):
             if await self._instances.rights(followed.token) is not found.rights:
                 return
@@ -184,9 +185,9 @@ class ServiceEndpoints:
 
 
 def _pack(followed: Followed, found: Found) -> Generator[None, None, bytes]:
-    """Write the message. Its readers refuse all of it for one endpoint that is odd."""
+    """Encode the endpoints, skipping invalid ones, which would make clients reject them all."""
     endpoints: dict[tuple[str, int], tuple[int, bytes]] = {}
-    # By address and port, since none may be there twice; with the weight, the greatest.
+    # Duplicate addresses are not allowed, so the one with the highest weight is used.
     left_out = set[str]()
     for one in found.instances:
         yield
@@ -201,8 +202,8 @@ def _pack(followed: Followed, found: Found) -> Generator[None, None, bytes]:
         if known is None or known[0] < weight:
             endpoints[spelled, port] = weight, endpoint(spelled, port, weight)
     if news := sorted(left_out - followed.left_out):
-        why = "xDS takes IP addresses with ports only"
-        logger.warning("%s: left out, since %s: %.500s", followed.name, why, ", ".join(news))
+        why = "xDS requires an IP address and a port"
+        logger.warning("%s: instances skipped, as %s: %.500s", followed.name, why, ", ".join(news))
     followed.left_out = left_out
     packed = (one for _, one in endpoints.values())
     return assignment(followed.name, locality(found.datacenter), packed)

@@ -1,6 +1,6 @@
-"""gRPC in the mesh without a proxy: `xds:///db.connect`, and servers that heed intentions.
+"""Proxyless gRPC in the mesh: `xds:///db.connect` clients, and servers that enforce intentions.
 
-Certificates are in files that the program's own bootstrap file names (`svcmesh connect cert`).
+Certificates come from files listed in the application's bootstrap file (`svcmesh connect cert`).
 """
 
 from typing import Final
@@ -15,21 +15,21 @@ from svcmesh.integrations.xds.listeners import (
 from svcmesh.integrations.xds.messages import LISTENER
 
 SERVER: Final = "server/"
-"""Begins the names of listeners that servers ask for; their address follows."""
+"""The prefix of the listener names that gRPC servers request. The server's address follows."""
 PROVIDER: Final = "mesh"
-"""What the bootstrap file calls the files with certificate, key and roots."""
+"""The name of the certificate provider instance in the bootstrap file."""
 
 _TLS: Final = f"{TYPE}envoy.extensions.transport_sockets.tls.v3."
 _INSTANCE: Final = {"instance_name": PROVIDER}
 
 
 def is_of_mesh(name: str) -> bool:
-    """Whether a listener or cluster is about calls with certificates."""
+    """Return True if the listener or cluster `name` is for mesh (mTLS) traffic."""
     return name.startswith(SERVER) or "connect" in name.lower().split(".")[1:]
 
 
 def client_tls(uri: str) -> bytes:
-    """Write the end of a cluster: whom a client expects to meet."""
+    """Encode the TLS field to append to a cluster, which requires the server to have `uri`."""
     validation = {
         "match_subject_alt_names": [{"exact": uri, "ignore_case": True}],
         "ca_certificate_provider_instance": _INSTANCE,

@@ -1,6 +1,6 @@
-"""Where the instances are that clients follow: in our catalog, with others, or behind a query.
+"""Looks up instances for xDS in the local catalog, remote datacenters and prepared queries.
 
-The only place of xDS where the catalog is read, and where it is asked what may be shown.
+ACL filtering of endpoints also happens here.
 """
 
 from collections.abc import Callable, Iterable, Iterator
@@ -30,35 +30,35 @@ from svcmesh.queries.failover import has_failover
 from svcmesh.queries.prepared import PreparedQueries
 
 REMOTE_S: Final = 1.0
-"""Between two looks at a service of another data center."""
+"""The polling interval for a service in a remote datacenter."""
 TOKEN_S: Final = 5.0
-"""Between two looks at what a token may see: nobody says when that is something else."""
+"""The polling interval for a token's permissions, whose changes trigger no notification."""
 
 Instance = tuple[str, str, int, int]
-"""How it is called, address, port and weight."""
+"""An instance's name, address, port and weight."""
 
 
 class Found(Struct, frozen=True):
-    """The instances of a name as they are now."""
+    """The current instances of a service or prepared query."""
 
     datacenter: str
     instances: Iterable[Instance | None]
-    """Always in the same order. None is one that is left out: they are looked at in turns."""
+    """In a stable order. None marks a filtered instance, so that the consumer can yield there."""
     rights: Authorizer = EVERYTHING
-    """Of who is shown them."""
+    """The permissions that the instances were filtered with."""
     again_s: float | None = None
-    """When to look again, as nobody tells of a change."""
+    """The delay before polling again; None if changes trigger a notification."""
     index: int = 0
-    """Of the answer, if the next question can wait for another one."""
+    """The result's index, if the next lookup can be a blocking query."""
 
 
 class OtherDatacenters(Protocol):
-    """Knows their services, as DNS needs them."""
+    """Provides the services of remote datacenters, from the cache that DNS uses."""
 
     def service(
         self, datacenter: str, name: str, tag: str | None, token: str = ""
     ) -> ServicePool | Lost | ToFetch[ServicePool]:
-        """Instances that no critical check excludes, as far as a token may see them."""
+        """Return the non-critical instances of a remote service that `token` may read."""
 
 
 class ExternalQueryResult(Protocol):
@@ -106,7 +106,7 @@ class ExternalCatalog(Protocol):
 
 
 class Instances:
-    """Finds them by name. A token that is empty is the agent's default one."""
+    """Looks up service instances by name. An empty token means the agent's default token."""
 
     def __init__(
         self,
@@ -118,9 +118,9 @@ class Instances:
         others: OtherDatacenters | None = None,
         external: ExternalCatalog | None = None,
     ) -> None:
-        """`judge` knows what may be shown; None: there is no access control.
+        """`resolver` is None if ACLs are disabled, and `others` is None if DNS is disabled.
 
-        `others` None: there is no DNS. `external` takes precedence for the datacenters it serves.
+        `external` takes precedence for the datacenters that it serves.
         """
         self._view, self._judge, self._readiness = view, judge, readiness
         self._queries, self._others, self._external = queries, others, external
@@ -128,7 +128,7 @@ class Instances:
         self.only_passing = config.dns.only_passing
 
     def listen(self, on_change: Callable[[], None]) -> None:
-        """Call `on_change` whenever something else may be found that no topic is about."""
+        """Call `on_change` on changes that no catalog topic covers, such as ACL changes."""
         for source in self._judge, self._external:
             if source is not None:
                 source.listen(on_change)
@@ -136,19 +136,19 @@ class Instances:
 
     @property
     def look_s(self) -> float | None:
-        """How often to look for changes that nobody tells, of tokens and external queries."""
+        """The polling interval for tokens and external queries; None if none is needed."""
         if self._external is not None:
             return self._external.query_interval_s
         return None if self._judge is None else TOKEN_S
 
     def topics(self, name: ServiceName | QueryName) -> tuple[Topic, ...]:
-        """On what of our catalog it depends who is found."""
+        """Return the catalog topics that the instances of `name` depend on."""
         if isinstance(name, ServiceName):
             return _topics(name.service)
         return (QUERIES, *_topics(CONNECT + self._own_query(name.query)))
 
     async def service_behind(self, query: str, token: str) -> str:
-        """The service that a prepared query is about; empty: there is no such query.
+        """Return the service that a prepared query selects, or "" if the query does not exist.
 
         Raises:
             SvcmeshError: The external catalog does not respond, or the local one is not in sync.
@@ -163,10 +163,10 @@ class Instances:
         return "" if found is None else found.service
 
     async def rights(self, token: str) -> Authorizer:
-        """What is shown to who has a token.
+        """Return the permissions of `token`.
 
         Raises:
-            SvcmeshError: There is none, or it is not known now.
+            SvcmeshError: The token is unknown or cannot be resolved now.
         """
         if self._judge is None:
             return EVERYTHING
@@ -177,16 +177,18 @@ class Instances:
         return self._judge.by_default
 
     def note_unknown(self, name: str, error: UnknownTokenError) -> None:
-        """Leave a trace of who follows a name by a token that there is not."""
+        """Log that a client subscribed to `name` with an unknown ACL token."""
         assert self._judge is not None
-        what = f"found nothing for who follows {name} by xDS"
+        what = f"denied an xDS subscription to {name}"
         self._judge.refusals.note_unknown("xDS", what, str(error))
 
     async def find(self, name: ServiceName | QueryName, token: str, index: int) -> Found:
-        """Find what a token may see; with the `index` of the last answer, perhaps the next one.
+        """Return the instances of `name` that `token` is allowed to read.
+
+        If `index` is that of the previous result, an external catalog may block until a change.
 
         Raises:
-            SvcmeshError: Nobody can say now. Who was found last goes on to count.
+            SvcmeshError: The lookup failed. The previous result should remain in effect.
         """
         datacenter = name.datacenter or self._datacenter
         if self._external is not None and self._external.serves(datacenter):
@@ -195,7 +197,7 @@ class Instances:
             if isinstance(name, QueryName):
                 return await self._execute_there(name.query, datacenter, token)
             return await self._ask_others(name, datacenter, token)
-        # What is not known yet is not "nobody": that would end calls which succeed now.
+        # An empty result from an incomplete catalog would break calls that currently succeed.
         if not self._readiness.is_ready:
             raise SvcmeshError("the catalog is not in sync yet")
         rights = await self.rights(token)
@@ -219,19 +221,19 @@ class Instances:
         tags = () if service.tag is None else (service.tag,)
         sees = ResultFilter(rights).instances
         for row in self._view.service(service.service):
-            # It may have gone since.
+            # The instance may have been removed since the iteration started.
             is_there = row.node.is_shown and has_tags(row, tags) and (sees is None or sees(row))
             yield _instance(row) if is_there and self._is_well(row) else None
 
     async def _ask_others(self, service: ServiceName, datacenter: str, token: str) -> Found:
-        """Ask as DNS does, which follows the service there."""
+        """Look up a remote service through the DNS cache, which watches it for changes."""
         found: ServicePool | Lost | ToFetch[ServicePool] = Lost.UNKNOWN
         if self._others is not None:
             found = self._others.service(datacenter, service.service, service.tag, token)
         if isinstance(found, ToFetch):
             found = await found.fetch()
         if isinstance(found, Lost):
-            raise SvcmeshError(f"data center {datacenter}: {found.value}")
+            raise SvcmeshError(f"datacenter {datacenter}: {found.value}")
         instances = sorted(
             (one.node.name, one.address or one.node.address, one.port, one.weight)
             for one in found.instances()
@@ -239,9 +241,9 @@ class Instances:
         return Found(datacenter, instances, again_s=REMOTE_S)
 
     async def _execute_there(self, name: str, datacenter: str, token: str) -> Found:
-        """Find what a query of another data center selects there.
+        """Execute a prepared query in a remote datacenter and return its mesh instances.
 
-        Under its name that gives instances: what the mesh calls in place of them is asked for next.
+        Executing it by name returns ordinary instances, so a second request gets the mesh ones.
         """
         self._ask_by(token)
         failover = self._queries.failover
@@ -253,11 +255,11 @@ class Instances:
             query, service=CONNECT + query.service, datacenters=(datacenter,), nearest_n=0
         )
         if (found := await failover.execute(wanted, limit=0)) is None:
-            raise SvcmeshError(f"data center {datacenter} does not answer")
+            raise SvcmeshError(f"datacenter {datacenter} does not respond")
         return Found(datacenter, map(_instance, _sorted(found.rows)), again_s=REMOTE_S)
 
     def _ask_by(self, token: str) -> None:
-        """Have other data centers judge by a token."""
+        """Set the ACL token for this task's requests to remote datacenters."""
         if self._judge is not None:
             TOKEN.set(token or self._judge.tokens.default or ANONYMOUS)
 
@@ -266,7 +268,7 @@ class Instances:
         try:
             found = await self._queries.execute(name, QuerySource(rights=rights), is_connect=True)
         except QueryNotFoundError:
-            return Found(self._view.datacenter, (), rights)  # Until somebody makes it.
+            return Found(self._view.datacenter, (), rights)  # Until the query is created.
         again_s = TOKEN_S if found.query.token and self._judge else None
         is_ours = found.rows and found.datacenter.lower() == self._datacenter
         if has_failover(found.query) and not is_ours:

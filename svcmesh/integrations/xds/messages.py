@@ -1,9 +1,8 @@
-"""The messages of xDS that clients send us and need from us. No I/O.
+"""Decodes xDS discovery requests, and encodes responses and basic resources. No I/O.
 
-`envoy/service/discovery/v3` and `envoy/config/*/v3` of Envoy's API define them.
-What a gRPC client asks for, one after the other: the listener of its target's name, which routes
-all calls to one cluster; that cluster, whose endpoints come by the same stream; its endpoints.
-Envoy with clusters of its own asks for endpoints only.
+Envoy's API defines them in `envoy/service/discovery/v3` and `envoy/config/*/v3`. A gRPC client
+requests, in order: the listener named after its target, which routes all calls to one cluster; that
+cluster; and its endpoints. An Envoy with static clusters requests only endpoints.
 """
 
 from collections.abc import Iterable
@@ -33,54 +32,50 @@ _CONNECTION_MANAGER: Final = (
 _ROUTER: Final = f"{_TYPES}extensions.filters.http.router.v3.Router"
 
 ENDPOINTS_KEPT: Final = 16_384
-"""Most instances stay the same when one of them changes."""
+"""Encoded endpoints are cached because most stay the same when one instance changes."""
 
 _EDS: Final = 3
-"""The type of a cluster whose endpoints are asked for."""
+"""The `DiscoveryType` of a cluster whose endpoints come from EDS."""
 _UINT32_MAX: Final = 2**32 - 1
 
 
 class Request(Struct, frozen=True):
-    """A question, or the receipt of an answer."""
+    """A discovery request: a subscription, an ACK or a NACK."""
 
     type_url: str
     names: frozenset[str]
     refusal: str
-    """Why the client takes the last answer for wrong; empty: it does not."""
+    """Why the client rejected the last response; empty unless this is a NACK."""
     node: str = ""
-    """Who asks. Only the first request of a stream has to say it."""
+    """The client's node ID, required only in a stream's first request."""
     has_resources: bool = False
     """Whether the client has accepted a response of this type, possibly on an earlier stream."""
 
 
 def read_request_untrusted(data: bytes) -> Request:
-    """Read a `DiscoveryRequest`.
-
-    Raises:
-        MessageError: It is none.
-    """
+    """Decode a `DiscoveryRequest`. Raise MessageError if it is malformed."""
     try:
         type_url = next(inside_untrusted(data, 4), b"").decode()
         names = frozenset(one.decode() for one in inside_untrusted(data, 3))
         node = next(inside_untrusted(data, 2, 1), b"").decode()
     except UnicodeDecodeError:
-        raise MessageError("a text is no UTF-8") from None
+        raise MessageError("a string is not valid UTF-8") from None
     has_resources = bool(text_untrusted(data, 1))
     return Request(type_url, names, refusal_untrusted(data, 6), node, has_resources)
 
 
 def refusal_untrusted(request: bytes, field: int) -> str:
-    """Why a client takes the last answer for wrong, by a field of its request; empty: it does not.
+    """Return the NACK message in field number `field` of a request, or "" if there is none.
 
     Raises:
-        MessageError: There is no message in the field.
+        MessageError: The field is malformed.
     """
     refusal = next(inside_untrusted(request, field), None)
-    return "" if refusal is None else text_untrusted(refusal, 2) or "refused without a reason"
+    return "" if refusal is None else text_untrusted(refusal, 2) or "rejected without a reason"
 
 
 def response(type_url: str, resources: Iterable[bytes], *, version: int) -> bytes:
-    """Write a `DiscoveryResponse`. The version, of which no two are the same, is its nonce too."""
+    """Encode a `DiscoveryResponse`. `version` must be unique, because it is also the nonce."""
     return b"".join(
         (
             text(1, str(version)),
@@ -92,8 +87,8 @@ def response(type_url: str, resources: Iterable[bytes], *, version: int) -> byte
 
 
 def listener(name: str) -> bytes:
-    """Write a `Listener` that sends all calls to the cluster of the same name."""
-    # The prefix that every path has is written out: without it the route is refused.
+    """Encode a `Listener` that routes all calls to the cluster of the same name."""
+    # The empty prefix must be explicit, or the client rejects the route.
     route = message(3, message(1, text(1, "")), message(2, text(1, name)))
     virtual_host = message(2, text(1, name), text(2, "*"), route)
     router = message(5, text(1, "router"), message(4, _any(_ROUTER, b"")))
@@ -102,29 +97,29 @@ def listener(name: str) -> bytes:
 
 
 def cluster(name: str) -> bytes:
-    """Write a `Cluster` whose endpoints are asked for under its name, on the same stream."""
+    """Encode an EDS `Cluster` whose endpoints arrive under `name` on the same stream."""
     over_this_stream = message(3, message(1, message(3)))
-    # Without a word about it, gRPC fails every call beyond 1,024 at the same time.
+    # By default, gRPC fails all calls beyond 1,024 concurrent ones.
     as_many_calls_as_wanted = message(10, message(1, message(4, number(1, _UINT32_MAX))))
     return text(1, name) + number(2, _EDS) + over_this_stream + as_many_calls_as_wanted
 
 
 def locality(datacenter: str) -> bytes:
-    """Write the part of an assignment that says where its endpoints are."""
-    # Endpoints of a locality without a weight are passed over.
+    """Encode the locality fields of a `LocalityLbEndpoints` message."""
+    # Clients ignore a locality that has no weight.
     return message(1, text(1, datacenter)) + message(3, number(1, 1))
 
 
 @lru_cache(maxsize=ENDPOINTS_KEPT)
 def endpoint(address: str, port: int, weight: int) -> bytes:
-    """Write the part of an assignment that is one endpoint, at an IP address."""
+    """Encode one `LbEndpoint` field. `address` must be an IP address."""
     at = message(1, message(1, text(2, address), number(3, port)))
-    # Left out it is 1, and 0 is refused.
+    # The weight defaults to 1, and clients reject 0.
     return message(2, message(1, at), message(4, number(1, weight)) if weight > 1 else b"")
 
 
 def assignment(name: str, where: bytes, endpoints: Iterable[bytes]) -> bytes:
-    """Write a `ClusterLoadAssignment` of its parts."""
+    """Encode a `ClusterLoadAssignment` from an encoded locality and endpoints."""
     return text(1, name) + message(2, where, *endpoints)
 
 

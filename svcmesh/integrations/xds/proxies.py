@@ -1,7 +1,4 @@
-"""Tells clients of the mesh what they need of it, and again what has changed.
-
-Those are sidecars of this host, and programs that need none.
-"""
+"""Serves xDS configuration to mesh clients: local sidecars and proxyless gRPC applications."""
 
 import asyncio
 import logging
@@ -67,15 +64,15 @@ from svcmesh.services.probes.localnet import is_local_address
 logger = logging.getLogger("agent.xds")
 
 Asked = Mapping[str, frozenset[str]]
-"""Names by type; none is all of them."""
+"""Subscribed names by resource type. An empty set means all resources of that type."""
 Make = Callable[[str, Asked], Awaitable[Resources]]
-"""Of the token that is shown, and what is asked for."""
+"""Builds a client's resources from its token and subscriptions."""
 ServiceOf = Callable[[str], ServiceName | None]
 
 TYPES: Final = (SECRET, CLUSTER, ROUTE, LISTENER)
-"""In the order in which Envoy can use them. It asks for instances as any client does."""
+"""In the order in which Envoy needs them. Endpoints are served by `endpoints.py`."""
 BURST_S: Final = 0.02
-"""After a change, others are waited for so long."""
+"""The delay after a change, to batch it with further changes."""
 RETRY_S: Final = 1.0
 REBIND_S_MIN: Final = 0.1
 REBIND_S_MAX: Final = 10.0
@@ -83,7 +80,7 @@ REBIND_S_MAX: Final = 10.0
 
 
 class Proxies:
-    """The sidecars of this host's services."""
+    """Looks up and authorizes this host's mesh clients, and opens their xDS streams."""
 
     def __init__(
         self,
@@ -95,7 +92,7 @@ class Proxies:
         *,
         node_name: str,
     ) -> None:
-        """`instances` knows what prepared queries are about."""
+        """`instances` resolves prepared queries to their services."""
         self._running, self._view, self.mesh, self._judge = running, view, mesh, judge
         self._instances, self._concerns = instances, AffectedServices(mesh.known)
         self._topics = node_topic(node_name), QUERIES
@@ -104,15 +101,15 @@ class Proxies:
 
     @property
     def look_s(self) -> float | None:
-        """After which it is looked for changes that nobody tells; None: there are none."""
+        """The polling interval for changes without notifications; None if none is needed."""
         return self._instances.look_s
 
     async def close(self) -> None:
-        """Tell nobody any more."""
+        """Stop all mesh streams."""
         await self._tasks.end()
 
     def find(self, proxy_id: str) -> MeshServiceRecord | None:
-        """The registration of a proxy on this host."""
+        """Return the registration of a proxy on this host, or None."""
         definition = self._running.services.get(proxy_id)
         record = None if definition is None else definition.record
         return record if isinstance(record, MeshServiceRecord) and record.proxy else None
@@ -140,9 +137,9 @@ class Proxies:
         service_of: ServiceOf,
         on_clusters: Callable[[], None],
     ) -> "MeshStream | None":
-        """Begin to tell a client of the mesh; None: it asks for nothing of that.
+        """Start a mesh stream, or return None if the client needs no mesh resources.
 
-        `on_clusters` is called whenever it was told of clusters.
+        `on_clusters` is called each time clusters are sent to the client.
         """
         node = request.node
         make: Make = GrpcMaker(self, node, service_of, self._view.datacenter).make
@@ -168,19 +165,19 @@ class Proxies:
         table = await self.mesh.known.use(service, token)
         authority = table.authority
         if authority is None:
-            raise SvcmeshError("nobody has a certificate yet")
+            raise SvcmeshError("the service mesh has no certificate authority yet")
         rights = EVERYTHING if self._judge is None else self._judge.by_default
         if rights is None or not rights.allows(Resource.INTENTION, AccessLevel.READ, service):
-            # Without the rules nobody can be let in.
+            # Without the intentions, no caller can be allowed.
             raise SvcmeshError(f"the default token may not read the intentions of {service}")
         return authority, self._callers(table, service)
 
     async def check(self, service: str, token: str) -> None:
-        """Go on if a token may have the certificate of a service.
+        """Check that `token` has service:write on `service`, as its certificate requires.
 
         Raises:
-            CallError: It may not.
-            AclUnavailableError: Nobody can say so.
+            CallError: The token is unknown or lacks the permission.
+            AclUnavailableError: The token cannot be resolved now.
         """
         if self._judge is None:
             return
@@ -189,24 +186,24 @@ class Proxies:
             bearer = await self._judge.find(token)
             is_allowed = await decided(lambda: bearer.rights.allows(*need))
         except AclUnavailableError:
-            # Who has the certificate had the right to it: a host may start while no server does.
+            # Accept the token that obtained the certificate, so a host can start without servers.
             leaf = self.mesh.leaves.get(service)
             if leaf is not None and compare_digest(leaf.token.encode(), token.encode()):
                 return
             raise
         except UnknownTokenError as error:
             sidecar = f"a sidecar of {service:.200}"
-            self._judge.refusals.note_unknown(sidecar, f"refused {sidecar}", str(error))
+            self._judge.refusals.note_unknown(sidecar, f"denied {sidecar}", str(error))
             raise CallError(PERMISSION_DENIED, str(error)) from None
         if not is_allowed:
             why = self._judge.refuse(bearer, need, f"a sidecar of {service}")
             raise CallError(PERMISSION_DENIED, why)
 
     async def sidecar(self, record: MeshServiceRecord, token: str) -> tuple[Sidecar, Callers]:
-        """All that decides what a sidecar is told, but for its certificate.
+        """Return the inputs of a sidecar's configuration, except for its leaf certificate.
 
         Raises:
-            SvcmeshError: It is not known now.
+            SvcmeshError: The mesh state or a prepared query is not available now.
         """
         mesh = self.mesh
         table = await mesh.known.use(record.stands_for, token)
@@ -230,7 +227,7 @@ class Proxies:
 
     @contextmanager
     def watching(self, node: str, on_change: Callable[[], None]) -> Iterator[None]:
-        """Have it called when something may be another that a client is told."""
+        """Call `on_change` if the client's configuration may change while the context is open."""
         record = self.find(node)
         service = node if record is None else record.stands_for
         watches = (
@@ -301,9 +298,9 @@ class _Inputs(NamedTuple):
 
 
 class SidecarMaker:
-    """What one sidecar is told: made again only if something is another that it depends on.
+    """Builds one sidecar's xDS resources, and rebuilds them only when their inputs change.
 
-    Most changes of the mesh concern few of the sidecars on a host.
+    Most mesh changes affect few of a host's sidecars.
     """
 
     def __init__(self, proxies: Proxies, proxy_id: str) -> None:
@@ -313,11 +310,11 @@ class SidecarMaker:
         self._ignored: list[str] = []
 
     async def make(self, token: str, _: Asked) -> Resources:
-        """Give it.
+        """Authorize `token` and return the sidecar's current xDS resources.
 
         Raises:
-            CallError: The token may not have it, or the sidecar is not registered any more.
-            SvcmeshError: There is no certificate for it yet.
+            CallError: The token is denied, or the sidecar is no longer registered.
+            SvcmeshError: The sidecar's certificate or the mesh state is not available yet.
         """
         record = self._proxies.find(self._proxy_id)
         if record is None:
@@ -331,7 +328,7 @@ class SidecarMaker:
         leaves = self._proxies.mesh.leaves
         leaf = leaves.get(record.stands_for)
         if leaf is None or self._made_of is None or leaf.index != self._made_of.leaf.index:
-            # From now on it is renewed by the right of this token.
+            # From now on, this token renews the certificate.
             leaf = await leaves.find(record.stands_for, token)
         sidecar, callers = await self._proxies.sidecar(record, token)
         generations = self._proxies.mesh.drains.drain_denied(self._proxy_id, callers.allows)
@@ -344,8 +341,8 @@ class SidecarMaker:
     def _log_ignored(self, sidecar: Sidecar) -> None:
         if (ignored := sidecar.without_effect) != self._ignored:
             self._ignored = ignored
-            text = ", ".join(ignored) or "nothing any more"
-            logger.warning("%s: without effect: %.500s", self._proxy_id, text)
+            text = ", ".join(ignored) or "none"
+            logger.warning("%s: ignored settings: %.500s", self._proxy_id, text)
 
     def _build(self, inputs: _Inputs) -> Resources:
         sidecar, leaf, callers, generations = inputs
@@ -376,20 +373,20 @@ def _listen_address(registered: str) -> str:
 
 
 def _protocol(table: MeshTable, service: str) -> str:
-    """What a service speaks, by its settings or those of all."""
+    """Return a service's protocol from `service-defaults`, else `proxy-defaults`, else "tcp"."""
     entry = table.entry(DEFAULTS, service)
     own = None if entry is None else entry.fields.get("Protocol")
     return str(own or _defaults(table).get("protocol") or "tcp")
 
 
 def _defaults(table: MeshTable) -> Mapping[str, object]:
-    """`Config` of all proxies."""
+    """Return `Config` of the global `proxy-defaults` entry."""
     entry = table.entry(PROXY, GLOBAL)
     return {} if entry is None else entry.fields.get("Config", {})
 
 
 class MeshStream:
-    """One client, until its call ends."""
+    """Sends one mesh client its xDS resources, and updates them as they change."""
 
     def __init__(
         self,
@@ -399,12 +396,12 @@ class MeshStream:
         make: Make,
         on_clusters: Callable[[], None],
     ) -> None:
-        """`node` is the client, and `make` gives what it is told."""
+        """`node` is the client's node ID, and `make` builds its resources."""
         self._proxies, self._call, self._node, self._make = proxies, call, node, make
         self._on_clusters = on_clusters
         self._changed = asyncio.Event()
         self._asked: dict[str, frozenset[str]] = {}
-        """Names by type; none is all of them."""
+        """Subscribed names by resource type. An empty set means all."""
         self._sent: dict[str, Mapping[str, bytes]] = {}
         self._versions = count(1)
         self._is_open = True
@@ -412,7 +409,7 @@ class MeshStream:
         self._rebind_timer: asyncio.TimerHandle | None = None
 
     def ask(self, type_url: str, names: frozenset[str]) -> None:
-        """Tell it what it asks for."""
+        """Replace the client's subscription for a resource type, and schedule a response."""
         self._asked[type_url] = names
         self._sent.pop(type_url, None)
         self._changed.set()
@@ -430,20 +427,20 @@ class MeshStream:
         self._changed.set()
 
     def go_on(self) -> None:
-        """The proxy reads again what it is sent."""
+        """Resume sending after backpressure."""
         self._changed.set()
 
     def close(self) -> None:
-        """The proxy has hung up."""
+        """Stop sending, because the client has disconnected."""
         self._is_open = False
         self._changed.set()
 
     async def run(self) -> None:
-        """Tell it, and again after each change, as long as it is there."""
+        """Send the resources now and after each change, until the stream closes."""
         complaint = ""
         while self._is_open:
             self._changed.clear()
-            # From before it is made: what changes meanwhile may not be in it.
+            # Start watching before the build, which may miss concurrent changes.
             with self._proxies.watching(self._node, self._changed.set):
                 wait_s = self._proxies.look_s
                 try:
@@ -452,7 +449,7 @@ class MeshStream:
                     self._call.end(error.status, str(error))
                     return
                 except SvcmeshError as error:
-                    # What it knows goes on to count.
+                    # The client keeps its current configuration.
                     wait_s = RETRY_S
                     if str(error) != complaint:
                         complaint = str(error)

@@ -1,4 +1,4 @@
-"""The port for clients of xDS."""
+"""The gRPC listeners for xDS clients."""
 
 import asyncio
 import logging
@@ -23,7 +23,7 @@ logger = logging.getLogger("agent.xds")
 
 
 class XdsServer:
-    """Tells clients of xDS of the catalog, from `start` to `close`."""
+    """Accepts xDS connections and routes their gRPC calls to handlers."""
 
     def __init__(
         self,
@@ -34,7 +34,7 @@ class XdsServer:
         tls: ssl.SSLContext | None,
         proxies: Proxies | None = None,
     ) -> None:
-        """`proxies` are the sidecars of this host; None: there can be none."""
+        """`proxies` serves this host's sidecars; None disables the mesh methods."""
         self._endpoints, self._proxies = endpoints, proxies
         ports = config.ports
         self._addresses = [
@@ -66,14 +66,14 @@ class XdsServer:
 
     @property
     def failures(self) -> dict[str, str]:
-        """Listeners and sidecars that do not work, each with the reason."""
+        """The failed listeners and sidecars, each with the reason."""
         return self._failures | ({} if self._proxies is None else self._proxies.failures.current())
 
     async def start(self) -> None:
-        """Listen.
+        """Listen on the gRPC ports, logging any bind failure instead of raising it.
 
-        Many files of Consul's name the port without a need for it, so one that is taken keeps
-        nobody from discovery.
+        Many Consul configurations set the port without using it, so a port conflict must not
+        prevent service discovery.
         """
         for address in self._addresses:
             try:
@@ -81,8 +81,8 @@ class XdsServer:
             except OSError as error:
                 name = "ports.grpc_tls" if address.is_tls else "ports.grpc"
                 why = error.strerror or str(error)
-                logger.error("%s: no xDS at %s: %s", name, address, why)
-                self._failures[name] = f"no xDS at {address}: {why}"
+                logger.error("%s: cannot listen for xDS on %s: %s", name, address, why)
+                self._failures[name] = f"cannot listen for xDS on {address}: {why}"
                 continue
             listener = await take_connections(
                 self._accept,
@@ -95,7 +95,7 @@ class XdsServer:
             logger.info("Started gRPC server: address=%s", address)
 
     async def close(self) -> None:
-        """Stop listening and hang up."""
+        """Stop listening and close all connections."""
         await stop_accepting(self._listeners)
         for connection in [*self._connections]:
             connection.close()
@@ -104,5 +104,5 @@ class XdsServer:
         await self._endpoints.close()
 
     def reconfigure(self, config: AgentConfig) -> None:
-        """Take changed settings into use."""
+        """Apply reloaded settings."""
         self._endpoints.reconfigure(config)

@@ -29,7 +29,7 @@ ANY_ADDRESS: Final = "0.0.0.0"  # noqa: S104 -- as Consul's sidecars
 LOOPBACK: Final = "127.0.0.1"
 
 Resources = Mapping[str, Mapping[str, bytes]]
-"""By type and name."""
+"""Encoded xDS resources by type URL and name."""
 
 
 class Upstream(Struct, frozen=True):

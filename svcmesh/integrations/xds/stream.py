@@ -1,8 +1,8 @@
-"""One client's stream: what it has asked for, and what it is told (xDS, "state of the world").
+"""One client's state-of-the-world xDS stream.
 
-A request with other names than before is a question, and one with the same names the receipt of an
-answer. Listeners and clusters are the same whatever happens, so after their answer only endpoints
-are sent, of those services that have changed.
+A request with new resource names changes the subscription; one with the same names is an ACK or
+NACK. Outside the mesh, listeners and clusters never change, so after the first response only
+changed endpoints are sent.
 """
 
 import asyncio
@@ -34,7 +34,7 @@ from svcmesh.services.definitions.mesh import SIDECAR
 logger = logging.getLogger("agent.xds")
 
 NAMES_MAX: Final = 1024
-"""How many one client may ask for."""
+"""The maximum number of resource names in one request."""
 
 _CANNOT_BIND: Final = "cannot bind"
 """Part of Envoy's error if a listener's address is in use or not available."""
@@ -42,18 +42,14 @@ _MAKERS: Final[dict[str, Callable[[str], bytes]]] = {LISTENER: listener, CLUSTER
 
 
 def check_count(names: frozenset[str]) -> None:
-    """Go on if a client may ask for so many.
-
-    Raises:
-        CallError: It may not.
-    """
+    """Raise CallError if a client subscribes to more than `NAMES_MAX` names."""
     if len(names) > NAMES_MAX:
-        why = f"at most {NAMES_MAX} names can be asked for"
+        why = f"at most {NAMES_MAX} names can be requested"
         raise CallError(RESOURCE_EXHAUSTED, why, bound="names")
 
 
 class DiscoveryStream:
-    """Answers one client until it goes."""
+    """Serves one client's state-of-the-world xDS stream."""
 
     takes = "DiscoveryRequest"
 
@@ -62,9 +58,9 @@ class DiscoveryStream:
     ) -> None:
         self._call, self._endpoints, self._proxies = call, endpoints, proxies
         self._in_mesh: MeshStream | None = None
-        """What it is told of the service mesh, if it has a part in that."""
+        """The stream of mesh resources, if the client is part of the mesh."""
         self._asked: dict[str, frozenset[str]] = {}
-        """The names by type."""
+        """Subscribed names by resource type."""
         self._node = ""
         """The client's node ID, which for a sidecar is its proxy ID."""
         self._awaiting_registration: asyncio.Task[None] | None = None
@@ -72,18 +68,14 @@ class DiscoveryStream:
         self._answers = 0
         self._followed: dict[str, Followed] = {}
         self._due: dict[Followed, None] = {}
-        """What has changed since the client read on; it gets the latest state only."""
+        """Subscriptions with unsent changes. A slow client receives only the latest state."""
 
     def receive(self, message: bytes) -> None:
-        """Take a request."""
+        """Decode and process a `DiscoveryRequest`."""
         self.take(read_request_untrusted(message))
 
     def take(self, request: Request) -> None:
-        """Take one that has been read.
-
-        Raises:
-            CallError: To end the call.
-        """
+        """Process a decoded discovery request. Raise CallError to close the call."""
         check_count(request.names)
         self._node = self._node or request.node
         self._note_reply(request)
@@ -103,12 +95,12 @@ class DiscoveryStream:
             if not self._may_be_sidecar(request):
                 self._answer(request, _MAKERS[request.type_url])
         else:
-            logger.warning("a client asks for %.100s, of which there is nothing", request.type_url)
+            logger.warning("an xDS client requested the unsupported type %.100s", request.type_url)
             return
         self._asked[request.type_url] = request.names
 
     def go_on(self) -> None:
-        """Tell what has changed while the client did not read."""
+        """Send pending updates for as long as the send buffer is empty."""
         if self._in_mesh is not None:
             self._in_mesh.go_on()
         while self._due and self._call.is_room:
@@ -117,7 +109,7 @@ class DiscoveryStream:
             self._call.send(followed.response)
 
     def close(self) -> None:
-        """Follow nothing more."""
+        """Cancel the stream's subscriptions."""
         if self._in_mesh is not None:
             self._in_mesh.close()
         if self._awaiting_registration is not None:
@@ -154,10 +146,12 @@ class DiscoveryStream:
             self._proxies.failures.note_reply(self, self._node, type_url, error)
 
     def _answer(self, request: Request, make: Callable[[str], bytes]) -> None:
-        """Give all listeners or clusters that are asked for: any that is left out is taken back."""
+        """Send all requested listeners or clusters. The client removes any that are omitted."""
         known = [name for name in sorted(request.names) if self._endpoints.service(name)]
         if unknown := sorted(request.names.difference(known)):
-            logger.warning("%d names of no service, such as %.100s", len(unknown), unknown[0])
+            logger.warning(
+                "ignored %d invalid service names, such as %.100s", len(unknown), unknown[0]
+            )
         self._answers += 1
         self._call.send(response(request.type_url, map(make, known), version=self._answers))
 
@@ -169,14 +163,14 @@ class DiscoveryStream:
         for name in sorted(names - self._followed.keys()):
             found = self._endpoints.follow(name, self._tell, self._call.token)
             if found is None:
-                logger.warning("a client asks for endpoints of %.100s, which is no service", name)
+                logger.warning("an xDS client requested an invalid service name: %.100s", name)
                 continue
             self._followed[name] = found
             if found.packed:
                 self._tell(found)
 
     def tell_again(self) -> None:
-        """Tell all endpoints: Envoy takes no changed cluster into use before it has them anew."""
+        """Resend all endpoints, which Envoy needs before it activates a changed cluster."""
         self._due |= {one: None for one in self._followed.values() if one.packed}
         self.go_on()
 

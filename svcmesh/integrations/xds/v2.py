@@ -1,7 +1,7 @@
-"""Envoys that Consul 1.8 has configured, in version 2 of xDS, and that run on.
+"""xDS v2 support for running Envoys that Consul 1.8 configured.
 
-They keep their listeners and certificates until they are started anew by `svcmesh connect envoy`.
-Meanwhile they ask about every call that comes in, and are told the instances of what they call.
+They keep their listeners and certificates until `svcmesh connect envoy` restarts them. Until then,
+they send an authorization request for every inbound call and receive endpoint updates.
 """
 
 import logging
@@ -41,37 +41,38 @@ CHECK: Final = "/envoy.service.auth.v2.Authorization/Check"
 ENDPOINTS: Final = "type.googleapis.com/envoy.api.v2.ClusterLoadAssignment"
 
 _CLUSTER: Final = re.compile(r"(?:[0-9a-f]+~)?([^.~]+)\.default\.([^.]+)\.internal\.[^.]+\.consul")
-"""What Consul calls the instances of a service in a data center, the settings of an upstream as a
-digest before it."""
+"""Consul's cluster name for a service and datacenter, optionally prefixed with a hash of the
+upstream's settings.
+"""
 
 
 class V2Stream:
-    """One such Envoy, until its call ends."""
+    """Serves endpoint updates to one Envoy over xDS v2."""
 
     takes = "DiscoveryRequest"
 
     def __init__(
         self, call: Call, endpoints: ServiceEndpoints, note: Callable[[str, str], None]
     ) -> None:
-        """`note` is told what should be done about a sidecar; an empty text: nothing any more."""
+        """`note` receives a proxy ID and advice for the operator; empty advice clears it."""
         self._call, self._note = call, note
         self._proxy = ""
         self._names: dict[str, str] = {}
-        """By those of its clusters: what we call their instances."""
+        """The svcmesh endpoint name for each of Envoy's cluster names."""
         self._due: dict[str, bytes] = {}
-        """By cluster: what it is yet to be told, but for the name."""
+        """The unsent endpoints by cluster, encoded without the name field."""
         self._answers = 0
         self._inner = DiscoveryStream(Translated(call, self._send), endpoints, None)
 
     def receive(self, message: bytes) -> None:
-        """Take a request."""
+        """Process a v2 `DiscoveryRequest`. Only endpoint requests get a response."""
         request = read_request_untrusted(message)
         if request.node and not self._proxy:
             self._proxy = request.node
             self._note(
                 self._proxy,
-                "its Envoy was configured by Consul, and its certificate is not renewed: start it "
-                "anew by `svcmesh connect envoy`",
+                "its Envoy was configured by Consul, and its certificate is not renewed: restart "
+                "it with `svcmesh connect envoy`",
             )
         check_count(request.names)
         if request.type_url == ENDPOINTS:
@@ -84,18 +85,18 @@ class V2Stream:
                 self._inner.tell_again()
 
     def go_on(self) -> None:
-        """Tell what has changed while it did not read."""
+        """Send the updates that were held back by backpressure."""
         self._tell()
         self._inner.go_on()
 
     def close(self) -> None:
-        """It has gone, or is started anew."""
+        """Cancel the subscriptions and clear the advice for this sidecar."""
         self._inner.close()
         if self._proxy:
             self._note(self._proxy, "")
 
     def _send(self, answer: bytes) -> None:
-        """Send the same instances under the names of its clusters."""
+        """Send a v3 endpoint response as v2 responses, under Envoy's cluster names."""
         packed = next(inside_untrusted(answer, 2, 2))
         name = text_untrusted(packed, 1)
         rest = packed[len(text(1, name)) :]
@@ -111,7 +112,7 @@ class V2Stream:
 
 
 class CheckCall:
-    """A question of such an Envoy: whether a connection or a request is let in."""
+    """Handles one v2 external authorization check for an inbound connection or request."""
 
     takes = "CheckRequest"
 
@@ -122,18 +123,18 @@ class CheckCall:
         call.answers_later = True
 
     def receive(self, message: bytes) -> None:
-        """Take the only question of a call."""
+        """Process the call's single `CheckRequest`."""
         if self._is_asked:
-            raise CallError(INVALID_ARGUMENT, "a call has one question")
+            raise CallError(INVALID_ARGUMENT, "expected only one request per call")
         self._is_asked = True
         caller, target = (text_untrusted(message, 1, side, 4) for side in (1, 2))
         self._tasks.spawn(self._answer(caller, target))
 
     def go_on(self) -> None:
-        """The answer is short."""
+        """Do nothing, because the single response needs no backpressure."""
 
     def close(self) -> None:
-        """It has its answer, or does not want it any more."""
+        """Do nothing, because this call has no subscriptions to cancel."""
 
     async def _answer(self, caller: str, target: str) -> None:
         try:
@@ -155,7 +156,7 @@ class CheckCall:
 def answers(
     endpoints: ServiceEndpoints, proxies: Proxies, failures: dict[str, str]
 ) -> dict[str, GrpcAnswer]:
-    """The methods, by name; `failures` lists sidecars about which something should be done."""
+    """Return the v2 gRPC handlers by method path. They add operator advice to `failures`."""
 
     def note(proxy: str, what: str) -> None:
         name = f"sidecar {proxy}"

@@ -53,7 +53,7 @@ async def test_distrust_old_removes_previous_roots(client: Client) -> None:
     [
         ({"LeafCertTTL": "5m"}, "must be greater"),
         ({"LeafCertTTL": "soon"}, "expected a duration"),
-        ({"PrivateKey": "x"}, "no key in PEM"),
+        ({"PrivateKey": "x"}, "invalid PEM key"),
         ({"RootCert": "x"}, "its PrivateKey is missing"),
     ],
 )
@@ -78,7 +78,7 @@ async def test_authorize_denial_names_the_deciding_intention(client: Client) -> 
     assert id_ in denied["Reason"]
     foreign = {"Target": "db", "ClientCertURI": "spiffe://other.consul/ns/default/dc/dc1/svc/web"}
     answer = (await client.call("POST", path, json=foreign)).json
-    assert "another trust domain" in answer["Reason"]
+    assert "different trust domain" in answer["Reason"]
 
 
 async def test_intentions_of_a_destination_are_also_a_config_entry(client: Client) -> None:

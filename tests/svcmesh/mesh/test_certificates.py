@@ -68,7 +68,7 @@ def test_a_name_that_is_no_label_of_dns_is_in_the_uri_only(authority, service):
 
 @pytest.mark.parametrize("service", ["a/b", "", "a b", "ä", "a\n"])
 def test_a_name_that_would_be_another_uri_is_refused(authority, service):
-    with pytest.raises(AuthorityError, match="cannot name"):
+    with pytest.raises(AuthorityError, match="invalid service name"):
         leaf_of(authority, service)
 
 
@@ -99,9 +99,9 @@ def test_a_leaf_of_another_root_is_good_for_who_knows_only_the_former(authority)
 def test_a_root_without_its_key_or_a_leaf_as_root_is_refused(authority):
     other, key = make_authority(dict(SETTINGS), now_utc=NOW), make_key()
     own = other.roots[0].certificate
-    with pytest.raises(AuthorityError, match="its key is not PrivateKey"):
+    with pytest.raises(AuthorityError, match="certificate does not match PrivateKey"):
         with_root(authority, key, own, leaf_life_s=DAY_S, now_utc=NOW)
-    with pytest.raises(AuthorityError, match="no key in PEM"):
+    with pytest.raises(AuthorityError, match="invalid PEM key"):
         with_root(authority, "x", "", leaf_life_s=DAY_S, now_utc=NOW)
     taken = with_root(authority, other.key, own, leaf_life_s=DAY_S, now_utc=NOW)
     assert taken.roots[0].id == other.roots[0].id

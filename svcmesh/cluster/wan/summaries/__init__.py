@@ -1,5 +1,5 @@
-"""Which services each data center has and how many healthy instances, told over the WAN. No I/O.
+"""Service summaries: each datacenter's instance counts, replicated over the WAN. No I/O.
 
-One server of each data center (the alive one with the lowest node id) publishes what its catalog
-counts; every server of every data center keeps what all of them say. See `machine.py`.
+In each datacenter, the live server with the lowest node ID publishes the counts from its catalog.
+Every server stores the summaries of all datacenters. See `machine.py`.
 """

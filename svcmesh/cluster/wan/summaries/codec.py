@@ -1,15 +1,16 @@
-"""The messages about summaries: a byte, then a msgpack array.
+"""The wire format of summary messages: a type byte, then a msgpack array.
 
-Every message names its sender in the WAN pool: a stream comes from where nobody can be answered.
+Every message includes its sender's WAN name, because a stream's source address cannot be used to
+reply.
 
-| first | rest, after the sender | what |
+| type | fields after the sender | meaning |
 | --- | --- | --- |
-| 0 | hash | a peer's hash of all its positions, about once a second |
-| 1 | positions | the answer of who has another hash |
-| 2 | positions | please send what comes after these |
-| 3 | data center, generation, after, through, latest, is to pass on, changes | all between |
+| 0 | hash | the hash of the sender's positions, sent about once a second |
+| 1 | positions | the reply if the hashes differ |
+| 2 | positions | a request for the changes after these positions |
+| 3 | datacenter, generation, after, through, latest, relay flag, changes | a range of changes |
 
-A position is [data center, generation, through], a change [service, instances, healthy, version,
+A position is [datacenter, generation, through]. A change is [service, instances, healthy, version,
 sequence].
 """
 
@@ -24,7 +25,7 @@ from svcmesh.errors import DecodeError
 from svcmesh.net.rpc.bodies import read_untrusted
 
 SUMMARY_BYTE: Final = 0x82
-"""The first of every message: outside of Serf's types, and not the LAN catalog's."""
+"""The first byte of every message, distinct from Serf's types and the LAN catalog's."""
 
 POSITIONS_MAX: Final = 1024
 CHANGES_MAX: Final = 8192
@@ -34,7 +35,7 @@ Number = Annotated[int, Meta(ge=0)]
 
 
 class Position(NamedTuple):
-    """How far somebody is with the summary of one data center."""
+    """How much of one datacenter's summary a server has received."""
 
     datacenter: Name
     generation: Number
@@ -45,34 +46,34 @@ _Positions = Annotated[tuple[Position, ...], Meta(max_length=POSITIONS_MAX)]
 
 
 class Hello(Struct, frozen=True, array_like=True):
-    """Have you got the same?"""
+    """The hash of the sender's positions, for the receiver to compare with its own."""
 
     hash: Number
 
 
 class Positions(Struct, frozen=True, array_like=True):
-    """No: this is how far we are."""
+    """The sender's positions, sent in reply to a `Hello` whose hash differs."""
 
     positions: _Positions
 
 
 class Want(Struct, frozen=True, array_like=True):
-    """Please send what comes after these."""
+    """A request for the changes after these positions."""
 
     positions: _Positions
 
 
 class Changes(Struct, frozen=True, array_like=True):
-    """Every change of a generation above `after`, up to `through`."""
+    """All changes of a generation with sequence numbers above `after`, up to `through`."""
 
     datacenter: Name
     generation: Number
     after: Number
     through: Number
     latest: Number
-    """How far the sender knows the generation to go."""
+    """The generation's highest sequence number that the sender knows of."""
     is_to_pass_on: bool
-    """To the other servers of the receiver's data center."""
+    """Whether the receiver should relay the message to the other servers of its datacenter."""
     changes: tuple[Change, ...] = ()
 
 
@@ -84,7 +85,7 @@ _FlatChanges = Annotated[list[_FlatChange], Meta(max_length=CHANGES_MAX)]
 
 
 def encode(message: SummaryMessage, sender: str) -> bytes:
-    """One message as a payload."""
+    """Encode a summary message with its sender's name."""
     fields = astuple(message)
     if isinstance(message, Changes):
         fields = (*fields[:-1], [[name, *entry] for name, entry in message.changes])
@@ -93,15 +94,11 @@ def encode(message: SummaryMessage, sender: str) -> bytes:
 
 
 def decode_untrusted(payload: bytes) -> tuple[str, SummaryMessage]:
-    """Who says what.
-
-    Raises:
-        DecodeError: It is no such message.
-    """
+    """Return a payload's sender and message. Raise DecodeError if it is malformed."""
     if not payload or payload[0] != SUMMARY_BYTE:
         raise DecodeError("summary-type")
     try:
-        # All text in it is names.
+        # Every string in a message is a name.
         body = msgpack.unpackb(
             memoryview(payload)[1:], strict_map_key=False, max_str_len=NAME_BYTES_MAX
         )
@@ -113,7 +110,7 @@ def decode_untrusted(payload: bytes) -> tuple[str, SummaryMessage]:
             sender, message = _read(sender, fields, Changes)
             message = replace(message, changes=_changes(changes))
             if not message.generation or not message.after <= message.through <= message.latest:
-                raise DecodeError("summary-form", "changes of no generation")
+                raise DecodeError("summary-form", "invalid generation or sequence range")
             return sender, message
         case [0 | 1 | 2 as kind, sender, *fields]:
             sender, message = _read(sender, fields, _KINDS[kind])

@@ -1,4 +1,4 @@
-"""How many instances each service of our own catalog has, and how many are healthy."""
+"""Counts the total and healthy instances of each service in the local catalog."""
 
 from collections.abc import Iterable, Mapping
 from typing import Final, NamedTuple
@@ -10,34 +10,34 @@ from svcmesh.catalog.view.view import CatalogView
 
 
 class ServiceCount(NamedTuple):
-    """What is told of one service."""
+    """The instance counts of one service."""
 
     instances: int
     healthy: int
-    """Those that no critical check, of their own or of their node, keeps out of DNS."""
+    """Instances with no critical service or node check."""
 
 
 NONE: Final = ServiceCount(0, 0)
 
 
 class ServiceCounts:
-    """Follows a view, instance by instance: a change costs the same however large a service is."""
+    """Maintains instance counts incrementally, at a constant cost per changed instance."""
 
     def __init__(self, view: CatalogView) -> None:
-        """Count what is in the view, and whatever comes into it."""
+        """Count the instances in `view` and subscribe to its changes."""
         self._health: dict[ServiceRow, tuple[str, bool]] = {}
-        """Of every instance that is counted: under which name, and whether healthy."""
+        """Each counted instance's service name, and whether the instance is healthy."""
         self._counts: dict[str, ServiceCount] = {}
         self._changed: dict[str, None] = {}
         self._on_change((row for node in view.nodes() for row in node.services.values()), ())
         view.listen(self._on_change)
 
     def all(self) -> Mapping[str, ServiceCount]:
-        """Every service that has instances, by name in lower case."""
+        """Return the counts of all services that have instances, by lowercase name."""
         return self._counts
 
     def of(self, name: str) -> ServiceCount:
-        """One service's, by its name in lower case."""
+        """Return the counts of the service with this lowercase name, or zeros."""
         return self._counts.get(name, NONE)
 
     @property
@@ -46,7 +46,7 @@ class ServiceCounts:
         return bool(self._changed)
 
     def take_changed(self) -> list[str]:
-        """The names of services whose count may have changed since the last call."""
+        """Return the services whose counts may have changed since the last call."""
         changed, self._changed = list(self._changed), {}
         return changed
 

@@ -1,4 +1,4 @@
-"""Every service of every data center, from the summaries and our own counts."""
+"""Lists the services of all datacenters, from remote summaries and local counts."""
 
 from collections.abc import Iterable, Mapping
 from typing import Annotated, Final, NamedTuple
@@ -11,21 +11,21 @@ from svcmesh.net.rpc.bodies import read_untrusted
 
 SERVICES_MAX: Final = 200_000
 PLACES_MAX: Final = 1024
-"""Data centers of one service; more than that is no answer."""
+"""The maximum number of datacenters per service. A response with more is rejected."""
 
 
 class DatacenterCount(NamedTuple):
-    """A data center that has instances of a service."""
+    """A service's instance counts in one datacenter."""
 
     datacenter: str
     instances: int
     healthy: int
     version: int
-    """The publisher's wall clock, ms, when this was last otherwise; 0 if not published."""
+    """When the counts last changed, in the publisher's wall-clock ms; 0 if not published."""
 
 
 class GlobalService(NamedTuple):
-    """One service, by its name in lower case, wherever it is."""
+    """A service's lowercase name and its instance counts in each datacenter that has it."""
 
     name: str
     places: Annotated[tuple[DatacenterCount, ...], Meta(max_length=PLACES_MAX)]
@@ -37,10 +37,10 @@ _Services = Annotated[list[GlobalService], Meta(max_length=SERVICES_MAX)]
 def global_services(
     said: Iterable[tuple[str, Mapping[str, Entry]]], own: str, counts: Mapping[str, ServiceCount]
 ) -> list[GlobalService]:
-    """Services by name, with their data centers in the order of `said`.
+    """Merge the datacenters' summaries into a list of services, sorted by name.
 
-    `said` has what each data center says, in the order in which they are wanted; of our `own` data
-    center `counts` are newer. Tens of milliseconds for twenty thousand services.
+    Each service lists its datacenters in the order of `summaries`. For the datacenter `own`, the
+    more recent `counts` are used. This takes tens of milliseconds for 20,000 services.
     """
     places: dict[str, list[DatacenterCount]] = {}
     for datacenter, entries in said:
@@ -58,10 +58,6 @@ def global_services(
 
 
 def unpack_services_untrusted(value: object) -> list[GlobalService]:
-    """What another agent said.
-
-    Raises:
-        DecodeError: It is no such list.
-    """
+    """Decode a service list from another agent. Raise DecodeError if it is malformed."""
     services: list[GlobalService] = read_untrusted(value, _Services, "services")
     return services

@@ -1,21 +1,21 @@
-"""What every server does for the summaries of all data centers. No I/O.
+"""The state machine that replicates service summaries between servers. No I/O.
 
-The *publisher* of a data center is its alive server with the lowest node id. It numbers the changes
-of its services' counts, batches them and sends them to the servers of its own data center and to
-one of each other, which passes them on to its neighbours. A new publisher starts a new generation
-with everything in it, because it may have missed what the last one said.
+A datacenter's *publisher* is its live server with the lowest node ID. It numbers and batches the
+changes to its service counts. It sends them to the local servers and to one server in each remote
+datacenter, which relays them to the others there. A new publisher starts a new generation with the
+full state, because it may have missed its predecessor's messages.
 
-Whatever gets lost is repaired: about once a second every server sends a hash of its positions to a
-random one, and who has another hash answers with its own positions.
+Anti-entropy repairs lost messages: about once a second, every server sends a hash of its positions
+to a random server, which replies with its own positions if its hash differs.
 
-| message | done by who gets it |
+| message | receiver's action |
 | --- | --- |
-| `Hello` | nothing if the hash is ours, else `Positions` |
-| `Positions` | `Changes` for what they lack, `Want` for what we lack |
-| `Want` | `Changes`, a page for each position |
-| `Changes` | taken in if nothing is missing before it, else `Want`; the next page is asked for |
+| `Hello` | nothing if the hashes match, otherwise `Positions` |
+| `Positions` | `Changes` for what the sender is missing, `Want` for what the receiver is missing |
+| `Want` | `Changes`, one page per position |
+| `Changes` | applies them and requests any next page; if there is a gap, sends `Want` |
 
-While there is one data center only, nothing is sent.
+Nothing is sent while there is only one datacenter.
 """
 
 from collections import Counter
@@ -43,37 +43,37 @@ from svcmesh.cluster.wan.summaries.table import NAME_BYTES_MAX, Entry, Table, ne
 from svcmesh.errors import DecodeError
 
 GONE_MAX: Final = 256
-"""Entries of services that are gone, before a new generation leaves them out; or half of all."""
+"""A new generation drops tombstones once they exceed both this and half of all entries."""
 
 
 class SummariesConfig(Struct, frozen=True, kw_only=True):
-    """Times and bounds."""
+    """Intervals and limits for service summary replication."""
 
     compare_s: float = 1.0
-    """Between two comparisons with a random server ..."""
+    """The interval between anti-entropy rounds."""
     compare_again_s: float = 0.25
-    """... and after one that found a difference: there may be more to be had elsewhere."""
+    """The shorter interval after a round that found a difference."""
     batch_s: float = 0.05
-    """How long a first change waits for others."""
+    """How long the first change waits to be batched with others."""
     pause_s: float = 0.5
-    """Between two batches, at least ..."""
+    """The minimum interval between batches."""
     push_bytes_per_s: float = 65536.0
-    """... and so long that what is sent of them stays below this on average."""
+    """Batches are also delayed to keep the average send rate below this."""
     page_bytes: int = 32768
-    """About the size of one message with changes."""
+    """The approximate size of one `Changes` message."""
     reply_bytes: int = 131072
-    """About what is sent at once to who is behind."""
+    """The approximate size limit of one reply to a lagging server."""
     generation_pause_s: float = 5.0
-    """Between two generations that somebody else's makes necessary."""
+    """The delay before starting a new generation in response to a competing publisher."""
     services_max: int = 10_000
-    """Of one data center; those beyond are left out, by name, and counted."""
+    """Per datacenter. Further services are omitted and counted in a metric."""
     datacenters_max: int = 256
     entries_max: int = 200_000
-    """Of all data centers together."""
+    """The limit across all datacenters."""
 
 
 class Peer(NamedTuple):
-    """An alive server of ours in the WAN pool."""
+    """A live svcmesh server in the WAN pool."""
 
     name: str
     datacenter: str
@@ -88,33 +88,33 @@ class Send(Struct, frozen=True):
 
 
 class Counts(Protocol):
-    """The services of our own data center."""
+    """The instance counts of the local datacenter's services."""
 
     def all(self) -> Mapping[str, ServiceCount]:
-        """Every service that has instances, by name in lower case."""
+        """Return the counts of all services that have instances, by lowercase name."""
 
     def of(self, name: str) -> ServiceCount:
-        """One service's."""
+        """Return the counts of the service with this lowercase name, or zeros."""
 
     @property
     def has_changed(self) -> bool:
         """Whether `take_changed` would give anything."""
 
     def take_changed(self) -> list[str]:
-        """The names of services whose count may have changed since the last call."""
+        """Return the services whose counts may have changed since the last call."""
 
 
 class _Known(Struct):
-    """What we have of one data center.
+    """The local replica of one datacenter's summary.
 
-    A new generation that comes in pages is built beside the one that is shown until it is as far
-    as its sender was.
+    A new generation that arrives in pages accumulates in `built`, and replaces `shown` once it has
+    caught up with its sender.
     """
 
     shown: Table
     built: Table | None = None
     built_through: int = 0
-    """How far `built` has to go."""
+    """The sequence number that `built` must reach."""
     asked_at: float = -inf
 
     @property
@@ -123,10 +123,10 @@ class _Known(Struct):
 
 
 class Summaries:
-    """One server's part.
+    """One server's state in service summary replication.
 
-    `is_ready` says whether our catalog is in sync: before that nothing is published from it.
-    Invariant: what is shown of a data center is complete up to some instant in the past.
+    Nothing is published until `is_ready` reports that the local catalog is in sync. Invariant: each
+    datacenter's visible summary is complete up to some past point in time.
     """
 
     def __init__(
@@ -149,7 +149,7 @@ class Summaries:
         self._known: dict[str, _Known] = {}
         self._is_elected = False
         self._publishes = False
-        """Whether the generation that is shown of our own data center is ours."""
+        """Whether this server published the local datacenter's visible generation."""
         self._quiet_until = -inf
         self._compare_at = now + rng.random() * self._config.compare_s
         self._publish_at = inf
@@ -157,18 +157,18 @@ class Summaries:
 
     @property
     def next_deadline_at(self) -> float:
-        """When `handle_timer` is due; infinite while there is nobody to talk to."""
+        """When `handle_timer` is due; infinite while no remote server is alive."""
         return min(self._compare_at, self._publish_at) if self._relays else inf
 
     def entries(self, datacenter: str) -> Iterator[tuple[str, Entry]]:
-        """What a data center says of its services, by name in lower case, in no order."""
+        """Return a datacenter's summary entries with their lowercase service names, unordered."""
         known = self._known.get(datacenter)
         return iter(()) if known is None else known.shown.present()
 
     def set_peers(self, alive: Iterable[Peer], datacenters: Iterable[str], *, now: float) -> None:
-        """Take in who is in the WAN pool: our alive servers, and every data center that is known.
+        """Set the live servers and known datacenters, and elect the local publisher.
 
-        What was said by a data center that is known no more is forgotten.
+        Summaries of datacenters that are no longer known are dropped.
         """
         others = [peer for peer in alive if peer.name != self._me.name]
         self._others = sorted(others)
@@ -188,14 +188,14 @@ class Summaries:
         self.note_counts(now=now)
 
     def note_counts(self, *, now: float) -> None:
-        """Have a change of our own services published soon, if that is our part."""
+        """Schedule publication of changed service counts, if this server is the publisher."""
         if self._is_elected and self._relays and (not self._publishes or self._counts.has_changed):
             self._publish_at = min(
                 self._publish_at, max(now + self._config.batch_s, self._quiet_until)
             )
 
     def handle_timer(self, *, now: float, wall_ms: int) -> list[Send]:
-        """Do what is due."""
+        """Publish changes and start an anti-entropy round, if due. Return the messages to send."""
         effects: list[Send] = []
         if now >= self._publish_at:
             effects += self._publish(now=now, wall_ms=wall_ms)
@@ -207,7 +207,7 @@ class Summaries:
         return effects
 
     def handle_message_untrusted(self, payload: bytes, *, now: float) -> list[Send]:
-        """Take in a message; what is none is counted."""
+        """Process a summary message and return the replies. Malformed ones are only counted."""
         try:
             sender, message = decode_untrusted(payload)
         except DecodeError as error:
@@ -227,7 +227,7 @@ class Summaries:
     def _send(self, to: str, message: SummaryMessage) -> Send:
         return Send(to, encode(message, self._me.name))
 
-    # -- our own data center ------------------------------------------------------------------
+    # -- local datacenter ---------------------------------------------------------------------
 
     def _publish(self, *, now: float, wall_ms: int) -> list[Send]:
         self._publish_at = inf
@@ -263,7 +263,7 @@ class Summaries:
         return self._push(message, now=now)
 
     def _put(self, names: Iterable[str], before: Table, table: Table, *, wall_ms: int) -> None:
-        """Number the changes of these services; those that are as they were keep their version."""
+        """Add entries for these services to `table`. Unchanged counts keep their version."""
         for name in names:
             count = self._counts.of(name)
             old = before.entries.get(name)
@@ -291,7 +291,7 @@ class Summaries:
         ]
 
     def _note_rival(self, generation: int, through: int, *, now: float) -> None:
-        """Somebody else has published for our data center, and we are elected: say it all anew."""
+        """Schedule a new generation if another server has published for this datacenter."""
         shown = self._known[self._me.datacenter].shown
         is_ours = generation == shown.generation and through <= shown.through
         if self._publishes and not is_ours and generation >= shown.generation:
@@ -299,7 +299,7 @@ class Summaries:
             self._quiet_until = max(now, self._quiet_until) + self._config.generation_pause_s
             self._publish_at = self._quiet_until
 
-    # -- what others say ----------------------------------------------------------------------
+    # -- incoming changes ---------------------------------------------------------------------
 
     def _take_changes(self, sender: str, message: Changes, *, now: float) -> list[Send]:
         known = self._known.get(message.datacenter)
@@ -334,7 +334,7 @@ class Summaries:
         return effects
 
     def _show(self, known: _Known, table: Table, latest: int) -> None:
-        """Show a table, or build it on until it is complete."""
+        """Make `table` visible if it is complete; otherwise keep it as the pending generation."""
         if table is known.shown:
             return
         is_new = table is not known.built
@@ -345,7 +345,7 @@ class Summaries:
             known.built = table
 
     def _has_room_for(self, message: Changes, known: _Known) -> bool:
-        """Whether what a message brings stays within the bounds; what does not is counted."""
+        """Return True if the message fits the size limits. Otherwise count it as dropped."""
         coming = len(message.changes)
         here = len(known.newest.entries) if message.generation == known.newest.generation else 0
         if here + coming <= 2 * self._config.services_max:
@@ -405,7 +405,7 @@ class Summaries:
         return [self._send(sender, Want((position,)))]
 
     def _pages(self, to: str, wanted: Iterable[Position]) -> list[Send]:
-        """A page for each of these positions that is behind ours, up to about a size."""
+        """Return a page of changes for each lagging position, up to about `reply_bytes`."""
         effects: list[Send] = []
         left_bytes = self._config.reply_bytes
         for position in wanted:

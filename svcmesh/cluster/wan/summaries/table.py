@@ -1,28 +1,28 @@
-"""One data center's summary: its entries in the order of their changes.
+"""One datacenter's service summary, with entries ordered by their last change.
 
-| word | means |
+| term | meaning |
 | --- | --- |
-| generation | one publisher's series of changes; a later one replaces all that was before |
-| sequence | of a change within its generation: 1, 2, 3, ... |
-| version | of an entry: the publisher's wall clock, ms, at its last change; it only rises |
+| generation | one publisher's series of changes; a later generation replaces all earlier ones |
+| sequence | a change's number within its generation: 1, 2, 3, ... |
+| version | the publisher's wall clock in ms at an entry's last change; never decreases |
 """
 
 from collections.abc import Iterable, Iterator
 from typing import Final, NamedTuple
 
 GENERATION_BITS: Final = 20
-"""Below the wall clock in a generation: from whom it is, so that two publishers never share one."""
+"""A generation's low bits hash the publisher's node ID, to keep publishers from colliding."""
 
 NAME_BYTES_MAX: Final = 255
 ENTRY_OVERHEAD_BYTES: Final = 24
-"""Of an encoded entry, at most, besides its name."""
+"""The maximum size of an encoded entry, excluding its name."""
 
 
 class Entry(NamedTuple):
-    """What a data center says of one service."""
+    """One service's instance counts in a datacenter's summary."""
 
     instances: int
-    """0: it has none any more."""
+    """0 marks a tombstone: the service has no instances left."""
     healthy: int
     version: int
     sequence: int
@@ -34,7 +34,7 @@ Change = tuple[str, Entry]
 class Table:
     """The entries of one generation, complete up to `through`.
 
-    Invariant: `entries` are in the order of their sequences, of which none is above `through`.
+    Invariant: `entries` is ordered by sequence number, and none exceeds `through`.
     """
 
     def __init__(self, generation: int = 0) -> None:
@@ -42,17 +42,17 @@ class Table:
         self.through = 0
         self.entries: dict[str, Entry] = {}
         self.gone = 0
-        """Entries of services without instances."""
+        """The number of tombstones."""
 
     def put(self, name: str, entry: Entry) -> None:
-        """Take in the next change."""
+        """Apply the next change and advance `through` to its sequence number."""
         old = self.entries.pop(name, None)
         self.gone += (entry.instances == 0) - (old is not None and old.instances == 0)
         self.entries[name] = entry
         self.through = entry.sequence
 
     def append(self, changes: Iterable[Change], through: int) -> None:
-        """Take in all changes up to `through` that are above ours."""
+        """Apply the changes that are newer than this table, up to sequence number `through`."""
         before = self.through
         for name, entry in changes:
             if before < entry.sequence <= through:
@@ -60,9 +60,9 @@ class Table:
         self.through = through
 
     def page(self, after: int, bytes_max: int) -> tuple[list[Change], int]:
-        """The changes above `after` up to about a size, at least one; and up to where they are all.
+        """Return about `bytes_max` of the changes after `after`, and the sequence number reached.
 
-        Their cost is that of what is returned, not of the table.
+        At least one change is returned if there is any. Entries up to `after` are not scanned.
         """
         newest = []
         for name in reversed(self.entries):
@@ -79,12 +79,12 @@ class Table:
         return changes, self.through
 
     def present(self) -> Iterator[Change]:
-        """Every service that has instances."""
+        """Return the entries of services that have instances."""
         return (change for change in self.entries.items() if change[1].instances)
 
 
 def new_generation(before: int, node_id: str, *, wall_ms: int) -> int:
-    """A generation of ours above every earlier one, at least the wall clock."""
+    """Return a generation number greater than `before`, based on the wall clock and node ID."""
     clock = max(wall_ms, (before >> GENERATION_BITS) + 1)
     return clock << GENERATION_BITS | _fold(node_id)
 

@@ -100,5 +100,5 @@ def test_in_kubernetes_the_pods_that_run_are_joined(asked: list[str]) -> None:
 
 def test_outside_of_kubernetes_that_is_said(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.delenv("KUBERNETES_SERVICE_HOST", raising=False)
-    with pytest.raises(JoinError, match="this agent runs in no pod"):
+    with pytest.raises(JoinError, match="this agent is not running in a Kubernetes pod"):
         found("provider=k8s")

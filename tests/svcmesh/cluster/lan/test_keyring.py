@@ -29,7 +29,7 @@ def test_the_keyring_keeps_its_order_and_wins_over_the_setting(
     loaded(tmp_path, default=Keyring(KEYS))
     assert loaded(tmp_path, b"x" * 16) == (KEYS, [])
     (said,) = caplog.messages
-    assert said.startswith("encrypt: ignored, as the keys in data_dir/serf/local.keyring count")
+    assert said.startswith("encrypt: ignored because the keyring in data_dir/serf/local.keyring")
 
 
 def test_a_configured_key_starts_the_keyring_instead_of_the_default(tmp_path: Path) -> None:

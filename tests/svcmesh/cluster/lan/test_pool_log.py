@@ -14,10 +14,11 @@ def test_stalls_in_a_row_are_one_line_in_ten_seconds(caplog) -> None:
     pool = cast(GossipPool, Mock(**{"gossip.stats": lambda: {"health_score": 1}}))
     for now in (5.0, 6.0, 14.9, 15.0):
         log.note(StallNoticed(0.5), pool, now=now)
-    assert (
-        caplog.messages
-        == ["this process did not run for 0.50 s: nobody is accused for it (health score 1)"] * 2
+    expected = (
+        "this process did not run for 0.50 s: no member is suspected because of the stall "
+        "(health score 1)"
     )
+    assert caplog.messages == [expected] * 2
 
 
 def test_a_peer_that_an_agent_finds_as_it_starts_was_not_lost(caplog) -> None:
@@ -28,4 +29,4 @@ def test_a_peer_that_an_agent_finds_as_it_starts_was_not_lost(caplog) -> None:
     peer = Peer(MemberName("n2"), Address("10.0.0.2", 8301))
     for lost_s in (0.2, 31.0):
         log.note(PeerFound(peer, lost_s), pool, now=0.0)
-    assert caplog.messages == ["found a lost member again: n2 10.0.0.2:8301 after 31 s"]
+    assert caplog.messages == ["reconnected to member: n2 10.0.0.2:8301 after 31 s"]

@@ -162,6 +162,6 @@ def test_an_agent_that_waits_nowhere_is_named(monkeypatch: pytest.MonkeyPatch) -
         with pytest.raises(RemoteCommandError) as caught:
             await cluster.agents["c1"].send(RemoteCommand("c2", Action.END_MAINTENANCE))
         assert caught.value.code == UNREACHED
-        assert caught.value.text.startswith("the agent of c2 cannot be asked: it is cut off")
+        assert caught.value.text.startswith("the agent of c2 cannot be reached: it is partitioned")
 
     play(story)

@@ -215,7 +215,7 @@ def test_a_request_never_goes_on_to_a_third_data_center() -> None:
 
 def test_only_what_is_meant_for_other_data_centers_can_be_called() -> None:
     async def scenario(world: World) -> None:
-        with pytest.raises(RpcError, match="not for other datacenters"):
+        with pytest.raises(RpcError, match="cannot be called from another datacenter"):
             await world.client.call("dc2", "raft.status", None, timeout_s=5.0)
 
     run(scenario)

@@ -48,5 +48,5 @@ def test_the_servers_report_comes_back(report: KeyReport | None) -> None:
 
 
 def test_a_refusal_is_told_with_its_reason() -> None:
-    with pytest.raises(WanKeysError, match="did not change the keys of the WAN: we are leaving"):
+    with pytest.raises(WanKeysError, match="did not change the WAN keyring: we are leaving"):
         asyncio.run(ask(StateError("we are leaving")))

@@ -59,7 +59,7 @@ def test_who_does_not_answer_takes_a_reload_that_says_why(
     with socket.socket(socket.AF_UNIX) as silent:
         silent.bind(str(tmp_path / "socket"))
         silent.listen()
-        with pytest.raises(HaproxyError, match="no answer"):
+        with pytest.raises(HaproxyError, match="timed out"):
             asyncio.run(RunningHaproxy(tmp_path / "socket").apply(ONE, "backend web\n"))
 
 

@@ -232,7 +232,7 @@ def test_only_ordinary_files_are_written(tmp_path: Path, caplog: pytest.LogCaptu
     for target in tmp_path / "out", Path(f"/dev/fd/{pipe[1]}"):
         job = Job(tmp_path / "in", target)
         assert not asyncio.run(TemplateRunner(Agent(), [job], wait_s=0.0).run_once())
-        assert f"{target} stays as it is: that is no ordinary file" in caplog.text
+        assert f"cannot update {target}: the target is not a regular file" in caplog.text
     for end in pipe:
         os.close(end)
 

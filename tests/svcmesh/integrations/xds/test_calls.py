@@ -120,7 +120,7 @@ def test_who_sends_something_else_is_told_what_was_expected() -> None:
     client = Client()
     client.call()
     client.send(b"odd")
-    assert client.headers["grpc-message"] == "no EchoRequest: a number is cut off"
+    assert client.headers["grpc-message"] == "invalid EchoRequest: a number is cut off"
 
 
 def test_another_method_is_refused_by_name() -> None:

@@ -130,8 +130,9 @@ def test_what_has_no_effect_is_named_until_it_is_gone(caplog: pytest.LogCaptureF
             await asyncio.sleep(1)
 
     run(scene())
-    assert [one.partition("effect: ")[2] for one in caplog.messages if "effect" in one] == [
-        "Config.limits.x of the upstream db", "nothing any more"
+    ignored = [line for line in caplog.messages if "ignored settings: " in line]
+    assert [line.partition("ignored settings: ")[2] for line in ignored] == [
+        "Config.limits.x of the upstream db", "none"
     ]  # fmt: skip
 
 
@@ -214,7 +215,7 @@ def test_an_envoy_that_is_no_sidecar_sees_what_its_token_may_read(
         assert agent.judge.refusals.counted["refused.unknown-token"] == 1
 
     run(scene())
-    assert "found nothing for who follows db by xDS: ACL not found" in caplog.messages
+    assert "denied an xDS subscription to db: ACL not found" in caplog.messages
 
 
 def test_denial_drains_only_the_lane_in_which_the_caller_is_connected() -> None:

@@ -50,7 +50,7 @@ def test_deleted_token_is_reported_until_the_sidecar_has_a_valid_one(
             assert ("ACL not found" in failure) is not is_valid
 
     run(scene())
-    assert caplog.messages.count("refused a sidecar of web: ACL not found") == 1
+    assert caplog.messages.count("denied a sidecar of web: ACL not found") == 1
 
 
 def test_rejected_listener_is_reported_until_envoy_accepts_one(

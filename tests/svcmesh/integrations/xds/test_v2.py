@@ -147,7 +147,7 @@ async def test_it_can_ask_for_no_more_names_than_others() -> None:
     [
         (uri("api"), uri("web"), 0, "ALLOW default/api => default/web"),
         (uri("db"), uri("web"), 0, "deny"),
-        (uri("api", "other.consul"), uri("web"), 0, "another trust domain"),
+        (uri("api", "other.consul"), uri("web"), 0, "different trust domain"),
         (uri("api"), uri("db"), PERMISSION_DENIED, "Permission denied"),
         ("", uri("web"), 3, "not a valid Service identifier"),
     ],
