@@ -31,6 +31,38 @@ _CERTIFICATE_REJECTED: Final = "CERTIFICATE_VERIFY_FAILED"
 _PERIODIC: Final = (2, 5)
 """`TcpPeriodic` and `DownstreamPeriodic` of Envoy's `AccessLogType`."""
 
+# Protobuf field numbers from Envoy's `service/accesslog/v3/als.proto` and
+# `data/accesslog/v3/accesslog.proto`. A tuple is a path through nested messages.
+
+# StreamAccessLogsMessage
+_NODE_ID: Final = (1, 1, 1)  # identifier.node.id
+_HTTP_LOG_ENTRIES: Final = (2, 1)  # http_logs.log_entry
+_TCP_LOG_ENTRIES: Final = (3, 1)  # tcp_logs.log_entry
+
+# TCPAccessLogEntry and HTTPAccessLogEntry
+_COMMON_PROPERTIES: Final = 1
+_RESPONSE_CODE_DETAILS: Final = (4, 6)  # response.response_code_details, HTTP only
+
+# AccessLogCommon
+_DOWNSTREAM_REMOTE_ADDRESS: Final = 2
+_TLS_PROPERTIES: Final = 4
+_START_TIME: Final = 5
+_UPSTREAM_REMOTE_ADDRESS: Final = 13
+_CONNECTION_TERMINATION_DETAILS: Final = 25
+_DOWNSTREAM_TRANSPORT_FAILURE_REASON: Final = 28
+_ACCESS_LOG_TYPE: Final = 33
+
+# TLSProperties
+_TLS_SNI_HOSTNAME: Final = 3
+_PEER_URI: Final = (5, 1, 1)  # peer_certificate_properties.subject_alt_name.uri
+
+# Address
+_IP_ADDRESS: Final = (1, 2)  # socket_address.address
+
+# google.protobuf.Timestamp
+_TIMESTAMP_SECONDS: Final = 1
+_TIMESTAMP_NANOS: Final = 2
+
 
 class Report(Struct, frozen=True):
     """An access log entry for a connection or an HTTP request."""
@@ -49,25 +81,30 @@ class Report(Struct, frozen=True):
 
 def _read_report_untrusted(entry: bytes) -> Report:
     """Parse a `TCPAccessLogEntry` or an `HTTPAccessLogEntry`."""
-    common = dict(fields_untrusted(next(inside_untrusted(entry, 1), b"")))
+    common = dict(fields_untrusted(next(inside_untrusted(entry, _COMMON_PROPERTIES), b"")))
 
     def field(number: int) -> bytes:
         value = common.get(number)
         return value if isinstance(value, bytes) else b""
 
-    start = {key: one for key, one in fields_untrusted(field(5)) if isinstance(one, int)}
-    caller = _SERVICE.fullmatch(text_untrusted(field(4), 5, 1, 1))
+    start = {
+        key: value for key, value in fields_untrusted(field(_START_TIME)) if isinstance(value, int)
+    }
+    caller = _SERVICE.fullmatch(text_untrusted(field(_TLS_PROPERTIES), *_PEER_URI))
     # Listeners that an earlier release configured deny connections, not requests.
-    denied = _DENIED.search(text_untrusted(entry, 4, 6) or field(25).decode(errors="replace"))
+    denied = _DENIED.search(
+        text_untrusted(entry, *_RESPONSE_CODE_DETAILS)
+        or field(_CONNECTION_TERMINATION_DETAILS).decode(errors="replace")
+    )
     return Report(
         caller="" if caller is None else caller[1],
-        address=text_untrusted(field(2), 1, 2),
-        lane=selected_lane(text_untrusted(field(4), 3)),
-        opened_s_utc=start.get(1, 0) + start.get(2, 0) / NANOS,
-        is_open=common.get(33) in _PERIODIC,
-        reached_service=bool(field(13)),
+        address=text_untrusted(field(_DOWNSTREAM_REMOTE_ADDRESS), *_IP_ADDRESS),
+        lane=selected_lane(text_untrusted(field(_TLS_PROPERTIES), _TLS_SNI_HOSTNAME)),
+        opened_s_utc=start.get(_TIMESTAMP_SECONDS, 0) + start.get(_TIMESTAMP_NANOS, 0) / NANOS,
+        is_open=common.get(_ACCESS_LOG_TYPE) in _PERIODIC,
+        reached_service=bool(field(_UPSTREAM_REMOTE_ADDRESS)),
         denied_by=None if denied is None else denied[1].removeprefix(NO_INTENTION),
-        tls_failure=field(28).decode(errors="replace"),
+        tls_failure=field(_DOWNSTREAM_TRANSPORT_FAILURE_REASON).decode(errors="replace"),
     )
 
 
@@ -88,7 +125,7 @@ class AccessLogStream:
         """Record the entries of a log message, or buffer it until the proxy is authorized."""
         if not self._proxy:
             # Only the first message identifies the proxy.
-            self._proxy = text_untrusted(message, 1, 1, 1)
+            self._proxy = text_untrusted(message, *_NODE_ID)
             self._tasks.spawn(self._identify())
         if not self._service:
             if len(self._held) < HELD_MAX:
@@ -117,9 +154,9 @@ class AccessLogStream:
         self._held.clear()
 
     def _note(self, message: bytes) -> None:
-        for entry in inside_untrusted(message, 3, 1):
+        for entry in inside_untrusted(message, *_TCP_LOG_ENTRIES):
             self._note_report(_read_report_untrusted(entry), is_connection=True)
-        for entry in inside_untrusted(message, 2, 1):
+        for entry in inside_untrusted(message, *_HTTP_LOG_ENTRIES):
             self._note_report(_read_report_untrusted(entry), is_connection=False)
 
     def _note_report(self, report: Report, *, is_connection: bool) -> None:
