@@ -1,6 +1,7 @@
-"""The service catalog: records, their replication to every agent, and the typed view of them.
+"""The service catalog: its records, their replication to every agent, and the indexed view.
 
-What runs on a node is written by its own agent alone, so it needs no clock and no vote. Nodes
-without an agent, and prepared queries, are written by any agent; the later write wins. When a node
-dies nobody writes: every agent derives that from its own member table.
+Only a node's own agent writes that node's records ("own records"), so they need neither a clock nor
+consensus. Any agent can write prepared queries and the records of external nodes, which have no
+agent ("external records"); the last write wins. A node failure causes no write: each agent derives
+node health from its gossip member table.
 """

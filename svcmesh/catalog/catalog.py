@@ -1,6 +1,6 @@
-"""The catalog on one agent: the shell around replica and view, with their clock, timer and disk.
+"""The catalog's I/O driver: connects the replica and the view to the clock, network and disk.
 
-Messages to other agents go out without keeping the event loop: a slice in each turn of it.
+Outgoing messages are sent in time slices so that they do not block the event loop.
 """
 
 import asyncio
@@ -48,45 +48,47 @@ from svcmesh.lib.loop.timer import DeadlineTimer
 logger = logging.getLogger("agent.catalog")
 
 SLICE_S: Final = 0.004
-"""After so long the loop gets its turn. A datagram takes 10 us, but each wakes its receiver: where
-many agents share a host, those take the processor from us in between."""
+"""Time spent sending before yielding to the event loop.
+
+A datagram takes 10 us, but wakes its receiver, and receivers on the same host compete with this
+agent for the CPU.
+"""
 
 MESSAGES_MAX: Final = 4096
-"""Beyond so many, the oldest go out at once, however long it takes."""
+"""Outbox capacity. When it is exceeded, the oldest messages are sent without yielding."""
 
 VIEW_CHANGES: Final = get_args(ViewChange)
-"""A tuple: `isinstance` is quicker with it than with a union, and sees every record."""
+"""A tuple, because `isinstance` runs for every record and is slower with a union."""
 
 To = MemberName | Address
 
 
 class Outbox:
-    """First in, first out; `send(to, payload)` hands a message to the gossip library."""
+    """A FIFO queue of catalog messages, passed to `send(to, payload)` in time slices."""
 
     def __init__(self, send: Callable[[To, bytes], None]) -> None:
         self._send = send
         self._loop = asyncio.get_running_loop()
         self._waiting: deque[tuple[To, bytes]] = deque()
         self._is_due = False
-        """Whether a later turn of the loop sends on."""
+        """Whether the next time slice is already scheduled."""
 
     def __len__(self) -> int:
-        """How many messages wait for a later turn."""
         return len(self._waiting)
 
     def post(self, to: To, payload: bytes) -> None:
-        """Add a message; `send_some` is to follow in the same turn."""
+        """Queue a message. Call `send_some` afterward, in the same event loop iteration."""
         self._waiting.append((to, payload))
         while len(self._waiting) > MESSAGES_MAX:
             self._send(*self._waiting.popleft())
 
     def send_some(self) -> None:
-        """Send for the time of a slice, and what is left in the next turns."""
+        """Send queued messages for one time slice, and schedule further slices for the rest."""
         if self._waiting and not self._is_due:
             self._send_slice()
 
     def close(self) -> None:
-        """Send nothing more."""
+        """Discard the queued messages."""
         self._waiting.clear()
 
     def _send_slice(self) -> None:
@@ -101,27 +103,28 @@ class Outbox:
 
 
 class LocalNode(Struct, frozen=True):
-    """This agent's node, and what its run of the catalog begins with."""
+    """The local node's identity and the initial state of its catalog."""
 
     name: str
     id: str
     datacenter: str
     epoch: int
-    """Of this run: higher than that of any before."""
+    """Identifies this run of the agent; higher than the epoch of any earlier run."""
     index_start: int
-    """The first index to give out."""
+    """The initial blocking query index."""
     expects_peers: bool
-    """Whether there should be others, from whom the catalog is to be had."""
+    """Whether the agent expects to sync the catalog from other agents."""
     known: Sequence[str] = ()
-    """Names of the agents that the last run knew."""
+    """Names of the peers known before the last restart."""
     folder: Path | None = None
-    """Where external records are kept, so that they outlive all agents; a server's."""
+    """Directory in which a server persists external records. None keeps them in memory only."""
 
 
 class Catalog:
-    """What all agents know together, as this one knows it, from `start` to `close`.
+    """This agent's copy of the cluster-wide service catalog, usable from `start` to `close`.
 
-    Feeds the replica with time, writes and messages, and its changes to the view.
+    Passes time, local writes and peer messages to the replica, and applies the resulting changes to
+    the view.
     """
 
     def __init__(
@@ -131,12 +134,12 @@ class Catalog:
         send: Callable[[To, bytes], None],
         raise_epoch: Callable[[int], None],
     ) -> None:
-        """Begin with an empty catalog.
+        """Create an empty catalog.
 
         Args:
-            node: Ours.
-            send: Hands a direct message to the gossip library, for a member's name or an address.
-            raise_epoch: Told when a peer knows of a later run of ours than this one says it is.
+            node: The local node.
+            send: Sends a direct gossip message to a member name or an address.
+            raise_epoch: Called with the new epoch when a conflict with an earlier run raises it.
         """
         self._loop = asyncio.get_running_loop()
         self._node, self._raise_epoch = node, raise_epoch
@@ -156,19 +159,19 @@ class Catalog:
         self.readiness = Readiness(is_ready=self.replica.is_ready)
         self.change_log = ChangeLog(started_utc=time.time())
         self.has_published = False
-        """Whether we have said what runs on our node: after a restart that is no news."""
+        """Whether the initial local records are published. Republishing them is not a change."""
         self._file = None if node.folder is None else ExternalFile(node.folder, self.replica)
         self._outbox = Outbox(send)
         self.lost_identity: IdentityContested | None = None
-        """Our name or id, when another agent holds it."""
+        """The current conflict, if another agent holds this node's name or ID."""
         self._alarm = DeadlineTimer(self._on_timer)
         self._former = FormerNode(node.name, NodeId(node.id), self.view)
 
     def start(self) -> None:
-        """Take in what earlier runs have saved, and begin to compare with others.
+        """Load persisted external records, if any, and start anti-entropy.
 
         Raises:
-            StorageError: The disk refuses.
+            StorageError: The journal cannot be read.
         """
         if self._file is not None:
             with paused():
@@ -179,7 +182,7 @@ class Catalog:
         self._alarm.set(self.replica.next_deadline_at)
 
     async def close(self) -> None:
-        """Say nothing more to other agents, and save what is left."""
+        """Stop sending to other agents and persist any unsaved external records."""
         self._alarm.end()
         self._outbox.close()
         if self._file is not None:
@@ -187,49 +190,50 @@ class Catalog:
 
     @property
     def is_ready(self) -> bool:
-        """Whether we know what the others know, or are alone; see `readiness`."""
+        """Whether the catalog has synced with its peers, or has no peer to wait for."""
         return self.readiness.is_ready
 
     def expect_nobody(self, *, any_more: bool = False) -> None:
-        """All whom we were to join are ourselves: there is nobody to wait for.
+        """Stop waiting for peers, because all join addresses point to this agent.
 
-        `any_more`: nor will those who were here be back.
+        If the agent is in contact with a peer, this has no effect unless `any_more` is set, which
+        means that earlier peers will not return.
         """
         self._carry_out(self.replica.expect_nobody(any_more=any_more, now=self._loop.time()))
 
     def check_identity(self) -> None:
-        """Refuse to publish while our name is not ours.
+        """Check that no other node holds this agent's node name or ID.
 
         Raises:
-            NameReservedError: Another node holds our name or id.
+            NameReservedError: Another node holds the name or ID.
         """
         if self.lost_identity is not None:
             raise NameReservedError(self._node.name, self.lost_identity.holder)
 
     async def saved(self) -> None:
-        """Return when what was written of external records would survive a crash.
+        """Wait until all external records written so far are durable on disk.
 
-        At once on an agent that does not keep them: its peers have them.
+        Returns immediately on an agent that does not persist them.
 
         Raises:
-            StorageError: The disk refuses. They are in force all the same.
+            StorageError: The disk write failed. The records are still in effect.
         """
         if self._file is not None:
             await self._file.saved()
 
     def forget_past(self) -> None:
-        """Leave no earlier state of external records on the disk."""
+        """Schedule the removal of superseded external records from the journal on disk."""
         if self._file is not None:
             self._file.forget_past()
 
-    # -- own writes -------------------------------------------------------------------------
+    # -- local writes -----------------------------------------------------------------------
 
     def put_own(self, body: Body) -> None:
-        """Publish a record of our own node."""
+        """Publish a record of the local node."""
         self._carry_out(self.replica.put_own(body, now=self._loop.time()), is_ours=True)
 
     def delete_own(self, kind: Kind, record_id: str) -> None:
-        """Withdraw a record of our own node."""
+        """Delete a record of the local node."""
         effects = self.replica.delete_own(kind, record_id, now=self._loop.time())
         self._carry_out(effects, is_ours=True)
 
@@ -238,13 +242,13 @@ class Catalog:
         self.put_all_external([(node_name, body)])
 
     def put_all_external(self, records: Iterable[tuple[str, Body]]) -> None:
-        """Publish records of nodes without an agent, each with the node's name, in one step."""
+        """Publish (node name, record) pairs of external nodes in one step."""
         self._carry_out(
             self.replica.put_external(records, now=self._loop.time(), wall_ms=_wall_ms())
         )
 
     def delete_external(self, node_name: str, kind: Kind, record_id: str) -> None:
-        """Withdraw a record of a node without an agent."""
+        """Delete a record of an external node (a node without an agent)."""
         self._carry_out(
             self.replica.delete_external(
                 node_name, kind, record_id, now=self._loop.time(), wall_ms=_wall_ms()
@@ -252,11 +256,11 @@ class Catalog:
         )
 
     def external_records(self) -> Iterator[tuple[RecordKey, Body]]:
-        """Yield those of nodes without an agent, and prepared queries, as they are now."""
+        """Iterate over a point-in-time view of external records and prepared queries."""
         return self.replica.external.live()
 
     def read_clock(self) -> int:
-        """A reading of the hybrid clock of external records, above all before it."""
+        """Advance the hybrid logical clock of external records and return its timestamp."""
         return self.replica.external.read_clock(wall_ms=_wall_ms())
 
     # -- the member table -------------------------------------------------------------------
@@ -264,9 +268,9 @@ class Catalog:
     def member_alive(
         self, name: str, node_id: str, *, is_peer: bool, is_away: bool = False
     ) -> None:
-        """A member with a node id joined, came back or changed.
+        """Handle a gossip member that joined, recovered or changed its tags.
 
-        `is_peer`: it has the catalog; `is_away`: it is being restarted.
+        `is_peer` means that the member replicates the catalog, `is_away` that it is restarting.
         """
         effects = self.replica.member_alive(
             name, NodeId(node_id), is_peer=is_peer, is_away=is_away, now=self._loop.time()
@@ -274,17 +278,17 @@ class Catalog:
         self._carry_out(effects)
 
     def member_failed(self, name: str) -> None:
-        """A member was declared dead."""
+        """Handle a gossip member that was declared dead."""
         self._carry_out(self.replica.member_failed(name, now=self._loop.time()))
 
     def member_gone(self, name: str) -> None:
-        """A member left or was reaped."""
+        """Handle a gossip member that left or was reaped."""
         self._carry_out(self.replica.member_gone(name, now=self._loop.time()))
 
     # -- the network ------------------------------------------------------------------------
 
     def receive(self, payload: bytes, source: Address) -> None:
-        """Take a direct message from another agent."""
+        """Process a catalog message from another agent."""
         with HeldBack():
             effects = self.replica.handle_message_untrusted(
                 payload, now=self._loop.time(), wall_ms=_wall_ms()
@@ -304,12 +308,12 @@ class Catalog:
             is_synced = self.replica.is_ready
             if is_synced and any(map(self._former.is_in, changes)):
                 self._loop.call_soon(self._withdraw_former)
-            # What makes us ready is told with it, and was there before.
+            # Changes that arrive with the initial sync happened earlier, so are not reported.
             is_own_news = self.has_published or not self.change_log.is_continued
             is_news = self.readiness.is_ready and is_own_news
-            # Nobody has known before what changes on our node.
+            # A change to the local node is always new.
             is_news |= is_ours and self.has_published
-            # A new agent hears of hundreds of thousands that have been well all the time.
+            # A new agent can receive hundreds of thousands of healthy records; skip those.
             news = changes if is_news else [each for each in changes if not _is_well(each)]
             self.change_log.note(*news, is_synced=is_news, now_utc=time.time())
         others = [effect for effect in effects if not isinstance(effect, VIEW_CHANGES)]
@@ -321,27 +325,31 @@ class Catalog:
                     assert source is not None
                     self._outbox.post(source, effect.payload)
                 case RecordChanged() | NodeBound() | NodeHealthChanged() | NodeUnbound():
-                    # In the view already.
+                    # Already applied to the view.
                     pass
                 case ReadinessChanged():
                     self._change_readiness(effect)
                 case IdentityContested():
                     self.lost_identity = effect
                     logger.error(
-                        "our node %s is held by %s: this agent's services are hidden until that "
-                        "ends",
+                        "this agent's node %s is held by %s: its services are hidden until the "
+                        "conflict is resolved",
                         effect.what,
                         effect.holder,
                     )
                 case IdentityRestored():
                     self.lost_identity = None
-                    logger.info("our node name and id are ours again: publishing")
+                    logger.info(
+                        "node name or ID conflict resolved: publishing local services again"
+                    )
                     self._loop.call_soon(self._withdraw_former)
                 case EpochRaised():
-                    logger.warning("a peer knew a later epoch of this node: raised ours")
+                    logger.warning(
+                        "a peer has records from another run of this node: raised the epoch"
+                    )
                     self._raise_epoch(effect.epoch)
                 case ClockDrift():
-                    logger.warning("our clock is %+.1f s from our peers' median", effect.drift_s)
+                    logger.warning("local clock is %+.1f s from the peers' median", effect.drift_s)
                 case CatalogDropped():
                     # Counted by the replica.
                     pass
@@ -351,24 +359,24 @@ class Catalog:
         self._alarm.set(self.replica.next_deadline_at)
 
     def _withdraw_former(self) -> None:
-        """Take over from what was registered of our node while it had no agent."""
+        """Delete the external records that were registered under this node's name or ID."""
         if self.lost_identity is not None or not self.replica.is_ready:
             return
         keys = list(self._former.keys())
         if not keys:
             return
-        logger.info("our node was registered without an agent: %d records go", len(keys))
+        logger.info("this node was registered as an external node: deleting %d records", len(keys))
         try:
             with self.view.one_step():
                 for key in keys:
                     self.delete_external(key.node, Kind(key.kind), key.id)
         except CatalogFullError as error:
-            logger.error("what was registered of our node without an agent stays: %s", error)
+            logger.error("cannot delete the external records of this node: %s", error)
 
     def _change_readiness(self, now: ReadinessChanged) -> None:
         if now.is_alone:
             logger.warning(
-                "no other agent is reached: answering with what is known here, until one is"
+                "no other agent is reachable: serving the local catalog until one responds"
             )
         elif now.is_ready:
             count = len(self.view.nodes())
@@ -383,7 +391,7 @@ class Catalog:
 
 
 def _is_well(change: ViewChange) -> bool:
-    """Whether this is a record that was not known before, and no check that fails."""
+    """Return whether the change adds a new record that is not a non-passing check."""
     if not isinstance(change, RecordChanged) or change.old is not None:
         return False
     return not isinstance(change.new, CheckRecord) or change.new.status == HealthStatus.PASSING
@@ -393,20 +401,19 @@ def _wall_ms() -> int:
     return time.time_ns() // 1_000_000
 
 
-# What was registered of our own node while it had no agent: since it has one, that is the agent's.
-#
-# Left where it is, it would be hidden, out of everybody's reach, and be served again when the agent
-# leaves. So the agent withdraws it, also what others write before they have heard of the agent.
+# Once a node has an agent, that agent owns the node's records. Earlier external records of the node
+# would be hidden, impossible to delete, and served again when the agent leaves. The agent therefore
+# deletes them, including those written by peers that have not yet learned of it.
 
 
 class FormerNode:
-    """Our node as others know it from before, by its name and by its id."""
+    """The external records that were registered under the local node's name or ID."""
 
     def __init__(self, name: str, node_id: NodeId, view: CatalogView) -> None:
         self._name, self._id, self._view = name.lower(), node_id, view
 
     def is_in(self, change: ViewChange) -> bool:
-        """Whether somebody has written of it."""
+        """Return whether the change writes an external record with the local name or ID."""
         if not isinstance(change, RecordChanged) or not isinstance(change.owner, ExternalNode):
             return False
         new = change.new
@@ -417,7 +424,7 @@ class FormerNode:
         )
 
     def keys(self) -> Iterator[RecordKey]:
-        """All that is there of it; what is on the node comes before the node."""
+        """Yield the keys of these external records, with checks and services before nodes."""
         for name in dict.fromkeys([self._name, *self._view.external_nodes_with(self._id)]):
             node = self._view.external_node(name)
             if node is None:

@@ -1,8 +1,8 @@
-"""External records and prepared queries on a server's disk, so that they outlive all agents.
+"""Persistence of external records and prepared queries on a server's disk.
 
-An agent that stops has lost nothing: its peers have the same records. When all of a data center
-stop, what its servers have on disk is what there is. One journal, written in the background; who
-has to know that a write is durable waits for `saved`.
+A restarted agent can recover these records from its peers, but if the whole datacenter stops, only
+the servers' copies remain. The journal is written in the background; await `saved` to know that a
+write is durable.
 """
 
 import asyncio
@@ -25,25 +25,25 @@ logger = logging.getLogger("agent.catalog")
 
 FILE_NAME: Final = "external.journal"
 VALUES_MAX: Final = 500
-"""Values of one write, a few milliseconds' work to put into bytes."""
+"""Values per journal commit; encoding this many takes a few milliseconds."""
 REST_S: Final = 0.05
-"""Between two writes for which nobody waits: changes of that time share an fsync."""
+"""Pause between commits if no caller is waiting, so that changes share an fsync."""
 RETRY_S: Final = 1.0
-"""After the disk has refused."""
+"""Pause after a failed write."""
 REPEAT_LOG_S: Final = 60.0
 
 
 class ExternalFile:
-    """Writes what changes of a replica's external records, from `start` to `close`."""
+    """Writes changes to a replica's external records to a journal, from `start` to `close`."""
 
     def __init__(self, folder: Path, replica: Replica) -> None:
         self._journal = Journal(folder / FILE_NAME, contents="copies of external records")
         self._replica = replica
         self._refused: dict[str, bytes | None] = {}
-        """What the disk did not take: it is written with the next changes."""
+        """Values whose write failed; they are retried with the next changes."""
         self._is_changed = asyncio.Event()
         self._is_awaited = asyncio.Event()
-        """Somebody waits, or we are to end."""
+        """Set when a caller waits in `saved` or `close`, to skip the pause between commits."""
         self._is_past_unwanted = False
         self._is_closing = False
         self._task: asyncio.Task[None] | None = None
@@ -51,7 +51,9 @@ class ExternalFile:
         self._complaints = RepeatSuppressor(REPEAT_LOG_S)
 
     def load(self) -> tuple[list[tuple[Origin, Entry]], list[SavedVersion]]:
-        """What earlier runs have saved: records, and up to which version they are complete.
+        """Return the persisted records and the version up to which each log is complete.
+
+        No versions are returned if the journal is damaged.
 
         Raises:
             StorageError: The file cannot be read.
@@ -68,35 +70,35 @@ class ExternalFile:
         if broken:
             logger.error("data_dir: %s: %d values are not readable", FILE_NAME, broken)
         if broken or self._journal.has_lost_data:
-            # Nobody can say what is missing: the peers know.
+            # It is unknown which records are missing, so fetch all of them from peers.
             versions = []
         if records:
             logger.info("external records on disk: %d", len(records))
         return records, versions
 
     def start(self) -> None:
-        """Keep what changes from now on."""
+        """Start the background task that writes changes to the journal."""
         self._task = asyncio.get_running_loop().create_task(self._run())
         self._task.add_done_callback(self._note_end)
 
     def note_change(self) -> None:
-        """Have it written soon."""
+        """Wake the background writer to persist new changes."""
         self._is_changed.set()
 
     def forget_past(self) -> None:
-        """Leave no earlier state of a record in the file: it held what is a secret."""
+        """Schedule the removal of superseded records, which may hold secrets, from the file."""
         self._is_past_unwanted = True
         self._is_changed.set()
 
     async def saved(self) -> None:
-        """Wait until everything that has been written up to now is durable.
+        """Wait until all changes made so far are durable.
 
         Raises:
-            StorageError: The disk refuses. The records are in force all the same, and other
-                servers may have them on disk.
+            StorageError: The write failed or the writer has stopped. The records are still in
+                effect, and other servers may have persisted them.
         """
         if self._task is None or self._task.done():
-            raise StorageError(f"{FILE_NAME} is not written any more")
+            raise StorageError(f"{FILE_NAME} is no longer being written")
         done: asyncio.Future[None] = asyncio.get_running_loop().create_future()
         self._waiting.append(done)
         self._is_changed.set()
@@ -104,7 +106,7 @@ class ExternalFile:
         await done
 
     async def close(self) -> None:
-        """Write what is left, and end."""
+        """Write the remaining changes and stop the background task."""
         self._is_closing = True
         self._is_changed.set()
         self._is_awaited.set()
@@ -117,17 +119,17 @@ class ExternalFile:
             self._is_changed.clear()
             self._is_awaited.clear()
             rest_s = REST_S if await self._write_all() else RETRY_S
-            # Let changes gather, unless somebody waits for one.
+            # Batch changes, unless a caller is waiting.
             await is_set_within(self._is_awaited, rest_s)
         await self._write_all()
 
     async def _write_all(self) -> bool:
-        """Write all that there is now; False when the disk refuses."""
+        """Write all pending changes. Return False if the disk write fails."""
         waiting, self._waiting = self._waiting, []
         problem: StorageError | None = None
         has_more = True
         while problem is None and has_more and (changes := self._take()):
-            # What changes meanwhile is for the next time, or each few would have an fsync.
+            # Leave changes made during this write for the next batch, to limit fsyncs.
             has_more = self._replica.external.has_unsaved
             problem = await self._write(changes)
         is_done = problem is None and await self._drop_past()
@@ -138,7 +140,7 @@ class ExternalFile:
 
     def _take(self) -> dict[str, bytes | None]:
         refused, self._refused = self._refused, {}
-        # Names are put again, so that their order is that of the latest changes.
+        # Reinsert each name, so that the batch is ordered by latest change.
         for name, value in self._replica.external.take_unsaved(VALUES_MAX).items():
             refused.pop(name, None)
             refused[name] = value
@@ -151,15 +153,15 @@ class ExternalFile:
             self._refused = changes
             self._is_changed.set()
             problem = StorageError(f"cannot write {FILE_NAME}: {error.strerror}")
-            self._complain(f"{problem}; external records are in memory only until it can")
+            self._complain(f"{problem}; external records are in memory only until a write succeeds")
             return problem
         return None
 
     async def _drop_past(self) -> bool:
-        """Do what `forget_past` has asked for; False when the disk refuses."""
+        """Remove superseded records if requested. Return False if the disk write fails."""
         if not self._is_past_unwanted:
             return True
-        # Before it is done: somebody may ask again meanwhile.
+        # Clear the flag first, so that a concurrent request is not lost.
         self._is_past_unwanted = False
         try:
             await in_thread(self._journal.forget_past)
@@ -172,8 +174,8 @@ class ExternalFile:
 
     def _note_end(self, task: asyncio.Task[None]) -> None:
         if not task.cancelled() and (error := task.exception()) is not None:
-            logger.error("%s is not written any more", FILE_NAME, exc_info=error)
-        answer(self._waiting, StorageError(f"{FILE_NAME} is not written any more"))
+            logger.error("%s is no longer being written", FILE_NAME, exc_info=error)
+        answer(self._waiting, StorageError(f"{FILE_NAME} is no longer being written"))
 
     def _complain(self, text: str) -> None:
         if self._complaints.is_due(now=asyncio.get_running_loop().time()):

@@ -1,7 +1,7 @@
-"""Whether this agent knows what the others know, for those who must not answer before it does.
+"""Whether the local catalog has synced with its peers, for requests that must wait for that.
 
-Until then, what is missing here may exist all the same. An agent that has reached nobody for a
-while is `is_alone`, and answers with what it has.
+Before the sync, a record that is missing locally may still exist in the cluster. An agent that
+reaches no peer for a while sets `is_alone` and serves its local data.
 """
 
 import asyncio
@@ -13,21 +13,24 @@ from svcmesh.lib.loop.events import is_set_within
 
 
 class Readiness:
-    """Changes with the catalog; whoever waits is called once it `is_ready`."""
+    """The catalog's sync status, with callbacks that run once the catalog is ready."""
 
     def __init__(self, *, is_ready: bool) -> None:
         self.is_ready = is_ready
         self.is_alone = False
-        """Whether there should be others, and none is reached."""
+        """Whether peers are expected but none is reachable."""
         self.is_whole = is_ready
-        """Whether it is ready and not alone."""
+        """Whether the catalog is ready and the agent is not isolated."""
         self.since_utc = time.time()
-        """Since when it is as it is."""
+        """When the status last changed."""
         self._heard_at = 0.0
         self._waiting: dict[object, Callable[[], None]] = {}
 
     def change(self, *, is_ready: bool, is_alone: bool, heard_at: float = 0.0) -> None:
-        """Take in how it is from now on; `heard_at` is when another agent was heard last."""
+        """Update the status and, if ready, run the waiting callbacks.
+
+        `heard_at` is the monotonic time of the last contact with another agent.
+        """
         self.is_ready, self.is_alone, self._heard_at = is_ready, is_alone, heard_at
         self.is_whole = is_ready and not is_alone
         self.since_utc = time.time()
@@ -37,11 +40,14 @@ class Readiness:
                 call()
 
     def silent_s(self, now: float) -> float:
-        """For how long no other agent has been heard; 0 unless we are alone."""
+        """Return the seconds since the last contact with a peer, or 0 unless `is_alone`."""
         return now - self._heard_at if self.is_alone else 0.0
 
     def when_ready(self, call: Callable[[], None]) -> Callable[[], None]:
-        """Call once when we are ready, at once if we are; what is returned cancels that."""
+        """Run `call` once the catalog is ready, and return a function that cancels it.
+
+        If the catalog is already ready, `call` runs immediately.
+        """
         if self.is_ready:
             call()
             return lambda: None
@@ -50,7 +56,7 @@ class Readiness:
         return partial(self._cancel, key)
 
     async def wait(self, timeout_s: float) -> bool:
-        """Return when we are ready, or the time is over; whether we are ready."""
+        """Wait up to `timeout_s` for the catalog to be ready, and return whether it is."""
         if self.is_ready:
             return True
         is_ready = asyncio.Event()

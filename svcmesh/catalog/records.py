@@ -1,8 +1,8 @@
-"""What the catalog holds: nodes, services, checks, prepared queries; every agent has a copy.
+"""The catalog's record types: nodes, services, checks and prepared queries.
 
-A record is a value: it is replaced whole, never patched in part. Field names follow Consul's HTTP
-API in snake case. Fields stand in the order in which they are replicated; new ones come last. How
-records are versioned and spread is `replica/`'s business.
+Records are immutable and always replaced as a whole. Field names follow Consul's HTTP API, in snake
+case. Field order is the wire format, so add new fields last. `replica/` handles versioning and
+replication.
 """
 
 from enum import StrEnum
@@ -13,35 +13,35 @@ from msgspec import Meta, Struct, field
 from gossip.wire.messages import Coordinate
 
 RECORD_BYTES_MAX: Final = 65_536
-"""Size of a record as it is replicated, without its key; a larger one is refused."""
+"""Maximum encoded size of a record, excluding its key. Larger records are rejected."""
 
 ELEMENTS_MAX: Final = 8192
-"""Of one list or map. Deep nests of large ones would cost far more than their bytes."""
+"""Maximum length of a list or map. Large nested ones cost far more memory than their encoding."""
 
 Texts = Annotated[tuple[str, ...], Meta(max_length=ELEMENTS_MAX)]
 TextMap = Annotated[dict[str, str], Meta(max_length=ELEMENTS_MAX)]
 TextPairs = Annotated[tuple[tuple[str, str], ...], Meta(max_length=ELEMENTS_MAX)]
-"""A map that can be hashed."""
+"""A string map stored as pairs, so that it is hashable."""
 Number = Annotated[int, Meta(ge=0, le=2**63 - 1)]
 U16 = Annotated[int, Meta(ge=0, le=2**16 - 1)]
 """Ports and weights, which DNS writes as 16 bits."""
 
 NodeId = NewType("NodeId", str)
-"""A node's UUID in lower case. Its name is an attribute that can be contested."""
+"""A node's UUID in lowercase. Unlike the node's name, it is the key of the node's records."""
 
 NODE_MAINTENANCE: Final = "_node_maintenance"
-"""Id of the check that an operator's maintenance mode puts on a node ..."""
+"""ID of the check that maintenance mode adds to a node."""
 SERVICE_MAINTENANCE_PREFIX: Final = "_service_maintenance:"
-"""... and what that on a service begins with; its id follows."""
+"""Prefix of the ID of a service's maintenance check; the service ID follows."""
 
 
 def is_maintenance(check_id: str) -> bool:
-    """Whether a check is an operator's maintenance mode."""
+    """Return whether the ID is that of a node or service maintenance check."""
     return check_id == NODE_MAINTENANCE or check_id.startswith(SERVICE_MAINTENANCE_PREFIX)
 
 
 class Kind(StrEnum):
-    """Record kinds."""
+    """The type of a catalog record."""
 
     NODE = "n"
     SERVICE = "s"
@@ -61,7 +61,7 @@ class HealthStatus(StrEnum):
 
 
 class NodeRecord(Struct, frozen=True, array_like=True):
-    """An agent's own entry. Published by the agent, first of all in every epoch."""
+    """A node's catalog record. An agent publishes its node record first in every epoch."""
 
     name: str
     address: str
@@ -69,11 +69,11 @@ class NodeRecord(Struct, frozen=True, array_like=True):
     tagged_addresses: TextMap = field(default_factory=dict)
     meta: TextMap = field(default_factory=dict)
     id: str = ""
-    """The UUID that an external node was registered with; an agent's node has it in `Owner`."""
+    """The UUID that an external node was registered with. An agent's ID is in `Owner` instead."""
     coordinate: Coordinate | None = None
-    """Where an external node is, as somebody measured it; an agent's comes with its gossip."""
+    """An external node's network coordinate. Agents distribute their coordinates by gossip."""
     given_empty: Texts | None = None
-    """Maps, by name, that were given although empty: the API tells them from absent ones."""
+    """Names of the maps that were set but empty, which the API distinguishes from absent maps."""
 
 
 class TaggedAddress(Struct, frozen=True, gc=False, array_like=True):
@@ -82,10 +82,10 @@ class TaggedAddress(Struct, frozen=True, gc=False, array_like=True):
 
 
 class ServiceRecord(Struct, frozen=True, gc=False, array_like=True):
-    """One service instance on one node. `id` is unique on its node.
+    """One service instance. `id` is unique within its node.
 
-    Services and checks are by the hundred thousand, and in no cycles: the collector leaves them
-    out.
+    Services and checks are not tracked by the garbage collector, because there can be hundreds of
+    thousands and they form no reference cycles.
     """
 
     id: str
@@ -93,7 +93,7 @@ class ServiceRecord(Struct, frozen=True, gc=False, array_like=True):
     tags: Texts = ()
     port: U16 = 0
     address: str = ""
-    """Empty: the node's address."""
+    """If empty, the node's address applies."""
     tagged_addresses: Annotated[dict[str, TaggedAddress], Meta(max_length=ELEMENTS_MAX)] = field(
         default_factory=dict
     )
@@ -109,16 +109,16 @@ PROXY_KIND: Final = "connect-proxy"
 
 
 class MeshServiceRecord(ServiceRecord, frozen=True, gc=False, array_like=True):
-    """An instance that takes part in the service mesh. Earlier releases show an ordinary one."""
+    """A service instance in the service mesh. Older versions see it as an ordinary instance."""
 
     kind: str = ""
-    """`PROXY_KIND`, or empty: the service itself."""
+    """`PROXY_KIND` for a proxy; empty for the service itself."""
     stands_for: str = ""
-    """The service whose calls it takes: certificates have this name."""
+    """Name of the service for which it accepts mesh connections, as used in certificates."""
     proxy: str = ""
-    """What a proxy does: a JSON object as Consul's API has it."""
+    """The proxy configuration, as a JSON object in the format of Consul's API."""
     is_native: bool = False
-    """Whether it takes certificates without a proxy."""
+    """Whether the service is Connect-native, that is, handles mTLS without a proxy."""
 
 
 class CheckRecord(Struct, frozen=True, gc=False, array_like=True):
@@ -127,60 +127,63 @@ class CheckRecord(Struct, frozen=True, gc=False, array_like=True):
     id: str
     name: str
     status: str
-    """A `HealthStatus`, from agents. An external check may have any word here, as in Consul."""
+    """A `HealthStatus` value. As in Consul, an external check may have any string."""
     output: str = ""
     notes: str = ""
     service_id: str = ""
-    """Empty: a check of the node."""
+    """Empty for a node check."""
     service_name: str = ""
     service_tags: Texts = ()
     type: str = ""
     definition: str = ""
-    """How an external check is to be run: a JSON object as Consul's API has it. Empty: none."""
+    """An external check's definition, as a JSON object in the format of Consul's API, or empty."""
     interval: str = ""
-    """How often its agent runs it, or must hear of it: a duration. Empty: neither."""
+    """The check's interval or TTL as a duration string; empty if it has neither."""
     timeout: str = ""
-    """Of one run."""
+    """Timeout of one run of the check, as a duration string."""
 
 
 class QueryRecord(Struct, frozen=True, kw_only=True, array_like=True):
-    """A prepared query: a question about a service, under a name.
+    """A prepared query: a stored, optionally named service lookup.
 
-    It belongs to no node, so any agent may write it. Of collections, None is one that was never
-    given; the API tells it from an empty one.
+    It belongs to no node, so any agent can write it. In collection fields, None means "not set",
+    which the API distinguishes from empty.
     """
 
     id: str
     """A UUID in lower case."""
     name: str
-    """Unique in any letter case, or empty: a query bound to a session, or the template that takes
-    every name. When both sides of a split gave a name away, the earlier `claim` has it."""
+    """Unique, ignoring case.
+
+    Empty for an unnamed query or the catch-all template. If both sides of a network partition
+    assign a name, the query with the earlier `claim` keeps it.
+    """
     claim: Number
-    """A reading of the hybrid clock, from when the query took its name."""
+    """Hybrid logical clock timestamp at which the query acquired its name."""
     service: str
     session: str = ""
-    """It goes when this session ends. Empty: it stays."""
+    """ID of the session whose invalidation deletes the query; empty if there is none."""
     token: str = ""
     template_type: str = ""
-    """Empty: no template."""
+    """Empty if the query is not a template."""
     template_regexp: str = ""
     removes_empty_tags: bool = False
     nearest_n: Number = 0
-    """So many of the nearest other data centers are asked when there is no instance here."""
+    """Number of nearest remote datacenters to try if there is no local instance."""
     datacenters: Texts | None = None
-    """Those that are asked after them, in this order."""
+    """Datacenters to try, in order, after the nearest ones."""
     only_passing: bool = False
     ignored_checks: Texts | None = None
     near: str = ""
-    """A node, `_agent` or `_ip`. Empty: in random order."""
+    """Sort by distance to this node, `_agent` or `_ip`. Empty means random order."""
     tags: Texts | None = None
-    """Tags to have, and behind a `!` tags not to have."""
+    """Required tags. A `!` prefix excludes instances with that tag."""
     node_meta: TextPairs | None = None
     service_meta: TextPairs | None = None
     dns_ttl: str = ""
-    """A duration. Empty: as for any answer about the service."""
+    """A duration string. If empty, the service's DNS TTL applies."""
     are_targets: bool = False
-    """Whether `datacenters` were given as Consul's later releases name them."""
+    """Whether `datacenters` was specified as failover targets, as in newer Consul versions."""
 
 
 Body = NodeRecord | ServiceRecord | CheckRecord | QueryRecord

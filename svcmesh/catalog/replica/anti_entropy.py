@@ -1,15 +1,15 @@
-"""Repair: the conversation with a random peer, every one to three seconds, that ends in agreement.
+"""Anti-entropy: every one to three seconds, compare the catalog with a random peer and repair it.
 
-| message              | answer                                                                |
-|----------------------|-----------------------------------------------------------------------|
-| `Compare`            | `Same`, or `Buckets`                                                  |
-| `Buckets`            | `Summaries` of the buckets that differ, under a byte budget           |
-| `Summaries`          | `Wants` for what we lack, and, unless it is an answer, our `Summaries`|
-| `Wants`              | `Pages` under a byte budget; more is asked for as they arrive         |
-| `WantExternal`       | `ExternalPage`                                                        |
+| message        | reply                                                                        |
+|----------------|------------------------------------------------------------------------------|
+| `Compare`      | `Same`, or `Buckets`                                                         |
+| `Buckets`      | `Summaries` of the buckets that differ, within a byte budget                 |
+| `Summaries`    | `Wants` for missing records; local `Summaries` unless it is itself a reply   |
+| `Wants`        | `Pages` within a byte budget; the requester asks for more as they arrive     |
+| `WantExternal` | `ExternalPage`                                                               |
 
-Who began with `Compare` is in a round; it ends with `Same`, or when there is nothing to be had. A
-difference over which nothing can be exchanged (`ignored_differences.py`) counts as agreement.
+A round starts with `Compare` and ends with `Same`, or when there is nothing left to fetch. A
+difference that cannot be repaired (`ignored_differences.py`) is treated as agreement.
 """
 
 from collections.abc import Callable, Sequence
@@ -45,55 +45,60 @@ from svcmesh.catalog.replica.peer_consistency import ConsistencyTracker, item_of
 from svcmesh.catalog.replica.syncing import SyncState
 
 WANTS_MAX = 256
-"""Origins asked for in one message."""
+"""Maximum number of origins requested in one message."""
 
 ASK_AGAIN_S = 0.5
-"""An answer that takes longer is taken for lost when there is another occasion to ask."""
+"""A reply that takes longer is treated as lost at the next opportunity to send a request."""
 
 PULL_MAX = 4096
-"""Origins asked for in one pull; more are found again in the next round."""
+"""Maximum number of origins in one pull. The next round finds the rest."""
 
 STRANGERS_S = 0.2
-"""Gossip needs less to tell of all members of a large pool. Those that failed before we joined it
-never tells of."""
+"""Time to wait for gossip to report unknown nodes.
+
+This is enough even in a large pool, but gossip never reports members that failed before this agent
+joined.
+"""
 
 
 class _Round(Struct):
-    """The comparison under way with one peer."""
+    """The state of the anti-entropy round in progress with one peer."""
 
     peer: str
     began_at: float
     deadline_at: float
     fingerprint: int
-    """Ours, as it was sent."""
+    """The local fingerprint, as sent to the peer."""
     is_confirmation: bool = False
     theirs: int = 0
-    """The peer's, once it has shown its buckets."""
+    """The peer's fingerprint, once its buckets have arrived."""
     phase: SyncPhase | None = None
-    """The same. None: it has not, and summaries that come are of an earlier round."""
+    """The peer's sync phase. None until its buckets arrive; until then, summaries are stale."""
     differing_buckets: int = 0
 
 
 class _Pull(Struct):
-    """What is still to come from one peer. One question is under way at a time."""
+    """The records still to be fetched from one peer, with one request in flight at a time."""
 
     deadline_at: float
     summaries: dict[Item, Summary] = field(default_factory=dict)
-    """The latest of each own log and of each external one."""
+    """The peer's latest summary of each log that has records to fetch."""
     asked: tuple[Want, ...] = ()
-    """What was asked for last. Asking for the same again would bring the same."""
+    """The last request. Repeating it would return the same records."""
     asked_at: float = -inf
     adopted: set[Origin] = field(default_factory=set)
-    """Those whose whole content has been asked for, at a version we had: at most once."""
+    """Origins refetched in full because content differed at the same version; once per pull."""
     loose_after: dict[tuple[bool, Origin], int] = field(default_factory=dict)
-    """Up to where loose records have come."""
+    """For each log, the highest sequence received, where out-of-order fetching resumes."""
     phase: SyncPhase | None = None
-    """How far the peer is, if `summaries` had all in which we differed: then we lack nothing that
-    it had as soon as they are done, however much it gets meanwhile."""
+    """The peer's sync phase, set only if `summaries` covers every difference.
+
+    Finishing the pull then counts as agreement, even if the peer has received more records since.
+    """
 
 
 class AntiEntropy:
-    """Both sides of every comparison. `send(peer, message)` is given what goes out."""
+    """Both sides of the anti-entropy protocol. Messages go out through `send(peer, message)`."""
 
     def __init__(
         self,
@@ -107,7 +112,7 @@ class AntiEntropy:
     ) -> None:
         self.agreements = ConsistencyTracker()
         self.to_confirm: str | None = None
-        """A peer that took what it lacked from us: whether it has it now is worth a round."""
+        """A peer to compare with next, to confirm that a repair is complete."""
         self.comparisons = 0
         self.rebuilds = 0
         self._config, self._holdings, self._send, self._rng = config, holdings, send, rng
@@ -116,17 +121,17 @@ class AntiEntropy:
         self._round: _Round | None = None
         self._pulls: dict[str, _Pull] = {}
         self._strangers: frozenset[NodeId] = frozenset()
-        """Nodes of which a peer had records, and that are no members here."""
+        """Nodes for which a peer has records but that are not in the local member table."""
         self._strangers_at = now
 
     def is_idle(self, *, now: float) -> bool:
-        """Whether no answer is awaited that may still come."""
+        """Return whether no recent request is still waiting for a reply."""
         return (self._round is None or now >= self._round.began_at + ASK_AGAIN_S) and not any(
             now - pull.asked_at < ASK_AGAIN_S for pull in self._pulls.values()
         )
 
     def start_round(self, peer: str, *, now: float) -> None:
-        """Compare with a peer."""
+        """Start an anti-entropy round by sending the local fingerprint to `peer`."""
         fingerprint = self._holdings.digest.total
         deadline_at = now + self._config.reply_timeout_s
         self._round = _Round(
@@ -142,18 +147,18 @@ class AntiEntropy:
         )
 
     def forget_peer(self, peer: str) -> None:
-        """Expect nothing more from a peer."""
+        """Discard the pending pull and the comparison results for `peer`."""
         self._pulls.pop(peer, None)
         self.agreements.forget(peer)
 
     def forget_late(self, *, now: float) -> None:
-        """Expect nothing more from peers that have not answered in time."""
+        """Discard pulls whose peer did not reply in time."""
         self._pulls = {peer: pull for peer, pull in self._pulls.items() if now < pull.deadline_at}
 
     # -- comparing --------------------------------------------------------------------------
 
     def handle_compare(self, peer: str, theirs: Compare, *, now: float) -> None:
-        """Tell a peer whether we have the same."""
+        """Reply with `Same` if the fingerprints agree, and with the bucket hashes if not."""
         digest, phase = self._holdings.digest, self._progress.phase
         self._progress.note_phase(theirs.phase)
         is_same = theirs.fingerprint == digest.total or digest.total in theirs.settled
@@ -162,12 +167,12 @@ class AntiEntropy:
         self._send(peer, Same(phase) if is_same else Buckets(tuple(digest.buckets), phase))
 
     def handle_same(self, peer: str, theirs: Same, *, now: float) -> None:
-        """Take in that a peer has what we had when we asked."""
+        """Finish the round with a peer that reported a matching fingerprint."""
         if self._is_in_round_with(peer, now):
             self._end_round(peer, theirs.phase, now=now)
 
     def handle_buckets(self, peer: str, theirs: Buckets, *, now: float) -> None:
-        """Show a peer what we have where we differ, as far as the byte budget goes."""
+        """Send the peer summaries of the buckets that differ, within the byte budget."""
         if not self._is_in_round_with(peer, now):
             return
         ours = self._holdings.digest.buckets
@@ -181,12 +186,12 @@ class AntiEntropy:
         self._round.theirs = sum(theirs.hashes) & HASH_MASK
         self._round.differing_buckets = len(differing)
         self.agreements.note_different(peer, len(differing), now=now)
-        # Another place to begin each time, so that no bucket starves behind a large one.
+        # Start at a random bucket, so that a large bucket cannot starve the others.
         first = self._rng.randrange(len(differing))
         self._send(peer, self._summaries(differing[first:] + differing[:first], is_answer=False))
 
     def handle_summaries(self, peer: str, theirs: Summaries, *, now: float) -> None:
-        """Ask a peer for what it has and we lack; show it ours if it began."""
+        """Request missing records from the peer, and send local summaries if it asked."""
         strangers: frozenset[NodeId] = frozenset()
         if theirs.buckets:
             strangers = self._note_versions(peer, theirs, now=now)
@@ -208,7 +213,7 @@ class AntiEntropy:
                 self.rebuilds += 1
                 self._send(peer, want)
         asked = None if needs_rebuild else self._round_answered(peer, theirs, now=now)
-        # All of it was compared, and what we lack is in the pull.
+        # Every differing bucket was compared, so the pull covers all missing records.
         is_all = asked is not None and len(theirs.buckets) >= asked.differing_buckets
         phase = None
         if asked is not None and is_all and len(pull.summaries) < PULL_MAX:
@@ -216,11 +221,11 @@ class AntiEntropy:
         if pull.summaries:
             if phase is not None:
                 pull.phase = phase
-            # Who is answering already is asked for more when the answer is here.
+            # If a request is in flight, the pull continues when its reply arrives.
             if not is_waiting:
                 self._continue_pull(peer, pull, now=now)
         elif asked is not None:
-            # The peer lacks something of ours, we lack nothing of what was compared.
+            # Nothing is missing locally in the compared buckets; the peer is behind.
             if phase is not None:
                 self._progress.note_agreement(peer, phase, now=now)
             if is_all:
@@ -230,14 +235,14 @@ class AntiEntropy:
             self._round = None
 
     def _round_answered(self, peer: str, theirs: Summaries, *, now: float) -> _Round | None:
-        """The round that these summaries end; None: they are none's, or of an earlier one."""
+        """Return the current round if these summaries are its reply, otherwise None."""
         round_ = self._round
         if round_ is None or not (theirs.is_answer and self._is_in_round_with(peer, now)):
             return None
         return None if round_.phase is None else round_
 
     def _note_versions(self, peer: str, theirs: Summaries, *, now: float) -> frozenset[NodeId]:
-        """Take in what both have; the nodes that are no members here."""
+        """Record both sides' versions, and return the peer's nodes that are not members."""
         ours = [one for bucket in theirs.buckets for one in self._holdings.summaries(bucket)]
         comparable = [one for one in theirs.summaries if self._holdings.is_comparable(one)]
         self.agreements.note_versions(peer, ours, comparable, now=now)
@@ -247,7 +252,7 @@ class AntiEntropy:
         return frozenset(one.origin.node_id for one in theirs.summaries if one.origin not in known)
 
     def _are_no_members(self, strangers: frozenset[NodeId], *, now: float) -> bool:
-        """Whether we need not wait for gossip to tell of them: it does so soon, or never will."""
+        """Return whether gossip has had enough time to report these nodes as members."""
         if strangers != self._strangers:
             self._strangers, self._strangers_at = strangers, now
         return not strangers or now - self._strangers_at >= STRANGERS_S
@@ -275,7 +280,7 @@ class AntiEntropy:
     # -- pulling ----------------------------------------------------------------------------
 
     def handle_answer(self, peer: str, pages: Sequence[Page], *, now: float) -> list[Page]:
-        """Take in what we asked a peer for, and ask for more; the pages with anything new."""
+        """Apply the pages that a peer sent, continue the pull, and return those with new data."""
         news = self._holdings.apply(pages, now=now)
         if news:
             self._progress.learn(now=now)
@@ -288,7 +293,7 @@ class AntiEntropy:
         return news
 
     def handle_external_page(self, peer: str, answer: ExternalPage, *, now: float) -> None:
-        """Take in a part of the external space, and ask for the next one."""
+        """Apply one page of a full transfer of external records, and request the next."""
         before = self._holdings.digest.total
         want = self._holdings.external.apply_external_page(peer, answer, now=now)
         if want is not None:
@@ -312,7 +317,7 @@ class AntiEntropy:
             loose_after = pull.loose_after.get((summary.is_external, summary.origin), 0)
             want = self._holdings.want(summary, loose_after=loose_after, now=now)
             if want is not None and (want.is_external, want.origin) in on_their_way:
-                # Should the other one not deliver, the next round finds that it is lacking.
+                # If the other peer does not deliver, the next round detects the gap.
                 is_left_to_others = True
                 pull.phase = None
                 want = None
@@ -334,7 +339,7 @@ class AntiEntropy:
             self._compare_again(peer, now=now)
 
     def _asked_of_others(self, peer: str, *, now: float) -> set[tuple[bool, Origin]]:
-        """Which logs another peer is sending: external or not, and whose."""
+        """Return (is_external, origin) for each log being fetched from a different peer."""
         return {
             (want.is_external, want.origin)
             for other, pull in self._pulls.items()
@@ -343,19 +348,19 @@ class AntiEntropy:
         }
 
     def _compare_again(self, peer: str, *, now: float) -> None:
-        """See whether that was all; it usually was, and then we are in sync."""
+        """Start or schedule another round with `peer` to confirm that nothing is missing."""
         if not self._is_in_round_with(peer, now):
             self.to_confirm = peer
             return
         assert self._round is not None
-        # What has changed nothing would change nothing again: the next round is soon enough.
+        # If the pull changed nothing, neither would a repeat; wait for the next round.
         if self._round.fingerprint != self._holdings.digest.total:
             self.start_round(peer, now=now)
 
     # -- serving ----------------------------------------------------------------------------
 
     def handle_wants(self, peer: str, wants: Wants) -> None:
-        """Serve a peer what it lacks, as far as the byte budget goes."""
+        """Send a peer the records that it requested, within the byte budget."""
         budget_bytes = self._config.page_bytes
         pages: list[Page] = []
         for want in wants.wants[:WANTS_MAX]:
@@ -364,10 +369,10 @@ class AntiEntropy:
             for page in self._holdings.serve(want, budget_bytes):
                 pages.append(page)
                 budget_bytes -= size_bytes(page)
-        # An empty answer says that there is nothing to wait for.
+        # An empty reply tells the peer to stop waiting.
         self._send(peer, Pages(tuple(pages), is_answer=True, pass_on=False))
 
     def handle_want_external(self, peer: str, want: WantExternal) -> None:
-        """Serve a peer the next part of the external space."""
+        """Send a peer the next page of a full transfer of external records."""
         page = self._holdings.external.external_page(want, self._config.page_bytes)
         self._send(peer, page)

@@ -1,7 +1,7 @@
-"""Bodies of catalog records as bytes: msgpack arrays.
+"""Encoding of catalog record bodies as msgpack arrays.
 
-Fields have fixed places and unknown trailing elements are ignored, so a newer agent can add some. A
-body that this agent does not understand is carried on unread.
+Fields have fixed positions and unknown trailing elements are ignored, so newer versions can add
+fields. A body that this agent cannot decode is still stored and replicated.
 """
 
 from collections.abc import Callable, Mapping
@@ -34,17 +34,17 @@ from svcmesh.errors import DecodeError
 T = TypeVar("T")
 
 _MESH_HEAD: Final = b"\x9f"
-"""Of the array that an instance in the mesh is: others have fewer fields."""
+"""The msgpack array header of a mesh instance. Other instances have fewer fields."""
 _QUERY_FIELDS: Final = 19
-"""As many as the first release knew."""
+"""Number of fields of a prepared query in the first release."""
 
 _PAIRS_OF_QUERY: Final = [
     QueryRecord.__struct_fields__.index(name) for name in ("node_meta", "service_meta")
 ]
-"""Where a query has maps as pairs, because it is hashed."""
+"""Positions of the query's maps, which are stored as pairs so that the record is hashable."""
 
 NO_ADDRESSES: Final[dict[str, TaggedAddress]] = {}
-"""Nobody changes the maps of a record: many share one."""
+"""Shared by many records, which is safe because a record's maps are never modified."""
 
 _read_node: Final = msgspec.msgpack.Decoder(NodeRecord).decode
 _read_service: Final = msgspec.msgpack.Decoder(ServiceRecord).decode
@@ -57,7 +57,7 @@ _pack: Final[Callable[[object], bytes]] = msgpack.Packer(
 
 
 def encode_body(body: Body) -> bytes:
-    """A record's body, in the field order of `decode_body_untrusted`."""
+    """Encode a record body as a msgpack array."""
     fields: object = body
     match body:
         case CheckRecord():
@@ -74,7 +74,7 @@ def encode_body(body: Body) -> bytes:
     try:
         return _write(fields)
     except UnicodeEncodeError:
-        # Nobody will read it, and whoever wrote it is told so (`replication_problem`).
+        # No agent can decode this; `replication_problem` reports that to the writer.
         return _pack(msgspec.to_builtins(fields))
 
 
@@ -87,7 +87,7 @@ def _sorted(values: dict[str, T]) -> dict[str, T]:
 
 
 def replication_problem(body: Body) -> str | None:
-    """Why other agents could not take this record in; None when they can."""
+    """Return the reason why other agents would reject this record, or None if it is valid."""
     raw = encode_body(body)
     if len(raw) > RECORD_BYTES_MAX:
         return f"may not exceed {RECORD_BYTES_MAX} bytes"
@@ -98,7 +98,7 @@ def replication_problem(body: Body) -> str | None:
 
 
 def body_key(body: Body, *, node: str = "") -> RecordKey:
-    """The key of a record with this body."""
+    """Return the catalog key for `body`. `node` is the name of an external node, or empty."""
     match body:
         case ServiceRecord():
             return RecordKey(node, Kind.SERVICE, body.id)
@@ -111,7 +111,7 @@ def body_key(body: Body, *, node: str = "") -> RecordKey:
 
 
 def decode_body_untrusted(kind: str, record_id: str, raw: bytes) -> Body | None:
-    """Read a body; None when this agent does not understand it."""
+    """Decode a record body. Return None if it is malformed or of an unknown kind."""
     head, decode = _DECODERS.get(kind, (b"", None))
     if decode is None or raw < head:
         return None
@@ -176,7 +176,7 @@ def _decode_query(raw: bytes) -> QueryRecord:
         raise DecodeError("catalog-malformed", "too short")
     for place in _PAIRS_OF_QUERY:
         if values[place] is not None:
-            # Read first: keys of several kinds have no order.
+            # Validate before sorting: keys of mixed types cannot be compared.
             values[place] = sorted(msgspec.convert(values[place], TextMap).items())
     return msgspec.convert(values, QueryRecord)
 
@@ -187,30 +187,29 @@ _DECODERS: Final[dict[str, tuple[bytes, Callable[[bytes], Body]]]] = {
     Kind.CHECK: (b"\x9a", _decode_check),
     Kind.QUERY: (b"", _decode_query),
 }
-"""With the head of an array that has as many fields as the first release knew: no record has
-fewer."""
+"""For each record kind, the smallest valid array header (the first release's field count) and the
+decoder.
+"""
 
 
-# One object for equal values: most of what records say, others say as well.
-#
-# A name, a tag or a check's output takes more memory as an object than as letters. Single texts are
-# interned. Of collections, what has not been seen for a while is forgotten here; then there are two
-# of it, and nothing else changes.
+# Many records contain equal values, and a name, tag or check output costs more in object overhead
+# than in characters. Strings are therefore interned, and collections are shared through an LRU
+# cache. An eviction only results in a duplicate object.
 
 REMEMBERED: Final = 2048
-"""Collections of each kind that are recognised."""
+"""Number of cached collections of each type."""
 
 SHARED_BYTES_MAX: Final = 512
-"""Of larger records nothing is remembered, or a few thousand of them would fill the memory."""
+"""Values of larger records are not shared, because caching them would use too much memory."""
 
 
 @lru_cache(REMEMBERED)
 def shared_texts(texts: tuple[str, ...]) -> tuple[str, ...]:
-    """Equal texts, as the one object that everybody has."""
+    """Return a shared tuple equal to `texts`, to save memory."""
     return texts
 
 
 @lru_cache(REMEMBERED)
 def shared_map(items: tuple[tuple[str, str], ...]) -> dict[str, str]:
-    """A map with these items, which is nobody's to change."""
+    """Return a shared dict with these items. The caller must not modify it."""
     return dict(items)

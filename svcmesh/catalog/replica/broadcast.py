@@ -1,4 +1,4 @@
-"""How an agent's own writes go out: batched for a moment, cut to datagrams, within a budget."""
+"""Broadcast of local catalog writes: batching, splitting into datagrams, and rate limiting."""
 
 from collections.abc import Sequence
 from random import Random
@@ -11,14 +11,14 @@ from svcmesh.catalog.replica.messages import Pages, Summaries, Summary
 from svcmesh.catalog.replica.paging import next_page
 
 ENVELOPE_BYTES = 160
-"""Room for names, ids and numbers around the records of one datagram."""
+"""Bytes reserved in each datagram for the names, IDs and numbers around the records."""
 
 RUMORS_MAX = 32
-"""Datagrams of one log cut in one step."""
+"""Maximum number of datagrams built from one log in one flush."""
 
 
 class PublishBudget(Struct):
-    """A token bucket of records. Sending may overdraw it; the next batch waits until it is paid."""
+    """A token bucket that limits records sent. An overdraft delays the next batch."""
 
     rate_per_s: float
     burst: float
@@ -26,12 +26,12 @@ class PublishBudget(Struct):
     updated_at: float
 
     def spend(self, records: int, *, now: float) -> None:
-        """Take what was sent."""
+        """Deduct one token for each record sent."""
         self._refill(now)
         self.tokens -= records
 
     def free_at(self, *, now: float) -> float:
-        """When the next batch may go."""
+        """Return the earliest monotonic time at which the next batch can be sent."""
         self._refill(now)
         return now + max(0.0, 1.0 - self.tokens) / self.rate_per_s
 
@@ -42,27 +42,27 @@ class PublishBudget(Struct):
 
 
 class OutgoingLog:
-    """Up to where one of our own logs has gone out."""
+    """Tracks how much of one locally written log has been broadcast."""
 
     def __init__(self, *, is_external: bool) -> None:
         self._is_external = is_external
         self._sent_through = 0
 
     def has_news(self, log: Log) -> bool:
-        """Whether something has not gone out yet."""
+        """Return whether `log` has entries that have not been broadcast yet."""
         return self._sent_through < log.through
 
     def skip(self, log: Log) -> None:
-        """Count everything as gone out: there is nobody to tell."""
+        """Mark all of `log` as broadcast. Used when there are no peers."""
         self._sent_through = log.through
 
     def take_rumors(
         self, log: Log, config: ReplicaConfig, *, pass_on: bool
     ) -> tuple[list[Pages | Summaries], int]:
-        """Messages of about a datagram with what is new, and how many records that is.
+        """Build datagram-sized messages from unsent entries; return them and the record count.
 
-        At most `RUMORS_MAX`. A record too large for one is announced with the log's version, once;
-        receivers pull it.
+        At most `RUMORS_MAX` messages are built. If records are too large for a datagram, one
+        summary announces the log's version and receivers pull them.
         """
         room_bytes = config.datagram_bytes_max - ENVELOPE_BYTES
         messages: list[Pages | Summaries] = []
@@ -88,7 +88,7 @@ class OutgoingLog:
 
 
 def rumor_targets(peers: Sequence[str], config: ReplicaConfig, *, rng: Random) -> Sequence[str]:
-    """Who gets a rumor first hand: everybody in a small cluster, some of a large one."""
+    """Return a broadcast's recipients: all peers, or a random sample in a large cluster."""
     if len(peers) <= config.broadcast_peers_max:
         return peers
     return rng.sample(peers, min(len(peers), config.fanout))

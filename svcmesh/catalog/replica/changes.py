@@ -1,7 +1,7 @@
-"""What the replication core tells its surroundings: facts about records, names and itself.
+"""The effects that the catalog replica returns: record changes, status changes and messages.
 
-`replica.py` returns these; the view (`view/view.py`) applies those of `ViewChange`, the agent acts
-on the rest. Facts of one call are in the order in which they happened.
+The view (`view/view.py`) applies the `ViewChange` effects, and `catalog.py` handles the rest. The
+effects of one call are in chronological order.
 """
 
 from typing import Literal
@@ -13,7 +13,7 @@ from svcmesh.catalog.replica.messages import Envelope
 
 
 class OwnNode(Struct, frozen=True):
-    """An agent's node: its records are written by that agent only, and keyed by its id."""
+    """A node with an agent. Only that agent writes its records, which are keyed by node ID."""
 
     node_id: NodeId
 
@@ -22,17 +22,19 @@ class ExternalNode(Struct, frozen=True):
     """A node without an agent: any agent may write its records."""
 
     name: str
-    """In lower case. The `NodeRecord` has the name as it was written. Empty: no node, but what any
-    agent may write besides, that is prepared queries."""
+    """The node name in lowercase; `NodeRecord` has the original spelling.
+
+    Empty for prepared queries, which belong to no node.
+    """
 
 
 Owner = OwnNode | ExternalNode
 
 
 class RecordChanged(Struct, frozen=True, gc=False):
-    """A record appeared, was replaced or went. Also reported for nodes that are not bound.
+    """A record was added, replaced or deleted. Also emitted for nodes that are not members.
 
-    Never with `old == new`: a record whose version alone rose is not reported.
+    `old` never equals `new`: a change of version alone is not reported.
     """
 
     owner: Owner
@@ -44,7 +46,7 @@ class RecordChanged(Struct, frozen=True, gc=False):
 
 
 class NodeBound(Struct, frozen=True):
-    """The member table binds this name to this node: its rows are visible under it from now on."""
+    """A gossip member's name was bound to this node ID, making the node's rows visible."""
 
     node_id: NodeId
     name: str
@@ -52,81 +54,81 @@ class NodeBound(Struct, frozen=True):
 
 
 class NodeHealthChanged(Struct, frozen=True):
-    """A bound node's member failed or came back; `serfHealth` follows."""
+    """A node's gossip member failed or recovered, which changes its `serfHealth` check."""
 
     node_id: NodeId
     is_alive: bool
 
 
 class NodeUnbound(Struct, frozen=True):
-    """The node left, was reaped, or lost its name or id to another: its rows are hidden at once."""
+    """The node left, was reaped, or lost its name or ID to another node. Its rows are hidden."""
 
     node_id: NodeId
 
 
 class ReadinessChanged(Struct, frozen=True):
-    """Whether we know what the others know; `is_alone`: there should be some, and are none."""
+    """The sync status changed. `is_alone` means that peers are expected but unreachable."""
 
     is_ready: bool
     is_alone: bool
 
 
 class IdentityContested(Struct, frozen=True):
-    """We lost our name or node id to another agent: we publish nothing, and are told nothing."""
+    """Another agent holds this node's name or ID, so replication with peers stops."""
 
     what: Literal["name", "id"]
     name: str
     node_id: NodeId
     holder: str
-    """Who has it: the holder's node id when `what` is "name", its name when `what` is "id"."""
+    """The holder's node ID if `what` is "name", or its node name if `what` is "id"."""
 
 
 class IdentityRestored(Struct, frozen=True):
-    """Nobody contests our identity any more: publishing goes on."""
+    """The conflict over this node's name or ID has ended, and publishing resumes."""
 
 
 class EpochRaised(Struct, frozen=True):
-    """A peer knew a higher epoch of ours: this one is in use from now on; persist it."""
+    """The local epoch was raised above one that a peer reported. The agent must persist it."""
 
     epoch: int
 
 
 class CatalogDropped(Struct, frozen=True):
-    """A message or a record was dropped. `reason` is a stable word for a metric."""
+    """A message or record was dropped. `reason` is a stable code used in metrics."""
 
     reason: str
     detail: str
 
 
 class ClockDrift(Struct, frozen=True):
-    """Our wall clock is off the median of the peers' by this much (positive: ours is ahead)."""
+    """The local wall clock differs from the peers' median. Positive means that it is ahead."""
 
     drift_s: float
 
 
 class SendCatalog(Struct, frozen=True):
-    """Send a direct user message to a member. Its first byte is 0x80.
+    """A request to send a catalog message directly to a member. The first byte is 0x80.
 
-    The shell picks UDP, or a stream when the payload exceeds what a datagram takes.
+    The driver uses UDP, or a stream if the payload does not fit in a datagram.
     """
 
     to: str
     payload: bytes
     envelope: Envelope
-    """What `payload` encodes. The simulator hands it to the receiver, who would read the same."""
+    """The decoded form of `payload`, which lets the simulator skip decoding."""
 
 
 class AnswerSource(Struct, frozen=True):
-    """Send a direct message back to the address that the message being handled came from.
+    """A request to reply to the source address of the message being handled.
 
-    For senders that are not members here: the loser of a contest for a name.
+    Used when the sender has lost a name or ID conflict and cannot be addressed by name.
     """
 
     payload: bytes
 
 
 ViewChange = RecordChanged | NodeBound | NodeHealthChanged | NodeUnbound
-"""What decides which rows are seen."""
+"""The effects that determine which rows are visible."""
 
 CatalogEffect = (
     ViewChange

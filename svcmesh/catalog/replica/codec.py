@@ -1,12 +1,12 @@
-"""Catalog messages as bytes (msgpack arrays behind the byte 0x80).
+"""The wire format of catalog messages: the byte 0x80 followed by a msgpack array.
 
-Fields have fixed places and unknown trailing elements are ignored, so a newer agent can add some. A
-record of a kind that this agent does not understand is carried on unread (`bodies.py`). A decoder
-returns a value or raises `DecodeError`.
+Fields have fixed positions and unknown trailing elements are ignored, so newer versions can add
+fields. Records of unknown kinds are replicated without being decoded (`bodies.py`). Decoders return
+a value or raise `DecodeError`.
 
-What is on its way is what `messages.py` declares, but for three things: an origin's two fields
-stand in the row that it belongs to, its id as 16 bytes if it is a UUID; hashes and buckets are
-bytes; and of a record there is no more than its row.
+The format follows `messages.py`, with three exceptions: an origin's two fields are inlined in the
+enclosing row, with a UUID as 16 bytes; hashes and bucket numbers are packed into byte strings; and
+an entry is sent as a flat row.
 """
 
 from collections.abc import Callable, Iterable
@@ -54,7 +54,7 @@ _Body = Annotated[bytes, Meta(max_length=RECORD_BYTES_MAX)]
 
 
 class _OwnRow(Struct, array_like=True, gc=False):
-    """An entry in a page of own records."""
+    """The wire form of an entry written by a node's own agent."""
 
     kind: Name
     id: _Key
@@ -65,7 +65,7 @@ class _OwnRow(Struct, array_like=True, gc=False):
 
 
 class _ExternalRow(Struct, array_like=True, gc=False):
-    """One in a page of external records."""
+    """The wire form of an external record's entry."""
 
     kind: Name
     id: _Key
@@ -119,11 +119,11 @@ class _PackedEnvelope(Struct, array_like=True):
 
 
 _new_key: Final[Callable[[tuple[str, str, str]], RecordKey]] = partial(tuple.__new__, RecordKey)
-"""The same as to call it, in half the time: a page has hundreds."""
+"""Equivalent to calling `RecordKey`, but twice as fast. A page has hundreds of keys."""
 
 
 def encode_envelope(envelope: Envelope) -> bytes:
-    """The whole payload, first byte included."""
+    """Encode a catalog message for the wire, including the leading type byte."""
     number: Any = envelope.message.__struct_config__.tag
     fields = list(astuple(envelope.message))
     for place, (pack, _) in _OTHER_FORMS[number].items():
@@ -138,10 +138,10 @@ def encode_envelope(envelope: Envelope) -> bytes:
 
 
 def unpack_envelope_untrusted(payload: bytes, *, bytes_max: int) -> tuple[list[Any], list[Any]]:
-    """Take a payload apart: who says it, and what. Neither has been looked at.
+    """Split a payload into its sender fields and its message fields, both unvalidated.
 
     Raises:
-        DecodeError: It is not a catalog message of a version we know.
+        DecodeError: The payload is too large, malformed, or of an unknown version or type.
     """
     if len(payload) > bytes_max:
         raise DecodeError("catalog-too-large", str(len(payload)))
@@ -159,10 +159,10 @@ def unpack_envelope_untrusted(payload: bytes, *, bytes_max: int) -> tuple[list[A
 
 
 def read_envelope_untrusted(said_by: list[Any], words: list[Any]) -> Envelope:
-    """Read what `unpack_envelope_untrusted` gave.
+    """Validate the result of `unpack_envelope_untrusted` and build the envelope.
 
     Raises:
-        DecodeError: It is no such message.
+        DecodeError: The fields do not form a valid message.
     """
     sender, sender_id, wall_ms = said_by
     number, *fields = words
@@ -180,10 +180,10 @@ def _message(read: _Message) -> CatalogMessage:
             return Pages(tuple(map(_page, read.pages)), read.is_answer, read.pass_on)
         case _PackedExternalPage():
             if not all(page.is_external for page in read.pages):
-                raise DecodeError(REASON, "an own page among external ones")
+                raise DecodeError(REASON, "non-external page in a transfer of external records")
             return ExternalPage(tuple(map(_page, read.pages)), read.next_cursor, read.next_after)
         case Summaries(buckets=buckets) if len(set(buckets)) < len(buckets):
-            raise DecodeError(REASON, "a bucket twice")
+            raise DecodeError(REASON, "duplicate bucket")
         case _:
             return read
 
@@ -198,7 +198,7 @@ def _page(read: _PackedPage) -> Page:
     if page.after > page.through or (
         seqs and not page.after < min(seqs) <= max(seqs) <= page.through
     ):
-        raise DecodeError(REASON, "a sequence outside its page")
+        raise DecodeError(REASON, "sequence number outside the page's range")
     return page
 
 
@@ -228,7 +228,7 @@ def _pack_hashes(hashes: Iterable[int]) -> bytes | None:
 def _unpack_hashes(packed: object) -> list[int]:
     raw = b"" if packed is None else _bytes(packed)
     if len(raw) % 8:
-        raise DecodeError(REASON, "hashes have 8 bytes")
+        raise DecodeError(REASON, "hash list is not a multiple of 8 bytes")
     return [int.from_bytes(raw[i : i + 8], "big") for i in range(0, len(raw), 8)]
 
 
@@ -268,7 +268,7 @@ def _pack_pages(pages: Iterable[Page]) -> list[list[Any]]:
 
 
 def pack_page(page: Page) -> list[object]:
-    """A page as msgpack takes it."""
+    """Convert a page to nested lists that msgpack can encode."""
     packed = _pack_row(page)
     packed[-1] = [
         [e.key.kind, e.key.id, e.seq, e.raw, e.key.node, e.clock]
@@ -312,5 +312,6 @@ _OTHER_FORMS: Final[dict[int, dict[int, tuple[Callable[[Any], Any], Callable[[An
     8: {0: _PAGES, 1: _CURSOR},
     9: {},
 }
-"""Of each message, by its number, the places of those fields that have another form on their way
-than `messages.py` declares; how they are packed, and unpacked without a look at what is in them."""
+"""For each message tag, the positions of the fields whose wire form differs from `messages.py`,
+with their pack and unpack functions. Unpacking does not validate the contents.
+"""

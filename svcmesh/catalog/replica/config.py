@@ -1,4 +1,4 @@
-"""Settings of catalog replication: meaning, unit, default."""
+"""Tuning parameters of catalog replication."""
 
 from msgspec import Struct
 
@@ -7,54 +7,61 @@ from svcmesh.errors import ConfigError
 
 
 class ReplicaConfig(Struct, frozen=True, kw_only=True):
-    """One agent's replication. Durations in seconds, sizes in bytes."""
+    """Catalog replication settings. Durations are in seconds and sizes in bytes."""
 
     repair_interval_s: float = 1.0
-    """Between comparisons with a random peer, give or take a fifth."""
+    """Interval between anti-entropy rounds, with 20% jitter."""
     quiet_repair_interval_s: float = 3.0
-    """The same when nothing has changed for so long. Whoever missed the first news after that still
-    compares this often; all who heard it look around at the interval above."""
+    """Interval used after this long without changes.
+
+    An agent that misses the next change stays at this interval; those that receive it return to
+    `repair_interval_s`.
+    """
     silent_s: float = 10.0
-    """Who expects peers and has heard nothing from any for so long counts as alone."""
+    """An agent that expects peers but hears from none for this long considers itself isolated."""
     start_settled_s: float = 3.0
-    """Where all have just started, an agent is ready when it has learnt nothing new for so long."""
+    """If all agents have just started, each is ready after this long without new data."""
     meeting_s: float = 3.0
-    """Who has served without others waits so long for the first one to tell what it has."""
+    """How long an agent that was serving alone waits for data from the first peer it meets."""
     meeting_settled_s: float = 0.5
-    """The same when that one is busy comparing itself."""
+    """Replaces `meeting_s` if that peer is itself still syncing."""
     reply_timeout_s: float = 3.0
-    """A peer that answers later is given up for this round."""
+    """A peer that does not reply within this time is skipped for the round."""
     flush_delay_s: float = 0.003
-    """Between two flushes of own writes: what comes in this time travels together."""
+    """Minimum time between broadcasts of local writes. Writes in between are batched."""
     publish_rate_per_s: float = 2000.0
-    """Own records sent a second, in the long run; more are batched, the latest of a key wins."""
+    """Sustained rate of records sent. Excess writes are delayed and coalesced by key."""
     publish_burst: int = 4000
     datagram_bytes_max: int = 1200
-    """A rumor's payload; larger records are announced and pulled by stream."""
+    """Maximum payload of a broadcast. Larger records are announced, then pulled over a stream."""
     page_bytes: int = 49_152
-    """Records in one answer to a pull, and entries in one exchange of them."""
+    """Byte budget for the records or summaries in one anti-entropy reply."""
     broadcast_peers_max: int = 64
-    """Up to so many peers a rumor goes to all of them at once."""
+    """With up to this many peers, a broadcast is sent directly to all of them."""
     fanout: int = 7
-    """Beyond, it goes to so many, and who receives it passes it on once. One peer in a thousand
-    (e^-7) misses it in a pool of any size, and learns of it when it next compares with another."""
+    """With more peers, a broadcast goes to this many, and each receiver forwards it once.
+
+    In a pool of any size, one peer in a thousand (e^-7) misses it and relies on anti-entropy.
+    """
     tombstone_s: float = 24 * 3600.0
-    """How long a delete is remembered, by the local monotonic clock."""
+    """How long tombstones are retained, by the local monotonic clock."""
     tombstones_max: int = 65_536
-    """Deletes remembered for each origin; the oldest go first."""
+    """Tombstones retained per origin. The oldest are purged first."""
     unbound_s: float = 60.0
-    """How long records of a node that the member table does not know are kept aside."""
+    """How long to retain the records of a node that is not in the member table."""
     unbound_max: int = 1024
-    """Nodes kept aside at most."""
+    """Maximum number of such nodes."""
     contest_doubt_s: float = 2.0
-    """Our identity is lost when it is still contested after this long. A peer that has not yet
-    heard of our restart under a new id contests our name for a moment."""
+    """A name or ID conflict must last this long before the agent gives way.
+
+    After a restart with a new ID, peers that have not yet learned of it briefly report a conflict.
+    """
     contest_s: float = 15.0
-    """Our identity is ours again when nobody has contested it for this long."""
+    """A conflict ends when no peer has reported it for this long."""
     epoch_raise_s: float = 10.0
-    """Our own epoch is raised at most once in this time."""
+    """Minimum time between increases of the local epoch."""
     drift_warning_s: float = 5.0
-    """Clock difference to the peers' median that is worth a warning."""
+    """Clock offset from the peers' median above which a warning is logged."""
     record_bytes_max: int = RECORD_BYTES_MAX
     records_per_origin_max: int = 65_536
     external_records_max: int = 262_144

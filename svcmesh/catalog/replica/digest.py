@@ -1,7 +1,7 @@
-"""What an agent has, as numbers that two agents can compare: one for all, one for each bucket.
+"""Hashes that agents compare to find catalog differences: one per bucket, and their total.
 
-An item is an origin's own log, an external log, or the content of the external space; its value
-covers version and content. Sums modulo 2^64 make a change cost one item, not all of them.
+An item is a node's own log, an external log, or the content of all external records. Its hash
+covers version and content. Hashes are summed modulo 2^64, so a change rehashes only one item.
 """
 
 from collections.abc import Iterable
@@ -14,7 +14,7 @@ BUCKETS: Final = 128
 
 
 class Item(NamedTuple):
-    """What a value stands for. Own logs are one item a node: `epoch` 0."""
+    """The key of one hash in the digest. A node's own log is a single item with `epoch` 0."""
 
     is_external: bool
     node_id: str
@@ -27,12 +27,12 @@ def _hash(text: str) -> int:
 
 
 def item_value(origin: Origin, through: int, content: int) -> int:
-    """64 bits for one origin at one version with one content."""
+    """Return the 64-bit hash of an origin's version and content hash."""
     return _hash(f"{origin.node_id}\0{origin.epoch}\0{through}\0{content}")
 
 
 class Digest:
-    """Sums of item values. Invariant: the total is the sum of the buckets."""
+    """Item hashes summed per bucket. Invariant: `total` is the sum of the buckets."""
 
     def __init__(self) -> None:
         self.total = 0
@@ -40,18 +40,18 @@ class Digest:
         self._values: list[dict[Item, int]] = [{} for _ in range(BUCKETS)]
 
     def put(self, item: Item, value: int) -> None:
-        """Set an item's value."""
+        """Set an item's hash and update the sums."""
         bucket = bucket_of(item)
         self._shift(bucket, value - self._values[bucket].get(item, 0))
         self._values[bucket][item] = value
 
     def drop(self, item: Item) -> None:
-        """Leave an item out."""
+        """Remove an item from the digest, if present."""
         bucket = bucket_of(item)
         self._shift(bucket, -self._values[bucket].pop(item, 0))
 
     def items(self, bucket: int) -> Iterable[Item]:
-        """What is summed up in a bucket."""
+        """Return the items in a bucket."""
         return self._values[bucket]
 
     def _shift(self, bucket: int, difference: int) -> None:
@@ -60,5 +60,5 @@ class Digest:
 
 
 def bucket_of(item: Item) -> int:
-    """Where an item belongs, the same on every agent."""
+    """Return the item's bucket number, which is the same on every agent."""
     return _hash(f"{item.node_id}\0{item.epoch}") % BUCKETS

@@ -1,4 +1,4 @@
-"""A record as it is replicated: whose it is, what it is about, at which version."""
+"""The replicated form of a record: its origin, key and version."""
 
 import sys
 from array import array
@@ -16,14 +16,14 @@ HASH_MASK: Final = 2**64 - 1
 
 
 class Origin(NamedTuple):
-    """One run of one agent; orders by node id, then epoch."""
+    """The writer of a log: one run of one agent. Sorts by node ID, then epoch."""
 
     node_id: Annotated[NodeId, Meta(min_length=1, max_length=64)]
     epoch: Epoch
 
 
 class RecordKey(NamedTuple):
-    """What a record is about. `node` is empty for own records: their origin says whose."""
+    """A record's key. `node` is empty for an agent's own records, whose origin names the node."""
 
     node: str
     kind: str
@@ -31,32 +31,32 @@ class RecordKey(NamedTuple):
 
 
 class Entry(Struct, frozen=True, gc=False):
-    """One record at one version. Logs keep what is in it (`table.py`) and make it when asked."""
+    """One version of one record. Logs store the fields (`table.py`) and build it on demand."""
 
     key: RecordKey
     seq: int
     raw: bytes | None
     """The encoded body; None for a tombstone."""
     body: Body | None
-    """The decoded body; None for a tombstone, and for what only newer agents understand."""
+    """The decoded body; None for a tombstone or a record that this version cannot decode."""
     clock: int = 0
     """Hybrid logical clock, external records only."""
     received_at: float = 0.0
-    """Of a tombstone; of records that live, nobody asks."""
+    """Monotonic time of receipt. Used only to expire tombstones."""
 
     def received(self, now: float) -> "Entry":
-        """The entry as somebody keeps it who gets it now."""
+        """Return the entry to store: a tombstone stamped with `now`, any other unchanged."""
         return self if self.raw is not None else replace(self, received_at=now)
 
     @property
     def size_bytes(self) -> int:
-        """About what it takes in a page."""
+        """The entry's approximate encoded size in a page."""
         node, _, id_ = self.key
         return len(self.raw or b"") + len(id_) + len(node) + 32
 
 
 def entry_hashes(origin: Origin, entries: Iterable[Entry]) -> "array[int]":
-    """64 bits for each, that stand for a record at a version."""
+    """Return a 64-bit hash of each entry's origin, key, sequence number and body."""
     head = f"{origin.node_id}\0{origin.epoch}\0"
     begun = blake2b(head.encode("utf-8", "surrogateescape"), digest_size=8)
     digests = []

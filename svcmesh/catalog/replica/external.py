@@ -1,10 +1,10 @@
-"""External records: nodes without an agent, written by any agent and replicated among all.
+"""Replication of external records, which any agent can write.
 
-Each writer's entries are a log of their own; who wins a key is `external_space.py`'s business. A
-delete may belong to another writer than the record it removes, so who has missed forgotten deletes
-of one writer fetches the whole space of a peer and merges it as an OR-set without tombstones
-(Bieniusa et al., 2012): an entry that one side lacks survives if that side has not seen it, being
-beyond its version of the entry's log; otherwise it has been deleted there.
+Each writer has its own log, and `external_space.py` decides which entry wins a key. A tombstone can
+be in a different log than the record it deletes. An agent that missed tombstones that have since
+been purged therefore fetches all of a peer's external records (a "rebuild") and merges them as an
+OR-set without tombstones (Bieniusa et al., 2012). An entry that one side is missing survives if it
+is newer than that side's version of the entry's log; otherwise that side has deleted it.
 """
 
 from collections.abc import Callable, Iterable, Iterator, Sequence
@@ -39,16 +39,16 @@ from svcmesh.catalog.replica.persistence import (
 )
 
 CONTENT = Origin(NodeId("*"), 0)
-"""Stands for the content of the whole space among the summaries."""
+"""A pseudo-origin whose summary carries the content hash of all external records."""
 
 FROM_ITS_START = WantExternal(None, 0)
 
 WrittenRecord = tuple[RecordKey, bytes | None, Body | None]
-"""Its key, and what an `Entry` has of it."""
+"""A record's key, encoded body and decoded body. Both bodies are None for a delete."""
 
 
 class _Rebuild(Struct):
-    """The space of one peer as it arrives."""
+    """A full transfer of one peer's external records that is in progress."""
 
     peer: str
     deadline_at: float
@@ -56,10 +56,10 @@ class _Rebuild(Struct):
 
 
 class ExternalStore:
-    """The external space here.
+    """The local replica of all external records.
 
-    `touch(origin, value)` is told by `settle` of every log whose version changed, with its digest
-    value: once for many writes, as nobody compares between them.
+    `settle` calls `touch(origin, value)` with the digest value of each log whose version changed.
+    This batches the digest updates for all writes between two comparisons.
     """
 
     def __init__(
@@ -74,43 +74,43 @@ class ExternalStore:
         self._clock = HybridClock()
         self._rebuild: _Rebuild | None = None
         self._unsaved: Unsaved | None = None
-        """What is to be saved; None: nothing is kept beyond memory."""
+        """Changes not yet persisted, or None if this agent does not persist external records."""
 
     @property
     def content_hash(self) -> int:
-        """Equal for all who have the same live records."""
+        """A hash of all live external records, equal on agents that have the same ones."""
         return self._space.content_hash
 
     def settle(self) -> None:
-        """Take in the versions of all logs as they are now; comparisons begin with it."""
+        """Update the digest for every changed log. Call this before comparing with a peer."""
         unsettled, self._space.unsettled = self._space.unsettled, {}
         for origin in unsettled:
             self._touch(origin, self._space.settle(self._space.logs[origin]))
 
     def log(self, origin: Origin) -> Log | None:
-        """One writer's log."""
+        """Return the log of `origin`, or None if that writer is unknown."""
         return self._space.logs.get(origin)
 
     def winner(self, key: RecordKey) -> Entry | None:
-        """The entry that holds a key, a tombstone included."""
+        """Return the current entry for `key`, which may be a tombstone, or None."""
         found = self._space.winner(key)
         return None if found is None else found[0]
 
     def live(self) -> Iterator[tuple[RecordKey, Body]]:
-        """Yield the records as they are now, whatever changes meanwhile; no deletes."""
+        """Iterate over a point-in-time view of the records, excluding tombstones."""
         return self._space.live()
 
     def read_clock(self, *, wall_ms: int) -> int:
-        """A reading above every earlier one and every one witnessed."""
+        """Return a hybrid clock timestamp above all those issued or received so far."""
         return self._clock.tick(wall_ms=wall_ms)
 
     def write(
         self, origin: Origin, records: Sequence[WrittenRecord], *, now: float, wall_ms: int
     ) -> None:
-        """Take in writes of our own, numbered next in its log.
+        """Append local writes to the log of `origin`.
 
         Raises:
-            CatalogFullError: That is too many records, or one writer; nothing has changed.
+            CatalogFullError: There would be too many records or writers. Nothing is changed.
         """
         space, records_max = self._space, self._config.external_records_max
         news = sum(key not in space for key, _, _ in records)
@@ -130,13 +130,13 @@ class ExternalStore:
         self._note_version(log)
 
     def forget_deletes(self, *, before: float) -> None:
-        """Drop tombstones received before an instant, and those beyond the bound."""
+        """Purge tombstones received before `before`, and those over the limit."""
         keep_max = self._config.tombstones_max
         forgotten = self._space.forget_deletes(before=before, keep_max=keep_max)
         if self._unsaved is not None:
             for origin, key in forgotten:
                 self._unsaved.origins[origin] = None
-                # A delete that is not on disk yet: what is there may be the record itself.
+                # The tombstone was never persisted, so the disk may still hold the record.
                 if key not in self._unsaved.keys:
                     self._unsaved.forgotten[key] = None
 
@@ -149,9 +149,10 @@ class ExternalStore:
         *,
         now: float,
     ) -> None:
-        """Take in what was saved in an earlier run, and keep track of what is to be saved.
+        """Load persisted records and start tracking changes for persistence.
 
-        Call it first of all. Records beyond what their version covers count as past a gap.
+        Call this before any other method. Records newer than their log's saved version are treated
+        as out-of-order entries.
         """
         self._unsaved = Unsaved.nothing()
         space = self._space
@@ -172,11 +173,11 @@ class ExternalStore:
 
     @property
     def has_unsaved(self) -> bool:
-        """Whether something is to be saved."""
+        """Whether there are changes to persist."""
         return bool(self._unsaved)
 
     def take_unsaved(self, values_max: int) -> dict[str, bytes | None]:
-        """Hand out what has changed, at most so many values, in the order that `persistence.py` asks."""
+        """Remove and return up to `values_max` unsaved changes, in the order to write them."""
         changes: dict[str, bytes | None] = {}
         unsaved, space = self._unsaved, self._space
         if unsaved is None:
@@ -202,7 +203,10 @@ class ExternalStore:
     # -- repair -----------------------------------------------------------------------------
 
     def summary(self, origin: Origin) -> Summary | None:
-        """What we have of a writer, or of the whole space's content (`CONTENT`)."""
+        """Return the summary of one writer's log, or of all content if `origin` is `CONTENT`.
+
+        Returns None for an unknown writer.
+        """
         space = self._space
         if origin == CONTENT:
             self.settle()
@@ -210,13 +214,13 @@ class ExternalStore:
         log = space.logs.get(origin)
         if log is None:
             return None
-        # Content is compared for the whole space: a log's depends on what other writers won.
+        # Content is compared only as a whole, since other writers can supersede a log's entries.
         return Summary(True, origin, log.through, log.floor, 0, log.loose_hash)
 
     def want(self, summary: Summary, *, loose_after: int) -> Want | None:
-        """What to ask somebody for who has this of a writer; None when we lack nothing.
+        """Return the request for a peer with this summary, or None if no delta can help.
 
-        `loose_after`: up to where that one's loose entries have been asked for already.
+        `loose_after` is the sequence up to which the peer's out-of-order entries were fetched.
         """
         if summary.origin == CONTENT:
             return None
@@ -231,18 +235,18 @@ class ExternalStore:
         return None
 
     def needs_rebuild(self, summary: Summary) -> bool:
-        """Whether somebody who has this can only help with the whole space."""
+        """Return whether a peer's summary shows a difference that needs a full transfer."""
         if summary.origin != CONTENT:
-            # They have forgotten deletes of this writer that we never saw.
+            # The peer has purged tombstones of this writer that this agent never received.
             log = self._space.logs.get(summary.origin)
             return summary.floor > (0 if log is None else log.through)
         self.settle()
-        # Equal versions everywhere and unequal content: all go for the same one.
+        # Same versions but different content: all agents converge on the higher hash.
         ours = self._space
         return summary.through == ours.version_hash and summary.hash > ours.content_hash
 
     def pages(self, want: Want, budget_bytes: int) -> list[Page]:
-        """Serve a want, or a part of it; nothing when deltas from there are not to be had here."""
+        """Return pages for a peer's request; none if the log or its tombstones are missing."""
         log = self._space.logs.get(want.origin)
         if log is None or want.after < log.floor:
             return []
@@ -251,9 +255,9 @@ class ExternalStore:
         return [next_page(log, want.after, budget_bytes, is_external=True)]
 
     def apply(self, page: Page, *, now: float) -> bool:
-        """Take in a page; whether it brought anything new."""
+        """Apply a page of external records. Return True if it contained new data."""
         if page.origin == CONTENT:
-            self._emit(CatalogDropped("catalog-malformed", "a page of no writer"))
+            self._emit(CatalogDropped("catalog-malformed", "page with the reserved content origin"))
             return False
         if self._has_too_many_writers(page.origin):
             self._emit(CatalogDropped("catalog-too-many-external-writers", page.origin.node_id))
@@ -261,7 +265,7 @@ class ExternalStore:
         log = self._space.log(page.origin)
         through, news = log.through, False
         self._clock.witness(max((entry.clock for entry in page.entries), default=0))
-        # Of others we have it, or know that it is gone: the delete may be forgotten already.
+        # Older entries are either stored or deleted, and their tombstones may be purged.
         entries = [entry.received(now) for entry in page.entries if entry.seq > through]
         may_fill_up = len(self._space) + len(entries) > self._config.external_records_max
         if not may_fill_up and self._extend(log, entries):
@@ -287,14 +291,17 @@ class ExternalStore:
     # -- rebuilding -------------------------------------------------------------------------
 
     def start_rebuild(self, peer: str, *, now: float) -> WantExternal | None:
-        """Begin to fetch the whole space from a peer; None while another fetch is under way."""
+        """Start a full transfer from `peer` and return its first request.
+
+        Returns None if another transfer is in progress.
+        """
         if self._rebuild is not None and now < self._rebuild.deadline_at:
             return None
         self._rebuild = _Rebuild(peer, now + self._config.reply_timeout_s)
         return FROM_ITS_START
 
     def external_page(self, want: WantExternal, budget_bytes: int) -> ExternalPage:
-        """Serve a part of the whole space."""
+        """Return the requested part of a full transfer of external records."""
         pages: list[Page] = []
         for origin in self._space.origins_from(want.cursor):
             if pages and budget_bytes <= 0:
@@ -311,7 +318,7 @@ class ExternalStore:
     def apply_external_page(
         self, peer: str, answer: ExternalPage, *, now: float
     ) -> WantExternal | None:
-        """Take in a part of a rebuild; what to ask for next, None when it is over."""
+        """Apply part of a full transfer, and return the next request or None if there is none."""
         rebuild = self._rebuild
         if rebuild is None or rebuild.peer != peer:
             return None
@@ -322,7 +329,7 @@ class ExternalStore:
                 continue
             log = space.log(page.origin, floor=page.floor)
             if page.after and page.floor != log.floor:
-                # Deletes were forgotten while it arrived, perhaps of records that are here.
+                # The peer purged tombstones during the transfer, possibly of received records.
                 rebuild.space = ExternalSpace()
                 return FROM_ITS_START
             for entry in page.entries:
@@ -346,7 +353,7 @@ class ExternalStore:
     def _take_over(self, theirs: ExternalSpace) -> None:
         ours = self._space
         if theirs.version != ours.version:
-            # At the same version theirs is taken as it is: the two differ without a reason.
+            # Skipped at equal versions, where the peer's content is adopted unchanged.
             for origin, log in ours.logs.items():
                 for entry in list(theirs.log(origin).entries()):
                     if entry.seq <= log.through and not log.has(entry.seq):
@@ -357,7 +364,7 @@ class ExternalStore:
             seen.floor = max(seen.floor, log.floor)
             for entry in list(log.entries()):
                 if entry.seq > covered:
-                    # Each space counts its own: an entry here may lose its key there.
+                    # Copy the entry: it may lose its key in the peer's space.
                     theirs.put(seen, replace(entry))
             seen.advance(covered, log.through)
         self._space = theirs
@@ -372,7 +379,7 @@ class ExternalStore:
             self._note_version(log)
 
     def _note_all(self, before: ExternalSpace, after: ExternalSpace) -> None:
-        """Have saved what is different after a rebuild."""
+        """Mark everything that a rebuild changed as unsaved."""
         if self._unsaved is None:
             return
         self._unsaved.origins |= dict.fromkeys(after.logs)
@@ -386,7 +393,7 @@ class ExternalStore:
         self._space.unsettled[log.origin] = None
 
     def _extend(self, log: Log, entries: Sequence[Entry]) -> bool:
-        """Take in many entries at once; False, and nothing has changed: each is to be `_put`."""
+        """Store entries in bulk. Return False, changing nothing, if each needs `_put`."""
         if not self._space.extend(log, entries):
             return False
         if self._unsaved is not None:
@@ -418,7 +425,7 @@ def _news_of(entry: Entry, before: Body | None = None) -> RecordChanged:
 
 @lru_cache(maxsize=64)
 def _owner(node: str) -> ExternalNode:
-    """The same for the many records of one node that come together."""
+    """Return a cached `ExternalNode`, shared by consecutive records of the same node."""
     return ExternalNode(node)
 
 

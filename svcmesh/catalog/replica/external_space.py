@@ -1,7 +1,7 @@
-"""The external space as a value: logs by writer, and who won each key.
+"""Storage for external records: one log per writer, and the winning entry for each key.
 
-One entry wins each key: the highest (clock, origin, sequence), tombstones included. An entry that
-loses its key vanishes from its log, so every entry in a log is the winner of its key.
+The entry with the highest (clock, origin, sequence) wins a key, even if it is a tombstone. A
+superseded entry is removed from its log, so logs contain only winners.
 """
 
 from bisect import bisect_left, insort
@@ -17,32 +17,32 @@ VERSION_MASK = 2**63 - 1
 
 
 class ExternalSpace:
-    """Logs by writer, over one table of what they hold."""
+    """The external record logs of all writers, stored in one shared table."""
 
     def __init__(self) -> None:
         self.logs: dict[Origin, Log] = {}
         self.content_hash = 0
-        """Of every live record."""
+        """Sum of the hashes of all live records."""
         self.version_hash = 0
-        """63 bits over the versions of all logs, as of their last `settle`."""
+        """A 63-bit hash of the versions of all logs, as of their last `settle`."""
         self.unsettled: dict[Origin, None] = {}
-        """Writers whose logs have another value in the digest since their last `settle`."""
+        """Writers whose digest value has changed since their last `settle`."""
         self._table = Table()
         self._holders: list[Log | None] = [None]
-        """Whose each record in the table is, by number."""
+        """The log that each record belongs to, indexed by table row number."""
         self._versions: dict[Origin, int] = {}
         self._order: list[Origin] = []
 
     def __len__(self) -> int:
-        """How many keys have been won, by deletes too."""
+        """Return the number of keys, including those with a tombstone."""
         return len(self._table)
 
     def __contains__(self, key: RecordKey) -> bool:
-        """Whether anybody has won a key."""
+        """Return whether `key` has a record or a tombstone."""
         return self._table.find(key) is not None
 
     def log(self, origin: Origin, *, floor: int = 0) -> Log:
-        """One writer's log, a new one for a new writer."""
+        """Return the log of `origin`, creating it if necessary."""
         log = self.logs.get(origin)
         if log is None:
             log = self.logs[origin] = Log(origin, floor=floor, table=self._table)
@@ -51,30 +51,33 @@ class ExternalSpace:
 
     @property
     def version(self) -> dict[Origin, int]:
-        """Up to where every log that has begun is complete."""
+        """For each writer, the sequence up to which its log is complete, omitting zeros."""
         return {origin: log.through for origin, log in self.logs.items() if log.through}
 
     def winner(self, key: RecordKey) -> tuple[Entry, Origin] | None:
-        """The entry that won a key, and whose it is."""
+        """Return the current entry for `key` and its writer, or None."""
         number = self._table.find(key)
         if number is None:
             return None
         return self._table.entry(number), self._holder(number).origin
 
     def winners(self) -> Iterator[Entry]:
-        """Every entry there is."""
+        """Iterate over the current entry of every key, including tombstones."""
         return map(self._table.entry, self._table)
 
     def live(self) -> Iterator[tuple[RecordKey, Body]]:
-        """Yield the records as they are now, whatever changes meanwhile; no deletes."""
+        """Iterate over a point-in-time view of the records, excluding tombstones."""
         return self._table.live()
 
     def origins_from(self, cursor: Origin | None) -> list[Origin]:
-        """Writers in order, from one on."""
+        """Return the writers in sorted order, starting at `cursor` (None for all)."""
         return self._order[0 if cursor is None else bisect_left(self._order, cursor) :]
 
     def put(self, log: Log, entry: Entry) -> Entry | None:
-        """Store an entry if it wins its key; the former winner, or the entry itself if it lost."""
+        """Store `entry` if it wins its key, and return the entry it replaced or None.
+
+        If `entry` loses, it is returned itself and nothing changes.
+        """
         table, number = self._table, self._table.find(entry.key)
         if number is not None:
             held = (table.clocks[number], self._holder(number).origin, table.seqs[number])
@@ -93,7 +96,7 @@ class ExternalSpace:
         return former
 
     def extend(self, log: Log, entries: Sequence[Entry]) -> bool:
-        """Store entries whose keys nobody has won; False, and nothing has changed: not all are."""
+        """Store new keys in bulk. Return False, changing nothing, if each entry needs `put`."""
         before = log.hash
         numbers = log.extend(entries)
         if numbers is None:
@@ -103,7 +106,7 @@ class ExternalSpace:
         return True
 
     def remove(self, key: RecordKey) -> None:
-        """Let the winner of a key vanish: nobody has won it then."""
+        """Remove the entry for `key`, if any, without leaving a tombstone."""
         number = self._table.find(key)
         if number is not None:
             self._remove(number)
@@ -123,7 +126,7 @@ class ExternalSpace:
         return log
 
     def settle(self, log: Log) -> int:
-        """Take in a log's version after a change; its value in the digest."""
+        """Update `version_hash` for a changed log, and return the log's digest value."""
         value = item_value(log.origin, log.through, log.loose_hash)
         shift = value - self._versions.get(log.origin, 0)
         self.version_hash = (self.version_hash + shift) & VERSION_MASK
@@ -131,9 +134,9 @@ class ExternalSpace:
         return value
 
     def forget_deletes(self, *, before: float, keep_max: int) -> list[tuple[Origin, RecordKey]]:
-        """Drop tombstones received before an instant, and those beyond a number for each log.
+        """Purge tombstones received before `before`, and those over `keep_max` per log.
 
-        Returned are their keys, and whose they were.
+        Returns the writer and key of each purged tombstone.
         """
         return [
             (log.origin, entry.key)

@@ -1,4 +1,4 @@
-"""Catalog messages out of msgpack, every length bounded by the message at hand, and node ids."""
+"""Bounded msgpack decoding and node ID encoding for catalog messages."""
 
 from functools import lru_cache
 from typing import Annotated, Any, Final
@@ -15,11 +15,11 @@ NAME_LENGTH_MAX: Final = 1024
 NUMBER_MAX: Final = 2**63 - 1
 
 EPOCH_MAX: Final = 2**60
-"""An epoch above is not one: it leaves room to outrank any that was seen."""
+"""The highest valid epoch, well below the integer limit so that epochs can be raised."""
 Epoch = Annotated[int, Meta(ge=0, le=EPOCH_MAX)]
 
 KNOWN_IDS_MAX: Final = 4096
-"""Node ids whose other form is remembered: each message names two, and there are few."""
+"""Size of the caches that convert node IDs between string and binary form."""
 
 
 @lru_cache(maxsize=KNOWN_IDS_MAX)
@@ -29,7 +29,7 @@ def _uuid_text(raw: bytes) -> NodeId:
 
 @lru_cache(maxsize=KNOWN_IDS_MAX)
 def pack_id(node_id: NodeId) -> bytes | str:
-    """16 bytes for a canonical UUID, else the text."""
+    """Return the 16 bytes of a canonical UUID, or any other node ID unchanged."""
     try:
         parsed = UUID(node_id)
     except ValueError:
@@ -38,15 +38,15 @@ def pack_id(node_id: NodeId) -> bytes | str:
 
 
 def unpack_id_untrusted(packed: object) -> object:
-    """The text for 16 bytes; anything else as it is."""
+    """Convert 16 bytes to a UUID string, and return any other value unchanged."""
     return _uuid_text(packed) if type(packed) is bytes and len(packed) == 16 else packed
 
 
 def unpack_untrusted(raw: bytes) -> Any:  # noqa: ANN401 -- whatever msgpack carries
-    """Read one msgpack value.
+    """Decode one msgpack value.
 
     Raises:
-        DecodeError: It is none, or breaks a bound.
+        DecodeError: The data is not valid msgpack or exceeds a size limit.
     """
     size = len(raw)
     try:
@@ -54,7 +54,7 @@ def unpack_untrusted(raw: bytes) -> Any:  # noqa: ANN401 -- whatever msgpack car
             raw,
             raw=False,
             strict_map_key=True,
-            # Text that is not UTF-8 is nobody's: it could not be shown.
+            # Reject invalid UTF-8, which the API could not return.
             unicode_errors="strict",
             max_str_len=size,
             max_bin_len=size,

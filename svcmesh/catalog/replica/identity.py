@@ -1,11 +1,11 @@
-"""Which node id a member's name stands for, and which name a node id: first holder keeps both.
+"""The binding between node names and node IDs. The first member to claim them keeps both.
 
-Derived from the local member table alone. A member whose name or id is held by another one waits
-unbound, its rows hidden, until the holder is gone. Names are compared without regard to case.
+Bindings are derived from the local member table alone. A member whose name or ID is held by another
+stays unbound, with its rows hidden, until the holder is removed. Names are case-insensitive.
 
-An id is on one disk, so who comes with that of a member that is dead, or being restarted, is the
-same host under another name: it has the id at once. Should the first one live after all, as when a
-split ends, it has it back.
+A node ID is stored on one disk. A member that presents the ID of a dead or restarting member is
+therefore the same host under a new name, and gets the ID immediately. If the first member turns out
+to be alive, for example after a partition heals, it gets the ID back.
 """
 
 from collections.abc import Sequence
@@ -26,13 +26,13 @@ class _Claim(Struct):
     is_peer: bool
     is_alive: bool
     is_away: bool = False
-    """Whether it is being restarted."""
+    """Whether the member is restarting."""
 
 
 class Bindings:
-    """The member table as the catalog needs it.
+    """The gossip member table, reduced to name-to-ID bindings and the list of catalog peers.
 
-    Invariant: `_by_name` and `_by_id` hold the same claims, those that are bound.
+    Invariant: `_by_name` and `_by_id` contain exactly the bound claims.
     """
 
     def __init__(self, own_name: str) -> None:
@@ -45,39 +45,40 @@ class Bindings:
         """All claims to an id, in the order of arrival; nearly always there is one."""
         self._peers: list[str] = []
         self._changed: dict[str, None] = {}
-        """Members that are not in `_peers`, and may be peers since somebody asked last."""
+        """Changed members that are not in `_peers`; the next read of `peers` adds those eligible.
+        """
         self._is_shared = False
-        """Whether others have the same tables; they are copied before anything in them changes."""
+        """Whether the tables are shared with another instance and must be copied on write."""
 
     def adopt(self, other: "Bindings") -> None:
-        """Know whom another agent knows, in the same memory until one of the two hears more."""
+        """Share the member table of `other`, copy-on-write. Used by the simulator."""
         self._claims, self._claims_of = other._claims, other._claims_of
         self._by_name, self._by_id = other._by_name, other._by_id
         self._is_shared = other._is_shared = True
-        # As in its table, an agent itself is the first that it knows.
+        # `other` comes first, as it does in its own table.
         self._peers = [other._own_name, *other.peers]
         self._peers.remove(self._own_name)
         self._changed = {}
 
     def is_bound(self, node_id: NodeId) -> bool:
-        """Whether this node's rows are shown and replicated."""
+        """Return whether the node ID is bound to a member, so that its records are replicated."""
         return node_id in self._by_id
 
     def is_peer(self, name: str) -> bool:
-        """Whether this is another alive member that understands catalog messages."""
+        """Return whether `name` is another alive member that replicates the catalog."""
         claim = self._claims.get(name)
         return claim is not None and claim.is_alive and claim.is_peer and name != self._own_name
 
     @property
     def peers(self) -> Sequence[str]:
-        """Names of all such members, in the order in which they came or came back."""
+        """Names of the other alive members that replicate the catalog, latest change last."""
         if self._changed:
             self._peers += filter(self.is_peer, self._changed)
             self._changed.clear()
         return self._peers
 
     def contest(self, name: str, node_id: NodeId) -> Contested | None:
-        """What somebody who claims to be this has to be told; None when nobody else holds it."""
+        """Return a conflict message if another member holds this name or ID, otherwise None."""
         holder = self._by_id.get(node_id)
         if holder is not None and holder.name == name:
             return None
@@ -91,7 +92,7 @@ class Bindings:
     def alive(
         self, name: str, node_id: NodeId, *, is_peer: bool, is_away: bool = False
     ) -> list[BindingChange]:
-        """A member joined, came back, or changed its tags."""
+        """Handle a member that joined, recovered or changed tags; return binding changes."""
         claim = self._claims.get(name)
         wanted = _Claim(name, node_id, is_peer, is_alive=True, is_away=is_away)
         if claim == wanted:
@@ -99,7 +100,7 @@ class Bindings:
         claim = self._begin_change(name)
         changes: list[BindingChange] = []
         if claim is not None and claim.node_id != node_id:
-            # The same member came back with another id: its old rows go in the same step.
+            # The member rejoined with a different ID, so remove its old rows in the same step.
             changes += self.gone(name)
             claim = None
         if claim is None:
@@ -114,7 +115,10 @@ class Bindings:
         return changes + self._settle(node_id)
 
     def failed(self, name: str) -> list[BindingChange]:
-        """A member was declared dead; it keeps name and id, unless it is alive under another."""
+        """Mark a member as dead and return the binding changes.
+
+        It keeps its name and ID unless an alive member claims the same ID.
+        """
         claim = self._begin_change(name)
         if claim is None or not claim.is_alive:
             return []
@@ -124,7 +128,10 @@ class Bindings:
         return [NodeHealthChanged(claim.node_id, is_alive=False), *self._settle(claim.node_id)]
 
     def gone(self, name: str) -> list[BindingChange]:
-        """A member left or was reaped: name and id are free, whoever waits for them is bound."""
+        """Remove a member that left or was reaped, and return the binding changes.
+
+        Its name and ID pass to any member that is waiting for them.
+        """
         claim = self._begin_change(name)
         if claim is None:
             return []
@@ -138,7 +145,7 @@ class Bindings:
         return self._release(claim) + self._settle(claim.node_id) + self._offer(name)
 
     def _begin_change(self, name: str) -> _Claim | None:
-        """Make the tables ours alone; the claim of the member that is to change."""
+        """Prepare to modify a member: copy shared tables, and return its claim, if any."""
         if name not in self._changed:
             self._changed[name] = None
             if self.is_peer(name):
@@ -154,7 +161,11 @@ class Bindings:
         return self._claims.get(name)
 
     def _settle(self, node_id: NodeId) -> list[BindingChange]:
-        """Give an id to the first living claim whose name is free; else it stays where it is."""
+        """Bind the ID to its first running claimant whose name is free.
+
+        If there is none, the current holder keeps the ID, or else any claimant with a free name
+        gets it.
+        """
         holder = self._by_id.get(node_id)
         claims = self._claims_of.get(node_id, ())
         able = [one for one in claims if self._by_name.get(one.name.lower()) in (None, holder)]
@@ -173,10 +184,10 @@ class Bindings:
         return [NodeUnbound(holder.node_id)]
 
     def _offer(self, name: str) -> list[BindingChange]:
-        """A name is free: whoever waits for it is bound."""
+        """Bind a member that is waiting for `name`, which has just been released."""
         changes: list[BindingChange] = []
         if len(self._by_id) == len(self._claims):
-            return changes  # nobody waits, as nearly always
+            return changes  # no member is waiting, which is the usual case
         for waiting in self._claims.values():
             if waiting.name.lower() == name.lower():
                 changes += self._settle(waiting.node_id)

@@ -1,8 +1,8 @@
-"""Differences that no exchange can end, so that they are not gone over once a second.
+"""Tracks differences that anti-entropy cannot repair, to avoid rechecking them every second.
 
-Who joins after a member failed never hears of that member, and so neither takes nor shows its
-records, which the others keep until it is reaped. Two fingerprints whose comparison led to nothing
-twice running are settled for a while: were anything missing, one of them would have changed.
+An agent that joins after a member failed never learns of that member and ignores its records, while
+other agents retain them until the member is reaped. If comparing two fingerprints twice finds
+nothing to fetch, the pair is ignored for a while. Any new record changes one of the fingerprints.
 """
 
 from typing import Final
@@ -12,11 +12,11 @@ from msgspec import Struct
 from svcmesh.lib.loop.bounded_dict import BoundedDict
 
 SETTLED_S: Final = 300.0
-"""Afterwards it is looked into again: a question may have been lost twice."""
+"""How long a pair is ignored. It is then rechecked, in case both requests were lost."""
 
 PAIRS_MAX: Final = 64
 SHOWN_MAX: Final = 4
-"""Fingerprints named in one comparison."""
+"""Maximum number of ignored fingerprints sent in one `Compare` message."""
 
 
 class _Pair(Struct):
@@ -25,19 +25,19 @@ class _Pair(Struct):
 
 
 class IgnoredDifferences:
-    """Pairs of fingerprints, ours and a peer's, that were compared in vain; the latest ones."""
+    """Recent (local, peer) fingerprint pairs that differed but had no records to fetch."""
 
     def __init__(self) -> None:
         self._pairs: BoundedDict[tuple[int, int], _Pair] = BoundedDict(PAIRS_MAX)
 
     def note(self, ours: int, theirs: int, *, now: float) -> None:
-        """Take in that a comparison of these two found nothing that we lack."""
+        """Record that comparing these two fingerprints found nothing to fetch."""
         old = self._pairs.get((ours, theirs))
         times = 1 if old is None or now - old.noted_at >= SETTLED_S else old.times + 1
         self._pairs[ours, theirs] = _Pair(times, now)
 
     def with_ours(self, ours: int, *, now: float) -> tuple[int, ...]:
-        """Fingerprints that are settled against ours, the latest ones."""
+        """Return the latest peer fingerprints to treat as equal to the given local one."""
         found = [
             theirs
             for (mine, theirs), pair in self._pairs.items()

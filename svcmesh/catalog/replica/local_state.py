@@ -1,7 +1,8 @@
-"""What an agent has of the catalog, and the digest of what of it is shown to others.
+"""An agent's replicated catalog state and its digest.
 
-Own records are in `node_records.py`, external ones in `external.py`. Shown, that is digested and served, are
-the external ones and the own records of nodes that the member table binds.
+`node_records.py` stores the records that agents write about their own nodes, and `external.py`
+stores external records. Peers see all external records, but only the nodes that are bound to a
+member.
 """
 
 from collections.abc import Callable, Iterable
@@ -19,10 +20,10 @@ from svcmesh.catalog.replica.peer_consistency import Version, version
 
 
 class ReplicaState:
-    """Both stores behind one digest.
+    """The node record store and the external record store, with a digest that covers both.
 
-    Pages and summaries of our own node's records are never taken in; what they claim is noted in
-    `claimed_epoch`.
+    The local node's own records are never accepted from peers. If a peer has a conflicting version
+    of them, its epoch is recorded in `claimed_epoch`.
     """
 
     def __init__(
@@ -36,19 +37,20 @@ class ReplicaState:
     ) -> None:
         self._digest = Digest()
         self._touched: dict[NodeId, None] = {}
-        """Nodes whose own records are not in the digest as they are now."""
+        """Nodes whose digest value is out of date."""
         self.own = own_store(config, emit=emit, touch=self._own_touched, is_bound=is_bound)
         self.external = ExternalStore(config, emit=emit, touch=self._external_touched)
         self.claimed_epoch: int | None = None
-        """The highest epoch of ours that somebody has records of which we did not write."""
+        """The highest epoch in which a peer has records of this node that this run did not write.
+        """
         self._id, self._is_bound = node_id, is_bound
         self._hides_own = False
 
     @property
     def digest(self) -> Digest:
-        """What is shown, as it is now; worked out when it is asked for.
+        """The current digest of the records that peers can see, updated lazily.
 
-        That is about once a second at most, while records may change a thousand times.
+        It is read about once a second, while records can change a thousand times as often.
         """
         self.external.settle()
         if self._touched:
@@ -59,22 +61,25 @@ class ReplicaState:
 
     @property
     def own_log(self) -> Log:
-        """Our own node's records, of this epoch."""
+        """The log of the local node's records in the current epoch."""
         log = self.own.log(self._id)
         assert log is not None
         return log
 
     def hide_own(self, hides: bool) -> None:
-        """Leave our own node's records out of what is shown, or no longer."""
+        """Set whether the local node's records are hidden from peers."""
         self._hides_own = hides
         self._own_touched(self._id)
 
     def bind(self, node_id: NodeId) -> None:
-        """The member table knows the node."""
+        """Include a node's records in replication, now that it is bound to a member."""
         self.own.bind(node_id)
 
     def unbind(self, node_id: NodeId) -> None:
-        """The node left, was reaped, or lost its identity: its own records go, except our own."""
+        """Drop the records of a node that left, was reaped or lost its name or ID.
+
+        The local node's records are retained.
+        """
         if node_id == self._id:
             self._own_touched(node_id)
         else:
@@ -83,7 +88,7 @@ class ReplicaState:
     # -- comparing --------------------------------------------------------------------------
 
     def summaries(self, bucket: int) -> list[Summary]:
-        """What we show in one bucket."""
+        """Return the summaries of all items in one digest bucket."""
         found: list[Summary] = []
         for item in self.digest.items(bucket):
             if item.is_external:
@@ -95,18 +100,18 @@ class ReplicaState:
         return found
 
     def is_comparable(self, summary: Summary) -> bool:
-        """Whether we would have what this is about, too: nothing of nodes that are not members."""
+        """Return whether the summary describes external records or a known member's node."""
         return summary.is_external or self._is_bound(summary.origin.node_id)
 
     def lacks(self, item: Item, wanted: Version) -> bool:
-        """Whether we would have this version and do not."""
+        """Return whether this agent replicates `item` and is behind version `wanted`."""
         if item.is_external:
             return version(self.external.summary(Origin(NodeId(item.node_id), item.epoch))) < wanted
         node_id = NodeId(item.node_id)
         return self._is_bound(node_id) and version(self.own.summary(node_id)) < wanted
 
     def want(self, summary: Summary, *, loose_after: int, now: float) -> Want | None:
-        """What to ask somebody for who has this; None when that is of no use to us."""
+        """Return the request for a peer with this summary, or None if nothing is needed."""
         if summary.is_external:
             return self.external.want(summary, loose_after=loose_after)
         node_id = summary.origin.node_id
@@ -115,7 +120,7 @@ class ReplicaState:
         return self.own.want(summary, loose_after=loose_after, now=now)
 
     def heed_claim(self, summary: Summary) -> None:
-        """Note a version of our own that we did not write: another run of this node did."""
+        """Set `claimed_epoch` if the summary shows conflicting writes under the local node ID."""
         if summary.origin.node_id != self._id:
             return
         own = self.own_log
@@ -133,7 +138,7 @@ class ReplicaState:
     # -- exchanging -------------------------------------------------------------------------
 
     def serve(self, want: Want, budget_bytes: int) -> list[Page]:
-        """The answer to a want, up to about a size."""
+        """Return the pages that answer a peer's request, up to about `budget_bytes`."""
         if want.is_external:
             return self.external.pages(want, budget_bytes)
         if not self._is_shown(want.origin.node_id):
@@ -141,11 +146,11 @@ class ReplicaState:
         return self.own.pages(want, budget_bytes)
 
     def apply(self, pages: Iterable[Page], *, now: float) -> list[Page]:
-        """Take in pages; those that brought anything new."""
+        """Apply pages of records and return those that contained new data."""
         return [page for page in pages if self._apply(page, now=now)]
 
     def forget(self, *, deletes_before: float, unbound_before: float) -> None:
-        """Drop deletes that are old or too many, and nodes that nobody has known for long."""
+        """Purge old or excess tombstones, and nodes that have long been unknown to gossip."""
         self.own.forget_deletes(before=deletes_before)
         self.external.forget_deletes(before=deletes_before)
         self.own.drop_unbound(before=unbound_before)

@@ -1,9 +1,9 @@
-"""One origin's records by sequence, with what is known to be complete and what is forgotten.
+"""One origin's records in sequence order, with tracking of gaps and purged tombstones.
 
-An origin is one run of one agent, (node id, epoch). It numbers its writes 1, 2, 3, ...; a later
-write of a key replaces the earlier one, whose number then vanishes. Deletes stay for a while as
-tombstones. Whose record wins a key is decided above: by sequence for own records (`node_records.py`), by the
-hybrid logical clock for external ones (`external.py`).
+An origin is one run of one agent: (node ID, epoch). It numbers its writes 1, 2, 3, and so on. A
+later write to a key replaces the earlier entry, and a delete leaves a tombstone for a limited time.
+Conflicts are resolved by sequence for a node's own records (`node_records.py`), and by hybrid
+logical clock for external records (`external.py`).
 """
 
 from array import array
@@ -17,47 +17,50 @@ from svcmesh.catalog.replica.entries import HASH_MASK, Entry, Origin, RecordKey,
 from svcmesh.catalog.replica.table import Table
 
 ISLANDS_MAX = 64
-"""Ranges remembered past a gap; beyond, repair fetches them again."""
+"""Maximum number of complete ranges tracked after a gap. Anti-entropy refetches the rest."""
 
 LOOSE_MAX = 1024
-"""Entries taken in past a gap; beyond, repair brings them."""
+"""Maximum number of out-of-order entries accepted. Anti-entropy fetches the rest."""
 
 FORGET_MAX = 8192
-"""Deletes forgotten in one step."""
+"""Maximum number of tombstones purged in one call."""
 
 
 class Log:
-    """Entries of one origin.
+    """The entries written by one origin (one run of one agent), ordered by sequence number.
 
-    Entries past the first gap are *loose*: applied, but nobody can tell what came before them.
+    Entries after the first gap are out of order ("loose"): they are applied, but earlier entries
+    may be missing.
 
-    Invariants: `through` is the highest sequence below which nothing is missing; a key has one
-    entry and a sequence one key; up to `floor` deletes have been forgotten.
+    Invariants: nothing is missing up to sequence `through`; each key has one entry and each
+    sequence one key; tombstones up to sequence `floor` may have been purged.
     """
 
     def __init__(
         self, origin: Origin, *, base: int = 0, floor: int = 0, table: Table | None = None
     ) -> None:
-        """Begin with nothing; `table` holds the records, which may be a table of many logs."""
+        """Create an empty log. `table` stores the records and can be shared between logs."""
         self.origin = origin
         self.base = base
-        """The last sequence of the republication at the epoch's start."""
+        """The last sequence of the records republished at the start of the epoch."""
         self.floor = floor
         self.through = 0
         self.hash = 0
-        """Sum of the live entries' hashes. Tombstones count as nothing: holders forget them at
-        different times and must agree all the same."""
+        """Sum of the live entries' hashes.
+
+        Tombstones are excluded, because agents purge them at different times and must still agree.
+        """
         self._table = Table() if table is None else table
         self._order = array("I")
-        """The numbers of its records in the table, by sequence."""
+        """Table row numbers of this log's entries, in sequence order."""
         self._last = 0
-        """No sequence was higher yet."""
+        """The highest sequence stored so far."""
         self._tombstones: dict[int, Entry] = {}
-        """By number, in the order of their receipt."""
+        """Keyed by row number, in order of receipt."""
         self._islands: list[tuple[int, int]] = []
 
     def copy(self) -> "Log":
-        """Another log with the same records. Not for logs that have one table together."""
+        """Return an independent copy. Do not use this on a log that shares its table."""
         other = copy(self)
         other._table, other._order = self._table.copy(), self._order[:]
         other._tombstones, other._islands = self._tombstones.copy(), self._islands[:]
@@ -65,76 +68,77 @@ class Log:
 
     @property
     def live(self) -> int:
-        """How many records there are that are no deletes."""
+        """The number of records, excluding tombstones."""
         return len(self._order) - len(self._tombstones)
 
     @property
     def tombstones(self) -> int:
-        """How many deletes are remembered."""
+        """The number of tombstones."""
         return len(self._tombstones)
 
     @property
     def is_empty(self) -> bool:
-        """Whether nothing at all has been taken in."""
+        """Whether the log has no entries and is still at sequence 0."""
         return not self.through and not self._order
 
     @property
     def is_new(self) -> bool:
-        """Whether it is as it began: empty, and with no ranges past a gap or forgotten deletes."""
+        """Whether the log is empty and has no out-of-order ranges or purged tombstones."""
         return self.is_empty and not self._islands and not self.floor
 
     @property
     def loose_count(self) -> int:
-        """How many entries are past the first gap."""
+        """The number of out-of-order entries, that is, entries after the first gap."""
         return len(self._loose_numbers())
 
     def loose(self, after: int = 0) -> Iterator[Entry]:
-        """Entries past the first gap and above a sequence, in order."""
+        """Iterate in order over the entries after both the first gap and sequence `after`."""
         return map(self._table.entry, self._loose_numbers(after))
 
     @property
     def loose_hash(self) -> int:
-        """Sum of the loose entries' hashes, tombstones included; 0 without any."""
+        """Sum of the out-of-order entries' hashes, including tombstones; 0 if there are none."""
         return sum(self._table.hashes[number] for number in self._loose_numbers()) & HASH_MASK
 
     def get(self, key: RecordKey) -> Entry | None:
-        """The entry of a key, a tombstone included."""
+        """Return the entry for `key`, which may be a tombstone, or None."""
         number = self._table.find(key)
         return None if number is None else self._table.entry(number)
 
     def has(self, seq: int) -> bool:
-        """Whether there is an entry with a sequence."""
+        """Return whether the log has an entry with sequence number `seq`."""
         if seq > self._last:
             return False
         place = self._place(seq)
         return place < len(self._order) and self._table.seqs[self._order[place]] == seq
 
     def entries(self) -> Iterator[Entry]:
-        """Every entry, tombstones included, by sequence."""
+        """Iterate over all entries, including tombstones, in sequence order."""
         return map(self._table.entry, self._order)
 
     def bodies(self) -> dict[RecordKey, Body]:
-        """What the entries say that we understand, by sequence."""
+        """Return the decoded bodies of the live records by key, in sequence order."""
         records = map(self._table.record, self._order)
         return {key: body for key, body in records if body is not None}
 
     def put(self, entry: Entry) -> Entry | None:
-        """Store an entry in place of its key's older one, which is returned.
+        """Store `entry` and return the older entry that it replaced, or None.
 
-        An entry that is not newer than the stored one changes nothing: then it is returned itself.
+        If `entry` is not newer, or its sequence is in use, it is returned itself and nothing
+        changes.
         """
         number = self._table.find(entry.key)
         if number is not None and self._table.seqs[number] >= entry.seq:
             return entry
         if self.has(entry.seq):
-            # Two keys at one number: not one run's work. Content hashes sort it out.
+            # Two keys with one sequence come from different runs; content hashes resolve that.
             return entry
         old = None if number is None else self.remove(number)
         self.add(entry)
         return old
 
     def add(self, entry: Entry) -> int:
-        """Store an entry whose key and sequence are free; its number in the table."""
+        """Store an entry with an unused key and sequence, and return its table row number."""
         (hash_,) = entry_hashes(self.origin, (entry,))
         number = self._table.add(entry, hash_)
         if entry.seq > self._last:
@@ -149,10 +153,10 @@ class Log:
         return number
 
     def extend(self, entries: Sequence[Entry]) -> range | None:
-        """Store what comes behind all that is here, under keys that are free; the table's numbers.
+        """Append entries with new keys and rising sequences, and return their row numbers.
 
-        As if each were put, at half the time: a new agent takes in hundreds of thousands. None, and
-        nothing has changed: some have to be put one by one.
+        This is twice as fast as `put`, which matters when a new agent loads hundreds of thousands
+        of records. Returns None and changes nothing if the entries must be stored individually.
         """
         seqs = [entry.seq for entry in entries]
         if not seqs or seqs[0] <= self._last or any(map(ge, seqs, seqs[1:])):
@@ -170,7 +174,7 @@ class Log:
         return numbers
 
     def remove(self, number: int) -> Entry:
-        """Let the record with this number in the table vanish."""
+        """Remove and return the entry in table row `number`, without leaving a tombstone."""
         table, entry = self._table, self._table.entry(number)
         if self._tombstones.pop(number, None) is None:
             self.hash = (self.hash - table.hashes[number]) & HASH_MASK
@@ -179,13 +183,13 @@ class Log:
         return entry
 
     def covers(self, after: int, through: int) -> bool:
-        """Whether nothing is missing in (after, through]."""
+        """Return whether no entry is missing in the sequence range (after, through]."""
         return through <= self.through or any(
             first <= after and through <= last for first, last in self._islands
         )
 
     def advance(self, after: int, through: int) -> None:
-        """Take in that nothing is missing in (after, through]."""
+        """Record that no entry is missing in the sequence range (after, through]."""
         if through <= self.through:
             return
         if after > self.through:
@@ -197,9 +201,10 @@ class Log:
             self.through = max(self.through, self._islands.pop(0)[1])
 
     def page(self, after: int, budget_bytes: int) -> tuple[list[Entry], int]:
-        """Entries above `after` up to about a size, and the sequence they are complete through.
+        """Return entries after sequence `after`, and the sequence they are complete up to.
 
-        At least one entry is given, whatever its size. Loose entries are not part of it.
+        The entries total about `budget_bytes`, but the first is included whatever its size.
+        Out-of-order entries are excluded.
         """
         found: list[Entry] = []
         size = 0
@@ -214,9 +219,9 @@ class Log:
         return found, max(self.through, after)
 
     def forget_deletes(self, *, before: float, keep_max: int) -> list[Entry]:
-        """Drop and return tombstones received before an instant, or too many; the floor rises.
+        """Purge and return tombstones received before `before` or in excess of `keep_max`.
 
-        At most `FORGET_MAX` at once.
+        This raises `floor`. At most `FORGET_MAX` are purged per call.
         """
         excess = len(self._tombstones) - keep_max
         forgotten: dict[int, Entry] = {}
@@ -224,7 +229,7 @@ class Log:
             is_old = entry.received_at < before or len(forgotten) < excess
             if not is_old or len(forgotten) == FORGET_MAX:
                 break
-            # The floor stays below the first gap: loose deletes are kept.
+            # Keep out-of-order tombstones, so that the floor stays below the first gap.
             if entry.seq <= self.through:
                 forgotten[number] = entry
         for number, entry in forgotten.items():
@@ -233,7 +238,7 @@ class Log:
         return list(forgotten.values())
 
     def _place(self, seq: int) -> int:
-        """Where in the order the first record from this sequence on is."""
+        """Return the position in `_order` of the first entry with a sequence >= `seq`."""
         return bisect_left(self._order, seq, key=self._table.seqs.__getitem__)
 
     def _loose_numbers(self, after: int = 0) -> Sequence[int]:
@@ -243,7 +248,7 @@ class Log:
 
 
 def _merged(islands: list[tuple[int, int]], new: tuple[int, int]) -> list[tuple[int, int]]:
-    """Ranges with one more among them, those that touch made one."""
+    """Return the ranges with `new` added, merging those that overlap or touch."""
     merged: list[tuple[int, int]] = []
     for after, through in sorted([*islands, new]):
         if merged and after <= merged[-1][1]:

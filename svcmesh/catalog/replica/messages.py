@@ -1,6 +1,6 @@
-"""What agents say to each other about their catalogs; `codec.py` has them as bytes.
+"""The messages of the catalog replication protocol. `codec.py` encodes them.
 
-Types bound what a peer may send. A tag is the message's number on the wire.
+The field types limit what a peer can send. A struct's tag is its message type on the wire.
 """
 
 from enum import IntEnum
@@ -18,64 +18,65 @@ Hash = Annotated[int, Meta(ge=0)]
 Name = Annotated[str, Meta(max_length=NAME_LENGTH_MAX)]
 
 FROM_THE_START: Final = NUMBER_MAX
-"""As `Want.full_floor`: a full transfer that is to begin, whatever the server's floor."""
+"""A value for `Want.full_floor` that starts a full transfer, whatever the responder's floor."""
 
 
 class SyncPhase(IntEnum):
-    """How far the sender is with what the others have; numbers are as they are sent."""
+    """The sender's progress in syncing the catalog. The values are part of the wire format."""
 
     READY = 0
-    """It has all of it, or has met nobody. Also of releases that do not say."""
+    """Synced, or has no peers. Also the default for versions that omit the field."""
     STARTING = 1
-    """It brings its own records and what it has heard so far."""
+    """Just started; has only its own records and those received so far."""
     MEETING = 2
-    """It has served without others, and compares with the first that it has met."""
+    """Was serving without peers, and is now syncing with the first one it found."""
 
     @classmethod
     def _missing_(cls, _: object) -> "SyncPhase":
-        """Later releases may say what we do not know."""
+        """Treat unknown values from newer versions as `READY`."""
         return cls.READY
 
 
 class Compare(Struct, frozen=True, array_like=True, tag=1):
-    """Do you have what I have? Answered by `Same` or `Buckets`."""
+    """Starts an anti-entropy round with the sender's fingerprint. Reply: `Same` or `Buckets`."""
 
     fingerprint: Hash
     settled: Annotated[tuple[Hash, ...], Meta(max_length=BUCKETS)] = ()
-    """Fingerprints that differ from ours with nothing to exchange, as we found out before."""
+    """Fingerprints known to differ from the sender's without any records to exchange."""
     phase: SyncPhase = SyncPhase.READY
 
 
 class Same(Struct, frozen=True, array_like=True, tag=2):
-    """The fingerprints are equal."""
+    """The reply to `Compare` if the two catalogs agree."""
 
     phase: SyncPhase = SyncPhase.READY
 
 
 class Buckets(Struct, frozen=True, array_like=True, tag=3):
-    """Fingerprints by bucket, for the receiver to find where we differ."""
+    """The reply to `Compare` if the catalogs differ: the sender's hash of each bucket."""
 
     hashes: Annotated[tuple[Hash, ...], Meta(min_length=BUCKETS, max_length=BUCKETS)]
     phase: SyncPhase = SyncPhase.READY
 
 
 class Summary(Struct, frozen=True, array_like=True):
-    """What its sender has of one origin."""
+    """The version and hashes of the sender's copy of one origin's log."""
 
     is_external: bool
     origin: Origin
     through: Number
     floor: Number
     hash: Hash
-    """Of an own log's live records."""
+    """Hash of the live records. It is 0 for an external writer's log."""
     loose: Hash
-    """Hash of what it has past the first gap; 0: nothing."""
+    """Hash of the out-of-order entries; 0 if there are none."""
 
 
 class Summaries(Struct, frozen=True, array_like=True, tag=4):
-    """All of the sender's summaries in `buckets`; empty `buckets`: an announcement of some.
+    """All of the sender's log summaries in `buckets`.
 
-    An answer covers those of the buckets asked about that its byte budget allows.
+    If `buckets` is empty, the message announces records too large to broadcast. A reply covers as
+    many of the requested buckets as fit in its byte budget.
     """
 
     buckets: tuple[Annotated[int, Meta(ge=0, lt=BUCKETS)], ...]
@@ -84,13 +85,13 @@ class Summaries(Struct, frozen=True, array_like=True, tag=4):
 
 
 class Want(Struct, frozen=True, array_like=True):
-    """Ask for one origin's records above `after`; where the first gap begins, for loose ones."""
+    """A request for one origin's records with a sequence above `after`."""
 
     is_external: bool
     origin: Origin
     after: Number
     full_floor: Number | None
-    """Within a full transfer: the floor it began at."""
+    """During a full transfer, the responder's floor when it started. None requests a delta."""
 
 
 class Wants(Struct, frozen=True, array_like=True, tag=5):
@@ -107,12 +108,12 @@ class Page(Struct, frozen=True):
     after: int
     through: int
     is_full: bool
-    """Part of a transfer from the start, deletes left out: to be built aside."""
+    """Whether the page is part of a full transfer, which is assembled in a staging log."""
     entries: tuple[Entry, ...]
 
 
 class Pages(Struct, frozen=True, array_like=True, tag=6):
-    """Records, as a rumor or as the answer to `Wants`."""
+    """Pages of records, sent as a broadcast or as the reply to `Wants`."""
 
     pages: tuple[Page, ...]
     is_answer: bool
@@ -120,14 +121,14 @@ class Pages(Struct, frozen=True, array_like=True, tag=6):
 
 
 class WantExternal(Struct, frozen=True, array_like=True, tag=7):
-    """Ask for the whole external space, from the origin after `cursor` (None: from the start)."""
+    """A request for all external records, resuming at origin `cursor` (None to start)."""
 
     cursor: Origin | None
     after: Number
 
 
 class ExternalPage(Struct, frozen=True, array_like=True, tag=8):
-    """A part of the whole external space, in the order of origins; `next_cursor` None ends it."""
+    """Part of a full transfer of external records. `next_cursor` is None in the last part."""
 
     pages: tuple[Page, ...]
     next_cursor: Origin | None
@@ -135,11 +136,11 @@ class ExternalPage(Struct, frozen=True, array_like=True, tag=8):
 
 
 class Contested(Struct, frozen=True, array_like=True, tag=9):
-    """Your name (or id) is held by somebody else here."""
+    """Tells the receiver that another member holds its node name or ID."""
 
     what: Literal["name", "id"]
     holder: Name
-    """Who: a node id when `what` is "name", a name when it is "id"."""
+    """The holder's node ID if `what` is "name", or its node name if `what` is "id"."""
 
 
 CatalogMessage = (
@@ -148,7 +149,7 @@ CatalogMessage = (
 
 
 class Envelope(Struct, frozen=True):
-    """A message and who says it. `wall_ms` is the sender's wall clock."""
+    """A catalog message with its sender's name, node ID and wall-clock time."""
 
     sender: str
     sender_id: NodeId

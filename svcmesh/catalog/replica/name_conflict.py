@@ -1,7 +1,8 @@
-"""The loser's side of a contest for our name or node id (who holds what: `identity.py`).
+"""Detects that this agent has lost a node name or ID conflict (see `identity.py`).
 
-Peers that bind our name to another id, or our id to another name, say so whenever we talk to them.
-One such word is no loss: right after a restart under a new id some peers have not heard of it yet.
+Peers that bind the local name to a different ID, or the local ID to a different name, reply with
+`Contested`. One such reply is not conclusive: just after a restart with a new ID, some peers still
+have the old one.
 """
 
 from svcmesh.catalog.records import NodeId
@@ -10,21 +11,24 @@ from svcmesh.catalog.replica.messages import Contested
 
 
 class NameConflictTracker:
-    """Whether our identity is somebody else's. Invariant: when lost, `deadline_at` is set."""
+    """Tracks whether another agent holds the local node name or ID.
+
+    Invariant: `deadline_at` is set while `is_lost` is true.
+    """
 
     def __init__(self, config: ReplicaConfig, *, name: str, node_id: NodeId) -> None:
         self.is_lost = False
         self.deadline_at: float | None = None
-        """When it is over unless somebody contests it again."""
+        """When the conflict ends unless a peer reports it again."""
         self._since_at = 0.0
         self._holder = ""
-        """Who is said to hold our name or id."""
+        """The reported holder of the name or ID."""
         self.said_by = ""
-        """The peer that has said so last, who is the one to ask."""
+        """The peer that last reported the conflict, and the one to recheck with."""
         self._config, self._name, self._id = config, name, node_id
 
     def hear(self, message: Contested, peer: str, *, now: float) -> bool:
-        """A peer contests our identity; whether it is lost by this."""
+        """Record a peer's conflict report. Return True if it makes the identity lost."""
         ours = self._id if message.what == "name" else self._name
         if message.holder == ours:
             return False
@@ -38,17 +42,17 @@ class NameConflictTracker:
         return True
 
     def handle_answer(self, peer: str, *, now: float) -> None:
-        """A peer has compared itself with us: it takes us for who we are."""
+        """End the conflict if the peer that reported it has now replied normally."""
         if self.deadline_at is not None and peer == self.said_by:
             self.deadline_at = now
 
     def handle_death(self, name: str, *, now: float) -> None:
-        """A member is dead or gone. If it had our id, that is ours as soon as all have noticed."""
+        """End the conflict if the member that failed or left was holding the local ID."""
         if self.deadline_at is not None and name == self._holder:
             self.deadline_at = now
 
     def handle_timer(self, *, now: float) -> bool:
-        """Advance to `now`; whether a lost identity is ours again."""
+        """Expire the conflict if it is due. Return True if that restores a lost identity."""
         if self.deadline_at is None or now < self.deadline_at:
             return False
         was_lost, self.is_lost = self.is_lost, False

@@ -1,13 +1,13 @@
-"""Own records: each node's, as its own agent wrote them, by epoch and sequence.
+"""Storage for the records that each agent writes about its own node, by epoch and sequence.
 
-A node has one current log, which is shown. A later epoch, and a log that has to be fetched anew
-because deletes were forgotten meanwhile, is built aside and takes over in one step when complete:
+Each node has one current, visible log. A later epoch, or a log that must be refetched because
+tombstones were purged, is assembled in a staging log that replaces it atomically when complete.
 
-| page of              | goes to                                                               |
-|----------------------|-----------------------------------------------------------------------|
-| an earlier epoch     | nowhere                                                               |
-| the current epoch    | the current log; `is_full`: a log aside                               |
-| a later epoch        | a log aside, complete when it reaches the end of the republication    |
+| page from         | is applied to                                                         |
+|-------------------|-----------------------------------------------------------------------|
+| an earlier epoch  | nothing                                                               |
+| the current epoch | the current log, or a staging log if `is_full`                        |
+| a later epoch     | a staging log, which is complete once it has all republished records  |
 """
 
 from collections.abc import Callable
@@ -23,23 +23,23 @@ from svcmesh.catalog.replica.messages import FROM_THE_START, Page, Summary, Want
 from svcmesh.catalog.replica.paging import advance, loose_pages, next_page
 
 BUILDING_S = 10.0
-"""A later epoch that has not grown for so long makes way for an earlier one that somebody has."""
+"""A staging log that makes no progress for this long can be replaced by an earlier epoch."""
 
 
 class NodeLogs(Struct):
-    """One node's records here."""
+    """One node's current log, and the staging log that may replace it."""
 
     current: Log
     building: Log | None = None
     is_rebuild: bool = False
-    """`building` is of the current epoch, in place of a log that is too old for deltas."""
+    """Whether `building` refetches the current epoch because deltas are no longer available."""
     grown_at: float = 0.0
     """When `building` last grew."""
     unbound_at: float | None = None
-    """Since when the member table does not know the node; None while it does."""
+    """Since when the node has been missing from the member table; None if it is a member."""
 
     def is_building_later(self, epoch: int, now: float) -> bool:
-        """Whether a later epoch than this is being built, and that is still getting on."""
+        """Return whether an epoch after `epoch` is being staged and is making progress."""
         building = self.building
         return (
             building is not None
@@ -48,17 +48,17 @@ class NodeLogs(Struct):
         )
 
     def is_complete(self, building: Log) -> bool:
-        """Whether the log built aside may take over."""
+        """Return whether the staging log is ready to replace the current log."""
         if building.through < max(building.base, building.floor):
             return False
         return not self.is_rebuild or building.through >= self.current.through
 
 
 class NodeRecordStore:
-    """Every node's own records.
+    """The records that agents have published about their own nodes.
 
-    `touch(node_id)` is told of every log whose digest may differ, `is_bound(node_id)` says whether
-    the member table knows the node.
+    `touch(node_id)` is called whenever a log's digest value may have changed. `is_bound(node_id)`
+    returns whether the node is in the member table.
     """
 
     def __init__(
@@ -75,14 +75,14 @@ class NodeRecordStore:
         self._unbound = 0
 
     def log(self, node_id: NodeId) -> Log | None:
-        """The current log of a node."""
+        """Return the node's current log, or None if there is none."""
         space = self._spaces.get(node_id)
         return None if space is None else space.current
 
-    # -- our own node -----------------------------------------------------------------------
+    # -- the local node ---------------------------------------------------------------------
 
     def write(self, log: Log, entry: Entry) -> None:
-        """Take a write of our own node into its log, which is complete by definition."""
+        """Append a write to the local node's log, which never has gaps."""
         old = log.put(entry)
         log.advance(log.through, entry.seq)
         before = None if old is None else old.body
@@ -90,14 +90,14 @@ class NodeRecordStore:
         self._touch(log.origin.node_id)
 
     def adopt(self, log: Log) -> None:
-        """Make a log the current one of its node: the start of an epoch of ours."""
+        """Make `log` the current log of its node. Used when a local epoch starts."""
         self._spaces[log.origin.node_id] = NodeLogs(log)
         self._touch(log.origin.node_id)
 
     # -- the member table -------------------------------------------------------------------
 
     def bind(self, node_id: NodeId) -> None:
-        """The member table knows the node."""
+        """Mark the node as a member, so that its records no longer expire."""
         space = self._spaces.get(node_id)
         if space is not None and space.unbound_at is not None:
             space.unbound_at = None
@@ -105,7 +105,7 @@ class NodeRecordStore:
         self._touch(node_id)
 
     def drop(self, node_id: NodeId) -> None:
-        """Forget a node with all its records."""
+        """Remove all of a node's records and emit a change for each."""
         space = self._spaces.pop(node_id, None)
         if space is None:
             return
@@ -115,7 +115,7 @@ class NodeRecordStore:
         self._touch(node_id)
 
     def drop_unbound(self, *, before: float) -> None:
-        """Forget nodes that the member table has not known since an instant."""
+        """Remove nodes that have been missing from the member table since before `before`."""
         if not self._unbound:
             return
         late = [
@@ -127,7 +127,7 @@ class NodeRecordStore:
             self.drop(node_id)
 
     def forget_deletes(self, *, before: float) -> None:
-        """Drop tombstones received before an instant, and those beyond the bound."""
+        """Purge tombstones received before `before`, and those over the limit."""
         for space in self._spaces.values():
             if space.current.tombstones:
                 space.current.forget_deletes(before=before, keep_max=self._config.tombstones_max)
@@ -135,16 +135,16 @@ class NodeRecordStore:
     # -- repair -----------------------------------------------------------------------------
 
     def summary(self, node_id: NodeId) -> Summary | None:
-        """What we have of a node."""
+        """Return the summary of the node's current log, or None if there is none."""
         log = self.log(node_id)
         if log is None:
             return None
         return Summary(False, log.origin, log.through, log.floor, log.hash, log.loose_hash)
 
     def want(self, summary: Summary, *, loose_after: int, now: float) -> Want | None:
-        """What to ask somebody for who has this of a node; None when we lack nothing of it.
+        """Return the request for a peer with this summary, or None if nothing is needed.
 
-        `loose_after`: up to where that one's loose entries have been asked for already.
+        `loose_after` is the sequence up to which the peer's out-of-order entries were fetched.
         """
         origin = summary.origin
         space = self._spaces.get(origin.node_id)
@@ -161,7 +161,7 @@ class NodeRecordStore:
         if origin.epoch > current.origin.epoch:
             return Want(False, origin, 0, None)
         if summary.through > current.through:
-            # Below the floor we are in the middle of a full transfer.
+            # Being below the floor means that a full transfer is in progress.
             full_floor = current.floor if current.through < current.floor else None
             return Want(False, origin, current.through, full_floor)
         if summary.through < current.through:
@@ -170,12 +170,12 @@ class NodeRecordStore:
             after = max(current.through, loose_after)
             return Want(False, origin, after, None) if summary.loose else None
         if summary.hash > current.hash:
-            # One origin, one version, two contents: a cloned data directory. All go for the same.
+            # Same version but different content (a cloned data directory): the higher hash wins.
             return Want(False, origin, 0, FROM_THE_START)
         return None
 
     def pages(self, want: Want, budget_bytes: int) -> list[Page]:
-        """Serve a want, or a part of it: one page, or one for each loose record."""
+        """Return the next page for a peer's request, or one page per out-of-order entry."""
         log = self.log(want.origin.node_id)
         if log is None or log.origin != want.origin:
             return []
@@ -189,7 +189,7 @@ class NodeRecordStore:
         return [next_page(log, after, budget_bytes, is_external=False, is_full=is_full)]
 
     def apply(self, page: Page, *, now: float) -> bool:
-        """Take in a page; whether it brought anything new."""
+        """Apply a page of one node's records. Return True if it contained new data."""
         node_id = page.origin.node_id
         space = self._spaces.get(node_id)
         if space is not None and _knows(space.current, page):
@@ -228,7 +228,7 @@ class NodeRecordStore:
         if page.after > through and log.loose_count >= LOOSE_MAX:
             return False
         news = False
-        # Of others we have it, or know that it is gone: the delete may be forgotten already.
+        # Older entries are either stored or deleted, and their tombstones may be purged.
         entries = [entry.received(now) for entry in page.entries if entry.seq > through]
         if self._has_room(log, len(entries)) and log.extend(entries):
             news = True
@@ -250,20 +250,20 @@ class NodeRecordStore:
         return news or log.through > through
 
     def _has_room(self, log: Log, count: int) -> bool:
-        """Whether so many more entries are within the bounds, be they records or deletes."""
+        """Return whether `count` more entries fit, whether they are records or tombstones."""
         most = min(self._config.records_per_origin_max, 2 * self._config.tombstones_max)
         return log.live + log.tombstones + count <= most
 
     def _is_full(self, log: Log, entry: Entry) -> bool:
         if entry.raw is None:
-            # Housekeeping brings them down to the bound.
+            # Housekeeping reduces the tombstones to the configured limit.
             is_full = log.tombstones >= 2 * self._config.tombstones_max
         else:
             is_full = log.live >= self._config.records_per_origin_max
         return is_full and log.get(entry.key) is None
 
     def _swap(self, node_id: NodeId, space: NodeLogs) -> None:
-        """Let the log built aside take over, in one step."""
+        """Replace the current log with the staging log, and emit the differences."""
         old, new = space.current, space.building
         assert new is not None
         space.current, space.building, space.is_rebuild = new, None, False
@@ -285,7 +285,7 @@ class NodeRecordStore:
 
 
 def _knows(log: Log, page: Page) -> bool:
-    """Whether a page says nothing new, as most rumors do: they come from many sides."""
+    """Return whether `log` already covers the page, as it does for most gossiped pages."""
     return (
         log.covers(page.after, page.through)
         and log.origin == page.origin
@@ -299,7 +299,7 @@ def _new_log(page: Page) -> Log:
 
 
 def _target(space: NodeLogs, page: Page, *, now: float) -> Log | None:
-    """The log that a page belongs to; None when it is of no use."""
+    """Return the log to apply the page to, creating it if needed, or None to ignore it."""
     epoch = page.origin.epoch
     if epoch < space.current.origin.epoch or space.is_building_later(epoch, now):
         return None

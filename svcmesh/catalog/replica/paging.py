@@ -1,21 +1,24 @@
-"""Between logs and pages: cutting a log into pages, and what a page proves to its receiver."""
+"""Splitting a log into pages, and advancing a log's version when a page arrives."""
 
 from svcmesh.catalog.replica.log import Log
 from svcmesh.catalog.replica.messages import Page
 
 PAGE_BYTES = 64
-"""About what a page takes besides its entries; also a summary, and a want."""
+"""Approximate encoded size of a page without its entries, a summary, or a want."""
 
 
 def size_bytes(page: Page) -> int:
-    """About what a page takes in a message."""
+    """Return the approximate encoded size of a page."""
     return PAGE_BYTES + sum(entry.size_bytes for entry in page.entries)
 
 
 def next_page(
     log: Log, after: int, budget_bytes: int, *, is_external: bool, is_full: bool = False
 ) -> Page:
-    """A log's records above a sequence, up to about a size and at least one if there is one."""
+    """Return a page of the records after sequence `after`, up to about `budget_bytes`.
+
+    The first record is included whatever its size.
+    """
     entries, through = log.page(after, budget_bytes)
     return Page(
         is_external, log.origin, log.base, log.floor, after, through, is_full, tuple(entries)
@@ -23,7 +26,7 @@ def next_page(
 
 
 def loose_pages(log: Log, after: int, budget_bytes: int, *, is_external: bool) -> list[Page]:
-    """Records past a log's first gap, above a sequence and up to about a size, each by itself."""
+    """Return one page per out-of-order entry after `after`, up to about `budget_bytes`."""
     pages: list[Page] = []
     for entry in log.loose(after):
         if budget_bytes <= 0:
@@ -38,7 +41,7 @@ def loose_pages(log: Log, after: int, budget_bytes: int, *, is_external: bool) -
 
 
 def advance(log: Log, page: Page) -> None:
-    """Take in what a page says about its completeness."""
-    # A delta from below its sender's floor lacks the deletes that its sender has forgotten.
+    """Mark the sequence range that `page` fully covers as complete in `log`."""
+    # A delta that starts below the sender's floor is missing the purged tombstones.
     after = page.after if page.is_full else max(page.after, page.floor)
     log.advance(after, page.through)

@@ -1,8 +1,8 @@
-"""Whether we have what our peers have, since when, and where not. No I/O.
+"""Tracks whether, where and since when the local catalog differs from each peer's. No I/O.
 
-It follows the comparisons that `anti_entropy.py` makes anyway, and costs nothing while all agree. What
-is noted as missing is a version: the lag is how long we have lacked the oldest version that a peer
-was seen to have, so a catalog that changes all the time does not look like one that falls behind.
+It uses the comparisons that `anti_entropy.py` already makes. Lag is how long the oldest version
+seen on a peer has been missing locally, so a catalog that changes constantly does not appear to
+fall behind.
 """
 
 from collections.abc import Callable, Iterable, Mapping
@@ -16,11 +16,11 @@ from svcmesh.catalog.replica.external import CONTENT
 from svcmesh.catalog.replica.messages import Summary
 
 DIFFERENCES_MAX: Final = 64
-"""Remembered of one peer; the ones noted first."""
+"""Maximum number of differences tracked per peer. The earliest are retained."""
 
 
 class Version(NamedTuple):
-    """How much somebody has of an item; nothing at all is (0, 0)."""
+    """The version of an agent's copy of a log; (0, 0) if it has no copy."""
 
     epoch: int
     sequence: int
@@ -30,48 +30,48 @@ NOTHING: Final = Version(0, 0)
 
 
 class Difference(Struct, frozen=True):
-    """One item of which a peer had something else than we."""
+    """A digest item whose version or content differs between this agent and a peer."""
 
     item: Item
     ours: Version
     theirs: Version
     lacking: Version
-    """What the one that is behind has lacked since `since_at`; the other may have more by now."""
+    """The version that the lagging side has been missing since `since_at`."""
     since_at: float
     """Monotonic seconds."""
 
     @property
     def we_lack(self) -> bool:
-        """Whether it is we who are behind. With equal versions, nobody can tell."""
+        """Whether this agent is behind the peer. Also true if only the content differs."""
         return self.theirs >= self.ours
 
 
 class PeerAgreement(Struct, frozen=True):
-    """The latest comparison with one peer."""
+    """The result of the latest catalog comparison with one peer."""
 
     agrees: bool
     since_at: float
-    """When it first came out like that, without a break."""
+    """Since when `agrees` has had its current value."""
     compared_at: float
     differing_buckets: int = 0
     differences: Mapping[Item, Difference] = field(default_factory=dict)
-    """As of `compared_at`, those that are known."""
+    """The known differences as of `compared_at`."""
 
 
 class ConsistencyTracker:
-    """What the comparisons with each peer have shown.
+    """The results of catalog comparisons with each peer.
 
     Invariant: a peer that agrees has no differences.
     """
 
     def __init__(self) -> None:
         self.peers: dict[str, PeerAgreement] = {}
-        """Those that were compared with, by name."""
+        """The latest result by peer name."""
 
     def lag_s(self, lacks: Callable[[Item, Version], bool], *, now: float) -> float:
-        """How long we have lacked what a peer had; 0 when we have since received it all.
+        """Return how long a version seen on a peer has been missing locally, or 0 if none is.
 
-        `lacks` tells whether a version of an item is still more than what we have.
+        `lacks(item, version)` returns whether that version is still missing.
         """
         lacking = [
             one.since_at
@@ -82,15 +82,15 @@ class ConsistencyTracker:
         return now - min(lacking, default=now)
 
     def forget(self, peer: str) -> None:
-        """The peer is gone."""
+        """Discard the comparison results for `peer`."""
         self.peers.pop(peer, None)
 
     def note_same(self, peer: str, *, now: float) -> None:
-        """The peer has what we have."""
+        """Record that the peer's catalog matches the local one."""
         self.peers[peer] = PeerAgreement(True, self._since(peer, True, now), now)
 
     def note_different(self, peer: str, differing_buckets: int, *, now: float) -> None:
-        """The peer has something else; what, is not known yet."""
+        """Record that the peer's catalog differs, before the differing items are known."""
         old = self.peers.get(peer)
         differences = {} if old is None else old.differences
         since_at = self._since(peer, False, now)
@@ -99,10 +99,10 @@ class ConsistencyTracker:
     def note_versions(
         self, peer: str, ours: Iterable[Summary], theirs: Iterable[Summary], *, now: float
     ) -> None:
-        """Take in what both have where they differ: all of some buckets."""
+        """Update the differences from `peer`, given both sides' summaries of some buckets."""
         old = self.peers.get(peer)
         if old is None or old.agrees:
-            # Seen in passing, and not in a comparison of ours.
+            # The difference was found in a round that the peer started.
             old = PeerAgreement(False, self._since(peer, False, now), now)
         differences = dict(old.differences)
         mine, other = ({item_of(one): one for one in side} for side in (ours, theirs))
@@ -121,14 +121,14 @@ class ConsistencyTracker:
 
 
 def version(summary: Summary | None) -> Version:
-    """What a summary says that there is."""
+    """Return the version in a summary, or (0, 0) for None."""
     if summary is None:
         return NOTHING
     return Version(summary.origin.epoch, summary.through)
 
 
 def item_of(summary: Summary) -> Item:
-    """What a summary is of."""
+    """Return the digest item that a summary describes."""
     origin = summary.origin
     return Item(summary.is_external, origin.node_id, origin.epoch if summary.is_external else 0)
 
@@ -138,7 +138,7 @@ def _difference(
 ) -> Difference | None:
     ours, theirs = version(mine), version(other)
     if item.node_id == CONTENT.node_id:
-        # Of the external records as a whole there is a hash and no version.
+        # The content of all external records has a hash but no version.
         ours = theirs = NOTHING
     if ours == theirs and _hash(mine) == _hash(other):
         return None

@@ -1,11 +1,10 @@
-"""The external space on disk: every record and every writer's version as a named value.
+"""The on-disk encoding of external records and log versions as named values.
 
-A name whose value is None is to be forgotten. What is on disk is at every instant a state that this
-agent might have been in, if changes are written in the order in which they are handed out: first
-records, then versions, which therefore never claim a record that is not there, and last the deletes
-that have been forgotten, when it is known up to where.
+A value of None deletes its name. The disk always holds a valid state if changes are written in the
+order returned: first records; then versions, which therefore never cover a missing record; and last
+the removal of purged tombstones, after the new floor is saved.
 
-Where values are kept is the shell's business (`svcmesh/catalog/external_file.py`).
+`svcmesh/catalog/external_file.py` does the I/O.
 """
 
 from base64 import b64decode, b64encode
@@ -35,7 +34,7 @@ _Version = tuple[NodeId, Epoch, Number, Number]
 
 
 class SavedVersion(Struct, frozen=True):
-    """How far a writer's log was known."""
+    """The persisted version and tombstone floor of one writer's log."""
 
     origin: Origin
     through: int
@@ -43,16 +42,15 @@ class SavedVersion(Struct, frozen=True):
 
 
 class Unsaved(Struct):
-    """What has changed since it was last handed out. Invariant: in the order of changes."""
+    """The keys and logs that changed since they were last persisted, in order of change."""
 
     keys: dict[RecordKey, None]
     origins: dict[Origin, None]
     forgotten: dict[RecordKey, None]
-    """Records whose deletes are forgotten."""
+    """Keys whose tombstones were purged."""
 
     @classmethod
     def nothing(cls) -> "Unsaved":
-        """No changes."""
         return cls({}, {}, {})
 
     def __bool__(self) -> bool:
@@ -60,29 +58,29 @@ class Unsaved(Struct):
 
 
 def record_name(key: RecordKey) -> str:
-    """The name of a record's value."""
+    """Return the journal key under which a record is stored."""
     return _name(_RECORD, f"{key.node}\0{key.kind}\0{key.id}")
 
 
 def version_name(origin: Origin) -> str:
-    """The name of a writer's version."""
+    """Return the journal key under which a writer's log version is stored."""
     return _name(_VERSION, f"{origin.node_id}\0{origin.epoch}")
 
 
 def pack_record(entry: Entry, origin: Origin) -> bytes:
-    """A record or a delete."""
+    """Encode a record or tombstone as a journal value."""
     return _pack([*entry.key, *origin, entry.seq, entry.clock, entry.raw])
 
 
 def pack_version(log: Log) -> bytes:
-    """How far a log is known."""
+    """Encode a log's version and floor as a journal value."""
     return _pack([*log.origin, log.through, log.floor])
 
 
 def unpack_untrusted(
     values: Iterable[tuple[str, bytes]],
 ) -> tuple[list[tuple[Origin, Entry]], list[SavedVersion], int]:
-    """Records and versions, and the number of values that are neither."""
+    """Decode journal values. Return the records, the versions and the number of bad values."""
     records: list[tuple[Origin, Entry]] = []
     versions: list[SavedVersion] = []
     broken = 0

@@ -1,6 +1,6 @@
-"""Our own writes: numbered, stored, and sent out as rumors within a budget.
+"""Local catalog writes: numbering, storing and rate-limited broadcasting.
 
-How a log is cut into rumors and who gets them is `broadcast.py`'s business.
+`broadcast.py` splits a log into messages and chooses their recipients.
 """
 
 from collections.abc import Iterable, Sequence
@@ -18,9 +18,9 @@ from svcmesh.catalog.replica.messages import Pages, Summaries
 
 
 class Publisher:
-    """The writer's side of one agent: its epoch, its two logs, and up to where they have gone out.
+    """Writes this agent's records to its node log and external log, and broadcasts them.
 
-    Invariant: `flush_at` is set when something may be waiting to go out.
+    Invariant: `flush_at` is set whenever writes may be waiting to be sent.
     """
 
     def __init__(
@@ -43,11 +43,11 @@ class Publisher:
 
     @property
     def epoch(self) -> int:
-        """Under which this run of the agent publishes its records."""
+        """The epoch under which this run of the agent publishes its records."""
         return self._log.origin.epoch
 
     def start_epoch(self, epoch: int) -> None:
-        """Begin an epoch of ours with the live records of the one before."""
+        """Start a new local epoch, carrying over the live records of the previous one."""
         log = Log(Origin(self._id, epoch))
         former = self._holdings.own.log(self._id)
         for entry in () if former is None else former.entries():
@@ -61,14 +61,17 @@ class Publisher:
         self._holdings.own.adopt(log)
 
     def seal_republication(self) -> None:
-        """Count what is published before the first message as the republication of this run."""
+        """Mark the records written so far as the epoch's initial set, if it has none yet.
+
+        Peers switch to the new epoch only after receiving that whole set.
+        """
         if not self._log.base:
             self._log.base = self._log.through
 
     # -- writes -----------------------------------------------------------------------------
 
     def put_own(self, body: Body, *, now: float) -> None:
-        """Publish a record of our own node. The same body again has no effect.
+        """Publish a record of the local node. An unchanged record has no effect.
 
         Raises:
             RecordTooLargeError, CatalogFullError: Nothing has changed.
@@ -83,7 +86,7 @@ class Publisher:
         self._write_own(key, raw, _kept(key, raw, body), now=now)
 
     def delete_own(self, kind: Kind, record_id: str, *, now: float) -> None:
-        """Withdraw a record of our own node. One that is not there has no effect."""
+        """Delete a record of the local node, if it exists."""
         key = RecordKey("", kind, record_id)
         old = self._log.get(key)
         if old is not None and old.raw is not None:
@@ -92,9 +95,7 @@ class Publisher:
     def put_external(
         self, records: Iterable[tuple[str, Body]], *, now: float, wall_ms: int
     ) -> None:
-        """Publish records of nodes without an agent, each with the node's name.
-
-        The same body again has no effect.
+        """Publish (node name, record) pairs of external nodes, skipping unchanged records.
 
         Raises:
             RecordTooLargeError, CatalogFullError: Nothing has changed.
@@ -112,9 +113,10 @@ class Publisher:
     def delete_external(
         self, node_name: str, kind: Kind, record_id: str, *, now: float, wall_ms: int
     ) -> None:
-        """Withdraw a record of a node without an agent, whoever wrote it.
+        """Delete an external record, whichever agent wrote it.
 
-        Also one that is not here: it may be on its way, or have been written beyond a split.
+        A tombstone is written even for an unknown record, which may be in flight or on the other
+        side of a partition.
         """
         key = RecordKey(node_name.lower(), kind, record_id)
         self._write_external([(key, None, None)], now=now, wall_ms=wall_ms)
@@ -143,20 +145,20 @@ class Publisher:
     # -- rumors -----------------------------------------------------------------------------
 
     def schedule_flush(self, now: float) -> None:
-        """Let what is new go out, when the last flush is a moment ago and the budget allows.
+        """Schedule a broadcast for as soon as the flush delay and the rate limit allow.
 
-        A single change goes at once; only those that follow on its heels wait for each other.
+        A single write is sent immediately; writes that closely follow it are batched.
         """
         if self.flush_at is None:
             rested_at = self._flushed_at + self._config.flush_delay_s
             self.flush_at = max(now, rested_at, self._budget.free_at(now=now))
 
     def flush(self, *, peers: int, hides_own: bool, now: float) -> list[Pages | Summaries]:
-        """The rumors that are due, a bounded number; the rest is scheduled.
+        """Return a bounded batch of broadcast messages, and schedule a flush for the rest.
 
         Args:
-            peers: How many there are: with none, nothing needs to go out.
-            hides_own: Hold back our own node's records.
+            peers: The number of peers. If 0, pending writes are marked as sent.
+            hides_own: Whether to withhold the local node's records.
             now: Monotonic seconds.
         """
         self.flush_at, self._flushed_at = None, now
@@ -181,5 +183,5 @@ class Publisher:
 
 
 def _kept(key: RecordKey, raw: bytes, body: Body) -> Body:
-    """The body as others will read it, whose texts are shared; as it is, if nobody can."""
+    """Return the body as peers decode it, with shared strings, or `body` if decoding fails."""
     return decode_body_untrusted(key.kind, key.id, raw) or body

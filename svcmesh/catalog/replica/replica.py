@@ -1,9 +1,8 @@
-"""The replication core of the catalog: rumors out at once, differences repaired in the background.
+"""The catalog replica: broadcasts writes immediately and repairs differences in the background.
 
-One agent's replica. It is fed own writes, the member table, messages and time, and returns what to
-send and what has become known (`changes.py`). Here these meet: own writes and rumors are
-`publishing.py`'s, repair is `anti_entropy.py`'s, the records themselves `local_state.py`'s, names and ids
-`identity.py`'s and `name_conflict.py`'s.
+It receives local writes, membership changes, messages and time, and returns effects (`changes.py`).
+It coordinates `publishing.py` (local writes), `anti_entropy.py` (repair), `local_state.py`
+(storage), and `identity.py` and `name_conflict.py` (node names and IDs).
 """
 
 from collections import Counter, deque
@@ -63,24 +62,25 @@ from svcmesh.errors import DecodeError
 from svcmesh.lib.loop.bounded_dict import RepeatSuppressor
 
 HOUSEKEEPING_S = 10.0
-"""Between looks for old tombstones and nodes that nobody knows."""
+"""Interval between scans for expired tombstones and records of unknown nodes."""
 
 DRIFT_REPORT_S = 600.0
 CONTEST_ANSWER_S = 1.0
 
 NEW_PEER_REPAIR_S = 0.05
-"""A new peer is compared with this soon, instead of at the next round."""
+"""Delay before the first anti-entropy round with a new peer."""
 
 RUMORS_KEPT: Final = 32
 RUMOR_BYTES_MAX: Final = 2048
-"""Of those: a datagram holds less."""
+"""Maximum size of a broadcast cached for deduplication; larger than a datagram."""
 
 
 class Replica:
-    """One agent's copy of the catalog.
+    """One agent's copy of the catalog, as a state machine without I/O.
 
-    Methods that take `now` (monotonic seconds) return effects in order; none raises for what a peer
-    sent. `wall_ms` is the wall clock, for external records and for telling how far clocks differ.
+    Methods that take `now` (monotonic seconds) return effects in order, and never raise because of
+    a peer's message. `wall_ms` is the wall clock, used for external records and to measure clock
+    drift.
     """
 
     def __init__(
@@ -96,25 +96,25 @@ class Replica:
         rng: Random,
         own_store: Callable[..., NodeRecordStore] = NodeRecordStore,
     ) -> None:
-        """Start empty, our own name and id bound to us.
+        """Create an empty replica with the local name bound to the local node ID.
 
         Args:
-            config: Intervals, budgets and bounds.
-            name: Our node name.
-            node_id: Our node id.
-            epoch: This run's, above that of any earlier run of this node id.
-            expects_peers: Whether there is a cluster to synchronise with; if not we are ready.
-            known: Names of the peers of an earlier run.
+            config: Intervals, budgets and limits.
+            name: The local node name.
+            node_id: The local node ID.
+            epoch: Must be higher than that of any earlier run with this node ID.
+            expects_peers: Whether there is a cluster to sync with. If not, it starts ready.
+            known: Names of the peers known before the last restart.
             now: Monotonic seconds.
-            rng: Chooses peers and nothing else.
-            own_store: Makes the store of own records; in simulations, replicas share theirs.
+            rng: Chooses peers and timer jitter.
+            own_store: Creates the node record store. The simulator passes one that shares logs.
         """
         self._config, self._name, self._id, self._rng = config, name, node_id, rng
         self._effects: list[CatalogEffect] = []
         self._counts: Counter[str] = Counter()
         self._wall_ms = 0
         self._rumors: deque[list[Any]] = deque(maxlen=RUMORS_KEPT)
-        """The last ones, as they came. Each comes from several peers, and is news only once."""
+        """Recent undecoded broadcasts, used to skip the copies that other peers forward."""
         self._bindings = Bindings(name)
         self._contest = NameConflictTracker(config, name=name, node_id=node_id)
         self._holdings = ReplicaState(
@@ -125,7 +125,7 @@ class Replica:
             own_store=own_store,
         )
         self.external = self._holdings.external
-        """External records, to be read and saved; they are written here."""
+        """The external records, for reading and persistence. Write them through the replica."""
         self._publisher = Publisher(config, self._holdings, node_id=node_id, epoch=epoch, now=now)
         self._sync = SyncState(
             config,
@@ -138,10 +138,10 @@ class Replica:
             config, self._holdings, send=self._send, progress=self._sync, now=now, rng=rng
         )
         self._announced = (False, False)
-        """What the surroundings know of `is_ready` and `is_alone`."""
+        """The values of `is_ready` and `is_alone` last emitted as an effect."""
         self._repair_at = now + rng.random() * config.repair_interval_s
         self._quiet_at = now + config.quiet_repair_interval_s
-        """When we are to compare less often, if nothing changes until then."""
+        """When anti-entropy switches to the longer interval, unless something changes first."""
         self._housekeeping_at = now + HOUSEKEEPING_S
         self._next_peer: str | None = None
         self._contest_answered = RepeatSuppressor(CONTEST_ANSWER_S)
@@ -150,52 +150,55 @@ class Replica:
         self._drift_reported = RepeatSuppressor(DRIFT_REPORT_S)
         self._rebind(self._bindings.alive(name, node_id, is_peer=True))
 
-    # -- what we know -----------------------------------------------------------------------
+    # -- status -----------------------------------------------------------------------------
 
     @property
     def is_ready(self) -> bool:
-        """Whether we have what the others have, or nobody to ask."""
+        """Whether the catalog has synced with its peers, or has no peer to wait for."""
         return self._sync.is_ready
 
     @property
     def is_alone(self) -> bool:
-        """Whether there should be others, and none has been heard of for long."""
+        """Whether peers are expected but none has been heard from recently."""
         return self._sync.is_alone
 
     @property
     def heard_at(self) -> float:
-        """When a peer was last heard of; at first, when we started."""
+        """Monotonic time of the last contact with a peer; initially the start time."""
         return self._sync.heard_at
 
     @property
     def clock_drift_s(self) -> float:
-        """Our wall clock against the median of the peers'; positive: ours is ahead."""
+        """The local wall clock's offset from the peers' median; positive if it is ahead."""
         return self._clocks.drift_s
 
     @property
     def epoch(self) -> int:
-        """Under which this run of the agent publishes its records."""
+        """The epoch under which this run of the agent publishes its records."""
         return self._publisher.epoch
 
     @property
     def fingerprint(self) -> int:
-        """64 bits that are equal on two agents exactly when they have the same."""
+        """A 64-bit hash of the catalog, equal on agents that have the same records."""
         return self._holdings.digest.total
 
     @property
     def peers(self) -> Mapping[str, PeerAgreement | None]:
-        """Every peer with the latest comparison; None where there has been none yet."""
+        """The latest comparison result by peer name; None for a peer not yet compared."""
         compared = self._exchange.agreements.peers
         return {name: compared.get(name) for name in self._bindings.peers}
 
     @property
     def agrees(self) -> bool | None:
-        """Whether all peers had what we had when compared last; None before that."""
+        """Whether every compared peer matched last time; None if peers await a comparison.
+
+        None is returned only if there are peers and none has been compared yet.
+        """
         compared = [peer.agrees for peer in self.peers.values() if peer is not None]
         return all(compared) if compared or not self._bindings.peers else None
 
     def lag_s(self, *, now: float) -> float:
-        """How long we have lacked what a peer was seen to have; 0 when we lack nothing."""
+        """Return how long a version seen on a peer has been missing locally, or 0 if none is."""
         return self._exchange.agreements.lag_s(self._holdings.lacks, now=now)
 
     @property
@@ -209,7 +212,7 @@ class Replica:
         }
 
     def records(self, node_id: NodeId) -> dict[RecordKey, Body]:
-        """Live records of one node, bound or not."""
+        """Return the live records that a node's agent published, even if it is not a member."""
         log = self._holdings.own.log(node_id)
         entries: Iterable[Entry] = () if log is None else log.entries()
         return {entry.key: entry.body for entry in entries if entry.body is not None}
@@ -226,7 +229,7 @@ class Replica:
     # -- writes -----------------------------------------------------------------------------
 
     def put_own(self, body: Body, *, now: float) -> list[CatalogEffect]:
-        """Publish a record of our own node. The same body again has no effect.
+        """Publish a record of the local node. An unchanged record has no effect.
 
         Raises:
             RecordTooLargeError, CatalogFullError: Nothing has changed.
@@ -235,16 +238,14 @@ class Replica:
         return self._take_effects()
 
     def delete_own(self, kind: Kind, record_id: str, *, now: float) -> list[CatalogEffect]:
-        """Withdraw a record of our own node. One that is not there has no effect."""
+        """Delete a record of the local node, if it exists."""
         self._publisher.delete_own(kind, record_id, now=now)
         return self._take_effects()
 
     def put_external(
         self, records: Iterable[tuple[str, Body]], *, now: float, wall_ms: int
     ) -> list[CatalogEffect]:
-        """Publish records of nodes without an agent, each with the node's name.
-
-        The same body again has no effect.
+        """Publish (node name, record) pairs of external nodes, skipping unchanged records.
 
         Raises:
             RecordTooLargeError, CatalogFullError: Nothing has changed.
@@ -255,7 +256,7 @@ class Replica:
     def delete_external(
         self, node_name: str, kind: Kind, record_id: str, *, now: float, wall_ms: int
     ) -> list[CatalogEffect]:
-        """Withdraw a record of a node without an agent, whoever wrote it."""
+        """Delete an external record, whichever agent wrote it."""
         self._publisher.delete_external(node_name, kind, record_id, now=now, wall_ms=wall_ms)
         return self._take_effects()
 
@@ -268,9 +269,9 @@ class Replica:
         *,
         now: float,
     ) -> list[CatalogEffect]:
-        """Take in what an earlier run has saved; from now on changes are there to be saved.
+        """Load persisted external records and start tracking changes for persistence.
 
-        Call it before anything else is written or received.
+        Call this before writing or receiving anything.
         """
         self._holdings.external.restore(records, versions, now=now)
         return self._take_effects()
@@ -280,7 +281,7 @@ class Replica:
     def member_alive(
         self, name: str, node_id: NodeId, *, is_peer: bool, is_away: bool = False, now: float
     ) -> list[CatalogEffect]:
-        """A member of our data center joined, came back, or changed its tags."""
+        """Handle a member of the local datacenter that joined, recovered or changed tags."""
         was_peer = self._bindings.is_peer(name)
         self._rebind(self._bindings.alive(name, node_id, is_peer=is_peer, is_away=is_away))
         if not was_peer and self._bindings.is_peer(name):
@@ -292,29 +293,30 @@ class Replica:
         return self._take_effects()
 
     def expect_nobody(self, *, any_more: bool = False, now: float) -> list[CatalogEffect]:
-        """Those whom we were to join are ourselves: there is nobody to wait for."""
+        """Stop waiting for peers, because all join addresses point to this agent."""
         self._sync.expect_nobody(any_more=any_more)
         self._follow_up(now=now)
         return self._take_effects()
 
     def adopt_members(self, other: "Replica") -> None:
-        """Know the members that another agent knows, as if we had heard of them long ago.
+        """Share the member table of `other` and mark both replicas as ready.
 
-        A simulated pool begins with it that has stood for long. We must have no records yet.
+        The simulator uses this to start with an established cluster. This replica must have no
+        records yet.
         """
         self._bindings.adopt(other._bindings)
         self._sync.adopt()
         other._sync.adopt()
 
     def member_failed(self, name: str, *, now: float) -> list[CatalogEffect]:
-        """A member was declared dead."""
+        """Handle a member that was declared dead. Its records are retained."""
         self._rebind(self._bindings.failed(name))
         self._contest.handle_death(name, now=now)
         self._exchange.agreements.forget(name)
         return self._take_effects()
 
     def member_gone(self, name: str, *, now: float) -> list[CatalogEffect]:
-        """A member left or was reaped: its own records go with it."""
+        """Handle a member that left or was reaped, and drop its node's records."""
         self._rebind(self._bindings.gone(name))
         self._contest.handle_death(name, now=now)
         self._exchange.forget_peer(name)
@@ -329,13 +331,13 @@ class Replica:
                 case NodeUnbound():
                     self._holdings.unbind(change.node_id)
                 case NodeHealthChanged():
-                    # Nobody writes when a node dies: health is the view's to derive.
+                    # A node failure causes no write; the view derives its health.
                     continue
 
     # -- time -------------------------------------------------------------------------------
 
     def handle_timer(self, *, now: float, wall_ms: int) -> list[CatalogEffect]:
-        """Do what is due. An early call does nothing."""
+        """Run the tasks that are due and return their effects. Calling early is harmless."""
         self._wall_ms = wall_ms
         self._publisher.seal_republication()
         self._sync.handle_timer(now=now)
@@ -370,7 +372,7 @@ class Replica:
         return interval_s * (0.8 + 0.4 * self._rng.random())
 
     def _note_change(self, now: float) -> None:
-        """Compare more often for a while: somebody may lack what is new."""
+        """Switch to the short anti-entropy interval, since peers may have missed a change."""
         was_quiet = now >= self._quiet_at
         self._quiet_at = now + self._config.quiet_repair_interval_s
         if was_quiet:
@@ -405,7 +407,7 @@ class Replica:
     def handle_message_untrusted(
         self, payload: bytes, *, now: float, wall_ms: int
     ) -> list[CatalogEffect]:
-        """Take a direct message, its first byte included."""
+        """Decode and process a catalog message. `payload` includes the leading type byte."""
         try:
             said_by, words = unpack_envelope_untrusted(
                 payload, bytes_max=self._config.message_bytes_max
@@ -422,7 +424,7 @@ class Replica:
     def _note_rumor(self, envelope: Envelope, words: list[Any], *, size_bytes: int) -> None:
         message, sender = envelope.message, envelope.sender
         is_rumor = isinstance(message, Pages) and message.pass_on and size_bytes <= RUMOR_BYTES_MAX
-        # What we do not take from this sender, the next one may tell.
+        # Do not cache a message that will be dropped: another peer's copy may be accepted.
         if (
             is_rumor
             and self._bindings.is_peer(sender)
@@ -433,7 +435,7 @@ class Replica:
     def handle_envelope(
         self, envelope: Envelope, *, now: float, wall_ms: int
     ) -> list[CatalogEffect]:
-        """Take a direct message that has been read."""
+        """Process a decoded catalog message and return the effects."""
         self._wall_ms = wall_ms
         self._publisher.seal_republication()
         peer, message = envelope.sender, envelope.message
@@ -456,7 +458,7 @@ class Replica:
     def _handle(self, peer: str, message: CatalogMessage, *, now: float) -> None:
         exchange = self._exchange
         if not isinstance(message, Compare | Same):
-            # Whatever else is said is about something that somebody lacks.
+            # Any other message implies that some agent is missing records.
             self._note_change(now)
         if isinstance(message, Same | Buckets):
             self._contest.handle_answer(peer, now=now)
@@ -500,7 +502,7 @@ class Replica:
         self._sync.shut_out()
 
     def _follow_up(self, *, now: float) -> None:
-        """Act on what handling something has shown about ourselves."""
+        """Emit readiness changes, schedule sync rounds, and resolve epoch conflicts."""
         if self._announced != (self.is_ready, self.is_alone):
             self._announced = (self.is_ready, self.is_alone)
             self._emit(ReadinessChanged(*self._announced))
@@ -516,7 +518,7 @@ class Replica:
         self._repair_at = min(self._repair_at, soon)
 
     def _outrank(self, claimed: int, *, now: float) -> None:
-        """Another run of this node has written records: raise our epoch above its."""
+        """Raise the local epoch above `claimed`, which another run of this node has used."""
         is_soon = now - self._epoch_raised_at < self._config.epoch_raise_s
         if is_soon or self._contest.is_lost or claimed >= EPOCH_MAX:
             return

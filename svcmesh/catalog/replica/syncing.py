@@ -1,15 +1,15 @@
-"""Whether we know what the others know, or have nobody to ask. No I/O.
+"""The state machine that decides when the local catalog has synced with its peers. No I/O.
 
-| we are          | until                                                                    |
+| state           | lasts until                                                              |
 |-----------------|--------------------------------------------------------------------------|
-| not ready       | we have all that a peer has, or nobody has anything to tell for a while  |
-| ready           | we meet a peer after a time without any: it may know much that we do not |
-| ready and alone | the same                                                                 |
-| shut out        | our name and node id are ours again                                      |
+| not ready       | the agent has all of a peer's records, or nothing new arrives for a time |
+| ready           | a peer appears after a period without any, since it may have new records |
+| ready and alone | a peer appears                                                           |
+| shut out        | the conflict over the local node name or ID ends                         |
 
-Agents that start together must not wait for each other. So everybody says how far it is itself, and
-one that is not ready counts when all peers have been asked, those of our last run included, or
-nothing new comes any more.
+Agents that start together must not wait for each other, so each reports its sync phase. Agreement
+with peers that are not ready is enough once all peers have been compared, including those known
+before the restart, or once no new data arrives.
 """
 
 from collections.abc import Callable, Iterable, Sequence
@@ -21,7 +21,7 @@ from svcmesh.catalog.replica.messages import SyncPhase
 
 
 class SyncState:
-    """Follows one agent from its start on."""
+    """Tracks whether the local catalog has synced with peers and whether any is reachable."""
 
     def __init__(
         self,
@@ -32,42 +32,42 @@ class SyncState:
         known: Iterable[str],
         now: float,
     ) -> None:
-        """Begin ready, unless there should be others.
+        """Start in the ready state, unless peers are expected.
 
         Args:
-            config: How long to wait.
-            peers: Gives the names of those that are alive.
-            expects_peers: Whether there should be any.
-            known: Names of those that our last run knew.
+            config: The timeouts.
+            peers: Returns the names of the alive peers.
+            expects_peers: Whether there is a cluster to sync with.
+            known: Names of the peers known before the last restart.
             now: Monotonic seconds.
         """
         self.is_ready = not expects_peers
         self.is_alone = False
-        """Whether there should be others, and none has been heard of for long."""
+        """Whether peers are expected but none has been heard from recently."""
         self._config, self._peers, self._expects_peers = config, peers, expects_peers
         self._has_served = self.is_ready
         self._has_company = False
         self.heard_at = self._learnt_at = now
         self._is_shut_out = False
         self._look_at = inf
-        """When to see whether the others are still there."""
+        """When to check whether all peers have gone silent."""
         self._missing = set(known)
-        """Those of the last run that have not been found yet."""
+        """Peers known before the restart that gossip has not found yet."""
         self._asked: set[str] = set()
-        """Peers that were not ready themselves, and have nothing that we lack."""
+        """Peers that are not ready themselves and have no records that are missing locally."""
         self._asked_at = now
-        """When the first of them was done."""
+        """When the first of those comparisons finished."""
 
     @property
     def phase(self) -> SyncPhase:
-        """What we say of ourselves."""
+        """The sync phase that this agent reports to its peers."""
         if self.is_ready:
             return SyncPhase.READY
         return SyncPhase.MEETING if self._has_served else SyncPhase.STARTING
 
     @property
     def is_asking(self) -> bool:
-        """Whether it is of use to ask the others without a pause."""
+        """Whether the agent is still syncing and should run anti-entropy rounds back to back."""
         return not (self.is_ready or self._is_shut_out)
 
     @property
@@ -82,34 +82,34 @@ class SyncState:
         return self._learnt_at + (config.meeting_s if self._has_served else config.silent_s)
 
     def shut_out(self) -> None:
-        """Another agent has our name or id: the others tell us nothing more."""
+        """Become not ready, because another agent holds the local node name or ID."""
         self._is_shut_out, self.is_ready, self.is_alone = True, False, False
         self._look_at = inf
 
     def let_in(self, *, now: float) -> None:
-        """Name and id are ours alone again: the others tell us what there is."""
+        """Resume syncing after a node name or ID conflict has ended."""
         self._is_shut_out, self._learnt_at = False, now
         self._asked.clear()
 
     def adopt(self) -> None:
-        """We have been in the pool for long."""
+        """Become ready as an established cluster member. Used by the simulator."""
         self._has_company = self._expects_peers = True
         self._become_ready()
 
     def expect_nobody(self, *, any_more: bool = False) -> None:
-        """All whom we were to join are ourselves; `any_more`: and who was here will not be back."""
+        """Stop waiting for peers. If in contact with one, do so only if `any_more` is set."""
         if any_more or not self._has_company:
             self._has_company = self._expects_peers = self.is_alone = False
             self._become_ready()
 
     def meet(self, peer: str, *, now: float) -> None:
-        """Gossip has found a peer."""
+        """Record that gossip has discovered a peer."""
         self._missing.discard(peer)
         self.hear(now=now)
         self.learn(now=now)
 
     def hear(self, *, now: float) -> bool:
-        """There is a peer; True if it is the first, and we have to compare with it."""
+        """Record contact with a peer. Return True if there was none before and a sync starts."""
         self.heard_at = now
         if self._has_company:
             return False
@@ -120,16 +120,16 @@ class SyncState:
         return True
 
     def learn(self, *, now: float) -> None:
-        """There was something new: there may be more."""
+        """Record that new data arrived, which extends the wait for more."""
         self._learnt_at = now
 
     def note_phase(self, phase: SyncPhase) -> None:
-        """Take in how far a peer is. One that has just started brings nothing to who has served."""
+        """Become ready if this agent was already serving and the peer has only just started."""
         if phase is SyncPhase.STARTING and self._has_served:
             self._become_ready()
 
     def note_agreement(self, peer: str, phase: SyncPhase, *, now: float) -> None:
-        """We have all that this peer has."""
+        """Record that this agent has all of the peer's records, which may complete the sync."""
         if self.is_ready:
             return
         if not self._asked:
@@ -140,20 +140,20 @@ class SyncState:
             self._become_ready()
 
     def next_to_ask(self, rng: Random) -> str | None:
-        """Somebody who may know more than those that were asked; None: anybody may."""
+        """Return a random peer not yet compared during this sync, or None if any peer will do."""
         if not self._asked:
             return None
         others = [peer for peer in self._peers() if peer not in self._asked]
         return rng.choice(others) if others else None
 
     def handle_timer(self, *, now: float) -> None:
-        """See whether anybody is still there and has something to tell. An early call is fine."""
+        """At the deadline, become ready and check for isolation. Calling early is harmless."""
         if now < self.deadline_at:
             return
         if self.is_ready:
             is_silent = now >= self.heard_at + self._config.silent_s
         else:
-            # Since they last told us anything, or were found.
+            # No contact since the last new data or new peer.
             is_silent = self.heard_at <= self._learnt_at
         if is_silent:
             self._has_company, self.is_alone = False, self._expects_peers

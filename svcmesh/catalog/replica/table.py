@@ -1,9 +1,8 @@
-"""Records by number, in columns: very many of them, at little more than what they say.
+"""Compact columnar storage for catalog records, addressed by row number.
 
-An agent holds the whole catalog, and an object for each version, key and number would take several
-times as much as the records. So there is one copy of a record, its body, which the view shows as
-well; everything else about it is a number in a column. Entries are made when somebody asks, their
-bytes included.
+Each agent holds the whole catalog, and separate objects for versions and keys would use several
+times as much memory as the records. Only the body is stored as an object, shared with the view; the
+other fields are integers in arrays. `Entry` objects and encoded bodies are built on demand.
 """
 
 from array import array
@@ -18,17 +17,19 @@ SLOTS_MIN: Final = 8
 
 PARTS: Final = 256
 PART_SLOTS: Final = 2048
-"""More slots than this are in so many parts, each of which grows by itself: all at once would take
-a tenth of a second, in which the event loop stands."""
+"""A larger hash index is split into `PARTS` shards that grow independently.
+
+Resizing all of it at once would block the event loop for a tenth of a second.
+"""
 
 KEY_HASH_MASK: Final = 2**32 - 1
 
 
 class Table:
-    """The records of one log, or of all logs of a space; a key has one at most.
+    """Stores the records of one log, or of all external logs, with at most one per key.
 
-    A number, from 1 on, is a record's until that is removed, and then another's. Invariant: at
-    least half of the slots in every part are vacant.
+    Row numbers start at 1 and are reused after a removal. Invariant: at least half of the slots in
+    each shard of the hash index are vacant.
     """
 
     __slots__ = (
@@ -45,15 +46,17 @@ class Table:
 
     def __init__(self) -> None:
         self._parts = [array("I", bytes(4 * SLOTS_MIN))]
-        """Numbers, each in the first vacant slot from where the hash of its key says; 0: vacant.
+        """A hash index of row numbers with linear probing; 0 marks a vacant slot.
 
-        A dict would take ten times as much: it has an object for each key and each number."""
+        A dict would use ten times the memory, with an object for each key and number.
+        """
         self._filled = [0]
-        """How many slots of each part are not vacant."""
+        """The number of occupied slots in each shard."""
         self._key_hashes = array("I", [0])
         self._bodies: list[Body | Entry | None] = [None]
-        """Deletes, and bodies that we could not put into the same bytes again, are whole entries:
-        few, and newer agents know more fields than we do."""
+        """Tombstones, and bodies that would not re-encode to the same bytes (for example, with
+        fields from a newer version), are stored as whole entries. They are rare.
+        """
         self._nodes = [""]
         self._vacant: list[int] = []
         self.seqs = array("Q", [0])
@@ -61,7 +64,7 @@ class Table:
         self.hashes = array("Q", [0])
 
     def copy(self) -> "Table":
-        """Another one with the same records, by the same numbers."""
+        """Return an independent copy with the same row numbers."""
         other = Table()
         for name in self.__slots__:
             setattr(other, name, getattr(self, name)[:])
@@ -69,7 +72,7 @@ class Table:
         return other
 
     def __len__(self) -> int:
-        """How many records there are, deletes included."""
+        """Return the number of records, including tombstones."""
         return len(self._bodies) - 1 - len(self._vacant)
 
     def __iter__(self) -> Iterator[int]:
@@ -77,7 +80,7 @@ class Table:
         return (number for number, body in enumerate(self._bodies) if body is not None)
 
     def find(self, key: RecordKey) -> int | None:
-        """The number of the record with this key."""
+        """Return the row number for `key`, or None."""
         hashes, hash_ = self._key_hashes, hash(key) & KEY_HASH_MASK
         slots = self._parts[hash_ % len(self._parts)]
         mask = len(slots) - 1
@@ -89,7 +92,7 @@ class Table:
         return None
 
     def entry(self, number: int) -> Entry:
-        """A record with everything about it."""
+        """Return the full entry in row `number`, encoding its body if necessary."""
         body = self._bodies[number]
         assert body is not None
         if isinstance(body, Entry):
@@ -98,19 +101,19 @@ class Table:
         return Entry(key, self.seqs[number], encode_body(body), body, self.clocks[number])
 
     def record(self, number: int) -> tuple[RecordKey, Body | None]:
-        """What a record is about, and its body as in an entry: made in less time than that."""
+        """Return the key and body in row `number`. This is faster than `entry`."""
         body = self._bodies[number]
         assert body is not None
         return _record(body, self._nodes[number])
 
     def live(self) -> Iterator[tuple[RecordKey, Body]]:
-        """Yield the records as they are now, whatever changes meanwhile; no deletes."""
+        """Iterate over a point-in-time view of the records, excluding tombstones."""
         held = zip(self._bodies[:], self._nodes[:], strict=True)
         records = (_record(body, node) for body, node in held if body is not None)
         return ((key, body) for key, body in records if body is not None)
 
     def add(self, entry: Entry, hash_: int) -> int:
-        """Add a record whose key is not there, with its hash; its number."""
+        """Add an entry whose key is not in the table, and return its row number."""
         key, kept = entry.key, _kept(entry)
         key_hash = hash(key) & KEY_HASH_MASK
         if self._vacant:
@@ -131,13 +134,13 @@ class Table:
         return number
 
     def extend(self, entries: Sequence[Entry], hashes: "array[int]") -> range | None:
-        """Add many records, as `add` does one; their numbers.
+        """Add entries in bulk and return their row numbers.
 
-        None, and no change: some have to be added one by one, as a key may be there already, or
-        twice among them.
+        Returns None and changes nothing if they must be added individually, because a key may be a
+        duplicate or there are vacant rows.
         """
         if self._vacant:
-            # Those numbers come first: a table would grow with all that ever was in it.
+            # Vacant rows must be reused first, or the table would grow without bound.
             return None
         first, known = len(self._bodies), self._key_hashes
         key_hashes = array("I", [hash(entry.key) & KEY_HASH_MASK for entry in entries])
@@ -166,7 +169,7 @@ class Table:
         return range(first, len(self._bodies))
 
     def remove(self, number: int) -> None:
-        """Remove a record; its number is free."""
+        """Remove the record in row `number` and free the row for reuse."""
         self._leave_slot(number)
         self._bodies[number] = None
         self._vacant.append(number)
@@ -190,7 +193,7 @@ class Table:
             self._grow(part)
 
     def _grow(self, part: int) -> None:
-        """Give a part four times as many slots; the only one becomes many when it is large."""
+        """Quadruple a shard's slots, or split the only shard once it has `PART_SLOTS`."""
         slots = self._parts[part]
         if len(self._parts) == 1 and len(slots) == PART_SLOTS:
             self._parts = [array("I", bytes(4 * SLOTS_MIN)) for _ in range(PARTS)]
@@ -202,7 +205,7 @@ class Table:
             self._take_slot(number)
 
     def _leave_slot(self, number: int) -> None:
-        """Vacate a slot, and move up whoever would not be found behind it (Knuth, 6.4, R)."""
+        """Vacate a row's slot and shift later entries to keep them reachable (Knuth 6.4, R)."""
         hashes = self._key_hashes
         part = hashes[number] % len(self._parts)
         slots = self._parts[part]
@@ -225,6 +228,6 @@ def _record(held: Body | Entry, node: str) -> tuple[RecordKey, Body | None]:
 
 
 def _kept(entry: Entry) -> Body | Entry:
-    """What is kept of a record: its body, if that can be put into the same bytes again."""
+    """Return the entry's body if it re-encodes to the same bytes, otherwise the entry."""
     body = entry.body
     return body if body is not None and encode_body(body) == entry.raw else entry

@@ -1,1 +1,1 @@
-"""The catalog's rows as readers want them: indexes, health, watches. No I/O."""
+"""The read side of the catalog: indexes, health and watches. No I/O."""

@@ -1,9 +1,8 @@
-"""What happened in the cluster, as this agent saw it: who came and went, and whose health.
+"""The history of node, service and health changes that this agent observed. No I/O.
 
-It is fed with what changes the catalog view, and costs nothing for a check that keeps its state.
-Whoever explains a check asks for its history, whoever asks what has changed for the news: both are
-the same entries. What changes again and again takes the place of a few. Keeping them on disk is
-`svcmesh/diagnostics/history/`'s business. No I/O.
+It is fed the same changes as the catalog view, and stores nothing for a check whose status is
+unchanged. The same entries serve both the history of a check and the list of recent changes.
+Frequent changes to one subject are merged. `svcmesh/diagnostics/history/` persists the log.
 """
 
 from collections.abc import Iterable, Iterator
@@ -37,20 +36,23 @@ from svcmesh.catalog.view.rows import SERF_CHECK_ID
 from svcmesh.catalog.view.versions import version_of
 
 CHANGES_MAX: Final = 20_000
-"""Some megabytes."""
+"""Number of entries retained, which uses a few megabytes."""
 SPARE: Final = 1000
-"""So many more are kept for a while: to take out one at a time costs too much."""
+"""Extra entries allowed, so that eviction can be done in batches."""
 
 DETAILED: Final = 10
-"""Of one check, node or instance so many changes are kept one by one, and of those before them one
-for each hour: what comes and goes all day must not push out everything else."""
+"""Number of recent changes retained individually per check, node or instance.
+
+Older ones are merged into one entry per hour, so that a flapping check cannot evict everything
+else.
+"""
 HOUR_S: Final = 3600
 
 OUTPUT_LETTERS_MAX: Final = 200
 
 
 class ChangeKind(StrEnum):
-    """What has happened."""
+    """The type of a change log entry."""
 
     NODE_JOINED = "node joined"
     NODE_LEFT = "node left"
@@ -59,82 +61,85 @@ class ChangeKind(StrEnum):
     REGISTERED = "registered"
     DEREGISTERED = "deregistered"
     REDEFINED = "redefined"
-    """A service has another address, port, tags or metadata."""
+    """A field of a service changed, such as its address, port, tags or metadata."""
     HEALTH = "health"
-    """A check has another status."""
+    """A check's status changed."""
     AWAY = "agent away"
-    """This agent did not run, and saw nothing."""
+    """This agent was not running, and observed nothing."""
     TALLY = "tally"
-    """How many instances a service has of each version, or that a node is there (`diagnostics/history/inventory.py` of
-    `svcmesh/diagnostics/history/`). It is for who compares, and no news."""
+    """An inventory entry: a service's instance count per version, or a node's presence.
+
+    It is used for comparisons (`diagnostics/history/inventory.py`) and not reported as a change.
+    """
 
 
 class Change(Struct, frozen=True, array_like=True, gc=False):
-    """One thing that happened, or several of the same; fields that say nothing of it are empty.
+    """One change, or several merged changes to one subject. Unused fields are empty.
 
-    It is kept on disk as it is: new fields come last, and have a default.
+    The field order is the on-disk format: add new fields last, with a default.
     """
 
     at_utc: float
-    """Unix time, by this agent's clock; of several the last one's."""
+    """Unix time by this agent's clock. For merged changes, the time of the last one."""
     what: ChangeKind
     node: str
     node_id: str = ""
-    """Of an agent's node."""
+    """Empty for an external node."""
     service: str = ""
     service_id: str = ""
     check_id: str = ""
     check: str = ""
     """The check's name."""
     old: str = ""
-    """The status that a check had, or the version of a service. Empty: there was none."""
+    """The previous check status or service version; empty if there was none."""
     new: str = ""
     text: str = ""
-    """The check's output, or which fields of a service are new."""
+    """The check's output, or the names of the service fields that changed."""
     is_news: bool = True
-    """Whether it is told to who asks what has changed, as opposed to why something is as it is."""
+    """Whether the entry is listed in recent changes, rather than only in a check's history."""
     was_there: bool = False
-    """Whether it was so before we looked: `at_utc` only says when we learnt."""
+    """Whether the state already existed when first observed, at `at_utc`."""
     count: int = 1
-    """How many changes these are."""
+    """The number of changes merged into this entry."""
     began_utc: float = 0.0
-    """The first one's, if there are several; since when an agent was away."""
+    """The time of the first merged change, or the start of the agent's downtime."""
     out_s: float = 0.0
-    """How long a check was critical between them."""
+    """How long the check was critical between the merged changes."""
 
     @property
     def first_utc(self) -> float:
-        """When the first of them happened."""
+        """The Unix time of the first change in this entry."""
         return self.began_utc or self.at_utc
 
 
 Subject = tuple[str, str, str]
-"""Whose changes are of the same: the node's id or name, a letter for what it is, and its id."""
+"""What a change applies to: the node ID or name, a letter for the type, and the object's ID."""
 
 
 class ChangeLog:
-    """The last changes, the oldest first. Invariant: at most `CHANGES_MAX` and `SPARE`."""
+    """Recent catalog changes, oldest first, limited to `CHANGES_MAX + SPARE` entries."""
 
     def __init__(self, *, started_utc: float) -> None:
         self.started_utc = started_utc
-        """Of this run."""
+        """When this run of the agent started."""
         self._changes: dict[int, Change] = {}
         self.last_number = 0
-        """Of the last that was added; 0: there was none."""
+        """The number of the latest entry; 0 if none has been added."""
         self._forgotten_utc = 0.0
-        """When the last one happened that had no room."""
+        """The time of the latest evicted entry."""
         self._by_subject: dict[Subject, list[int]] = {}
         self._busy: set[Subject] = set()
-        """Those with so many that `settle` has something to do."""
+        """Subjects with enough entries for `settle` to merge."""
         self.unsteady = FlapDetector()
-        """Which checks come and go."""
+        """Tracks which checks are flapping."""
         self._names: dict[NodeId, str] = {}
-        """Of the agents' nodes: one that has left is known by its id alone."""
+        """Node names by ID, needed because `NodeUnbound` has only the ID."""
         self._unrun: dict[Subject, str] = {}
-        """Checks that are critical because they have not run yet, and how they were before, if
-        anybody knows: until they have run that is no news."""
+        """Checks that are critical only because they have not run yet, with their previous status
+        if known. They are not reported until they have a result.
+        """
         self.began_utc = started_utc
-        """Of the first run whose changes are here."""
+        """When the earliest run whose changes are in the log started."""
 
     def __len__(self) -> int:
         return len(self._changes)
@@ -143,42 +148,42 @@ class ChangeLog:
 
     @property
     def since_utc(self) -> float:
-        """From when on nothing is missing that this run could see."""
+        """The Unix time since which the log has every change observed by this run."""
         return max(self.started_utc, self._forgotten_utc)
 
     @property
     def whole_since_utc(self) -> float:
-        """From when on nothing is missing, but for what happened while the agent was away."""
+        """The Unix time since which the log is complete, except for agent downtime."""
         return max(self.began_utc, self._forgotten_utc)
 
     def latest(self) -> Iterator[Change]:
-        """The news, the latest first."""
+        """Iterate over the reportable changes, newest first."""
         return (one for one in reversed(self._changes.values()) if one.is_news)
 
     def of(self, owner: Owner, check_id: str) -> Iterator[Change]:
-        """What happened to one check, the latest first."""
+        """Iterate over the changes of one check, newest first."""
         found = self._by_subject.get(_subject(owner, "c", check_id), ())
         return (self._changes[number] for number in reversed(found))
 
     def not_passing(self) -> list[Change]:
-        """The last change of each check that was not passing after it, or of a node that failed."""
+        """Return the last change of each check, including `serfHealth`, that is not passing."""
         last = (self._changes[mine[-1]] for mine in self._by_subject.values())
         return [one for one in last if one.check_id and one.new not in ("", HealthStatus.PASSING)]
 
     def between(self, since_utc: float, until_utc: float) -> list[Change]:
-        """All that happened from one time to another, the first one first."""
+        """Return the changes in an inclusive time range, oldest first."""
         found = takewhile(lambda one: one.at_utc >= since_utc, reversed(self._changes.values()))
         return [one for one in found if one.at_utc <= until_utc][::-1]
 
     def after(self, number: int) -> list[tuple[int, Change]]:
-        """Those added after one of this number, with their numbers, the first one first."""
+        """Return (number, change) for the entries added after entry `number`, oldest first."""
         found = takewhile(lambda item: item[0] > number, reversed(self._changes.items()))
         return list(found)[::-1]
 
     # -- writing --------------------------------------------------------------------------------
 
     def add(self, change: Change) -> None:
-        """Take in something that is known otherwise than by `note`."""
+        """Append an entry, evicting the oldest entries if the log is full."""
         self.last_number += 1
         self._changes[self.last_number] = change
         subject = _subject_of(change)
@@ -195,7 +200,7 @@ class ChangeLog:
             self._forget(list(islice(self._changes, SPARE)))
 
     def settle(self, *, through: int, now_utc: float, age_s_max: float) -> None:
-        """Make one of many that are of the same, up to a number, and forget those too old."""
+        """Merge frequent changes up to entry `through`, and evict those older than the limit."""
         for subject in self._busy:
             self._join(subject, through)
         self._busy.clear()
@@ -204,7 +209,7 @@ class ChangeLog:
         self._forget([number for number, one in old if not self._is_so_still(number, one)])
 
     def _is_so_still(self, number: int, change: Change) -> bool:
-        """Whether this is since when a check is out: that is asked for however long ago it was."""
+        """Return whether this is the latest change of a failing check, which never expires."""
         return (
             bool(change.check_id)
             and change.new not in ("", HealthStatus.PASSING)
@@ -238,7 +243,7 @@ class ChangeLog:
         mine[:-DETAILED] = kept
 
     def note(self, *changes: ViewChange, is_synced: bool, now_utc: float) -> None:
-        """Take in what changes the view; until `is_synced` others have known it before."""
+        """Log changes to the view. If not `is_synced`, they are treated as existing state."""
         for change in changes:
             match change:
                 case RecordChanged():
@@ -344,19 +349,19 @@ class ChangeLog:
             self._unrun.pop(subject, None)
             if before == HealthStatus.PASSING:
                 return
-            # That its service went says it all. The end of a maintenance is a recovery.
+            # The service's deregistration is logged instead. Ending maintenance is a recovery.
             is_news = is_synced and is_maintenance(check.id)
             after = HealthStatus.PASSING if is_maintenance(check.id) else ""
         elif subject in self._unrun:
             if before == after and not check.output:
                 return
-            # What it says now is its first result.
+            # This is the check's first result.
             before = self._unrun.pop(subject)
             if before == after:
                 return
             is_news = bool(before) or (is_synced and after != HealthStatus.PASSING)
         elif before == after or (not before and after == HealthStatus.PASSING):
-            # Most checks pass from the start: that is not worth remembering.
+            # Most checks pass from the start, which is not worth logging.
             return
         elif not before:
             known = self._known_status(subject)
@@ -388,13 +393,13 @@ class ChangeLog:
         )
 
     def _known_status(self, subject: Subject) -> str:
-        """How a check was after its last change, by an earlier run too; empty: there was none."""
+        """Return a check's last logged status, including earlier runs, or "" if it has none."""
         mine = self._by_subject.get(subject)
         return "" if mine is None else self._changes[mine[-1]].new
 
     @property
     def is_continued(self) -> bool:
-        """Whether an earlier run saw what there was: what is new after it is news."""
+        """Whether the log includes history from an earlier run of the agent."""
         return self.began_utc < self.started_utc
 
     def _name(self, owner: Owner) -> str:

@@ -1,8 +1,8 @@
-"""Where the nodes are in the network, and who is nearest to whom.
+"""Network coordinates of nodes, and sorting by estimated round-trip time.
 
-Agents say so in their gossip, and what they say changes with every probe. Readers see a picture of
-it that is renewed now and then, so that answers and indexes hold for a while. Nodes without an
-agent have theirs in the catalog, from whoever measured it.
+Agents' coordinates arrive by gossip and change with every probe. Readers see a periodically
+refreshed snapshot, so that responses and indexes remain valid for a while. The coordinates of
+external nodes are stored in their catalog records.
 """
 
 from collections.abc import Callable, Iterable
@@ -14,15 +14,16 @@ from gossip.wire.messages import Coordinate
 from svcmesh.catalog.view.view import CatalogView
 
 PICTURE_S: Final = 5.0
-"""How often the agents' coordinates are looked at."""
+"""Interval between refreshes of the agents' coordinates."""
 
 
 class NodeCoordinates:
-    """Coordinates by node name.
+    """Network coordinates by node name.
 
-    `moves` gives the agents that may have moved since it was last asked; None: nobody knows where.
+    `moves` returns the agents whose coordinates may have changed since its last call, with None for
+    an unknown coordinate.
 
-    Invariant: between two calls of `refresh` answers change only with the catalog.
+    Invariant: between calls to `refresh`, results change only if the catalog changes.
     """
 
     def __init__(
@@ -30,10 +31,10 @@ class NodeCoordinates:
     ) -> None:
         self._view, self._moves = view, moves
         self._picture: dict[str, tuple[str, Coordinate]] = {}
-        """By name in lower case: the name, and where."""
+        """The node name and coordinate, keyed by lowercase name."""
 
     def refresh(self) -> None:
-        """Renew the picture, and tell the view's watchers if it differs."""
+        """Update the snapshot of coordinates, and wake the view's watches if it changed."""
         has_news = False
         for name, where in self._moves():
             key, now = name.lower(), None if where is None else (name, where)
@@ -48,9 +49,9 @@ class NodeCoordinates:
             self._view.touch_coordinates()
 
     def of(self, node: str) -> Coordinate | None:
-        """Where the node of this name is, in any letter case; None when nobody knows.
+        """Return the coordinate of a node (case-insensitive), or None if it is unknown.
 
-        A member of the pool that is no node of the catalog, as a plain Serf agent, has one too.
+        This includes gossip members that are not in the catalog, such as plain Serf agents.
         """
         row = self._view.node(node)
         if row is not None and not row.is_own:
@@ -59,7 +60,7 @@ class NodeCoordinates:
         return where
 
     def all(self) -> list[tuple[str, Coordinate]]:
-        """Every node whose place is known, by name."""
+        """Return (node name, coordinate) for every known coordinate, sorted by name."""
         found = dict(self._picture)
         for row in self._view.nodes():
             if not row.is_own and row.body.coordinate is not None:
@@ -68,10 +69,9 @@ class NodeCoordinates:
 
 
 def distance_key(of: Callable[[str], Coordinate | None], near: str) -> Callable[[str], float]:
-    """How to sort node names by their round trip to the node `near`, the nearest first.
+    """Return a sort key that orders node names by estimated round-trip time to `near`.
 
-    Python's sort is stable: without a coordinate of `near` everything is equally far and stays in
-    place, and nodes without one come last.
+    Nodes without a coordinate sort last. If `near` has none, the order is unchanged.
     """
     origin = of(near)
 

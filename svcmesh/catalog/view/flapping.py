@@ -1,7 +1,7 @@
-"""Which checks come and go, by their latest changes. No I/O.
+"""Detection of flapping health checks. No I/O.
 
-From the 4th change in ten minutes on a check flaps, until it was quiet for as long. The cost is
-that of a change, and nothing for checks that keep their state.
+A check is flapping from its fourth status change in ten minutes until it has been stable for ten
+minutes. Checks whose status does not change cost nothing.
 """
 
 from collections import deque
@@ -14,42 +14,42 @@ from svcmesh.catalog.records import HealthStatus, is_maintenance
 CHANGES_MIN: Final = 4
 QUIET_S: Final = 600.0
 STEADY_S: Final = QUIET_S / CHANGES_MIN
-"""Who flaps changes more often than that: what is out for longer is out."""
+"""A flapping check that stays critical for this long is treated as failed."""
 CHECKS_MAX: Final = 10_000
-"""That have changed lately; the latest are remembered."""
+"""Maximum number of tracked checks. The most recently changed are retained."""
 
 CheckKey = tuple[str, str, str]
-"""The id of an agent's node, or else the name of one without an agent, and the check's id."""
+"""The agent's node ID (or empty), the external node's name (or empty), and the check ID."""
 
 
 class Flaps(Struct):
-    """One check that changes."""
+    """The recent status changes of one check."""
 
     times: deque[float]
-    """Of the latest changes."""
+    """Unix times of the latest changes."""
     changes: int = 0
-    """Since it was quiet last."""
+    """The number of changes since the check was last stable."""
     since_utc: float = 0.0
-    """When the first of them was."""
+    """When the first of those changes happened."""
     goes_out: bool = False
-    """It is critical at times, and not only a warning."""
+    """Whether the check has been critical, rather than only warning."""
     text: str = ""
-    """What it said when it was not passing last."""
+    """The check's output when it last changed to a non-passing status."""
 
     def is_out(self, status: str, *, now_utc: float) -> bool:
-        """Whether it has been critical for too long to be taken for one that comes back."""
+        """Return whether the check has been critical too long to count as merely flapping."""
         return status == HealthStatus.CRITICAL and now_utc - self.times[-1] >= STEADY_S
 
 
 class FlapDetector:
-    """Invariant: in the order of their latest changes, and none that has been quiet."""
+    """Detects flapping checks. Tracked checks are ordered by last change, and expire."""
 
     def __init__(self) -> None:
         self._changed: dict[CheckKey, Flaps] = {}
         self._flapping: dict[CheckKey, Flaps] = {}
 
     def note(self, key: CheckKey, old: str, new: str, text: str = "", *, now_utc: float) -> None:
-        """A check has changed. That it came or went, `old` or `new` being empty, does not count."""
+        """Record a check's status change. An empty `old` or `new` is not counted as a flap."""
         if not new:
             self._forget(key)
             return
@@ -67,7 +67,7 @@ class FlapDetector:
         self._forget_quiet(now_utc)
 
     def flapping(self, *, now_utc: float) -> dict[CheckKey, Flaps]:
-        """Checks that go on changing."""
+        """Return the checks that are currently flapping."""
         self._forget_quiet(now_utc)
         return dict(self._flapping)
 

@@ -11,9 +11,9 @@ _KNOWN_STATUSES: Final = frozenset(HealthStatus)
 
 
 def instance_status(row: ServiceRow) -> HealthStatus | None:
-    """The worst status among the node's checks and the instance's own; passing without any.
+    """Return the worst status of the instance's and its node's checks; passing if none.
 
-    None: nothing is critical, but an external check has a word of its own as its status.
+    Returns None if no check is critical but an external check has a nonstandard status.
     """
     statuses = {check.record.status for check in chain(row.node.node_checks, row.checks)}
     if HealthStatus.CRITICAL in statuses:
@@ -24,7 +24,7 @@ def instance_status(row: ServiceRow) -> HealthStatus | None:
 
 
 def is_passing(row: ServiceRow) -> bool:
-    """Whether every check of the instance and of its node passes."""
+    """Return whether every check of the instance and of its node is passing."""
     return all(
         check.record.status == HealthStatus.PASSING
         for check in chain(row.node.node_checks, row.checks)
@@ -32,7 +32,7 @@ def is_passing(row: ServiceRow) -> bool:
 
 
 def has_tags(row: ServiceRow, tags: tuple[str, ...]) -> bool:
-    """Whether the instance has all of `tags`, which are in lower case."""
+    """Return whether the instance has all of `tags`, which must be lowercase."""
     if not tags:
         return True
     own = [tag.lower() for tag in row.record.tags]
@@ -40,7 +40,7 @@ def has_tags(row: ServiceRow, tags: tuple[str, ...]) -> bool:
 
 
 def has_node_meta(node: NodeRow, wanted: Mapping[str, str]) -> bool:
-    """Whether the node has all of this metadata."""
+    """Return whether the node's metadata contains all key-value pairs in `wanted`."""
     if not wanted:
         return True
     meta = node.body.meta

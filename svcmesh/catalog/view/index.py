@@ -1,7 +1,7 @@
-"""Indexes over the rows that are shown, their stamps, and who waits for which of them. No I/O.
+"""Lookup tables, modify indexes and watches for the visible catalog rows. No I/O.
 
-Which rows are shown is `CatalogView`'s decision. Here each show, hide or change raises `index` once
-for the whole change, stamps what it touches with it, and wakes the watches at the end.
+`CatalogView` decides which rows are visible. Each batch of changes increments `index` once, stamps
+the affected rows and topics with it, and wakes their watches on commit.
 """
 
 from collections import defaultdict
@@ -35,22 +35,23 @@ from svcmesh.catalog.view.topics import (
 )
 
 ID_LETTERS_MIN: Final = 2
-"""With fewer of them nobody means the id of a node."""
+"""Minimum length of a node ID prefix in a lookup."""
 
 RowsListener = Callable[[Iterable[ServiceRow], Iterable[str]], None]
-"""Is told of a change: the instances that came, went, changed or have other checks, and the names
-in lower case of the nodes that did."""
+"""Called after a change with the affected instances (added, removed, modified, or with changed
+checks) and the lowercase names of the affected nodes.
+"""
 
 
 class ShownRows:
-    """The shown rows of all nodes. Writes come between `begin` and `commit`."""
+    """The visible rows of all nodes. Modify them only between `begin` and `commit`."""
 
     def __init__(self, index_start: int) -> None:
         self.index = max(index_start, 1)
-        """Rises by one with every change of what is shown."""
+        """Incremented by every visible change."""
         self._nodes: dict[str, NodeRow] = {}
         self._nodes_by_letters = defaultdict[str, dict[NodeRow, None]](dict)
-        """By the first letters of their ids."""
+        """Keyed by the first characters of the node ID."""
         self._nodes_by_address: AddressIndex[NodeRow] = AddressIndex()
         self._groups: dict[str, ServiceGroup] = {}
         self._services_by_address: AddressIndex[ServiceRow] = AddressIndex()
@@ -58,9 +59,9 @@ class ShownRows:
         self._sorted: tuple[NodeRow, ...] | None = None
         self._service_tags: dict[str, tuple[str, ...]] | None = None
         self._indexes = dict.fromkeys(Part, self.index)
-        """The last change of each part that has no key."""
+        """The index of the last change to each part that has no key."""
         self._nodes_gone_index = self._services_gone_index = self.index
-        """When the last node or service name went: the index of those that are not there."""
+        """Index of the last removal of a node or service name, reported for missing ones."""
         self._watches = Watches()
         self._listeners: list[RowsListener] = []
         self._touched_rows: dict[ServiceRow, None] = {}
@@ -69,11 +70,14 @@ class ShownRows:
         self._is_watched = False
         self._is_changed = False
         self._is_joined = False
-        """Whether all changes are one at the moment."""
+        """Whether a `one_step` block is active."""
 
     @contextmanager
     def one_step(self) -> Iterator[None]:
-        """Take all changes within for one. They show at once; who waits is told at the end."""
+        """Group the enclosed changes under one index.
+
+        The changes are visible immediately, but watches are woken only at the end.
+        """
         if self._is_joined:
             yield
             return
@@ -90,12 +94,12 @@ class ShownRows:
         if self._is_joined:
             return
         self._is_changed = False
-        # DNS waits for queries on every agent, all the time.
+        # The DNS server always watches prepared queries, so that watch is not counted.
         self._is_watched = self._watches.waits_for_more_than(QUERIES)
         self.index += 1
 
     def commit(self) -> None:
-        """End a change and wake who waits for it; the index stays when nothing shown changed."""
+        """Finish a change and wake its watches. The index is restored if nothing changed."""
         if self._is_joined:
             return
         if not self._is_changed:
@@ -113,17 +117,17 @@ class ShownRows:
     # -- lookups ----------------------------------------------------------------------------
 
     def nodes(self) -> tuple[NodeRow, ...]:
-        """All nodes, by name."""
+        """Return all visible nodes, sorted by name."""
         if self._sorted is None:
             self._sorted = tuple(node for _, node in sorted(self._nodes.items()))
         return self._sorted
 
     def node(self, name: str) -> NodeRow | None:
-        """The node of this name, in any letter case."""
+        """Return the visible node with this name (case-insensitive), or None."""
         return self._nodes.get(name.lower())
 
     def node_by_id(self, begin: str) -> NodeRow | None:
-        """The node whose id begins so, if there is only one."""
+        """Return the node whose ID starts with the prefix, or None unless exactly one does."""
         if len(begin) < ID_LETTERS_MIN:
             return None
         alike = self._nodes_by_letters.get(begin[:ID_LETTERS_MIN], ())
@@ -131,30 +135,30 @@ class ShownRows:
         return found[0] if len(found) == 1 else None
 
     def nodes_by_address(self, address: str) -> tuple[NodeRow, ...]:
-        """The nodes with this address."""
+        """Return the visible nodes with this address."""
         return self._nodes_by_address.get(address)
 
     def service(self, name: str) -> tuple[ServiceRow, ...]:
-        """The instances of a service, in any letter case, by node name and service id."""
+        """Return a service's instances, sorted by node name and service ID. Ignores case."""
         group = self._groups.get(name.lower())
         return () if group is None else group.sorted()
 
     def service_rows(self, name: str) -> Collection[ServiceRow]:
-        """The same in no order, at no cost; it changes with the next change."""
+        """Return a service's instances as an unsorted live collection, without copying."""
         group = self._groups.get(name.lower())
         return () if group is None else group.rows
 
     def folded_tags(self, name: str) -> frozenset[str]:
-        """The tags that any instance of a service has, in lower case."""
+        """Return the tags of all instances of a service, in lowercase."""
         group = self._groups.get(name.lower())
         return frozenset() if group is None else group.folded_tags()
 
     def services_by_address(self, address: str) -> tuple[ServiceRow, ...]:
-        """The instances whose own address this is."""
+        """Return the instances with this service address, ignoring their node's address."""
         return self._services_by_address.get(address)
 
     def service_tags(self) -> Mapping[str, tuple[str, ...]]:
-        """Every service name with the tags that any of its instances has, both sorted."""
+        """Return each service name with the tags of all its instances, both sorted."""
         if self._service_tags is None:
             self._service_tags = {}
             for key in sorted(key for key in self._groups if not key.startswith(CONNECT)):
@@ -162,7 +166,7 @@ class ShownRows:
         return self._service_tags
 
     def checks_in_state(self, state: str) -> Iterator[CheckRow]:
-        """All checks with this status, `any` for all of them, by node name and check id."""
+        """Yield the checks with status `state`, grouped by node name. `any` matches all."""
         if state not in ("any", HealthStatus.PASSING):
             held = self._not_passing.get(state, {})
             yield from sorted(held, key=lambda row: (row.node.key, row.record.id))
@@ -175,7 +179,7 @@ class ShownRows:
     # -- blocking queries -------------------------------------------------------------------
 
     def topic_index(self, topics: Iterable[Topic]) -> int:
-        """The index of the last change of any of `topics`."""
+        """Return the index of the last change to any of `topics`."""
         return max(map(self._topic_index, topics))
 
     def _topic_index(self, topic: Topic) -> int:
@@ -199,11 +203,11 @@ class ShownRows:
 
     @property
     def watch_count(self) -> int:
-        """How many watches wait."""
+        """The number of pending watches."""
         return len(self._watches)
 
     def cancel_watch(self, watch: Watch) -> None:
-        """Forget a watch; one that has fired already is fine."""
+        """Cancel a watch. This has no effect if it has already fired."""
         self._watches.cancel(watch)
 
     def listen(self, listener: RowsListener) -> None:
@@ -213,7 +217,7 @@ class ShownRows:
     # -- showing and hiding -----------------------------------------------------------------
 
     def show_node(self, node: NodeRow) -> None:
-        """Show a node with its services and checks."""
+        """Make a node visible, with its services and checks."""
         record = node.body
         node.is_shown = True
         node.create_index = node.checks_index = self.index
@@ -248,7 +252,7 @@ class ShownRows:
         self._nodes_gone_index = self.index
 
     def show_service(self, row: ServiceRow) -> None:
-        """Show an instance; its checks are shown after it."""
+        """Make an instance visible. The caller shows its checks afterward."""
         self._index_service(row)
         row.create_index = row.modify_index = self.index
         self._touch_services()
@@ -257,7 +261,7 @@ class ShownRows:
             self._touch_service_checks(row)
 
     def hide_service(self, row: ServiceRow) -> None:
-        """Hide an instance; its checks are hidden before it."""
+        """Hide an instance. The caller must hide its checks first."""
         self._touch_services()
         self._touch_service(row)
         if row.node.node_checks:
@@ -284,14 +288,14 @@ class ShownRows:
         self._services_by_address.discard(row.record.address, row)
 
     def show_check(self, row: CheckRow) -> None:
-        """Show a check of a shown node or instance."""
+        """Make a check visible. Its node or instance must already be visible."""
         row.create_index = self.index
         if row.record.status != HealthStatus.PASSING:
             self._not_passing.setdefault(row.record.status, {})[row] = None
         self._touch_check(row)
 
     def hide_check(self, row: CheckRow) -> None:
-        """Hide a check of a shown node or instance."""
+        """Hide a check whose node or instance is still visible."""
         self._touch_check(row)
         if row.record.status == HealthStatus.PASSING:
             return
@@ -301,7 +305,7 @@ class ShownRows:
             del self._not_passing[row.record.status]
 
     def replace_record(self, node: NodeRow, record: NodeRecord) -> None:
-        """Give a shown node another record; its name stays."""
+        """Replace a visible node's record. The node's name does not change."""
         old, old_id, node.record = node.body, node.id, record
         if node.id != old_id:
             del self._nodes_by_letters[old_id[:ID_LETTERS_MIN]][node]
@@ -309,7 +313,7 @@ class ShownRows:
         if record.coordinate != old.coordinate:
             self.touch_coordinates()
             if replace(record, coordinate=old.coordinate) == old:
-                # Measured every few seconds: no news for who reads nodes and services.
+                # Coordinates change every few seconds, so do not wake node and service watches.
                 return
         if record.address != old.address:
             self._nodes_by_address.discard(old.address, node)
@@ -319,7 +323,7 @@ class ShownRows:
             self._touch_service(service)
 
     def replace_service(self, row: ServiceRow, record: ServiceRecord) -> None:
-        """Give a shown instance another record of the same service name, but for letter case."""
+        """Replace a visible instance's record. The service name may differ only in case."""
         old, row.record = row.record, record
         if record.address != old.address:
             self._services_by_address.discard(old.address, row)
@@ -332,7 +336,7 @@ class ShownRows:
             self._touch_services()
 
     def replace_check(self, row: CheckRow, record: CheckRecord) -> None:
-        """Give a shown check another result."""
+        """Replace a visible check's record, preserving its create index."""
         created_index = row.create_index
         self.hide_check(row)
         row.record = record
@@ -341,22 +345,22 @@ class ShownRows:
 
     # -- stamping ---------------------------------------------------------------------------
 
-    # There are several topics for every record: they are made only if somebody waits, and as plain
-    # tuples, to which a `Topic` is equal.
+    # Each record affects several topics. To save time, they are built only if there are watches,
+    # and as plain tuples, which compare equal to `Topic`.
 
     def _touch(self, *topics: tuple[Part, str]) -> None:
         for topic in topics:
             self._touched[topic] = None
 
     def touch_coordinates(self) -> None:
-        """Stamp a change of some node's coordinate."""
+        """Record that a node's coordinate changed at the current index."""
         self._indexes[Part.COORDINATES] = self._indexes[Part.QUERIES] = self.index
         self._is_changed = True
         if self._is_watched:
             self._touch(COORDINATES)
 
     def touch_queries(self) -> None:
-        """Stamp a change of some prepared query."""
+        """Record that a prepared query changed at the current index."""
         self._indexes[Part.QUERIES] = self.index
         self._is_changed = True
         self._touch(QUERIES)

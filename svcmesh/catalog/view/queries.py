@@ -1,9 +1,8 @@
-"""The prepared queries that this agent knows, by id and by name. No I/O.
+"""The table of prepared queries, indexed by ID and by name. No I/O.
 
-A name has one holder, in any letter case. Two sides of a split may both give a name away; of the
-queries that have it then, the one with the lowest (claim, id) is the holder on every agent, and the
-others are kept without their name until it is free. Which instances a query selects is decided in
-`svcmesh.queries`.
+Names are unique, ignoring case. If both sides of a network partition assign the same name, the
+query with the lowest (claim, id) holds it on every agent, and the others cannot be found by name
+until it is released. `svcmesh.queries` executes queries.
 """
 
 from bisect import insort
@@ -13,7 +12,7 @@ from svcmesh.catalog.records import QueryRecord
 
 
 class QueryRow:
-    """One query, with the indexes of its first and its last change."""
+    """A prepared query with its create and modify indexes."""
 
     __slots__ = ("create_index", "modify_index", "record")
 
@@ -23,48 +22,47 @@ class QueryRow:
 
     @property
     def is_template(self) -> bool:
-        """Whether it stands for all names that begin with its own."""
+        """Whether the query is a template, which matches every name that starts with its own."""
         return bool(self.record.template_type)
 
     @property
     def name_key(self) -> str | None:
-        """What it competes for; None: nothing, it has no name and is no template."""
+        """The lowercase name that the query claims; None if it is unnamed and not a template."""
         return self.record.name.lower() if self.record.name or self.is_template else None
 
     def __lt__(self, other: "QueryRow") -> bool:
-        """Whether it has the better right to a name."""
+        """Return whether this query takes precedence over `other` in a name conflict."""
         return (self.record.claim, self.record.id) < (other.record.claim, other.record.id)
 
 
 class QueryTable:
-    """Queries by id and name. Written by the view only."""
+    """Prepared queries by ID and name. Only `CatalogView` modifies the table."""
 
     def __init__(self) -> None:
         self._by_id: dict[str, QueryRow] = {}
         self._by_name: dict[str, list[QueryRow]] = {}
-        """All that want a name, the holder first."""
+        """All queries that claim each name, with the holder first."""
         self._bound: dict[str, QueryRow] = {}
-        """Those bound to a session, by their id."""
+        """The queries that are bound to a session, by query ID."""
 
     def __len__(self) -> int:
-        """The number of queries."""
         return len(self._by_id)
 
     def __iter__(self) -> Iterator[QueryRow]:
-        """Yield all queries, by id."""
+        """Yield all queries, sorted by ID."""
         return (self._by_id[id_] for id_ in sorted(self._by_id))
 
     def get(self, query_id: str) -> QueryRow | None:
-        """The query of this id, in any letter case."""
+        """Return the query with this ID (case-insensitive), or None."""
         return self._by_id.get(query_id.lower())
 
     def holder(self, name: str) -> QueryRow | None:
-        """Who has a name; with the empty name, the template that takes every name."""
+        """Return the query that holds `name`, or None. "" finds the catch-all template."""
         rows = self._by_name.get(name.lower())
         return rows[0] if rows else None
 
     def template_for(self, name: str) -> QueryRow | None:
-        """The template with the longest name that `name` begins with."""
+        """Return the template whose name is the longest prefix of `name`, or None."""
         folded = name.lower()
         for end in range(len(folded), -1, -1):
             rows = self._by_name.get(folded[:end])
@@ -73,7 +71,7 @@ class QueryTable:
         return None
 
     def bound(self) -> list[QueryRow]:
-        """The queries that are bound to a session."""
+        """Return the queries that are bound to a session."""
         return list(self._bound.values())
 
     def put(self, record: QueryRecord, *, index: int) -> None:
@@ -90,7 +88,7 @@ class QueryTable:
             insort(self._by_name.setdefault(row.name_key, []), row)
 
     def remove(self, query_id: str) -> None:
-        """Forget a query, if it is there."""
+        """Remove a query, if it exists."""
         row = self._by_id.pop(query_id, None)
         if row is not None:
             self._withdraw(row)

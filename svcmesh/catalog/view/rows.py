@@ -1,7 +1,7 @@
-"""Rows of the catalog view: a record, the node it is on, and the indexes of its last changes.
+"""Rows of the catalog view: a record with its node and its create and modify indexes.
 
-Rows are owned and changed by `CatalogView` alone; readers take them as they are and keep none
-beyond one answer. They are small, because a catalog holds very many of them.
+Only `CatalogView` modifies rows. Readers must not retain them beyond one response. Rows are kept
+small because a catalog can hold very many.
 """
 
 from collections.abc import Iterable, Iterator
@@ -24,7 +24,7 @@ from svcmesh.catalog.replica.changes import ExternalNode, Owner, OwnNode
 
 SERF_CHECK_ID: Final = "serfHealth"
 _PLACE: Final = attrgetter("node.key", "record.id")
-"""Of an instance among others of its service."""
+"""Sort key for the instances of a service."""
 
 SERF_PASSING: Final = CheckRecord(
     id=SERF_CHECK_ID,
@@ -42,7 +42,7 @@ SERF_CRITICAL: Final = CheckRecord(
 
 
 def group_keys(record: ServiceRecord) -> tuple[str, ...]:
-    """The names in lower case by which an instance is found."""
+    """Return an instance's lookup keys: its lowercase name, plus a Connect key in the mesh."""
     name = record.name.lower()
     if isinstance(record, MeshServiceRecord) and record.stands_for:
         return name, CONNECT + record.stands_for.lower()
@@ -50,13 +50,13 @@ def group_keys(record: ServiceRecord) -> tuple[str, ...]:
 
 
 class NodeRow(Struct, eq=False):
-    """A node with its services and checks, shown or not.
+    """A node with its services and checks, whether visible or not.
 
-    Invariant: it is shown only while it has a record and, when it is an agent's, a bound name.
+    Invariant: a visible node has a record and, if it runs an agent, a bound name.
     """
 
     node_id: NodeId | None
-    """The agent's id; None: an external node."""
+    """The agent's node ID; None for an external node."""
     key: str
     """The name in lower case; empty while an agent's node is not bound."""
     name: str = ""
@@ -64,33 +64,33 @@ class NodeRow(Struct, eq=False):
     services: "dict[str, ServiceRow]" = {}
     checks: "dict[str, CheckRow]" = {}
     checks_by_service: "dict[str, tuple[CheckRow, ...]]" = {}
-    """By service id; under the empty one are the checks of the node."""
+    """Keyed by service ID. Node checks are under the empty string."""
     is_shown: bool = False
     create_index: int = 0
     modify_index: int = 0
     rows_index: int = 0
     checks_index: int = 0
-    """Last change of what `node_topic` and `node_checks_topic` stand for."""
+    """The indexes of the last changes to `node_topic` and `node_checks_topic`."""
 
     @property
     def body(self) -> NodeRecord:
-        """The record of a node that is shown."""
+        """The node's record, which always exists if the node is visible."""
         assert self.record is not None
         return self.record
 
     @property
     def id(self) -> str:
-        """The id as the API shows it: an external node may have none."""
+        """The node ID that the API reports. It can be empty for an external node."""
         return self.node_id or self.body.id
 
     @property
     def is_own(self) -> bool:
-        """Whether an agent runs there, as opposed to an external node."""
+        """Whether the node runs an agent, as opposed to being an external node."""
         return self.node_id is not None
 
     @property
     def owner(self) -> Owner:
-        """Whose its records are."""
+        """The owner under which the node's records are replicated."""
         return ExternalNode(self.key) if self.node_id is None else OwnNode(self.node_id)
 
     @property
@@ -99,16 +99,17 @@ class NodeRow(Struct, eq=False):
         return self.checks_by_service.get("", ())
 
     def all_checks(self) -> Iterator["CheckRow"]:
-        """Checks of the node, then those of its services; not of services that are missing."""
+        """Yield the node's checks and service checks, except those of missing services."""
         for service_id, rows in self.checks_by_service.items():
             if not service_id or service_id in self.services:
                 yield from rows
 
 
 class ServiceRow(Struct, eq=False, gc=False):
-    """One service instance.
+    """One service instance in the catalog view.
 
-    The garbage collector leaves rows out: whoever takes one off its node ends the only cycle.
+    Rows are not tracked by the garbage collector. Removing a row from its node breaks the only
+    reference cycle.
     """
 
     node: NodeRow
@@ -123,7 +124,7 @@ class ServiceRow(Struct, eq=False, gc=False):
 
     @property
     def is_shown(self) -> bool:
-        """Whether it is still there, on a node that is shown."""
+        """Whether the instance is still registered and its node is visible."""
         return self.node.is_shown and self.node.services.get(self.record.id) is self
 
 
@@ -137,27 +138,28 @@ class CheckRow(Struct, eq=False, gc=False):
 
     @property
     def is_attached(self) -> bool:
-        """Whether what it checks exists: the node, or its service."""
+        """Whether this is a node check, or a check of a service that exists."""
         service_id = self.record.service_id
         return not service_id or service_id in self.node.services
 
 
 class ServiceGroup(Struct, eq=False):
-    """All instances of one service name, whatever its letter case."""
+    """All instances that share a service name, ignoring case."""
 
     rows: dict[ServiceRow, None] = {}
     rows_index: int = 0
     checks_index: int = 0
-    """Last change of what `service_topic` and `service_checks_topic` stand for."""
+    """The indexes of the last changes to `service_topic` and `service_checks_topic`."""
     _sorted: tuple[ServiceRow, ...] | None = None
     _are_alike: bool = True
-    """Whether all instances are known to have the same name and tags, as nearly always: a list of
-    ten thousand services need not look at all their instances then."""
+    """Whether all instances are known to have the same name and tags, which is the usual case.
+
+    Listing services then needs to read only one instance of each.
+    """
     _tags_by_name: dict[str, tuple[str, ...]] | None = None
     _folded_tags: frozenset[str] | None = None
 
     def add(self, row: ServiceRow) -> None:
-        """Take in an instance."""
         if self._are_alike and self.rows:
             known, new = next(iter(self.rows)).record, row.record
             self._are_alike = (new.name, new.tags) == (known.name, known.tags)
@@ -167,21 +169,21 @@ class ServiceGroup(Struct, eq=False):
             self.invalidate_tags()
 
     def invalidate(self) -> None:
-        """Forget what was derived from the rows: one has gone."""
+        """Clear the cached sort order and tags after an instance is removed."""
         self._sorted = None
         self.invalidate_tags()
 
     def invalidate_tags(self) -> None:
-        """Forget what was derived from the rows' records."""
+        """Clear the cached tags."""
         self._tags_by_name = self._folded_tags = None
 
     def note_other_tags(self) -> None:
-        """An instance has other tags, or its name in other letters."""
+        """Clear the cached tags after an instance's tags or the case of its name changed."""
         self._are_alike = len(self.rows) == 1
         self.invalidate_tags()
 
     def folded_tags(self) -> frozenset[str]:
-        """The tags that any instance has, in lower case."""
+        """Return the tags of all instances, in lowercase."""
         if self._folded_tags is None:
             self._folded_tags = frozenset(
                 tag.lower() for row in self.rows for tag in row.record.tags
@@ -189,15 +191,15 @@ class ServiceGroup(Struct, eq=False):
         return self._folded_tags
 
     def sorted(self) -> tuple[ServiceRow, ...]:
-        """The rows by node name, then by service id."""
+        """Return the instances sorted by node name, then service ID."""
         if self._sorted is None:
             self._sorted = tuple(sorted(self.rows, key=_PLACE))
-            # Nearly in order the next time: ten thousand rows then take a third as long.
+            # Store the sorted order, which makes the next sort of 10,000 rows three times faster.
             self.rows = dict.fromkeys(self._sorted)
         return self._sorted
 
     def tags_by_name(self) -> dict[str, tuple[str, ...]]:
-        """For each spelling of the name, the tags that any instance has."""
+        """Return the sorted tags of all instances, for each spelling of the service name."""
         if self._tags_by_name is None and self._are_alike:
             record = next(iter(self.rows)).record
             self._tags_by_name = {record.name: tuple(sorted({*record.tags}))}
@@ -209,18 +211,18 @@ class ServiceGroup(Struct, eq=False):
 
 
 class TagsByName:
-    """The tags that any instance of a service has, for each spelling of its name."""
+    """Collects the tags of service instances, for each spelling of the service name."""
 
     def __init__(self) -> None:
         self._tags: dict[str, set[str]] = {}
 
     def add(self, rows: Iterable[ServiceRow]) -> None:
-        """Look at more instances."""
+        """Add the tags of `rows` under their service names."""
         for row in rows:
             self._tags.setdefault(row.record.name, set()).update(row.record.tags)
 
     def in_order(self) -> dict[str, tuple[str, ...]]:
-        """All of them, names and tags sorted."""
+        """Return the tags by service name, with names and tags sorted."""
         return {name: tuple(sorted(self._tags[name])) for name in sorted(self._tags)}
 
 
@@ -228,7 +230,7 @@ Row = TypeVar("Row", NodeRow, ServiceRow)
 
 
 class AddressIndex(Generic[Row]):
-    """Rows by address. Most addresses have one row, which is then kept without a container."""
+    """Rows by address. An address with a single row, the usual case, needs no container."""
 
     __slots__ = ("_rows",)
 
@@ -249,7 +251,7 @@ class AddressIndex(Generic[Row]):
             self._rows[key] = {held: None, row: None}
 
     def discard(self, address: str, row: Row) -> None:
-        """Take `row` out again."""
+        """Remove `row` from the index, if present."""
         key = canonical_address(address)
         held = self._rows.get(key)
         if isinstance(held, dict):
@@ -260,7 +262,7 @@ class AddressIndex(Generic[Row]):
             del self._rows[key]
 
     def get(self, address: str) -> tuple[Row, ...]:
-        """The rows with this address, in the order in which they came."""
+        """Return the rows with this address, in insertion order."""
         held = self._rows.get(canonical_address(address))
         if held is None:
             return ()
@@ -268,9 +270,9 @@ class AddressIndex(Generic[Row]):
 
 
 def canonical_address(address: str) -> str:
-    """One spelling for each address: IPv6 has many, host names differ in letter case.
+    """Normalize an address for comparison: canonical IPv6 form, or lowercase host name.
 
-    An IPv4-mapped IPv6 address is IPv4, as in DNS.
+    An IPv4-mapped IPv6 address becomes IPv4, as in DNS.
     """
     if ":" not in address:
         return address.lower()

@@ -1,8 +1,8 @@
-"""What a blocking query can wait for. Who waits is kept by `svcmesh.lib.loop.watches`.
+"""The topics that a blocking query can wait for. `svcmesh.lib.loop.watches` holds the watches.
 
-A topic names the part of the catalog that an answer was made from. The view keeps an index for
-each and wakes the watches of the topics that a change touches, so a watch of `web` sleeps through
-changes of `db`.
+A topic identifies the part of the catalog that a response was built from. The view tracks an index
+per topic and wakes only the watches that a change affects, so a change to `db` does not wake a
+watch of `web`.
 """
 
 from enum import StrEnum
@@ -29,9 +29,9 @@ class Part(StrEnum):
     SERVICE = "service"
     """The instances of one service, with the nodes they run on."""
     SERVICE_CHECKS = "service-checks"
-    """The checks that decide on the health of one service's instances."""
+    """The checks that determine the health of one service's instances."""
     COORDINATES = "coordinates"
-    """Where the nodes are in the network."""
+    """The network coordinates of all nodes."""
     QUERIES = "queries"
     """The prepared queries."""
 
@@ -52,22 +52,22 @@ QUERIES = Topic(Part.QUERIES)
 
 
 def node_topic(name: str) -> Topic:
-    """One node and its services."""
+    """Return the watch topic for one node and its services."""
     return Topic(Part.NODE, name.lower())
 
 
 def node_checks_topic(name: str) -> Topic:
-    """The checks of one node and of its services."""
+    """Return the watch topic for the checks of one node and of its services."""
     return Topic(Part.NODE_CHECKS, name.lower())
 
 
 def service_topic(name: str) -> Topic:
-    """The instances of one service."""
+    """Return the watch topic for the instances of one service."""
     return Topic(Part.SERVICE, name.lower())
 
 
 def service_checks_topic(name: str) -> Topic:
-    """The checks of one service's instances and of their nodes."""
+    """Return the watch topic for the checks of one service's instances and of their nodes."""
     return Topic(Part.SERVICE_CHECKS, name.lower())
 
 

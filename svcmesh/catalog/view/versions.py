@@ -1,7 +1,4 @@
-"""Which version of itself a service instance says it runs.
-
-There is no field for it: programs say it in their metadata, or in a tag.
-"""
+"""Extracts a service instance's application version from its metadata or tags."""
 
 import re
 from typing import Final
@@ -9,17 +6,17 @@ from typing import Final
 from svcmesh.catalog.records import ServiceRecord
 
 _NAMES: Final = ("version", "app_version", "release")
-"""Of metadata, in any letter case; the first one that is there."""
+"""Metadata keys that can hold the version, case-insensitive, in order of precedence."""
 
 _TAG: Final = re.compile(
     r"(?:version[=:-])?(v?\d+(?:\.\d+){1,2}[a-z]*\d*(?:[-+.][a-z][0-9a-z]*)*)", re.I
 )
-"""`v2.1.0`, `2.1`, `version=2.1.0-rc1`: two or three numbers, and no address, which has four."""
+"""Matches `v2.1.0`, `2.1` and `version=2.1.0-rc1`, but not an IPv4 address (four numbers)."""
 _LETTERS_MAX: Final = 64
 
 
 def version_of(service: ServiceRecord) -> str:
-    """The version of an instance; empty: it does not say."""
+    """Return the version in an instance's metadata or tags, or "" if there is none."""
     if service.meta:
         given = {name.lower(): value for name, value in service.meta.items()}
         for name in _NAMES:

@@ -1,19 +1,17 @@
-"""The catalog as DNS and HTTP ask for it: typed indexes over the replicated records. No I/O.
+"""The catalog as the DNS and HTTP APIs read it: typed indexes over replicated records. No I/O.
 
-`Replica` says what has changed; the view shows the rows of nodes that are bound to a name and have
-a node record, and of external nodes that no agent's node shadows. A lookup costs what it returns.
+The view applies the changes that `Replica` returns. The cost of a lookup is proportional to the
+size of its result. Whether a node's rows are visible depends on three conditions:
 
-A node's rows, by what is known of it:
-
-| bound (or external) | node record | name is free | shown |
+| bound (or external) | node record | name is free | visible |
 | --- | --- | --- | --- |
 | no | any | any | no |
 | yes | no | any | no |
-| yes | yes | no | no, until the holder goes; an agent's node pushes an external one aside |
+| yes | yes | no | not until the name is released, but an agent displaces an external node |
 | yes | yes | yes | yes |
 
-Every step that changes what is shown raises `index` by one and stamps the rows and topics it
-touches. What a client writes with one request is one step (`one_step`), in which nobody may wait.
+Each step that changes visible rows increments `index` and stamps the affected rows and topics. All
+writes of one client request form one step (`one_step`), which must not contain an `await`.
 """
 
 from bisect import bisect_right
@@ -50,14 +48,14 @@ from svcmesh.catalog.view.rows import (
 )
 
 NOBODY: Final = ExternalNode("")
-"""Whom the records belong to that belong to no node."""
+"""The owner of records that belong to no node, that is, prepared queries."""
 
 
 class CatalogView:
-    """What is known of every node, and which of it is shown.
+    """An indexed view of the catalog's nodes, services, checks and prepared queries.
 
-    `index_start` is below every index given out here; the agent keeps it above those of its
-    earlier runs. Rows that a lookup returns change with the next `apply`.
+    `index_start` is the initial blocking query index, which the agent keeps above those of earlier
+    runs. The rows that a lookup returns can be modified by the next `apply`.
     """
 
     def __init__(self, *, local_node_id: NodeId, datacenter: str, index_start: int) -> None:
@@ -65,9 +63,9 @@ class CatalogView:
         self._own: dict[NodeId, NodeRow] = {}
         self._external: dict[str, NodeRow] = {}
         self._waiting: dict[str, list[NodeRow]] = {}
-        """Nodes that would be shown under a name that another one has."""
+        """Nodes that are hidden only because another node holds their name."""
         self._rows = rows = ShownRows(index_start)
-        # Whoever looks something up, or waits for it, does so among the rows that are shown.
+        # Lookups and watches apply to the visible rows only.
         self.nodes, self.node, self.node_by_id = rows.nodes, rows.node, rows.node_by_id
         self.nodes_by_address = rows.nodes_by_address
         self.service, self.service_rows = rows.service, rows.service_rows
@@ -83,15 +81,15 @@ class CatalogView:
 
     @property
     def index(self) -> int:
-        """Rises by one with every visible step; never falls."""
+        """The catalog's current index, incremented by every visible change."""
         return self._rows.index
 
     def external_node(self, name: str) -> NodeRow | None:
-        """What is registered of a node without an agent, shown or not."""
+        """Return the external node with this name, even if it is hidden, or None."""
         return self._external.get(name.lower())
 
     def external_nodes_with(self, node_id: str) -> list[str]:
-        """The names in lower case of external nodes with this id, shown or not."""
+        """Return the lowercase names of the external nodes with this ID, even hidden ones."""
         return [
             name
             for name, node in self._external.items()
@@ -99,30 +97,29 @@ class CatalogView:
         ]
 
     def has_agent(self, node_id: str) -> bool:
-        """Whether this is the id of an agent's node, shown or not."""
+        """Return whether `node_id` belongs to a node with an agent, even a hidden one."""
         return node_id in self._own
 
     def node_name(self, node_id: NodeId) -> str:
-        """The name that an agent's node is bound to; empty when it is to none."""
+        """Return the name that an agent's node ID is bound to, or "" if it is unbound."""
         row = self._own.get(node_id)
         return "" if row is None else row.name
 
     def service_checks(self, name: str) -> list[CheckRow]:
-        """The checks of a service's instances, without those of their nodes."""
+        """Return the checks of a service's instances, excluding node checks."""
         return [check for row in self.service(name) for check in row.checks]
 
     @property
     def watch_count(self) -> int:
-        """How many watches wait."""
+        """The number of pending watches."""
         return self._rows.watch_count
 
     # -- changes ----------------------------------------------------------------------------
 
     def apply(self, *changes: ViewChange) -> None:
-        """Take in changes in one step, and wake who waits for what they touch.
+        """Apply changes atomically under one index, and wake the affected watches.
 
-        They share an index, since nobody sees one without the others. Changes of what is not shown,
-        or that change nothing, leave `index` as it is.
+        Changes that affect no visible row leave `index` unchanged.
         """
         self._rows.begin()
         for change in changes:
@@ -142,7 +139,7 @@ class CatalogView:
         self._rows.commit()
 
     def touch_coordinates(self) -> None:
-        """The agents' coordinates, which are not records, have changed."""
+        """Advance the index and wake watches after the agents' coordinates changed."""
         self._rows.begin()
         self._rows.touch_coordinates()
         self._rows.commit()
@@ -156,7 +153,7 @@ class CatalogView:
 
     def _apply_record(self, change: RecordChanged) -> None:
         if change.kind is Kind.QUERY:
-            # Of an agent's node, or of a named one, it is nothing that anybody would write.
+            # Ignore a prepared query that claims to belong to a node; no agent writes those.
             if change.owner == NOBODY:
                 assert change.new is None or isinstance(change.new, QueryRecord)
                 self._apply_query(change.id, change.new)
@@ -201,7 +198,7 @@ class CatalogView:
             self._set_check(node, serf_check)
             return
         if node.is_shown and node.key == change.name.lower():
-            # Another spelling: nobody else gets the name in between.
+            # Only the case changed, so do not let a waiting node take the name.
             self._rows.hide_node(node)
             node.name = change.name
             self._set_check(node, serf_check)
@@ -251,7 +248,10 @@ class CatalogView:
     # -- which nodes are shown --------------------------------------------------------------
 
     def _offer(self, node: NodeRow) -> None:
-        """Show a node, if it can be and nobody has its name already."""
+        """Make a complete node visible, or queue it if another node holds its name.
+
+        A node with an agent displaces an external node.
+        """
         if node.record is None or not node.key:
             return
         holder = self._rows.node(node.key)
@@ -265,7 +265,7 @@ class CatalogView:
             self._waiting.setdefault(node.key, []).append(node)
 
     def _withdraw(self, node: NodeRow) -> None:
-        """Undo `_offer`; the next node that waits for the name is shown instead."""
+        """Hide or dequeue a node, and show the next node waiting for a name that it releases."""
         waiting = self._waiting.get(node.key, [])
         if node.is_shown:
             self._rows.hide_node(node)
@@ -286,7 +286,7 @@ class CatalogView:
         if node.is_shown and (node.is_own or _spelling(node, record) == node.name):
             self._rows.replace_record(node, record)
             return
-        # Another spelling of an external node's name is in all its rows.
+        # Show the node again, since a change in its name's case affects all of its rows.
         self._withdraw(node)
         node.record = record
         if not node.is_own:
@@ -306,7 +306,7 @@ class CatalogView:
         if record == old:
             return
         if group_keys(record) != group_keys(old):
-            # Another row: who listens looks for this one where it was.
+            # Create a new row, because listeners look for the old row under its old keys.
             created_index = row.create_index
             self._remove_service(node, record.id)
             self._set_service(node, record)
@@ -367,10 +367,10 @@ def _serf_check(is_alive: bool) -> CheckRecord:
 
 
 def _spelling(node: NodeRow, record: NodeRecord) -> str:
-    """An external node's name as it was written."""
+    """Return an external node's name in the case in which it was registered."""
     return record.name if record.name.lower() == node.key else node.key
 
 
 def _order(row: CheckRow) -> str:
-    """In which order the checks of one instance or node are listed: Consul's."""
+    """Return the sort key that lists an instance's or node's checks in Consul's order."""
     return row.record.id.lower()
