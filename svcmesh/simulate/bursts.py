@@ -1,10 +1,9 @@
-"""Bursts: of millions of messages in a few milliseconds, each member handles its own in a row.
+"""An optimization for message bursts: deliver each member's messages consecutively.
 
-In the order of time, thousands of others would have their turn between two messages of a member,
-whose state would have to come from memory each time; that took most of the time. But no message
-arrives in the slot of the clock in which it was sent, so what members do within a slot is nothing
-to each other, and in whatever order they do it, the same comes of it. Only the network throws its
-dice for what they have sent in the order of time, when all are done.
+In strict time order, thousands of other members run between two messages for the same member, and
+the resulting CPU cache misses dominated the run time. No message arrives in the clock slot in which
+it was sent, so members cannot affect each other within a slot and their order does not matter.
+Their sends are replayed in time order afterward, so that the network's random draws are unchanged.
 """
 
 from functools import partial
@@ -15,23 +14,23 @@ from svcmesh.simulate.clock import Posting
 from svcmesh.simulate.network import SimulatedNetwork
 
 SLOT_S: Final = 1 / 2048
-"""Just below the shortest latency that links have by default."""
+"""Just below the default minimum link latency."""
 
 BURST_MIN: Final = 4096
-"""Slots with fewer entries are left as they are."""
+"""Slots with fewer entries are not reordered."""
 
 
 def expect_bursts(network: SimulatedNetwork, kind: type[object]) -> None:
-    """Prepare for bursts of datagrams of a kind that concerns nobody but its receiver.
+    """Enable grouping by receiver for bursts of datagrams of type `kind`.
 
-    Call it before anything is scheduled.
+    Handling such a datagram must affect only its receiver. Call this before scheduling anything.
     """
     network.clock.slot_s = SLOT_S
     network.clock.arrange = partial(_arrange, network, kind)
 
 
 def _arrange(network: SimulatedNetwork, kind: type[object], due: list[Posting]) -> list[Posting]:
-    """Put such datagrams by receiver, wherever they follow each other."""
+    """Group each consecutive run of `kind` datagrams in a busy slot by receiver."""
     if len(due) < BURST_MIN or network.quickest_s < SLOT_S:
         return due
     arranged: list[Posting] = []
@@ -54,6 +53,6 @@ def _by_receiver(network: SimulatedNetwork, row: list[Posting]) -> list[Posting]
         entries.setdefault(entry[3][1], []).append(entry)
     return [
         [row[0][0], -1, network.hold_back, ()],
-        *(entry for each in entries.values() for entry in each),
+        *(entry for group in entries.values() for entry in group),
         [row[-1][0], inf, network.let_out, ()],
     ]

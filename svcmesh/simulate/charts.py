@@ -1,7 +1,4 @@
-"""Small line charts as SVG: axes with round numbers, a few lines, a legend.
-
-Written by hand because that is all a run needs; a plotting library is larger than this program.
-"""
+"""Small SVG line charts with axes and a legend, without depending on a plotting library."""
 
 from collections.abc import Sequence
 from dataclasses import dataclass
@@ -14,7 +11,7 @@ Point = tuple[float, float]
 WIDTH: Final = 760
 HEIGHT: Final = 360
 POINTS_MAX: Final = 2000
-"""Of a line: more cannot be seen."""
+"""Maximum number of points drawn per line; more would not be visible."""
 _LEFT, _RIGHT, _TOP, _BOTTOM = 76, 24, 52, 56
 _COLORS: Final = ("#1f5fa8", "#c4501b", "#3a7d34", "#7a3f98", "#8a6d00", "#5b5b5b")
 _FONT: Final = "font-family='system-ui, sans-serif'"
@@ -22,7 +19,7 @@ _FONT: Final = "font-family='system-ui, sans-serif'"
 
 @dataclass(frozen=True, slots=True)
 class Line:
-    """Points in ascending x, drawn as a line or, with `is_step`, held until the next."""
+    """A data series in ascending x order, drawn as a step function if `is_step` is set."""
 
     label: str
     points: Sequence[Point]
@@ -31,7 +28,7 @@ class Line:
 
 @dataclass(frozen=True, slots=True)
 class Span:
-    """A part of the x axis to shade, for instance while a fault lasts."""
+    """A shaded range of the x axis, such as the duration of a fault."""
 
     label: str
     begin: float
@@ -40,7 +37,7 @@ class Span:
 
 @dataclass(frozen=True, slots=True)
 class Chart:
-    """What is drawn. `y_max` None fits the points; `note` stands in place of absent ones."""
+    """A line chart. If `y_max` is None, the axis fits the data. `note` is shown if empty."""
 
     title: str
     x_label: str
@@ -51,7 +48,7 @@ class Chart:
     note: str = ""
 
     def to_svg(self) -> str:
-        """Draw it. Equal charts give equal text."""
+        """Render the chart as SVG. The output is deterministic."""
         points = [point for line in self.lines for point in line.points]
         x_top = max([x for x, _ in points] + [span.end for span in self.spans], default=1.0) or 1.0
         y_top = self.y_max or max((y for _, y in points), default=1.0) or 1.0
@@ -139,7 +136,7 @@ class Chart:
 
 
 class _Scale:
-    """From values to places on the picture."""
+    """Converts data values to pixel coordinates."""
 
     def __init__(self, x_top: float, y_top: float) -> None:
         self._x_unit = (WIDTH - _LEFT - _RIGHT) / x_top
@@ -166,7 +163,7 @@ def _draw_line(line: Line, scale: _Scale, color: str) -> str:
 
 
 def _thinned(points: Sequence[Point]) -> list[Point]:
-    """Without the inside of level stretches, and not more points than can be seen."""
+    """Return the points without the interior of flat runs, reduced to about `POINTS_MAX`."""
     kept = [
         point
         for number, point in enumerate(points)
@@ -178,7 +175,7 @@ def _thinned(points: Sequence[Point]) -> list[Point]:
 
 
 def _ticks(top: float) -> list[float]:
-    """Round numbers from 0 up to about `top`, four to eight of them."""
+    """Return a few evenly spaced round numbers from 0 up to `top`."""
     magnitude = 10.0 ** floor(log10(top))
     step = next(s * magnitude for s in (0.2, 0.25, 0.5, 1.0, 2.0) if top / (s * magnitude) <= 6)
     return [round(step * number, 10) for number in range(int(top / step + 1e-9) + 1)]

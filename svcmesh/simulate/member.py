@@ -1,7 +1,7 @@
-"""One simulated member: the second shell around `gossip.serf.Serf`, beside the asyncio one.
+"""A simulated gossip member: a driver for `gossip.serf.Serf` that replaces the asyncio one.
 
-Datagrams carry the real encoded messages, and beside them those that are not worth being read
-again; streams, and a tenant's messages, are passed by reference.
+Datagrams carry the real encoded messages, along with the decoded form where that saves decoding.
+Stream messages and tenant messages are passed by reference.
 """
 
 from collections.abc import Callable, Iterable, Mapping, Sequence
@@ -26,10 +26,10 @@ from svcmesh.simulate.traffic import DATAGRAM_BYTES_MAX
 
 PORT = 7946
 STREAM_S = 10.0
-"""A direct message that takes longer over a stream is given up."""
+"""Timeout for a direct message sent over a stream."""
 Admit = Callable[[Sequence[Member]], str | None]
 
-# A rumor is the same bytes wherever it goes; decoding it once makes large pools affordable.
+# All members receive the same bytes for a broadcast, so cache the decoding.
 _decoded = lru_cache(maxsize=65536)(decode_message_untrusted)
 
 
@@ -38,7 +38,7 @@ def _compound_bytes(parts: tuple[bytes, ...]) -> int:
 
 
 class World(Protocol):
-    """What members have in common, and where it is counted what they do."""
+    """The clock, network and counters that simulated members share."""
 
     clock: VirtualClock
     network: SimulatedNetwork
@@ -49,26 +49,27 @@ class World(Protocol):
     def new_rng(self) -> Random: ...
 
     def note(self, member: "SimulatedMember", event: Event) -> None:
-        """Take in an event that a member tells."""
+        """Record an event that a member emitted."""
 
 
 class Tenant(Protocol):
-    """What else runs in a member's process, and sends direct messages through it."""
+    """A component, such as a catalog replica, that runs in a simulated member's process."""
 
     def begin(self) -> None:
-        """Start with the member's process."""
+        """Start the component when the member's process starts."""
 
     def end(self) -> None:
-        """End with the member's process."""
+        """Stop the component when the member's process ends."""
 
     def receive(self, message: Any) -> None:  # noqa: ANN401  # as another tenant sent it
-        """Take a direct message."""
+        """Handle a direct message from another member's tenant."""
 
 
 class SimulatedMember:
-    """One member: a machine, its timer, and what it told. Crashing and restarting keep the name.
+    """A simulated gossip member: a Serf state machine, its timer and its emitted events.
 
-    Invariant: while it runs and is not paused, it is woken at the machine's earliest deadline.
+    The name is preserved across crashes and restarts. Invariant: while running and not paused, the
+    member is woken at the state machine's earliest deadline.
     """
 
     def __init__(
@@ -83,12 +84,12 @@ class SimulatedMember:
     ) -> None:
         self.name, self.address, self.config = name, address, config
         self.events: list[tuple[float, Event]] = []
-        """What it told and when, while the pool `keeps_events`."""
+        """Emitted events and their times, recorded if the pool's `keeps_events` is set."""
         self.packets: list[tuple[float, SendPacket]] = []
-        """What it sent, while `records_packets`."""
+        """Sent packets and their times, recorded if `records_packets` is set."""
         self.records_packets = False
         self.service_s = world.service_s
-        """How long it works on each arrival, from its next start on."""
+        """Processing time per received message, effective from the next start."""
         self.tenant: Tenant | None = None
         self._world, self._tags, self._admit = world, dict(tags), admit
         self._clock, self._network = world.clock, world.network
@@ -96,20 +97,20 @@ class SimulatedMember:
         self._process: Process | None = None
         self._paused = False
         self._unsent: list[Callable[[], None]] | None = None
-        """What waits to be sent while it is blocked."""
+        """Sends that are deferred while the member is blocked; otherwise None."""
         self._incarnation = 0
         self._peers: list[Peer] = []
         self._wake_at = inf
-        """When it is next woken."""
+        """The time of the next timer."""
         self._wake_up: Posting | None = None
-        """This member's place in the clock's list."""
+        """The scheduled timer callback."""
         self._awaits_turn = False
-        """Whether it was woken and its process is too busy to look at its timers yet."""
+        """Whether the timer has fired but the process is still too busy to run it."""
 
     @property
     def machine(self) -> Serf:
-        """The running machine."""
-        assert self._machine is not None, f"{self.name} does not run"
+        """The member's Serf state machine. The member must be running."""
+        assert self._machine is not None, f"{self.name} is not running"
         return self._machine
 
     @property
@@ -121,12 +122,12 @@ class SimulatedMember:
         return self._paused
 
     def start(self, *, incarnation: int = 1) -> None:
-        """Begin a life; the incarnation should be above that of any life before."""
+        """Start the member. `incarnation` should exceed that of any earlier run."""
         self._create(incarnation)
         self._act(self.machine.start(now=self._clock.now))
 
     def start_known(self, others: Sequence[tuple[PushPullNode, Member]]) -> None:
-        """Begin the first life as a member that all know, and that knows `others`, for long."""
+        """Start the member as part of an established pool in which it knows `others`."""
         now = self._clock.now
         self._create(1)
         self._perform(self.machine.start(now=now))
@@ -134,7 +135,7 @@ class SimulatedMember:
         self._rearm()
 
     def restart(self) -> None:
-        """Begin another life as an agent does: above its past, by way of the peers it knew."""
+        """Restart the member with a higher incarnation and the peers it knew before."""
         self._create(self._incarnation + 1, known_peers=self._peers)
         self._act(self.machine.start(now=self._clock.now))
 
@@ -165,18 +166,18 @@ class SimulatedMember:
             self.tenant.begin()
 
     def join(self, to: "SimulatedMember | Address") -> int:
-        """Join the pool of another member; the stream's id."""
+        """Start joining the pool through `to`, and return the push/pull stream ID."""
         address = to if isinstance(to, Address) else to.address
         stream_id, effects = self.machine.join(address, now=self._clock.now)
         self._act(effects)
         return stream_id
 
     def leave(self) -> None:
-        """Leave gracefully; the machine is stopped by `crash` afterwards."""
+        """Start a graceful leave. Call `crash` afterward to stop the process."""
         self._act(self.machine.leave(now=self._clock.now))
 
     def set_tags(self, tags: Mapping[str, str]) -> None:
-        """Change the tags, for later lives too."""
+        """Set the member's tags, which persist across restarts."""
         self._tags = dict(tags)
         self._act(self.machine.set_tags(tags, now=self._clock.now))
 
@@ -187,11 +188,14 @@ class SimulatedMember:
         self._act(effects)
 
     def drive(self, call: Callable[[Serf, float], Sequence[Effect]]) -> None:
-        """Have the running machine do something else at this moment: `call(machine, now)`."""
+        """Run `call(machine, now)` on the Serf state machine and perform its effects."""
         self._act(call(self.machine, self._clock.now))
 
     def crash(self, *, host_too: bool = False) -> None:
-        """Stop without a word; the host refuses connections, or is silent if it goes too."""
+        """Stop the process without leaving the pool.
+
+        The host then refuses connections, or does not respond at all if `host_too` is set.
+        """
         self._unsent = None
         if self._machine is not None:
             self._incarnation = self._machine.incarnation
@@ -204,22 +208,22 @@ class SimulatedMember:
             self.tenant.end()
 
     def pause(self) -> None:
-        """Freeze the process: nothing is read, no timer runs."""
+        """Freeze the process, so that it reads no messages and runs no timers."""
         self._paused = True
         self._network.hold(self.address)
         if self._process is not None:
-            # As the agent's loop: what waits in the sockets is read before a timer finds it late.
+            # As in the agent's event loop, queued packets are read before overdue timers run.
             self._process.turn(self._report_stall, self._machine, self._clock.now)
 
     def block(self) -> None:
-        """Let messages wait before they are sent and after they have come; timers go on."""
+        """Delay all incoming and outgoing messages until `resume`, while timers keep running."""
         self._paused = True
         self._unsent = []
         if self._process is not None:
             self._process.block()
 
     def resume(self) -> None:
-        """Let it go on: first what waits in its sockets, then its timers."""
+        """End a pause or block: send deferred messages, then process queued ones and timers."""
         self._paused = False
         unsent, self._unsent = self._unsent, None
         for send in unsent or ():
@@ -227,15 +231,16 @@ class SimulatedMember:
         self._network.release(self.address)
 
     def set_service_s(self, service_s: float) -> None:
-        """Change how long it works on each arrival, now and in later lives."""
+        """Set the processing time per received message, now and after restarts."""
         self.service_s = service_s
         if self._process is not None:
             self._process.service_s = service_s
 
     def send_direct(self, to: Sequence[Address], message: object, *, size_bytes: int) -> None:
-        """Send the tenants of others a message that takes so many bytes.
+        """Send a message of `size_bytes` to the tenants of the members at `to`.
 
-        As `gossip.driver.payloads` does: by datagram where one holds it, else by stream.
+        Like `gossip.driver.payloads`, this uses a datagram if the message fits, and a stream
+        otherwise.
         """
         if size_bytes > DATAGRAM_BYTES_MAX:
             for each in to if self._unsent is None else ():
@@ -249,32 +254,32 @@ class SimulatedMember:
             self._world.sent_bytes += len(to) * (1 + size_bytes)
 
     def take_turn(self, action: Callable[..., None], *arguments: object) -> None:
-        """Do what is due of the tenant's own, when the process gets to it."""
+        """Run a tenant's timer callback as soon as the process is free."""
         assert self._process is not None
         self._process.turn(action, *arguments)
 
     def take(self, message: PacketMessage, *, source: Address) -> None:
-        """Hand it a message as if a datagram with it had come from `source`."""
+        """Deliver a gossip message to this member as if it had arrived from `source`."""
         self._act(self.machine.handle_message(message, source=source, now=self._clock.now))
 
     def as_node(self) -> PushPullNode:
-        """Itself as others know it in its first life, before it has started."""
+        """Return this member's push/pull entry as alive with incarnation 1."""
         vsn = own_vsn(self.config.serf.delegate_version)
         meta = encode_tags(self._tags)
         host, port = self.address.packed, self.address.port
         return PushPullNode(self.name, host, port, meta, Incarnation(1), MemberState.ALIVE, vsn)
 
     def statuses(self) -> dict[str, MemberStatus]:
-        """The status of every member, as this one sees it."""
+        """Return the status of every member by name, as this member sees it."""
         return {member.name: member.status for member in self.machine.members()}
 
     def status_of(self, other: "SimulatedMember") -> MemberStatus | None:
-        """The status of one member, as this one sees it; None when it knows none of that name."""
+        """Return the status of `other` as this member sees it, or None if it is unknown."""
         member = self.machine.member(other.name)
         return None if member is None else member.status
 
     def events_of(self, kind: type[Event]) -> list[tuple[float, Event]]:
-        """When it told events of one kind, and which."""
+        """Return (time, event) for each recorded event of type `kind`."""
         return [(at, event) for at, event in self.events if isinstance(event, kind)]
 
     def _receive(self, source: Address, packet: object) -> None:
@@ -298,7 +303,7 @@ class SimulatedMember:
         self._rearm()
 
     def _hear_refused(self, target: Address) -> None:
-        """The host at `target` says that nobody listens there."""
+        """Handle a report that no process is listening at `target`."""
         self._act(self.machine.handle_refused(target, now=self._clock.now))
 
     def _serve(self, source: Address, request: object) -> PushPull | Ack | ErrorReply | None:
@@ -397,7 +402,7 @@ class SimulatedMember:
     def _take_turn(self, machine: Serf) -> None:
         if self._machine is machine:
             self._awaits_turn = False
-            # What was read before may have put off what was due.
+            # Messages processed in the meantime may have postponed the deadline.
             if machine.next_deadline_at <= self._clock.now:
                 self._run_timers(machine)
             else:

@@ -1,8 +1,8 @@
-"""A network in memory: datagrams with latency, loss, duplication and reordering, and exchanges.
+"""An in-memory network with latency, loss, duplication, reordering and partitions.
 
-Endpoints are any hashable names. Payloads are passed by reference: senders hand over values they do
-not change afterwards. Reordering follows from latency drawn anew for every datagram. What a member
-does with what arrives, and when, is the business of its process (`process.py`).
+An endpoint is any hashable value. Payloads are passed by reference, so senders must not modify them
+afterward. Reordering results from each datagram's random latency. `process.py` decides when a
+receiver handles a message.
 """
 
 from collections.abc import Callable, Hashable, Iterable, Sequence
@@ -24,18 +24,18 @@ Serve = Callable[[Any, Payload], Payload]
 
 @dataclass(frozen=True, slots=True)
 class Link:
-    """How datagrams travel. Latencies are seconds one way, probabilities 0 to 1."""
+    """The properties of a network link. Latencies are one-way, and probabilities are 0 to 1."""
 
     latency_s_min: float = 0.0005
     latency_s_max: float = 0.002
-    """Latency is uniform between the two."""
+    """Latency is uniformly distributed between the minimum and the maximum."""
     latency_tail_s: float = 0.0
-    """Mean of an exponentially distributed addition; 0 adds nothing."""
+    """Mean of an exponentially distributed extra delay; 0 for none."""
     loss: float = 0.0
     duplicate: float = 0.0
     latency_s_spread: float = field(init=False, repr=False)
     is_faithful: bool = field(init=False, repr=False)
-    """It delivers every datagram once, with no tail to its latency."""
+    """Whether the link has no loss, duplication or latency tail."""
 
     def __post_init__(self) -> None:
         object.__setattr__(self, "latency_s_spread", self.latency_s_max - self.latency_s_min)
@@ -48,12 +48,12 @@ class SimulatedNetwork:
 
     def __init__(self, clock: VirtualClock, *, rng: Random, link: Link | None = None) -> None:
         self.sent = 0
-        """Datagrams handed over for sending."""
+        """The number of datagrams sent, including lost ones."""
         self.clock, self._rng, self._random = clock, rng, rng.random
         self.deliver = self._deliver
-        """What the clock calls for a datagram; bound once instead of for each."""
+        """The delivery callback, bound once instead of for every datagram."""
         self._held_back: list[tuple[float, Callable[..., None], tuple[Any, ...]]] | None = None
-        """What was sent since `hold_back`, and when."""
+        """Sends deferred since `hold_back`, with their times."""
         self._processes: dict[Endpoint, Process] = {}
         self._links: dict[Endpoint, Link] = {}
         self._silent: set[Endpoint] = set()
@@ -63,9 +63,9 @@ class SimulatedNetwork:
         self._mute: set[Endpoint] = set()
         self._islands: dict[Endpoint, int] = {}
         self._is_cut = False
-        """Whether any way is closed; mostly none is, and nothing has to be looked up."""
+        """Whether any path is blocked. If not, reachability checks are skipped."""
         self.link = link or Link()
-        """Every endpoint's, unless it has one of its own."""
+        """The default link, for endpoints that do not have their own."""
 
     def attach(
         self,
@@ -76,10 +76,11 @@ class SimulatedNetwork:
         refused: Callable[[Any], None] | None = None,
         service_s: float = 0.0,
     ) -> Process:
-        """Take part: `receive(source, datagram)`, and `serve(source, request) -> reply | None`.
+        """Attach an endpoint to the network and return its process.
 
-        `refused(target)` is told that a host said nobody listens where a datagram went. Each
-        arrival keeps the process busy for `service_s`.
+        `receive(source, datagram)` handles datagrams, and `serve(source, request)` returns the
+        reply to a stream request. `refused(target)` is called if a datagram is sent to a closed
+        port. Each message keeps the process busy for `service_s`.
         """
         self._silent.discard(endpoint)
         process = Process(self.clock, receive, serve, refused, service_s=service_s)
@@ -87,9 +88,9 @@ class SimulatedNetwork:
         return process
 
     def detach(self, endpoint: Endpoint, *, host_too: bool = False) -> None:
-        """End its process: what is under way to it is lost, exchanges with it are refused.
+        """Stop the endpoint's process. Datagrams to it are lost and connections are refused.
 
-        With `host_too` its host goes too, and nothing answers at all.
+        With `host_too`, the host is down as well and does not respond at all.
         """
         process = self._processes.pop(endpoint, None)
         if process is not None:
@@ -98,17 +99,17 @@ class SimulatedNetwork:
             self._silent.add(endpoint)
 
     def hold(self, endpoint: Endpoint) -> None:
-        """Stop its process: what arrives waits, in order, and exchanges with it are silent."""
+        """Pause the endpoint's process. Incoming datagrams and requests are queued."""
         self._processes[endpoint].hold()
 
     def release(self, endpoint: Endpoint) -> None:
-        """Let its process go on: what waited is delivered now."""
+        """Resume the endpoint's process and deliver its queued messages."""
         self._processes[endpoint].release()
 
     def set_link(self, endpoint: Endpoint, link: Link | None) -> None:
-        """Give an endpoint a link of its own, both ways; None gives it the common one again.
+        """Set an endpoint's link for both directions. None restores the default link.
 
-        Between two such endpoints the sender's counts.
+        If both endpoints have their own link, the sender's applies.
         """
         if link is None:
             self._links.pop(endpoint, None)
@@ -116,26 +117,27 @@ class SimulatedNetwork:
             self._links[endpoint] = link
 
     def block(self, source: Endpoint, target: Endpoint, *, streams_too: bool = True) -> None:
-        """Cut one direction between two endpoints; without `streams_too` for datagrams only."""
+        """Drop traffic from `source` to `target`; only datagrams if `streams_too` is False."""
         self._blocked_datagrams.add((source, target))
         if streams_too:
             self._blocked.add((source, target))
         self._is_cut = True
 
     def set_deaf(self, endpoint: Endpoint, is_deaf: bool) -> None:
-        """Let nothing through to an endpoint, or everything again."""
+        """Set whether all traffic to `endpoint` is dropped."""
         (self._deaf.add if is_deaf else self._deaf.discard)(endpoint)
         self._note_cuts()
 
     def set_mute(self, endpoint: Endpoint, is_mute: bool) -> None:
-        """Let nothing through from an endpoint, or everything again."""
+        """Set whether all traffic from `endpoint` is dropped."""
         (self._mute.add if is_mute else self._mute.discard)(endpoint)
         self._note_cuts()
 
     def partition(self, *islands: Iterable[Endpoint]) -> None:
-        """Only endpoints of the same island reach each other; one that is in none reaches all.
+        """Partition the network, so that endpoints in different groups cannot communicate.
 
-        Without islands the network is whole again.
+        An endpoint that is in no group reaches all others. Call without arguments to end the
+        partition.
         """
         self._islands = {
             endpoint: number for number, island in enumerate(islands) for endpoint in island
@@ -152,7 +154,7 @@ class SimulatedNetwork:
         self._is_cut = False
 
     def reaches(self, source: Endpoint, target: Endpoint) -> bool:
-        """Whether a stream from `source` to `target` is let through now."""
+        """Return whether stream traffic from `source` currently reaches `target`."""
         if not self._is_cut:
             return True
         if (source, target) in self._blocked or source in self._mute or target in self._deaf:
@@ -162,15 +164,15 @@ class SimulatedNetwork:
 
     @property
     def quickest_s(self) -> float:
-        """No datagram and no stream takes less."""
+        """The lowest possible one-way latency on any link."""
         return min(link.latency_s_min for link in (self.link, *self._links.values()))
 
     def hold_back(self) -> None:
-        """Keep what is sent from now on, until `let_out`."""
+        """Defer all sends until `let_out` is called."""
         self._held_back = []
 
     def let_out(self) -> None:
-        """Send what was held back, in the order of time and as if it were then."""
+        """Replay the deferred sends in time order, each at its original simulated time."""
         held_back, self._held_back = self._held_back or [], None
         held_back.sort(key=itemgetter(0))
         clock, now = self.clock, self.clock.now
@@ -180,14 +182,14 @@ class SimulatedNetwork:
         clock.now = now
 
     def send(self, source: Endpoint, target: Endpoint, datagram: Payload) -> None:
-        """Send a datagram: it may be lost, doubled or overtaken."""
+        """Send a datagram, which may be lost, duplicated or reordered."""
         if self._held_back is not None:
             self._held_back.append((self.clock.now, self.send, (source, target, datagram)))
             return
         self.sent += 1
         link = self._link(source, target) if self._links else self.link
         if link.is_faithful and not self._is_cut:
-            # Mostly so, and what follows written out: this is the simulator's innermost line.
+            # The common case is inlined, because this is the simulator's hottest path.
             clock = self.clock
             at = clock.now + link.latency_s_min + self._random() * link.latency_s_spread
             clock.enter(at, self.deliver, (source, target, datagram))
@@ -200,7 +202,7 @@ class SimulatedNetwork:
                 self.clock.post(self._latency_on(link), self.deliver, source, target, datagram)
 
     def send_all(self, source: Endpoint, targets: Sequence[Endpoint], datagram: Payload) -> None:
-        """Send the same to several, one after the other."""
+        """Send the same datagram to each of `targets`."""
         link = self.link
         if self._held_back is not None:
             self._held_back.append((self.clock.now, self.send_all, (source, targets, datagram)))
@@ -223,10 +225,10 @@ class SimulatedNetwork:
         timeout_s: float,
         done: Callable[[Payload | None, str | None], None],
     ) -> None:
-        """Ask over a stream: `done(reply, None)`, or `done(None, why)` when refused or too late.
+        """Send a request over a stream, then call `done(reply, None)` or `done(None, reason)`.
 
-        Streams lose nothing; a cut link is silence until the timeout. A server that answers None
-        closes the stream without a reply.
+        The reason is "refused", "timeout", or "closed" if the server returned None. Streams are not
+        subject to packet loss, but a blocked path causes a timeout.
         """
         if self._held_back is not None:
             again = partial(self.exchange, source, target, request, timeout_s=timeout_s, done=done)
@@ -247,7 +249,7 @@ class SimulatedNetwork:
         def answer(server: Process) -> None:
             if server.serve is None:
                 return
-            # Whoever gave up has sent its request all the same.
+            # The request is served even if the client has already timed out.
             reply = server.serve(source, request)
             if self.reaches(target, source):
                 latency_s = self._latency_s(target, source)
@@ -274,7 +276,7 @@ class SimulatedNetwork:
             process.arrive(process.receive, source, datagram)
 
     def _refuse(self, source: Endpoint, target: Endpoint) -> None:
-        """The host of `target` tells `source` that nobody listens there, as ICMP does."""
+        """Notify `source` that the port of `target` is closed, as ICMP does."""
         if self._held_back is not None:
             self._held_back.append((self.clock.now, self._refuse, (source, target)))
             return

@@ -1,4 +1,4 @@
-"""What runs of one scenario showed, as pictures: one SVG for each question."""
+"""SVG charts of the results of a scenario's runs."""
 
 from collections.abc import Iterable, Sequence
 
@@ -8,7 +8,7 @@ from svcmesh.simulate.scenario import Action, Scenario
 
 
 def pictures(runs: Sequence[Run]) -> dict[str, str]:
-    """File names and contents."""
+    """Return the SVG text of each result chart, keyed by file name."""
     charts = {
         "convergence.svg": convergence(runs),
         "detection.svg": detection(runs),
@@ -21,7 +21,7 @@ def pictures(runs: Sequence[Run]) -> dict[str, str]:
 
 
 def convergence(runs: Sequence[Run]) -> Chart:
-    """How many of the views are right, over time."""
+    """Return a chart of the percentage of correct membership views over time."""
     lines = [
         Line(
             f"seed {run.seed}",
@@ -30,9 +30,9 @@ def convergence(runs: Sequence[Run]) -> Chart:
         for run in runs
     ]
     return Chart(
-        f"{runs[0].scenario.name}: how much of what members see of each other is right",
+        f"{runs[0].scenario.name}: membership convergence",
         "seconds",
-        "views that are right, %",
+        "correct views, %",
         lines[:6],
         _fault_spans(runs[0].scenario),
         y_max=100.0,
@@ -40,25 +40,25 @@ def convergence(runs: Sequence[Run]) -> Chart:
 
 
 def detection(runs: Sequence[Run]) -> Chart:
-    """How soon members that went were told of: by one other, and by all."""
+    """Return a chart of the time until one member, and all members, detect an outage."""
     outages = [outage for run in runs for outage in run.record.outages]
     firsts = [o.first_at - o.began_at for o in outages if o.first_at is not None]
     fulls = [o.all_at - o.began_at for o in outages if o.all_at is not None]
     return Chart(
-        f"{runs[0].scenario.name}: how soon members that went are known to have gone",
-        "seconds since a member went",
+        f"{runs[0].scenario.name}: failure detection time",
+        "seconds since the outage began",
         "outages, %",
         [
-            Line("known to the first other member", _cumulative(firsts, len(outages)), True),
-            Line("known to all", _cumulative(fulls, len(outages)), True),
+            Line("detected by the first member", _cumulative(firsts, len(outages)), True),
+            Line("detected by all", _cumulative(fulls, len(outages)), True),
         ],
         y_max=100.0,
-        note="no member went, or none was told of",
+        note="no outage was detected",
     )
 
 
 def false_positives(runs: Sequence[Run]) -> Chart:
-    """How many undisturbed members were declared failed, over time."""
+    """Return a chart of how many healthy members were declared failed, over time."""
     record_failures = [
         (failure.at - run.started_at, failure.viewer_is_healthy)
         for run in runs
@@ -69,7 +69,7 @@ def false_positives(runs: Sequence[Run]) -> Chart:
     return Chart(
         f"{runs[0].scenario.name}: false positives (undisturbed members declared failed)",
         "seconds",
-        "told so far, all runs together",
+        "cumulative count, all runs",
         [Line("at any member", everywhere, True), Line("at undisturbed members", healthy, True)]
         if record_failures
         else [],
@@ -79,11 +79,11 @@ def false_positives(runs: Sequence[Run]) -> Chart:
 
 
 def traffic(runs: Sequence[Run]) -> Chart:
-    """Datagrams that each member sends, over time."""
+    """Return a chart of the datagrams sent per member per second, over time."""
     return Chart(
-        f"{runs[0].scenario.name}: datagrams that a member sends",
+        f"{runs[0].scenario.name}: datagrams sent per member",
         "seconds",
-        "datagrams a second",
+        "datagrams per second",
         [
             Line(
                 f"seed {run.seed}",
@@ -96,7 +96,7 @@ def traffic(runs: Sequence[Run]) -> Chart:
 
 
 def events(runs: Sequence[Run]) -> Chart:
-    """How user events spread."""
+    """Return a chart of the percentage of members that user events have reached over time."""
     lines = [
         Line(
             f"seed {run.seed}, {rumor.name}" if len(runs) > 1 else rumor.name,
@@ -113,9 +113,9 @@ def events(runs: Sequence[Run]) -> Chart:
         for rumor in run.record.rumors.values()
     ]
     return Chart(
-        f"{runs[0].scenario.name}: how user events spread",
+        f"{runs[0].scenario.name}: user event propagation",
         "seconds since an event was sent",
-        "members that have it, %",
+        "members reached, %",
         lines[:5],
         y_max=100.0,
     )
@@ -133,7 +133,7 @@ def _counted(instants: Iterable[float]) -> list[Point]:
 
 
 def _fault_spans(scenario: Scenario) -> list[Span]:
-    """When something is the matter; what only adds members or events is left out."""
+    """Return the time span of each fault, excluding joins, leaves and user events."""
     spans = []
     for fault in scenario.faults:
         if fault.do in (Action.JOIN, Action.EVENT, Action.LEAVE):

@@ -1,6 +1,6 @@
-"""Many members in virtual time, and the clock and network they share.
+"""A pool of simulated gossip members that share a virtual clock and network.
 
-Everything follows from one seed: the network's dice, and one generator for each member's life.
+One seed determines all randomness: the network's, and that of each run of each member.
 """
 
 from collections.abc import Callable, Mapping, Sequence
@@ -18,7 +18,7 @@ Observer = Callable[[SimulatedMember, Event], None]
 
 
 class SimulatedPool:
-    """A network of members, and the clock they live by."""
+    """A gossip pool of simulated members, with their virtual clock and in-memory network."""
 
     def __init__(
         self, *, seed: int, config: GossipConfig | None = None, link: Link | None = None
@@ -29,25 +29,25 @@ class SimulatedPool:
         self.network = SimulatedNetwork(self.clock, rng=self.new_rng(), link=link)
         self.members: list[SimulatedMember] = []
         self.sent_bytes = 0
-        """In datagrams, without labels, encryption and headers."""
+        """Datagram payload bytes sent, excluding labels, encryption and headers."""
         self.handled = 0
-        """Packets, stream messages and timers that machines have handled."""
+        """The number of packets, stream messages and timers that members have handled."""
         self.service_s = 0.0
-        """How long new members work on each arrival."""
+        """Processing time per received message for newly added members."""
         self.keeps_events = True
-        """Whether members remember what they told; large pools leave that to `observers`."""
+        """Whether members record their events. Large pools use `observers` instead."""
         self.observers: list[Observer] = []
-        """Told every event as it occurs."""
+        """Callbacks that receive every event as it occurs."""
         self.equip: Callable[[SimulatedMember], None] = lambda _member: None
-        """Told every new member before it starts, to give it a tenant."""
+        """Called with each new member before it starts, to attach a tenant."""
         self._config = config or GossipConfig()
 
     def new_rng(self) -> Random:
-        """A generator of its own for one component."""
+        """Return a new random number generator derived from the pool's seed."""
         return Random(self.rng.getrandbits(64))
 
     def note(self, member: SimulatedMember, event: Event) -> None:
-        """Take in an event that a member tells."""
+        """Record a member's event and pass it to the observers."""
         if self.keeps_events:
             member.events.append((self.clock.now, event))
         for observer in self.observers:
@@ -63,7 +63,7 @@ class SimulatedPool:
         admit: Admit | None = None,
         starts: bool = True,
     ) -> SimulatedMember:
-        """Start another member, with an address of its own unless one is given."""
+        """Add a member and, if `starts` is set, start it. Name and address are optional."""
         number = len(self.members) + 1
         member = SimulatedMember(
             self,
@@ -80,28 +80,28 @@ class SimulatedPool:
         return member
 
     def add_stopped(self, count: int) -> list[SimulatedMember]:
-        """Add members that do not start yet."""
+        """Add `count` members without starting them."""
         return [self.add(starts=False) for _ in range(count)]
 
     def start_known(self, members: Sequence[SimulatedMember]) -> None:
-        """Start members of which each knows all, as if the pool had stood for long."""
+        """Start `members` as an established pool in which all know each other."""
         nodes = [member.as_node() for member in members]
         known = [(node, as_member(node)) for node in nodes]
         for member in members:
             member.start_known(known)
 
     def running(self) -> list[SimulatedMember]:
-        """The members with a live machine."""
+        """Return the members whose process is running."""
         return [member for member in self.members if member.is_running]
 
     def run_for(self, duration_s: float) -> None:
-        """Let time pass."""
+        """Advance the simulation by `duration_s` seconds."""
         self.clock.run_for(duration_s)
 
     def run_until(
         self, condition: Callable[[], bool], *, limit_s: float, step_s: float = 0.1
     ) -> bool:
-        """Run until `condition` holds, looking every `step_s`; False after `limit_s` seconds."""
+        """Run until `condition` holds, checking every `step_s`. Return False after `limit_s`."""
         end = self.clock.now + limit_s
         while not condition():
             if self.clock.now >= end:

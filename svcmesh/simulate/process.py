@@ -1,9 +1,8 @@
-"""A process on a simulated host: it takes what arrives in order, unless it is held or busy.
+"""A simulated process, which handles incoming messages in order.
 
-A held process is one that gets no processor: what comes for it waits in its sockets. A blocked one
-does what is due of its own, but nothing that comes gets through to it. A busy one
-takes its time over every arrival. As the agent's event loop does, it reads what waits before it
-looks at its timers, but not more than a batch.
+A held process gets no CPU time, so messages queue up in its sockets. A blocked process runs its
+timers but receives nothing. A busy process spends `service_s` on each message. Like the agent's
+event loop, a process reads up to one batch of queued messages before it runs its timers.
 """
 
 from collections import deque
@@ -13,18 +12,18 @@ from typing import Any, Final
 from svcmesh.simulate.clock import VirtualClock
 
 QUEUE_MAX: Final = 4096
-"""Arrivals that wait, about what the sockets' buffers hold; more are lost."""
+"""Maximum number of queued messages, roughly the socket buffers' capacity. More are dropped."""
 BATCH_MAX: Final = 64
-"""Arrivals that are read before timers get their turn (`gossip.driver.packets`)."""
+"""Messages read before pending timers run, as in `gossip.driver.packets`."""
 
 _Work = tuple[Callable[..., None], tuple[Any, ...]]
 
 
 class Process:
-    """Handles arrivals for one endpoint.
+    """Queues and handles the incoming messages and timers of one simulated endpoint.
 
-    Invariant: `queue` is None exactly when arrivals may be handled without `arrive`, because the
-    process is neither held nor ever busy.
+    Invariant: `queue` is None only if messages can be handled without `arrive`, because the process
+    is not held or blocked and has no processing time.
     """
 
     __slots__ = (
@@ -55,7 +54,7 @@ class Process:
         self.receive, self.serve, self.refused = receive, serve, refused
         self.queue: deque[_Work] | None = None
         self.dropped = 0
-        """Arrivals that found the queue full."""
+        """The number of messages dropped because the queue was full."""
         self._clock, self._service_s = clock, service_s
         self._busy_until = 0.0
         self._is_held = self._is_blocked = self._is_draining = False
@@ -66,7 +65,7 @@ class Process:
 
     @property
     def service_s(self) -> float:
-        """How long each arrival keeps it busy."""
+        """The processing time per message, in seconds."""
         return self._service_s
 
     @service_s.setter
@@ -76,7 +75,7 @@ class Process:
             self.queue = deque()
 
     def arrive(self, action: Callable[..., None], *arguments: Any) -> None:  # noqa: ANN401  # passed through to `action`
-        """Handle an arrival, now or when its turn comes."""
+        """Run the handler of an incoming message, or queue it if the process is not free."""
         queue = self.queue
         if queue is None:
             action(*arguments)
@@ -87,7 +86,7 @@ class Process:
             self._drain()
 
     def turn(self, action: Callable[..., None], *arguments: Any) -> None:  # noqa: ANN401  # as above
-        """Do what is due of its own, now or after the next batch."""
+        """Run a timer callback now, or after the current batch of queued messages."""
         if self.queue is None:
             action(*arguments)
         else:
@@ -95,31 +94,31 @@ class Process:
             self._drain()
 
     def hold(self) -> None:
-        """Stop: arrivals wait."""
+        """Pause the process. Messages and timers are queued until `release`."""
         self._is_held = True
         if self.queue is None:
             self.queue = deque()
 
     def block(self) -> None:
-        """Queue arrivals, while its own timers go on."""
+        """Queue incoming messages until `release`, while timers keep running."""
         self._is_blocked = True
         if self.queue is None:
             self.queue = deque()
 
     def release(self) -> None:
-        """Go on with what waits; without a service time all of it now."""
+        """Resume a held or blocked process and start handling its queue."""
         self._is_held = self._is_blocked = False
         self._busy_until = self._clock.now
         self._drain()
 
     def end(self) -> None:
-        """End the process: what waits is forgotten."""
+        """Terminate the process and discard its queued messages and timers."""
         self._is_held = True
         self.queue = deque()
         self._turns.clear()
 
     def _drain(self) -> None:
-        """Work off what waits, until that takes time or is done."""
+        """Handle queued work until none is left or the process is busy."""
         clock, queue = self._clock, self.queue
         while queue is not None and not self._is_held:
             can_read = bool(queue) and not self._is_blocked

@@ -1,4 +1,4 @@
-"""How changes of the catalog spread: which agents have each, and when the last one had it."""
+"""Measures how long each catalog change takes to reach all simulated agents."""
 
 from collections.abc import Iterable
 from dataclasses import dataclass
@@ -10,12 +10,12 @@ from svcmesh.simulate.clock import VirtualClock
 from svcmesh.simulate.views import Views
 
 VERSION: Final = "version"
-"""The key of a service's metadata that says which change it is."""
+"""The service metadata key that holds the number of the change."""
 
 
 @dataclass(slots=True)
 class ServiceChange:
-    """A service was registered, changed or deregistered. Seconds are of the simulation."""
+    """One registration, update or deregistration of a service. Times are simulated seconds."""
 
     number: int
     node_id: NodeId
@@ -23,17 +23,17 @@ class ServiceChange:
     is_delete: bool
     began_at: float
     wanted: int
-    """Mask of the members that ran then."""
+    """Bitmask of the members that were running when the change was made."""
     had: int = 0
-    """Mask of those that have had it, or a later one of the same service."""
+    """Bitmask of the members that have received this or a later change of the service."""
     last_at: float = 0.0
-    """When the latest of `wanted` had it."""
+    """When the latest member of `wanted` received the change."""
 
 
 class PropagationTracker:
-    """Watches what each replica shows, from outside.
+    """Tracks which simulated replicas have received each service change.
 
-    A service that is gone is not registered again, so its deregistration is its last change.
+    A deregistered service is never registered again, so its deregistration is its last change.
     """
 
     def __init__(self, clock: VirtualClock, *, views: Views) -> None:
@@ -41,10 +41,10 @@ class PropagationTracker:
         self._clock, self._views = clock, views
         self._by_service: dict[tuple[NodeId, str], list[ServiceChange]] = {}
         self._showing: dict[str, int] = {}
-        """Masks of the members that show a service now, by its id, which names its host as well."""
+        """For each service ID (unique across hosts), a bitmask of the members that have it."""
 
     def begin(self, node_id: NodeId, service: str, *, is_delete: bool = False) -> str:
-        """A host is about to change a service; the version to put into its metadata."""
+        """Start tracking a service change, and return the version to put in its metadata."""
         number, now = len(self.changes), self._clock.now
         change = ServiceChange(number, node_id, service, is_delete, now, self._views.running)
         self.changes.append(change)
@@ -52,13 +52,13 @@ class PropagationTracker:
         return str(number)
 
     def note_started(self, viewer: str) -> None:
-        """A member's replica begins, with nothing."""
+        """Record that a member's replica has started empty."""
         if self._showing:
             bit = 1 << self._views.number(viewer)
             self._showing = {id_: mask & ~bit for id_, mask in self._showing.items()}
 
     def note(self, viewer: str, seen: Iterable[RecordChanged]) -> None:
-        """A member's replica shows something else than before."""
+        """Record the changes that a member's replica has applied."""
         bit = 1 << self._views.number(viewer)
         for each in seen:
             self._note(bit, each)
@@ -75,7 +75,7 @@ class PropagationTracker:
         elif changes[-1].is_delete:
             shown = changes[-1].number
         else:
-            # Its whole node is gone.
+            # The record disappeared because its node was removed.
             return
         for change in reversed(changes):
             if change.had & bit:
@@ -86,9 +86,12 @@ class PropagationTracker:
                     change.last_at = max(change.last_at, self._clock.now)
 
     def took_s(self, change: ServiceChange) -> float | None:
-        """How long a change took to the last agent that ran then and does now; None: it lacks."""
+        """Return how long the change took to reach all agents, or None if one is missing it.
+
+        Only agents that were running at the time of the change and are running now are required.
+        """
         missing = change.wanted & self._views.running & ~change.had
         if self._by_service[change.node_id, change.service][-1].is_delete:
-            # Who never heard of it before it went has nothing to be told.
+            # An agent that never had the service does not need its deregistration.
             missing &= self._showing.get(change.service, 0)
         return None if missing else max(0.0, change.last_at - change.began_at)

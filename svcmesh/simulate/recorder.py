@@ -1,8 +1,9 @@
-"""What a run shows: failures told and whether they were true, how fast, and how views converge.
+"""Records a run's measurements: reported failures, detection times and convergence.
 
-A failure told of a member whose process has ended is a *detection*; of one that is paused, slow,
-cut off or on a bad link *unresponsive*; of any other a *false positive*, and one at a healthy
-member if the teller is undisturbed itself (as Lifeguard's paper counts them).
+A reported failure is a *detection* if the member's process has ended, and *unresponsive* if the
+member is affected by another fault, such as a pause, partition or bad link. Anything else is a
+*false positive*. As in the Lifeguard paper, false positives reported by healthy members are also
+counted separately.
 """
 
 from dataclasses import dataclass, field
@@ -14,11 +15,11 @@ from svcmesh.simulate.pool import SimulatedPool
 from svcmesh.simulate.views import Views
 
 FAILURES_KEPT_MAX = 100_000
-"""False positives that are kept one by one; all are counted."""
+"""Maximum number of false positives stored individually. All of them are counted."""
 
 
 class FailureKind(StrEnum):
-    """What a failure that was told really was."""
+    """The true state of a member that was reported as failed."""
 
     DETECTION = "detection"
     UNRESPONSIVE = "unresponsive"
@@ -27,7 +28,7 @@ class FailureKind(StrEnum):
 
 @dataclass(frozen=True, slots=True)
 class FalsePositive:
-    """A false positive: one member told that another one failed, which runs undisturbed."""
+    """A report by `viewer` that `subject` failed, although no fault affected `subject`."""
 
     at: float
     viewer: str
@@ -37,49 +38,49 @@ class FalsePositive:
 
 @dataclass(slots=True)
 class Outage:
-    """A member has gone without a word, or got no processor. Seconds are of the simulation."""
+    """A period in which a member was crashed, paused or blocked. Times are simulated seconds."""
 
     subject: str
     cause: str
     began_at: float
     first_at: float | None = None
-    """When the first undisturbed member told of it."""
+    """When the first healthy member reported the failure."""
     all_at: float | None = None
-    """When all undisturbed members had told of it."""
+    """When all healthy members had reported the failure."""
     ended_at: float | None = None
     told: int = 0
-    """Mask of those that told."""
+    """Bitmask of the healthy members that have reported the failure."""
 
 
 @dataclass(slots=True)
 class Rumor:
-    """A user event on its way."""
+    """The propagation of one user event through the pool."""
 
     name: str
     began_at: float
     wanted: int
-    """Mask of those that ran when it was sent."""
+    """Bitmask of the members that were running when the event was sent."""
     heard_at: list[float] = field(default_factory=list)
     heard: int = 0
 
 
 @dataclass(frozen=True, slots=True)
 class Sample:
-    """The pool at one instant; rates are since the sample before."""
+    """The pool's state at one point in time. Rates are measured since the previous sample."""
 
     at: float
     members: int
     right_share: float
     false_dead: int
-    """Pairs of a viewer and a running member that it does not see alive."""
+    """The number of (viewer, running member) pairs in which the member is not seen as alive."""
     packets_per_member_s: float
     bytes_per_member_s: float
 
 
 class Recorder:
-    """Watches a pool from outside.
+    """Observes a simulated pool and records failures, outages, user events and samples.
 
-    Invariant: an outage is in `_open` from when its member goes to when it is back.
+    Invariant: `_open` holds an outage from its start until the member recovers.
     """
 
     def __init__(self, pool: SimulatedPool, *, views: Views) -> None:
@@ -96,27 +97,27 @@ class Recorder:
         pool.observers.append(self._note)
 
     def set_islands(self, islands: dict[int, int]) -> None:
-        """Which part of a split network each member is in; empty when it is whole."""
+        """Set the partition of each member, by member number. Empty means no partition."""
         self._islands = islands
 
     def begin_outage(self, number: int, cause: str) -> None:
-        """Note that a member goes, and why."""
+        """Record the start of an outage of member `number`."""
         subject = self._views.members[number].name
         self._open[number] = outage = Outage(subject, cause, self._pool.clock.now)
         self.outages.append(outage)
 
     def end_outage(self, number: int) -> None:
-        """Note that a member is back."""
+        """Record that the outage of member `number`, if any, has ended."""
         outage = self._open.pop(number, None)
         if outage is not None:
             outage.ended_at = self._pool.clock.now
 
     def begin_rumor(self, name: str) -> None:
-        """A user event is about to be sent."""
+        """Start tracking a user event that is about to be sent."""
         self.rumors[name] = Rumor(name, self._pool.clock.now, self._views.running)
 
     def sample(self) -> Sample:
-        """Compare all views with the truth now."""
+        """Record and return a sample of the current view accuracy and traffic."""
         pool, views = self._pool, self._views
         now, sent, sent_bytes = pool.clock.now, pool.network.sent, pool.sent_bytes
         last_at, last_sent, last_bytes = self._last

@@ -1,8 +1,8 @@
-"""The catalog on simulated members: another shell around `Replica`, beside `catalog/catalog.py`.
+"""Catalog replicas on simulated members: a driver for `Replica`, like `catalog/catalog.py`.
 
-A replica lives in its member's process and speaks through it, in the messages that agents send.
-They are encoded, and count as what that takes, but nobody reads them again: so all members share
-one copy of a record, else thousands of replicas would not fit into memory.
+Replicas exchange the same messages as real agents. Messages are encoded to measure their size, but
+passed by reference, so all members share one copy of each record. Thousands of replicas would not
+fit in memory otherwise.
 """
 
 from collections.abc import Sequence
@@ -30,18 +30,18 @@ from svcmesh.simulate.sharing import STEPS_MAX, SharedStore, Steps
 from svcmesh.simulate.traffic import Traffic
 
 EPOCH_MS: Final = 1_800_000_000_000
-"""The wall clock when the simulation starts."""
+"""The wall-clock time at which the simulation starts."""
 _NODE_IDS: Final = UUID("6c1f7a0e-4f0b-4c57-9d0e-0f6f1f0f5a11")
 
 
 @cache
 def node_id(member: str) -> NodeId:
-    """The node id of a member, by its name."""
+    """Return a deterministic node ID for a member name."""
     return NodeId(str(uuid5(_NODE_IDS, member)))
 
 
 class SimulatedReplica:
-    """One member's copy of the catalog, and the services of its host. A tenant of the member.
+    """The catalog replica of one simulated member, and the services registered on its host.
 
     Invariant: while the member runs, it is woken at the replica's earliest deadline.
     """
@@ -49,7 +49,7 @@ class SimulatedReplica:
     def __init__(self, catalog: "SimulatedCatalog", member: SimulatedMember) -> None:
         self.member = member
         self.services: dict[str, ServiceRecord] = {}
-        """What its host has registered, by id; it outlives the process."""
+        """The host's registered services by ID. They persist across restarts."""
         self._catalog, self._clock = catalog, catalog.pool.clock
         self._replica: Replica | None = None
         self._lives = 0
@@ -60,11 +60,11 @@ class SimulatedReplica:
     @property
     def replica(self) -> Replica:
         """The replica of the running process."""
-        assert self._replica is not None, f"{self.member.name} does not run"
+        assert self._replica is not None, f"{self.member.name} is not running"
         return self._replica
 
     def begin(self) -> None:
-        """The process starts, with its services and nothing else."""
+        """Create a new replica that contains only the host's own services."""
         self._lives += 1
         name, now = self.member.name, self._clock.now
         self._catalog.spread.note_started(name)
@@ -88,7 +88,7 @@ class SimulatedReplica:
         self._sleep_until(inf)
 
     def receive(self, envelope: Envelope) -> None:
-        """Take a direct message."""
+        """Process a catalog message from another member."""
         now = self._clock.now
         replica = self._replica
         assert replica is not None
@@ -96,11 +96,11 @@ class SimulatedReplica:
         if effects:
             self._act(effects)
         else:
-            # Mostly it is a rumor that came from others before.
+            # Usually a duplicate of a broadcast that was already received.
             self._rearm()
 
     def note(self, event: Event) -> None:
-        """Follow the member table."""
+        """Pass a gossip membership event to the replica."""
         if self._replica is None:
             return
         now = self._clock.now
@@ -119,18 +119,18 @@ class SimulatedReplica:
     # -- writes -----------------------------------------------------------------------------
 
     def register(self, services: int) -> None:
-        """Register so many more services on this host."""
+        """Register `services` additional services on this host."""
         for _ in range(services):
             number = next(self._ids)
             self._put(f"{self.member.name}-service-{number}", f"service-{number}")
 
     def change(self, services: int) -> None:
-        """Register so many services anew, each a little different: those registered first."""
+        """Re-register the host's oldest `services` services with new metadata."""
         for service in list(self.services.values())[:services]:
             self._put(service.id, service.name)
 
     def deregister(self, services: int) -> None:
-        """Withdraw so many services, those registered first."""
+        """Deregister the host's oldest `services` services."""
         for id_ in list(self.services)[:services]:
             del self.services[id_]
             self._catalog.spread.begin(node_id(self.member.name), id_, is_delete=True)
@@ -142,7 +142,7 @@ class SimulatedReplica:
         self.services[id_] = service
         self._act(self.replica.put_own(service, now=self._clock.now))
 
-    # -- the shell --------------------------------------------------------------------------
+    # -- the driver -------------------------------------------------------------------------
 
     def _act(self, effects: Sequence[CatalogEffect]) -> None:
         catalog = self._catalog
@@ -150,7 +150,7 @@ class SimulatedReplica:
         if changes:
             catalog.spread.note(self.member.name, changes)
         sends = (effect for effect in effects if isinstance(effect, SendCatalog))
-        # What goes to several has one payload, and equal payloads have one after the other.
+        # The sends of one broadcast are consecutive and share one payload object.
         for _, same in groupby(sends, key=lambda send: id(send.payload)):
             first, *others = same
             to = [catalog.addresses[send.to] for send in (first, *others)]
@@ -182,22 +182,22 @@ class SimulatedReplica:
 
 
 class SimulatedCatalog:
-    """The replicas of all members of a pool, and what they have in common."""
+    """The catalog replicas of all members of a simulated pool, and their shared state."""
 
     def __init__(self, pool: SimulatedPool, *, spread: PropagationTracker) -> None:
-        """Equip every member that is added to the pool from now on."""
+        """Attach a replica to every member that is added to the pool from now on."""
         self.pool, self.spread = pool, spread
         self.traffic = Traffic()
         self.steps = Steps(STEPS_MAX)
         self.addresses: dict[str, Address] = {}
         self.replicas: dict[str, SimulatedReplica] = {}
-        """By member."""
+        """Keyed by member name."""
         pool.equip = self._equip
         expect_bursts(pool.network, Envelope)
         pool.observers.append(lambda member, event: self.replicas[member.name].note(event))
 
     def know_each_other(self) -> None:
-        """Let every agent know all that run, as if the pool had stood for long."""
+        """Add all running members to every replica, as in an established cluster."""
         first, *others = self.running()
         now = self.pool.clock.now
         for one in others:
@@ -207,12 +207,12 @@ class SimulatedCatalog:
             one.replica.adopt_members(first.replica)
 
     def running(self) -> Sequence[SimulatedReplica]:
-        """The replicas whose process runs."""
-        return [one for one in self.replicas.values() if one.member.is_running]
+        """Return the replicas whose member is running."""
+        return [host for host in self.replicas.values() if host.member.is_running]
 
     def agree(self) -> bool:
-        """Whether all running replicas are the same."""
-        return len({one.replica.fingerprint for one in self.running()}) <= 1
+        """Return whether all running replicas have the same fingerprint."""
+        return len({host.replica.fingerprint for host in self.running()}) <= 1
 
     def _equip(self, member: SimulatedMember) -> None:
         self.addresses[member.name] = member.address
@@ -221,20 +221,20 @@ class SimulatedCatalog:
 
 @dataclass(frozen=True, slots=True)
 class CatalogOutcome:
-    """What became of the writes of one run."""
+    """The propagation times and traffic of the catalog writes in one run."""
 
     changes: tuple[ServiceChange, ...]
     took_s: tuple[float | None, ...]
-    """Of each change, until the last agent had it; None if one lacks it."""
+    """For each change, the time to reach the last agent; None if an agent is missing it."""
     agreed_at: float | None
-    """From when on all replicas were the same whenever looked at; None if they are not."""
+    """The time from which all replicas agreed at every check; None if they differ."""
     packets_per_member: float
-    """Of the catalog, sent from the first write until all agreed, or to the end."""
+    """Catalog packets sent from the first write until agreement or the end of the run."""
     bytes_per_member: float
 
 
 class AgreementWatch:
-    """Looks from time to time whether all replicas are the same, and what that has cost."""
+    """Tracks when all catalog replicas converge, and the traffic sent until then."""
 
     def __init__(self, catalog: SimulatedCatalog) -> None:
         self._catalog = catalog
@@ -242,7 +242,7 @@ class AgreementWatch:
         self._before = self._after = replace(catalog.traffic)
 
     def look(self) -> None:
-        """Compare the replicas now."""
+        """Compare the replicas and update the convergence time and traffic."""
         catalog = self._catalog
         if not catalog.spread.changes:
             self._before = self._after = replace(catalog.traffic)
@@ -252,7 +252,7 @@ class AgreementWatch:
             self._agreed_at, self._after = catalog.pool.clock.now, replace(catalog.traffic)
 
     def outcome(self) -> CatalogOutcome:
-        """Sum up at the end of the run."""
+        """Return the catalog results at the end of the run."""
         catalog, members = self._catalog, max(1, len(self._catalog.running()))
         return CatalogOutcome(
             changes=tuple(catalog.spread.changes),

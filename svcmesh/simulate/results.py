@@ -1,4 +1,4 @@
-"""Runs as numbers: a summary for people, and everything as JSON for programs."""
+"""Simulation results: summary statistics, and the full data as JSON."""
 
 from collections.abc import Sequence
 from dataclasses import asdict, dataclass
@@ -12,7 +12,7 @@ from svcmesh.simulate.runner import Run
 
 @dataclass(frozen=True, slots=True)
 class Latency:
-    """A distribution in seconds; None where there is nothing to measure."""
+    """Statistics of durations in seconds. The values are None if there are no samples."""
 
     count: int
     median: float | None
@@ -22,7 +22,7 @@ class Latency:
 
 
 def latency(values_s: Sequence[float]) -> Latency:
-    """Summarize durations."""
+    """Return the count, median, 99th and 99.9th percentiles and maximum of durations."""
     ordered = sorted(values_s)
     return Latency(
         len(ordered),
@@ -34,7 +34,7 @@ def latency(values_s: Sequence[float]) -> Latency:
 
 
 def quantile(ordered: Sequence[float], share: float) -> float | None:
-    """The value below which `share` of the ascending values are, interpolated."""
+    """Return the interpolated `share` quantile (0 to 1) of sorted values, or None if empty."""
     if not ordered:
         return None
     place = share * (len(ordered) - 1)
@@ -45,48 +45,48 @@ def quantile(ordered: Sequence[float], share: float) -> float | None:
 
 @dataclass(frozen=True, slots=True)
 class CatalogSummary:
-    """What became of the writes to the catalog, of all runs together."""
+    """Catalog propagation statistics over all runs of a scenario."""
 
     changes: int
     missed: int
-    """Changes that some agent did not have at the end."""
+    """The number of changes that some agent was missing at the end."""
     last_agent: Latency
-    """From each change until the last agent had it."""
+    """Time from each change until it reached the last agent."""
     agreed_after_s: tuple[float | None, ...]
-    """After the last change of each run, until all replicas were the same; None: they are not."""
+    """Per run, the time from the last change until all replicas agreed; None if never."""
     packets_per_member: float
-    """Sent for the catalog in a run, from the first change until all agreed."""
+    """Mean catalog packets sent per member in a run, from the first change until agreement."""
     bytes_per_member: float
-    """Bytes of these packets, with headers from IP's on."""
+    """The size of those packets, including IP and transport headers."""
 
 
 @dataclass(frozen=True, slots=True)
 class RunSummary:
-    """One run, or several of one scenario together."""
+    """Summary statistics of one or more runs of a scenario."""
 
     detections: int
-    """Failures told of members that had gone."""
+    """The number of failure reports about members that had really stopped."""
     unresponsive: int
     false_positives: int
     false_at_healthy: int
     first_detection: Latency
-    """From a member's going to the first other member that tells of it."""
+    """Time from the start of an outage until the first member reported it."""
     full_dissemination: Latency
-    """From a member's going to the last other member that tells of it."""
+    """Time from the start of an outage until the last member reported it."""
     converged_after_s: tuple[float | None, ...]
-    """After the last fault of each run; None if it did not."""
+    """Per run, the time from the last fault until convergence; None if it never converged."""
     events: Latency
-    """Until each user event had reached 99.99 % of the members."""
+    """Time until each user event had reached 99.99% of the members."""
     packets_per_member_s: float
     bytes_per_member_s: float
     handled: int
     violations: tuple[str, ...]
     catalog: CatalogSummary | None = None
-    """None: nothing was written to it."""
+    """None if the scenario has no catalog writes."""
 
 
 def summarize(runs: Sequence[Run]) -> RunSummary:
-    """Put runs of one scenario together."""
+    """Return the combined statistics of runs of one scenario."""
     records = [run.record for run in runs]
     outages = [outage for record in records for outage in record.outages]
     firsts = [o.first_at - o.began_at for o in outages if o.first_at is not None]
@@ -135,16 +135,16 @@ def _summarize_catalog(outcomes: Sequence[CatalogOutcome]) -> CatalogSummary | N
         missed=took_s.count(None),
         last_agent=latency([took for took in took_s if took is not None]),
         agreed_after_s=tuple(map(agreed_after_s, outcomes)),
-        packets_per_member=sum(one.packets_per_member for one in outcomes) / len(outcomes),
-        bytes_per_member=sum(one.bytes_per_member for one in outcomes) / len(outcomes),
+        packets_per_member=sum(run.packets_per_member for run in outcomes) / len(outcomes),
+        bytes_per_member=sum(run.bytes_per_member for run in outcomes) / len(outcomes),
     )
 
 
 def to_json(runs: Sequence[Run]) -> dict[str, object]:
-    """Everything that runs of one scenario showed. Equal runs give equal values."""
+    """Return the scenario, summary and per-run data as deterministic, JSON-ready values."""
     scenario, summary = asdict(runs[0].scenario), asdict(summarize(runs))
     if not scenario["writes"]:
-        # Without a catalog nothing is said of one.
+        # Omit the catalog fields if the scenario has no catalog writes.
         del scenario["writes"], scenario["expect"]["catalog_within_s"], summary["catalog"]
     return {
         "scenario": scenario,

@@ -1,4 +1,4 @@
-"""Runs a scenario with one seed and says what came of it."""
+"""Runs a scenario with one seed and checks its expectations."""
 
 import gc
 from collections.abc import Callable, Iterator
@@ -18,32 +18,32 @@ from svcmesh.simulate.timeline import Timeline, Writing
 from svcmesh.simulate.views import Views
 
 OnProgress = Callable[[float, int], None]
-"""Told the part that is done, 0 to 1, and how many events were handled."""
+"""Called with the completed fraction (0 to 1) and the number of events handled."""
 
 
 @dataclass(frozen=True, slots=True)
 class Run:
-    """One run that is over."""
+    """The results of one completed simulation run."""
 
     scenario: Scenario
     seed: int
     started_at: float
-    """When the pool stood; instants of the record count from the simulation's start."""
+    """When the pool was set up and the scenario began. All times are simulation clock times."""
     quiet_at: float
-    """When the last fault that ends had ended."""
+    """When the last fault ended, or started if it never ends."""
     record: Recorder
     handled: int
     violations: tuple[str, ...]
-    """What was expected and did not come, one sentence each."""
+    """One message for each expectation that was not met."""
     catalog: CatalogOutcome | None = None
-    """None: the scenario writes nothing to it."""
+    """None if the scenario has no catalog writes."""
 
 
 def run(scenario: Scenario, seed: int, on_progress: OnProgress | None = None) -> Run:
-    """Run a scenario to its end.
+    """Run a scenario to its end and return the results.
 
     Raises:
-        ConfigError: A fault names a member that the scenario does not have.
+        ConfigError: A fault or catalog write names a member that does not exist.
     """
     with _few_collections():
         return _run(scenario, seed, on_progress or (lambda _part, _handled: None))
@@ -131,7 +131,7 @@ def _start(scenario: Scenario, pool: SimulatedPool, views: Views) -> None:
 
 @contextmanager
 def _few_collections() -> Iterator[None]:
-    """Keep the garbage collector from going through millions of living objects again and again."""
+    """Make garbage collection rare, so that it does not keep rescanning millions of objects."""
     thresholds = gc.get_threshold()
     gc.collect()
     gc.set_threshold(200_000, 20, 100)

@@ -1,6 +1,6 @@
-"""Scenarios: how many members, on what network, with which settings, and what happens to them when.
+"""Simulation scenarios: pool size, network, gossip settings, faults and expectations.
 
-A scenario is a value. `scenario_files.py` reads one from TOML or JSON, `runner.py` plays it.
+`scenario_files.py` loads a scenario from TOML or JSON, and `runner.py` runs it.
 """
 
 from dataclasses import dataclass, field, fields
@@ -15,49 +15,49 @@ MEMBERS_MAX = 20_000
 SERVICES_MAX = ReplicaConfig().records_per_origin_max
 DURATION_S_MAX = 7 * 24 * 3600.0
 STEP_S_MIN = 0.001
-"""Nothing is repeated sooner, or the run would not get on."""
+"""Minimum repeat and sampling interval, which ensures that a run makes progress."""
 
 
 class Start(StrEnum):
-    """What the members know of each other when the clock starts."""
+    """The membership state at the start of a scenario."""
 
     JOINED = "joined"
-    """All of all, and have done for long."""
+    """All members already know each other."""
     JOINING = "joining"
-    """Nothing: each joins the first one, spread over `joining_s`."""
+    """Each member joins the first one at a random time within `joining_s`."""
     FIXED = "fixed"
-    """All of all, for good: nobody checks on anybody. For catalogs of very large pools."""
+    """Membership is static, with no failure detection. For catalog tests in very large pools."""
 
 
 class Action(StrEnum):
-    """What can happen to members. Whatever lasts ends after `for_s`."""
+    """A fault or event applied to simulated members. Lasting faults end after `for_s`."""
 
     CRASH = "crash"
-    """The process dies; its host refuses connections. At the end it is started again."""
+    """The process dies and its host refuses connections. It restarts when the fault ends."""
     POWER_OFF = "power-off"
-    """The host goes too: nothing refuses, everything is silent."""
+    """Like `CRASH`, but the host is down too and does not respond at all."""
     RESTART = "restart"
-    """The process dies and is started again at once."""
+    """The process dies and restarts immediately."""
     LEAVE = "leave"
-    """Graceful. At the end it is started again."""
+    """The member leaves gracefully. It restarts when the fault ends."""
     JOIN = "join"
-    """New members come. At the end they leave."""
+    """New members join. They leave when the fault ends."""
     PAUSE = "pause"
-    """The process gets no processor: what arrives waits, no timer runs, the clock goes on."""
+    """The process gets no CPU time: messages queue up and no timers run."""
     BLOCK = "block"
-    """Messages wait before they are sent and after they have come; timers and the clock go on."""
+    """Incoming and outgoing messages are delayed, while timers keep running."""
     SLOW = "slow"
-    """The process works `service_ms` on everything that arrives."""
+    """The process spends `service_ms` on each incoming message."""
     LINK = "link"
-    """The members' links become as said."""
+    """The members' links get the specified latency, loss and duplication."""
     PARTITION = "partition"
-    """They and all others do not reach each other."""
+    """The members are partitioned from all other members."""
     DEAF = "deaf"
-    """Nothing reaches them, though they are heard."""
+    """All traffic to the members is dropped."""
     MUTE = "mute"
-    """Nothing that they send arrives, though they hear."""
+    """All traffic from the members is dropped."""
     EVENT = "event"
-    """They send a user event."""
+    """Each of the members sends a user event."""
 
 
 _NEEDS_MEMBERSHIP = frozenset(
@@ -66,7 +66,7 @@ _NEEDS_MEMBERSHIP = frozenset(
 
 
 class Write(StrEnum):
-    """What members can do to the catalog: each to services of its own host."""
+    """A catalog operation that simulated members perform on their own services."""
 
     REGISTER = "register"
     CHANGE = "change"
@@ -75,16 +75,16 @@ class Write(StrEnum):
 
 @dataclass(frozen=True, kw_only=True, slots=True)
 class CatalogWrite:
-    """Members write to the catalog. Seconds count from when the pool stands."""
+    """A scheduled catalog write. Times are seconds from the start of the scenario."""
 
     do: Write
     at_s: float = 0.0
     within_s: float = 0.0
-    """Each member writes at a random instant in so many seconds."""
+    """Each member writes at a random time within this many seconds."""
     members: int | float | tuple[str, ...] = 1
-    """As of a fault; `change` and `deregister` choose among those that have services."""
+    """As in `Fault`. `change` and `deregister` choose among members that have services."""
     services: int = 1
-    """How many services each member has at one moment."""
+    """The number of services that each member writes at once."""
 
     def __post_init__(self) -> None:
         if self.at_s < 0 or self.within_s < 0:
@@ -96,31 +96,31 @@ class CatalogWrite:
 
 def _check_members(do: str, members: int | float | tuple[str, ...]) -> None:
     if isinstance(members, float) and not 0 < members <= 1:
-        raise ConfigError(f"{do}: members: a share is above 0 and at most 1")
+        raise ConfigError(f"{do}: members: a percentage must be above 0% and at most 100%")
     if isinstance(members, int) and not 1 <= members <= MEMBERS_MAX:
-        raise ConfigError(f"{do}: members: 1 to {MEMBERS_MAX}, got {members}")
+        raise ConfigError(f"{do}: members: must be 1 to {MEMBERS_MAX}, got {members}")
 
 
 @dataclass(frozen=True, kw_only=True, slots=True)
 class Fault:
-    """One line of the timeline. Seconds count from when the pool stands."""
+    """A scheduled fault. Times are seconds from the start of the scenario."""
 
     do: Action
     at_s: float = 0.0
     for_s: float | None = None
-    """How long it lasts; None is to the end."""
+    """The fault's duration. None means until the end of the run."""
     every_s: float | None = None
-    """Again after so long, until `until_s`, to the same members unless `choose_again`."""
+    """Repeat interval, until `until_s`. The same members are affected unless `choose_again`."""
     until_s: float | None = None
     members: int | float | tuple[str, ...] = 1
-    """So many at random, such a share of all (a float), or these by name."""
+    """A number of random members (int), a fraction of them (float), or a list of names."""
     choose_again: bool = False
     within_s: float = 0.0
-    """Each is struck at a random instant in so many seconds."""
+    """The fault hits each member at a random time within this many seconds."""
     service_s: float = 0.0
-    """For `slow`."""
+    """Processing time per message, for `slow`."""
     link: Link | None = None
-    """For `link`."""
+    """The link to apply, for `link`."""
 
     def __post_init__(self) -> None:
         if self.at_s < 0 or self.within_s < 0:
@@ -132,9 +132,9 @@ class Fault:
         if self.every_s is not None and self.every_s < STEP_S_MIN:
             raise ConfigError(f"{self.do}: every_s must be at least {STEP_S_MIN:g}")
         if self.do == Action.JOIN and not isinstance(self.members, int):
-            raise ConfigError("join: members must be a number: they are new")
+            raise ConfigError("join: members must be a number, because the members are new")
         if self.until_s is not None and self.every_s is None:
-            raise ConfigError(f"{self.do}: until_s goes with every_s")
+            raise ConfigError(f"{self.do}: until_s requires every_s")
         if self.do == Action.LINK and self.link is None:
             raise ConfigError("link: needs latency_ms, latency_tail_ms, loss or duplicate")
         if self.do == Action.SLOW and self.service_s <= 0:
@@ -144,20 +144,20 @@ class Fault:
 
 @dataclass(frozen=True, kw_only=True, slots=True)
 class Expectations:
-    """What a run has to show; None and False expect nothing."""
+    """The properties that a run must satisfy. None or False disables a check."""
 
     converged_within_s: float | None = None
-    """Every view is right so long after the last fault has ended, and at the end."""
+    """Time after the last fault from which every membership view must be correct."""
     detected_within_s: float | None = None
-    """Every crash is known to every member so soon."""
+    """Time within which every healthy member must detect each crash."""
     no_false_failure: bool = False
-    """No member that runs undisturbed is declared failed by anybody."""
+    """No healthy member may be declared failed."""
     no_resurrection: bool = False
-    """No member is seen alive once it has gone for good and all had time to know."""
+    """No stopped member may reappear as alive after the news has had time to spread."""
     event_within_s: float | None = None
-    """99.99 % of the members have every user event so soon."""
+    """Time within which each user event must reach 99.99% of the members."""
     catalog_within_s: float | None = None
-    """Every agent has each change of the catalog so soon, and in the end all have the same."""
+    """Time within which each catalog change must reach every agent. Replicas must converge."""
 
     def __post_init__(self) -> None:
         for each in fields(self):
@@ -167,7 +167,7 @@ class Expectations:
 
 @dataclass(frozen=True, kw_only=True, slots=True)
 class Scenario:
-    """Everything that a run follows from, but the seed."""
+    """A simulation's pool, network, faults and expectations. Each seed gives one run."""
 
     name: str
     description: str = ""
@@ -177,38 +177,38 @@ class Scenario:
     start: Start = Start.JOINED
     joining_s: float = 5.0
     sample_s: float = 1.0
-    """How often the views are compared with the truth."""
+    """Interval at which membership views are compared with the true state."""
     link: Link = field(default_factory=Link)
     service_s: float = 0.0
-    """How long every process works on everything that arrives."""
+    """Every member's processing time per incoming message."""
     gossip: GossipConfig = field(default_factory=GossipConfig)
     faults: tuple[Fault, ...] = ()
     writes: tuple[CatalogWrite, ...] = ()
-    """Without any, members have no catalog."""
+    """If empty, the catalog is not simulated."""
     expect: Expectations = field(default_factory=Expectations)
 
     def __post_init__(self) -> None:
         if not 1 <= self.members <= MEMBERS_MAX:
-            raise ConfigError(f"members: 1 to {MEMBERS_MAX}, got {self.members}")
+            raise ConfigError(f"members: must be 1 to {MEMBERS_MAX}, got {self.members}")
         if not 0 < self.duration_s <= DURATION_S_MAX:
-            raise ConfigError(f"duration_s: above 0, at most {DURATION_S_MAX:g}")
+            raise ConfigError(f"duration_s: must be above 0 and at most {DURATION_S_MAX:g}")
         if self.sample_s < STEP_S_MIN:
-            raise ConfigError(f"sample_s: at least {STEP_S_MIN:g}, got {self.sample_s:g}")
+            raise ConfigError(f"sample_s: must be at least {STEP_S_MIN:g}, got {self.sample_s:g}")
         if self.joining_s < 0 or self.service_s < 0:
             raise ConfigError("joining_s, service_ms: must not be negative")
         if not self.seeds:
-            raise ConfigError("seeds: at least one")
-        starts: list[tuple[str, float]] = [(one.do, one.at_s) for one in self.faults]
-        starts += [(one.do, one.at_s) for one in self.writes]
+            raise ConfigError("seeds: at least one is required")
+        starts: list[tuple[str, float]] = [(fault.do, fault.at_s) for fault in self.faults]
+        starts += [(write.do, write.at_s) for write in self.writes]
         for what, at_s in starts:
             if at_s > self.duration_s:
                 raise ConfigError(f"{what}: at_s is after the end of the run")
-        if sum(one.services for one in self.writes if one.do == Write.REGISTER) > SERVICES_MAX:
-            raise ConfigError(f"register: a member has at most {SERVICES_MAX} services")
+        if sum(w.services for w in self.writes if w.do == Write.REGISTER) > SERVICES_MAX:
+            raise ConfigError(f"register: a member can have at most {SERVICES_MAX} services")
         for fault in self.faults:
             if self.start == Start.FIXED and fault.do in _NEEDS_MEMBERSHIP:
                 raise ConfigError(
-                    f'{fault.do}: not with start = "fixed", where nobody would notice'
+                    f'{fault.do}: not allowed with start = "fixed", which disables gossip'
                 )
         if self.expect.catalog_within_s is not None and not self.writes:
             raise ConfigError("expect: catalog_within_s: nothing is written to the catalog")

@@ -1,7 +1,6 @@
-"""Scenarios as files: TOML or JSON of the same shape (`docs/simulator.md`).
+"""Loading of scenarios from TOML or JSON files (`docs/simulator.md`).
 
-Unknown keys are errors, with the keys that are known: a setting that is spelled wrong would
-otherwise be one that was never tried.
+Unknown keys are rejected, so that a misspelled setting is not silently ignored.
 """
 
 import tomllib
@@ -47,25 +46,25 @@ _EXPECT_KEYS: Final = tuple(f.name for f in fields(Expectations))
 
 _EXPECTED: Final[Mapping[object, str]] = {
     bool: "true or false", int: "an integer", float: "a number", float | None: "a number",
-    str: "a text",
+    str: "a string",
 }  # fmt: skip
-"""What a field of a type takes, in words."""
+"""The description of each field type in error messages."""
 
-# What a parser gives, before its keys and types have been looked at.
+# Parser output whose keys and types have not been validated yet.
 TomlTable = Mapping[str, Any]
 
 
 def builtin_names() -> list[str]:
-    """The scenarios that come with the program."""
+    """Return the sorted names of the built-in scenarios."""
     folder = files("svcmesh.simulate") / "scenarios"
     return sorted(f.name.removesuffix(".toml") for f in folder.iterdir() if f.name[-5:] == ".toml")
 
 
 def load(name_or_path: str) -> Scenario:
-    """Read a built-in scenario by name, or a file.
+    """Load a built-in scenario by name, or a scenario file by path.
 
     Raises:
-        ConfigError: There is no such scenario, it cannot be read, or something in it is wrong.
+        ConfigError: The scenario does not exist, cannot be read, or is invalid.
     """
     if name_or_path in builtin_names():
         text = (files("svcmesh.simulate") / "scenarios" / f"{name_or_path}.toml").read_text()
@@ -76,7 +75,7 @@ def load(name_or_path: str) -> Scenario:
         table = parse_json(text) if path.suffix.lower() == ".json" else tomllib.loads(text)
     except FileNotFoundError:
         names = ", ".join(builtin_names())
-        raise ConfigError(f"no scenario and no file {path}; there are {names}") from None
+        raise ConfigError(f"no scenario or file {path}; built-in scenarios: {names}") from None
     except (OSError, ValueError, RecursionError) as error:
         raise ConfigError(f"{path}: {error}") from error
     try:
@@ -86,10 +85,10 @@ def load(name_or_path: str) -> Scenario:
 
 
 def parse(table: object, *, name: str) -> Scenario:
-    """Check an unpacked file; it is called `name` unless it says otherwise.
+    """Build a scenario from parsed TOML or JSON. `name` is the default name.
 
     Raises:
-        ConfigError: Something in it is wrong.
+        ConfigError: The scenario is invalid.
     """
     top = _table(table, "the scenario", _SCENARIO_KEYS)
     network = _table(top.get("network", {}), "network", (*_LINK_KEYS, "service_ms"))
@@ -112,7 +111,7 @@ def parse(table: object, *, name: str) -> Scenario:
 
 
 def _each(top: TomlTable, key: str, read: Callable[[object], T]) -> tuple[T, ...]:
-    """Read all tables of a kind; what is wrong with one begins with its number."""
+    """Parse each table in the list under `key`, prefixing errors with the table's number."""
     items = top.get(key, [])
     if not isinstance(items, list):
         raise ConfigError(f"{key}: not a list; in TOML each begins with [[{key}]]")
@@ -128,13 +127,13 @@ def _each(top: TomlTable, key: str, read: Callable[[object], T]) -> tuple[T, ...
 def _seeds(top: TomlTable) -> tuple[int, ...]:
     if "seed" in top:
         if "seeds" in top:
-            raise ConfigError("seed, seeds: one of them")
+            raise ConfigError("seed, seeds: specify only one of them")
         if type(top["seed"]) is not int:
-            raise ConfigError(f"seed: an integer, got {top['seed']!r}")
+            raise ConfigError(f"seed: expected an integer, got {top['seed']!r}")
         return (top["seed"],)
     seeds = top.get("seeds", [])
     if not isinstance(seeds, list) or not all(type(seed) is int for seed in seeds):
-        raise ConfigError(f"seeds: integers in a list, got {seeds!r}")
+        raise ConfigError(f"seeds: expected a list of integers, got {seeds!r}")
     return tuple(seeds) or (1,)
 
 
@@ -145,9 +144,11 @@ def _gossip_keys() -> tuple[str, ...]:
 def _gossip(table: TomlTable) -> GossipConfig:
     profile = table.get("profile", "lan")
     if not isinstance(profile, str) or profile not in PROFILES:
-        raise ConfigError(f"gossip: profile: one of {', '.join(PROFILES)}, got {profile!r}")
+        raise ConfigError(
+            f"gossip: profile: expected one of {', '.join(PROFILES)}, got {profile!r}"
+        )
     swim, serf = PROFILES[profile](), SerfConfig()
-    # Off unless asked for: they cost half of the time and decide nothing about membership.
+    # Coordinates are off by default: they double the run time and do not affect membership.
     settings = {"coordinates": False, **table}
     swim = replace(swim, **_settings(swim, settings))
     serf = replace(serf, **_settings(serf, settings))
@@ -155,7 +156,7 @@ def _gossip(table: TomlTable) -> GossipConfig:
 
 
 def _settings(defaults: SwimConfig | SerfConfig, table: TomlTable) -> dict[str, Any]:
-    """The settings in `table` that are fields of `defaults`, of the defaults' types."""
+    """Return the values in `table` that are fields of `defaults`, checking their types."""
     chosen: dict[str, Any] = {}
     for f in fields(defaults):
         if f.name not in table:
@@ -164,13 +165,13 @@ def _settings(defaults: SwimConfig | SerfConfig, table: TomlTable) -> dict[str, 
         if kind is float and type(value) is int:
             value = float(value)
         if type(value) is not kind or not isfinite(value):
-            raise ConfigError(f"gossip: {f.name}: {kind.__name__}, got {value!r}")
+            raise ConfigError(f"gossip: {f.name}: expected {kind.__name__}, got {value!r}")
         chosen[f.name] = value
     return chosen
 
 
 def _fault(item: object) -> Fault:
-    action = _choice(Action, _table(item, "it", None).get("do"), "do")
+    action = _choice(Action, _table(item, "entry", None).get("do"), "do")
     more: tuple[str, ...] = ()
     if action == Action.SLOW:
         more = ("service_ms",)
@@ -187,7 +188,7 @@ def _fault(item: object) -> Fault:
 
 
 def _write(item: object) -> CatalogWrite:
-    table = _table(item, "it", _WRITE_KEYS)
+    table = _table(item, "entry", _WRITE_KEYS)
     return CatalogWrite(
         do=_choice(Write, table.get("do"), "do"),
         **_plain(CatalogWrite, table),
@@ -202,17 +203,19 @@ def _members(value: object) -> int | float | tuple[str, ...]:
         try:
             return float(value[:-1]) / 100
         except ValueError:
-            raise ConfigError(f"members: no share: {value!r}") from None
+            raise ConfigError(f"members: invalid percentage: {value!r}") from None
     if isinstance(value, list) and all(isinstance(name, str) for name in value) and value:
         return tuple(value)
-    raise ConfigError(f'members: a number, a share as "25%", or a list of names, got {value!r}')
+    raise ConfigError(
+        f'members: expected a number, a percentage such as "25%", or a list of names, got {value!r}'
+    )
 
 
 def _link(table: TomlTable) -> Link:
     latency = table.get("latency_ms", [0.5, 2.0])
     bounds = latency if isinstance(latency, list) else [latency, latency]
     if len(bounds) != 2 or not all(_is_number(bound) for bound in bounds):
-        raise ConfigError(f"latency_ms: a number, or [least, most], got {latency!r}")
+        raise ConfigError(f"latency_ms: expected a number or [min, max], got {latency!r}")
     link = Link(
         latency_s_min=bounds[0] / 1000,
         latency_s_max=bounds[1] / 1000,
@@ -220,11 +223,11 @@ def _link(table: TomlTable) -> Link:
         **_plain(Link, table),
     )
     if not 0 <= link.latency_s_min <= link.latency_s_max:
-        raise ConfigError("latency_ms: not negative, and least before most")
+        raise ConfigError("latency_ms: must not be negative, and min must not exceed max")
     if link.latency_tail_s < 0:
         raise ConfigError("latency_tail_ms: must not be negative")
     if not (0 <= link.loss <= 1 and 0 <= link.duplicate <= 1):
-        raise ConfigError("loss, duplicate: 0 to 1")
+        raise ConfigError("loss, duplicate: must be 0 to 1")
     return link
 
 
@@ -232,7 +235,7 @@ def _table(value: object, what: str, keys: tuple[str, ...] | None) -> TomlTable:
     if not isinstance(value, dict):
         raise ConfigError(f"{what}: not a table")
     if keys is not None and (unknown := [key for key in value if key not in keys]):
-        raise ConfigError(f"{what}: unknown key {unknown[0]!r}; there are {', '.join(keys)}")
+        raise ConfigError(f"{what}: unknown key {unknown[0]!r}; valid keys: {', '.join(keys)}")
     return value
 
 
@@ -241,23 +244,23 @@ def _is_number(value: object) -> bool:
 
 
 def _plain(kind: type, table: TomlTable) -> dict[str, Any]:
-    """The values in `table` for fields of `kind` that are numbers, texts or true and false."""
+    """Return the validated values in `table` for the scalar fields of the dataclass `kind`."""
     found: dict[str, Any] = {}
     for key, type_ in get_type_hints(kind).items():
         if key not in table or type_ not in _EXPECTED:
             continue
         value, is_float = table[key], type_ in (float, float | None)
         if not (_is_number(value) if is_float else type(value) is type_):
-            raise ConfigError(f"{key}: {_EXPECTED[type_]}, got {value!r}")
+            raise ConfigError(f"{key}: expected {_EXPECTED[type_]}, got {value!r}")
         found[key] = float(value) if is_float else value
     return found
 
 
 def _seconds(table: TomlTable, key: str) -> float:
-    """A number of milliseconds, in seconds; 0 if there is none."""
+    """Return the millisecond value under `key` in seconds, or 0 if it is absent."""
     value = table.get(key, 0)
     if not _is_number(value):
-        raise ConfigError(f"{key}: a number, got {value!r}")
+        raise ConfigError(f"{key}: expected a number, got {value!r}")
     return float(value) / 1000
 
 
@@ -266,4 +269,4 @@ def _choice(kind: type[E], value: object, what: str) -> E:
         return kind(str(value))
     except ValueError:
         choices = ", ".join(kind)
-        raise ConfigError(f"{what}: one of {choices}, got {value!r}") from None
+        raise ConfigError(f"{what}: expected one of {choices}, got {value!r}") from None

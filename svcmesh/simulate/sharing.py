@@ -1,7 +1,7 @@
-"""Logs that replicas have in common: each state exists once, and so does each step between two.
+"""Sharing of catalog logs between simulated replicas, to save memory and time.
 
-Thousands of replicas take in the same pages, in a few different orders. The first one that takes a
-page in a given state does so as the agent does; all others in that state go where it went.
+Thousands of replicas apply the same pages in a few different orders. The first replica to apply a
+page to a given log state does the real work, and the others reuse the resulting log.
 """
 
 from collections.abc import Callable
@@ -16,11 +16,11 @@ from svcmesh.catalog.replica.node_records import NodeLogs, NodeRecordStore
 from svcmesh.lib.loop.bounded_dict import BoundedDict
 
 STEPS_MAX: Final = 8192
-"""Steps remembered; the oldest ones go first."""
+"""Maximum number of cached steps. The oldest are evicted first."""
 
 
 class PageStep(NamedTuple):
-    """What a page made of a log. While it is remembered, the ids of both remain theirs."""
+    """The cached result of applying a page to a log. It keeps both alive, so `id` is stable."""
 
     before: Log
     page: Page
@@ -30,14 +30,14 @@ class PageStep(NamedTuple):
 
 
 Steps = BoundedDict[tuple[int, int], PageStep]
-"""Steps by the ids of log and page; all logs that have taken in nothing count as one."""
+"""Cached steps keyed by the `id` of the log and the page. All new, empty logs use 0."""
 
 
 class SharedStore(NodeRecordStore):
-    """The own records of all nodes, as one replica has them.
+    """A node record store that shares its logs with other simulated replicas.
 
-    Invariant: a log that another replica may have, too, does not change. (Deletes are forgotten
-    after a day, by all at once.)
+    Invariant: a shared log is never modified, except that expired tombstones are purged for all
+    replicas at once.
     """
 
     def __init__(
@@ -53,7 +53,7 @@ class SharedStore(NodeRecordStore):
         self._steps = steps
 
     def apply(self, page: Page, *, now: float) -> bool:
-        """Take in a page; whether it brought anything new."""
+        """Apply a page of catalog records. Return True if it contained new data."""
         space = self._spaces.get(page.origin.node_id)
         if page.is_full and space is not None:
             space.current = space.current.copy()

@@ -1,4 +1,4 @@
-"""Plays a scenario's faults on a pool, at their instants, on members that its dice choose."""
+"""Applies a scenario's faults and catalog writes to a simulated pool at their scheduled times."""
 
 from collections import Counter
 from random import Random
@@ -14,23 +14,23 @@ from svcmesh.simulate.scenario import Action, CatalogWrite, Fault, Scenario, Wri
 from svcmesh.simulate.views import Views, bits
 
 AFTERMATH_S = 10.0
-"""So long after a fault its victims still count as disturbed: rumors about it are under way."""
+"""Members count as disturbed for this long after a fault, while gossip about it spreads."""
 
 _DISTURBING = frozenset(Action) - {Action.JOIN, Action.EVENT, Action.LEAVE}
 
 
 class Timeline:
-    """Schedules faults and their ends.
+    """Schedules the start and end of a scenario's faults.
 
-    Invariant: a member is in `views.disturbed` from when a fault strikes it until `AFTERMATH_S`
-    after the last one has ended, gaps of a repeated fault included.
+    Invariant: a member is in `views.disturbed` from the start of a fault until `AFTERMATH_S` after
+    its end, including the gaps of a repeated fault.
     """
 
     def __init__(
         self, scenario: Scenario, pool: SimulatedPool, *, views: Views, recorder: Recorder
     ) -> None:
         self.quiet_at = pool.clock.now
-        """When the last fault has ended, or has struck if it never ends."""
+        """When the last fault ends, or when it starts if it never ends."""
         self._scenario, self._pool = scenario, pool
         self._views, self._recorder = views, recorder
         self._end = pool.clock.now + scenario.duration_s
@@ -39,9 +39,9 @@ class Timeline:
         pool.observers.append(self._note)
 
     def schedule(self) -> None:
-        """Begin: seconds of the faults count from now."""
+        """Schedule all faults, with their times relative to now."""
         for number, fault in enumerate(self._scenario.faults):
-            # Each has dice of its own: one more fault changes nothing about the others.
+            # Each fault has its own generator, so adding a fault does not affect the others.
             rng = Random(f"{self._pool.seed} fault {number}")
             self._pool.clock.post(fault.at_s, self._strike, fault, rng, None)
 
@@ -81,7 +81,7 @@ class Timeline:
             raise ConfigError(f"{fault.do}: no member {error}") from None
 
     def _begin(self, fault: Fault, rng: Random, victim: int, is_first: bool, is_last: bool) -> None:
-        """Strike one member, for the first or the last time if the fault comes back to it."""
+        """Apply a fault to one member. The flags mark the first and last repetition."""
         pool = self._pool
         if fault.do == Action.JOIN:
             victim = self._join(rng)
@@ -138,7 +138,7 @@ class Timeline:
                 others = bits(self._views.running)
                 self._restart(victim)
                 if others:
-                    # All whom it knew may have left. An agent joins whom its configuration names.
+                    # All of its known peers may have left, so join explicitly, as an agent would.
                     member.join(self._views.members[others[0]])
             case Action.JOIN:
                 if member.is_running and self._views.running >> victim & 1:
@@ -159,7 +159,7 @@ class Timeline:
             case _:
                 assert_never(fault.do)
         if self._views.running >> victim & 1:
-            # Else it has died of something else meanwhile, and that is not over.
+            # Otherwise another fault has stopped the member, and the outage continues.
             self._recorder.end_outage(victim)
         if fault.do in _DISTURBING and is_last:
             pool.clock.post(AFTERMATH_S, self._calm, victim)
@@ -215,7 +215,7 @@ class Timeline:
 
     def _note(self, member: SimulatedMember, event: Event) -> None:
         if isinstance(event, LeaveFinished):
-            # Not at once: the machine is in the middle of telling it.
+            # Deferred, because the state machine is still emitting its effects.
             self._pool.clock.post(0.0, self._end_process, member, member.machine)
 
     def _end_process(self, member: SimulatedMember, machine: object) -> None:
@@ -223,20 +223,17 @@ class Timeline:
             member.crash()
 
 
-# Plays a scenario's writes to the catalog, at their instants, on members that its dice choose.
-
-
 class Writing:
-    """Schedules the writes of one run."""
+    """Schedules a scenario's catalog writes on simulated members."""
 
     def __init__(self, catalog: SimulatedCatalog, *, views: Views) -> None:
         self._catalog, self._views = catalog, views
 
     def schedule(self, writes: tuple[CatalogWrite, ...]) -> None:
-        """Begin: their seconds count from now."""
+        """Schedule `writes`, with their times relative to now."""
         pool = self._catalog.pool
         for number, write in enumerate(writes):
-            # Each has dice of its own, as faults have.
+            # Each write has its own generator, as each fault does.
             rng = Random(f"{pool.seed} catalog write {number}")
             pool.clock.post(write.at_s, self._begin, write, rng)
 
@@ -256,7 +253,7 @@ class Writing:
 
     def _write(self, write: CatalogWrite, one: SimulatedReplica) -> None:
         if not one.member.is_running or one.member.is_paused:
-            # Nobody there takes the request.
+            # A stopped or paused agent cannot accept the request.
             return
         match write.do:
             case Write.REGISTER:

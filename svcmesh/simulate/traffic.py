@@ -1,4 +1,4 @@
-"""What messages between agents take on the wire: a datagram if one holds them, else a stream."""
+"""Estimates the packets and bytes that messages use: UDP if they fit, otherwise TCP."""
 
 from dataclasses import dataclass
 from typing import Final
@@ -6,21 +6,21 @@ from typing import Final
 DATAGRAM_BYTES_MAX: Final = 1350
 UDP_HEADERS_BYTES: Final = 28
 TCP_HEADERS_BYTES: Final = 52
-"""Of one segment, with the usual options."""
+"""IP and TCP headers of one segment, with the usual options."""
 TCP_SEGMENT_BYTES: Final = 1400
 TCP_EMPTY_SEGMENTS: Final = 6
-"""Opening, acknowledging and closing a connection."""
+"""Segments used to open, acknowledge and close a connection."""
 
 
 @dataclass(slots=True)
 class Traffic:
-    """Packets sent, and their bytes with all headers from IP's on."""
+    """Counts of packets sent and their bytes, including IP and transport headers."""
 
     packets: int = 0
     bytes: int = 0
 
     def count(self, size_bytes: int, *, times: int = 1) -> None:
-        """Add a message, sent so many times."""
+        """Add the packets and bytes for a message of `size_bytes` that is sent `times` times."""
         if size_bytes <= DATAGRAM_BYTES_MAX:
             self.packets += times
             self.bytes += times * (size_bytes + UDP_HEADERS_BYTES)

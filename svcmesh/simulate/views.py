@@ -1,7 +1,6 @@
-"""What every member sees of every other, kept up by what members tell, and the truth beside it.
+"""Each simulated member's view of which members are alive, alongside the true state.
 
-A view is an integer with one bit a member, so comparing all views with the truth costs one XOR for
-each member, whatever the size of the pool.
+A view is a bitmask with one bit per member, so comparing it with the true state is a single XOR.
 """
 
 from collections.abc import Sequence
@@ -12,9 +11,9 @@ from svcmesh.simulate.member import SimulatedMember
 
 
 class Views:
-    """Who sees whom alive. Members have numbers, in the order in which they came.
+    """Tracks which members each member sees as alive. Members are numbered in order added.
 
-    Invariant: bits of `running` are members with a process, of `disturbed` those under a fault.
+    `running` is the bitmask of running members, and `disturbed` of those affected by a fault.
     """
 
     def __init__(self) -> None:
@@ -26,11 +25,11 @@ class Views:
         self._ended_at: dict[int, float] = {}
 
     def number(self, name: str) -> int:
-        """A member's number; names are unique."""
+        """Return the number (bit position) of the member with this name."""
         return self._numbers[name]
 
     def add(self, member: SimulatedMember) -> int:
-        """Take in a member; its number."""
+        """Add a member and return its number."""
         number = len(self.members)
         self._numbers[member.name] = number
         self.members.append(member)
@@ -38,22 +37,22 @@ class Views:
         return number
 
     def note_started(self, number: int, *, sees: int = 0) -> None:
-        """A process begins, knowing those of the mask `sees`."""
+        """Mark a member as running, with the bitmask `sees` as its initial view."""
         self.running |= 1 << number
         self._ended_at.pop(number, None)
         self._seen[number] = sees
 
     def note_ended(self, number: int, *, at: float) -> None:
-        """A process has ended, or begins to leave; what it saw no longer counts."""
+        """Mark a member as stopped or leaving. Its view is ignored from now on."""
         self.running &= ~(1 << number)
         self._ended_at[number] = at
 
     def ended_at(self, number: int) -> float | None:
-        """When a member went, None while it is there."""
+        """Return when the member stopped, or None if it has not stopped since its last start."""
         return self._ended_at.get(number)
 
     def note(self, viewer: int, event: Event) -> None:
-        """A member told something of another one."""
+        """Update the view of member `viewer` with a membership event that it emitted."""
         match event:
             case MemberJoined(member):
                 self._seen[viewer] |= 1 << self._numbers[member.name]
@@ -65,10 +64,10 @@ class Views:
     def choose(
         self, wanted: int | float | tuple[str, ...], rng: Random, *, among: Sequence[int]
     ) -> list[int]:
-        """So many of some members at random, such a share of them, or any by name.
+        """Return member numbers: a random count or fraction of `among`, or those named.
 
         Raises:
-            KeyError: There is no member of that name.
+            KeyError: A named member does not exist.
         """
         if isinstance(wanted, tuple):
             return [self.number(name) for name in wanted]
@@ -76,23 +75,23 @@ class Views:
         return sorted(rng.sample(among, min(count, len(among))))
 
     def wrong_pairs(self) -> int:
-        """How many pairs of a viewer and a member there are where the viewer is wrong."""
+        """Return the number of (viewer, member) pairs in which the viewer's view is wrong."""
         running, seen = self.running, self._seen
         return sum((seen[viewer] ^ running).bit_count() for viewer in bits(running))
 
     def false_dead_pairs(self) -> int:
-        """How many of them are members that run and are not seen alive."""
+        """Return the number of pairs in which a running member is not seen as alive."""
         running, seen = self.running, self._seen
         return sum((running & ~seen[viewer]).bit_count() for viewer in bits(running))
 
     def right_share(self) -> float:
-        """The part of all pairs that is right: 1.0 when all views are complete and true."""
+        """Return the fraction of (viewer, member) pairs that are correct; 1.0 if converged."""
         pairs = self.running.bit_count() * max(1, self.running.bit_count())
         return 1.0 if not pairs else max(0.0, 1.0 - self.wrong_pairs() / pairs)
 
 
 def bits(mask: int) -> list[int]:
-    """The numbers of the bits that are set, ascending."""
+    """Return the positions of the set bits in `mask`, in ascending order."""
     numbers: list[int] = []
     while mask:
         lowest = mask & -mask

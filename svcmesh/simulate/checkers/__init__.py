@@ -1,1 +1,1 @@
-"""What a run has to show, one property a module; `check` gives a sentence for each violation."""
+"""Checks of a simulation run, one property per module. Each reports violations as messages."""

@@ -1,4 +1,4 @@
-"""Catalog: every change reaches every agent soon, and in the end all have what was written."""
+"""Checks that catalog changes reach every agent in time and that the replicas converge."""
 
 from collections.abc import Mapping
 
@@ -8,9 +8,9 @@ from svcmesh.simulate.replicas import SimulatedCatalog, node_id
 
 
 def check(catalog: SimulatedCatalog, within_s: float | None) -> list[str]:
-    """A sentence for what came late, one if replicas differ, one if they are wrong.
+    """Return violations for changes later than `within_s` and for divergent or wrong replicas.
 
-    Looks at all replicas when the run is over; None expects nothing.
+    Call this after the run. None disables the check.
     """
     if within_s is None:
         return []
@@ -19,25 +19,25 @@ def check(catalog: SimulatedCatalog, within_s: float | None) -> list[str]:
     violations = []
     if late:
         violations.append(
-            f"{late} of {len(took_s)} changes of the catalog had not reached all agents "
-            f"{within_s:g} s later"
+            f"{late} of {len(took_s)} catalog changes did not reach all agents "
+            f"within {within_s:g} s"
         )
     if not catalog.agree():
-        violations.append("the replicas of the catalog differ at the end")
+        violations.append("the catalog replicas differ at the end of the run")
     elif not shows_what_was_written(catalog):
-        violations.append("the replicas of the catalog agree on what nobody wrote")
+        violations.append("the catalog replicas agree but do not match the registered services")
     return violations
 
 
 def shows_what_was_written(catalog: SimulatedCatalog) -> bool:
-    """Whether a running replica has all services of all running hosts, and no other ones of them.
+    """Return whether the catalog has exactly the registered services of each running host.
 
-    One stands for all that have its fingerprint.
+    Only one replica is checked; it represents all replicas with the same fingerprint.
     """
     running = catalog.running()
     return not running or all(
-        _services(running[0].replica.records(node_id(one.member.name))) == one.services
-        for one in running
+        _services(running[0].replica.records(node_id(host.member.name))) == host.services
+        for host in running
     )
 
 

@@ -1,19 +1,19 @@
-"""Convergence: when nothing happens any more, all views become complete and true, and stay so."""
+"""Checks that all membership views become correct after the last fault, and stay correct."""
 
 from svcmesh.simulate.recorder import Recorder, Sample
 
 
 def check(record: Recorder, within_s: float | None, *, quiet_at: float) -> list[str]:
-    """Whether every sample from `within_s` after `quiet_at` on is right, and there is one.
+    """Return a violation unless all views are correct from `within_s` after `quiet_at` on.
 
-    None expects nothing.
+    A run that ends before then is also a violation. None disables the check.
     """
     if within_s is None:
         return []
     due_at = quiet_at + within_s
     late = [sample for sample in record.samples if sample.at >= due_at - 1e-6]
     if not late:
-        return [f"the run ends before {within_s:g} s of quiet are over"]
+        return [f"the run ends less than {within_s:g} s after the last fault"]
     wrong = [sample for sample in late if sample.right_share < 1.0]
     if not wrong:
         return []
@@ -25,7 +25,7 @@ def check(record: Recorder, within_s: float | None, *, quiet_at: float) -> list[
 
 
 def converged_at(samples: list[Sample], *, since: float) -> float | None:
-    """From when on every sample is right, looking from `since` on; None if the last is not."""
+    """Return the first time from `since` on after which all views stay correct, or None."""
     at = None
     for sample in samples:
         if sample.at < since:

@@ -1,18 +1,19 @@
-"""Detection: who has gone is known to everybody soon (strong completeness)."""
+"""Checks that all healthy members detect each crash in time (strong completeness)."""
 
 from svcmesh.simulate.recorder import Recorder
 
 
 def check(record: Recorder, within_s: float | None) -> list[str]:
-    """Whether every crash that lasted so long was known to all undisturbed members by then.
+    """Return a violation for each crash that some healthy member missed for `within_s`.
 
-    None expects nothing.
+    Shorter outages are ignored. None disables the check.
     """
     if within_s is None:
         return []
     end = record.samples[-1].at
     return [
-        f"{outage.subject} went at {outage.began_at:.1f} s and not all know {within_s:g} s later"
+        f"{outage.subject} failed at {outage.began_at:.1f} s "
+        f"and was not detected by all members within {within_s:g} s"
         for outage in record.outages
         if outage.cause not in ("pause", "block")
         and (outage.ended_at or end) - outage.began_at >= within_s

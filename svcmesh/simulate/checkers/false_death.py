@@ -1,13 +1,12 @@
-"""No false death: nobody is declared failed who runs undisturbed."""
+"""Checks that no healthy member is declared failed."""
 
 from svcmesh.simulate.recorder import FailureKind, Recorder
 
 
 def check(record: Recorder) -> list[str]:
-    """A sentence for each of the first false failures, and one if live members stay dead."""
+    """Return violations for the first false positives, and for live members still seen dead."""
     told = [
-        f"{failure.viewer} told at {failure.at:.1f} s that {failure.subject} failed, "
-        "which runs undisturbed"
+        f"{failure.viewer} declared healthy member {failure.subject} failed at {failure.at:.1f} s"
         for failure in record.failures
     ]
     if len(told) > 3:

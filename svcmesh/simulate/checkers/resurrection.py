@@ -1,4 +1,4 @@
-"""No resurrection: who has gone and is known to have gone is never seen alive again."""
+"""Checks that a stopped member does not reappear as alive."""
 
 from gossip.serf.events import Event, MemberJoined
 from svcmesh.simulate.member import SimulatedMember
@@ -6,11 +6,11 @@ from svcmesh.simulate.pool import SimulatedPool
 from svcmesh.simulate.views import Views
 
 SETTLED_S = 60.0
-"""A claim that a member lives may be under way for so long after it went."""
+"""How long after a member stops its alive messages may still be circulating."""
 
 
 class Resurrection:
-    """Watches a pool; members that start again are alive, not resurrected."""
+    """Records a violation if a member is seen to join long after it stopped without restarting."""
 
     def __init__(self, pool: SimulatedPool, *, views: Views) -> None:
         self.violations: list[str] = []
@@ -25,5 +25,5 @@ class Resurrection:
         if ended_at is not None and now - ended_at > SETTLED_S:
             self.violations.append(
                 f"{member.name} saw {event.member.name} alive at {now:.1f} s, "
-                f"which went at {ended_at:.1f} s"
+                f"but it stopped at {ended_at:.1f} s"
             )

@@ -1,17 +1,17 @@
-"""Spreading: a user event reaches (nearly) everybody soon."""
+"""Checks that user events reach nearly all members in time."""
 
 from math import ceil
 
 from svcmesh.simulate.recorder import Recorder, Rumor
 
 SHARE = 0.9999
-"""As the epidemic model of Serf's convergence figures has it."""
+"""The fraction used by the epidemic model behind Serf's convergence figures."""
 
 
 def check(record: Recorder, within_s: float | None) -> list[str]:
-    """Whether every event had reached its share of the members by then.
+    """Return a violation for each user event that did not reach `SHARE` of members in time.
 
-    None expects nothing.
+    None disables the check.
     """
     if within_s is None:
         return []
@@ -25,6 +25,9 @@ def check(record: Recorder, within_s: float | None) -> list[str]:
 
 
 def reached_after_s(rumor: Rumor, share: float = SHARE) -> float | None:
-    """How long an event took to reach a share of those that ran when it was sent."""
+    """Return the seconds a user event took to reach `share` of the members, or None.
+
+    The fraction refers to the members that were running when the event was sent.
+    """
     wanted = ceil(rumor.wanted.bit_count() * share)
     return rumor.heard_at[wanted - 1] if len(rumor.heard_at) >= wanted else None
