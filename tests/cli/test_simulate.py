@@ -77,7 +77,7 @@ def test_builtin_scenarios_are_listed(run: Run) -> None:
     [
         ((), "Specify one scenario"),
         (("crash", "-seed", "1"), "Specify one scenario after the flags"),
-        (("no-such",), "no scenario and no file no-such"),
+        (("no-such",), "no scenario or file no-such"),
         (("-seed", "x", "crash"), "-seed: expected an integer"),
         (("-format", "xml", "crash"), "Invalid format: xml"),
         (("-members", "0", "crash"), "members: 1 to"),

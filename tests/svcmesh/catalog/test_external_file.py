@@ -1,4 +1,4 @@
-"""External records on a server's disk: written soon, waited for by who asks, tried again."""
+"""Persistence of external records: background writes, waiting for durability, and retries."""
 
 import asyncio
 from collections.abc import Awaitable, Callable
@@ -17,7 +17,7 @@ Work = Callable[[Catalog], Awaitable[None]]
 
 
 def run(folder: Path, work: Work) -> set[str]:
-    """Start a server's catalog on this folder, do `work`; the names of the queries at the end."""
+    """Run `work` on a catalog persisted in a directory, and return its final query names."""
 
     async def scenario() -> set[str]:
         node = LocalNode(

@@ -1,4 +1,4 @@
-"""What was registered of a node while it had no agent goes when it gets one."""
+"""An agent deletes the external records that were registered for its node."""
 
 import asyncio
 
@@ -18,7 +18,7 @@ BODIES: tuple[Body, ...] = (
 
 
 def left_of(*written: tuple[str, Body]) -> set[str]:
-    """Names of the nodes without an agent that the agent of `host-9` leaves."""
+    """Write external records, and return the nodes that the agent `host-9` does not delete."""
 
     async def scenario() -> set[str]:
         node = LocalNode("host-9", OUR_ID, "dc1", epoch=1, index_start=1, expects_peers=False)

@@ -1,4 +1,4 @@
-"""What of the catalog is told as a change."""
+"""Which catalog changes are reported in the change log."""
 
 from svcmesh.catalog.catalog import Catalog, LocalNode
 from svcmesh.catalog.records import NodeRecord, ServiceRecord
@@ -16,8 +16,8 @@ async def test_what_is_registered_here_is_news_also_while_we_meet_the_others() -
     catalog.put_own(NodeRecord("n1", "10.0.0.1", "dc1"))
     catalog.has_published = True
     catalog.member_alive("n2", THEIRS, is_peer=True)
-    assert not catalog.is_ready, "they may know much that we do not"
+    assert not catalog.is_ready, "a new peer must trigger a sync"
     catalog.put_own(ServiceRecord("web-1", "web"))
-    news = [(one.what, one.service_id) for one in catalog.change_log.latest()]
+    reported = [(change.what, change.service_id) for change in catalog.change_log.latest()]
     await catalog.close()
-    assert (ChangeKind.REGISTERED, "web-1") in news
+    assert (ChangeKind.REGISTERED, "web-1") in reported

@@ -1,4 +1,4 @@
-"""Messages go out in order, in slices, and a bounded number of them waits."""
+"""The outbox sends messages in order, in time slices, with a bounded queue."""
 
 import asyncio
 import time
@@ -13,7 +13,7 @@ SLOW_S = 2 * catalog.SLICE_S
 
 
 class Receiver:
-    """Takes messages; a slow one takes longer than a slice for each."""
+    """Collects payloads. If `is_slow`, each send takes longer than a time slice."""
 
     def __init__(self, *, is_slow: bool = False) -> None:
         self.payloads: list[bytes] = []

@@ -1,4 +1,4 @@
-"""Waiting until the catalog is whole."""
+"""Waiting until the catalog has synced."""
 
 import asyncio
 

@@ -1,4 +1,4 @@
-"""A simulated pool that tests can ask whether all agree."""
+"""A simulated pool with convergence helpers for tests."""
 
 from gossip.serf.events import MemberStatus
 from svcmesh.simulate.member import SimulatedMember
@@ -15,12 +15,12 @@ class Pool(SimulatedPool):
         return added
 
     def all_see(self, subject: SimulatedMember, status: MemberStatus) -> bool:
-        """Whether every other running member agrees on `subject`."""
+        """Return whether every other running member sees `subject` with this status."""
         others = [member for member in self.running() if member is not subject]
         return all(member.status_of(subject) == status for member in others)
 
     def all_see_all_alive(self) -> bool:
-        """Whether every running member sees exactly the running ones alive."""
+        """Return whether every running member sees exactly the running members as alive."""
         alive = {member.name for member in self.running()}
         return all(
             {m.name for m in member.machine.members() if m.status == MemberStatus.ALIVE} == alive

@@ -1,4 +1,4 @@
-"""The catalog on simulated members: writes spread, and a naive look at every replica agrees."""
+"""Catalog replication on simulated members."""
 
 from collections.abc import Callable
 from dataclasses import replace
@@ -151,7 +151,9 @@ def test_replicas_that_agree_on_something_else_than_was_written_are_a_violation(
     pool.run_for(1.0)
     assert check(catalog, 5.0) == []
     catalog.replicas["n1"].services.clear()
-    assert check(catalog, 5.0) == ["the replicas of the catalog agree on what nobody wrote"]
+    assert check(catalog, 5.0) == [
+        "the catalog replicas agree but do not match the registered services"
+    ]
 
 
 def test_results_without_a_catalog_say_nothing_of_one() -> None:
@@ -167,10 +169,13 @@ def test_a_file_says_what_is_written_and_when() -> None:
 @pytest.mark.parametrize(
     ("table", "message"),
     [
-        ({"catalog": [{"do": "forget"}]}, "catalog 1: do: one of register, change, deregister"),
+        (
+            {"catalog": [{"do": "forget"}]},
+            "catalog 1: do: expected one of register, change, deregister",
+        ),
         ({"catalog": [{"do": "change", "services": 0}]}, "services must be at least 1"),
         ({"expect": {"catalog_within_s": 1}}, "nothing is written"),
-        ({"start": "fixed", "fault": [{"do": "crash"}]}, "nobody would notice"),
+        ({"start": "fixed", "fault": [{"do": "crash"}]}, "which disables gossip"),
     ],
 )
 def test_a_file_that_makes_no_sense_is_refused(table: object, message: str) -> None:

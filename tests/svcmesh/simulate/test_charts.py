@@ -1,4 +1,4 @@
-"""Pictures: well-formed, with their text escaped, and the curve where the values are."""
+"""SVG charts are well-formed, escape their text, and plot values in the right place."""
 
 from dataclasses import replace
 from xml.etree import ElementTree

@@ -1,4 +1,4 @@
-"""Each checker finds what it is for: a checker that cannot fail proves nothing."""
+"""Each checker detects the violation that it is meant to detect."""
 
 from svcmesh.simulate.checkers import convergence, false_death, spreading
 from svcmesh.simulate.checkers.convergence import converged_at
@@ -11,7 +11,7 @@ from svcmesh.simulate.views import Views
 
 
 def record_of(*shares: float, false_dead: int = 0) -> Recorder:
-    """A record with one sample a second."""
+    """Return a recorder with one sample per second."""
     record = Recorder(SimulatedPool(seed=1), views=Views())
     record.samples = [
         Sample(float(at), 4, share, false_dead, 0.0, 0.0) for at, share in enumerate(shares)
@@ -37,7 +37,7 @@ def test_false_deaths_are_told_one_by_one_and_then_summed_up() -> None:
     record.failures = [FalsePositive(1.0, "a", "b", True)] * 5
     record.counts[FailureKind.FALSE_POSITIVE] = 5
     told = false_death.check(record)
-    assert told[0] == "a told at 1.0 s that b failed, which runs undisturbed"
+    assert told[0] == "a declared healthy member b failed at 1.0 s"
     assert told[3] == "and 2 more"
     assert told[4] == "at the end 3 live members are seen dead"
     assert false_death.check(record_of(1.0)) == []
@@ -63,7 +63,7 @@ def test_who_went_long_ago_and_is_seen_alive_is_resurrected() -> None:
     checker = Resurrection(pool, views=views)
     views.note_ended(0, at=0.0)
     pool.run_for(SETTLED_S + 1.0)
-    # A member that starts under the same name at another member's word, as a ghost would.
+    # Start the member without telling `views`, so that it appears resurrected.
     for member in others:
         member.start()
     pool.start_known([gone])

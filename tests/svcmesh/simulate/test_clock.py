@@ -1,4 +1,4 @@
-"""Virtual time: order, whatever the distance, and what is taken back."""
+"""The virtual clock: ordering and cancellation of callbacks."""
 
 from random import Random
 

@@ -1,4 +1,4 @@
-"""What simulated members hand each other."""
+"""Packets exchanged by simulated members."""
 
 from gossip.swim.effects import SendPacket
 from gossip.wire import decode_message_untrusted
@@ -30,7 +30,7 @@ def test_a_message_handed_over_is_what_the_bytes_beside_it_say() -> None:
 
 
 def test_whoever_gets_only_the_bytes_lives_through_the_same() -> None:
-    """The oracle: a network that takes from every packet what is not in its bytes."""
+    """Compare with a network that strips the decoded message from every packet."""
     as_it_is, by_bytes = (Pool(seed=2, link=Link(loss=0.1)) for _ in range(2))
     send = by_bytes.network.send
     by_bytes.network.send = (  # instead of a second network

@@ -7,7 +7,7 @@ from svcmesh.simulate.network import Link, SimulatedNetwork
 
 
 def network_of(*endpoints: str, link: Link | None = None) -> tuple[SimulatedNetwork, list[str]]:
-    """A network whose endpoints note what arrives, and answer requests with their name."""
+    """Return a network whose endpoints log datagrams and reply to requests, and the log."""
     clock = VirtualClock()
     network, log = SimulatedNetwork(clock, rng=Random(1), link=link), list[str]()
 
@@ -23,7 +23,7 @@ def network_of(*endpoints: str, link: Link | None = None) -> tuple[SimulatedNetw
 
 
 def ask(network: SimulatedNetwork, timeout_s: float = 1.0) -> list[tuple[float, object, object]]:
-    """What `a` hears when it asks `b`, and when."""
+    """Send a request from `a` to `b`, and return a list that collects (time, reply, error)."""
     clock, heard = network.clock, list[tuple[float, object, object]]()
     network.exchange(
         "a",

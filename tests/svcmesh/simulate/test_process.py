@@ -1,4 +1,4 @@
-"""Processes that get no processor, are blocked or take their time."""
+"""Simulated processes that are held, blocked or busy."""
 
 from svcmesh.simulate.clock import VirtualClock
 from svcmesh.simulate.process import BATCH_MAX, QUEUE_MAX, Process

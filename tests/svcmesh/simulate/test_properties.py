@@ -15,7 +15,7 @@ pytestmark = pytest.mark.slow
 
 
 def large(name: str) -> Scenario:
-    """One of the scenarios that `make simulations` runs."""
+    """Load one of the scenarios that `make simulations` runs."""
     return load(str(ROOT / "bench" / "simulations" / f"{name}.toml"))
 
 

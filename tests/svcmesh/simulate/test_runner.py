@@ -1,4 +1,4 @@
-"""Whole runs: what is recorded, what is a violation, and that a seed decides everything."""
+"""Complete simulation runs: measurements, violations and determinism."""
 
 import json
 import os
@@ -79,7 +79,7 @@ def test_a_member_that_goes_is_a_detection_with_its_latency(action: Action) -> N
 def test_a_detection_that_comes_late_is_a_violation() -> None:
     done = played(replace(QUIET, duration_s=40), Fault(do=Action.POWER_OFF), detected_within_s=1.0)
     assert len(done.violations) == 1
-    assert "not all know" in done.violations[0]
+    assert "not detected by all members" in done.violations[0]
 
 
 def test_a_paused_member_is_unresponsive_and_not_a_false_positive() -> None:
@@ -99,7 +99,7 @@ def test_a_blocked_member_accuses_healthy_ones_under_plain_swim() -> None:
     assert done.record.counts[FailureKind.FALSE_POSITIVE] > 0
     assert done.record.failures
     assert not done.record.failures[0].viewer_is_healthy
-    assert "runs undisturbed" in done.violations[0]
+    assert "declared healthy member" in done.violations[0]
 
 
 def test_a_split_is_seen_heals_and_blames_nobody_falsely() -> None:
@@ -121,7 +121,7 @@ def test_views_that_stay_wrong_are_a_violation() -> None:
 
 def test_a_run_too_short_for_what_it_expects_says_so() -> None:
     done = played(QUIET, converged_within_s=1000.0)
-    assert done.violations == ("the run ends before 1000 s of quiet are over",)
+    assert done.violations == ("the run ends less than 1000 s after the last fault",)
 
 
 def test_all_restarted_at_once_find_each_other_again() -> None:
@@ -206,7 +206,7 @@ def test_a_blocked_member_that_dies_stays_dead_when_its_block_would_end() -> Non
 
 
 def test_an_event_that_overtakes_a_first_exchange_is_told_all_the_same() -> None:
-    # Exchanges all the time: in a pool that stands none of them is a join, which ignores the past.
+    # Frequent push/pulls. In an established pool none is a join, which would skip old events.
     busy = GossipConfig(
         swim=replace(lan(), push_pull_interval_s=0.05, gossip_interval_s=2.0, gossip_nodes=1),
         serf=SerfConfig(coordinates=False),

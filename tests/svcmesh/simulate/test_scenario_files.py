@@ -1,4 +1,4 @@
-"""Scenario files: what they say, and what they must not."""
+"""Parsing and validation of scenario files."""
 
 from math import inf, nan
 from pathlib import Path
@@ -68,41 +68,41 @@ def test_every_key_ends_up_in_the_scenario() -> None:
     [
         ([], "not a table"),
         ({"membres": 3}, "unknown key 'membres'"),
-        ({"members": "many"}, "members: an integer"),
-        ({"members": 0}, "members: 1 to"),
-        ({"members": True}, "members: an integer"),
+        ({"members": "many"}, "members: expected an integer"),
+        ({"members": 0}, "members: must be 1 to"),
+        ({"members": True}, "members: expected an integer"),
         ({"duration_s": 0}, "duration_s"),
-        ({"start": "later"}, "start: one of joined, joining"),
+        ({"start": "later"}, "start: expected one of joined, joining"),
         ({"seeds": []}, None),
-        ({"seeds": ["x"]}, "seeds: integers"),
+        ({"seeds": ["x"]}, "seeds: expected a list of integers"),
         ({"seed": 1, "seeds": [2]}, "one of them"),
-        ({"sample_s": 1e-9}, "sample_s: at least"),
+        ({"sample_s": 1e-9}, "sample_s: must be at least"),
         ({"joining_s": -1}, "joining_s"),
-        ({"duration_s": nan}, "duration_s: a number, got nan"),
-        ({"network": {"latency_ms": [1, inf]}}, "latency_ms: a number"),
+        ({"duration_s": nan}, "duration_s: expected a number, got nan"),
+        ({"network": {"latency_ms": [1, inf]}}, "latency_ms: expected a number"),
         ({"network": {"service_ms": -1}}, "service_ms"),
         ({"gossip": {"profile": ["lan"]}}, "one of lan, wan, local"),
-        ({"gossip": {"probe_interval_s": nan}}, "probe_interval_s: float"),
+        ({"gossip": {"probe_interval_s": nan}}, "probe_interval_s: expected float"),
         ({"network": {"loss": 2}}, "0 to 1"),
-        ({"network": {"latency_ms": [3, 1]}}, "least before most"),
+        ({"network": {"latency_ms": [3, 1]}}, "min must not exceed max"),
         ({"network": {"latency_ms": [1]}}, "latency_ms"),
         ({"gossip": {"profile": "moon"}}, "one of lan, wan, local"),
-        ({"gossip": {"suspicion_mult": 1.5}}, "suspicion_mult: int"),
+        ({"gossip": {"suspicion_mult": 1.5}}, "suspicion_mult: expected int"),
         ({"gossip": {"probe_timeout_s": 2}}, "probe_timeout_s: must be below"),
         ({"gossip": {"fanout": 3}}, "unknown key 'fanout'"),
-        ({"fault": [{"do": "explode"}]}, "fault 1: do: one of crash"),
+        ({"fault": [{"do": "explode"}]}, "fault 1: do: expected one of crash"),
         ({"fault": [{"do": "crash", "service_ms": 3}]}, "unknown key 'service_ms'"),
         ({"fault": [{"do": "slow"}]}, "service_ms must be positive"),
         ({"fault": [{"do": "pause", "for_s": 0}]}, "for_s must be positive"),
-        ({"fault": [{"do": "crash", "members": "120%"}]}, "a share"),
-        ({"fault": [{"do": "crash", "members": "x%"}]}, "no share"),
+        ({"fault": [{"do": "crash", "members": "120%"}]}, "a percentage must be"),
+        ({"fault": [{"do": "crash", "members": "x%"}]}, "invalid percentage"),
         ({"fault": [{"do": "crash", "members": []}]}, "members"),
-        ({"fault": [{"do": "crash", "until_s": 9}]}, "until_s goes with every_s"),
+        ({"fault": [{"do": "crash", "until_s": 9}]}, "until_s requires every_s"),
         ({"fault": [{"do": "crash", "at_s": 999}]}, "after the end"),
         ({"fault": {}}, r"fault: not a list; in TOML each begins with \[\[fault"),
         ({"fault": [{"do": "event"}, {"do": "event", "every_s": 1e-9}]}, "fault 2: .*every_s"),
         ({"fault": [{"do": "join", "members": "9%"}]}, "join: members must be a number"),
-        ({"fault": [{"do": "join", "members": 10**9}]}, "join: members: 1 to"),
+        ({"fault": [{"do": "join", "members": 10**9}]}, "join: members: must be 1 to"),
         ({"fault": [{"do": "link"}]}, "link: needs latency_ms"),
         ({"catalog": [{"do": "register", "services": 10**9}]}, "at most 65536 services"),
         ({"expect": {"detected_within_s": -3}}, "detected_within_s must not be negative"),
@@ -132,7 +132,7 @@ def test_files_are_toml_or_json(tmp_path: Path) -> None:
 
 
 def test_a_file_that_is_none_is_an_error_with_its_name(tmp_path: Path) -> None:
-    with pytest.raises(ConfigError, match="there are crash"):
+    with pytest.raises(ConfigError, match="built-in scenarios: crash"):
         load(str(tmp_path / "absent.toml"))
     broken = tmp_path / "broken.toml"
     broken.write_text("members = ")

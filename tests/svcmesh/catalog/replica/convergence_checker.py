@@ -1,8 +1,8 @@
-"""Convergence: all alive agents show the same live records of bound nodes, and the true ones.
+"""Checks that all running agents have the same, correct records.
 
-The truth about a running node is what its agent wrote and has not deleted; about external nodes it
-is that everybody says the same, about a failed one that everybody does who knows of it: who joins
-after a member failed does not learn of it.
+For a running node, the expected records are those that its agent wrote and has not deleted. For an
+external node, all agents must agree. For a failed node, only the agents that know it must agree,
+because an agent that joins after the failure never learns of it.
 """
 
 from collections.abc import Sequence
@@ -13,7 +13,7 @@ from tests.svcmesh.catalog.replica.rows import Row
 
 
 def disagreements(cluster: Cluster, among: Sequence[Agent] | None = None) -> list[str]:
-    """What is shown wrongly, or differently by two, of the alive ones."""
+    """Return a message for each wrong or inconsistent view among the running agents."""
     viewers = list(cluster.running if among is None else among)
     found: list[str] = []
     first: dict[str, tuple[Agent, dict[Row, Body]]] = {}
@@ -57,7 +57,7 @@ def assert_converged(cluster: Cluster, among: Sequence[Agent] | None = None) -> 
 
 
 def converge(cluster: Cluster, *, limit_s: float, among: Sequence[Agent] | None = None) -> float:
-    """Run until everybody agrees, looking ten times a second; how long it took."""
+    """Run until all agents agree, checking every 0.1 s, and return the time taken."""
     start = cluster.clock.now
     while not has_converged(cluster, among):
         if cluster.clock.now - start >= limit_s:

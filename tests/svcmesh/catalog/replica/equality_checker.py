@@ -1,7 +1,4 @@
-"""Catalog equality: two agents whose fingerprints are equal show the same records.
-
-Looks at every agent at regular instants of the whole scenario, not only at its end.
-"""
+"""Checks throughout a scenario that agents with equal fingerprints have equal records."""
 
 from svcmesh.catalog.records import Body
 from svcmesh.catalog.replica.changes import ExternalNode, Owner
@@ -12,7 +9,7 @@ INTERVAL_S = 0.25
 
 
 class EqualityChecker:
-    """Fails at the first instant at which equal fingerprints stand for different contents."""
+    """Fails as soon as two agents have equal fingerprints but different records."""
 
     def __init__(self, cluster: Cluster) -> None:
         self.equal_pairs_seen = 0
@@ -34,7 +31,7 @@ class EqualityChecker:
 
 
 def _content(agent: Agent) -> dict[Owner, dict[RowId, Body]]:
-    """What it shows to others, by owner: names are each agent's own affair."""
+    """Return the records that the agent replicates, keyed by owner rather than by name."""
     bound = set(agent.shown.names)
     if agent.is_contested:
         bound.discard(agent.node_id)

@@ -1,10 +1,10 @@
-"""A cluster of `Replica` machines in virtual time, around a model of everybody's member table.
+"""A test cluster of `Replica` state machines in virtual time, with simplified membership.
 
-The model stands for gossip: after a change every agent learns of it by itself, at a random instant
-within `detection_s`. Names follow Serf's rule, the first alive holder keeps its entry. Whatever
-replicas return is applied to a naive picture of the rows (`Shown`) and told to the watchers.
+Instead of running gossip, each agent learns of a membership change at a random time within
+`detection_s`. As in Serf, the first alive holder of a name keeps it. Replica effects are applied to
+a naive model of the visible rows (`Shown`) and passed to the watchers.
 
-A scenario runs inside `scenario(seed)`, which names the seed when anything fails.
+Run a test inside `scenario(seed)` to have the seed reported on failure.
 """
 
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
@@ -38,18 +38,18 @@ from tests.svcmesh.catalog.replica.rows import RowId, Shown, node_record
 
 WALL_START_MS = 1_700_000_000_000
 ENVELOPE_BYTES = 28 + 6
-"""Around every message: IP and UDP headers, the user message's type, memberlist's checksum."""
+"""Per-message overhead: IP and UDP headers, the user message type and memberlist's checksum."""
 STREAM_TIMEOUT_S = 10.0
 TIMERS_PER_INSTANT_MAX = 1000
 
 
 def decode_envelope_untrusted(payload: bytes, *, bytes_max: int) -> Envelope:
-    """Read a payload, in one go."""
+    """Unpack and validate a catalog message."""
     return read_envelope_untrusted(*unpack_envelope_untrusted(payload, bytes_max=bytes_max))
 
 
 class Phase(Enum):
-    """Where one run of an agent is, as the whole world knows."""
+    """The true state of one run of an agent."""
 
     RUNNING = "running"
     CRASHED = "crashed"
@@ -71,10 +71,10 @@ class Agent:
     replica: Replica
     phase: Phase = Phase.RUNNING
     own: dict[RowId, Body] = field(default_factory=dict)
-    """What it wrote about itself and has not deleted: the truth about its node."""
+    """The records that the agent has published and not deleted; the expected state."""
     shown: Shown = field(default_factory=Shown)
     table: dict[str, "Agent"] = field(default_factory=dict)
-    """Its member table: who holds a name."""
+    """The agent's member table, by name."""
     failed: set[str] = field(default_factory=set)
     facts: list[CatalogEffect] = field(default_factory=list)
     """Effects that are neither rows nor messages, in order."""
@@ -82,7 +82,7 @@ class Agent:
     is_ready: bool = False
     is_alone: bool = False
     is_contested: bool = False
-    """It lost its name or id, and does not show its own node to others."""
+    """Whether the agent lost a name or ID conflict and hides its node from peers."""
     messages_sent: int = 0
     streams_sent: int = 0
     bytes_sent: int = 0
@@ -100,7 +100,7 @@ Watcher = Callable[[Agent, CatalogEffect], None]
 
 
 class Cluster:
-    """Agents, the network between them, and what everybody believes about the members."""
+    """Simulated agents, their network, and each agent's member table."""
 
     def __init__(
         self,
@@ -116,7 +116,7 @@ class Cluster:
         self.rng = Random(f"{seed} scenario")
         self.network = SimulatedNetwork(self.clock, rng=Random(f"{seed} network"), link=link)
         self.agents: list[Agent] = []
-        """Every run there ever was, in order."""
+        """Every run of every agent, in start order."""
         self.watchers: list[Watcher] = []
         self._detection_s = detection_s
         self._islands: list[frozenset[str]] = []
@@ -138,9 +138,9 @@ class Cluster:
         saved: Mapping[str, bytes] | None = None,
         known: Iterable[str] = (),
     ) -> Agent:
-        """Start an agent that publishes its node and `records`; others learn of it one by one.
+        """Start an agent that publishes its node and `records`.
 
-        With `saved` it keeps external records on disk, and this is there already.
+        If `saved` is given, the agent persists external records and starts from these values.
         """
         self._serial += 1
         if node_id is None:
@@ -186,15 +186,15 @@ class Cluster:
         return [self.start(f"n{n}", *records) for n in range(count)]
 
     def crash(self, agent: Agent) -> None:
-        """Stop it without a word; the others' failure detectors notice."""
+        """Stop the agent without leaving, so that the others detect a failure."""
         self._stop(agent, Phase.CRASHED)
 
     def leave(self, agent: Agent) -> None:
-        """Stop it with a leave message."""
+        """Stop the agent with a graceful leave."""
         self._stop(agent, Phase.GONE)
 
     def reap(self, agent: Agent) -> None:
-        """Everybody forgets a member that failed long ago."""
+        """Remove a failed member from every member table."""
         assert agent.phase is Phase.CRASHED
         agent.phase = Phase.GONE
         self._membership_changed()
@@ -209,10 +209,10 @@ class Cluster:
         records: Iterable[Body] | None = None,
         saved: Mapping[str, bytes] | None = None,
     ) -> Agent:
-        """Start a new run of an agent that was stopped, or crash it first.
+        """Start a new run of an agent, crashing it first if it is running.
 
-        It writes its persisted records again (`records` instead, when given). Without the epoch its
-        new one is the wall clock; without the id it gets another, as with `-dev`.
+        The agent republishes its records, or `records` if given. If `with_epoch` is False, its
+        epoch is the wall clock. If `with_id` is False, it gets a new node ID, as with `-dev`.
         """
         if agent.is_running:
             self.crash(agent)
@@ -265,14 +265,14 @@ class Cluster:
     # Faults
 
     def partition(self, *islands: Sequence[Agent], is_noticed: bool = True) -> None:
-        """Cut the network; when it is noticed, members of other islands count as failed."""
+        """Partition the network. If `is_noticed`, unreachable members are marked as failed."""
         self.network.partition(*([agent.address for agent in island] for island in islands))
         if is_noticed:
             self._islands = [frozenset(agent.address for agent in island) for island in islands]
             self._membership_changed()
 
     def cut(self, source: Agent, target: Agent) -> None:
-        """Cut one direction. The members stay alive to each other: indirect probes go around."""
+        """Block one direction. Both members stay alive, as they would with indirect probes."""
         self.network.block(source.address, target.address)
 
     def heal(self) -> None:
@@ -286,7 +286,7 @@ class Cluster:
         self.clock.run_for(duration_s)
 
     def run_until(self, condition: Callable[[], bool], *, limit_s: float) -> float:
-        """Run until it holds, looking every 10 ms; how long that took. It must within `limit_s`."""
+        """Run until `condition` holds and return the time taken. Fail after `limit_s`."""
         start = self.clock.now
         while not condition():
             assert self.clock.now - start < limit_s, f"not within {limit_s} s"
@@ -301,7 +301,7 @@ class Cluster:
         return sum(agent.bytes_sent for agent in self.agents)
 
     def deliver_untrusted(self, agent: Agent, payload: bytes, *, source: str = "nowhere") -> None:
-        """Hand a message to an agent as if it had come from `source`."""
+        """Deliver a payload to an agent as if it had come from `source`."""
         self._receive(agent, source, payload)
 
     # Members
@@ -319,7 +319,7 @@ class Cluster:
         for name, member in list(viewer.table.items()):
             if member is viewer:
                 continue
-            # A restart that was quicker than the failure detector is a change of the member only.
+            # A restart that beats the failure detector appears only as a member update.
             if not member.is_running and member.address in addresses_in_use:
                 continue
             if self._is_separated(viewer, member) or member.phase is Phase.CRASHED:
@@ -360,7 +360,7 @@ class Cluster:
             cancel(agent.timer)
         self._membership_changed()
 
-    # The shell around one replica
+    # The driver of one replica
 
     def _receive(self, agent: Agent, source: str, payload: bytes) -> None:
         effects = agent.replica.handle_message_untrusted(
@@ -369,7 +369,7 @@ class Cluster:
         self._act(agent, effects, source=source)
 
     def _serve(self, agent: Agent, source: str, payload: bytes) -> bytes:
-        """A message that came by stream; what it causes is sent, not answered."""
+        """Handle a message received over a stream. Replies are sent as separate messages."""
         self._receive(agent, source, payload)
         return b""
 
@@ -380,12 +380,12 @@ class Cluster:
                 watcher(agent, effect)
             match effect:
                 case SendCatalog(to, payload):
-                    # A member that just left the table takes its messages with it.
+                    # Messages to a member that was just removed from the table are dropped.
                     if (member := agent.table.get(to)) is not None:
                         assert member is not agent, effect
                         self._send(agent, member.address, payload)
                 case AnswerSource(payload):
-                    assert source, "there is nobody to answer"
+                    assert source, "reply without a source address"
                     self._send(agent, source, payload)
                 case CatalogDropped(reason, _):
                     agent.dropped[reason] = agent.dropped.get(reason, 0) + 1
@@ -433,14 +433,14 @@ class Cluster:
             is_again = agent.timer_ran_at == self.clock.now
             agent.timers_at_once = agent.timers_at_once + 1 if is_again else 0
             agent.timer_ran_at = self.clock.now
-            assert agent.timers_at_once < TIMERS_PER_INSTANT_MAX, "its deadline stands still"
+            assert agent.timers_at_once < TIMERS_PER_INSTANT_MAX, "the deadline does not advance"
             effects = agent.replica.handle_timer(now=self.clock.now, wall_ms=self.wall_ms(agent))
             self._act(agent, effects)
 
 
 @contextmanager
 def scenario(seed: int) -> Iterator[None]:
-    """Say which seed failed."""
+    """Add the seed to any exception raised in the block."""
     try:
         yield
     except Exception as failure:

@@ -1,7 +1,7 @@
-"""No resurrection: what was replaced or deleted never comes back, unless it is written again.
+"""Checks that a replaced or deleted record never reappears.
 
-Watches every agent from outside. Scenarios give each write of a key a body of its own, so that a
-body seen twice at one agent, with something else or nothing in between, is an old one returning.
+Scenarios use a distinct body for each write of a key. If an agent reports a body that it had
+already replaced or deleted, that is therefore a resurrection.
 """
 
 from svcmesh.catalog.records import Body
@@ -17,7 +17,7 @@ from tests.svcmesh.catalog.replica.rows import RowId
 
 
 class ResurrectionChecker:
-    """Fails at the very effect that brings an old record back."""
+    """Fails on the first effect that restores a superseded record."""
 
     def __init__(self, cluster: Cluster) -> None:
         self._over: dict[tuple[int, Owner], dict[RowId, list[Body]]] = {}
@@ -27,7 +27,7 @@ class ResurrectionChecker:
         match effect:
             case RecordChanged(owner, kind, id, old, new):
                 if isinstance(owner, OwnNode) and owner.node_id not in agent.shown.names:
-                    # Left, reaped or not known yet: it may come back later with what it had.
+                    # The node is not a member, and may legitimately rejoin with its old records.
                     self._over.pop((agent.serial, owner), None)
                     return
                 rows = self._over.setdefault((agent.serial, owner), {})

@@ -1,4 +1,4 @@
-"""Records to write, and the rows that queries of an agent would see."""
+"""Record factories, and a naive model of the rows visible on an agent."""
 
 from dataclasses import dataclass, field
 
@@ -23,12 +23,12 @@ from svcmesh.catalog.replica.changes import (
 
 RowId = tuple[Kind, str]
 Row = tuple[str, Kind, str]
-"""Node name, kind, id: what a query sees. External nodes' names begin with `external:`."""
+"""Node name, kind and ID. The names of external nodes are prefixed with `external:`."""
 
 
 @dataclass
 class Shown:
-    """What one agent's queries would see, rebuilt from nothing but the effects."""
+    """The rows visible on one agent, reconstructed from its replica's effects alone."""
 
     records: dict[Owner, dict[RowId, Body]] = field(default_factory=dict)
     names: dict[NodeId, str] = field(default_factory=dict)
@@ -57,7 +57,7 @@ class Shown:
                 pass
 
     def rows(self) -> dict[Row, Body]:
-        """Every row that is visible: of bound nodes, and of external ones."""
+        """Return the rows of all bound nodes and external nodes."""
         visible: dict[Row, Body] = {}
         for owner, rows in self.records.items():
             match owner:
@@ -70,7 +70,7 @@ class Shown:
         return visible
 
     def services(self, name: str) -> dict[str, int]:
-        """Ports by service id of one node."""
+        """Return one node's service ports by service ID."""
         return {
             id: body.port
             for (node, _, id), body in self.rows().items()
@@ -83,7 +83,7 @@ def node_record(name: str) -> NodeRecord:
 
 
 def service(id: str, version: int = 1, *, padding_bytes: int = 0) -> ServiceRecord:
-    """One service instance; every version differs in its port."""
+    """Return a service record whose port is `version`."""
     meta = {"padding": "x" * padding_bytes} if padding_bytes else {}
     return ServiceRecord(id=id, name="web", tags=("v",), port=version, meta=meta)
 

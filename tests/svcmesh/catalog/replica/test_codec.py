@@ -1,4 +1,4 @@
-"""Bodies and messages on the wire: round trips, newer agents' fields, and everything else."""
+"""Encoding of record bodies and messages: round trips, compatibility and malformed input."""
 
 import msgpack
 import pytest
@@ -293,7 +293,7 @@ RECORDED: list[tuple[CatalogMessage, str]] = [
     ),
     (Contested("name", "x"), "09a46e616d65a178"),
 ]
-"""What the releases before this table have sent, behind `ENVELOPE`."""
+"""The bytes that earlier releases sent after `ENVELOPE`."""
 
 ENVELOPE = "a16ec4100f4a0e0e111142228333444455556666cf0000018bcfe56800"
 

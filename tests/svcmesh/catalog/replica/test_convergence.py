@@ -1,4 +1,4 @@
-"""Replication as a whole: what one agent writes, all agents show, whatever the network does."""
+"""End-to-end replication: every write reaches every agent despite network faults."""
 
 from random import Random
 
@@ -87,7 +87,7 @@ def test_an_agent_that_cannot_send_is_up_to_date_once_it_can(seed: int) -> None:
         cluster.put(mute, service("web", 2))
         cluster.put(others[0], service("web", 3))
         cluster.run(5.0)
-        # Rumors come in all the same; nothing goes out.
+        # The agent still receives broadcasts.
         assert mute.shown.services("n1") == {"web": 3}
         assert others[0].shown.services("n0") == {"web": 1}
         cluster.heal()
@@ -121,7 +121,7 @@ def test_in_a_cluster_too_large_for_broadcast_receivers_pass_rumors_on(seed: int
         cluster.run(0.05)
         informed = [a for a in cluster.agents if a.shown.services("n0") == {"web": 2}]
         assert len(informed) >= 12
-        # Each agent sends it at most once, to ln(14) + 3 others; the odd comparison comes on top.
+        # Each agent sends it at most once, to ln(14) + 3 peers, plus a few anti-entropy messages.
         assert sum(agent.messages_sent for agent in cluster.agents) - messages <= 14 * 6 + 20
 
 
@@ -146,7 +146,7 @@ def test_plain_members_are_sent_nothing() -> None:
 
 
 def since_at(agent: Agent) -> float:
-    """When the comparisons of an agent began to come out as the latest did."""
+    """Return when the agent's comparison result with any peer last changed."""
     return max(peer.since_at for peer in agent.replica.peers.values() if peer is not None)
 
 
@@ -183,12 +183,12 @@ def churn(
     waits_s: tuple[float, ...] = (0.0, 0.01, 0.5, 2.0),
     faults: tuple[str, ...] = FAULTS,
 ) -> None:
-    """Random writes and faults of every sort; then the network heals, and all must agree."""
+    """Apply random writes and faults, heal the network, and assert convergence."""
     with scenario(seed):
         cluster = Cluster(seed, config=config, link=LOSSY)
         equality = EqualityChecker(cluster)
         if "amnesia" not in faults:
-            # Who forgets its epoch is below its own past until it has heard of it.
+            # An agent that loses its epoch is behind its old records until a peer reports them.
             ResurrectionChecker(cluster)
         rng = Random(f"{seed} churn")
         for n in range(agents):
@@ -221,7 +221,7 @@ def churn(
         cluster.heal()
         cluster.network.link = Link()
         converge(cluster, limit_s=60.0)
-        # Repair goes on until the versions agree too, and then says so.
+        # Anti-entropy continues until the versions agree too.
         cluster.run(10.0)
         assert_converged(cluster)
         if len({frozenset(agent.shown.names) for agent in cluster.running}) == 1:
@@ -251,7 +251,7 @@ def _fault(cluster: Cluster, rng: Random, agent: Agent, fault: str) -> None:
             cluster.run(rng.choice([0.1, 2.0]))
             cluster.restart(agent)
         case "amnesia":
-            # Its node id is all that it knows of its past, and its clock went back.
+            # The agent keeps its node ID but loses its epoch, and its clock was set back.
             cluster.restart(agent, epoch=agent.epoch - rng.randrange(100_000))
         case other:
             assert other == "die"
@@ -264,12 +264,12 @@ LONG_WAITS_S = (0.0, 0.1, 2.0, 15.0)
 
 
 def churn_forgetfully(seed: int, *, agents: int, steps: int) -> None:
-    """Deletes are forgotten while some have not heard of them."""
+    """Run churn in which tombstones are purged before every agent has received them."""
     churn(seed, agents=agents, steps=steps, config=FORGETFUL, waits_s=LONG_WAITS_S)
 
 
 def churn_with_amnesia(seed: int, *, agents: int, steps: int) -> None:
-    """Some agents forget their epochs."""
+    """Run churn in which some agents lose their epochs."""
     churn(seed, agents=agents, steps=steps, faults=FAULTS_AND_AMNESIA)
 
 

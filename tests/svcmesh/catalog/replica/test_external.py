@@ -1,4 +1,4 @@
-"""External records: any agent writes them, one winner per key, and they outlive their writer."""
+"""External records: any agent can write them, each key has one winner, and they outlive writers."""
 
 import pytest
 from msgspec.structs import replace
@@ -27,7 +27,7 @@ def started(seed: int, count: int, *, offsets_s: tuple[float, ...] = ()) -> Clus
 
 
 def shown_by_all(cluster: Cluster) -> dict[str, int]:
-    """What everybody shows of the external node."""
+    """Assert that all agents agree on the external node, and return its services."""
     first, *others = (agent.shown.services(EXTERNAL) for agent in cluster.running)
     assert all(other == first for other in others)
     return first
@@ -107,7 +107,7 @@ def test_writes_at_the_very_same_instant_have_one_winner(seed: int) -> None:
         for version, agent in enumerate(cluster.agents):
             cluster.put_external(agent, "db", service("sql", version))
         converge(cluster, limit_s=10.0)
-        # Ties go to the highest origin: by node id.
+        # The highest node ID wins a tie.
         highest = max(range(5), key=lambda n: cluster.agents[n].node_id)
         assert shown_by_all(cluster) == {"sql": highest}
 
@@ -193,7 +193,7 @@ def test_a_query_name_given_away_on_both_sides_of_a_split_is_that_of_who_took_it
             cluster.put_external(agent, "", made[-1])
             cluster.run(1.0)
         first, second = made
-        # A later change does not make a name younger.
+        # Updating a query does not change its claim.
         cluster.put_external(right[1], "", replace(first, dns_ttl="5s"))
         cluster.run(1.0)
         assert name_holders(cluster, "web") == {first.id, second.id}

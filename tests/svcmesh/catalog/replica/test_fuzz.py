@@ -1,4 +1,4 @@
-"""Whatever a peer sends, a replica neither raises nor floods nor loses its own records."""
+"""No peer message makes a replica raise, flood the network or lose its own records."""
 
 from random import Random
 

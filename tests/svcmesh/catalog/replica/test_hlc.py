@@ -57,7 +57,7 @@ def test_drift_is_told_against_the_median_of_the_peers_last_samples() -> None:
     for n, theirs_ms in enumerate([MS, MS, MS + 50_000]):
         clocks.note(f"n{n}", theirs_ms=theirs_ms, ours_ms=MS + 7_000)
     assert clocks.drift_s == 7.0
-    # One talkative peer counts once, with what it said last.
+    # Only a peer's latest sample is used, however many it sends.
     for _ in range(10):
         clocks.note("n2", theirs_ms=MS + 8_000, ours_ms=MS + 7_000)
     assert clocks.drift_s == 7.0

@@ -1,4 +1,4 @@
-"""Bytes from the network never raise, are counted when dropped, and cost bounded memory."""
+"""Malformed or malicious messages never raise, are counted when dropped, and use bounded memory."""
 
 import tracemalloc
 from collections.abc import Sequence
@@ -36,7 +36,7 @@ SMALL = ReplicaConfig(
 
 
 class Victim:
-    """A replica with one peer, which does not behave."""
+    """A replica with one misbehaving peer."""
 
     def __init__(self, config: ReplicaConfig | None = None) -> None:
         self.now = 0.0
@@ -104,7 +104,7 @@ def entry(id: str, seq: int, *, node: str = "", clock: int = 0, is_delete: bool 
 
 @cache
 def recorded_messages() -> tuple[tuple[str, bytes], ...]:
-    """What agents say to each other in an eventful minute, by receiver."""
+    """Return (receiver, payload) for the messages of a simulated cluster under faults."""
     cluster = Cluster(
         7, config=ReplicaConfig(tombstone_s=5.0, page_bytes=1024), link=Link(loss=0.2)
     )
@@ -148,7 +148,7 @@ def test_arbitrary_bytes_are_dropped_and_counted(payload: bytes, is_marked: bool
 
 
 def mutated(payload: bytes, rng: Random) -> bytes:
-    """One to four flips, cuts, repetitions or numbers at random places."""
+    """Return the payload with one to four random byte-level mutations."""
     data = bytearray(payload)
     for _ in range(rng.randint(1, 4)):
         at = rng.randrange(1, max(2, len(data)))
@@ -173,7 +173,7 @@ EDGES: list[object] = [
 
 
 def distorted(payload: bytes, rng: Random) -> bytes:
-    """Well-formed msgpack with values replaced, repeated, swapped or left out anywhere in it."""
+    """Return valid msgpack with values randomly replaced, repeated, swapped or removed."""
     message = msgpack.unpackb(payload[1:])
     for _ in range(rng.randint(1, 3)):
         parent = message
@@ -181,7 +181,7 @@ def distorted(payload: bytes, rng: Random) -> bytes:
             parent = rng.choice(lists)
         at = rng.randrange(len(parent))
         if parent is message and at < 5:
-            # The envelope stays as it is, so that what is in it gets read.
+            # Leave the envelope intact, so that the message inside is decoded.
             continue
         match rng.randrange(5):
             case 0:
@@ -202,7 +202,7 @@ def distorted(payload: bytes, rng: Random) -> bytes:
 
 
 def bombard(seed: int, *, messages: int) -> None:
-    """Mix mutated messages into the traffic of a cluster; nobody may raise or stop working."""
+    """Inject mutated messages into a simulated cluster and check that all agents survive."""
     with scenario(seed):
         rng = Random(f"{seed} hostile")
         cluster = Cluster(seed, config=ReplicaConfig(tombstone_s=5.0, page_bytes=1024))
@@ -217,7 +217,7 @@ def bombard(seed: int, *, messages: int) -> None:
 
         cluster.watchers.append(record)
         cluster.run(2.0)
-        # Ids of this very cluster, so that the lies are about nodes that are bound.
+        # Use this cluster's own messages, so that mutations concern bound nodes.
         for n in range(messages):
             if n % 10 == 0:
                 agent = rng.choice(agents)
@@ -232,7 +232,7 @@ def bombard(seed: int, *, messages: int) -> None:
         cluster.run(60.0)
         assert sum(sum(agent.dropped.values()) for agent in agents) > 0
         for agent in agents:
-            # Whatever lies were told about others: of itself everybody is sure.
+            # Each agent's view of its own node must be unaffected.
             assert {
                 row[1:]: b for row, b in agent.shown.rows().items() if row[0] == agent.name
             } == (agent.own)
@@ -309,7 +309,7 @@ def test_external_records_and_writers_are_bounded() -> None:
 
 
 def flood(victim: Victim, rng: Random, messages: int) -> None:
-    """Valid messages with ever new ids, keys, numbers and gaps."""
+    """Send valid messages with random new IDs, keys, sequence numbers and gaps."""
     for _ in range(messages):
         seqs = sorted(rng.sample(range(1, 2**40), 5))
         is_external = rng.random() < 0.4
@@ -341,7 +341,7 @@ def test_memory_under_a_flood_of_valid_messages_stops_growing() -> None:
             sizes.append(tracemalloc.get_traced_memory()[0])
     finally:
         tracemalloc.stop()
-    # Python's table of interned texts doubles now and then, by whatever ran before: not twice.
+    # Python's table of interned strings may double during one interval, but not both.
     assert min(after - before for before, after in pairwise(sizes)) < 200_000
 
 
@@ -379,7 +379,7 @@ def test_lies_about_a_bystander_end_when_the_bystander_writes_again() -> None:
     message = Pages((page(origin, [entry("fake", 9)], after=2),), is_answer=False, pass_on=False)
     payload = encode_envelope(Envelope(liar.name, liar.node_id, WALL_START_MS, message))
     cluster.deliver_untrusted(witness, payload, source=liar.address)
-    # The bystander sees more of itself than it wrote, and outranks it.
+    # The owner sees a version that it did not write, and raises its epoch.
     converge(cluster, limit_s=15.0)
     cluster.run(15.0)
     assert_converged(cluster)

@@ -1,4 +1,4 @@
-"""Who is a node: names and ids have one holder, and everybody else is told and hidden."""
+"""Node name and ID conflicts: one agent holds each, and the others are notified and hidden."""
 
 from random import Random
 
@@ -124,7 +124,7 @@ def test_a_host_that_is_restarted_under_another_name_has_its_id_at_once() -> Non
     assert table.contest("before", host) is None
     table.alive("after", host, is_peer=True)
     assert table.contest("after", host) is None
-    # It was a copy: the first one is back.
+    # The new member was a clone, and the original has returned.
     table.alive("before", host, is_peer=True)
     assert table.contest("before", host) is None
 
@@ -210,7 +210,7 @@ def test_peers_are_the_members_that_are_alive_and_have_the_catalog(seed: int) ->
         name = rng.choice("abcd")
         match rng.choice(("alive", "other", "failed", "gone")):
             case "alive":
-                # At times with another id, as if its disk had been replaced.
+                # Sometimes with a different ID, as if the disk had been replaced.
                 bindings.alive(name, NodeId(f"{name}{rng.randrange(2)}"), is_peer=True)
                 wanted.add(name)
             case "other":

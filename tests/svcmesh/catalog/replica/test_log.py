@@ -1,4 +1,4 @@
-"""One origin's log against a naive history of numbered writes."""
+"""`Log`, compared with a naive history of numbered writes."""
 
 from random import Random
 
@@ -23,7 +23,7 @@ def entry(seq: int, key: str, raw: bytes | None, *, received_at: float = 0.0) ->
 
 
 def written(history: History) -> Log:
-    """A writer's log: it has all of its own writes, in order."""
+    """Return a complete log of the writes in `history`."""
     log = Log(ORIGIN)
     for seq, (key, raw) in enumerate(history, start=1):
         log.put(entry(seq, key, raw, received_at=float(seq)))
@@ -32,7 +32,7 @@ def written(history: History) -> Log:
 
 
 def latest(history: History) -> dict[str, tuple[int, bytes | None]]:
-    """The naive table: the last write of every key."""
+    """Return the last write of every key."""
     return {key: (seq, raw) for seq, (key, raw) in enumerate(history, start=1)}
 
 
@@ -90,7 +90,7 @@ def test_pages_in_any_order_with_repetitions_give_the_writers_log(
     log = Log(ORIGIN)
     for entries, after, through in pages:
         copies = [replace(e) for e in entries]
-        # All at once, where that is possible.
+        # Use the bulk path where possible.
         if order.random() < 0.5 or log.extend(copies) is None:
             for e in copies:
                 log.put(e)
@@ -154,7 +154,7 @@ def test_forgetting_deletes_raises_the_floor_and_leaves_live_records_alone(
     deleted = sorted(seq for seq, raw in latest(history).values() if raw is None)
     hash_before = log.hash
     forgotten = log.forget_deletes(before=float(before), keep_max=keep_max)
-    # Received in the order of their numbers, one a second: the oldest go, and what is too much.
+    # Tombstones arrived in order, one per second. Old and excess ones are purged.
     expected = [seq for n, seq in enumerate(deleted) if seq < before or n < len(deleted) - keep_max]
     assert [e.seq for e in forgotten] == expected
     assert log.floor == max(expected, default=0)

@@ -1,7 +1,7 @@
-"""Merging is commutative, associative and idempotent, against a naive table of who wrote what.
+"""Merging is commutative, associative and idempotent.
 
-Rumors of two writers are captured and handed to receivers in any order, grouping and repetition.
-Whatever the history, a receiver ends with what the table says.
+Two writers' broadcasts are captured and delivered in random order, with duplicates. The receiver
+must always end up matching a naive table of the writes.
 """
 
 from dataclasses import dataclass, field
@@ -21,7 +21,7 @@ WRITERS = {"w0": NodeId("a" * 8), "w1": NodeId("b" * 8)}
 RECEIVER, RECEIVER_ID = "r", NodeId("c" * 8)
 KEYS = ["k0", "k1", "k2", "k3"]
 
-# No comparison interferes: what the receiver has, it has from the rumors.
+# Disables anti-entropy, so that the receiver gets records only from broadcasts.
 NEVER_S = 1e9
 
 
@@ -36,7 +36,7 @@ class Write:
 
 @dataclass(frozen=True)
 class Restart:
-    """The writer starts a later epoch with the records it has."""
+    """A step in which the writer starts a new epoch with its current records."""
 
     writer: str
 
@@ -54,7 +54,7 @@ restarts = st.builds(Restart, writer=st.sampled_from(sorted(WRITERS)))
 
 @dataclass
 class NaiveTable:
-    """Own rows as last written; external ones by the highest hybrid clock, then by writer."""
+    """The expected rows: the last write wins, by hybrid clock and writer for external rows."""
 
     own: dict[str, dict[str, Body]] = field(default_factory=lambda: {w: {} for w in WRITERS})
     external: dict[str, tuple[tuple[int, str, int], Body | None]] = field(default_factory=dict)
@@ -80,7 +80,7 @@ class NaiveTable:
 
 
 class Writer:
-    """A replica that is only written to, and the rumors it sends."""
+    """A replica that only receives local writes, and whose broadcasts are captured."""
 
     def __init__(self, name: str, config: ReplicaConfig, rumors: list[bytes]) -> None:
         self.name, self.epoch = name, 0
@@ -103,7 +103,7 @@ class Writer:
         )
         self.replica.member_alive(self.name, WRITERS[self.name], is_peer=True, now=self.now)
         self.replica.member_alive(RECEIVER, RECEIVER_ID, is_peer=True, now=self.now)
-        # The comparison with a new peer is due soon; it is not a rumor.
+        # Run the first anti-entropy round now, so that its message is not captured.
         self.now += 1.0
         self.replica.handle_timer(now=self.now, wall_ms=0)
         self.replica.put_own(node_record(self.name), now=self.now)
@@ -154,7 +154,7 @@ def test_rumors_in_any_order_grouping_and_number_give_what_was_written(
     for n, step in enumerate(steps):
         writer = writers[step.writer]
         if isinstance(step, Restart):
-            # The clock's high-water mark is persisted by the agent; here time simply goes on.
+            # A real agent persists the clock's high-water mark; here, time just advances.
             writer.flush()
             writer.restart(table.own[step.writer])
             continue

@@ -1,7 +1,7 @@
-"""Deleted records stay deleted, also where the delete itself has been forgotten meanwhile.
+"""Deleted records stay deleted, even after their tombstones are purged.
 
-Deletes are remembered for seconds here, not for a day, so that every stale holder is too late for
-them and has to build what it has anew.
+Tombstones expire after seconds in these tests, so stale replicas miss them and need a full
+transfer.
 """
 
 import pytest
@@ -109,7 +109,7 @@ def test_a_stale_holder_that_the_owner_left_behind_does_not_infect_others(seed: 
         cluster.run(1.0)
         cluster.heal()
         cluster.run(10.0)
-        # The owner's node is shown by all, failed, without the service; the stale one learned it.
+        # All agents, including the stale one, have the failed node without the service.
         for agent in cluster.running:
             assert agent.shown.services("n0") == {"s1": 1}, agent.name
 

@@ -1,4 +1,4 @@
-"""Who has what, since when: from summaries by hand, and from agents in the simulator."""
+"""Tracking of differences and lag, with constructed summaries and with simulated agents."""
 
 from svcmesh.catalog.records import NodeId
 from svcmesh.catalog.replica.digest import Item
@@ -60,7 +60,7 @@ def test_what_is_missing_ages_until_it_has_arrived_and_not_with_every_new_write(
     compared(subject, have(1), have(5), 10.0)
     compared(subject, have(3), have(8), 11.0)
     assert (difference(subject).since_at, subject.lag_s(always, now=12.0)) == (10.0, 2.0)
-    # Sequence 5 has arrived; 9 is missing, and only since now.
+    # Sequence 5 has arrived, and 9 has been missing only since now.
     compared(subject, have(5), have(9), 13.0)
     assert (difference(subject).since_at, subject.lag_s(always, now=14.0)) == (13.0, 1.0)
 
@@ -123,7 +123,7 @@ def test_agents_see_how_long_they_lack_what_a_lost_rumor_brought() -> None:
     for _ in range(4000):
         cluster.run(0.001)
         lags_s.add(one.replica.lag_s(now=cluster.clock.now))
-    # Repair begins within a second or so, and takes round trips after that.
+    # Anti-entropy starts within about a second and then takes a few round trips.
     assert 0.0 in lags_s
     assert 0.0 < max(lags_s) < 0.5
     assert one.replica.lag_s(now=cluster.clock.now) == 0.0

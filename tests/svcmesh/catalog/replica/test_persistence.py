@@ -1,7 +1,6 @@
-"""External records on disk: what survives the end of all agents, and what a crash leaves behind.
+"""Recovery of persisted external records after crashes and full cluster restarts.
 
-The disk is a list of writes in the order in which they are handed out; a crash keeps the first so
-many of them.
+The disk is modeled as an ordered list of writes. A crash preserves a prefix of that list.
 """
 
 from random import Random
@@ -24,19 +23,19 @@ FORGETFUL = ReplicaConfig(tombstone_s=20.0)
 
 
 class Disk:
-    """What one agent has written."""
+    """The ordered journal writes of one agent."""
 
     def __init__(self) -> None:
         self.writes: list[tuple[str, bytes | None]] = []
 
     def pull(self, agent: Agent, *, values_max: int = 1000) -> None:
-        """Write everything that is to be saved."""
+        """Write all of the agent's unsaved changes."""
         while changes := agent.replica.external.take_unsaved(values_max):
             self.writes += changes.items()
         assert not agent.replica.external.has_unsaved
 
     def content(self, count: int | None = None) -> dict[str, bytes]:
-        """What is there after the first `count` writes."""
+        """Return the disk's content after the first `count` writes."""
         values: dict[str, bytes] = {}
         for name, value in self.writes[:count]:
             values.pop(name, None)
@@ -61,7 +60,7 @@ def test_records_and_queries_outlive_all_agents() -> None:
     assert externals(again) == {"sql": 5}
     bodies = dict(again.replica.external.live()).values()
     assert [body for body in bodies if isinstance(body, QueryRecord)] == [record]
-    # Who reads it has nothing new to write.
+    # Restoring records does not mark them as unsaved.
     assert not again.replica.external.has_unsaved
     cluster.put_external(again, "db", service("sql", 7))
     disk.pull(again)
@@ -100,10 +99,10 @@ def test_whatever_a_crash_leaves_is_repaired_and_nothing_deleted_returns(seed: i
                 churn(cluster, [one, *others], rng, 8)
                 disk.pull(one, values_max=rng.choice([1, 3, 1000]))
             cut = rng.randrange(len(disk.writes) + 1)
-            # What only it knows is no part of this.
+            # Converge first, so that no record exists only on the crashing agent.
             converge(cluster, limit_s=10.0)
             cluster.crash(one)
-            # Long enough, now and then, for the others to forget deletes.
+            # Sometimes wait long enough for the peers to purge tombstones.
             churn(cluster, others, rng, 8)
             cluster.run(rng.choice([1.0, 40.0]))
             converge(cluster, limit_s=10.0)
@@ -161,10 +160,10 @@ def test_all_that_a_damaged_disk_has_left_gets_to_everybody() -> None:
     one = cluster.start("n0", saved={})
     services = [service(f"s{number}", 1) for number in range(2200)]
     cluster.put_external(one, "db", node_record("db"), *services)
-    # Every second number in its log is of no record any more.
+    # Overwrite every second record, leaving gaps in the sequence.
     cluster.put_external(one, "db", *(service(each.id, 2) for each in services[::2]))
     disk.pull(one)
-    # Nobody can say up to where it is complete.
+    # Without saved versions, the log's completeness is unknown.
     left = {name: value for name, value in disk.content().items() if not name.startswith("v")}
     one = cluster.restart(one, saved=left)
     two = cluster.start("n1")
@@ -204,7 +203,7 @@ def test_a_write_cut_short_anywhere_loses_no_record_that_the_peers_have(forgets:
     assert externals(other) == expected
     for count in range(0 if not forgets else first, len(disk.writes) + 1):
         one = cluster.restart(one, saved=disk.content(count))
-        # The peer must not have to tell what is deleted by comparing everything.
+        # Recovery must not need a full transfer unless tombstones were purged.
         rebuilds = one.replica.metrics["external_rebuilds"]
         converge(cluster, limit_s=20.0)
         assert externals(one) == externals(other) == expected, f"after {count} writes"

@@ -1,4 +1,4 @@
-"""Repair ends: in agreement where there is anything to agree on, and in silence everywhere."""
+"""Anti-entropy terminates: replicas converge where possible, and traffic returns to idle."""
 
 from random import Random
 from uuid import UUID
@@ -45,7 +45,7 @@ IDLE_MESSAGES_PER_S = 8
 
 
 def removals(cluster: Cluster) -> list[RecordChanged]:
-    """What any agent stops showing from now on."""
+    """Return a list that collects the record removals of all agents from now on."""
     found: list[RecordChanged] = []
 
     def watch(_: Agent, effect: CatalogEffect) -> None:
@@ -57,7 +57,7 @@ def removals(cluster: Cluster) -> list[RecordChanged]:
 
 
 def assert_in_silent_agreement(cluster: Cluster) -> None:
-    """Fingerprints are equal, and two agents spend no more than their comparisons."""
+    """Assert that all fingerprints are equal and that only idle traffic remains."""
     assert len({agent.replica.fingerprint for agent in cluster.running}) == 1
     before = sum(agent.messages_sent for agent in cluster.running)
     cluster.run(10.0)
@@ -260,7 +260,7 @@ def test_an_epoch_out_of_range_is_not_outranked() -> None:
 
 
 def tell(cluster: Cluster, agent: Agent, sender: Agent, message: CatalogMessage) -> None:
-    """Hand an agent a message that its peer never sent."""
+    """Deliver a constructed message to `agent` as if `sender` had sent it."""
     payload = encode_envelope(Envelope(sender.name, sender.node_id, 0, message))
     cluster.deliver_untrusted(agent, payload, source=sender.address)
 

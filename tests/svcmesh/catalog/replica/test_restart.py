@@ -1,4 +1,4 @@
-"""A restarted agent: what it wrote stays shown, what it no longer has goes in one step."""
+"""Agent restarts: unchanged records stay visible, and changes are applied atomically."""
 
 import pytest
 
@@ -24,7 +24,7 @@ def raised_epochs(agent: Agent) -> list[int]:
 
 
 def recorded_changes(cluster: Cluster, owner: Agent) -> list[tuple[str, RecordChanged]]:
-    """What other agents report about this node from now on."""
+    """Return a list that collects other agents' changes to the owner's records from now on."""
     changes: list[tuple[str, RecordChanged]] = []
 
     def watch(agent: Agent, effect: CatalogEffect) -> None:

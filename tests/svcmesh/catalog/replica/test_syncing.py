@@ -1,4 +1,4 @@
-"""When an agent counts as knowing what the others know, and when as alone."""
+"""When a replica becomes ready, and when it considers itself isolated."""
 
 import pytest
 
@@ -12,7 +12,7 @@ MANY = [service(f"s{n}") for n in range(300)]
 
 
 def ready_with(cluster: Cluster, agent: Agent, *, limit_s: float) -> int:
-    """How many nodes an agent shows as soon as it is ready."""
+    """Run until the agent is ready, and return how many nodes it has at that point."""
     cluster.run_until(lambda: agent.is_ready, limit_s=limit_s)
     return len(agent.shown.names)
 
@@ -139,7 +139,7 @@ def test_agents_that_are_restarted_together_wait_for_those_that_they_knew() -> N
     names = [f"n{n}" for n in range(5)]
     agents = []
     for name in names:
-        # One after the other, as on a busy host.
+        # Start them one at a time, as on a busy host.
         agents.append(cluster.start(name, *MANY[:5], expects_peers=True, known=names))
         cluster.run(2.0)
         assert not any(one.is_ready for one in agents[:-1]) or len(agents) == 5

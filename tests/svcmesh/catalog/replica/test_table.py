@@ -1,4 +1,4 @@
-"""The table of records against a dict."""
+"""`Table`, compared with a dict."""
 
 from array import array
 

@@ -1,4 +1,4 @@
-"""What replication costs, in bytes that are counted on the simulated network."""
+"""The network cost of replication, measured on the simulated network."""
 
 import pytest
 
@@ -15,7 +15,7 @@ IDLE_BYTES_PER_S_MAX = 150
 
 
 def idle_bytes_per_s(cluster: Cluster, *, duration_s: float) -> float:
-    """Sent by one agent, on average."""
+    """Run the cluster and return the mean bytes sent per agent per second."""
     before = cluster.bytes_sent
     cluster.run(duration_s)
     return (cluster.bytes_sent - before) / duration_s / len(cluster.running)
@@ -47,7 +47,7 @@ def test_a_joiner_after_a_failure_leaves_agreement_and_idle_traffic_as_they_were
     cluster.start("late", service("web"))
     converge(cluster, limit_s=10.0)
     cluster.run(20.0)
-    # Each comparison names the fingerprint that is settled.
+    # Each comparison also carries the ignored fingerprint.
     assert idle_bytes_per_s(cluster, duration_s=60.0) <= IDLE_BYTES_PER_S_MAX + 16
     assert all(agent.replica.agrees for agent in cluster.running)
 
@@ -73,7 +73,7 @@ def test_a_joiner_fetches_a_large_peer_in_pages_under_the_byte_budget() -> None:
     cluster.start("n1")
     took_s = converge(cluster, limit_s=10.0)
     content_bytes = sum(len(encode_body(record)) for record in records)
-    # A page is cut by an estimate of its records' sizes; keys and numbers come on top.
+    # Pages are sized by an estimate, so allow for keys and sequence numbers.
     assert peer.largest_bytes <= cluster.config.page_bytes * 1.1
     assert peer.streams_sent > 5
     assert cluster.bytes_sent <= 2.5 * content_bytes
@@ -95,7 +95,7 @@ def test_a_writer_in_a_hot_loop_sends_batches() -> None:
 
 
 def test_a_writer_beyond_its_budget_is_held_to_it_and_all_arrives_in_the_end() -> None:
-    # Without repair, which fetches what the budget holds back.
+    # Disable anti-entropy, which would fetch the delayed records.
     config = ReplicaConfig(publish_rate_per_s=100.0, publish_burst=200, repair_interval_s=1000.0)
     cluster = Cluster(1, config=config)
     keys = 50
@@ -133,7 +133,7 @@ def test_the_largest_record_arrives_and_a_larger_one_is_refused_unchanged() -> N
     room_bytes = cluster.config.record_bytes_max - len(
         encode_body(check("c", HealthStatus.PASSING))
     )
-    # The length of a long text takes up to four bytes more than that of an empty one.
+    # A long string's length prefix is up to four bytes larger than an empty one's.
     cluster.put(writer, check("c", HealthStatus.PASSING, "x" * (room_bytes - 4)))
     cluster.run(1.0)
     assert_converged(cluster)
@@ -183,5 +183,5 @@ def test_a_joiner_fetches_a_record_from_one_peer_and_not_from_all() -> None:
     cluster.start("late")
     converge(cluster, limit_s=60.0)
     content_bytes = sum(len(encode_body(record)) for record in records)
-    # Of such small records, keys and numbers take twice as much as the bodies.
+    # For records this small, keys and sequence numbers take twice as much as the bodies.
     assert cluster.bytes_sent - sent_before <= 5 * content_bytes

@@ -24,7 +24,7 @@ UNRUN = replace(PASSING, status="critical")
 def log_of(
     *changes: ViewChange, is_synced: bool = True, earlier: Iterable[Change] = ()
 ) -> ChangeLog:
-    """A log that has seen n1 before the changes, each a second after the other."""
+    """Return a log in which n1 is bound and `changes` are applied one second apart."""
     log = ChangeLog(started_utc=100.0)
     for one in earlier:
         log.add(one)
@@ -36,7 +36,7 @@ def log_of(
 
 
 def news(log: ChangeLog) -> list[str]:
-    """What is told to who asks what has changed, the first one first."""
+    """Return the reportable changes as strings, oldest first."""
     return [
         " ".join(filter(None, (one.what, one.node, one.service, one.old, one.new, one.text)))
         for one in reversed(list(log.latest()))
@@ -47,7 +47,7 @@ def of_check(old: CheckRecord | None, new: CheckRecord | None) -> RecordChanged:
     return RecordChanged(N1, Kind.CHECK, "c", old, new)
 
 
-# -- news ---------------------------------------------------------------------------------------
+# -- reported changes ---------------------------------------------------------------------------
 
 
 def test_services_come_change_and_go() -> None:
@@ -196,7 +196,7 @@ def test_a_check_that_had_no_history_was_well_before_we_were_away() -> None:
     assert news(log) == ["health n1 web critical refused"]
 
 
-# -- what it costs --------------------------------------------------------------------------------
+# -- limits ---------------------------------------------------------------------------------------
 
 
 def test_the_oldest_go_first_and_it_says_since_when_nothing_is_missing() -> None:
@@ -220,7 +220,7 @@ def test_a_check_that_comes_and_goes_all_day_leaves_room_for_the_rest() -> None:
     assert news(log)[0] == "registered n1 web"
     found = list(log.of(N1, "c"))
     assert len(found) <= DETAILED + 2 * CHANGES_MAX // 3600 + 2
-    # Nothing is lost of how often it changed, and how long it was out.
+    # Merging preserves the number of changes and the time spent critical.
     assert sum(one.count for one in found) == 2 * CHANGES_MAX
     (whole, *_) = [one for one in found if one.count == 3600]
     assert (whole.old, whole.new, whole.out_s) == ("passing", "passing", 1800.0)

@@ -1,4 +1,4 @@
-"""What stands for a service in the mesh is found under a name of its own."""
+"""Mesh proxies are indexed under a Connect key for their destination service."""
 
 from dnsserver.names import CONNECT
 from svcmesh.catalog.records import Kind, MeshServiceRecord, NodeId, NodeRecord, ServiceRecord

@@ -1,4 +1,4 @@
-"""Which node is nearest, from what gossip and the catalog know."""
+"""Node coordinates from gossip and the catalog, and sorting by distance."""
 
 from gossip import Coordinate
 from svcmesh.catalog.records import Kind, NodeId, NodeRecord

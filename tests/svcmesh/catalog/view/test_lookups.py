@@ -1,4 +1,4 @@
-"""What the view shows after literal sequences of changes."""
+"""Catalog view lookups after fixed sequences of changes."""
 
 from collections.abc import Iterable
 

@@ -1,4 +1,4 @@
-"""Who has the name of a prepared query, on every agent and whatever the order of arrival."""
+"""Prepared query lookups, and resolution of name conflicts regardless of arrival order."""
 
 from itertools import permutations
 

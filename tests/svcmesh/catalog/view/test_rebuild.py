@@ -105,7 +105,7 @@ Where = tuple[str, str]
 
 
 class Model:
-    """Records, bindings, and the order in which nodes began to claim a name. Nothing derived."""
+    """A naive model of the view: records, bindings, and the order of claims to each name."""
 
     def __init__(self) -> None:
         self.bodies: dict[Owner, dict[tuple[Kind, str], Body]] = {}
@@ -153,7 +153,7 @@ class Model:
         return self.bound.get(owner.node_id) if isinstance(owner, OwnNode) else ("", True)
 
     def projection(self) -> Projection:
-        """What each topic stands for, as plain values."""
+        """Return the content of each topic as plain values."""
         found: dict[Topic, list[Hashable]] = {topic: [] for topic in ALL_TOPICS}
         for key, owner in sorted(self.holders.items()):
             held = self.bodies[owner]
@@ -166,7 +166,7 @@ class Model:
             where = (owner.node_id, binding[0]) if isinstance(owner, OwnNode) else ("", spelled)
             services = {b.id: b for b in held.values() if isinstance(b, ServiceRecord)}
             checks = [
-                # An instance of another name is shown anew, and so are its checks.
+                # Renaming a service recreates its row, which also affects its checks.
                 (b.id, str(b.status), b.service_id, b.service_id and services[b.service_id].name)
                 for b in held.values()
                 if isinstance(b, CheckRecord)
@@ -207,7 +207,7 @@ def service_value(record: ServiceRecord) -> Hashable:
 
 
 def projection_of(view: CatalogView) -> Projection:
-    """The same as `Model.projection`, read from the view's lookups."""
+    """Return the equivalent of `Model.projection`, read from the view's lookups."""
     found: Projection = {
         NODES: frozenset((where(row), body_value(row)) for row in view.nodes()),
         SERVICES: frozenset(

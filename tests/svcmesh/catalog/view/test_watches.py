@@ -1,4 +1,4 @@
-"""Who is woken by what, and the indexes of topics."""
+"""Which changes wake which watches, and the indexes of topics."""
 
 from svcmesh.catalog.records import CheckRecord, HealthStatus, Kind, ServiceRecord
 from svcmesh.catalog.replica.changes import NodeHealthChanged, NodeUnbound, OwnNode
@@ -19,7 +19,7 @@ WEB = (service_topic("Web"), service_checks_topic("web"))
 
 
 def watched(view: CatalogView, *topics: Topic) -> list[str]:
-    """A list that grows when one of `topics` changes."""
+    """Return a list that gets an item when one of `topics` changes."""
     calls: list[str] = []
     view.watch(topics, lambda: calls.append("woken"))
     return calls
