@@ -164,7 +164,7 @@ class Catalog:
         self._outbox = Outbox(send)
         self.lost_identity: IdentityContested | None = None
         """The current conflict, if another agent holds this node's name or ID."""
-        self._alarm = DeadlineTimer(self._on_timer)
+        self._timer = DeadlineTimer(self._on_timer)
         self._former = FormerNode(node.name, NodeId(node.id), self.view)
 
     def start(self) -> None:
@@ -177,13 +177,13 @@ class Catalog:
             with paused():
                 records, versions = self._file.load()
                 effects = self.replica.restore_external(records, versions, now=self._loop.time())
-                self._carry_out(effects)
+                self._apply_effects(effects)
             self._file.start()
-        self._alarm.set(self.replica.next_deadline_at)
+        self._timer.set(self.replica.next_deadline_at)
 
     async def close(self) -> None:
         """Stop sending to other agents and persist any unsaved external records."""
-        self._alarm.end()
+        self._timer.end()
         self._outbox.close()
         if self._file is not None:
             await self._file.close()
@@ -199,7 +199,7 @@ class Catalog:
         If the agent is in contact with a peer, this has no effect unless `any_more` is set, which
         means that earlier peers will not return.
         """
-        self._carry_out(self.replica.expect_nobody(any_more=any_more, now=self._loop.time()))
+        self._apply_effects(self.replica.expect_nobody(any_more=any_more, now=self._loop.time()))
 
     def check_identity(self) -> None:
         """Check that no other node holds this agent's node name or ID.
@@ -230,12 +230,12 @@ class Catalog:
 
     def put_own(self, body: Body) -> None:
         """Publish a record of the local node."""
-        self._carry_out(self.replica.put_own(body, now=self._loop.time()), is_ours=True)
+        self._apply_effects(self.replica.put_own(body, now=self._loop.time()), is_ours=True)
 
     def delete_own(self, kind: Kind, record_id: str) -> None:
         """Delete a record of the local node."""
         effects = self.replica.delete_own(kind, record_id, now=self._loop.time())
-        self._carry_out(effects, is_ours=True)
+        self._apply_effects(effects, is_ours=True)
 
     def put_external(self, node_name: str, body: Body) -> None:
         """Publish a record of a node without an agent."""
@@ -243,13 +243,13 @@ class Catalog:
 
     def put_all_external(self, records: Iterable[tuple[str, Body]]) -> None:
         """Publish (node name, record) pairs of external nodes in one step."""
-        self._carry_out(
+        self._apply_effects(
             self.replica.put_external(records, now=self._loop.time(), wall_ms=_wall_ms())
         )
 
     def delete_external(self, node_name: str, kind: Kind, record_id: str) -> None:
         """Delete a record of an external node (a node without an agent)."""
-        self._carry_out(
+        self._apply_effects(
             self.replica.delete_external(
                 node_name, kind, record_id, now=self._loop.time(), wall_ms=_wall_ms()
             )
@@ -275,15 +275,15 @@ class Catalog:
         effects = self.replica.member_alive(
             name, NodeId(node_id), is_peer=is_peer, is_away=is_away, now=self._loop.time()
         )
-        self._carry_out(effects)
+        self._apply_effects(effects)
 
     def member_failed(self, name: str) -> None:
         """Handle a gossip member that was declared dead."""
-        self._carry_out(self.replica.member_failed(name, now=self._loop.time()))
+        self._apply_effects(self.replica.member_failed(name, now=self._loop.time()))
 
     def member_gone(self, name: str) -> None:
         """Handle a gossip member that left or was reaped."""
-        self._carry_out(self.replica.member_gone(name, now=self._loop.time()))
+        self._apply_effects(self.replica.member_gone(name, now=self._loop.time()))
 
     # -- the network ------------------------------------------------------------------------
 
@@ -293,9 +293,9 @@ class Catalog:
             effects = self.replica.handle_message_untrusted(
                 payload, now=self._loop.time(), wall_ms=_wall_ms()
             )
-            self._carry_out(effects, source)
+            self._apply_effects(effects, source)
 
-    def _carry_out(
+    def _apply_effects(
         self,
         effects: Sequence[CatalogEffect],
         source: Address | None = None,
@@ -307,15 +307,19 @@ class Catalog:
             self.view.apply(*changes)
             is_synced = self.replica.is_ready
             if is_synced and any(map(self._former.is_in, changes)):
-                self._loop.call_soon(self._withdraw_former)
+                self._loop.call_soon(self._delete_former_records)
             # Changes that arrive with the initial sync happened earlier, so are not reported.
-            is_own_news = self.has_published or not self.change_log.is_continued
-            is_news = self.readiness.is_ready and is_own_news
+            is_local_reportable = self.has_published or not self.change_log.is_continued
+            is_reportable = self.readiness.is_ready and is_local_reportable
             # A change to the local node is always new.
-            is_news |= is_ours and self.has_published
+            is_reportable |= is_ours and self.has_published
             # A new agent can receive hundreds of thousands of healthy records; skip those.
-            news = changes if is_news else [each for each in changes if not _is_well(each)]
-            self.change_log.note(*news, is_synced=is_news, now_utc=time.time())
+            loggable = (
+                changes
+                if is_reportable
+                else [each for each in changes if not _is_new_and_healthy(each)]
+            )
+            self.change_log.note(*loggable, is_synced=is_reportable, now_utc=time.time())
         others = [effect for effect in effects if not isinstance(effect, VIEW_CHANGES)]
         for effect in others:
             match effect:
@@ -342,7 +346,7 @@ class Catalog:
                     logger.info(
                         "node name or ID conflict resolved: publishing local services again"
                     )
-                    self._loop.call_soon(self._withdraw_former)
+                    self._loop.call_soon(self._delete_former_records)
                 case EpochRaised():
                     logger.warning(
                         "a peer has records from another run of this node: raised the epoch"
@@ -356,9 +360,9 @@ class Catalog:
         self._outbox.send_some()
         if self._file is not None and self.replica.external.has_unsaved:
             self._file.note_change()
-        self._alarm.set(self.replica.next_deadline_at)
+        self._timer.set(self.replica.next_deadline_at)
 
-    def _withdraw_former(self) -> None:
+    def _delete_former_records(self) -> None:
         """Delete the external records that were registered under this node's name or ID."""
         if self.lost_identity is not None or not self.replica.is_ready:
             return
@@ -381,16 +385,16 @@ class Catalog:
         elif now.is_ready:
             count = len(self.view.nodes())
             logger.info("synced: %d node%s", count, "" if count == 1 else "s")
-            self._loop.call_soon(self._withdraw_former)
+            self._loop.call_soon(self._delete_former_records)
         self.readiness.change(
             is_ready=now.is_ready, is_alone=now.is_alone, heard_at=self.replica.heard_at
         )
 
     def _on_timer(self) -> None:
-        self._carry_out(self.replica.handle_timer(now=self._loop.time(), wall_ms=_wall_ms()))
+        self._apply_effects(self.replica.handle_timer(now=self._loop.time(), wall_ms=_wall_ms()))
 
 
-def _is_well(change: ViewChange) -> bool:
+def _is_new_and_healthy(change: ViewChange) -> bool:
     """Return whether the change adds a new record that is not a non-passing check."""
     if not isinstance(change, RecordChanged) or change.old is not None:
         return False

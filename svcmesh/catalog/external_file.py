@@ -39,7 +39,7 @@ class ExternalFile:
     def __init__(self, folder: Path, replica: Replica) -> None:
         self._journal = Journal(folder / FILE_NAME, contents="copies of external records")
         self._replica = replica
-        self._refused: dict[str, bytes | None] = {}
+        self._unwritten: dict[str, bytes | None] = {}
         """Values whose write failed; they are retried with the next changes."""
         self._is_changed = asyncio.Event()
         self._is_awaited = asyncio.Event()
@@ -48,7 +48,7 @@ class ExternalFile:
         self._is_closing = False
         self._task: asyncio.Task[None] | None = None
         self._waiting: list[asyncio.Future[None]] = []
-        self._complaints = RepeatSuppressor(REPEAT_LOG_S)
+        self._error_suppressor = RepeatSuppressor(REPEAT_LOG_S)
 
     def load(self) -> tuple[list[tuple[Origin, Entry]], list[SavedVersion]]:
         """Return the persisted records and the version up to which each log is complete.
@@ -79,7 +79,7 @@ class ExternalFile:
     def start(self) -> None:
         """Start the background task that writes changes to the journal."""
         self._task = asyncio.get_running_loop().create_task(self._run())
-        self._task.add_done_callback(self._note_end)
+        self._task.add_done_callback(self._on_task_done)
 
     def note_change(self) -> None:
         """Wake the background writer to persist new changes."""
@@ -128,32 +128,34 @@ class ExternalFile:
         waiting, self._waiting = self._waiting, []
         problem: StorageError | None = None
         has_more = True
-        while problem is None and has_more and (changes := self._take()):
+        while problem is None and has_more and (changes := self._next_batch()):
             # Leave changes made during this write for the next batch, to limit fsyncs.
             has_more = self._replica.external.has_unsaved
             problem = await self._write(changes)
         is_done = problem is None and await self._drop_past()
-        if is_done and self._complaints.take_back():
+        if is_done and self._error_suppressor.take_back():
             logger.info("%s can be written again: nothing is lost", FILE_NAME)
         answer(waiting, problem)
         return is_done
 
-    def _take(self) -> dict[str, bytes | None]:
-        refused, self._refused = self._refused, {}
+    def _next_batch(self) -> dict[str, bytes | None]:
+        batch, self._unwritten = self._unwritten, {}
         # Reinsert each name, so that the batch is ordered by latest change.
         for name, value in self._replica.external.take_unsaved(VALUES_MAX).items():
-            refused.pop(name, None)
-            refused[name] = value
-        return refused
+            batch.pop(name, None)
+            batch[name] = value
+        return batch
 
     async def _write(self, changes: dict[str, bytes | None]) -> StorageError | None:
         try:
             await in_thread(partial(self._journal.commit, changes))
         except OSError as error:
-            self._refused = changes
+            self._unwritten = changes
             self._is_changed.set()
             problem = StorageError(f"cannot write {FILE_NAME}: {error.strerror}")
-            self._complain(f"{problem}; external records are in memory only until a write succeeds")
+            self._log_error(
+                f"{problem}; external records are in memory only until a write succeeds"
+            )
             return problem
         return None
 
@@ -168,15 +170,15 @@ class ExternalFile:
         except OSError as error:
             self._is_past_unwanted = True
             self._is_changed.set()
-            self._complain(f"{FILE_NAME} still has secrets of earlier records: {error.strerror}")
+            self._log_error(f"{FILE_NAME} still has secrets of earlier records: {error.strerror}")
             return False
         return True
 
-    def _note_end(self, task: asyncio.Task[None]) -> None:
+    def _on_task_done(self, task: asyncio.Task[None]) -> None:
         if not task.cancelled() and (error := task.exception()) is not None:
             logger.error("%s is no longer being written", FILE_NAME, exc_info=error)
         answer(self._waiting, StorageError(f"{FILE_NAME} is no longer being written"))
 
-    def _complain(self, text: str) -> None:
-        if self._complaints.is_due(now=asyncio.get_running_loop().time()):
+    def _log_error(self, text: str) -> None:
+        if self._error_suppressor.is_due(now=asyncio.get_running_loop().time()):
             logger.error("%s", text)

@@ -34,25 +34,25 @@ def _arrange(network: SimulatedNetwork, kind: type[object], due: list[Posting]) 
     if len(due) < BURST_MIN or network.quickest_s < SLOT_S:
         return due
     arranged: list[Posting] = []
-    row: list[Posting] = []
+    burst: list[Posting] = []
     for entry in due:
         _, _, action, arguments = entry
         if action is network.deliver and arguments[2].__class__ is kind:
-            row.append(entry)
+            burst.append(entry)
         else:
-            arranged += (*_by_receiver(network, row), entry)
-            row = []
-    return arranged + _by_receiver(network, row)
+            arranged += (*_by_receiver(network, burst), entry)
+            burst = []
+    return arranged + _by_receiver(network, burst)
 
 
-def _by_receiver(network: SimulatedNetwork, row: list[Posting]) -> list[Posting]:
-    if not row:
-        return row
+def _by_receiver(network: SimulatedNetwork, burst: list[Posting]) -> list[Posting]:
+    if not burst:
+        return burst
     entries: dict[object, list[Posting]] = {}
-    for entry in row:
+    for entry in burst:
         entries.setdefault(entry[3][1], []).append(entry)
     return [
-        [row[0][0], -1, network.hold_back, ()],
+        [burst[0][0], -1, network.hold_back, ()],
         *(entry for group in entries.values() for entry in group),
-        [row[-1][0], inf, network.let_out, ()],
+        [burst[-1][0], inf, network.let_out, ()],
     ]

@@ -164,14 +164,14 @@ def _draw_line(line: Line, scale: _Scale, color: str) -> str:
 
 def _thinned(points: Sequence[Point]) -> list[Point]:
     """Return the points without the interior of flat runs, reduced to about `POINTS_MAX`."""
-    kept = [
+    corners = [
         point
         for number, point in enumerate(points)
         if number in (0, len(points) - 1)
         or not points[number - 1][1] == point[1] == points[number + 1][1]
     ]
-    step = len(kept) // POINTS_MAX + 1
-    return kept[::step] + ([] if (len(kept) - 1) % step == 0 else kept[-1:])
+    step = len(corners) // POINTS_MAX + 1
+    return corners[::step] + ([] if (len(corners) - 1) % step == 0 else corners[-1:])
 
 
 def _ticks(top: float) -> list[float]:

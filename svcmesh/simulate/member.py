@@ -159,7 +159,7 @@ class SimulatedMember:
             self.address,
             self._receive,
             self._serve,
-            refused=self._hear_refused,
+            refused=self._handle_refused,
             service_s=self.service_s,
         )
         if self.tenant is not None:
@@ -243,9 +243,13 @@ class SimulatedMember:
         otherwise.
         """
         if size_bytes > DATAGRAM_BYTES_MAX:
-            for each in to if self._unsent is None else ():
+            for target in to if self._unsent is None else ():
                 self._network.exchange(
-                    self.address, each, message, timeout_s=STREAM_S, done=lambda _reply, _why: None
+                    self.address,
+                    target,
+                    message,
+                    timeout_s=STREAM_S,
+                    done=lambda _reply, _why: None,
                 )
         elif self._unsent is not None:
             self._unsent.append(partial(self.send_direct, to, message, size_bytes=size_bytes))
@@ -302,7 +306,7 @@ class SimulatedMember:
             message = None
         self._rearm()
 
-    def _hear_refused(self, target: Address) -> None:
+    def _handle_refused(self, target: Address) -> None:
         """Handle a report that no process is listening at `target`."""
         self._act(self.machine.handle_refused(target, now=self._clock.now))
 

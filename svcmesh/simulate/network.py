@@ -242,9 +242,9 @@ class SimulatedNetwork:
             nonlocal is_over
             if not is_over:
                 is_over = True
-                asker = self._processes.get(source)
-                if asker is not None:
-                    asker.arrive(done, reply, why)
+                client = self._processes.get(source)
+                if client is not None:
+                    client.arrive(done, reply, why)
 
         def answer(server: Process) -> None:
             if server.serve is None:

@@ -60,8 +60,8 @@ class PropagationTracker:
     def note(self, viewer: str, seen: Iterable[RecordChanged]) -> None:
         """Record the changes that a member's replica has applied."""
         bit = 1 << self._views.number(viewer)
-        for each in seen:
-            self._note(bit, each)
+        for change in seen:
+            self._note(bit, change)
 
     def _note(self, bit: int, seen: RecordChanged) -> None:
         owner, body = seen.owner, seen.new

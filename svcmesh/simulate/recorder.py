@@ -96,9 +96,9 @@ class Recorder:
         self._last = (pool.clock.now, 0, 0)
         pool.observers.append(self._note)
 
-    def set_islands(self, islands: dict[int, int]) -> None:
+    def set_islands(self, partitions: dict[int, int]) -> None:
         """Set the partition of each member, by member number. Empty means no partition."""
-        self._islands = islands
+        self._islands = partitions
 
     def begin_outage(self, number: int, cause: str) -> None:
         """Record the start of an outage of member `number`."""
@@ -147,7 +147,7 @@ class Recorder:
         is_healthy = not views.disturbed >> viewer & 1
         if not views.running >> subject & 1:
             kind = FailureKind.DETECTION
-        elif views.disturbed >> subject & 1 or self._are_apart(viewer, subject):
+        elif views.disturbed >> subject & 1 or self._are_partitioned(viewer, subject):
             kind = FailureKind.UNRESPONSIVE
         else:
             kind = FailureKind.FALSE_POSITIVE
@@ -172,6 +172,6 @@ class Recorder:
             rumor.heard |= 1 << viewer
             rumor.heard_at.append(self._pool.clock.now - rumor.began_at)
 
-    def _are_apart(self, one: int, other: int) -> bool:
+    def _are_partitioned(self, one: int, other: int) -> bool:
         here, there = self._islands.get(one), self._islands.get(other)
         return here is not None and there is not None and here != there

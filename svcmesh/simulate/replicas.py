@@ -52,7 +52,7 @@ class SimulatedReplica:
         """The host's registered services by ID. They persist across restarts."""
         self._catalog, self._clock = catalog, catalog.pool.clock
         self._replica: Replica | None = None
-        self._lives = 0
+        self._starts = 0
         self._ids = count(1)
         self._wake_at = inf
         self._wake_up: Posting | None = None
@@ -65,17 +65,17 @@ class SimulatedReplica:
 
     def begin(self) -> None:
         """Create a new replica that contains only the host's own services."""
-        self._lives += 1
+        self._starts += 1
         name, now = self.member.name, self._clock.now
         self._catalog.spread.note_started(name)
         self._replica = Replica(
             ReplicaConfig(),
             name=name,
             node_id=node_id(name),
-            epoch=self._lives,
+            epoch=self._starts,
             expects_peers=True,
             now=now,
-            rng=Random(f"{self._catalog.pool.seed} catalog {name} {self._lives}"),
+            rng=Random(f"{self._catalog.pool.seed} catalog {name} {self._starts}"),
             own_store=partial(SharedStore, steps=self._catalog.steps),
         )
         for service in self.services.values():
@@ -200,11 +200,11 @@ class SimulatedCatalog:
         """Add all running members to every replica, as in an established cluster."""
         first, *others = self.running()
         now = self.pool.clock.now
-        for one in others:
-            name = one.member.name
+        for replica in others:
+            name = replica.member.name
             first.replica.member_alive(name, node_id(name), is_peer=True, now=now)
-        for one in others:
-            one.replica.adopt_members(first.replica)
+        for replica in others:
+            replica.replica.adopt_members(first.replica)
 
     def running(self) -> Sequence[SimulatedReplica]:
         """Return the replicas whose member is running."""

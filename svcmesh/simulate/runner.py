@@ -103,9 +103,9 @@ def _run(scenario: Scenario, seed: int, on_progress: OnProgress) -> Run:
 def _start(scenario: Scenario, pool: SimulatedPool, views: Views) -> None:
     if scenario.start != Start.JOINING:
         members = pool.add_stopped(scenario.members)
-        everybody = (1 << scenario.members) - 1
+        all_members = (1 << scenario.members) - 1
         for member in members:
-            views.note_started(views.add(member), sees=everybody)
+            views.note_started(views.add(member), sees=all_members)
         if scenario.start == Start.JOINED:
             pool.start_known(members)
         else:

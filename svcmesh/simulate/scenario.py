@@ -160,9 +160,9 @@ class Expectations:
     """Time within which each catalog change must reach every agent. Replicas must converge."""
 
     def __post_init__(self) -> None:
-        for each in fields(self):
-            if (getattr(self, each.name) or 0) < 0:
-                raise ConfigError(f"expect: {each.name} must not be negative")
+        for expectation in fields(self):
+            if (getattr(self, expectation.name) or 0) < 0:
+                raise ConfigError(f"expect: {expectation.name} must not be negative")
 
 
 @dataclass(frozen=True, kw_only=True, slots=True)

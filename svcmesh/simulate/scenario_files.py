@@ -56,8 +56,10 @@ TomlTable = Mapping[str, Any]
 
 def builtin_names() -> list[str]:
     """Return the sorted names of the built-in scenarios."""
-    folder = files("svcmesh.simulate") / "scenarios"
-    return sorted(f.name.removesuffix(".toml") for f in folder.iterdir() if f.name[-5:] == ".toml")
+    directory = files("svcmesh.simulate") / "scenarios"
+    return sorted(
+        f.name.removesuffix(".toml") for f in directory.iterdir() if f.name[-5:] == ".toml"
+    )
 
 
 def load(name_or_path: str) -> Scenario:
@@ -94,23 +96,25 @@ def parse(table: object, *, name: str) -> Scenario:
     network = _table(top.get("network", {}), "network", (*_LINK_KEYS, "service_ms"))
     try:
         return Scenario(
-            **_plain(Scenario, {"name": name, **top}),
+            **_scalar_fields(Scenario, {"name": name, **top}),
             seeds=_seeds(top),
             start=_choice(Start, top.get("start", "joined"), "start"),
             link=_link(network),
             service_s=_seconds(network, "service_ms"),
             gossip=_gossip(_table(top.get("gossip", {}), "gossip", _gossip_keys())),
-            faults=_each(top, "fault", _fault),
-            writes=_each(top, "catalog", _write),
+            faults=_parse_tables(top, "fault", _fault),
+            writes=_parse_tables(top, "catalog", _write),
             expect=Expectations(
-                **_plain(Expectations, _table(top.get("expect", {}), "expect", _EXPECT_KEYS))
+                **_scalar_fields(
+                    Expectations, _table(top.get("expect", {}), "expect", _EXPECT_KEYS)
+                )
             ),
         )
     except GossipConfigError as error:
         raise ConfigError(f"gossip: {error}") from error
 
 
-def _each(top: TomlTable, key: str, read: Callable[[object], T]) -> tuple[T, ...]:
+def _parse_tables(top: TomlTable, key: str, read: Callable[[object], T]) -> tuple[T, ...]:
     """Parse each table in the list under `key`, prefixing errors with the table's number."""
     items = top.get(key, [])
     if not isinstance(items, list):
@@ -180,7 +184,7 @@ def _fault(item: object) -> Fault:
     table = _table(item, action, (*_FAULT_KEYS, *more))
     return Fault(
         do=action,
-        **_plain(Fault, table),
+        **_scalar_fields(Fault, table),
         members=_members(table.get("members", 1)),
         service_s=_seconds(table, "service_ms"),
         link=_link(table) if action == Action.LINK and table.keys() & set(_LINK_KEYS) else None,
@@ -191,7 +195,7 @@ def _write(item: object) -> CatalogWrite:
     table = _table(item, "entry", _WRITE_KEYS)
     return CatalogWrite(
         do=_choice(Write, table.get("do"), "do"),
-        **_plain(CatalogWrite, table),
+        **_scalar_fields(CatalogWrite, table),
         members=_members(table.get("members", 1)),
     )
 
@@ -220,7 +224,7 @@ def _link(table: TomlTable) -> Link:
         latency_s_min=bounds[0] / 1000,
         latency_s_max=bounds[1] / 1000,
         latency_tail_s=_seconds(table, "latency_tail_ms"),
-        **_plain(Link, table),
+        **_scalar_fields(Link, table),
     )
     if not 0 <= link.latency_s_min <= link.latency_s_max:
         raise ConfigError("latency_ms: must not be negative, and min must not exceed max")
@@ -243,7 +247,7 @@ def _is_number(value: object) -> bool:
     return type(value) is int or (isinstance(value, float) and isfinite(value))
 
 
-def _plain(kind: type, table: TomlTable) -> dict[str, Any]:
+def _scalar_fields(kind: type, table: TomlTable) -> dict[str, Any]:
     """Return the validated values in `table` for the scalar fields of the dataclass `kind`."""
     found: dict[str, Any] = {}
     for key, type_ in get_type_hints(kind).items():

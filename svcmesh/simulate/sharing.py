@@ -75,6 +75,6 @@ class SharedStore(NodeRecordStore):
         effects: list[CatalogEffect] = []
         emit, self._emit = self._emit, effects.append
         space.current = log.copy()
-        has_news = super()._fill(space, space.current, page, now=now)
+        has_new_data = super()._fill(space, space.current, page, now=now)
         self._emit = emit
-        return PageStep(log, page, space.current, tuple(effects), has_news)
+        return PageStep(log, page, space.current, tuple(effects), has_new_data)

@@ -191,11 +191,11 @@ class Timeline:
     def _begin_partition(self, victims: list[int]) -> None:
         inside = set(victims)
         members = self._views.members
-        islands = {number: int(number in inside) for number in range(len(members))}
-        self._recorder.set_islands(islands)
+        partitions = {number: int(number in inside) for number in range(len(members))}
+        self._recorder.set_islands(partitions)
         self._pool.network.partition(
             *(
-                [members[number].address for number, home in islands.items() if home == island]
+                [members[number].address for number, home in partitions.items() if home == island]
                 for island in (0, 1)
             )
         )
@@ -239,17 +239,17 @@ class Writing:
 
     def _begin(self, write: CatalogWrite, rng: Random) -> None:
         members, replicas = self._views.members, self._catalog.replicas
-        able = bits(self._views.running)
+        eligible = bits(self._views.running)
         if write.do != Write.REGISTER:
-            able = [number for number in able if replicas[members[number].name].services]
+            eligible = [number for number in eligible if replicas[members[number].name].services]
         try:
-            chosen = self._views.choose(write.members, rng, among=able)
+            chosen = self._views.choose(write.members, rng, among=eligible)
         except KeyError as error:
             raise ConfigError(f"{write.do}: no member {error}") from None
         for number in chosen:
             delay_s = rng.random() * write.within_s if write.within_s else 0.0
-            one = replicas[members[number].name]
-            self._catalog.pool.clock.post(delay_s, self._write, write, one)
+            replica = replicas[members[number].name]
+            self._catalog.pool.clock.post(delay_s, self._write, write, replica)
 
     def _write(self, write: CatalogWrite, one: SimulatedReplica) -> None:
         if not one.member.is_running or one.member.is_paused:

@@ -47,13 +47,13 @@ from svcmesh.catalog.replica.syncing import SyncState
 WANTS_MAX = 256
 """Maximum number of origins requested in one message."""
 
-ASK_AGAIN_S = 0.5
+RETRY_AFTER_S = 0.5
 """A reply that takes longer is treated as lost at the next opportunity to send a request."""
 
 PULL_MAX = 4096
 """Maximum number of origins in one pull. The next round finds the rest."""
 
-STRANGERS_S = 0.2
+UNKNOWN_NODES_WAIT_S = 0.2
 """Time to wait for gossip to report unknown nodes.
 
 This is enough even in a large pool, but gossip never reports members that failed before this agent
@@ -103,7 +103,7 @@ class AntiEntropy:
     def __init__(
         self,
         config: ReplicaConfig,
-        holdings: ReplicaState,
+        state: ReplicaState,
         *,
         send: Callable[[str, CatalogMessage], None],
         progress: SyncState,
@@ -115,24 +115,24 @@ class AntiEntropy:
         """A peer to compare with next, to confirm that a repair is complete."""
         self.comparisons = 0
         self.rebuilds = 0
-        self._config, self._holdings, self._send, self._rng = config, holdings, send, rng
+        self._config, self._state, self._send, self._rng = config, state, send, rng
         self._progress = progress
-        self._settled = IgnoredDifferences()
+        self._ignored = IgnoredDifferences()
         self._round: _Round | None = None
         self._pulls: dict[str, _Pull] = {}
-        self._strangers: frozenset[NodeId] = frozenset()
+        self._unknown_nodes: frozenset[NodeId] = frozenset()
         """Nodes for which a peer has records but that are not in the local member table."""
-        self._strangers_at = now
+        self._unknown_nodes_at = now
 
     def is_idle(self, *, now: float) -> bool:
         """Return whether no recent request is still waiting for a reply."""
-        return (self._round is None or now >= self._round.began_at + ASK_AGAIN_S) and not any(
-            now - pull.asked_at < ASK_AGAIN_S for pull in self._pulls.values()
+        return (self._round is None or now >= self._round.began_at + RETRY_AFTER_S) and not any(
+            now - pull.asked_at < RETRY_AFTER_S for pull in self._pulls.values()
         )
 
     def start_round(self, peer: str, *, now: float) -> None:
         """Start an anti-entropy round by sending the local fingerprint to `peer`."""
-        fingerprint = self._holdings.digest.total
+        fingerprint = self._state.digest.total
         deadline_at = now + self._config.reply_timeout_s
         self._round = _Round(
             peer, now, deadline_at, fingerprint, is_confirmation=peer == self.to_confirm
@@ -142,7 +142,7 @@ class AntiEntropy:
         self._send(
             peer,
             Compare(
-                fingerprint, self._settled.with_ours(fingerprint, now=now), self._progress.phase
+                fingerprint, self._ignored.with_ours(fingerprint, now=now), self._progress.phase
             ),
         )
 
@@ -159,7 +159,7 @@ class AntiEntropy:
 
     def handle_compare(self, peer: str, theirs: Compare, *, now: float) -> None:
         """Reply with `Same` if the fingerprints agree, and with the bucket hashes if not."""
-        digest, phase = self._holdings.digest, self._progress.phase
+        digest, phase = self._state.digest, self._progress.phase
         self._progress.note_phase(theirs.phase)
         is_same = theirs.fingerprint == digest.total or digest.total in theirs.settled
         if is_same:
@@ -175,8 +175,8 @@ class AntiEntropy:
         """Send the peer summaries of the buckets that differ, within the byte budget."""
         if not self._is_in_round_with(peer, now):
             return
-        ours = self._holdings.digest.buckets
-        differing = [n for n in range(BUCKETS) if theirs.hashes[n] != ours[n]]
+        local_hashes = self._state.digest.buckets
+        differing = [n for n in range(BUCKETS) if theirs.hashes[n] != local_hashes[n]]
         if not differing:
             self._end_round(peer, theirs.phase, now=now)
             return
@@ -192,45 +192,47 @@ class AntiEntropy:
 
     def handle_summaries(self, peer: str, theirs: Summaries, *, now: float) -> None:
         """Request missing records from the peer, and send local summaries if it asked."""
-        strangers: frozenset[NodeId] = frozenset()
+        unknown_nodes: frozenset[NodeId] = frozenset()
         if theirs.buckets:
-            strangers = self._note_versions(peer, theirs, now=now)
+            unknown_nodes = self._note_versions(peer, theirs, now=now)
             if not theirs.is_answer:
                 self._send(peer, self._summaries(theirs.buckets, is_answer=True))
         pull = self._pulls.get(peer)
-        is_waiting = pull is not None and now - pull.asked_at < ASK_AGAIN_S
+        is_waiting = pull is not None and now - pull.asked_at < RETRY_AFTER_S
         if pull is None or not is_waiting:
             pull = _Pull(now)
         needs_rebuild = False
         for summary in theirs.summaries:
-            self._holdings.heed_claim(summary)
+            self._state.heed_claim(summary)
             if summary.is_external:
-                needs_rebuild |= self._holdings.external.needs_rebuild(summary)
+                needs_rebuild |= self._state.external.needs_rebuild(summary)
             self._note_summary(pull, summary, now=now)
         if needs_rebuild:
-            want = self._holdings.external.start_rebuild(peer, now=now)
+            want = self._state.external.start_rebuild(peer, now=now)
             if want is not None:
                 self.rebuilds += 1
                 self._send(peer, want)
-        asked = None if needs_rebuild else self._round_answered(peer, theirs, now=now)
+        answered_round = None if needs_rebuild else self._round_answered(peer, theirs, now=now)
         # Every differing bucket was compared, so the pull covers all missing records.
-        is_all = asked is not None and len(theirs.buckets) >= asked.differing_buckets
+        is_all = (
+            answered_round is not None and len(theirs.buckets) >= answered_round.differing_buckets
+        )
         phase = None
-        if asked is not None and is_all and len(pull.summaries) < PULL_MAX:
-            phase = asked.phase if self._are_no_members(strangers, now=now) else None
+        if answered_round is not None and is_all and len(pull.summaries) < PULL_MAX:
+            phase = answered_round.phase if self._are_no_members(unknown_nodes, now=now) else None
         if pull.summaries:
             if phase is not None:
                 pull.phase = phase
             # If a request is in flight, the pull continues when its reply arrives.
             if not is_waiting:
                 self._continue_pull(peer, pull, now=now)
-        elif asked is not None:
+        elif answered_round is not None:
             # Nothing is missing locally in the compared buckets; the peer is behind.
             if phase is not None:
                 self._progress.note_agreement(peer, phase, now=now)
             if is_all:
-                self._settled.note(asked.fingerprint, asked.theirs, now=now)
-            if not asked.is_confirmation or phase is None:
+                self._ignored.note(answered_round.fingerprint, answered_round.theirs, now=now)
+            if not answered_round.is_confirmation or phase is None:
                 self.to_confirm = peer
             self._round = None
 
@@ -243,19 +245,19 @@ class AntiEntropy:
 
     def _note_versions(self, peer: str, theirs: Summaries, *, now: float) -> frozenset[NodeId]:
         """Record both sides' versions, and return the peer's nodes that are not members."""
-        ours = [one for bucket in theirs.buckets for one in self._holdings.summaries(bucket)]
-        comparable = [one for one in theirs.summaries if self._holdings.is_comparable(one)]
-        self.agreements.note_versions(peer, ours, comparable, now=now)
+        local = [summary for bucket in theirs.buckets for summary in self._state.summaries(bucket)]
+        comparable = [one for one in theirs.summaries if self._state.is_comparable(one)]
+        self.agreements.note_versions(peer, local, comparable, now=now)
         if len(comparable) == len(theirs.summaries):
             return frozenset()
         known = {one.origin for one in comparable}
         return frozenset(one.origin.node_id for one in theirs.summaries if one.origin not in known)
 
-    def _are_no_members(self, strangers: frozenset[NodeId], *, now: float) -> bool:
+    def _are_no_members(self, unknown_nodes: frozenset[NodeId], *, now: float) -> bool:
         """Return whether gossip has had enough time to report these nodes as members."""
-        if strangers != self._strangers:
-            self._strangers, self._strangers_at = strangers, now
-        return not strangers or now - self._strangers_at >= STRANGERS_S
+        if unknown_nodes != self._unknown_nodes:
+            self._unknown_nodes, self._unknown_nodes_at = unknown_nodes, now
+        return not unknown_nodes or now - self._unknown_nodes_at >= UNKNOWN_NODES_WAIT_S
 
     def _summaries(self, buckets: Sequence[int], *, is_answer: bool) -> Summaries:
         covered: list[int] = []
@@ -264,7 +266,7 @@ class AntiEntropy:
             if covered and len(summaries) * PAGE_BYTES > self._config.page_bytes:
                 break
             covered.append(bucket)
-            summaries += self._holdings.summaries(bucket)
+            summaries += self._state.summaries(bucket)
         return Summaries(tuple(covered), tuple(summaries), is_answer)
 
     def _is_in_round_with(self, peer: str, now: float) -> bool:
@@ -281,8 +283,8 @@ class AntiEntropy:
 
     def handle_answer(self, peer: str, pages: Sequence[Page], *, now: float) -> list[Page]:
         """Apply the pages that a peer sent, continue the pull, and return those with new data."""
-        news = self._holdings.apply(pages, now=now)
-        if news:
+        new_pages = self._state.apply(pages, now=now)
+        if new_pages:
             self._progress.learn(now=now)
         pull = self._pulls.get(peer)
         if pull is not None:
@@ -290,33 +292,33 @@ class AntiEntropy:
                 key = (page.is_external, page.origin)
                 pull.loose_after[key] = max(page.through, pull.loose_after.get(key, 0))
             self._continue_pull(peer, pull, now=now)
-        return news
+        return new_pages
 
     def handle_external_page(self, peer: str, answer: ExternalPage, *, now: float) -> None:
         """Apply one page of a full transfer of external records, and request the next."""
-        before = self._holdings.digest.total
-        want = self._holdings.external.apply_external_page(peer, answer, now=now)
+        before = self._state.digest.total
+        want = self._state.external.apply_external_page(peer, answer, now=now)
         if want is not None:
             self._progress.learn(now=now)
             self._send(peer, want)
-        elif self._holdings.digest.total != before:
+        elif self._state.digest.total != before:
             self._compare_again(peer, now=now)
 
     def _note_summary(self, pull: _Pull, summary: Summary, *, now: float) -> None:
         key = item_of(summary)
-        if self._holdings.want(summary, loose_after=0, now=now) is None:
+        if self._state.want(summary, loose_after=0, now=now) is None:
             pull.summaries.pop(key, None)
         elif key in pull.summaries or len(pull.summaries) < PULL_MAX:
             pull.summaries[key] = summary
 
     def _continue_pull(self, peer: str, pull: _Pull, *, now: float) -> None:
         wants: list[Want] = []
-        on_their_way = self._asked_of_others(peer, now=now)
+        in_flight = self._requested_from_others(peer, now=now)
         is_left_to_others = False
         for key, summary in list(pull.summaries.items()):
             loose_after = pull.loose_after.get((summary.is_external, summary.origin), 0)
-            want = self._holdings.want(summary, loose_after=loose_after, now=now)
-            if want is not None and (want.is_external, want.origin) in on_their_way:
+            want = self._state.want(summary, loose_after=loose_after, now=now)
+            if want is not None and (want.is_external, want.origin) in in_flight:
                 # If the other peer does not deliver, the next round detects the gap.
                 is_left_to_others = True
                 pull.phase = None
@@ -338,12 +340,12 @@ class AntiEntropy:
         if not wants and not is_left_to_others:
             self._compare_again(peer, now=now)
 
-    def _asked_of_others(self, peer: str, *, now: float) -> set[tuple[bool, Origin]]:
+    def _requested_from_others(self, peer: str, *, now: float) -> set[tuple[bool, Origin]]:
         """Return (is_external, origin) for each log being fetched from a different peer."""
         return {
             (want.is_external, want.origin)
             for other, pull in self._pulls.items()
-            if other != peer and now - pull.asked_at < ASK_AGAIN_S
+            if other != peer and now - pull.asked_at < RETRY_AFTER_S
             for want in pull.asked
         }
 
@@ -354,7 +356,7 @@ class AntiEntropy:
             return
         assert self._round is not None
         # If the pull changed nothing, neither would a repeat; wait for the next round.
-        if self._round.fingerprint != self._holdings.digest.total:
+        if self._round.fingerprint != self._state.digest.total:
             self.start_round(peer, now=now)
 
     # -- serving ----------------------------------------------------------------------------
@@ -366,7 +368,7 @@ class AntiEntropy:
         for want in wants.wants[:WANTS_MAX]:
             if budget_bytes <= 0:
                 break
-            for page in self._holdings.serve(want, budget_bytes):
+            for page in self._state.serve(want, budget_bytes):
                 pages.append(page)
                 budget_bytes -= size_bytes(page)
         # An empty reply tells the peer to stop waiting.
@@ -374,5 +376,5 @@ class AntiEntropy:
 
     def handle_want_external(self, peer: str, want: WantExternal) -> None:
         """Send a peer the next page of a full transfer of external records."""
-        page = self._holdings.external.external_page(want, self._config.page_bytes)
+        page = self._state.external.external_page(want, self._config.page_bytes)
         self._send(peer, page)

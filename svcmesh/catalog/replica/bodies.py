@@ -196,20 +196,20 @@ decoder.
 # than in characters. Strings are therefore interned, and collections are shared through an LRU
 # cache. An eviction only results in a duplicate object.
 
-REMEMBERED: Final = 2048
+CACHE_SIZE: Final = 2048
 """Number of cached collections of each type."""
 
 SHARED_BYTES_MAX: Final = 512
 """Values of larger records are not shared, because caching them would use too much memory."""
 
 
-@lru_cache(REMEMBERED)
+@lru_cache(CACHE_SIZE)
 def shared_texts(texts: tuple[str, ...]) -> tuple[str, ...]:
     """Return a shared tuple equal to `texts`, to save memory."""
     return texts
 
 
-@lru_cache(REMEMBERED)
+@lru_cache(CACHE_SIZE)
 def shared_map(items: tuple[tuple[str, str], ...]) -> dict[str, str]:
     """Return a shared dict with these items. The caller must not modify it."""
     return dict(items)

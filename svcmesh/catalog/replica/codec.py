@@ -150,22 +150,22 @@ def unpack_envelope_untrusted(payload: bytes, *, bytes_max: int) -> tuple[list[A
     match unpack_untrusted(payload[1:]):
         case [int() as version, *_] if version != FORMAT_VERSION:
             raise DecodeError("catalog-version")
-        case [int(), _, _, _, int() as number, *_] as words:
+        case [int(), _, _, _, int() as number, *_] as fields:
             if number not in _OTHER_FORMS:
                 raise DecodeError("catalog-unknown-message", str(number))
-            return words[1:4], words[4:]
+            return fields[1:4], fields[4:]
         case _:
             raise DecodeError(REASON, "too short")
 
 
-def read_envelope_untrusted(said_by: list[Any], words: list[Any]) -> Envelope:
+def read_envelope_untrusted(sender_fields: list[Any], message_fields: list[Any]) -> Envelope:
     """Validate the result of `unpack_envelope_untrusted` and build the envelope.
 
     Raises:
         DecodeError: The fields do not form a valid message.
     """
-    sender, sender_id, wall_ms = said_by
-    number, *fields = words
+    sender, sender_id, wall_ms = sender_fields
+    number, *fields = message_fields
     for place, (_, unpack) in _OTHER_FORMS[number].items():
         if place < len(fields):
             fields[place] = unpack(fields[place])

@@ -58,12 +58,12 @@ class Entry(Struct, frozen=True, gc=False):
 def entry_hashes(origin: Origin, entries: Iterable[Entry]) -> "array[int]":
     """Return a 64-bit hash of each entry's origin, key, sequence number and body."""
     head = f"{origin.node_id}\0{origin.epoch}\0"
-    begun = blake2b(head.encode("utf-8", "surrogateescape"), digest_size=8)
+    prefix_hash = blake2b(head.encode("utf-8", "surrogateescape"), digest_size=8)
     digests = []
     for entry in entries:
         (node, kind, id_), raw = entry.key, entry.raw
         what = f"{node}\0{kind}\0{id_}\0{entry.seq}\0{'d' if raw is None else 'r'}"
-        digest = begun.copy()
+        digest = prefix_hash.copy()
         digest.update(what.encode("utf-8", "surrogateescape") + (raw or b""))
         digests.append(digest.digest())
     hashes = array("Q", b"".join(digests))

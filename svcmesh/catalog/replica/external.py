@@ -113,8 +113,8 @@ class ExternalStore:
             CatalogFullError: There would be too many records or writers. Nothing is changed.
         """
         space, records_max = self._space, self._config.external_records_max
-        news = sum(key not in space for key, _, _ in records)
-        if news and len(space) + news > records_max:
+        new_keys = sum(key not in space for key, _, _ in records)
+        if new_keys and len(space) + new_keys > records_max:
             raise CatalogFullError(records_max)
         if self._has_too_many_writers(origin):
             raise CatalogFullError(self._config.external_origins_max)
@@ -160,11 +160,11 @@ class ExternalStore:
             if self._is_full(entry.key) or self._has_too_many_writers(origin):
                 self._emit(CatalogDropped("catalog-too-many-external-records", entry.key.node))
                 continue
-            kept = entry.received(now)
-            self._clock.witness(kept.clock)
-            old = space.put(space.log(origin), kept)
-            if old is not kept:
-                self._report(kept, old)
+            stored = entry.received(now)
+            self._clock.witness(stored.clock)
+            old = space.put(space.log(origin), stored)
+            if old is not stored:
+                self._report(stored, old)
         for version in versions:
             log = space.log(version.origin)
             log.floor = version.floor
@@ -242,8 +242,8 @@ class ExternalStore:
             return summary.floor > (0 if log is None else log.through)
         self.settle()
         # Same versions but different content: all agents converge on the higher hash.
-        ours = self._space
-        return summary.through == ours.version_hash and summary.hash > ours.content_hash
+        local = self._space
+        return summary.through == local.version_hash and summary.hash > local.content_hash
 
     def pages(self, want: Want, budget_bytes: int) -> list[Page]:
         """Return pages for a peer's request; none if the log or its tombstones are missing."""
@@ -263,22 +263,22 @@ class ExternalStore:
             self._emit(CatalogDropped("catalog-too-many-external-writers", page.origin.node_id))
             return False
         log = self._space.log(page.origin)
-        through, news = log.through, False
+        through, has_new_data = log.through, False
         self._clock.witness(max((entry.clock for entry in page.entries), default=0))
         # Older entries are either stored or deleted, and their tombstones may be purged.
         entries = [entry.received(now) for entry in page.entries if entry.seq > through]
         may_fill_up = len(self._space) + len(entries) > self._config.external_records_max
         if not may_fill_up and self._extend(log, entries):
-            news, entries = True, []
+            has_new_data, entries = True, []
         for entry in entries:
             if may_fill_up and self._is_full(entry.key):
                 self._emit(CatalogDropped("catalog-too-many-external-records", entry.key.node))
                 self._note_version(log)
-                return news
-            news = self._put(log, entry) or news
+                return has_new_data
+            has_new_data = self._put(log, entry) or has_new_data
         advance(log, page)
         self._note_version(log)
-        return news or log.through > through
+        return has_new_data or log.through > through
 
     def _is_full(self, key: RecordKey) -> bool:
         space = self._space
@@ -347,18 +347,18 @@ class ExternalStore:
         if answer.next_cursor is not None:
             return WantExternal(answer.next_cursor, answer.next_after)
         self._rebuild = None
-        self._take_over(space)
+        self._merge_rebuild(space)
         return None
 
-    def _take_over(self, theirs: ExternalSpace) -> None:
-        ours = self._space
-        if theirs.version != ours.version:
+    def _merge_rebuild(self, theirs: ExternalSpace) -> None:
+        local = self._space
+        if theirs.version != local.version:
             # Skipped at equal versions, where the peer's content is adopted unchanged.
-            for origin, log in ours.logs.items():
+            for origin, log in local.logs.items():
                 for entry in list(theirs.log(origin).entries()):
                     if entry.seq <= log.through and not log.has(entry.seq):
                         theirs.remove(entry.key)
-        for origin, log in ours.logs.items():
+        for origin, log in local.logs.items():
             seen = theirs.log(origin, floor=log.floor)
             covered = seen.through
             seen.floor = max(seen.floor, log.floor)
@@ -368,12 +368,12 @@ class ExternalStore:
                     theirs.put(seen, replace(entry))
             seen.advance(covered, log.through)
         self._space = theirs
-        self._note_all(ours, theirs)
-        for entry in ours.winners():
+        self._note_all(local, theirs)
+        for entry in local.winners():
             if entry.key not in theirs:
                 self._report(replace(entry, raw=None, body=None), entry)
         for entry in theirs.winners():
-            former = ours.winner(entry.key)
+            former = local.winner(entry.key)
             self._report(entry, None if former is None else former[0])
         for log in theirs.logs.values():
             self._note_version(log)
@@ -400,7 +400,7 @@ class ExternalStore:
             self._unsaved.keys |= dict.fromkeys([entry.key for entry in entries])
         for entry in entries:
             if entry.body is not None:
-                self._emit(_news_of(entry))
+                self._emit(_change_of(entry))
         return True
 
     def _put(self, log: Log, entry: Entry) -> bool:
@@ -415,10 +415,10 @@ class ExternalStore:
     def _report(self, new: Entry, old: Entry | None) -> None:
         before = None if old is None else old.body
         if before != new.body:
-            self._emit(_news_of(new, before))
+            self._emit(_change_of(new, before))
 
 
-def _news_of(entry: Entry, before: Body | None = None) -> RecordChanged:
+def _change_of(entry: Entry, before: Body | None = None) -> RecordChanged:
     node, kind, id_ = entry.key
     return RecordChanged(_owner(node), KINDS[kind], id_, before, entry.body)
 

@@ -106,13 +106,13 @@ class Bindings:
         if claim is None:
             self._claims[name] = wanted
             self._claims_of.setdefault(node_id, []).append(wanted)
-            return changes + self._settle(node_id)
+            return changes + self._assign_id(node_id)
         claim.is_peer, claim.is_away = is_peer, is_away
         if not claim.is_alive:
             claim.is_alive = True
             if self._by_id.get(node_id) is claim:
                 changes.append(NodeHealthChanged(node_id, is_alive=True))
-        return changes + self._settle(node_id)
+        return changes + self._assign_id(node_id)
 
     def failed(self, name: str) -> list[BindingChange]:
         """Mark a member as dead and return the binding changes.
@@ -125,7 +125,7 @@ class Bindings:
         claim.is_alive = False
         if self._by_id.get(claim.node_id) is not claim:
             return []
-        return [NodeHealthChanged(claim.node_id, is_alive=False), *self._settle(claim.node_id)]
+        return [NodeHealthChanged(claim.node_id, is_alive=False), *self._assign_id(claim.node_id)]
 
     def gone(self, name: str) -> list[BindingChange]:
         """Remove a member that left or was reaped, and return the binding changes.
@@ -142,7 +142,7 @@ class Bindings:
             del self._claims_of[claim.node_id]
         if self._by_id.get(claim.node_id) is not claim:
             return []
-        return self._release(claim) + self._settle(claim.node_id) + self._offer(name)
+        return self._release(claim) + self._assign_id(claim.node_id) + self._offer(name)
 
     def _begin_change(self, name: str) -> _Claim | None:
         """Prepare to modify a member: copy shared tables, and return its claim, if any."""
@@ -160,7 +160,7 @@ class Bindings:
             }
         return self._claims.get(name)
 
-    def _settle(self, node_id: NodeId) -> list[BindingChange]:
+    def _assign_id(self, node_id: NodeId) -> list[BindingChange]:
         """Bind the ID to its first running claimant whose name is free.
 
         If there is none, the current holder keeps the ID, or else any claimant with a free name
@@ -168,14 +168,14 @@ class Bindings:
         """
         holder = self._by_id.get(node_id)
         claims = self._claims_of.get(node_id, ())
-        able = [one for one in claims if self._by_name.get(one.name.lower()) in (None, holder)]
-        here = (one for one in able if one.is_alive and not one.is_away)
-        heir = next(here, holder or next(iter(able), None))
-        if heir is None or heir is holder:
+        eligible = [one for one in claims if self._by_name.get(one.name.lower()) in (None, holder)]
+        running = (one for one in eligible if one.is_alive and not one.is_away)
+        successor = next(running, holder or next(iter(eligible), None))
+        if successor is None or successor is holder:
             return []
         changes = [] if holder is None else self._release(holder)
-        self._by_name[heir.name.lower()] = self._by_id[node_id] = heir
-        changes.append(NodeBound(node_id, heir.name, heir.is_alive))
+        self._by_name[successor.name.lower()] = self._by_id[node_id] = successor
+        changes.append(NodeBound(node_id, successor.name, successor.is_alive))
         return changes if holder is None else changes + self._offer(holder.name)
 
     def _release(self, holder: _Claim) -> list[BindingChange]:
@@ -190,5 +190,5 @@ class Bindings:
             return changes  # no member is waiting, which is the usual case
         for waiting in self._claims.values():
             if waiting.name.lower() == name.lower():
-                changes += self._settle(waiting.node_id)
+                changes += self._assign_id(waiting.node_id)
         return changes

@@ -56,7 +56,7 @@ class ReplicaState:
         if self._touched:
             touched, self._touched = self._touched, {}
             for node_id in touched:
-                self._take_into_digest(node_id)
+                self._update_digest(node_id)
         return self._digest
 
     @property
@@ -127,12 +127,12 @@ class ReplicaState:
         epoch = summary.origin.epoch
         if summary.is_external:
             log = self.external.log(own.origin)
-            is_ours = summary.through <= (0 if log is None else log.through)
-            if epoch == own.origin.epoch and not is_ours:
+            is_known = summary.through <= (0 if log is None else log.through)
+            if epoch == own.origin.epoch and not is_known:
                 self._claim(epoch)
             return
-        theirs, ours = (epoch, summary.through), (own.origin.epoch, own.through)
-        if theirs > ours or (theirs == ours and summary.hash != own.hash):
+        remote, local = (epoch, summary.through), (own.origin.epoch, own.through)
+        if remote > local or (remote == local and summary.hash != own.hash):
             self._claim(epoch)
 
     # -- exchanging -------------------------------------------------------------------------
@@ -175,7 +175,7 @@ class ReplicaState:
     def _own_touched(self, node_id: NodeId) -> None:
         self._touched[node_id] = None
 
-    def _take_into_digest(self, node_id: NodeId) -> None:
+    def _update_digest(self, node_id: NodeId) -> None:
         item = Item(False, node_id, 0)
         log = self.own.log(node_id)
         if log is None or log.is_empty or not self._is_shown(node_id):

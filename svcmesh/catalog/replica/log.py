@@ -109,7 +109,7 @@ class Log:
         """Return whether the log has an entry with sequence number `seq`."""
         if seq > self._last:
             return False
-        place = self._place(seq)
+        place = self._position(seq)
         return place < len(self._order) and self._table.seqs[self._order[place]] == seq
 
     def entries(self) -> Iterator[Entry]:
@@ -145,7 +145,7 @@ class Log:
             self._last = entry.seq
             self._order.append(number)
         else:
-            self._order.insert(self._place(entry.seq), number)
+            self._order.insert(self._position(entry.seq), number)
         if entry.raw is None:
             self._tombstones[number] = entry
         else:
@@ -178,7 +178,7 @@ class Log:
         table, entry = self._table, self._table.entry(number)
         if self._tombstones.pop(number, None) is None:
             self.hash = (self.hash - table.hashes[number]) & HASH_MASK
-        del self._order[self._place(entry.seq)]
+        del self._order[self._position(entry.seq)]
         table.remove(number)
         return entry
 
@@ -208,7 +208,7 @@ class Log:
         """
         found: list[Entry] = []
         size = 0
-        for place in range(self._place(after + 1), len(self._order)):
+        for place in range(self._position(after + 1), len(self._order)):
             entry = self._table.entry(self._order[place])
             if entry.seq > self.through:
                 break
@@ -237,20 +237,20 @@ class Log:
             self.floor = max(self.floor, entry.seq)
         return list(forgotten.values())
 
-    def _place(self, seq: int) -> int:
+    def _position(self, seq: int) -> int:
         """Return the position in `_order` of the first entry with a sequence >= `seq`."""
         return bisect_left(self._order, seq, key=self._table.seqs.__getitem__)
 
     def _loose_numbers(self, after: int = 0) -> Sequence[int]:
         if self._last <= self.through:
             return ()
-        return self._order[self._place(max(self.through, after) + 1) :]
+        return self._order[self._position(max(self.through, after) + 1) :]
 
 
-def _merged(islands: list[tuple[int, int]], new: tuple[int, int]) -> list[tuple[int, int]]:
+def _merged(ranges: list[tuple[int, int]], new: tuple[int, int]) -> list[tuple[int, int]]:
     """Return the ranges with `new` added, merging those that overlap or touch."""
     merged: list[tuple[int, int]] = []
-    for after, through in sorted([*islands, new]):
+    for after, through in sorted([*ranges, new]):
         if merged and after <= merged[-1][1]:
             merged[-1] = (merged[-1][0], max(through, merged[-1][1]))
         else:

@@ -29,8 +29,8 @@ class NameConflictTracker:
 
     def hear(self, message: Contested, peer: str, *, now: float) -> bool:
         """Record a peer's conflict report. Return True if it makes the identity lost."""
-        ours = self._id if message.what == "name" else self._name
-        if message.holder == ours:
+        local = self._id if message.what == "name" else self._name
+        if message.holder == local:
             return False
         if self.deadline_at is None:
             self._since_at = now

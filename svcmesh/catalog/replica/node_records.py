@@ -192,7 +192,7 @@ class NodeRecordStore:
         """Apply a page of one node's records. Return True if it contained new data."""
         node_id = page.origin.node_id
         space = self._spaces.get(node_id)
-        if space is not None and _knows(space.current, page):
+        if space is not None and _is_duplicate(space.current, page):
             return False
         space = space or self._new_space(page, now=now)
         if space is None:
@@ -200,14 +200,14 @@ class NodeRecordStore:
         log = _target(space, page, now=now)
         if log is None:
             return False
-        news = self._fill(space, log, page, now=now)
+        has_new_data = self._fill(space, log, page, now=now)
         if log is space.building:
-            if news:
+            if has_new_data:
                 space.grown_at = now
             if space.is_complete(log):
                 self._swap(node_id, space)
         self._touch(node_id)
-        return news
+        return has_new_data
 
     def _new_space(self, page: Page, *, now: float) -> NodeLogs | None:
         if page.is_full and page.after:
@@ -227,27 +227,27 @@ class NodeRecordStore:
         through = log.through
         if page.after > through and log.loose_count >= LOOSE_MAX:
             return False
-        news = False
+        has_new_data = False
         # Older entries are either stored or deleted, and their tombstones may be purged.
         entries = [entry.received(now) for entry in page.entries if entry.seq > through]
         if self._has_room(log, len(entries)) and log.extend(entries):
-            news = True
+            has_new_data = True
             for entry in entries if log is space.current else ():
                 self._report(page.origin.node_id, entry.key, None, entry.body)
             entries = []
         for entry in entries:
             if self._is_full(log, entry):
                 self._emit(CatalogDropped("catalog-too-many-records", page.origin.node_id))
-                return news
+                return has_new_data
             old = log.put(entry)
             if old is entry:
                 continue
-            news = True
+            has_new_data = True
             if log is space.current:
                 before = None if old is None else old.body
                 self._report(page.origin.node_id, entry.key, before, entry.body)
         advance(log, page)
-        return news or log.through > through
+        return has_new_data or log.through > through
 
     def _has_room(self, log: Log, count: int) -> bool:
         """Return whether `count` more entries fit, whether they are records or tombstones."""
@@ -284,7 +284,7 @@ class NodeRecordStore:
             self._emit(RecordChanged(OwnNode(node_id), Kind(key.kind), key.id, before, after))
 
 
-def _knows(log: Log, page: Page) -> bool:
+def _is_duplicate(log: Log, page: Page) -> bool:
     """Return whether `log` already covers the page, as it does for most gossiped pages."""
     return (
         log.covers(page.after, page.through)

@@ -105,10 +105,14 @@ class ConsistencyTracker:
             # The difference was found in a round that the peer started.
             old = PeerAgreement(False, self._since(peer, False, now), now)
         differences = dict(old.differences)
-        mine, other = ({item_of(one): one for one in side} for side in (ours, theirs))
-        for item in sorted(mine.keys() | other.keys()):
+        local_by_item, remote_by_item = (
+            {item_of(one): one for one in side} for side in (ours, theirs)
+        )
+        for item in sorted(local_by_item.keys() | remote_by_item.keys()):
             known = differences.pop(item, None)
-            found = _difference(item, mine.get(item), other.get(item), known, now=now)
+            found = _difference(
+                item, local_by_item.get(item), remote_by_item.get(item), known, now=now
+            )
             if found is not None and len(differences) < DIFFERENCES_MAX:
                 differences[item] = found
         self.peers[peer] = PeerAgreement(
@@ -134,13 +138,18 @@ def item_of(summary: Summary) -> Item:
 
 
 def _difference(
-    item: Item, mine: Summary | None, other: Summary | None, known: Difference | None, *, now: float
+    item: Item,
+    local: Summary | None,
+    other: Summary | None,
+    known: Difference | None,
+    *,
+    now: float,
 ) -> Difference | None:
-    ours, theirs = version(mine), version(other)
+    ours, theirs = version(local), version(other)
     if item.node_id == CONTENT.node_id:
         # The content of all external records has a hash but no version.
         ours = theirs = NOTHING
-    if ours == theirs and _hash(mine) == _hash(other):
+    if ours == theirs and _hash(local) == _hash(other):
         return None
     behind, ahead = sorted((ours, theirs))
     found = Difference(item, ours, theirs, ahead, now)

@@ -26,7 +26,7 @@ class Publisher:
     def __init__(
         self,
         config: ReplicaConfig,
-        holdings: ReplicaState,
+        state: ReplicaState,
         *,
         node_id: NodeId,
         epoch: int,
@@ -35,7 +35,7 @@ class Publisher:
         self.records_published = 0
         self.flush_at: float | None = None
         self._flushed_at = now - config.flush_delay_s
-        self._config, self._holdings, self._id = config, holdings, node_id
+        self._config, self._state, self._id = config, state, node_id
         self._budget = PublishBudget(
             config.publish_rate_per_s, config.publish_burst, config.publish_burst, now
         )
@@ -49,7 +49,7 @@ class Publisher:
     def start_epoch(self, epoch: int) -> None:
         """Start a new local epoch, carrying over the live records of the previous one."""
         log = Log(Origin(self._id, epoch))
-        former = self._holdings.own.log(self._id)
+        former = self._state.own.log(self._id)
         for entry in () if former is None else former.entries():
             if entry.raw is not None:
                 log.put(Entry(entry.key, log.through + 1, entry.raw, entry.body))
@@ -58,7 +58,7 @@ class Publisher:
         self._log = log
         self._own_out = OutgoingLog(is_external=False)
         self._external_out = OutgoingLog(is_external=True)
-        self._holdings.own.adopt(log)
+        self._state.own.adopt(log)
 
     def seal_republication(self) -> None:
         """Mark the records written so far as the epoch's initial set, if it has none yet.
@@ -83,7 +83,7 @@ class Publisher:
             return
         if (old is None or old.raw is None) and self._log.live >= self._records_max:
             raise CatalogFullError(self._records_max)
-        self._write_own(key, raw, _kept(key, raw, body), now=now)
+        self._write_own(key, raw, _canonical_body(key, raw, body), now=now)
 
     def delete_own(self, kind: Kind, record_id: str, *, now: float) -> None:
         """Delete a record of the local node, if it exists."""
@@ -100,15 +100,15 @@ class Publisher:
         Raises:
             RecordTooLargeError, CatalogFullError: Nothing has changed.
         """
-        news = list[WrittenRecord]()
+        changed = list[WrittenRecord]()
         for node_name, body in records:
             raw, key = encode_body(body), body_key(body, node=node_name.lower())
             self._check_size(len(raw) + len(key.node))
-            old = self._holdings.external.winner(key)
+            old = self._state.external.winner(key)
             if old is None or old.raw != raw:
-                news.append((key, raw, _kept(key, raw, body)))
-        if news:
-            self._write_external(news, now=now, wall_ms=wall_ms)
+                changed.append((key, raw, _canonical_body(key, raw, body)))
+        if changed:
+            self._write_external(changed, now=now, wall_ms=wall_ms)
 
     def delete_external(
         self, node_name: str, kind: Kind, record_id: str, *, now: float, wall_ms: int
@@ -125,13 +125,13 @@ class Publisher:
         self, key: RecordKey, raw: bytes | None, body: Body | None, *, now: float
     ) -> None:
         entry = Entry(key, self._log.through + 1, raw, body, received_at=now)
-        self._holdings.own.write(self._log, entry)
+        self._state.own.write(self._log, entry)
         self.schedule_flush(now)
 
     def _write_external(
         self, records: Sequence[WrittenRecord], *, now: float, wall_ms: int
     ) -> None:
-        self._holdings.external.write(self._log.origin, records, now=now, wall_ms=wall_ms)
+        self._state.external.write(self._log.origin, records, now=now, wall_ms=wall_ms)
         self.schedule_flush(now)
 
     @property
@@ -162,7 +162,7 @@ class Publisher:
             now: Monotonic seconds.
         """
         self.flush_at, self._flushed_at = None, now
-        logs = [(self._external_out, self._holdings.external.log(self._log.origin))]
+        logs = [(self._external_out, self._state.external.log(self._log.origin))]
         if not hides_own:
             logs.insert(0, (self._own_out, self._log))
         rumors: list[Pages | Summaries] = []
@@ -182,6 +182,6 @@ class Publisher:
         return rumors
 
 
-def _kept(key: RecordKey, raw: bytes, body: Body) -> Body:
+def _canonical_body(key: RecordKey, raw: bytes, body: Body) -> Body:
     """Return the body as peers decode it, with shared strings, or `body` if decoding fails."""
     return decode_body_untrusted(key.kind, key.id, raw) or body

@@ -116,17 +116,17 @@ class Replica:
         self._rumors: deque[list[Any]] = deque(maxlen=RUMORS_KEPT)
         """Recent undecoded broadcasts, used to skip the copies that other peers forward."""
         self._bindings = Bindings(name)
-        self._contest = NameConflictTracker(config, name=name, node_id=node_id)
-        self._holdings = ReplicaState(
+        self._conflict = NameConflictTracker(config, name=name, node_id=node_id)
+        self._state = ReplicaState(
             config,
             node_id=node_id,
             is_bound=self._bindings.is_bound,
             emit=self._emit,
             own_store=own_store,
         )
-        self.external = self._holdings.external
+        self.external = self._state.external
         """The external records, for reading and persistence. Write them through the replica."""
-        self._publisher = Publisher(config, self._holdings, node_id=node_id, epoch=epoch, now=now)
+        self._publisher = Publisher(config, self._state, node_id=node_id, epoch=epoch, now=now)
         self._sync = SyncState(
             config,
             peers=lambda: self._bindings.peers,
@@ -134,8 +134,8 @@ class Replica:
             known=(peer for peer in known if peer != name),
             now=now,
         )
-        self._exchange = AntiEntropy(
-            config, self._holdings, send=self._send, progress=self._sync, now=now, rng=rng
+        self._anti_entropy = AntiEntropy(
+            config, self._state, send=self._send, progress=self._sync, now=now, rng=rng
         )
         self._announced = (False, False)
         """The values of `is_ready` and `is_alone` last emitted as an effect."""
@@ -180,12 +180,12 @@ class Replica:
     @property
     def fingerprint(self) -> int:
         """A 64-bit hash of the catalog, equal on agents that have the same records."""
-        return self._holdings.digest.total
+        return self._state.digest.total
 
     @property
     def peers(self) -> Mapping[str, PeerAgreement | None]:
         """The latest comparison result by peer name; None for a peer not yet compared."""
-        compared = self._exchange.agreements.peers
+        compared = self._anti_entropy.agreements.peers
         return {name: compared.get(name) for name in self._bindings.peers}
 
     @property
@@ -199,21 +199,21 @@ class Replica:
 
     def lag_s(self, *, now: float) -> float:
         """Return how long a version seen on a peer has been missing locally, or 0 if none is."""
-        return self._exchange.agreements.lag_s(self._holdings.lacks, now=now)
+        return self._anti_entropy.agreements.lag_s(self._state.lacks, now=now)
 
     @property
     def metrics(self) -> dict[str, int]:
         """Counters since the start."""
         return {
-            "comparisons": self._exchange.comparisons,
-            "external_rebuilds": self._exchange.rebuilds,
+            "comparisons": self._anti_entropy.comparisons,
+            "external_rebuilds": self._anti_entropy.rebuilds,
             "records_published": self._publisher.records_published,
             **self._counts,
         }
 
     def records(self, node_id: NodeId) -> dict[RecordKey, Body]:
         """Return the live records that a node's agent published, even if it is not a member."""
-        log = self._holdings.own.log(node_id)
+        log = self._state.own.log(node_id)
         entries: Iterable[Entry] = () if log is None else log.entries()
         return {entry.key: entry.body for entry in entries if entry.body is not None}
 
@@ -221,7 +221,7 @@ class Replica:
     def next_deadline_at(self) -> float:
         """When `handle_timer` is due."""
         at = min(self._repair_at, self._housekeeping_at, self._sync.deadline_at)
-        for other in (self._publisher.flush_at, self._contest.deadline_at):
+        for other in (self._publisher.flush_at, self._conflict.deadline_at):
             if other is not None and other < at:
                 at = other
         return at
@@ -273,7 +273,7 @@ class Replica:
 
         Call this before writing or receiving anything.
         """
-        self._holdings.external.restore(records, versions, now=now)
+        self._state.external.restore(records, versions, now=now)
         return self._take_effects()
 
     # -- the member table -------------------------------------------------------------------
@@ -311,15 +311,15 @@ class Replica:
     def member_failed(self, name: str, *, now: float) -> list[CatalogEffect]:
         """Handle a member that was declared dead. Its records are retained."""
         self._rebind(self._bindings.failed(name))
-        self._contest.handle_death(name, now=now)
-        self._exchange.agreements.forget(name)
+        self._conflict.handle_death(name, now=now)
+        self._anti_entropy.agreements.forget(name)
         return self._take_effects()
 
     def member_gone(self, name: str, *, now: float) -> list[CatalogEffect]:
         """Handle a member that left or was reaped, and drop its node's records."""
         self._rebind(self._bindings.gone(name))
-        self._contest.handle_death(name, now=now)
-        self._exchange.forget_peer(name)
+        self._conflict.handle_death(name, now=now)
+        self._anti_entropy.forget_peer(name)
         return self._take_effects()
 
     def _rebind(self, changes: Iterable[BindingChange]) -> None:
@@ -327,9 +327,9 @@ class Replica:
             self._emit(change)
             match change:
                 case NodeBound():
-                    self._holdings.bind(change.node_id)
+                    self._state.bind(change.node_id)
                 case NodeUnbound():
-                    self._holdings.unbind(change.node_id)
+                    self._state.unbind(change.node_id)
                 case NodeHealthChanged():
                     # A node failure causes no write; the view derives its health.
                     continue
@@ -341,10 +341,10 @@ class Replica:
         self._wall_ms = wall_ms
         self._publisher.seal_republication()
         self._sync.handle_timer(now=now)
-        if self._contest.handle_timer(now=now):
+        if self._conflict.handle_timer(now=now):
             self._emit(IdentityRestored())
             self._sync.let_in(now=now)
-            self._holdings.hide_own(False)
+            self._state.hide_own(False)
             self._publisher.schedule_flush(now)
         if self._publisher.flush_at is not None and now >= self._publisher.flush_at:
             self._flush(now=now)
@@ -353,17 +353,17 @@ class Replica:
             self._start_round(now=now)
         if now >= self._housekeeping_at:
             self._housekeeping_at = now + HOUSEKEEPING_S
-            self._keep_house(now=now)
+            self._run_housekeeping(now=now)
         self._follow_up(now=now)
         return self._take_effects()
 
     def _flush(self, *, now: float) -> None:
         peers = self._bindings.peers
-        rumors = self._publisher.flush(peers=len(peers), hides_own=self._contest.is_lost, now=now)
+        rumors = self._publisher.flush(peers=len(peers), hides_own=self._conflict.is_lost, now=now)
         if rumors:
             self._note_change(now)
         for rumor in rumors:
-            self._spread(rumor)
+            self._broadcast(rumor)
 
     def _repair_pause_s(self, now: float) -> float:
         interval_s = self._config.repair_interval_s
@@ -382,21 +382,21 @@ class Replica:
         peers = self._bindings.peers
         if not peers:
             return
-        peer, self._next_peer = self._next_peer or self._exchange.to_confirm, None
+        peer, self._next_peer = self._next_peer or self._anti_entropy.to_confirm, None
         if not self.is_ready:
             peer = self._sync.next_to_ask(self._rng) or peer
-        if self._contest.is_lost:
-            peer = self._contest.said_by
+        if self._conflict.is_lost:
+            peer = self._conflict.said_by
         if peer is None or not self._bindings.is_peer(peer):
             peer = self._rng.choice(peers)
-        self._exchange.start_round(peer, now=now)
+        self._anti_entropy.start_round(peer, now=now)
 
-    def _keep_house(self, *, now: float) -> None:
-        self._holdings.forget(
+    def _run_housekeeping(self, *, now: float) -> None:
+        self._state.forget(
             deletes_before=now - self._config.tombstone_s,
             unbound_before=now - self._config.unbound_s,
         )
-        self._exchange.forget_late(now=now)
+        self._anti_entropy.forget_late(now=now)
         drift_s = self._clocks.drift_s
         is_large = abs(drift_s) > self._config.drift_warning_s
         if is_large and self._drift_reported.is_due(now=now):
@@ -409,19 +409,21 @@ class Replica:
     ) -> list[CatalogEffect]:
         """Decode and process a catalog message. `payload` includes the leading type byte."""
         try:
-            said_by, words = unpack_envelope_untrusted(
+            sender_fields, message_fields = unpack_envelope_untrusted(
                 payload, bytes_max=self._config.message_bytes_max
             )
-            if words in self._rumors:
+            if message_fields in self._rumors:
                 return []
-            envelope = read_envelope_untrusted(said_by, words)
+            envelope = read_envelope_untrusted(sender_fields, message_fields)
         except DecodeError as error:
             self._drop(error.reason, str(error))
             return self._take_effects()
-        self._note_rumor(envelope, words, size_bytes=len(payload))
+        self._note_rumor(envelope, message_fields, size_bytes=len(payload))
         return self.handle_envelope(envelope, now=now, wall_ms=wall_ms)
 
-    def _note_rumor(self, envelope: Envelope, words: list[Any], *, size_bytes: int) -> None:
+    def _note_rumor(
+        self, envelope: Envelope, message_fields: list[Any], *, size_bytes: int
+    ) -> None:
         message, sender = envelope.message, envelope.sender
         is_rumor = isinstance(message, Pages) and message.pass_on and size_bytes <= RUMOR_BYTES_MAX
         # Do not cache a message that will be dropped: another peer's copy may be accepted.
@@ -430,7 +432,7 @@ class Replica:
             and self._bindings.is_peer(sender)
             and self._bindings.contest(sender, envelope.sender_id) is None
         ):
-            self._rumors.appendleft(words)
+            self._rumors.appendleft(message_fields)
 
     def handle_envelope(
         self, envelope: Envelope, *, now: float, wall_ms: int
@@ -456,12 +458,12 @@ class Replica:
         return self._take_effects()
 
     def _handle(self, peer: str, message: CatalogMessage, *, now: float) -> None:
-        exchange = self._exchange
+        exchange = self._anti_entropy
         if not isinstance(message, Compare | Same):
             # Any other message implies that some agent is missing records.
             self._note_change(now)
         if isinstance(message, Same | Buckets):
-            self._contest.handle_answer(peer, now=now)
+            self._conflict.handle_answer(peer, now=now)
         match message:
             case Pages() if message.is_answer:
                 self._count(exchange.handle_answer(peer, message.pages, now=now))
@@ -487,18 +489,18 @@ class Replica:
                 assert_never(message)
 
     def _handle_rumor(self, peer: str, rumor: Pages, *, now: float) -> None:
-        news = self._holdings.apply(rumor.pages, now=now)
-        if not news:
+        new_pages = self._state.apply(rumor.pages, now=now)
+        if not new_pages:
             return
-        self._count(news)
+        self._count(new_pages)
         if rumor.pass_on:
-            self._spread(Pages(tuple(news), is_answer=False, pass_on=True), but_not=peer)
+            self._broadcast(Pages(tuple(new_pages), is_answer=False, pass_on=True), but_not=peer)
 
     def _handle_contested(self, peer: str, message: Contested, *, now: float) -> None:
-        if not self._contest.hear(message, peer, now=now):
+        if not self._conflict.hear(message, peer, now=now):
             return
         self._emit(IdentityContested(message.what, self._name, self._id, message.holder))
-        self._holdings.hide_own(True)
+        self._state.hide_own(True)
         self._sync.shut_out()
 
     def _follow_up(self, *, now: float) -> None:
@@ -506,21 +508,21 @@ class Replica:
         if self._announced != (self.is_ready, self.is_alone):
             self._announced = (self.is_ready, self.is_alone)
             self._emit(ReadinessChanged(*self._announced))
-        if self._sync.is_asking and self._bindings.peers and self._exchange.is_idle(now=now):
+        if self._sync.is_asking and self._bindings.peers and self._anti_entropy.is_idle(now=now):
             self._compare_soon(now=now)
-        claimed = self._holdings.claimed_epoch
+        claimed = self._state.claimed_epoch
         if claimed is not None:
-            self._holdings.claimed_epoch = None
-            self._outrank(claimed, now=now)
+            self._state.claimed_epoch = None
+            self._raise_epoch(claimed, now=now)
 
     def _compare_soon(self, *, now: float) -> None:
         soon = now + NEW_PEER_REPAIR_S * (1 + self._rng.random())
         self._repair_at = min(self._repair_at, soon)
 
-    def _outrank(self, claimed: int, *, now: float) -> None:
+    def _raise_epoch(self, claimed: int, *, now: float) -> None:
         """Raise the local epoch above `claimed`, which another run of this node has used."""
         is_soon = now - self._epoch_raised_at < self._config.epoch_raise_s
-        if is_soon or self._contest.is_lost or claimed >= EPOCH_MAX:
+        if is_soon or self._conflict.is_lost or claimed >= EPOCH_MAX:
             return
         self._epoch_raised_at = now
         self._publisher.start_epoch(max(claimed, self.epoch) + 1)
@@ -529,7 +531,7 @@ class Replica:
 
     # -- effects ----------------------------------------------------------------------------
 
-    def _spread(self, message: Pages | Summaries, *, but_not: str = "") -> None:
+    def _broadcast(self, message: Pages | Summaries, *, but_not: str = "") -> None:
         targets = rumor_targets(self._bindings.peers, self._config, rng=self._rng)
         self._send_all([peer for peer in targets if peer != but_not], message)
 
@@ -544,8 +546,8 @@ class Replica:
     def _envelope(self, message: CatalogMessage) -> Envelope:
         return Envelope(self._name, self._id, self._wall_ms, message)
 
-    def _count(self, news: Iterable[Page]) -> None:
-        self._counts["records_received"] += sum(len(page.entries) for page in news)
+    def _count(self, new_pages: Iterable[Page]) -> None:
+        self._counts["records_received"] += sum(len(page.entries) for page in new_pages)
 
     def _drop(self, reason: str, detail: str) -> None:
         self._emit(CatalogDropped(reason, detail))

@@ -46,16 +46,16 @@ class SyncState:
         """Whether peers are expected but none has been heard from recently."""
         self._config, self._peers, self._expects_peers = config, peers, expects_peers
         self._has_served = self.is_ready
-        self._has_company = False
-        self.heard_at = self._learnt_at = now
+        self._has_peers = False
+        self.heard_at = self._progress_at = now
         self._is_shut_out = False
-        self._look_at = inf
+        self._silence_check_at = inf
         """When to check whether all peers have gone silent."""
         self._missing = set(known)
         """Peers known before the restart that gossip has not found yet."""
-        self._asked: set[str] = set()
+        self._compared: set[str] = set()
         """Peers that are not ready themselves and have no records that are missing locally."""
-        self._asked_at = now
+        self._compared_at = now
         """When the first of those comparisons finished."""
 
     @property
@@ -74,32 +74,32 @@ class SyncState:
     def deadline_at(self) -> float:
         """When `handle_timer` is due."""
         if self.is_ready or self._is_shut_out:
-            return self._look_at
+            return self._silence_check_at
         config = self._config
-        if self._asked:
+        if self._compared:
             patience_s = config.meeting_settled_s if self._has_served else config.start_settled_s
-            return min(self._learnt_at + patience_s, self._asked_at + config.silent_s)
-        return self._learnt_at + (config.meeting_s if self._has_served else config.silent_s)
+            return min(self._progress_at + patience_s, self._compared_at + config.silent_s)
+        return self._progress_at + (config.meeting_s if self._has_served else config.silent_s)
 
     def shut_out(self) -> None:
         """Become not ready, because another agent holds the local node name or ID."""
         self._is_shut_out, self.is_ready, self.is_alone = True, False, False
-        self._look_at = inf
+        self._silence_check_at = inf
 
     def let_in(self, *, now: float) -> None:
         """Resume syncing after a node name or ID conflict has ended."""
-        self._is_shut_out, self._learnt_at = False, now
-        self._asked.clear()
+        self._is_shut_out, self._progress_at = False, now
+        self._compared.clear()
 
     def adopt(self) -> None:
         """Become ready as an established cluster member. Used by the simulator."""
-        self._has_company = self._expects_peers = True
+        self._has_peers = self._expects_peers = True
         self._become_ready()
 
     def expect_nobody(self, *, any_more: bool = False) -> None:
         """Stop waiting for peers. If in contact with one, do so only if `any_more` is set."""
-        if any_more or not self._has_company:
-            self._has_company = self._expects_peers = self.is_alone = False
+        if any_more or not self._has_peers:
+            self._has_peers = self._expects_peers = self.is_alone = False
             self._become_ready()
 
     def meet(self, peer: str, *, now: float) -> None:
@@ -111,17 +111,17 @@ class SyncState:
     def hear(self, *, now: float) -> bool:
         """Record contact with a peer. Return True if there was none before and a sync starts."""
         self.heard_at = now
-        if self._has_company:
+        if self._has_peers:
             return False
-        self._has_company = self._expects_peers = True
+        self._has_peers = self._expects_peers = True
         self.is_ready = self.is_alone = False
-        self._learnt_at = now
-        self._asked.clear()
+        self._progress_at = now
+        self._compared.clear()
         return True
 
     def learn(self, *, now: float) -> None:
         """Record that new data arrived, which extends the wait for more."""
-        self._learnt_at = now
+        self._progress_at = now
 
     def note_phase(self, phase: SyncPhase) -> None:
         """Become ready if this agent was already serving and the peer has only just started."""
@@ -132,18 +132,18 @@ class SyncState:
         """Record that this agent has all of the peer's records, which may complete the sync."""
         if self.is_ready:
             return
-        if not self._asked:
-            self._asked_at = now
-        self._asked.add(peer)
-        has_asked_all = not self._missing and self._asked.issuperset(self._peers())
+        if not self._compared:
+            self._compared_at = now
+        self._compared.add(peer)
+        has_asked_all = not self._missing and self._compared.issuperset(self._peers())
         if phase is SyncPhase.READY or has_asked_all:
             self._become_ready()
 
     def next_to_ask(self, rng: Random) -> str | None:
         """Return a random peer not yet compared during this sync, or None if any peer will do."""
-        if not self._asked:
+        if not self._compared:
             return None
-        others = [peer for peer in self._peers() if peer not in self._asked]
+        others = [peer for peer in self._peers() if peer not in self._compared]
         return rng.choice(others) if others else None
 
     def handle_timer(self, *, now: float) -> None:
@@ -154,14 +154,14 @@ class SyncState:
             is_silent = now >= self.heard_at + self._config.silent_s
         else:
             # No contact since the last new data or new peer.
-            is_silent = self.heard_at <= self._learnt_at
+            is_silent = self.heard_at <= self._progress_at
         if is_silent:
-            self._has_company, self.is_alone = False, self._expects_peers
+            self._has_peers, self.is_alone = False, self._expects_peers
         self._become_ready()
 
     def _become_ready(self) -> None:
         if self._is_shut_out:
             return
         self.is_ready = self._has_served = True
-        self._look_at = self.heard_at + self._config.silent_s if self._has_company else inf
-        self._asked.clear()
+        self._silence_check_at = self.heard_at + self._config.silent_s if self._has_peers else inf
+        self._compared.clear()

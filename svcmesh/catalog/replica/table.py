@@ -114,17 +114,17 @@ class Table:
 
     def add(self, entry: Entry, hash_: int) -> int:
         """Add an entry whose key is not in the table, and return its row number."""
-        key, kept = entry.key, _kept(entry)
+        key, stored = entry.key, _stored_form(entry)
         key_hash = hash(key) & KEY_HASH_MASK
         if self._vacant:
             number = self._vacant.pop()
-            self._bodies[number], self._nodes[number] = kept, key.node
+            self._bodies[number], self._nodes[number] = stored, key.node
             self._key_hashes[number] = key_hash
             self.seqs[number], self.clocks[number] = entry.seq, entry.clock
             self.hashes[number] = hash_
         else:
             number = len(self._bodies)
-            self._bodies.append(kept)
+            self._bodies.append(stored)
             self._nodes.append(key.node)
             self._key_hashes.append(key_hash)
             self.seqs.append(entry.seq)
@@ -161,7 +161,7 @@ class Table:
             self._filled[part] += 1
             if 2 * self._filled[part] > mask:
                 self._grow(part)
-        self._bodies += map(_kept, entries)
+        self._bodies += map(_stored_form, entries)
         self._nodes += [entry.key.node for entry in entries]
         self.seqs.extend([entry.seq for entry in entries])
         self.clocks.extend([entry.clock for entry in entries])
@@ -227,7 +227,7 @@ def _record(held: Body | Entry, node: str) -> tuple[RecordKey, Body | None]:
     return body_key(held, node=node), held
 
 
-def _kept(entry: Entry) -> Body | Entry:
+def _stored_form(entry: Entry) -> Body | Entry:
     """Return the entry's body if it re-encodes to the same bytes, otherwise the entry."""
     body = entry.body
     return body if body is not None and encode_body(body) == entry.raw else entry

@@ -158,7 +158,7 @@ class ChangeLog:
 
     def latest(self) -> Iterator[Change]:
         """Iterate over the reportable changes, newest first."""
-        return (one for one in reversed(self._changes.values()) if one.is_news)
+        return (change for change in reversed(self._changes.values()) if change.is_news)
 
     def of(self, owner: Owner, check_id: str) -> Iterator[Change]:
         """Iterate over the changes of one check, newest first."""
@@ -167,12 +167,14 @@ class ChangeLog:
 
     def not_passing(self) -> list[Change]:
         """Return the last change of each check, including `serfHealth`, that is not passing."""
-        last = (self._changes[mine[-1]] for mine in self._by_subject.values())
+        last = (self._changes[numbers[-1]] for numbers in self._by_subject.values())
         return [one for one in last if one.check_id and one.new not in ("", HealthStatus.PASSING)]
 
     def between(self, since_utc: float, until_utc: float) -> list[Change]:
         """Return the changes in an inclusive time range, oldest first."""
-        found = takewhile(lambda one: one.at_utc >= since_utc, reversed(self._changes.values()))
+        found = takewhile(
+            lambda change: change.at_utc >= since_utc, reversed(self._changes.values())
+        )
         return [one for one in found if one.at_utc <= until_utc][::-1]
 
     def after(self, number: int) -> list[tuple[int, Change]]:
@@ -187,9 +189,9 @@ class ChangeLog:
         self.last_number += 1
         self._changes[self.last_number] = change
         subject = _subject_of(change)
-        mine = self._by_subject.setdefault(subject, [])
-        mine.append(self.last_number)
-        if len(mine) > DETAILED + 1:
+        numbers = self._by_subject.setdefault(subject, [])
+        numbers.append(self.last_number)
+        if len(numbers) > DETAILED + 1:
             self._busy.add(subject)
         if change.check_id and not change.was_there:
             self.unsteady.note(
@@ -197,18 +199,18 @@ class ChangeLog:
                 change.old, change.new, change.text, now_utc=change.at_utc,
             )  # fmt: skip
         if len(self._changes) > CHANGES_MAX + SPARE:
-            self._forget(list(islice(self._changes, SPARE)))
+            self._evict(list(islice(self._changes, SPARE)))
 
     def settle(self, *, through: int, now_utc: float, age_s_max: float) -> None:
         """Merge frequent changes up to entry `through`, and evict those older than the limit."""
         for subject in self._busy:
-            self._join(subject, through)
+            self._merge_hourly(subject, through)
         self._busy.clear()
         oldest_utc = now_utc - age_s_max
         old = takewhile(lambda item: item[1].at_utc < oldest_utc, self._changes.items())
-        self._forget([number for number, one in old if not self._is_so_still(number, one)])
+        self._evict([number for number, one in old if not self._is_ongoing_failure(number, one)])
 
-    def _is_so_still(self, number: int, change: Change) -> bool:
+    def _is_ongoing_failure(self, number: int, change: Change) -> bool:
         """Return whether this is the latest change of a failing check, which never expires."""
         return (
             bool(change.check_id)
@@ -216,31 +218,31 @@ class ChangeLog:
             and self._by_subject[_subject_of(change)][-1] == number
         )
 
-    def _forget(self, numbers: Iterable[int]) -> None:
+    def _evict(self, numbers: Iterable[int]) -> None:
         for number in numbers:
             change = self._changes.pop(number)
             self._forgotten_utc = max(self._forgotten_utc, change.at_utc)
             subject = _subject_of(change)
-            mine = self._by_subject[subject]
-            mine.remove(number)
-            if not mine:
+            remaining = self._by_subject[subject]
+            remaining.remove(number)
+            if not remaining:
                 del self._by_subject[subject]
 
-    def _join(self, subject: Subject, through: int) -> None:
-        mine = self._by_subject.get(subject, [])
-        kept: list[int] = []
-        for number in mine[:-DETAILED]:
+    def _merge_hourly(self, subject: Subject, through: int) -> None:
+        numbers = self._by_subject.get(subject, [])
+        retained: list[int] = []
+        for number in numbers[:-DETAILED]:
             change = self._changes[number]
-            before = self._changes[kept[-1]] if kept else None
+            before = self._changes[retained[-1]] if retained else None
             if (
                 before is not None
                 and number <= through
                 and before.at_utc // HOUR_S == change.at_utc // HOUR_S
             ):
-                del self._changes[kept.pop()]
-                self._changes[number] = _joined(before, change)
-            kept.append(number)
-        mine[:-DETAILED] = kept
+                del self._changes[retained.pop()]
+                self._changes[number] = _merged(before, change)
+            retained.append(number)
+        numbers[:-DETAILED] = retained
 
     def note(self, *changes: ViewChange, is_synced: bool, now_utc: float) -> None:
         """Log changes to the view. If not `is_synced`, they are treated as existing state."""
@@ -394,8 +396,8 @@ class ChangeLog:
 
     def _known_status(self, subject: Subject) -> str:
         """Return a check's last logged status, including earlier runs, or "" if it has none."""
-        mine = self._by_subject.get(subject)
-        return "" if mine is None else self._changes[mine[-1]].new
+        numbers = self._by_subject.get(subject)
+        return "" if numbers is None else self._changes[numbers[-1]].new
 
     @property
     def is_continued(self) -> bool:
@@ -425,16 +427,16 @@ def _subject_of(change: Change) -> Subject:
     return owner, "s" if change.service_id else "n", change.service_id
 
 
-def _joined(one: Change, next_: Change) -> Change:
-    out_s = next_.first_utc - one.at_utc if one.new == HealthStatus.CRITICAL else 0.0
+def _merged(one: Change, later: Change) -> Change:
+    out_s = later.first_utc - one.at_utc if one.new == HealthStatus.CRITICAL else 0.0
     return replace(
-        next_,
+        later,
         old=one.old,
-        text=next_.text or one.text,
-        is_news=one.is_news or next_.is_news,
-        count=one.count + next_.count,
+        text=later.text or one.text,
+        is_news=one.is_news or later.is_news,
+        count=one.count + later.count,
         began_utc=one.first_utc,
-        out_s=one.out_s + out_s + next_.out_s,
+        out_s=one.out_s + out_s + later.out_s,
     )
 
 

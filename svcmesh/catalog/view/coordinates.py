@@ -30,22 +30,22 @@ class NodeCoordinates:
         self, view: CatalogView, *, moves: Callable[[], Iterable[tuple[str, Coordinate | None]]]
     ) -> None:
         self._view, self._moves = view, moves
-        self._picture: dict[str, tuple[str, Coordinate]] = {}
+        self._snapshot: dict[str, tuple[str, Coordinate]] = {}
         """The node name and coordinate, keyed by lowercase name."""
 
     def refresh(self) -> None:
         """Update the snapshot of coordinates, and wake the view's watches if it changed."""
-        has_news = False
-        for name, where in self._moves():
-            key, now = name.lower(), None if where is None else (name, where)
-            if self._picture.get(key) == now:
+        has_changed = False
+        for name, coordinate in self._moves():
+            key, entry = name.lower(), None if coordinate is None else (name, coordinate)
+            if self._snapshot.get(key) == entry:
                 continue
-            has_news = True
-            if now is None:
-                del self._picture[key]
+            has_changed = True
+            if entry is None:
+                del self._snapshot[key]
             else:
-                self._picture[key] = now
-        if has_news:
+                self._snapshot[key] = entry
+        if has_changed:
             self._view.touch_coordinates()
 
     def of(self, node: str) -> Coordinate | None:
@@ -56,12 +56,12 @@ class NodeCoordinates:
         row = self._view.node(node)
         if row is not None and not row.is_own:
             return row.body.coordinate
-        _, where = self._picture.get(node.lower(), ("", None))
-        return where
+        _, coordinate = self._snapshot.get(node.lower(), ("", None))
+        return coordinate
 
     def all(self) -> list[tuple[str, Coordinate]]:
         """Return (node name, coordinate) for every known coordinate, sorted by name."""
-        found = dict(self._picture)
+        found = dict(self._snapshot)
         for row in self._view.nodes():
             if not row.is_own and row.body.coordinate is not None:
                 found[row.key] = (row.name, row.body.coordinate)

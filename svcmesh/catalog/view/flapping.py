@@ -55,15 +55,15 @@ class FlapDetector:
             return
         if not old or is_maintenance(key[-1]):
             return
-        one = self._changed.pop(key, None) or Flaps(deque(maxlen=CHANGES_MIN), since_utc=now_utc)
-        one.times.append(now_utc)
-        one.changes += 1
-        one.goes_out |= HealthStatus.CRITICAL in (old, new)
+        flaps = self._changed.pop(key, None) or Flaps(deque(maxlen=CHANGES_MIN), since_utc=now_utc)
+        flaps.times.append(now_utc)
+        flaps.changes += 1
+        flaps.goes_out |= HealthStatus.CRITICAL in (old, new)
         if new != HealthStatus.PASSING:
-            one.text = text
-        self._changed[key] = one
-        if one.changes >= CHANGES_MIN and now_utc - one.times[0] < QUIET_S:
-            self._flapping[key] = one
+            flaps.text = text
+        self._changed[key] = flaps
+        if flaps.changes >= CHANGES_MIN and now_utc - flaps.times[0] < QUIET_S:
+            self._flapping[key] = flaps
         self._forget_quiet(now_utc)
 
     def flapping(self, *, now_utc: float) -> dict[CheckKey, Flaps]:

@@ -50,7 +50,7 @@ class ShownRows:
         self.index = max(index_start, 1)
         """Incremented by every visible change."""
         self._nodes: dict[str, NodeRow] = {}
-        self._nodes_by_letters = defaultdict[str, dict[NodeRow, None]](dict)
+        self._nodes_by_id_prefix = defaultdict[str, dict[NodeRow, None]](dict)
         """Keyed by the first characters of the node ID."""
         self._nodes_by_address: AddressIndex[NodeRow] = AddressIndex()
         self._groups: dict[str, ServiceGroup] = {}
@@ -130,8 +130,8 @@ class ShownRows:
         """Return the node whose ID starts with the prefix, or None unless exactly one does."""
         if len(begin) < ID_LETTERS_MIN:
             return None
-        alike = self._nodes_by_letters.get(begin[:ID_LETTERS_MIN], ())
-        found = [node for node in alike if node.id.startswith(begin)]
+        candidates = self._nodes_by_id_prefix.get(begin[:ID_LETTERS_MIN], ())
+        found = [node for node in candidates if node.id.startswith(begin)]
         return found[0] if len(found) == 1 else None
 
     def nodes_by_address(self, address: str) -> tuple[NodeRow, ...]:
@@ -222,7 +222,7 @@ class ShownRows:
         node.is_shown = True
         node.create_index = node.checks_index = self.index
         self._nodes[node.key] = node
-        self._nodes_by_letters[node.id[:ID_LETTERS_MIN]][node] = None
+        self._nodes_by_id_prefix[node.id[:ID_LETTERS_MIN]][node] = None
         self._sorted = None
         self._nodes_by_address.add(record.address, node)
         self._touch_node(node)
@@ -246,7 +246,7 @@ class ShownRows:
             self.hide_service(service)
         node.is_shown = False
         del self._nodes[node.key]
-        del self._nodes_by_letters[node.id[:ID_LETTERS_MIN]][node]
+        del self._nodes_by_id_prefix[node.id[:ID_LETTERS_MIN]][node]
         self._sorted = None
         self._nodes_by_address.discard(node.body.address, node)
         self._nodes_gone_index = self.index
@@ -308,8 +308,8 @@ class ShownRows:
         """Replace a visible node's record. The node's name does not change."""
         old, old_id, node.record = node.body, node.id, record
         if node.id != old_id:
-            del self._nodes_by_letters[old_id[:ID_LETTERS_MIN]][node]
-            self._nodes_by_letters[node.id[:ID_LETTERS_MIN]][node] = None
+            del self._nodes_by_id_prefix[old_id[:ID_LETTERS_MIN]][node]
+            self._nodes_by_id_prefix[node.id[:ID_LETTERS_MIN]][node] = None
         if record.coordinate != old.coordinate:
             self.touch_coordinates()
             if replace(record, coordinate=old.coordinate) == old:

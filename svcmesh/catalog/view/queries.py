@@ -80,7 +80,7 @@ class QueryTable:
         if row is None:
             row = self._by_id[record.id] = QueryRow(record, index)
         else:
-            self._withdraw(row)
+            self._unindex(row)
             row.record, row.modify_index = record, index
         if record.session:
             self._bound[record.id] = row
@@ -91,9 +91,9 @@ class QueryTable:
         """Remove a query, if it exists."""
         row = self._by_id.pop(query_id, None)
         if row is not None:
-            self._withdraw(row)
+            self._unindex(row)
 
-    def _withdraw(self, row: QueryRow) -> None:
+    def _unindex(self, row: QueryRow) -> None:
         self._bound.pop(row.record.id, None)
         key = row.name_key
         if key is None:

@@ -23,7 +23,7 @@ from svcmesh.catalog.records import (
 from svcmesh.catalog.replica.changes import ExternalNode, Owner, OwnNode
 
 SERF_CHECK_ID: Final = "serfHealth"
-_PLACE: Final = attrgetter("node.key", "record.id")
+_SORT_KEY: Final = attrgetter("node.key", "record.id")
 """Sort key for the instances of a service."""
 
 SERF_PASSING: Final = CheckRecord(
@@ -193,7 +193,7 @@ class ServiceGroup(Struct, eq=False):
     def sorted(self) -> tuple[ServiceRow, ...]:
         """Return the instances sorted by node name, then service ID."""
         if self._sorted is None:
-            self._sorted = tuple(sorted(self.rows, key=_PLACE))
+            self._sorted = tuple(sorted(self.rows, key=_SORT_KEY))
             # Store the sorted order, which makes the next sort of 10,000 rows three times faster.
             self.rows = dict.fromkeys(self._sorted)
         return self._sorted

@@ -47,7 +47,7 @@ from svcmesh.catalog.view.rows import (
     group_keys,
 )
 
-NOBODY: Final = ExternalNode("")
+NO_NODE: Final = ExternalNode("")
 """The owner of records that belong to no node, that is, prepared queries."""
 
 
@@ -154,7 +154,7 @@ class CatalogView:
     def _apply_record(self, change: RecordChanged) -> None:
         if change.kind is Kind.QUERY:
             # Ignore a prepared query that claims to belong to a node; no agent writes those.
-            if change.owner == NOBODY:
+            if change.owner == NO_NODE:
                 assert change.new is None or isinstance(change.new, QueryRecord)
                 self._apply_query(change.id, change.new)
             return
@@ -270,9 +270,9 @@ class CatalogView:
         if node.is_shown:
             self._rows.hide_node(node)
             if waiting:
-                heir = next((other for other in waiting if other.is_own), waiting[0])
-                waiting.remove(heir)
-                self._rows.show_node(heir)
+                successor = next((other for other in waiting if other.is_own), waiting[0])
+                waiting.remove(successor)
+                self._rows.show_node(successor)
         elif node in waiting:
             waiting.remove(node)
         if not waiting:

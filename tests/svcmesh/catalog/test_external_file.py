@@ -44,7 +44,7 @@ async def nothing(_: Catalog) -> None:
     return
 
 
-def test_what_was_waited_for_is_on_disk(tmp_path: Path) -> None:
+def test_saved_waits_until_the_record_is_on_disk(tmp_path: Path) -> None:
     async def work(catalog: Catalog) -> None:
         catalog.put_external("", query_record("one"))
         await catalog.saved()
@@ -54,7 +54,7 @@ def test_what_was_waited_for_is_on_disk(tmp_path: Path) -> None:
     assert run(tmp_path, nothing) == {"one"}
 
 
-def test_earlier_states_can_be_forgotten(tmp_path: Path) -> None:
+def test_superseded_records_can_be_removed_from_disk(tmp_path: Path) -> None:
     async def work(catalog: Catalog) -> None:
         for name in ("secret", "open"):
             catalog.put_external("", query_record(name, number=1))
@@ -68,17 +68,17 @@ def test_earlier_states_can_be_forgotten(tmp_path: Path) -> None:
     assert run(tmp_path, nothing) == {"open"}
 
 
-def test_earlier_states_are_forgotten_once_the_disk_lets_us(
+def test_removal_of_superseded_records_is_retried_after_a_disk_error(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
-    forget, refusals = external_file.Journal.forget_past, [OSError(28, "No space left on device")]
+    forget, errors = external_file.Journal.forget_past, [OSError(28, "No space left on device")]
 
-    def refuse_once(self: external_file.Journal) -> None:
-        if refusals:
-            raise refusals.pop()
+    def fail_once(self: external_file.Journal) -> None:
+        if errors:
+            raise errors.pop()
         forget(self)
 
-    monkeypatch.setattr(external_file.Journal, "forget_past", refuse_once)
+    monkeypatch.setattr(external_file.Journal, "forget_past", fail_once)
     monkeypatch.setattr(external_file, "RETRY_S", 0.0)
 
     async def work(catalog: Catalog) -> None:
@@ -92,7 +92,7 @@ def test_earlier_states_are_forgotten_once_the_disk_lets_us(
     assert "still has secrets of earlier records: No space left on device" in caplog.text
 
 
-def test_what_nobody_waited_for_is_written_at_the_end(tmp_path: Path) -> None:
+def test_pending_records_are_written_on_close(tmp_path: Path) -> None:
     async def work(catalog: Catalog) -> None:
         for number in range(2500):
             catalog.put_external("", query_record(f"q{number}", number=number))
@@ -101,7 +101,7 @@ def test_what_nobody_waited_for_is_written_at_the_end(tmp_path: Path) -> None:
     assert len(run(tmp_path, nothing)) == 2500
 
 
-def test_many_that_wait_share_a_write(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_concurrent_waiters_share_a_commit(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     writes: list[int] = []
     commit = external_file.Journal.commit
 
@@ -123,7 +123,7 @@ def test_many_that_wait_share_a_write(tmp_path: Path, monkeypatch: pytest.Monkey
     assert sum(writes) >= 200
 
 
-def test_a_disk_that_refuses_is_reported_and_tried_again(
+def test_disk_error_is_reported_and_retried(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
     commit = external_file.Journal.commit
@@ -147,7 +147,7 @@ def test_a_disk_that_refuses_is_reported_and_tried_again(
     assert run(tmp_path, nothing) == {"one"}
 
 
-def test_damage_in_the_middle_costs_the_damaged_records_only(tmp_path: Path) -> None:
+def test_corruption_loses_only_the_damaged_records(tmp_path: Path) -> None:
     async def work(catalog: Catalog) -> None:
         for number in (1, 2, 3):
             catalog.put_external("", query_record(f"q{number}", number=number))

@@ -8,7 +8,7 @@ from svcmesh.catalog.catalog import Catalog, LocalNode
 from svcmesh.catalog.records import Body, CheckRecord, NodeRecord, ServiceRecord
 from tests.patience import until
 
-OUR_ID = "aaaaaaaa-0000-4000-8000-000000000000"
+LOCAL_ID = "aaaaaaaa-0000-4000-8000-000000000000"
 BODIES: tuple[Body, ...] = (
     NodeRecord("Host-9", "10.0.0.9", "dc1"),
     ServiceRecord("api-1", "api"),
@@ -17,11 +17,11 @@ BODIES: tuple[Body, ...] = (
 )
 
 
-def left_of(*written: tuple[str, Body]) -> set[str]:
+def remaining_external_nodes(*written: tuple[str, Body]) -> set[str]:
     """Write external records, and return the nodes that the agent `host-9` does not delete."""
 
     async def scenario() -> set[str]:
-        node = LocalNode("host-9", OUR_ID, "dc1", epoch=1, index_start=1, expects_peers=False)
+        node = LocalNode("host-9", LOCAL_ID, "dc1", epoch=1, index_start=1, expects_peers=False)
         catalog = Catalog(node, send=lambda *_: None, raise_epoch=lambda _: None)
         try:
             catalog.start()
@@ -37,10 +37,12 @@ def left_of(*written: tuple[str, Body]) -> set[str]:
     return asyncio.run(scenario())
 
 
-def test_it_goes_with_all_that_is_on_it() -> None:
-    assert left_of(*(("Host-9", body) for body in BODIES)) == {"other"}
+def test_external_node_with_the_local_name_is_deleted_with_its_records() -> None:
+    assert remaining_external_nodes(*(("Host-9", body) for body in BODIES)) == {"other"}
 
 
 @pytest.mark.parametrize("name", ["host-9", "host-9.example.com"])
-def test_it_is_known_by_its_id_too(name: str) -> None:
-    assert left_of((name, NodeRecord(name, "10.0.0.9", "dc1", id=OUR_ID))) == {"other"}
+def test_external_node_with_the_local_id_is_deleted(name: str) -> None:
+    assert remaining_external_nodes((name, NodeRecord(name, "10.0.0.9", "dc1", id=LOCAL_ID))) == {
+        "other"
+    }

@@ -40,7 +40,7 @@ async def turns_until_empty(box: Outbox) -> int:
     return turns
 
 
-async def test_what_is_posted_goes_out_in_the_same_turn_and_in_order(
+async def test_send_some_sends_queued_messages_in_order(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     # A busy machine must not cut the slice short.
@@ -53,7 +53,7 @@ async def test_what_is_posted_goes_out_in_the_same_turn_and_in_order(
     assert receiver.payloads == posted
 
 
-async def test_others_get_their_turn_when_sending_takes_long() -> None:
+async def test_slow_sending_yields_to_the_event_loop() -> None:
     receiver = Receiver(is_slow=True)
     box = Outbox(receiver.send)
     posted = post_numbers(box, 5)
@@ -63,7 +63,7 @@ async def test_others_get_their_turn_when_sending_takes_long() -> None:
     assert receiver.payloads == posted
 
 
-async def test_what_is_posted_meanwhile_waits_for_its_turn() -> None:
+async def test_message_posted_between_slices_is_queued_behind_earlier_ones() -> None:
     receiver = Receiver(is_slow=True)
     box = Outbox(receiver.send)
     posted = post_numbers(box, 2)
@@ -75,7 +75,7 @@ async def test_what_is_posted_meanwhile_waits_for_its_turn() -> None:
     assert receiver.payloads == [*posted, b"later"]
 
 
-async def test_no_more_than_the_bound_wait() -> None:
+async def test_full_outbox_sends_the_oldest_messages_immediately() -> None:
     receiver = Receiver()
     box = Outbox(receiver.send)
     posted = post_numbers(box, catalog.MESSAGES_MAX + 2)
@@ -83,7 +83,7 @@ async def test_no_more_than_the_bound_wait() -> None:
     assert receiver.payloads == posted[:2]
 
 
-async def test_nothing_goes_out_after_closing() -> None:
+async def test_nothing_is_sent_after_close() -> None:
     receiver = Receiver(is_slow=True)
     box = Outbox(receiver.send)
     post_numbers(box, 3)

@@ -5,7 +5,7 @@ import asyncio
 from svcmesh.catalog.readiness import Readiness
 
 
-async def test_who_waits_goes_on_when_the_catalog_is_whole() -> None:
+async def test_wait_returns_true_when_the_catalog_becomes_ready() -> None:
     readiness = Readiness(is_ready=False)
     waiting = asyncio.create_task(readiness.wait(60.0))
     await asyncio.sleep(0)
@@ -15,11 +15,11 @@ async def test_who_waits_goes_on_when_the_catalog_is_whole() -> None:
     assert await readiness.wait(0.0)
 
 
-async def test_waiting_has_an_end() -> None:
+async def test_wait_returns_false_on_timeout() -> None:
     assert not await Readiness(is_ready=False).wait(0.001)
 
 
-def test_a_call_comes_once_unless_it_is_cancelled() -> None:
+def test_callback_runs_once_unless_canceled() -> None:
     called = []
     readiness = Readiness(is_ready=False)
     readiness.when_ready(lambda: called.append("one"))

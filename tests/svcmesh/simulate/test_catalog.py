@@ -95,12 +95,12 @@ def share_no_logs(monkeypatch: pytest.MonkeyPatch) -> None:
     )
 
 
-def take_all_for_bursts(monkeypatch: pytest.MonkeyPatch) -> None:
+def treat_all_slots_as_bursts(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("svcmesh.simulate.bursts.BURST_MIN", 1)
 
 
-@pytest.mark.parametrize("change", [read_from_bytes, share_no_logs, take_all_for_bursts])
-def test_what_spares_time_changes_nothing(
+@pytest.mark.parametrize("change", [read_from_bytes, share_no_logs, treat_all_slots_as_bursts])
+def test_optimizations_do_not_change_results(
     monkeypatch: pytest.MonkeyPatch, change: Callable[[pytest.MonkeyPatch], None]
 ) -> None:
     scenario = replace(SCENARIO, members=70, start=Start.FIXED, link=Link(loss=0.2), duration_s=9)
@@ -109,7 +109,7 @@ def test_what_spares_time_changes_nothing(
     assert to_json([run(scenario, 1)]) == as_always
 
 
-def test_a_host_that_restarts_has_its_services_and_all_others_again() -> None:
+def test_restarted_host_recovers_all_services() -> None:
     pool, catalog = pool_of(4)
     one, other = (catalog.replicas[name] for name in ("n1", "n2"))
     one.register(2)
@@ -118,9 +118,9 @@ def test_a_host_that_restarts_has_its_services_and_all_others_again() -> None:
     one.member.crash()
     one.member.restart()
     pool.run_for(20.0)
-    for each in catalog.running():
-        assert services(each.replica.records(node_id("n1"))) == {"n1-service-1", "n1-service-2"}
-        assert services(each.replica.records(node_id("n2"))) == {"n2-service-1"}
+    for host in catalog.running():
+        assert services(host.replica.records(node_id("n1"))) == {"n1-service-1", "n1-service-2"}
+        assert services(host.replica.records(node_id("n2"))) == {"n2-service-1"}
 
 
 def test_members_share_one_copy_of_a_record() -> None:
@@ -135,7 +135,7 @@ def test_members_share_one_copy_of_a_record() -> None:
     assert len(copies) == 1
 
 
-def test_a_paused_agent_is_told_of_as_one_that_lacks_the_change() -> None:
+def test_paused_agent_is_reported_as_missing_the_change() -> None:
     pause = Fault(do=Action.PAUSE, members=("n8",))
     writes = (CatalogWrite(do=Write.REGISTER, at_s=1.0, members=("n1",)),)
     done = run(replace(SCENARIO, faults=(pause,), writes=writes), 1)
@@ -145,7 +145,7 @@ def test_a_paused_agent_is_told_of_as_one_that_lacks_the_change() -> None:
     assert len(done.violations) == 2
 
 
-def test_replicas_that_agree_on_something_else_than_was_written_are_a_violation() -> None:
+def test_replicas_agreeing_on_wrong_records_is_a_violation() -> None:
     pool, catalog = pool_of(3)
     catalog.replicas["n1"].register(1)
     pool.run_for(1.0)
@@ -156,12 +156,12 @@ def test_replicas_that_agree_on_something_else_than_was_written_are_a_violation(
     ]
 
 
-def test_results_without_a_catalog_say_nothing_of_one() -> None:
+def test_results_omit_the_catalog_without_writes() -> None:
     scenario = replace(SCENARIO, writes=(), expect=Expectations(), duration_s=1)
     assert "catalog" not in str(to_json([run(scenario, 1)])).replace("'name': 'catalog'", "")
 
 
-def test_a_file_says_what_is_written_and_when() -> None:
+def test_catalog_writes_are_parsed() -> None:
     table = {"do": "register", "at_s": 1, "members": 3, "services": 4}
     assert parse({"catalog": [table]}, name="x").writes == WRITES[:1]
 
@@ -178,6 +178,6 @@ def test_a_file_says_what_is_written_and_when() -> None:
         ({"start": "fixed", "fault": [{"do": "crash"}]}, "which disables gossip"),
     ],
 )
-def test_a_file_that_makes_no_sense_is_refused(table: object, message: str) -> None:
+def test_invalid_catalog_scenario_is_rejected(table: object, message: str) -> None:
     with pytest.raises(ConfigError, match=message):
         parse(table, name="x")

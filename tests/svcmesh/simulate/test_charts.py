@@ -39,7 +39,7 @@ def test_ticks_are_round_and_cover_the_values() -> None:
     assert {"0", "200", "400", "600", "1", "2", "3", "4"} <= texts
 
 
-def test_an_empty_chart_says_why() -> None:
+def test_empty_chart_shows_its_note() -> None:
     root = drawn(Chart("t", "x", "y", [Line("l", [])], note="nothing came"))
     assert "nothing came" in [each.text for each in root.iter(f"{SVG}text")]
     assert not list(root.iter(f"{SVG}path"))
@@ -53,7 +53,7 @@ def test_a_span_is_shaded_from_its_begin_to_its_end() -> None:
     assert 0.4 * WIDTH < middle < 0.65 * WIDTH
 
 
-def test_every_picture_of_a_run_is_well_formed() -> None:
+def test_every_chart_of_a_run_is_well_formed() -> None:
     scenario = replace(load("event"), members=10, duration_s=8.0)
     texts = pictures([run(scenario, 1), run(scenario, 2)])
     assert set(texts) == {

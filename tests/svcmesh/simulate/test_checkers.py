@@ -19,31 +19,31 @@ def record_of(*shares: float, false_dead: int = 0) -> Recorder:
     return record
 
 
-def test_convergence_wants_every_late_sample_right() -> None:
+def test_convergence_requires_every_late_sample_to_be_correct() -> None:
     assert convergence.check(record_of(1, 0.5, 1, 1), 2.0, quiet_at=0.0) == []
     wrong = convergence.check(record_of(1, 1, 1, 0.75), 2.0, quiet_at=0.0)
     assert wrong == ["2 s after the last fault, at 3.0 s, 25.000% of the views are wrong"]
 
 
-def test_it_is_converged_from_the_sample_on_after_which_all_are_right() -> None:
+def test_converged_at_is_the_start_of_the_final_correct_samples() -> None:
     samples = record_of(1, 0.5, 1, 0.9, 1, 1).samples
     assert converged_at(samples, since=0.0) == 4.0
     assert converged_at(samples, since=4.5) == 5.0
     assert converged_at(record_of(1, 0.5).samples, since=0.0) is None
 
 
-def test_false_deaths_are_told_one_by_one_and_then_summed_up() -> None:
+def test_first_false_positives_are_listed_and_the_rest_counted() -> None:
     record = record_of(1.0, false_dead=3)
     record.failures = [FalsePositive(1.0, "a", "b", True)] * 5
     record.counts[FailureKind.FALSE_POSITIVE] = 5
-    told = false_death.check(record)
-    assert told[0] == "a declared healthy member b failed at 1.0 s"
-    assert told[3] == "and 2 more"
-    assert told[4] == "at the end 3 live members are seen dead"
+    violations = false_death.check(record)
+    assert violations[0] == "a declared healthy member b failed at 1.0 s"
+    assert violations[3] == "and 2 more"
+    assert violations[4] == "at the end 3 live members are seen dead"
     assert false_death.check(record_of(1.0)) == []
 
 
-def test_an_event_counts_when_its_share_has_it() -> None:
+def test_event_latency_is_the_time_to_reach_the_required_fraction() -> None:
     rumor = Rumor("e", 0.0, 0b1111, heard_at=[0.0, 0.1, 0.2, 0.9])
     assert reached_after_s(rumor) == 0.9
     assert reached_after_s(rumor, share=0.5) == 0.1
@@ -54,7 +54,7 @@ def test_an_event_counts_when_its_share_has_it() -> None:
     assert spreading.check(record, 1.0) == ["e reached 99.99% of the members never"]
 
 
-def test_who_went_long_ago_and_is_seen_alive_is_resurrected() -> None:
+def test_long_stopped_member_seen_alive_is_a_resurrection() -> None:
     pool = SimulatedPool(seed=1)
     views = Views()
     gone, *others = members = pool.add_stopped(3)

@@ -5,7 +5,7 @@ from random import Random
 from svcmesh.simulate.clock import VirtualClock, cancel
 
 
-def test_everything_runs_once_in_the_order_of_instants_and_then_of_postings() -> None:
+def test_callbacks_run_once_in_time_then_scheduling_order() -> None:
     rng, clock = Random(1), VirtualClock()
     ran: list[tuple[float, int]] = []
     posted: list[tuple[float, int]] = []
@@ -29,7 +29,7 @@ def test_everything_runs_once_in_the_order_of_instants_and_then_of_postings() ->
     assert ran == sorted(posted)
 
 
-def test_time_stands_at_the_end_of_a_run_even_if_nothing_was_due() -> None:
+def test_run_until_advances_time_without_callbacks() -> None:
     clock, ran = VirtualClock(), list[float]()
     clock.post_at(7.0, lambda: ran.append(clock.now))
     clock.run_until(6.99)
@@ -39,7 +39,7 @@ def test_time_stands_at_the_end_of_a_run_even_if_nothing_was_due() -> None:
     assert (clock.now, ran) == (7.0, [6.99, 7.0])
 
 
-def test_a_timer_that_is_cancelled_does_not_run_near_or_far() -> None:
+def test_canceled_callback_does_not_run() -> None:
     clock, ran = VirtualClock(), list[str]()
     near = clock.post(0.03, ran.append, "near")
     clock.post(0.02, cancel, near)

@@ -18,7 +18,7 @@ def packets_of_a_troubled_pool(seed: int) -> list[SendPacket]:
     return [packet for member in members for _, packet in member.packets]
 
 
-def test_a_message_handed_over_is_what_the_bytes_beside_it_say() -> None:
+def test_predecoded_message_matches_its_bytes() -> None:
     packets = packets_of_a_troubled_pool(seed=1)
 
     handed_over = [(packet.message, packet.parts[0]) for packet in packets if packet.message]
@@ -29,7 +29,7 @@ def test_a_message_handed_over_is_what_the_bytes_beside_it_say() -> None:
         assert type(decoded) is type(message)
 
 
-def test_whoever_gets_only_the_bytes_lives_through_the_same() -> None:
+def test_results_are_the_same_without_predecoded_messages() -> None:
     """Compare with a network that strips the decoded message from every packet."""
     as_it_is, by_bytes = (Pool(seed=2, link=Link(loss=0.1)) for _ in range(2))
     send = by_bytes.network.send

@@ -22,17 +22,19 @@ def network_of(*endpoints: str, link: Link | None = None) -> tuple[SimulatedNetw
     return network, log
 
 
-def ask(network: SimulatedNetwork, timeout_s: float = 1.0) -> list[tuple[float, object, object]]:
+def send_request(
+    network: SimulatedNetwork, timeout_s: float = 1.0
+) -> list[tuple[float, object, object]]:
     """Send a request from `a` to `b`, and return a list that collects (time, reply, error)."""
-    clock, heard = network.clock, list[tuple[float, object, object]]()
+    clock, results = network.clock, list[tuple[float, object, object]]()
     network.exchange(
         "a",
         "b",
         "hello",
         timeout_s=timeout_s,
-        done=lambda reply, why: heard.append((clock.now, reply, why)),
+        done=lambda reply, why: results.append((clock.now, reply, why)),
     )
-    return heard
+    return results
 
 
 def test_a_datagram_arrives_later() -> None:
@@ -57,7 +59,7 @@ def test_loss_and_duplication_have_their_rates() -> None:
     assert 1400 < len(log) < 1600
 
 
-def test_a_partition_lets_nothing_across_until_it_heals() -> None:
+def test_partition_drops_traffic_until_healed() -> None:
     network, log = network_of("a", "b", "c")
     network.partition(["a"], ["b"])
     network.send("a", "b", "x")
@@ -70,34 +72,34 @@ def test_a_partition_lets_nothing_across_until_it_heals() -> None:
     assert log[-1] == "True a->b: y"
 
 
-def test_datagrams_alone_can_be_cut() -> None:
+def test_datagrams_can_be_blocked_without_streams() -> None:
     network, log = network_of("a", "b")
     network.block("a", "b", streams_too=False)
     network.send("a", "b", "x")
-    heard = ask(network)
+    heard = send_request(network)
     network.clock.run_for(2)
     assert log == []
     assert [reply for _, reply, _ in heard] == ["b to a: hello"]
 
 
-def test_a_stream_to_nobody_is_refused_and_over_a_cut_link_silent() -> None:
+def test_stream_is_refused_if_detached_and_times_out_if_blocked() -> None:
     network, _ = network_of("a", "b")
     network.detach("b")
-    refused = ask(network)
+    refused = send_request(network)
     network.clock.run_for(2)
     network.block("a", "b")
     start = network.clock.now
-    silent = ask(network)
+    silent = send_request(network)
     network.clock.run_for(2)
     assert [why for _, _, why in refused] == ["refused"]
     assert silent == [(start + 1.0, None, "timeout")]
 
 
-def test_what_comes_to_a_held_endpoint_waits_for_its_release() -> None:
+def test_held_endpoint_receives_messages_after_release() -> None:
     network, log = network_of("a", "b")
     network.hold("b")
     network.send("a", "b", "x")
-    heard = ask(network, timeout_s=5.0)
+    heard = send_request(network, timeout_s=5.0)
     network.clock.run_for(2)
     assert log == []
     assert heard == []
@@ -107,10 +109,10 @@ def test_what_comes_to_a_held_endpoint_waits_for_its_release() -> None:
     assert [reply for _, reply, _ in heard] == ["b to a: hello"]
 
 
-def test_a_held_endpoint_makes_the_asker_wait_for_its_timeout_once() -> None:
+def test_request_to_a_held_endpoint_times_out_once() -> None:
     network, _ = network_of("a", "b")
     network.hold("b")
-    heard = ask(network)
+    heard = send_request(network)
     network.clock.run_for(3)
     network.release("b")
     network.clock.run_for(3)

@@ -11,7 +11,7 @@ def process_of(service_s: float = 0.0) -> tuple[VirtualClock, Process, list[tupl
     return clock, process, log
 
 
-def test_an_idle_process_handles_at_once_and_a_busy_one_in_turn() -> None:
+def test_busy_process_handles_messages_one_at_a_time() -> None:
     clock, process, log = process_of(service_s=1.0)
     for what in "abc":
         process.arrive(lambda what=what: log.append((clock.now, what)))
@@ -19,7 +19,7 @@ def test_an_idle_process_handles_at_once_and_a_busy_one_in_turn() -> None:
     assert log == [(0.0, "a"), (1.0, "b"), (2.0, "c")]
 
 
-def test_what_arrives_while_it_is_held_waits_and_timers_come_after_a_batch() -> None:
+def test_released_process_runs_timers_after_one_batch() -> None:
     clock, process, log = process_of()
     process.hold()
     process.turn(lambda: log.append((clock.now, "timer")))
@@ -33,7 +33,7 @@ def test_what_arrives_while_it_is_held_waits_and_timers_come_after_a_batch() -> 
     assert {at for at, _ in log} == {5.0}
 
 
-def test_a_blocked_one_goes_on_with_its_timers_alone() -> None:
+def test_blocked_process_runs_only_timers() -> None:
     clock, process, log = process_of()
     process.block()
     process.arrive(lambda: log.append((clock.now, "arrival")))
@@ -44,7 +44,7 @@ def test_a_blocked_one_goes_on_with_its_timers_alone() -> None:
     assert log == [(0.0, "timer"), (1.0, "arrival")]
 
 
-def test_after_its_release_everything_is_handled_at_once_again() -> None:
+def test_released_process_handles_messages_immediately() -> None:
     clock, process, log = process_of()
     process.hold()
     process.release()
@@ -53,7 +53,7 @@ def test_after_its_release_everything_is_handled_at_once_again() -> None:
     assert log == [(0.0, "x")]
 
 
-def test_held_again_in_the_middle_it_stops_there() -> None:
+def test_hold_while_draining_stops_the_queue() -> None:
     clock, process, log = process_of()
     process.hold()
     process.arrive(process.hold)
@@ -64,7 +64,7 @@ def test_held_again_in_the_middle_it_stops_there() -> None:
     assert log == [(0.0, "second")]
 
 
-def test_what_finds_the_queue_full_is_lost_and_counted() -> None:
+def test_full_queue_drops_and_counts_messages() -> None:
     _, process, log = process_of()
     process.hold()
     for _ in range(QUEUE_MAX + 3):
@@ -74,7 +74,7 @@ def test_what_finds_the_queue_full_is_lost_and_counted() -> None:
     assert len(log) == QUEUE_MAX
 
 
-def test_nothing_is_handled_after_its_end() -> None:
+def test_ended_process_handles_nothing() -> None:
     clock, process, log = process_of(service_s=1.0)
     process.arrive(lambda: log.append((clock.now, "a")))
     process.arrive(lambda: log.append((clock.now, "b")))

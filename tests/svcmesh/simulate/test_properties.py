@@ -24,7 +24,7 @@ def must_hold(scenario: Scenario, seed: int) -> None:
     assert violations == (), f"replay: run({scenario.name!r}, seed={seed})"
 
 
-def test_a_long_split_heals_to_one_view_within_90_seconds(seed: int) -> None:
+def test_long_partition_converges_within_90_seconds(seed: int) -> None:
     split = large("split")
     (fault,) = split.faults
     must_hold(
@@ -32,11 +32,11 @@ def test_a_long_split_heals_to_one_view_within_90_seconds(seed: int) -> None:
     )
 
 
-def test_all_restarted_within_a_probe_interval_see_all_within_a_minute(seed: int) -> None:
+def test_simultaneous_restart_converges_within_a_minute(seed: int) -> None:
     must_hold(replace(large("restart"), members=80), seed)
 
 
-def test_who_has_gone_does_not_return_in_hours_of_loss_and_churn(seed: int) -> None:
+def test_no_resurrection_under_loss_and_churn(seed: int) -> None:
     churn = large("churn")
     faults = tuple(_until(fault, 1500.0) for fault in churn.faults)
     must_hold(replace(churn, members=40, duration_s=2400.0, faults=faults), seed)
@@ -59,7 +59,7 @@ def test_traffic_of_a_member_does_not_grow_with_the_pool(seed: int) -> None:
 
 
 @pytest.mark.parametrize("name", builtin_names())
-def test_every_builtin_scenario_keeps_what_it_expects(name: str, seed: int) -> None:
+def test_every_builtin_scenario_meets_its_expectations(name: str, seed: int) -> None:
     must_hold(load(name), seed)
 
 

@@ -46,12 +46,12 @@ def test_one_seed_gives_one_result_in_every_process() -> None:
     assert first == second
 
 
-def test_another_seed_gives_another_result() -> None:
+def test_different_seed_gives_a_different_result() -> None:
     scenario = replace(QUIET, link=Link(loss=0.1))
     assert to_json([run(scenario, 1)])["runs"] != to_json([run(scenario, 2)])["runs"]
 
 
-def test_a_pool_that_stands_is_right_from_the_first_sample_to_the_last() -> None:
+def test_established_pool_is_converged_in_every_sample() -> None:
     done = played(QUIET, converged_within_s=0.0, no_false_failure=True)
     assert [sample.right_share for sample in done.record.samples] == [1.0] * 21
     assert done.violations == ()
@@ -64,7 +64,7 @@ def test_members_that_join_converge() -> None:
 
 
 @pytest.mark.parametrize("action", [Action.CRASH, Action.POWER_OFF])
-def test_a_member_that_goes_is_a_detection_with_its_latency(action: Action) -> None:
+def test_crash_is_recorded_as_a_detection_with_its_latency(action: Action) -> None:
     done = played(replace(QUIET, duration_s=40), Fault(do=action, at_s=2.0))
     record = done.record
     assert record.counts == {"detection": 7, "unresponsive": 0, "false-positive": 0}
@@ -92,7 +92,7 @@ def test_a_paused_member_is_unresponsive_and_not_a_false_positive() -> None:
     assert done.violations == ()
 
 
-def test_a_blocked_member_accuses_healthy_ones_under_plain_swim() -> None:
+def test_blocked_member_causes_false_positives_without_lifeguard() -> None:
     plain = GossipConfig(swim=replace(lan(), lifeguard=False), serf=SerfConfig(coordinates=False))
     block = Fault(do=Action.BLOCK, at_s=2.0, for_s=20.0)
     done = played(replace(QUIET, duration_s=40, gossip=plain), block, no_false_failure=True)
@@ -102,7 +102,7 @@ def test_a_blocked_member_accuses_healthy_ones_under_plain_swim() -> None:
     assert "declared healthy member" in done.violations[0]
 
 
-def test_a_split_is_seen_heals_and_blames_nobody_falsely() -> None:
+def test_partition_heals_without_false_positives() -> None:
     done = played(
         replace(QUIET, duration_s=200),
         Fault(do=Action.PARTITION, at_s=2.0, for_s=60.0, members=0.5),
@@ -119,12 +119,12 @@ def test_views_that_stay_wrong_are_a_violation() -> None:
     assert "of the views are wrong" in done.violations[0]
 
 
-def test_a_run_too_short_for_what_it_expects_says_so() -> None:
+def test_run_too_short_for_its_expectation_is_a_violation() -> None:
     done = played(QUIET, converged_within_s=1000.0)
     assert done.violations == ("the run ends less than 1000 s after the last fault",)
 
 
-def test_all_restarted_at_once_find_each_other_again() -> None:
+def test_pool_converges_after_a_simultaneous_restart() -> None:
     done = played(
         replace(QUIET, duration_s=70),
         Fault(do=Action.RESTART, at_s=2.0, within_s=1.0, members=1.0),
@@ -133,13 +133,13 @@ def test_all_restarted_at_once_find_each_other_again() -> None:
     assert done.violations == ()
 
 
-def test_all_that_have_left_find_each_other_when_they_come_back() -> None:
+def test_pool_converges_after_all_members_leave_and_return() -> None:
     fault = Fault(do=Action.LEAVE, for_s=10.0, members=1.0, within_s=0.3)
     done = played(replace(QUIET, duration_s=30), fault, converged_within_s=10.0)
     assert done.violations == ()
 
 
-def test_members_come_leave_and_crash_and_come_back() -> None:
+def test_pool_converges_after_joins_leaves_and_crashes() -> None:
     done = played(
         replace(QUIET, duration_s=120),
         Fault(do=Action.JOIN, at_s=1.0, members=2, for_s=30.0),
@@ -154,7 +154,7 @@ def test_members_come_leave_and_crash_and_come_back() -> None:
 
 
 @pytest.mark.parametrize("action", [Action.DEAF, Action.MUTE, Action.LINK, Action.SLOW])
-def test_a_broken_member_is_whole_again_afterwards(action: Action) -> None:
+def test_member_recovers_after_its_fault_ends(action: Action) -> None:
     fault = Fault(
         do=action,
         at_s=2.0,
@@ -168,7 +168,7 @@ def test_a_broken_member_is_whole_again_afterwards(action: Action) -> None:
     assert done.violations == ()
 
 
-def test_an_event_is_followed_to_the_last_member() -> None:
+def test_user_event_is_tracked_to_the_last_member() -> None:
     done = played(QUIET, Fault(do=Action.EVENT, at_s=2.0), event_within_s=2.0)
     (rumor,) = done.record.rumors.values()
     assert len(rumor.heard_at) == 8
@@ -178,12 +178,12 @@ def test_an_event_is_followed_to_the_last_member() -> None:
     assert "reached" in late.violations[0]
 
 
-def test_a_fault_for_a_member_that_is_not_there_is_an_error() -> None:
+def test_fault_for_an_unknown_member_is_an_error() -> None:
     with pytest.raises(ConfigError, match="no member 'n99'"):
         played(QUIET, Fault(do=Action.CRASH, members=("n99",)))
 
 
-def test_repeated_faults_strike_the_same_members_unless_told_otherwise() -> None:
+def test_repeated_fault_hits_the_same_members_unless_choose_again() -> None:
     scenario = replace(QUIET, duration_s=60)
     pause = Fault(do=Action.PAUSE, at_s=1.0, for_s=1.0, every_s=5.0, until_s=50.0)
     same = {outage.subject for outage in played(scenario, pause).record.outages}
@@ -205,7 +205,7 @@ def test_a_blocked_member_that_dies_stays_dead_when_its_block_would_end() -> Non
     assert crash.all_at is not None
 
 
-def test_an_event_that_overtakes_a_first_exchange_is_told_all_the_same() -> None:
+def test_event_delivered_by_the_first_push_pull_is_emitted() -> None:
     # Frequent push/pulls. In an established pool none is a join, which would skip old events.
     busy = GossipConfig(
         swim=replace(lan(), push_pull_interval_s=0.05, gossip_interval_s=2.0, gossip_nodes=1),

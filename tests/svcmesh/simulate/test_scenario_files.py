@@ -11,7 +11,7 @@ from svcmesh.simulate.scenario import Action, Fault
 from svcmesh.simulate.scenario_files import builtin_names, load, parse
 
 
-def test_every_builtin_scenario_loads_and_says_what_it_is() -> None:
+def test_every_builtin_scenario_loads_and_has_a_description() -> None:
     assert len(builtin_names()) >= 5
     for name in builtin_names():
         scenario = load(name)
@@ -109,7 +109,7 @@ def test_every_key_ends_up_in_the_scenario() -> None:
         ({"expect": {"converged": 3}}, "unknown key 'converged'"),
     ],
 )
-def test_what_is_wrong_is_said(table: object, complaint: str | None) -> None:
+def test_invalid_scenario_is_rejected_with_a_message(table: object, complaint: str | None) -> None:
     if complaint is None:
         assert parse(table, name="x").seeds == (1,)
         return
@@ -131,7 +131,7 @@ def test_files_are_toml_or_json(tmp_path: Path) -> None:
     assert (load(str(json)).name, load(str(json)).members) == ("two", 4)
 
 
-def test_a_file_that_is_none_is_an_error_with_its_name(tmp_path: Path) -> None:
+def test_missing_or_unreadable_file_is_an_error(tmp_path: Path) -> None:
     with pytest.raises(ConfigError, match="built-in scenarios: crash"):
         load(str(tmp_path / "absent.toml"))
     broken = tmp_path / "broken.toml"

@@ -35,15 +35,15 @@ def disagreements(cluster: Cluster, among: Sequence[Agent] | None = None) -> lis
             if viewer.shown.alive.get(member.node_id) is not is_alive:
                 found.append(f"{viewer.name} of {member.name}: not shown as alive={is_alive}")
         for node in externals | set(viewer.shown.names.values()):
-            theirs = {row: body for row, body in rows.items() if row[0] == node}
-            other, reference = first.setdefault(node, (viewer, theirs))
-            if theirs != reference:
-                odd = sorted(_keys_apart(theirs, reference))
+            node_rows = {row: body for row, body in rows.items() if row[0] == node}
+            other, reference = first.setdefault(node, (viewer, node_rows))
+            if node_rows != reference:
+                odd = sorted(_differing_keys(node_rows, reference))
                 found.append(f"{viewer.name} against {other.name}: {odd[:3]}")
     return found
 
 
-def _keys_apart(one: dict[Row, Body], other: dict[Row, Body]) -> set[Row]:
+def _differing_keys(one: dict[Row, Body], other: dict[Row, Body]) -> set[Row]:
     return {row for row in {*one, *other} if one.get(row) != other.get(row)}
 
 

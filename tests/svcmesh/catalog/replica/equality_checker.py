@@ -21,9 +21,11 @@ class EqualityChecker:
         for agent in self._cluster.running:
             content = _content(agent)
             fingerprint = agent.replica.fingerprint
-            other, theirs = first.setdefault(fingerprint, (agent, content))
+            other, other_content = first.setdefault(fingerprint, (agent, content))
             self.equal_pairs_seen += other is not agent
-            assert content == theirs, f"{agent.name} and {other.name} agree on {fingerprint:016x}"
+            assert content == other_content, (
+                f"{agent.name} and {other.name} agree on {fingerprint:016x}"
+            )
 
     def _tick(self) -> None:
         self.check()

@@ -309,9 +309,9 @@ class Cluster:
     def _membership_changed(self) -> None:
         for agent in self.running:
             delay_s = self.rng.uniform(0.0, self._detection_s)
-            self.clock.post(delay_s, self._look_around, agent)
+            self.clock.post(delay_s, self._update_member_table, agent)
 
-    def _look_around(self, viewer: Agent) -> None:
+    def _update_member_table(self, viewer: Agent) -> None:
         if not viewer.is_running:
             return
         now = self.clock.now

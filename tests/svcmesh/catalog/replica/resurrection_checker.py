@@ -20,7 +20,7 @@ class ResurrectionChecker:
     """Fails on the first effect that restores a superseded record."""
 
     def __init__(self, cluster: Cluster) -> None:
-        self._over: dict[tuple[int, Owner], dict[RowId, list[Body]]] = {}
+        self._superseded: dict[tuple[int, Owner], dict[RowId, list[Body]]] = {}
         cluster.watchers.append(self._watch)
 
     def _watch(self, agent: Agent, effect: CatalogEffect) -> None:
@@ -28,9 +28,9 @@ class ResurrectionChecker:
             case RecordChanged(owner, kind, id, old, new):
                 if isinstance(owner, OwnNode) and owner.node_id not in agent.shown.names:
                     # The node is not a member, and may legitimately rejoin with its old records.
-                    self._over.pop((agent.serial, owner), None)
+                    self._superseded.pop((agent.serial, owner), None)
                     return
-                rows = self._over.setdefault((agent.serial, owner), {})
+                rows = self._superseded.setdefault((agent.serial, owner), {})
                 over = rows.setdefault((kind, id), [])
                 assert new is None or new not in over, (
                     f"{agent.name} ({agent.address}) brought back {new} of {owner}"
@@ -38,6 +38,6 @@ class ResurrectionChecker:
                 if old is not None:
                     over.append(old)
             case NodeUnbound(node_id):
-                self._over.pop((agent.serial, OwnNode(node_id)), None)
+                self._superseded.pop((agent.serial, OwnNode(node_id)), None)
             case _:
                 pass

@@ -186,27 +186,25 @@ envelopes = st.builds(Envelope, texts, node_ids, numbers, messages)
 
 
 @given(bodies)
-def test_bodies_survive_the_wire(body: Body) -> None:
+def test_bodies_round_trip(body: Body) -> None:
     key = body_key(body)
     assert decode_body_untrusted(key.kind, key.id, encode_body(body)) == body
 
 
 @given(bodies, st.lists(st.one_of(st.none(), st.integers(0, 9), texts), max_size=3))
-def test_fields_that_a_newer_agent_added_to_a_body_are_ignored(
-    body: Body, added: list[object]
-) -> None:
+def test_unknown_trailing_body_fields_are_ignored(body: Body, added: list[object]) -> None:
     key = body_key(body)
     raw = msgpack.packb([*msgpack.unpackb(encode_body(body)), *added])
     assert decode_body_untrusted(key.kind, key.id, raw) == body
 
 
 @given(st.sampled_from([*Kind, "future"]), texts, st.binary(max_size=60))
-def test_arbitrary_bytes_are_a_body_or_none(kind: str, id: str, raw: bytes) -> None:
+def test_arbitrary_bytes_decode_to_a_body_or_none(kind: str, id: str, raw: bytes) -> None:
     body = decode_body_untrusted(kind, id, raw)
     assert body is None or body_key(body).kind == kind
 
 
-def test_a_query_with_keys_of_several_kinds_is_not_understood() -> None:
+def test_query_with_mixed_map_key_types_decodes_to_none() -> None:
     query = QueryRecord(id="a", name="", claim=1, service="web", node_meta=(("k", "v"),))
     fields = [
         {"k": "v", b"k": "v"} if value == {"k": "v"} else value
@@ -215,27 +213,27 @@ def test_a_query_with_keys_of_several_kinds_is_not_understood() -> None:
     assert decode_body_untrusted(Kind.QUERY, "a", msgpack.packb(fields)) is None
 
 
-def test_a_body_under_another_records_id_is_not_understood() -> None:
+def test_body_with_mismatched_id_decodes_to_none() -> None:
     raw = encode_body(ServiceRecord(id="a", name="web"))
     assert decode_body_untrusted(Kind.SERVICE, "b", raw) is None
 
 
 @given(envelopes)
-def test_messages_survive_the_wire(envelope: Envelope) -> None:
+def test_messages_round_trip(envelope: Envelope) -> None:
     payload = encode_envelope(envelope)
     assert payload[0] == 0x80
     assert decode_envelope_untrusted(payload, bytes_max=BYTES_MAX) == envelope
 
 
 @given(envelopes)
-def test_elements_that_a_newer_agent_added_to_a_message_are_ignored(envelope: Envelope) -> None:
+def test_unknown_trailing_message_fields_are_ignored(envelope: Envelope) -> None:
     fields = msgpack.unpackb(encode_envelope(envelope)[1:])
     payload = b"\x80" + msgpack.packb([*fields, "new", [1, 2]])
     assert decode_envelope_untrusted(payload, bytes_max=BYTES_MAX) == envelope
 
 
 @given(envelopes, st.integers(0, 400), st.binary(max_size=6), st.integers(0, 6))
-def test_damaged_messages_raise_a_decode_error_or_nothing(
+def test_damaged_messages_raise_only_decode_error(
     envelope: Envelope, at: int, inserted: bytes, removed: int
 ) -> None:
     payload = encode_envelope(envelope)
@@ -299,32 +297,30 @@ ENVELOPE = "a16ec4100f4a0e0e111142228333444455556666cf0000018bcfe56800"
 
 
 @pytest.mark.parametrize(("message", "recorded"), RECORDED)
-def test_messages_are_the_bytes_that_other_releases_know(
-    message: CatalogMessage, recorded: str
-) -> None:
+def test_encoding_matches_earlier_releases(message: CatalogMessage, recorded: str) -> None:
     envelope = Envelope("n", UUIDS.node_id, 1_700_000_000_000, message)
     payload = encode_envelope(envelope)
     assert payload[3:].hex() == ENVELOPE + recorded
     assert decode_envelope_untrusted(payload, bytes_max=BYTES_MAX) == envelope
 
 
-def test_a_phase_of_later_releases_is_taken_for_ready() -> None:
+def test_unknown_sync_phase_decodes_as_ready() -> None:
     payload = b"\x80" + msgpack.packb([1, "n", "id", 0, 2, 99])
     assert decode_envelope_untrusted(payload, bytes_max=BYTES_MAX).message == Same()
 
 
-def test_a_comparison_of_releases_without_phases_is_read() -> None:
+def test_compare_without_a_phase_is_accepted() -> None:
     payload = b"\x80" + msgpack.packb([1, "n", "id", 0, 1, 7, b"\x00" * 8])
     assert decode_envelope_untrusted(payload, bytes_max=BYTES_MAX).message == Compare(7, (0,))
 
 
 @given(hashes)
-def test_a_comparison_with_nothing_settled_survives_the_wire(fingerprint: int) -> None:
+def test_compare_without_ignored_fingerprints_round_trips(fingerprint: int) -> None:
     envelope = Envelope("n", NodeId("id"), 0, Compare(fingerprint))
     assert decode_envelope_untrusted(encode_envelope(envelope), bytes_max=BYTES_MAX) == envelope
 
 
-def test_a_comparison_and_its_answer_are_small() -> None:
+def test_compare_and_same_messages_are_small() -> None:
     sender = ("a-node-of-usual-length", NodeId("0f4a0e0e-1111-4222-8333-444455556666"))
     for message in (Compare(2**64 - 1), Same()):
         envelope = Envelope(*sender, 1_700_000_000_000, message)
@@ -353,13 +349,13 @@ def test_a_comparison_and_its_answer_are_small() -> None:
         (b"\x80" + b"\x90" * BYTES_MAX, "catalog-too-large"),
     ],
 )
-def test_what_is_no_message_is_refused_with_its_reason(payload: bytes, reason: str) -> None:
+def test_invalid_payload_is_rejected_with_a_reason(payload: bytes, reason: str) -> None:
     with pytest.raises(DecodeError) as caught:
         decode_envelope_untrusted(payload, bytes_max=BYTES_MAX)
     assert caught.value.reason == reason
 
 
-def test_a_page_with_a_sequence_outside_its_range_is_refused() -> None:
+def test_page_with_out_of_range_sequence_is_rejected() -> None:
     origin = Origin(NodeId("id"), 1)
     entry = Entry(RecordKey("", Kind.SERVICE, "x"), 9, None, None)
     page = Page(False, origin, 0, 0, 0, 8, False, (entry,))
@@ -368,7 +364,7 @@ def test_a_page_with_a_sequence_outside_its_range_is_refused() -> None:
         decode_envelope_untrusted(payload, bytes_max=BYTES_MAX)
 
 
-def test_text_in_the_place_of_a_record_is_refused() -> None:
+def test_string_instead_of_body_bytes_is_rejected() -> None:
     page = [False, "id", 1, 0, 0, 0, 1, False, [["s", "x", 1, "AAAA"]]]
     payload = b"\x80" + msgpack.packb([1, "n", "id", 0, 6, [page], False, False])
     with pytest.raises(DecodeError):

@@ -31,7 +31,7 @@ def converged_cluster(seed: int, count: int, *, config: ReplicaConfig | None = N
 
 
 @pytest.mark.parametrize("seed", SEEDS)
-def test_agents_that_start_together_show_each_others_records(seed: int) -> None:
+def test_agents_started_together_converge(seed: int) -> None:
     with scenario(seed):
         cluster = Cluster(seed)
         cluster.start_many(6, service("a"), service("b"), check("c", HealthStatus.PASSING))
@@ -40,7 +40,7 @@ def test_agents_that_start_together_show_each_others_records(seed: int) -> None:
 
 
 @pytest.mark.parametrize("seed", SEEDS)
-def test_a_write_is_shown_everywhere_within_milliseconds(seed: int) -> None:
+def test_write_reaches_all_agents_within_milliseconds(seed: int) -> None:
     with scenario(seed):
         cluster = converged_cluster(seed, 5)
         writer = cluster.agents[2]
@@ -53,7 +53,7 @@ def test_a_write_is_shown_everywhere_within_milliseconds(seed: int) -> None:
 
 
 @pytest.mark.parametrize("seed", SEEDS)
-def test_what_rumors_lose_repair_brings(seed: int) -> None:
+def test_anti_entropy_repairs_lost_broadcasts(seed: int) -> None:
     with scenario(seed):
         cluster = converged_cluster(seed, 5)
         cluster.network.link = Link(loss=1.0)
@@ -66,7 +66,7 @@ def test_what_rumors_lose_repair_brings(seed: int) -> None:
 
 
 @pytest.mark.parametrize("seed", SEEDS)
-def test_two_agents_that_cannot_talk_learn_of_each_other_through_a_third(seed: int) -> None:
+def test_disconnected_agents_sync_through_a_third(seed: int) -> None:
     with scenario(seed):
         cluster = converged_cluster(seed, 3)
         one, other, _ = cluster.agents
@@ -78,7 +78,7 @@ def test_two_agents_that_cannot_talk_learn_of_each_other_through_a_third(seed: i
 
 
 @pytest.mark.parametrize("seed", SEEDS)
-def test_an_agent_that_cannot_send_is_up_to_date_once_it_can(seed: int) -> None:
+def test_agent_that_cannot_send_converges_after_healing(seed: int) -> None:
     with scenario(seed):
         cluster = converged_cluster(seed, 4)
         mute, *others = cluster.agents
@@ -95,7 +95,7 @@ def test_an_agent_that_cannot_send_is_up_to_date_once_it_can(seed: int) -> None:
 
 
 @pytest.mark.parametrize("seed", SEEDS)
-def test_islands_agree_within_themselves_and_all_agree_after_healing(seed: int) -> None:
+def test_partitions_converge_separately_and_together_after_healing(seed: int) -> None:
     with scenario(seed):
         cluster = converged_cluster(seed, 6)
         left, right = cluster.agents[:3], cluster.agents[3:]
@@ -112,7 +112,7 @@ def test_islands_agree_within_themselves_and_all_agree_after_healing(seed: int) 
 
 
 @pytest.mark.parametrize("seed", SEEDS)
-def test_in_a_cluster_too_large_for_broadcast_receivers_pass_rumors_on(seed: int) -> None:
+def test_receivers_forward_broadcasts_in_a_large_cluster(seed: int) -> None:
     with scenario(seed):
         config = ReplicaConfig(broadcast_peers_max=4)
         cluster = converged_cluster(seed, 14, config=config)
@@ -125,7 +125,7 @@ def test_in_a_cluster_too_large_for_broadcast_receivers_pass_rumors_on(seed: int
         assert sum(agent.messages_sent for agent in cluster.agents) - messages <= 14 * 6 + 20
 
 
-def test_plain_members_are_sent_nothing() -> None:
+def test_members_without_a_catalog_receive_no_messages() -> None:
     now = 0.0
     replica = Replica(
         ReplicaConfig(),
@@ -150,7 +150,7 @@ def since_at(agent: Agent) -> float:
     return max(peer.since_at for peer in agent.replica.peers.values() if peer is not None)
 
 
-def test_disagreement_is_visible_until_repair_has_ended_it() -> None:
+def test_disagreement_is_reported_until_repaired() -> None:
     cluster = converged_cluster(3, 2)
     one, other = cluster.agents
     cluster.run(3.0)
@@ -263,7 +263,7 @@ FORGETFUL = ReplicaConfig(tombstone_s=5.0, page_bytes=1024)
 LONG_WAITS_S = (0.0, 0.1, 2.0, 15.0)
 
 
-def churn_forgetfully(seed: int, *, agents: int, steps: int) -> None:
+def churn_with_short_tombstones(seed: int, *, agents: int, steps: int) -> None:
     """Run churn in which tombstones are purged before every agent has received them."""
     churn(seed, agents=agents, steps=steps, config=FORGETFUL, waits_s=LONG_WAITS_S)
 
@@ -274,28 +274,28 @@ def churn_with_amnesia(seed: int, *, agents: int, steps: int) -> None:
 
 
 @pytest.mark.parametrize("seed", SEEDS)
-def test_after_any_faults_everybody_agrees_and_nothing_old_came_back(seed: int) -> None:
+def test_random_faults_converge_without_resurrection(seed: int) -> None:
     churn(seed, agents=6, steps=250)
 
 
 @pytest.mark.parametrize("seed", SEEDS)
-def test_agents_that_forget_their_epochs_are_shown_as_they_are_last(seed: int) -> None:
+def test_agents_that_lose_their_epochs_converge_on_the_latest_records(seed: int) -> None:
     churn_with_amnesia(seed, agents=6, steps=150)
 
 
 @pytest.mark.parametrize("seed", SEEDS)
-def test_forgotten_deletes_under_any_faults_bring_nothing_back(seed: int) -> None:
-    churn_forgetfully(seed, agents=6, steps=150)
+def test_purged_tombstones_cause_no_resurrection_under_faults(seed: int) -> None:
+    churn_with_short_tombstones(seed, agents=6, steps=150)
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", range(100, 108))
-def test_many_more_faults_change_nothing_of_that(seed: int) -> None:
+def test_long_fault_sequences_converge(seed: int) -> None:
     churn(seed, agents=8, steps=800)
     churn_with_amnesia(seed, agents=7, steps=500)
-    churn_forgetfully(seed, agents=7, steps=300)
+    churn_with_short_tombstones(seed, agents=7, steps=300)
 
 
 @pytest.mark.slow
-def test_a_large_cluster_survives_faults_too() -> None:
+def test_large_cluster_converges_after_faults() -> None:
     churn(0, agents=45, steps=100)

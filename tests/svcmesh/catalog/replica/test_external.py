@@ -50,7 +50,7 @@ def test_an_external_node_outlives_its_writer(seed: int) -> None:
 
 
 @pytest.mark.parametrize("seed", SEEDS)
-def test_any_agent_may_replace_or_delete_what_another_one_wrote(seed: int) -> None:
+def test_any_agent_can_replace_or_delete_an_external_record(seed: int) -> None:
     with scenario(seed):
         cluster = started(seed, 4)
         one, two, three, _ = cluster.agents
@@ -63,7 +63,7 @@ def test_any_agent_may_replace_or_delete_what_another_one_wrote(seed: int) -> No
 
 
 @pytest.mark.parametrize("seed", SEEDS)
-def test_of_writes_on_two_islands_the_later_by_the_clock_wins_everywhere(seed: int) -> None:
+def test_last_write_wins_after_a_partition(seed: int) -> None:
     with scenario(seed):
         cluster = started(seed, 4)
         left, right = cluster.agents[:2], cluster.agents[2:]
@@ -80,7 +80,7 @@ def test_of_writes_on_two_islands_the_later_by_the_clock_wins_everywhere(seed: i
 
 
 @pytest.mark.parametrize("seed", SEEDS)
-def test_what_is_deleted_beyond_a_split_before_it_was_heard_of_there_stays_deleted(
+def test_delete_of_an_unseen_record_across_a_partition_wins(
     seed: int,
 ) -> None:
     with scenario(seed):
@@ -101,7 +101,7 @@ def test_what_is_deleted_beyond_a_split_before_it_was_heard_of_there_stays_delet
 
 
 @pytest.mark.parametrize("seed", SEEDS)
-def test_writes_at_the_very_same_instant_have_one_winner(seed: int) -> None:
+def test_simultaneous_writes_have_one_winner(seed: int) -> None:
     with scenario(seed):
         cluster = started(seed, 5)
         for version, agent in enumerate(cluster.agents):
@@ -113,7 +113,7 @@ def test_writes_at_the_very_same_instant_have_one_winner(seed: int) -> None:
 
 
 @pytest.mark.parametrize("seed", SEEDS)
-def test_who_has_seen_a_record_replaces_it_even_with_a_clock_hours_behind(seed: int) -> None:
+def test_agent_with_a_slow_clock_can_replace_a_record_it_has_seen(seed: int) -> None:
     with scenario(seed):
         cluster = started(seed, 3, offsets_s=(3 * 3600.0,))
         ahead, normal, _ = cluster.agents
@@ -125,7 +125,7 @@ def test_who_has_seen_a_record_replaces_it_even_with_a_clock_hours_behind(seed: 
 
 
 @pytest.mark.parametrize("seed", SEEDS)
-def test_a_clock_hours_ahead_wins_against_those_who_have_not_heard_of_it(seed: int) -> None:
+def test_fast_clock_wins_against_later_concurrent_writes(seed: int) -> None:
     with scenario(seed):
         cluster = started(seed, 3, offsets_s=(3 * 3600.0,))
         ahead, normal, third = cluster.agents
@@ -138,7 +138,7 @@ def test_a_clock_hours_ahead_wins_against_those_who_have_not_heard_of_it(seed: i
         assert shown_by_all(cluster) == {"sql": 1}
 
 
-def test_an_agent_whose_clock_is_off_says_so_and_the_others_do_not() -> None:
+def test_only_the_agent_with_a_skewed_clock_reports_drift() -> None:
     cluster = started(1, 5, offsets_s=(30.0,))
     cluster.run(60.0)
 
@@ -152,7 +152,7 @@ def test_an_agent_whose_clock_is_off_says_so_and_the_others_do_not() -> None:
 
 
 @pytest.mark.parametrize("seed", SEEDS)
-def test_a_restarted_writer_goes_on_replacing_its_own_records(seed: int) -> None:
+def test_restarted_writer_can_replace_its_earlier_records(seed: int) -> None:
     with scenario(seed):
         cluster = started(seed, 3)
         cluster.put_external(cluster.agents[0], "db", service("sql", 1), service("keep", 1))
@@ -179,20 +179,20 @@ def name_holders(cluster: Cluster, name: str) -> set[str]:
 
 
 @pytest.mark.parametrize("seed", SEEDS)
-def test_a_query_name_given_away_on_both_sides_of_a_split_is_that_of_who_took_it_first(
+def test_earlier_claim_keeps_a_query_name_after_a_partition(
     seed: int,
 ) -> None:
     with scenario(seed):
         cluster = started(seed, 4)
         left, right = cluster.agents[:2], cluster.agents[2:]
         cluster.partition(left, right)
-        made = []
+        created = []
         for number, agent in ((2, right[0]), (1, left[0])):
             claim = agent.replica.external.read_clock(wall_ms=cluster.wall_ms(agent))
-            made.append(query_record("web", number=number, claim=claim))
-            cluster.put_external(agent, "", made[-1])
+            created.append(query_record("web", number=number, claim=claim))
+            cluster.put_external(agent, "", created[-1])
             cluster.run(1.0)
-        first, second = made
+        first, second = created
         # Updating a query does not change its claim.
         cluster.put_external(right[1], "", replace(first, dns_ttl="5s"))
         cluster.run(1.0)
@@ -206,7 +206,7 @@ def test_a_query_name_given_away_on_both_sides_of_a_split_is_that_of_who_took_it
         assert name_holders(cluster, "web") == {second.id}
 
 
-def test_writing_an_external_record_again_unchanged_sends_nothing() -> None:
+def test_rewriting_an_unchanged_external_record_has_no_effect() -> None:
     cluster = started(1, 3)
     writer, other, _ = cluster.agents
     cluster.put_external(writer, "db", service("sql", 1))
@@ -218,7 +218,7 @@ def test_writing_an_external_record_again_unchanged_sends_nothing() -> None:
     assert [agent.replica.fingerprint for agent in cluster.agents] == before
 
 
-def test_records_written_together_are_as_if_written_one_by_one() -> None:
+def test_batch_write_equals_individual_writes() -> None:
     records = [("db", service("a", 1)), ("db", service("b", 1)), ("ldap", service("a", 1))]
     cases = (records, [*records, ("db", service("a", 2))], [("db", service("there", 2)), *records])
     for case in cases:
@@ -232,7 +232,7 @@ def test_records_written_together_are_as_if_written_one_by_one() -> None:
         assert one.fingerprint == other.fingerprint
 
 
-def test_of_too_many_records_written_together_none_is_taken() -> None:
+def test_batch_over_the_record_limit_is_rejected_atomically() -> None:
     replica = Cluster(0, config=ReplicaConfig(external_records_max=3)).start("n0").replica
     records = [("db", service(f"s{n}")) for n in range(4)]
     with pytest.raises(CatalogFullError):

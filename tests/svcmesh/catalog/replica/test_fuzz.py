@@ -33,10 +33,10 @@ from svcmesh.catalog.replica.messages import (
 from svcmesh.catalog.replica.replica import Replica
 from tests.svcmesh.catalog.replica.rows import Shown, node_record, service
 
-OURS, PEER, OTHER = NodeId("a" * 8), NodeId("b" * 8), NodeId("c" * 8)
+LOCAL, PEER, OTHER = NodeId("a" * 8), NodeId("b" * 8), NodeId("c" * 8)
 SEQ_MAX = 12
 
-node_ids = st.sampled_from([OURS, PEER, OTHER, NodeId("*"), NodeId("stranger")])
+node_ids = st.sampled_from([LOCAL, PEER, OTHER, NodeId("*"), NodeId("stranger")])
 origins = st.builds(Origin, node_ids, st.integers(0, 4))
 small = st.integers(0, SEQ_MAX)
 numbers = st.one_of(small, st.just(NUMBER_MAX))
@@ -103,14 +103,14 @@ messages: st.SearchStrategy[CatalogMessage] = st.one_of(
         st.one_of(st.none(), origins),
         numbers,
     ),
-    st.builds(Contested, st.sampled_from(["name", "id"]), st.sampled_from([PEER, OURS, "n0"])),
+    st.builds(Contested, st.sampled_from(["name", "id"]), st.sampled_from([PEER, LOCAL, "n0"])),
 )
 
 
 def started_replica() -> tuple[Replica, list[CatalogEffect]]:
     config = ReplicaConfig(tombstone_s=3.0, records_per_origin_max=3, external_records_max=3)
     replica = Replica(
-        config, name="n0", node_id=OURS, epoch=2, expects_peers=True, now=0.0, rng=Random(1)
+        config, name="n0", node_id=LOCAL, epoch=2, expects_peers=True, now=0.0, rng=Random(1)
     )
     effects = replica.put_own(node_record("n0"), now=0.0)
     effects += replica.put_own(service("own"), now=0.0)
@@ -147,7 +147,7 @@ def test_no_sequence_of_messages_breaks_a_replica(
     # `Shown` checks that every change starts from what was reported before.
     for effect in effects:
         shown.apply(effect)
-    assert {key.id for key in replica.records(OURS)} == {"", "own"}
+    assert {key.id for key in replica.records(LOCAL)} == {"", "own"}
     for node_id in (PEER, OTHER):
         assert len(replica.records(node_id)) <= 3
     assert len([*replica.external.live()]) <= 3
@@ -163,4 +163,4 @@ def test_no_damaged_message_breaks_a_replica(
     payload[position : position + rng.randrange(3)] = garbage
     replica.handle_message_untrusted(bytes(payload), now=1.0, wall_ms=0)
     replica.handle_timer(now=5.0, wall_ms=0)
-    assert {key.id for key in replica.records(OURS)} == {"", "own"}
+    assert {key.id for key in replica.records(LOCAL)} == {"", "own"}

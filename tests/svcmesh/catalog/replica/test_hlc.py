@@ -8,7 +8,7 @@ from svcmesh.catalog.replica.hlc import READING_MAX, HybridClock, PeerClocks
 MS = 1_700_000_000_000
 
 
-def test_a_reading_is_milliseconds_and_a_counter() -> None:
+def test_timestamp_is_milliseconds_and_a_counter() -> None:
     clock = HybridClock()
     assert clock.tick(wall_ms=MS) == MS * 65536
     assert clock.tick(wall_ms=MS) == MS * 65536 + 1
@@ -24,7 +24,7 @@ def test_a_reading_is_milliseconds_and_a_counter() -> None:
         max_size=30,
     )
 )
-def test_readings_rise_above_everything_read_and_witnessed(steps: list[tuple[str, int]]) -> None:
+def test_timestamps_exceed_all_issued_and_witnessed(steps: list[tuple[str, int]]) -> None:
     clock, highest = HybridClock(), -1
     for what, value in steps:
         if what == "tick":
@@ -37,25 +37,25 @@ def test_readings_rise_above_everything_read_and_witnessed(steps: list[tuple[str
             highest = max(highest, value)
 
 
-def test_the_highest_reading_there_is_does_not_stop_the_clock() -> None:
+def test_clock_does_not_overflow_after_the_maximum_timestamp() -> None:
     clock = HybridClock()
     clock.witness(READING_MAX)
     assert clock.tick(wall_ms=MS) <= READING_MAX
 
 
-def test_of_three_clocks_the_one_that_is_wrong_is_told_so() -> None:
+def test_only_the_wrong_clock_of_three_reports_drift() -> None:
     right, wrong = PeerClocks(), PeerClocks()
-    for clocks, ours_ms, others_ms in ((right, MS, [MS, 0]), (wrong, 0, [MS, MS])):
-        for n, theirs_ms in enumerate(others_ms):
-            clocks.note(f"n{n}", theirs_ms=theirs_ms, ours_ms=ours_ms)
+    for clocks, local_ms, others_ms in ((right, MS, [MS, 0]), (wrong, 0, [MS, MS])):
+        for n, peer_ms in enumerate(others_ms):
+            clocks.note(f"n{n}", theirs_ms=peer_ms, ours_ms=local_ms)
     assert (right.drift_s, wrong.drift_s) == (0.0, -MS / 1000)
 
 
-def test_drift_is_told_against_the_median_of_the_peers_last_samples() -> None:
+def test_drift_uses_the_median_of_each_peers_latest_sample() -> None:
     clocks = PeerClocks()
     assert clocks.drift_s == 0.0
-    for n, theirs_ms in enumerate([MS, MS, MS + 50_000]):
-        clocks.note(f"n{n}", theirs_ms=theirs_ms, ours_ms=MS + 7_000)
+    for n, peer_ms in enumerate([MS, MS, MS + 50_000]):
+        clocks.note(f"n{n}", theirs_ms=peer_ms, ours_ms=MS + 7_000)
     assert clocks.drift_s == 7.0
     # Only a peer's latest sample is used, however many it sends.
     for _ in range(10):

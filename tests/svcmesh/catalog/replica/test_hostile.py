@@ -55,18 +55,18 @@ class Victim:
             *self.replica.member_alive(*PEER, is_peer=True, now=0.0),
             *self.replica.put_own(service("own"), now=0.0),
         ]
-        self._take(effects)
+        self._apply(effects)
 
     def receive(self, payload: bytes) -> list[CatalogEffect]:
-        return self._take(
+        return self._apply(
             self.replica.handle_message_untrusted(payload, now=self.now, wall_ms=WALL_START_MS)
         )
 
     def tick(self, duration_s: float = 1.0) -> list[CatalogEffect]:
         self.now += duration_s
-        return self._take(self.replica.handle_timer(now=self.now, wall_ms=WALL_START_MS))
+        return self._apply(self.replica.handle_timer(now=self.now, wall_ms=WALL_START_MS))
 
-    def _take(self, effects: list[CatalogEffect]) -> list[CatalogEffect]:
+    def _apply(self, effects: list[CatalogEffect]) -> list[CatalogEffect]:
         for effect in effects:
             self.shown.apply(effect)
         return effects
@@ -131,7 +131,7 @@ def recorded_messages() -> tuple[tuple[str, bytes], ...]:
     return tuple(messages)
 
 
-def test_the_recorded_messages_are_of_every_type() -> None:
+def test_recorded_messages_cover_the_replication_message_types() -> None:
     numbers = {msgpack.unpackb(payload[1:])[4] for _, payload in recorded_messages()}
     assert numbers >= {1, 2, 3, 4, 5, 6, 7, 8}
 
@@ -249,7 +249,7 @@ def test_very_many_mutated_messages_never_raise(seed: int) -> None:
     bombard(seed, messages=4000)
 
 
-def test_a_stranger_is_not_listened_to() -> None:
+def test_message_from_a_non_member_is_dropped() -> None:
     victim = Victim()
     before = victim.replica.fingerprint
     message = Pages((page(Origin(PEER[1], 1), [entry("x", 1)]),), is_answer=False, pass_on=False)
@@ -261,7 +261,7 @@ def test_a_stranger_is_not_listened_to() -> None:
 @pytest.mark.parametrize(
     "stranger", [("stranger", NodeId("e" * 8)), (PEER[0], NodeId("e" * 8))], ids=["none", "twin"]
 )
-def test_a_rumor_that_a_stranger_tells_first_is_taken_from_a_member(
+def test_broadcast_dropped_from_a_non_member_is_accepted_from_a_member(
     stranger: tuple[str, NodeId],
 ) -> None:
     victim = Victim()
@@ -272,7 +272,7 @@ def test_a_rumor_that_a_stranger_tells_first_is_taken_from_a_member(
     assert victim.replica.records(PEER[1])
 
 
-def test_records_of_unknown_nodes_are_kept_for_a_minute_and_up_to_a_bound() -> None:
+def test_records_of_unknown_nodes_are_bounded_and_expire() -> None:
     victim = Victim(SMALL)
     effects: list[CatalogEffect] = []
     for n in range(50):
@@ -348,7 +348,7 @@ def test_memory_under_a_flood_of_valid_messages_stops_growing() -> None:
 @pytest.mark.parametrize(
     ("size", "peak_bytes_max"), [(1400, 4_000_000), (65_000, 70_000_000), (1_000_000, 70_000_000)]
 )
-def test_what_nested_headers_that_lie_about_their_lengths_cost_is_bounded(
+def test_nested_headers_with_false_lengths_use_bounded_memory(
     size: int, peak_bytes_max: int
 ) -> None:
     victim = Victim()
@@ -365,13 +365,13 @@ def test_what_nested_headers_that_lie_about_their_lengths_cost_is_bounded(
     assert peak < peak_bytes_max
 
 
-def test_a_message_over_the_limit_is_dropped_unread() -> None:
+def test_oversized_message_is_dropped() -> None:
     victim = Victim()
     payload = b"\x80" + b"\x90" * ReplicaConfig().message_bytes_max
     assert drops(victim.receive(payload)) == ["catalog-too-large"]
 
 
-def test_lies_about_a_bystander_end_when_the_bystander_writes_again() -> None:
+def test_forged_records_are_superseded_by_their_owner() -> None:
     cluster = Cluster(1)
     liar, bystander, witness = cluster.start_many(3, service("web"))
     converge(cluster, limit_s=5.0)

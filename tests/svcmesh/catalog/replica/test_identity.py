@@ -27,7 +27,7 @@ def two_agents(*, seed: int = 1) -> tuple[Cluster, Agent, Agent]:
     return cluster, first, second
 
 
-def test_a_second_agent_of_one_name_is_told_once_and_is_not_shown() -> None:
+def test_agent_with_a_duplicate_name_is_notified_once_and_hidden() -> None:
     cluster, holder, witness = two_agents()
     loser = cluster.start("n0", service("impostor"))
     cluster.run(20.0)
@@ -39,7 +39,7 @@ def test_a_second_agent_of_one_name_is_told_once_and_is_not_shown() -> None:
     assert_converged(cluster, [holder, witness])
 
 
-def test_the_loser_of_a_name_publishes_again_once_the_holder_has_left() -> None:
+def test_name_conflict_loser_publishes_after_the_holder_leaves() -> None:
     cluster, holder, witness = two_agents()
     loser = cluster.start("n0", service("second"))
     cluster.run(5.0)
@@ -50,7 +50,7 @@ def test_the_loser_of_a_name_publishes_again_once_the_holder_has_left() -> None:
     assert_converged(cluster)
 
 
-def test_the_loser_of_a_name_is_back_as_soon_as_the_others_have_it_there() -> None:
+def test_name_conflict_loser_recovers_before_the_conflict_timeout() -> None:
     cluster, holder, witness = two_agents()
     loser = cluster.start("n0", service("second"))
     cluster.run(5.0)
@@ -59,7 +59,7 @@ def test_the_loser_of_a_name_is_back_as_soon_as_the_others_have_it_there() -> No
     cluster.run_until(lambda: witness.shown.services("n0") == {"second": 1}, limit_s=5.0)
 
 
-def test_names_that_differ_in_case_only_are_one_name() -> None:
+def test_name_conflicts_ignore_case() -> None:
     cluster, holder, witness = two_agents()
     loser = cluster.start("N0", service("impostor"))
     cluster.run(10.0)
@@ -69,7 +69,7 @@ def test_names_that_differ_in_case_only_are_one_name() -> None:
     assert witness.shown.services("n0") == {"a": 1}
 
 
-def test_a_second_agent_with_a_cloned_node_id_is_told_and_does_no_damage() -> None:
+def test_agent_with_a_cloned_id_is_notified_and_hidden() -> None:
     cluster, holder, witness = two_agents()
     clone = cluster.start("clone", service("x"), node_id=holder.node_id)
     for version in range(2, 12):
@@ -84,7 +84,7 @@ def test_a_second_agent_with_a_cloned_node_id_is_told_and_does_no_damage() -> No
     assert_converged(cluster, [holder, witness])
 
 
-def test_a_clone_takes_the_id_over_when_its_holder_has_left() -> None:
+def test_clone_acquires_the_id_after_the_holder_leaves() -> None:
     cluster, holder, witness = two_agents()
     clone = cluster.start("clone", service("x"), node_id=holder.node_id)
     cluster.run(3.0)
@@ -96,7 +96,7 @@ def test_a_clone_takes_the_id_over_when_its_holder_has_left() -> None:
     assert_converged(cluster)
 
 
-def test_a_dead_host_that_returns_under_another_name_has_its_services_at_once() -> None:
+def test_dead_host_can_return_under_a_new_name_without_conflict() -> None:
     cluster, first, witness = two_agents()
     cluster.crash(first)
     cluster.run(5.0)
@@ -107,7 +107,7 @@ def test_a_dead_host_that_returns_under_another_name_has_its_services_at_once() 
     assert not contests(renamed)
 
 
-def test_a_host_that_was_renamed_before_its_death_was_noticed_is_shown_from_then_on() -> None:
+def test_renamed_host_becomes_visible_when_its_old_name_fails() -> None:
     cluster, first, witness = two_agents()
     renamed = cluster.start("new", service("b"), node_id=first.node_id)
     cluster.run(5.0)
@@ -117,7 +117,7 @@ def test_a_host_that_was_renamed_before_its_death_was_noticed_is_shown_from_then
     cluster.run_until(lambda: witness.shown.services("new") == {"b": 1}, limit_s=5.0)
 
 
-def test_a_host_that_is_restarted_under_another_name_has_its_id_at_once() -> None:
+def test_host_restarting_under_a_new_name_gets_its_id_immediately() -> None:
     table, host = Bindings("n0"), NodeId("a" * 8)
     table.alive("before", host, is_peer=True)
     table.alive("before", host, is_peer=True, is_away=True)
@@ -129,7 +129,7 @@ def test_a_host_that_is_restarted_under_another_name_has_its_id_at_once() -> Non
     assert table.contest("before", host) is None
 
 
-def test_a_host_that_was_only_cut_off_has_its_id_back_from_a_clone() -> None:
+def test_partitioned_host_regains_its_id_from_a_clone() -> None:
     cluster, holder, witness = two_agents()
     cluster.partition([holder], [witness])
     cluster.run(5.0)
@@ -154,7 +154,7 @@ def test_a_restart_with_a_new_id_replaces_the_old_rows() -> None:
     assert first.node_id not in witness.shown.names
 
 
-def test_late_messages_of_a_replaced_id_bring_nothing_back() -> None:
+def test_replaced_id_does_not_resurrect_records() -> None:
     cluster, first, witness = two_agents()
     cluster.put(first, service("late"))
     cluster.restart(first, with_id=False)
@@ -167,7 +167,7 @@ def test_late_messages_of_a_replaced_id_bring_nothing_back() -> None:
     assert_converged(cluster)
 
 
-def test_a_member_that_left_takes_its_rows_along_and_a_failed_one_does_not() -> None:
+def test_rows_of_a_failed_member_remain_until_it_is_reaped() -> None:
     cluster, first, witness = two_agents()
     cluster.crash(first)
     cluster.run(1.0)
@@ -179,7 +179,7 @@ def test_a_member_that_left_takes_its_rows_along_and_a_failed_one_does_not() -> 
     assert first.node_id not in witness.shown.names
 
 
-def test_records_of_a_node_that_is_no_member_are_neither_shown_nor_passed_on() -> None:
+def test_records_of_a_non_member_are_neither_visible_nor_replicated() -> None:
     cluster, first, witness = two_agents()
     cluster.leave(first)
     cluster.run(1.0)
@@ -190,7 +190,7 @@ def test_records_of_a_node_that_is_no_member_are_neither_shown_nor_passed_on() -
     assert joiner.shown.services("n0") == {}
 
 
-def test_agents_that_know_the_same_members_go_separate_ways_at_the_first_change() -> None:
+def test_shared_bindings_are_copied_on_write() -> None:
     one, other = Bindings("a"), Bindings("b")
     for name in ("a", "b", "c"):
         one.alive(name, NodeId(f"id-{name}"), is_peer=True)
@@ -204,7 +204,7 @@ def test_agents_that_know_the_same_members_go_separate_ways_at_the_first_change(
 
 
 @pytest.mark.parametrize("seed", range(20))
-def test_peers_are_the_members_that_are_alive_and_have_the_catalog(seed: int) -> None:
+def test_peers_are_the_alive_members_that_replicate_the_catalog(seed: int) -> None:
     rng, bindings, wanted = Random(seed), Bindings("me"), set[str]()
     for _ in range(60):
         name = rng.choice("abcd")

@@ -6,7 +6,7 @@ from svcmesh.catalog.replica.ignored_differences import (
 )
 
 
-def test_a_difference_is_settled_when_two_comparisons_running_led_to_nothing() -> None:
+def test_difference_is_ignored_after_two_fruitless_comparisons() -> None:
     settled = IgnoredDifferences()
     settled.note(1, 2, now=0.0)
     assert settled.with_ours(1, now=0.0) == ()
@@ -14,14 +14,14 @@ def test_a_difference_is_settled_when_two_comparisons_running_led_to_nothing() -
     assert settled.with_ours(1, now=1.0) == (2,)
 
 
-def test_it_holds_for_these_two_versions_only() -> None:
+def test_difference_is_ignored_only_for_the_same_local_fingerprint() -> None:
     settled = IgnoredDifferences()
     for now in (0.0, 1.0):
         settled.note(1, 2, now=now)
     assert settled.with_ours(3, now=1.0) == ()
 
 
-def test_it_is_looked_into_again_after_a_while() -> None:
+def test_ignored_difference_expires() -> None:
     settled = IgnoredDifferences()
     for now in (0.0, 1.0):
         settled.note(1, 2, now=now)
@@ -31,10 +31,10 @@ def test_it_is_looked_into_again_after_a_while() -> None:
     assert settled.with_ours(1, now=late) == ()
 
 
-def test_only_the_latest_are_kept_and_named() -> None:
+def test_only_the_latest_ignored_fingerprints_are_returned() -> None:
     settled = IgnoredDifferences()
-    for theirs in range(2 * PAIRS_MAX):
+    for remote in range(2 * PAIRS_MAX):
         for now in (0.0, 1.0):
-            settled.note(1, theirs, now=now)
+            settled.note(1, remote, now=now)
     shown = settled.with_ours(1, now=1.0)
     assert shown == tuple(range(2 * PAIRS_MAX - SHOWN_MAX, 2 * PAIRS_MAX))

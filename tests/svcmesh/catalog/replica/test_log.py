@@ -41,7 +41,7 @@ def content(log: Log) -> dict[str, tuple[int, bytes | None]]:
 
 
 @given(histories)
-def test_a_log_holds_the_last_write_of_each_key_in_the_order_of_their_numbers(
+def test_log_holds_the_last_write_of_each_key_in_sequence_order(
     history: History,
 ) -> None:
     log = written(history)
@@ -54,7 +54,7 @@ def test_a_log_holds_the_last_write_of_each_key_in_the_order_of_their_numbers(
 
 
 @given(histories, st.integers(1, 200))
-def test_pages_one_after_the_other_hold_everything_once(history: History, budget: int) -> None:
+def test_consecutive_pages_contain_each_entry_once(history: History, budget: int) -> None:
     log = written(history)
     after, found, pages = 0, [], 0
     while after < log.through:
@@ -68,7 +68,7 @@ def test_pages_one_after_the_other_hold_everything_once(history: History, budget
 
 
 @given(histories, st.integers(40, 200), st.randoms(use_true_random=False))
-def test_pages_in_any_order_with_repetitions_give_the_writers_log(
+def test_reordered_and_duplicated_pages_reproduce_the_log(
     history: History, budget: int, order: Random
 ) -> None:
     source = Log(ORIGIN)
@@ -100,7 +100,7 @@ def test_pages_in_any_order_with_repetitions_give_the_writers_log(
     assert not [*log.loose()]
 
 
-def test_what_comes_after_a_gap_is_loose_until_the_gap_is_filled() -> None:
+def test_entries_after_a_gap_are_out_of_order_until_it_is_filled() -> None:
     log = Log(ORIGIN)
     log.put(entry(5, "e", b"5"))
     log.advance(4, 5)
@@ -116,7 +116,7 @@ def test_what_comes_after_a_gap_is_loose_until_the_gap_is_filled() -> None:
     assert log.loose_hash == 0
 
 
-def test_ranges_past_a_gap_are_remembered_up_to_a_bound() -> None:
+def test_ranges_after_a_gap_are_bounded() -> None:
     log = Log(ORIGIN)
     for start in range(10, 10_000, 2):
         log.advance(start, start + 1)
@@ -136,9 +136,7 @@ def test_an_older_write_of_a_key_changes_nothing() -> None:
 
 
 @given(histories, histories)
-def test_the_hash_is_that_of_the_live_records_whatever_came_before(
-    history: History, other: History
-) -> None:
+def test_hash_depends_only_on_live_records(history: History, other: History) -> None:
     one, two = written(history), written(other)
     live_one = {key: value for key, value in latest(history).items() if value[1] is not None}
     live_two = {key: value for key, value in latest(other).items() if value[1] is not None}
@@ -146,7 +144,7 @@ def test_the_hash_is_that_of_the_live_records_whatever_came_before(
 
 
 @given(histories, st.integers(0, 30), st.integers(0, 10))
-def test_forgetting_deletes_raises_the_floor_and_leaves_live_records_alone(
+def test_purging_tombstones_raises_the_floor_and_keeps_live_records(
     history: History, before: int, keep_max: int
 ) -> None:
     log = written(history)
@@ -163,7 +161,7 @@ def test_forgetting_deletes_raises_the_floor_and_leaves_live_records_alone(
     assert log.hash == hash_before
 
 
-def test_deletes_past_a_gap_are_not_forgotten() -> None:
+def test_tombstones_after_a_gap_are_not_purged() -> None:
     log = Log(ORIGIN)
     log.put(entry(5, "a", None))
     assert log.forget_deletes(before=100.0, keep_max=0) == []

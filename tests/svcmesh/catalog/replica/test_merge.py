@@ -144,7 +144,7 @@ def receive(rumors: list[bytes]) -> tuple[Replica, Shown]:
     skew_ms=st.integers(-3, 3),
     order=st.randoms(use_true_random=False),
 )
-def test_rumors_in_any_order_grouping_and_number_give_what_was_written(
+def test_reordered_and_duplicated_broadcasts_give_the_written_state(
     steps: list[Write | Restart], datagram_bytes: int, skew_ms: int, order: Random
 ) -> None:
     table = NaiveTable()

@@ -34,7 +34,7 @@ def watched_cluster(seed: int, config: ReplicaConfig, *, agents: int, records: i
 
 @pytest.mark.parametrize("seed", SEEDS)
 @pytest.mark.parametrize("is_noticed", [True, False])
-def test_a_stale_holder_lets_go_of_what_was_deleted_and_forgotten(
+def test_stale_replica_drops_a_record_whose_tombstone_was_purged(
     seed: int, is_noticed: bool
 ) -> None:
     with scenario(seed):
@@ -52,7 +52,7 @@ def test_a_stale_holder_lets_go_of_what_was_deleted_and_forgotten(
 
 
 @pytest.mark.parametrize("seed", SEEDS)
-def test_a_key_deleted_and_written_again_is_shown_with_its_latest_body(seed: int) -> None:
+def test_deleted_and_rewritten_key_has_its_latest_body(seed: int) -> None:
     with scenario(seed):
         cluster = watched_cluster(seed, FORGETFUL, agents=4, records=3)
         owner, stale = cluster.agents[0], cluster.agents[3]
@@ -67,7 +67,7 @@ def test_a_key_deleted_and_written_again_is_shown_with_its_latest_body(seed: int
 
 
 @pytest.mark.parametrize("seed", SEEDS)
-def test_deletes_go_on_while_a_stale_holder_fetches_page_by_page(seed: int) -> None:
+def test_deletes_during_a_full_transfer_are_applied(seed: int) -> None:
     with scenario(seed):
         cluster = watched_cluster(seed, FORGETFUL_SMALL_PAGES, agents=3, records=300)
         owner, stale = cluster.agents[0], cluster.agents[2]
@@ -84,7 +84,7 @@ def test_deletes_go_on_while_a_stale_holder_fetches_page_by_page(seed: int) -> N
 
 
 @pytest.mark.parametrize("seed", SEEDS)
-def test_more_deletes_than_are_remembered_do_no_harm(seed: int) -> None:
+def test_replicas_converge_when_deletes_exceed_the_tombstone_limit(seed: int) -> None:
     with scenario(seed):
         config = ReplicaConfig(tombstones_max=10)
         cluster = watched_cluster(seed, config, agents=3, records=100)
@@ -98,7 +98,7 @@ def test_more_deletes_than_are_remembered_do_no_harm(seed: int) -> None:
 
 
 @pytest.mark.parametrize("seed", SEEDS)
-def test_a_stale_holder_that_the_owner_left_behind_does_not_infect_others(seed: int) -> None:
+def test_stale_replica_does_not_resurrect_records_of_a_failed_owner(seed: int) -> None:
     with scenario(seed):
         cluster = watched_cluster(seed, FORGETFUL, agents=4, records=2)
         owner, stale = cluster.agents[0], cluster.agents[3]
@@ -135,7 +135,7 @@ def test_an_external_record_deleted_by_another_writer_stays_deleted(seed: int) -
 
 
 @pytest.mark.parametrize("seed", SEEDS)
-def test_an_external_delete_holds_after_its_writer_is_gone(seed: int) -> None:
+def test_external_delete_persists_after_its_writer_leaves(seed: int) -> None:
     with scenario(seed):
         cluster = watched_cluster(seed, FORGETFUL, agents=5, records=1)
         writer, deleter, _, stale, _ = cluster.agents
@@ -153,7 +153,7 @@ def test_an_external_delete_holds_after_its_writer_is_gone(seed: int) -> None:
 
 
 @pytest.mark.parametrize("seed", SEEDS)
-def test_external_deletes_on_both_sides_of_a_partition_all_hold(seed: int) -> None:
+def test_external_deletes_on_both_sides_of_a_partition_persist(seed: int) -> None:
     with scenario(seed):
         cluster = watched_cluster(seed, FORGETFUL_SMALL_PAGES, agents=4, records=1)
         left, right = cluster.agents[:2], cluster.agents[2:]

@@ -45,7 +45,7 @@ def test_a_peer_that_agrees_has_no_differences() -> None:
     assert (subject.peers["peer"].since_at, subject.peers["peer"].compared_at) == (6.0, 9.0)
 
 
-def test_who_has_less_is_behind() -> None:
+def test_side_with_the_lower_version_is_behind() -> None:
     subject = ConsistencyTracker()
     compared(subject, have(1), have(2), 5.0)
     assert difference(subject).we_lack
@@ -55,7 +55,7 @@ def test_who_has_less_is_behind() -> None:
     assert difference(subject) == Difference(N1, Version(0, 0), Version(1, 1), Version(1, 1), 7.0)
 
 
-def test_what_is_missing_ages_until_it_has_arrived_and_not_with_every_new_write() -> None:
+def test_lag_is_measured_from_the_oldest_missing_version() -> None:
     subject = ConsistencyTracker()
     compared(subject, have(1), have(5), 10.0)
     compared(subject, have(3), have(8), 11.0)
@@ -65,7 +65,7 @@ def test_what_is_missing_ages_until_it_has_arrived_and_not_with_every_new_write(
     assert (difference(subject).since_at, subject.lag_s(always, now=14.0)) == (13.0, 1.0)
 
 
-def test_a_peer_that_is_behind_for_long_is_so_since_the_first_time() -> None:
+def test_peer_lag_is_measured_from_its_first_missing_version() -> None:
     subject = ConsistencyTracker()
     compared(subject, have(5), have(1), 10.0)
     compared(subject, have(8), have(4), 11.0)
@@ -74,7 +74,7 @@ def test_a_peer_that_is_behind_for_long_is_so_since_the_first_time() -> None:
     assert difference(subject).since_at == 12.0
 
 
-def test_our_lag_counts_only_what_we_still_lack() -> None:
+def test_local_lag_includes_only_versions_still_missing() -> None:
     subject = ConsistencyTracker()
     compared(subject, have(1), have(5), 10.0)
     assert subject.lag_s(lambda item, wanted: item == N1 and wanted == (1, 5), now=12.0) == 2.0
@@ -83,7 +83,7 @@ def test_our_lag_counts_only_what_we_still_lack() -> None:
     assert subject.lag_s(always, now=20.0) == 0.0
 
 
-def test_equal_versions_of_other_content_are_a_difference() -> None:
+def test_equal_versions_with_different_content_are_a_difference() -> None:
     subject = ConsistencyTracker()
     compared(subject, have(5, hash=1), have(5, hash=2), 10.0)
     assert subject.lag_s(lambda *_: False, now=12.0) == 2.0
@@ -91,7 +91,7 @@ def test_equal_versions_of_other_content_are_a_difference() -> None:
     assert subject.peers["peer"].differences == {}
 
 
-def test_the_external_records_as_a_whole_are_compared_by_content() -> None:
+def test_external_records_are_compared_by_content_hash() -> None:
     subject = ConsistencyTracker()
     ours, theirs = (Summary(True, CONTENT, version, 0, content, 0) for version, content in
                     ((7, 1), (9, 2)))  # fmt: skip
@@ -101,7 +101,7 @@ def test_the_external_records_as_a_whole_are_compared_by_content() -> None:
     assert subject.peers["peer"].differences == {}
 
 
-def test_what_is_remembered_of_a_peer_is_bounded() -> None:
+def test_differences_per_peer_are_bounded() -> None:
     subject = ConsistencyTracker()
     subject.note_different("peer", 1, now=1.0)
     theirs = [Summary(False, Origin(NodeId(f"n{n}"), 1), 1, 0, 1, 0) for n in range(1000)]
@@ -109,7 +109,7 @@ def test_what_is_remembered_of_a_peer_is_bounded() -> None:
     assert len(subject.peers["peer"].differences) == 64
 
 
-def test_agents_see_how_long_they_lack_what_a_lost_rumor_brought() -> None:
+def test_lost_broadcast_causes_lag_until_repaired() -> None:
     cluster = Cluster(1)
     one, other = cluster.start_many(2, service("web"))
     converge(cluster, limit_s=5.0)

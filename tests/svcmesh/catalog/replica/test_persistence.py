@@ -67,7 +67,7 @@ def test_records_and_queries_outlive_all_agents() -> None:
     assert externals(cluster.restart(again, saved=disk.content())) == {"sql": 7}
 
 
-def test_without_a_disk_nothing_is_kept_track_of() -> None:
+def test_changes_are_not_tracked_without_persistence() -> None:
     cluster = Cluster(1)
     agent = cluster.start("n0")
     cluster.put_external(agent, "db", service("sql", 5))
@@ -87,7 +87,7 @@ def churn(cluster: Cluster, agents: list[Agent], rng: Random, steps: int) -> Non
 
 
 @pytest.mark.parametrize("seed", SEEDS)
-def test_whatever_a_crash_leaves_is_repaired_and_nothing_deleted_returns(seed: int) -> None:
+def test_crash_at_any_write_is_repaired_without_resurrection(seed: int) -> None:
     with scenario(seed):
         rng = Random(seed)
         cluster, disk = Cluster(seed, config=FORGETFUL), Disk()
@@ -115,7 +115,7 @@ def test_whatever_a_crash_leaves_is_repaired_and_nothing_deleted_returns(seed: i
 
 
 @pytest.mark.parametrize("seed", SEEDS)
-def test_all_agents_end_at_once_and_what_their_disks_have_is_merged(seed: int) -> None:
+def test_disks_are_merged_after_a_full_cluster_restart(seed: int) -> None:
     with scenario(seed):
         rng = Random(seed)
         cluster = Cluster(seed)
@@ -137,7 +137,7 @@ def test_all_agents_end_at_once_and_what_their_disks_have_is_merged(seed: int) -
 
 
 @pytest.mark.parametrize("seed", SEEDS)
-def test_a_disk_that_is_a_day_old_brings_nothing_back(seed: int) -> None:
+def test_stale_disk_causes_no_resurrection(seed: int) -> None:
     with scenario(seed):
         cluster, disk = Cluster(seed, config=FORGETFUL), Disk()
         one = cluster.start("n0", saved={})
@@ -155,7 +155,7 @@ def test_a_disk_that_is_a_day_old_brings_nothing_back(seed: int) -> None:
         assert externals(one) == externals(other) == {"stays": 2}
 
 
-def test_all_that_a_damaged_disk_has_left_gets_to_everybody() -> None:
+def test_records_from_a_disk_without_versions_are_replicated() -> None:
     cluster, disk = Cluster(1), Disk()
     one = cluster.start("n0", saved={})
     services = [service(f"s{number}", 1) for number in range(2200)]
@@ -179,13 +179,15 @@ def test_all_that_a_damaged_disk_has_left_gets_to_everybody() -> None:
 
 
 @given(st.lists(st.tuples(st.sampled_from(["r1", "v1"]), st.binary(max_size=60))))
-def test_any_bytes_on_disk_are_read_or_counted(values: list[tuple[str, bytes]]) -> None:
+def test_arbitrary_journal_values_are_decoded_or_counted_as_broken(
+    values: list[tuple[str, bytes]],
+) -> None:
     records, versions, broken = unpack_untrusted(values)
     assert len(records) + len(versions) + broken == len(values)
 
 
 @pytest.mark.parametrize("forgets", [False, True])
-def test_a_write_cut_short_anywhere_loses_no_record_that_the_peers_have(forgets: bool) -> None:
+def test_truncated_write_loses_no_record_that_peers_have(forgets: bool) -> None:
     cluster, disk = Cluster(3, config=FORGETFUL), Disk()
     one = cluster.start("n0", saved={})
     other = cluster.start("n1")

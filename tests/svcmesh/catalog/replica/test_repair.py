@@ -65,7 +65,7 @@ def assert_in_silent_agreement(cluster: Cluster) -> None:
     assert sent <= 10 * IDLE_MESSAGES_PER_S
 
 
-def test_records_of_members_are_kept_for_longer_than_those_of_strangers() -> None:
+def test_records_of_members_do_not_expire() -> None:
     cluster = Cluster(1)
     cluster.start_many(3, service("a"))
     converge(cluster, limit_s=5.0)
@@ -74,14 +74,14 @@ def test_records_of_members_are_kept_for_longer_than_those_of_strangers() -> Non
     assert gone == []
 
 
-def test_more_members_than_strangers_are_allowed_are_all_shown() -> None:
+def test_unknown_node_limit_does_not_apply_to_members() -> None:
     cluster = Cluster(1, config=ReplicaConfig(unbound_max=2))
     cluster.start_many(6, service("a"))
     converge(cluster, limit_s=8.0)
 
 
 @pytest.mark.parametrize("seed", SEEDS)
-def test_survivors_agree_on_what_came_after_a_write_that_died_with_its_owner(seed: int) -> None:
+def test_survivors_converge_after_a_write_is_lost_with_its_owner(seed: int) -> None:
     with scenario(seed):
         cluster = Cluster(seed)
         owner, informed, other = cluster.start_many(3, service("a", 1), service("b", 1))
@@ -101,7 +101,7 @@ def test_survivors_agree_on_what_came_after_a_write_that_died_with_its_owner(see
 
 
 @pytest.mark.parametrize("seed", SEEDS)
-def test_survivors_agree_on_external_writes_that_their_writer_left_incomplete(seed: int) -> None:
+def test_survivors_converge_on_an_incomplete_external_log(seed: int) -> None:
     with scenario(seed):
         cluster = Cluster(seed)
         writer, informed, other = cluster.start_many(3)
@@ -121,7 +121,7 @@ def test_survivors_agree_on_external_writes_that_their_writer_left_incomplete(se
 
 
 @pytest.mark.parametrize("seed", SEEDS)
-def test_a_restarted_writer_gets_its_external_records_back_though_deletes_are_forgotten(
+def test_restarted_writer_recovers_external_records_after_tombstones_are_purged(
     seed: int,
 ) -> None:
     with scenario(seed):
@@ -140,7 +140,7 @@ def test_a_restarted_writer_gets_its_external_records_back_though_deletes_are_fo
 
 
 @pytest.mark.parametrize("is_external", [False, True])
-def test_a_late_duplicate_of_a_rumor_does_not_bring_back_what_was_deleted_and_forgotten(
+def test_late_duplicate_does_not_resurrect_a_purged_record(
     is_external: bool,
 ) -> None:
     cluster = Cluster(1, config=FORGETFUL)
@@ -186,7 +186,7 @@ def test_an_agent_may_delete_any_number_of_records_over_time(seed: int) -> None:
 
 
 @pytest.mark.parametrize("seed", range(8))
-def test_a_restart_under_a_new_id_contests_nothing(seed: int) -> None:
+def test_restart_with_a_new_id_causes_no_conflict(seed: int) -> None:
     with scenario(seed):
         cluster = Cluster(seed, detection_s=1.5)
         agents = cluster.start_many(8, service("a"))
@@ -197,7 +197,7 @@ def test_a_restart_under_a_new_id_contests_nothing(seed: int) -> None:
         assert not [fact for fact in again.facts if isinstance(fact, IdentityContested)]
 
 
-def test_a_burst_of_writes_goes_out_in_steps() -> None:
+def test_burst_of_writes_is_sent_in_batches() -> None:
     cluster = Cluster(1)
     owner, *_ = cluster.start_many(5)
     converge(cluster, limit_s=5.0)
@@ -225,13 +225,13 @@ def test_no_message_grows_with_the_number_of_nodes() -> None:
         page = Page(False, owner, 1, 0, 0, 1, False, (entry,))
         for agent in (knowing, joiner):
             agent.replica.member_alive(f"m{n}", owner.node_id, is_peer=False, now=5.0)
-        tell(cluster, knowing, joiner, Pages((page,), is_answer=False, pass_on=False))
+        inject(cluster, knowing, joiner, Pages((page,), is_answer=False, pass_on=False))
     cluster.run(20.0)
     assert all(joiner.replica.records(NodeId(str(UUID(int=n)))) for n in range(1500))
     assert max(agent.largest_bytes for agent in cluster.agents) < 3 * 4096
 
 
-def test_two_keys_at_one_number_are_survived_and_sorted_out() -> None:
+def test_two_keys_with_one_sequence_are_resolved() -> None:
     cluster = Cluster(1)
     owner, receiver = cluster.start_many(2, service("a"))
     converge(cluster, limit_s=5.0)
@@ -241,25 +241,25 @@ def test_two_keys_at_one_number_are_survived_and_sorted_out() -> None:
             body = service(id, seq)
             entry = Entry(RecordKey("", Kind.SERVICE, id), seq, encode_body(body), body)
             page = Page(False, origin, 2, 0, seq - 1, seq, False, (entry,))
-            tell(cluster, receiver, owner, Pages((page,), is_answer=False, pass_on=False))
+            inject(cluster, receiver, owner, Pages((page,), is_answer=False, pass_on=False))
     converge(cluster, limit_s=30.0)
     assert receiver.shown.services("n0") == {"a": 1}
 
 
-def test_an_epoch_out_of_range_is_not_outranked() -> None:
+def test_epoch_is_not_raised_beyond_the_maximum() -> None:
     cluster = Cluster(1)
     agent, other = cluster.start_many(2, service("a"))
     converge(cluster, limit_s=5.0)
     for epoch in (EPOCH_MAX, EPOCH_MAX + 1):
         summary = Summary(False, Origin(agent.node_id, epoch), 1, 0, 0, 0)
-        tell(cluster, agent, other, Summaries((), (summary,), is_answer=False))
+        inject(cluster, agent, other, Summaries((), (summary,), is_answer=False))
     cluster.put(agent, service("b"))
     cluster.run(1.0)
     assert other.shown.services("n0") == {"a": 1, "b": 1}
     assert agent.dropped == {"catalog-malformed": 1}
 
 
-def tell(cluster: Cluster, agent: Agent, sender: Agent, message: CatalogMessage) -> None:
+def inject(cluster: Cluster, agent: Agent, sender: Agent, message: CatalogMessage) -> None:
     """Deliver a constructed message to `agent` as if `sender` had sent it."""
     payload = encode_envelope(Envelope(sender.name, sender.node_id, 0, message))
     cluster.deliver_untrusted(agent, payload, source=sender.address)
@@ -278,13 +278,13 @@ def test_a_quiet_cluster_compares_a_third_as_often(seed: int) -> None:
         cluster.run(10.0)
         before = comparisons(cluster)
         cluster.run(60.0)
-        made = [now - then for now, then in zip(comparisons(cluster), before, strict=True)]
+        counts = [now - then for now, then in zip(comparisons(cluster), before, strict=True)]
         # Every 3 s, give or take a fifth.
-        assert all(60 / 3.6 - 1 <= count <= 60 / 2.4 + 1 for count in made)
+        assert all(60 / 3.6 - 1 <= count <= 60 / 2.4 + 1 for count in counts)
 
 
 @pytest.mark.parametrize("seed", SEEDS)
-def test_after_a_change_all_who_heard_of_it_compare_within_a_second_or_so(seed: int) -> None:
+def test_change_triggers_comparisons_within_about_a_second(seed: int) -> None:
     with scenario(seed):
         cluster = Cluster(seed)
         agents = cluster.start_many(5, service("a"))
@@ -297,7 +297,7 @@ def test_after_a_change_all_who_heard_of_it_compare_within_a_second_or_so(seed: 
 
 
 @pytest.mark.parametrize("seed", SEEDS)
-def test_who_missed_the_news_after_a_long_quiet_has_them_within_three_seconds(seed: int) -> None:
+def test_missed_broadcast_in_a_quiet_cluster_is_repaired_within_three_seconds(seed: int) -> None:
     with scenario(seed):
         cluster = Cluster(seed)
         agents = cluster.start_many(5, service("a"))
@@ -311,7 +311,7 @@ def test_who_missed_the_news_after_a_long_quiet_has_them_within_three_seconds(se
         assert converge(cluster, limit_s=5.0) <= 3.0
 
 
-def test_the_two_logs_of_an_agent_are_fetched_from_two_peers_at_once() -> None:
+def test_node_log_and_external_log_are_fetched_concurrently() -> None:
     writer, *peers = (NodeId(letter * 8) for letter in "abc")
     replica = Replica(
         ReplicaConfig(), name="late", node_id=NodeId("d" * 8), epoch=1, expects_peers=True,
@@ -319,7 +319,7 @@ def test_the_two_logs_of_an_agent_are_fetched_from_two_peers_at_once() -> None:
     )  # fmt: skip
     for node_id in (writer, *peers):
         replica.member_alive(node_id, node_id, is_peer=True, now=0.0)
-    asked = []
+    requested = []
     for peer, is_external in zip(peers, (False, True), strict=True):
         summary = Summary(is_external, Origin(writer, 1), through=5, floor=0, hash=1, loose=0)
         message = Envelope(peer, peer, WALL_START_MS, Summaries((), (summary,), is_answer=False))
@@ -329,5 +329,5 @@ def test_the_two_logs_of_an_agent_are_fetched_from_two_peers_at_once() -> None:
             if isinstance(effect, SendCatalog):
                 sent = decode_envelope_untrusted(effect.payload, bytes_max=10_000).message
                 assert isinstance(sent, Wants)
-                asked += [(effect.to, want.is_external) for want in sent.wants]
-    assert asked == [(peers[0], False), (peers[1], True)]
+                requested += [(effect.to, want.is_external) for want in sent.wants]
+    assert requested == [(peers[0], False), (peers[1], True)]

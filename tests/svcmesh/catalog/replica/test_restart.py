@@ -39,9 +39,7 @@ def recorded_changes(cluster: Cluster, owner: Agent) -> list[tuple[str, RecordCh
 
 @pytest.mark.parametrize("seed", SEEDS)
 @pytest.mark.parametrize("is_noticed", [True, False])
-def test_after_a_restart_with_the_same_records_nobody_sees_a_change(
-    seed: int, is_noticed: bool
-) -> None:
+def test_restart_with_the_same_records_causes_no_changes(seed: int, is_noticed: bool) -> None:
     with scenario(seed):
         cluster = Cluster(seed, config=ReplicaConfig(page_bytes=1024))
         agents = cluster.start_many(4, *(service(f"s{n}") for n in range(80)))
@@ -58,7 +56,7 @@ def test_after_a_restart_with_the_same_records_nobody_sees_a_change(
 
 
 @pytest.mark.parametrize("seed", SEEDS)
-def test_records_missing_after_a_restart_go_in_one_step_with_the_changed_ones(seed: int) -> None:
+def test_changes_after_a_restart_are_applied_atomically(seed: int) -> None:
     with scenario(seed):
         cluster = Cluster(seed, config=ReplicaConfig(page_bytes=1024), link=Link(loss=0.2))
         agents = cluster.start_many(3, *(service(f"s{n}") for n in range(80)))
@@ -80,9 +78,7 @@ def test_records_missing_after_a_restart_go_in_one_step_with_the_changed_ones(se
 
 @pytest.mark.parametrize("seed", SEEDS)
 @pytest.mark.parametrize("records", [1, 40])
-def test_an_agent_that_lost_its_epoch_and_whose_clock_is_behind_outranks_itself(
-    seed: int, records: int
-) -> None:
+def test_agent_restarted_with_a_lower_epoch_raises_it(seed: int, records: int) -> None:
     with scenario(seed):
         cluster = Cluster(seed)
         agents = cluster.start_many(3, *(service(f"s{n}") for n in range(10)))
@@ -98,9 +94,7 @@ def test_an_agent_that_lost_its_epoch_and_whose_clock_is_behind_outranks_itself(
 
 @pytest.mark.parametrize("seed", SEEDS)
 @pytest.mark.parametrize("records", [1, 10, 30])
-def test_a_restored_snapshot_with_the_same_epoch_ends_with_what_the_agent_says_now(
-    seed: int, records: int
-) -> None:
+def test_restart_with_the_same_epoch_converges_on_the_new_records(seed: int, records: int) -> None:
     # The same epoch again, at a lower, the same and a higher sequence than the peers have.
     with scenario(seed):
         cluster = Cluster(seed)
@@ -116,7 +110,7 @@ def test_a_restored_snapshot_with_the_same_epoch_ends_with_what_the_agent_says_n
 
 
 @pytest.mark.parametrize("seed", SEEDS)
-def test_messages_of_a_dead_epoch_are_ignored(seed: int) -> None:
+def test_messages_from_an_old_epoch_are_ignored(seed: int) -> None:
     with scenario(seed):
         cluster = Cluster(seed)
         ResurrectionChecker(cluster)
@@ -142,7 +136,7 @@ def test_messages_of_a_dead_epoch_are_ignored(seed: int) -> None:
 
 
 @pytest.mark.parametrize("seed", SEEDS)
-def test_an_agent_that_restarts_over_and_over_is_shown_as_it_is_last(seed: int) -> None:
+def test_repeated_restarts_converge_on_the_latest_records(seed: int) -> None:
     with scenario(seed):
         cluster = Cluster(seed, link=Link(loss=0.1))
         agent, *_ = cluster.start_many(4, service("a", 1))
@@ -154,7 +148,7 @@ def test_an_agent_that_restarts_over_and_over_is_shown_as_it_is_last(seed: int) 
         assert cluster.agents[1].shown.services("n0") == {"a": 11, "only-11": 11}
 
 
-def test_a_whole_cluster_restarting_at_once_agrees_again() -> None:
+def test_cluster_converges_after_a_simultaneous_restart() -> None:
     cluster = Cluster(1)
     agents = cluster.start_many(6, *(service(f"s{n}") for n in range(5)))
     converge(cluster, limit_s=10.0)

@@ -17,7 +17,7 @@ def ready_with(cluster: Cluster, agent: Agent, *, limit_s: float) -> int:
     return len(agent.shown.names)
 
 
-def test_an_agent_without_peers_is_ready_at_once_and_not_alone() -> None:
+def test_agent_without_peers_is_immediately_ready_and_not_alone() -> None:
     cluster = Cluster(1)
     agent = cluster.start("n0")
     cluster.run(0.01)
@@ -26,7 +26,7 @@ def test_an_agent_without_peers_is_ready_at_once_and_not_alone() -> None:
     assert (agent.is_ready, agent.is_alone) == (True, False)
 
 
-def test_an_agent_that_joins_only_itself_waits_for_nobody() -> None:
+def test_agent_that_joins_only_itself_is_ready() -> None:
     cluster = Cluster(1)
     agent = cluster.start("n0", expects_peers=True)
     assert not agent.replica.is_ready
@@ -34,7 +34,7 @@ def test_an_agent_that_joins_only_itself_waits_for_nobody() -> None:
     assert (agent.replica.is_ready, agent.replica.is_alone) == (True, False)
 
 
-def test_whose_peers_have_all_become_consuls_is_not_alone() -> None:
+def test_agent_whose_peers_rolled_back_to_consul_is_not_alone() -> None:
     cluster = Cluster(1)
     agent, other = cluster.start_many(2)
     cluster.run(2.0)
@@ -44,7 +44,7 @@ def test_whose_peers_have_all_become_consuls_is_not_alone() -> None:
     assert (agent.is_ready, agent.is_alone) == (True, False)
 
 
-def test_a_joiner_is_ready_once_it_has_what_its_peer_has() -> None:
+def test_new_agent_is_ready_once_it_has_its_peers_records() -> None:
     cluster = Cluster(1)
     cluster.start("n0", *MANY)
     cluster.run(3.0)
@@ -53,7 +53,7 @@ def test_a_joiner_is_ready_once_it_has_what_its_peer_has() -> None:
     assert len(joiner.shown.services("n0")) == 300
 
 
-def test_a_joiner_that_is_told_slowly_is_not_ready_before_it_knows_all() -> None:
+def test_new_agent_is_not_ready_until_a_slow_sync_completes() -> None:
     config = ReplicaConfig(page_bytes=1024)
     cluster = Cluster(1, config=config, link=Link(latency_s_min=0.2, latency_s_max=0.2))
     cluster.start("old", *(service(str(n), padding_bytes=900) for n in range(100)))
@@ -64,7 +64,7 @@ def test_a_joiner_that_is_told_slowly_is_not_ready_before_it_knows_all() -> None
     assert len(joiner.shown.services("old")) == 100
 
 
-def test_a_joiner_is_ready_though_what_the_others_have_changes_all_the_time() -> None:
+def test_new_agent_becomes_ready_despite_constant_changes() -> None:
     cluster = Cluster(1, link=Link(latency_s_min=0.02, latency_s_max=0.02))
     old = cluster.start("old", *MANY)
     cluster.run(1.0)
@@ -76,7 +76,7 @@ def test_a_joiner_is_ready_though_what_the_others_have_changes_all_the_time() ->
     assert len(joiner.shown.services("old")) == 301
 
 
-def test_who_reaches_nobody_is_alone_after_ten_seconds() -> None:
+def test_agent_that_reaches_no_peer_is_alone_after_ten_seconds() -> None:
     cluster = Cluster(1)
     first, joiner = cluster.start("n0"), cluster.start("n1")
     cluster.cut(first, joiner)
@@ -86,7 +86,7 @@ def test_who_reaches_nobody_is_alone_after_ten_seconds() -> None:
     assert (joiner.is_ready, joiner.is_alone) == (True, True)
 
 
-def test_who_loses_all_others_is_alone_and_still_answers() -> None:
+def test_isolated_agent_is_alone_but_stays_ready() -> None:
     cluster = Cluster(1)
     agents = cluster.start_many(3)
     cluster.run(5.0)
@@ -99,7 +99,7 @@ def test_who_loses_all_others_is_alone_and_still_answers() -> None:
     assert not agents[0].is_alone
 
 
-def test_who_was_alone_answers_again_when_it_has_what_the_others_have() -> None:
+def test_isolated_agent_resyncs_after_reconnecting() -> None:
     cluster = Cluster(1, link=Link(latency_s_min=0.01, latency_s_max=0.01))
     lonely, *others = cluster.start_many(5, *MANY)
     cluster.partition([lonely], others)
@@ -112,7 +112,7 @@ def test_who_was_alone_answers_again_when_it_has_what_the_others_have() -> None:
     assert {len(lonely.shown.services(one.name)) for one in others} == {300}
 
 
-def test_who_has_served_alone_does_not_wait_for_those_who_have_just_started() -> None:
+def test_serving_agent_does_not_wait_for_newly_started_peers() -> None:
     cluster = Cluster(1)
     first = cluster.start("first", *MANY)
     cluster.run(20.0)
@@ -134,7 +134,7 @@ def test_agents_that_start_together_do_not_wait_for_each_other(seed: int) -> Non
         assert {len(one.shown.names) for one in agents} == {30}
 
 
-def test_agents_that_are_restarted_together_wait_for_those_that_they_knew() -> None:
+def test_restarted_agents_wait_for_previously_known_peers() -> None:
     cluster = Cluster(1)
     names = [f"n{n}" for n in range(5)]
     agents = []
@@ -147,7 +147,7 @@ def test_agents_that_are_restarted_together_wait_for_those_that_they_knew() -> N
     assert {len(one.shown.names) for one in agents} == {5}
 
 
-def test_who_is_gone_since_the_last_run_is_not_waited_for_long() -> None:
+def test_missing_known_peer_delays_readiness_only_briefly() -> None:
     cluster = Cluster(1)
     agents = [
         cluster.start(name, expects_peers=True, known=["n0", "n1", "gone"]) for name in ("n0", "n1")
@@ -156,18 +156,18 @@ def test_who_is_gone_since_the_last_run_is_not_waited_for_long() -> None:
 
 
 @pytest.mark.parametrize("seed", range(4))
-def test_who_meets_another_newcomer_first_asks_on(seed: int) -> None:
+def test_new_agent_keeps_syncing_after_meeting_another_new_agent(seed: int) -> None:
     with scenario(seed):
         cluster = Cluster(seed)
         cluster.start_many(10, *MANY[:20])
         cluster.run(5.0)
         new = [cluster.start(f"new{n}") for n in range(10)]
-        for one in new:
-            ready_with(cluster, one, limit_s=3.0)
-            assert all(len(one.shown.services(f"n{n}")) == 20 for n in range(10))
+        for agent in new:
+            ready_with(cluster, agent, limit_s=3.0)
+            assert all(len(agent.shown.services(f"n{n}")) == 20 for n in range(10))
 
 
-def test_who_lost_its_name_is_told_nothing_and_does_not_answer_until_it_has_it_back() -> None:
+def test_name_conflict_loser_is_not_ready_until_the_conflict_ends() -> None:
     cluster = Cluster(1)
     holder, other = cluster.start_many(2, *MANY[:5])
     cluster.run(2.0)
@@ -182,7 +182,7 @@ def test_who_lost_its_name_is_told_nothing_and_does_not_answer_until_it_has_it_b
 
 
 @pytest.mark.parametrize("seed", range(6))
-def test_late_answers_to_an_earlier_question_make_nobody_ready(seed: int) -> None:
+def test_late_replies_from_an_earlier_round_do_not_complete_the_sync(seed: int) -> None:
     with scenario(seed):
         names = [f"n{n}" for n in range(4)]
         cluster = Cluster(seed, link=Link(latency_s_min=0.05, latency_s_max=0.6))

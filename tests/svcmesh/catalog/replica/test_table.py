@@ -54,7 +54,7 @@ def test_a_large_table_finds_its_records_and_no_others() -> None:
 
 
 @given(st.lists(st.lists(keys, min_size=1, max_size=12), max_size=8))
-def test_many_are_added_at_once_or_none(batches: list[list[RecordKey]]) -> None:
+def test_extend_adds_all_entries_or_none(batches: list[list[RecordKey]]) -> None:
     table = Table()
     expected: dict[RecordKey, Entry] = {}
     for seq, batch in enumerate(batches, start=1):
@@ -69,7 +69,7 @@ def test_many_are_added_at_once_or_none(batches: list[list[RecordKey]]) -> None:
         ]
 
 
-def test_a_table_does_not_grow_while_records_come_and_go() -> None:
+def test_removed_rows_are_reused() -> None:
     table = Table()
     for seq in range(1, 100):
         added = entry(RecordKey("x", Kind.SERVICE, str(seq)), seq)
@@ -78,7 +78,7 @@ def test_a_table_does_not_grow_while_records_come_and_go() -> None:
         table.remove(number)
 
 
-def test_fields_that_only_newer_agents_know_are_kept() -> None:
+def test_unknown_body_fields_are_preserved() -> None:
     table = Table()
     key = RecordKey("", Kind.SERVICE, "a")
     raw = encode_body(ServiceRecord("a", "web"))
@@ -88,7 +88,7 @@ def test_fields_that_only_newer_agents_know_are_kept() -> None:
     assert table.entry(table.add(newer, 0)) == newer
 
 
-def test_a_body_with_fields_missing_is_not_understood() -> None:
+def test_body_with_missing_fields_decodes_to_none() -> None:
     raw = encode_body(ServiceRecord("a", "web"))
     # An array of eleven fields, without its last, nil.
     shorter = bytes((raw[0] - 1,)) + raw[1:-1]

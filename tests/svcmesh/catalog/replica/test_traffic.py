@@ -38,7 +38,7 @@ def test_idle_traffic_of_an_agent_does_not_grow_with_the_cluster() -> None:
     assert idle_bytes_per_s(cluster, duration_s=30.0) <= IDLE_BYTES_PER_S_MAX
 
 
-def test_a_joiner_after_a_failure_leaves_agreement_and_idle_traffic_as_they_were() -> None:
+def test_agent_joining_after_a_failure_agrees_at_idle_traffic() -> None:
     cluster = Cluster(1)
     *_, failing = cluster.start_many(4, service("web"))
     converge(cluster, limit_s=5.0)
@@ -52,7 +52,7 @@ def test_a_joiner_after_a_failure_leaves_agreement_and_idle_traffic_as_they_were
     assert all(agent.replica.agrees for agent in cluster.running)
 
 
-def test_forgotten_deletes_leave_no_traffic_behind() -> None:
+def test_purged_tombstones_cause_no_extra_traffic() -> None:
     cluster = Cluster(1, config=ReplicaConfig(tombstone_s=5.0))
     one, other, _ = cluster.start_many(3, *(service(f"s{n}") for n in range(50)))
     cluster.put_external(one, "db", *(service(f"e{n}") for n in range(50)))
@@ -94,7 +94,7 @@ def test_a_writer_in_a_hot_loop_sends_batches() -> None:
     assert all(other.shown.services("n0")["hot"] == 5001 for other in others)
 
 
-def test_a_writer_beyond_its_budget_is_held_to_it_and_all_arrives_in_the_end() -> None:
+def test_writer_is_rate_limited_and_still_converges() -> None:
     # Disable anti-entropy, which would fetch the delayed records.
     config = ReplicaConfig(publish_rate_per_s=100.0, publish_burst=200, repair_interval_s=1000.0)
     cluster = Cluster(1, config=config)
@@ -114,7 +114,7 @@ def test_a_writer_beyond_its_budget_is_held_to_it_and_all_arrives_in_the_end() -
     converge(cluster, limit_s=5.0)
 
 
-def test_a_record_larger_than_a_datagram_arrives_at_once_by_stream() -> None:
+def test_record_larger_than_a_datagram_is_pulled_promptly_by_stream() -> None:
     cluster = Cluster(1)
     writer, *others = cluster.start_many(3)
     converge(cluster, limit_s=5.0)
@@ -126,7 +126,7 @@ def test_a_record_larger_than_a_datagram_arrives_at_once_by_stream() -> None:
     assert writer.streams_sent >= len(others)
 
 
-def test_the_largest_record_arrives_and_a_larger_one_is_refused_unchanged() -> None:
+def test_largest_record_is_replicated_and_a_larger_one_is_rejected() -> None:
     cluster = Cluster(1)
     writer, other = cluster.start_many(2)
     converge(cluster, limit_s=5.0)
@@ -172,7 +172,7 @@ def test_a_write_that_changes_nothing_sends_nothing() -> None:
     assert idle_bytes_per_s(cluster, duration_s=20.0) <= quiet * 1.2
 
 
-def test_a_joiner_fetches_a_record_from_one_peer_and_not_from_all() -> None:
+def test_new_agent_fetches_each_record_from_only_one_peer() -> None:
     slow = Link(latency_s_min=0.1, latency_s_max=0.1)
     cluster = Cluster(1, config=ReplicaConfig(page_bytes=2048), link=slow)
     records = [service(f"service-{n}") for n in range(400)]

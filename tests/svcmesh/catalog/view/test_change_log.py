@@ -26,8 +26,8 @@ def log_of(
 ) -> ChangeLog:
     """Return a log in which n1 is bound and `changes` are applied one second apart."""
     log = ChangeLog(started_utc=100.0)
-    for one in earlier:
-        log.add(one)
+    for entry in earlier:
+        log.add(entry)
         log.began_utc = 1.0
     log.note(NodeBound(N1.node_id, "n1", is_alive=True), is_synced=False, now_utc=100.0)
     for number, change in enumerate(changes):
@@ -35,7 +35,7 @@ def log_of(
     return log
 
 
-def news(log: ChangeLog) -> list[str]:
+def reported(log: ChangeLog) -> list[str]:
     """Return the reportable changes as strings, oldest first."""
     return [
         " ".join(filter(None, (one.what, one.node, one.service, one.old, one.new, one.text)))
@@ -50,44 +50,48 @@ def of_check(old: CheckRecord | None, new: CheckRecord | None) -> RecordChanged:
 # -- reported changes ---------------------------------------------------------------------------
 
 
-def test_services_come_change_and_go() -> None:
+def test_service_registration_update_and_deregistration_are_reported() -> None:
     log = log_of(
         RecordChanged(N1, Kind.SERVICE, "web-1", None, WEB),
         RecordChanged(N1, Kind.SERVICE, "web-1", WEB, replace(WEB, port=81, tags=("blue",))),
         RecordChanged(N1, Kind.SERVICE, "web-1", WEB, None),
     )
-    assert news(log) == ["registered n1 web", "redefined n1 web tags, port", "deregistered n1 web"]
+    assert reported(log) == [
+        "registered n1 web",
+        "redefined n1 web tags, port",
+        "deregistered n1 web",
+    ]
 
 
-def test_another_version_is_told_with_the_one_before() -> None:
+def test_version_change_reports_old_and_new_versions() -> None:
     old, new = replace(WEB, meta={"version": "2.1.0"}), replace(WEB, meta={"version": "2.1.1"})
     log = log_of(RecordChanged(N1, Kind.SERVICE, "web-1", old, new))
-    assert news(log) == ["redefined n1 web 2.1.0 2.1.1 meta"]
+    assert reported(log) == ["redefined n1 web 2.1.0 2.1.1 meta"]
 
 
-def test_a_check_is_told_of_when_its_status_changes() -> None:
+def test_check_is_reported_only_when_its_status_changes() -> None:
     log = log_of(
         of_check(None, PASSING),
         of_check(PASSING, CRITICAL),
         of_check(CRITICAL, replace(CRITICAL, output="timeout")),
         of_check(CRITICAL, None),
     )
-    assert news(log) == ["health n1 web passing critical refused"]
+    assert reported(log) == ["health n1 web passing critical refused"]
 
 
-def test_a_check_that_has_not_run_yet_is_no_news() -> None:
+def test_check_that_has_not_run_is_not_reported() -> None:
     log = log_of(
         of_check(None, UNRUN),
         of_check(UNRUN, PASSING),
         of_check(PASSING, UNRUN),
         of_check(UNRUN, PASSING),
     )
-    assert news(log) == ["health n1 web passing critical", "health n1 web critical passing"]
+    assert reported(log) == ["health n1 web passing critical", "health n1 web critical passing"]
 
 
-def test_a_check_that_fails_from_its_first_run_on_is_news() -> None:
+def test_check_that_fails_its_first_run_is_reported() -> None:
     log = log_of(of_check(None, UNRUN), of_check(UNRUN, CRITICAL), of_check(CRITICAL, PASSING))
-    assert news(log) == ["health n1 web critical refused", "health n1 web critical passing"]
+    assert reported(log) == ["health n1 web critical refused", "health n1 web critical passing"]
 
 
 def test_the_end_of_a_maintenance_is_a_recovery() -> None:
@@ -96,10 +100,10 @@ def test_the_end_of_a_maintenance_is_a_recovery() -> None:
         RecordChanged(N1, Kind.CHECK, maintenance.id, None, maintenance),
         RecordChanged(N1, Kind.CHECK, maintenance.id, maintenance, None),
     )
-    assert news(log) == ["health n1 critical disk", "health n1 critical passing"]
+    assert reported(log) == ["health n1 critical disk", "health n1 critical passing"]
 
 
-def test_a_node_that_has_left_is_still_known_by_name() -> None:
+def test_node_failure_recovery_leave_and_join_are_reported() -> None:
     log = log_of(
         NodeHealthChanged(N1.node_id, is_alive=False),
         NodeHealthChanged(N1.node_id, is_alive=True),
@@ -112,47 +116,47 @@ def test_a_node_that_has_left_is_still_known_by_name() -> None:
     ]  # fmt: skip
 
 
-def test_a_node_without_an_agent_comes_and_goes_with_its_record() -> None:
+def test_external_node_joins_and_leaves_with_its_record() -> None:
     db, record = ExternalNode("db"), NodeRecord("db", "10.0.0.9", "dc1")
     log = log_of(
         RecordChanged(db, Kind.NODE, "", None, record),
         RecordChanged(db, Kind.NODE, "", record, None),
     )
-    assert news(log) == ["node joined db", "node left db"]
+    assert reported(log) == ["node joined db", "node left db"]
 
 
-def test_what_others_knew_before_us_is_no_news() -> None:
+def test_initial_sync_is_not_reported() -> None:
     changes = RecordChanged(N1, Kind.SERVICE, "web-1", None, WEB), of_check(None, CRITICAL)
-    assert news(log_of(*changes, is_synced=False)) == []
+    assert reported(log_of(*changes, is_synced=False)) == []
 
 
 # -- the history of a check -----------------------------------------------------------------------
 
 
-def test_a_change_of_state_is_remembered_with_what_the_check_said() -> None:
+def test_status_change_is_logged_with_the_check_output() -> None:
     (entry,) = log_of(of_check(PASSING, CRITICAL)).of(N1, "c")
     assert (entry.at_utc, entry.old, entry.new) == (200.0, "passing", "critical")
     assert (entry.text, entry.was_there) == ("refused", False)
 
 
-def test_the_latest_comes_first() -> None:
+def test_check_history_is_newest_first() -> None:
     found = log_of(of_check(PASSING, CRITICAL), of_check(CRITICAL, PASSING)).of(N1, "c")
     assert [entry.new for entry in found] == ["passing", "critical"]
 
 
-def test_what_appears_and_passes_is_not_worth_an_entry() -> None:
+def test_new_passing_check_is_not_logged() -> None:
     assert list(log_of(of_check(None, PASSING)).of(N1, "c")) == []
     assert len(list(log_of(of_check(None, CRITICAL)).of(N1, "c"))) == 1
 
 
-def test_what_appears_before_the_first_synchronisation_was_there_already() -> None:
+def test_check_from_the_initial_sync_is_marked_as_preexisting() -> None:
     (entry,) = log_of(of_check(None, CRITICAL), is_synced=False).of(N1, "c")
     assert entry.was_there
     (entry,) = log_of(of_check(PASSING, CRITICAL), is_synced=False).of(N1, "c")
     assert not entry.was_there
 
 
-def test_members_are_remembered_as_their_check() -> None:
+def test_member_failures_are_logged_as_serf_health() -> None:
     log = log_of(
         NodeHealthChanged(N1.node_id, is_alive=False),
         NodeHealthChanged(N1.node_id, is_alive=True),
@@ -161,45 +165,45 @@ def test_members_are_remembered_as_their_check() -> None:
     assert [entry.new for entry in log.of(N1, "serfHealth")] == ["passing", "critical"]
 
 
-def test_a_member_that_had_failed_before_we_came_had_done_so_at_an_unknown_time() -> None:
+def test_member_that_failed_before_the_sync_is_marked_as_preexisting() -> None:
     log = log_of(NodeBound(NodeId("id-2"), "n2", is_alive=False), is_synced=False)
     (entry,) = log.of(OwnNode(NodeId("id-2")), "serfHealth")
     assert (entry.new, entry.was_there) == ("critical", True)
 
 
-def test_each_node_has_its_own() -> None:
+def test_check_history_is_per_node() -> None:
     assert list(log_of(of_check(PASSING, CRITICAL)).of(ExternalNode("n1"), "c")) == []
 
 
 # -- after a restart ------------------------------------------------------------------------------
 
 
-def test_what_an_earlier_run_saw_fail_has_failed_since_then() -> None:
+def test_failure_time_is_preserved_across_a_restart() -> None:
     earlier = log_of(of_check(PASSING, CRITICAL)).latest()
     log = log_of(of_check(None, CRITICAL), is_synced=False, earlier=earlier)
     (entry,) = log.of(N1, "c")
     assert (entry.at_utc, entry.was_there) == (200.0, False)
 
 
-def test_what_recovered_or_failed_while_we_were_away_is_news_of_an_unknown_time() -> None:
+def test_status_change_during_downtime_is_reported_as_preexisting() -> None:
     earlier = log_of(of_check(PASSING, CRITICAL), of_check(CRITICAL, PASSING)).latest()
     log = log_of(of_check(None, CRITICAL), is_synced=False, earlier=reversed(list(earlier)))
     latest = next(log.of(N1, "c"))
     assert (latest.old, latest.new, latest.was_there) == ("passing", "critical", True)
-    assert len(news(log)) == 3
+    assert len(reported(log)) == 3
 
 
-def test_a_check_that_had_no_history_was_well_before_we_were_away() -> None:
+def test_failing_check_without_history_is_reported_after_a_restart() -> None:
     log = log_of()
     log.began_utc = 1.0
     log.note(of_check(None, CRITICAL), is_synced=False, now_utc=300.0)
-    assert news(log) == ["health n1 web critical refused"]
+    assert reported(log) == ["health n1 web critical refused"]
 
 
 # -- limits ---------------------------------------------------------------------------------------
 
 
-def test_the_oldest_go_first_and_it_says_since_when_nothing_is_missing() -> None:
+def test_oldest_entries_are_evicted_and_since_utc_advances() -> None:
     log = log_of()
     assert log.since_utc == 100.0
     for number in range(CHANGES_MAX + SPARE + 1):
@@ -209,7 +213,7 @@ def test_the_oldest_go_first_and_it_says_since_when_nothing_is_missing() -> None
     assert log.since_utc == 1000.0 + SPARE - 1
 
 
-def test_a_check_that_comes_and_goes_all_day_leaves_room_for_the_rest() -> None:
+def test_flapping_check_does_not_evict_other_entries() -> None:
     log = log_of(RecordChanged(N1, Kind.SERVICE, "web-1", None, WEB))
     start = 7200.0
     for number in range(2 * CHANGES_MAX):
@@ -217,7 +221,7 @@ def test_a_check_that_comes_and_goes_all_day_leaves_room_for_the_rest() -> None:
         log.note(change, is_synced=True, now_utc=start + number)
         if number % 10 == 9:
             log.settle(through=2**63, now_utc=start + number, age_s_max=1e9)
-    assert news(log)[0] == "registered n1 web"
+    assert reported(log)[0] == "registered n1 web"
     found = list(log.of(N1, "c"))
     assert len(found) <= DETAILED + 2 * CHANGES_MAX // 3600 + 2
     # Merging preserves the number of changes and the time spent critical.
@@ -226,19 +230,19 @@ def test_a_check_that_comes_and_goes_all_day_leaves_room_for_the_rest() -> None:
     assert (whole.old, whole.new, whole.out_s) == ("passing", "passing", 1800.0)
 
 
-def test_what_is_not_on_disk_yet_is_left_as_it_is() -> None:
+def test_unpersisted_entries_are_not_merged() -> None:
     log = log_of(*[of_check(PASSING, CRITICAL), of_check(CRITICAL, PASSING)] * DETAILED)
     log.settle(through=0, now_utc=300.0, age_s_max=1e9)
     assert len(log) == 2 * DETAILED
 
 
-def test_since_when_a_check_is_out_is_known_however_long_ago_that_was() -> None:
+def test_ongoing_failure_does_not_expire() -> None:
     log = log_of(of_check(CRITICAL, PASSING), of_check(PASSING, CRITICAL))
     log.settle(through=2, now_utc=9e9, age_s_max=10.0)
     assert [one.at_utc for one in log.of(N1, "c")] == [201.0]
 
 
-def test_what_is_too_old_goes() -> None:
+def test_old_entries_expire() -> None:
     log = log_of(of_check(PASSING, CRITICAL), of_check(CRITICAL, PASSING))
     log.settle(through=2, now_utc=211.0, age_s_max=10.0)
     assert [one.at_utc for one in log.latest()] == [201.0]

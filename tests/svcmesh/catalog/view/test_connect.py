@@ -30,7 +30,7 @@ def ids(view: CatalogView, name: str) -> list[str]:
     return [row.record.id for row in view.service(CONNECT + name)]
 
 
-def test_a_proxy_is_found_by_whom_it_stands_for_and_an_ordinary_service_is_not():
+def test_connect_lookup_returns_only_proxies_of_the_service():
     view = view_of(ServiceRecord("web", "web"), proxy("Web"))
     assert ids(view, "web") == ["p"]
     assert [*view.service_tags()] == ["p", "web"]
@@ -38,7 +38,7 @@ def test_a_proxy_is_found_by_whom_it_stands_for_and_an_ordinary_service_is_not()
     assert (ids(view, "web"), ids(view, "db")) == ([], ["p"])
 
 
-def test_who_waits_for_it_hears_of_its_changes():
+def test_proxy_change_wakes_the_connect_watch():
     view, heard = view_of(proxy("web")), []
     topic = service_topic(CONNECT + "web")
     before = view.topic_index([topic])

@@ -39,7 +39,7 @@ def test_agents_are_shown_as_of_the_last_refresh() -> None:
     assert fixture.coordinates.all() == [("Anna", at(0.1))]
 
 
-def test_who_has_gone_is_nowhere() -> None:
+def test_departed_member_has_no_coordinate() -> None:
     fixture = Fixture()
     fixture.gossip |= {"Anna": at(0.1), "bert": at(0.2)}
     fixture.coordinates.refresh()
@@ -48,7 +48,7 @@ def test_who_has_gone_is_nowhere() -> None:
     assert fixture.coordinates.all() == [("bert", at(0.2))]
 
 
-def test_a_refresh_that_shows_something_new_wakes_who_waits_for_coordinates_only() -> None:
+def test_changed_coordinates_wake_only_coordinate_watches() -> None:
     fixture = Fixture()
     woken: list[str] = []
     fixture.view.watch((COORDINATES,), lambda: woken.append("coordinates"))
@@ -60,14 +60,14 @@ def test_a_refresh_that_shows_something_new_wakes_who_waits_for_coordinates_only
     assert woken == ["coordinates"]
 
 
-def test_an_external_node_is_where_the_catalog_says() -> None:
+def test_external_node_coordinate_comes_from_its_record() -> None:
     fixture = Fixture()
     fixture.external("Ext", at(0.3))
     assert fixture.coordinates.of("ext") == at(0.3)
     assert fixture.coordinates.all() == [("Ext", at(0.3))]
 
 
-def test_a_new_measurement_of_an_external_node_wakes_who_waits_for_coordinates_only() -> None:
+def test_external_coordinate_update_wakes_only_coordinate_watches() -> None:
     fixture = Fixture()
     fixture.external("ext", at(0.3))
     woken: list[str] = []
@@ -82,7 +82,7 @@ def test_a_new_measurement_of_an_external_node_wakes_who_waits_for_coordinates_o
     assert fixture.coordinates.of("ext") == at(0.4)
 
 
-def test_a_member_that_is_no_node_is_shown_too() -> None:
+def test_member_outside_the_catalog_has_a_coordinate() -> None:
     fixture = Fixture()
     fixture.gossip["plain-serf"] = at(0.1)
     fixture.coordinates.refresh()
@@ -90,12 +90,12 @@ def test_a_member_that_is_no_node_is_shown_too() -> None:
     assert fixture.coordinates.all() == [("plain-serf", at(0.1))]
 
 
-def test_sorting_puts_the_nearest_first_and_who_is_nowhere_last_in_the_old_order() -> None:
+def test_sort_puts_nearest_first_and_unknown_nodes_last() -> None:
     where = {"a": at(0.0), "b": at(0.3), "c": at(0.1)}
     names = ["x", "b", "y", "c", "a"]
     assert sorted(names, key=distance_key(where.get, "a")) == ["a", "c", "b", "x", "y"]
 
 
-def test_sorting_near_a_node_that_is_nowhere_changes_nothing() -> None:
+def test_sort_near_an_unknown_node_keeps_the_order() -> None:
     where = {"a": at(0.0), "b": at(0.3)}
     assert sorted(["b", "a"], key=distance_key(where.get, "x")) == ["b", "a"]

@@ -65,7 +65,7 @@ def service_ids(view: CatalogView, name: str) -> list[str]:
     return [row.record.id for row in view.service(name)]
 
 
-def test_names_are_looked_up_without_regard_to_letter_case() -> None:
+def test_name_lookups_ignore_case() -> None:
     view = view_of(web_on_a())
     assert service_ids(view, "wEB") == ["web-1"]
     found = view.node("A")
@@ -87,7 +87,7 @@ def test_a_bound_node_is_hidden_until_its_record_arrives() -> None:
     assert service_ids(view, "web") == ["web-1"]
 
 
-def test_an_unbound_node_takes_its_rows_with_it() -> None:
+def test_unbinding_a_node_hides_its_rows() -> None:
     view = view_of([*web_on_a(), NodeUnbound(A)])
     assert view.node("a") is None
     assert view.service("web") == ()
@@ -140,7 +140,7 @@ def test_an_agents_node_shadows_an_external_one_of_the_same_name() -> None:
     assert service_ids(view, "db") == ["db"]
 
 
-def test_of_two_agents_with_one_name_the_first_keeps_it() -> None:
+def test_first_agent_keeps_a_duplicate_name() -> None:
     view = view_of(
         [
             *web_on_a(),
@@ -179,7 +179,7 @@ def test_service_names_come_with_the_tags_of_all_instances() -> None:
     assert view.service_tags() == {"Web": (), "db": ("a", "b", "common")}
 
 
-def test_a_check_of_a_missing_service_waits_for_it() -> None:
+def test_check_is_hidden_until_its_service_exists() -> None:
     check = CheckRecord(id="c", name="c", status=HealthStatus.CRITICAL, service_id="db-1")
     view = view_of([*web_on_a(), changed(OwnNode(A), check)])
     assert list(view.checks_in_state("critical")) == []
@@ -188,7 +188,7 @@ def test_a_check_of_a_missing_service_waits_for_it() -> None:
     assert [row.record.id for row in view.service_checks("db")] == ["c"]
 
 
-def test_a_critical_check_of_one_instance_leaves_its_neighbours_alone() -> None:
+def test_critical_service_check_does_not_affect_other_instances() -> None:
     check = CheckRecord(id="c", name="c", status=HealthStatus.CRITICAL, service_id="1")
     view = view_of(
         [
@@ -201,7 +201,7 @@ def test_a_critical_check_of_one_instance_leaves_its_neighbours_alone() -> None:
     assert [instance_status(row) for row in view.service("db")] == ["critical", "passing"]
 
 
-def test_a_critical_check_of_the_node_takes_all_its_instances() -> None:
+def test_critical_node_check_affects_all_its_instances() -> None:
     check = CheckRecord(id="disk", name="disk", status=HealthStatus.CRITICAL)
     view = view_of([*web_on_a(), changed(OwnNode(A), check)])
     assert [instance_status(row) for row in view.service("web")] == ["critical"]
@@ -241,7 +241,7 @@ def test_a_moved_node_is_found_at_its_new_address_only() -> None:
     assert [row.name for row in view.nodes_by_address("10.0.0.7")] == ["a"]
 
 
-def test_instances_come_by_node_name_and_service_id() -> None:
+def test_instances_are_sorted_by_node_name_and_service_id() -> None:
     view = view_of(
         [
             changed(ExternalNode("z"), node("z")),
@@ -258,14 +258,14 @@ def test_instances_come_by_node_name_and_service_id() -> None:
     ]
 
 
-def test_the_index_rises_by_one_with_a_change_that_shows() -> None:
+def test_visible_change_increments_the_index() -> None:
     view = view_of(web_on_a())
     before = view.index
     view.apply(changed(OwnNode(A), ServiceRecord(id="db", name="db")))
     assert view.index == before + 1
 
 
-def test_the_index_stays_with_a_change_that_does_not_show() -> None:
+def test_invisible_change_keeps_the_index() -> None:
     view = view_of(web_on_a())
     before = view.index
     view.apply(changed(OwnNode(A), ServiceRecord(id="web-1", name="Web")))
@@ -285,7 +285,7 @@ def test_an_update_keeps_the_create_index_and_raises_the_modify_index() -> None:
     assert (row.create_index, row.modify_index) == (created, view.index)
 
 
-def test_a_change_of_the_node_leaves_the_modify_index_of_its_services() -> None:
+def test_node_change_keeps_the_modify_index_of_its_services() -> None:
     view = view_of(web_on_a())
     view.apply(changed(OwnNode(A), node("a", "10.0.0.7")))
     (row,) = view.service("web")
@@ -293,7 +293,7 @@ def test_a_change_of_the_node_leaves_the_modify_index_of_its_services() -> None:
     assert row.node.modify_index == view.index
 
 
-def test_the_index_starts_above_what_it_was_told() -> None:
+def test_indexes_exceed_index_start() -> None:
     view = view_of(web_on_a())
     assert view.index > 100
     (row,) = view.service("web")

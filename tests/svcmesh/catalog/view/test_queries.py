@@ -24,7 +24,7 @@ def holder(queries: QueryTable, name: str) -> str | None:
     return None if row is None else row.record.id
 
 
-def test_a_name_given_away_twice_has_the_earlier_claim_whatever_comes_first() -> None:
+def test_earliest_claim_holds_a_duplicate_name_in_any_arrival_order() -> None:
     early, late, later = (query_record("web", number=n) for n in (1, 2, 3))
     for order in permutations((early, late, later)):
         assert holder(table(*order), "WEB") == early.id
@@ -35,7 +35,7 @@ def test_equal_claims_are_decided_by_id() -> None:
     assert holder(table(two, one), "web") == one.id
 
 
-def test_a_name_that_becomes_free_goes_to_the_next() -> None:
+def test_released_name_passes_to_the_next_claim() -> None:
     early, late = (query_record("web", number=n) for n in (1, 2))
     queries = table(early, late)
     queries.remove(early.id)
@@ -45,7 +45,7 @@ def test_a_name_that_becomes_free_goes_to_the_next() -> None:
     assert holder(queries, "other") == late.id
 
 
-def test_the_longest_template_takes_a_name() -> None:
+def test_longest_template_prefix_matches() -> None:
     every = query_record("", number=1, template_type=PREFIX)
     geo = query_record("Geo-", number=2, template_type=PREFIX)
     plain = query_record("geo-web", number=3)
@@ -71,7 +71,7 @@ def test_indexes_are_those_of_the_first_and_the_last_change() -> None:
     assert (row.create_index, row.modify_index) == (1, 2)
 
 
-def test_the_view_keeps_queries_and_tells_who_waits() -> None:
+def test_view_stores_queries_and_wakes_watches() -> None:
     view = CatalogView(local_node_id=NodeId("a"), datacenter="dc1", index_start=10)
     woken: list[int] = []
     view.watch((QUERIES,), lambda: woken.append(view.index))
@@ -83,7 +83,7 @@ def test_the_view_keeps_queries_and_tells_who_waits() -> None:
     assert len(view.queries) == 0
 
 
-def test_a_query_that_claims_to_belong_to_a_node_is_none() -> None:
+def test_query_owned_by_a_node_is_ignored() -> None:
     view = CatalogView(local_node_id=NodeId("a"), datacenter="dc1", index_start=10)
     record = query_record("web")
     for owner in (OwnNode(NodeId("b")), ExternalNode("db")):

@@ -263,7 +263,7 @@ def check_value(row: CheckRow) -> Hashable:
 
 
 @given(st.lists(changes, max_size=40))
-def test_any_sequence_of_changes_shows_what_a_rebuild_shows(sequence: list[ViewChange]) -> None:
+def test_incremental_view_matches_a_full_rebuild(sequence: list[ViewChange]) -> None:
     view = CatalogView(local_node_id=IDS[0], datacenter="dc1", index_start=1)
     model = Model()
     for change in sequence:

@@ -25,7 +25,7 @@ def watched(view: CatalogView, *topics: Topic) -> list[str]:
     return calls
 
 
-def test_a_watch_of_one_service_sleeps_through_changes_of_another() -> None:
+def test_service_watch_ignores_other_services() -> None:
     view = view_of(web_on_a())
     calls = watched(view, *WEB)
     view.apply(changed(OwnNode(A), ServiceRecord(id="db", name="db")))
@@ -72,7 +72,7 @@ def test_a_moved_node_wakes_the_rows_of_its_services() -> None:
     assert calls == ["woken"]
 
 
-def test_a_watch_of_a_service_that_is_not_there_is_woken_by_its_first_instance() -> None:
+def test_watch_of_a_missing_service_is_woken_by_its_first_instance() -> None:
     view = view_of(web_on_a())
     before = view.topic_index([service_topic("db")])
     calls = watched(view, service_topic("db"))
@@ -81,7 +81,7 @@ def test_a_watch_of_a_service_that_is_not_there_is_woken_by_its_first_instance()
     assert view.topic_index([service_topic("db")]) > before
 
 
-def test_the_topic_of_a_service_that_went_has_a_higher_index_than_before() -> None:
+def test_removing_a_service_raises_its_topic_index() -> None:
     view = view_of(web_on_a())
     before = view.topic_index(WEB)
     calls = watched(view, *WEB)
@@ -90,7 +90,7 @@ def test_the_topic_of_a_service_that_went_has_a_higher_index_than_before() -> No
     assert view.topic_index(WEB) > before
 
 
-def test_the_topics_of_a_node_that_went_have_a_higher_index_than_before() -> None:
+def test_removing_a_node_raises_its_topic_indexes() -> None:
     view = view_of(web_on_a())
     topics = [node_topic("a"), node_checks_topic("a"), NODES, CHECKS]
     before = [view.topic_index([topic]) for topic in topics]
@@ -118,7 +118,7 @@ def test_a_woken_watch_sees_the_finished_change() -> None:
     assert seen == [(0, view.index)]
 
 
-def test_a_watch_may_be_renewed_while_it_is_woken() -> None:
+def test_watch_can_be_renewed_from_its_callback() -> None:
     view = view_of(web_on_a())
     calls: list[int] = []
 
