@@ -80,7 +80,7 @@ def test_builtin_scenarios_are_listed(run: Run) -> None:
         (("no-such",), "no scenario or file no-such"),
         (("-seed", "x", "crash"), "-seed: expected an integer"),
         (("-format", "xml", "crash"), "Invalid format: xml"),
-        (("-members", "0", "crash"), "members: 1 to"),
+        (("-members", "0", "crash"), "members: must be 1 to"),
     ],
 )
 def test_invalid_arguments_are_reported(run: Run, args: tuple[str, ...], complaint: str) -> None:
