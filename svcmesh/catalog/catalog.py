@@ -317,7 +317,7 @@ class Catalog:
             loggable = (
                 changes
                 if is_reportable
-                else [each for each in changes if not _is_new_and_healthy(each)]
+                else [change for change in changes if not _is_new_and_healthy(change)]
             )
             self.change_log.note(*loggable, is_synced=is_reportable, now_utc=time.time())
         others = [effect for effect in effects if not isinstance(effect, VIEW_CHANGES)]

@@ -153,7 +153,7 @@ class Expectations:
     no_false_failure: bool = False
     """No healthy member may be declared failed."""
     no_resurrection: bool = False
-    """No stopped member may reappear as alive after the news has had time to spread."""
+    """No stopped member may reappear as alive once its failure has had time to propagate."""
     event_within_s: float | None = None
     """Time within which each user event must reach 99.99% of the members."""
     catalog_within_s: float | None = None

@@ -246,12 +246,14 @@ class AntiEntropy:
     def _note_versions(self, peer: str, theirs: Summaries, *, now: float) -> frozenset[NodeId]:
         """Record both sides' versions, and return the peer's nodes that are not members."""
         local = [summary for bucket in theirs.buckets for summary in self._state.summaries(bucket)]
-        comparable = [one for one in theirs.summaries if self._state.is_comparable(one)]
+        comparable = [summary for summary in theirs.summaries if self._state.is_comparable(summary)]
         self.agreements.note_versions(peer, local, comparable, now=now)
         if len(comparable) == len(theirs.summaries):
             return frozenset()
-        known = {one.origin for one in comparable}
-        return frozenset(one.origin.node_id for one in theirs.summaries if one.origin not in known)
+        known = {summary.origin for summary in comparable}
+        return frozenset(
+            summary.origin.node_id for summary in theirs.summaries if summary.origin not in known
+        )
 
     def _are_no_members(self, unknown_nodes: frozenset[NodeId], *, now: float) -> bool:
         """Return whether gossip has had enough time to report these nodes as members."""

@@ -152,11 +152,12 @@ class Bindings:
                 self._peers.remove(name)
         if self._is_shared:
             self._is_shared = False
-            claims = self._claims = {name: replace(one) for name, one in self._claims.items()}
-            self._by_name = {name: claims[one.name] for name, one in self._by_name.items()}
-            self._by_id = {id_: claims[one.name] for id_, one in self._by_id.items()}
+            claims = self._claims = {name: replace(rival) for name, rival in self._claims.items()}
+            self._by_name = {name: claims[rival.name] for name, rival in self._by_name.items()}
+            self._by_id = {id_: claims[rival.name] for id_, rival in self._by_id.items()}
             self._claims_of = {
-                id_: [claims[one.name] for one in rivals] for id_, rivals in self._claims_of.items()
+                id_: [claims[rival.name] for rival in rivals]
+                for id_, rivals in self._claims_of.items()
             }
         return self._claims.get(name)
 
@@ -168,8 +169,10 @@ class Bindings:
         """
         holder = self._by_id.get(node_id)
         claims = self._claims_of.get(node_id, ())
-        eligible = [one for one in claims if self._by_name.get(one.name.lower()) in (None, holder)]
-        running = (one for one in eligible if one.is_alive and not one.is_away)
+        eligible = [
+            rival for rival in claims if self._by_name.get(rival.name.lower()) in (None, holder)
+        ]
+        running = (rival for rival in eligible if rival.is_alive and not rival.is_away)
         successor = next(running, holder or next(iter(eligible), None))
         if successor is None or successor is holder:
             return []

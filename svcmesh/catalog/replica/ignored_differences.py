@@ -39,8 +39,8 @@ class IgnoredDifferences:
     def with_ours(self, ours: int, *, now: float) -> tuple[int, ...]:
         """Return the latest peer fingerprints to treat as equal to the given local one."""
         found = [
-            theirs
-            for (mine, theirs), pair in self._pairs.items()
-            if mine == ours and pair.times > 1 and now - pair.noted_at < SETTLED_S
+            remote
+            for (recorded_local, remote), pair in self._pairs.items()
+            if recorded_local == ours and pair.times > 1 and now - pair.noted_at < SETTLED_S
         ]
         return tuple(found[-SHOWN_MAX:])

@@ -74,10 +74,10 @@ class ConsistencyTracker:
         `lacks(item, version)` returns whether that version is still missing.
         """
         lacking = [
-            one.since_at
+            entry.since_at
             for peer in self.peers.values()
-            for one in peer.differences.values()
-            if one.we_lack and (one.ours == one.theirs or lacks(one.item, one.lacking))
+            for entry in peer.differences.values()
+            if entry.we_lack and (entry.ours == entry.theirs or lacks(entry.item, entry.lacking))
         ]
         return now - min(lacking, default=now)
 
@@ -106,7 +106,7 @@ class ConsistencyTracker:
             old = PeerAgreement(False, self._since(peer, False, now), now)
         differences = dict(old.differences)
         local_by_item, remote_by_item = (
-            {item_of(one): one for one in side} for side in (ours, theirs)
+            {item_of(entry): entry for entry in side} for side in (ours, theirs)
         )
         for item in sorted(local_by_item.keys() | remote_by_item.keys()):
             known = differences.pop(item, None)

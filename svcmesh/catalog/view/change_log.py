@@ -168,14 +168,18 @@ class ChangeLog:
     def not_passing(self) -> list[Change]:
         """Return the last change of each check, including `serfHealth`, that is not passing."""
         last = (self._changes[numbers[-1]] for numbers in self._by_subject.values())
-        return [one for one in last if one.check_id and one.new not in ("", HealthStatus.PASSING)]
+        return [
+            change
+            for change in last
+            if change.check_id and change.new not in ("", HealthStatus.PASSING)
+        ]
 
     def between(self, since_utc: float, until_utc: float) -> list[Change]:
         """Return the changes in an inclusive time range, oldest first."""
         found = takewhile(
             lambda change: change.at_utc >= since_utc, reversed(self._changes.values())
         )
-        return [one for one in found if one.at_utc <= until_utc][::-1]
+        return [change for change in found if change.at_utc <= until_utc][::-1]
 
     def after(self, number: int) -> list[tuple[int, Change]]:
         """Return (number, change) for the entries added after entry `number`, oldest first."""
@@ -208,7 +212,9 @@ class ChangeLog:
         self._busy.clear()
         oldest_utc = now_utc - age_s_max
         old = takewhile(lambda item: item[1].at_utc < oldest_utc, self._changes.items())
-        self._evict([number for number, one in old if not self._is_ongoing_failure(number, one)])
+        self._evict(
+            [number for number, change in old if not self._is_ongoing_failure(number, change)]
+        )
 
     def _is_ongoing_failure(self, number: int, change: Change) -> bool:
         """Return whether this is the latest change of a failing check, which never expires."""

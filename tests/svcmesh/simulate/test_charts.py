@@ -17,7 +17,7 @@ def drawn(chart: Chart) -> ElementTree.Element:
 
 def test_texts_are_escaped() -> None:
     root = drawn(Chart("a < b & 'c'", "x", "y", [Line("<l>", [(0.0, 0.0), (1.0, 1.0)])]))
-    texts = [each.text for each in root.iter(f"{SVG}text")]
+    texts = [element.text for element in root.iter(f"{SVG}text")]
     assert "a < b & 'c'" in texts
     assert "<l>" in texts
 
@@ -35,13 +35,13 @@ def test_higher_values_are_drawn_higher_and_all_inside() -> None:
 
 def test_ticks_are_round_and_cover_the_values() -> None:
     root = drawn(Chart("t", "x", "y", [Line("l", [(0.0, 0.0), (730.0, 4.2)])]))
-    texts = {each.text for each in root.iter(f"{SVG}text")}
+    texts = {element.text for element in root.iter(f"{SVG}text")}
     assert {"0", "200", "400", "600", "1", "2", "3", "4"} <= texts
 
 
 def test_empty_chart_shows_its_note() -> None:
     root = drawn(Chart("t", "x", "y", [Line("l", [])], note="nothing came"))
-    assert "nothing came" in [each.text for each in root.iter(f"{SVG}text")]
+    assert "nothing came" in [element.text for element in root.iter(f"{SVG}text")]
     assert not list(root.iter(f"{SVG}path"))
 
 

@@ -28,7 +28,7 @@ def test_released_process_runs_timers_after_one_batch() -> None:
     clock.run_for(5)
     assert log == []
     process.release()
-    what = [each for _, each in log]
+    what = [label for _, label in log]
     assert what == [*map(str, range(BATCH_MAX)), "timer", str(BATCH_MAX), str(BATCH_MAX + 1)]
     assert {at for at, _ in log} == {5.0}
 

@@ -92,8 +92,8 @@ def test_isolated_agent_is_alone_but_stays_ready() -> None:
     cluster.run(5.0)
     cluster.partition(agents[:1], agents[1:])
     cluster.run(15.0)
-    assert [one.is_alone for one in agents] == [True, False, False]
-    assert all(one.is_ready for one in agents)
+    assert [peer.is_alone for peer in agents] == [True, False, False]
+    assert all(peer.is_ready for peer in agents)
     cluster.heal()
     cluster.run(5.0)
     assert not agents[0].is_alone
@@ -107,9 +107,9 @@ def test_isolated_agent_resyncs_after_reconnecting() -> None:
     assert lonely.is_ready
     cluster.heal()
     cluster.run_until(lambda: not lonely.is_ready, limit_s=1.0)
-    assert all(one.is_ready for one in others)
+    assert all(peer.is_ready for peer in others)
     assert ready_with(cluster, lonely, limit_s=3.0) == 5
-    assert {len(lonely.shown.services(one.name)) for one in others} == {300}
+    assert {len(lonely.shown.services(peer.name)) for peer in others} == {300}
 
 
 def test_serving_agent_does_not_wait_for_newly_started_peers() -> None:
@@ -130,8 +130,8 @@ def test_agents_that_start_together_do_not_wait_for_each_other(seed: int) -> Non
     with scenario(seed):
         cluster = Cluster(seed)
         agents = [cluster.start(f"n{n}", *MANY[:20], expects_peers=True) for n in range(30)]
-        cluster.run_until(lambda: all(one.is_ready for one in agents), limit_s=5.0)
-        assert {len(one.shown.names) for one in agents} == {30}
+        cluster.run_until(lambda: all(peer.is_ready for peer in agents), limit_s=5.0)
+        assert {len(peer.shown.names) for peer in agents} == {30}
 
 
 def test_restarted_agents_wait_for_previously_known_peers() -> None:
@@ -142,9 +142,9 @@ def test_restarted_agents_wait_for_previously_known_peers() -> None:
         # Start them one at a time, as on a busy host.
         agents.append(cluster.start(name, *MANY[:5], expects_peers=True, known=names))
         cluster.run(2.0)
-        assert not any(one.is_ready for one in agents[:-1]) or len(agents) == 5
-    cluster.run_until(lambda: all(one.is_ready for one in agents), limit_s=2.0)
-    assert {len(one.shown.names) for one in agents} == {5}
+        assert not any(peer.is_ready for peer in agents[:-1]) or len(agents) == 5
+    cluster.run_until(lambda: all(peer.is_ready for peer in agents), limit_s=2.0)
+    assert {len(peer.shown.names) for peer in agents} == {5}
 
 
 def test_missing_known_peer_delays_readiness_only_briefly() -> None:
@@ -152,7 +152,7 @@ def test_missing_known_peer_delays_readiness_only_briefly() -> None:
     agents = [
         cluster.start(name, expects_peers=True, known=["n0", "n1", "gone"]) for name in ("n0", "n1")
     ]
-    assert cluster.run_until(lambda: all(one.is_ready for one in agents), limit_s=6.0) > 2.0
+    assert cluster.run_until(lambda: all(peer.is_ready for peer in agents), limit_s=6.0) > 2.0
 
 
 @pytest.mark.parametrize("seed", range(4))
@@ -190,4 +190,4 @@ def test_late_replies_from_an_earlier_round_do_not_complete_the_sync(seed: int) 
             cluster.start(name, *MANY[:5], expects_peers=True, known=names) for name in names[:3]
         ]
         cluster.run(2.5)
-        assert not any(one.is_ready for one in agents)
+        assert not any(peer.is_ready for peer in agents)

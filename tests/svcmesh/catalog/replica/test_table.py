@@ -21,7 +21,7 @@ def entry(key: RecordKey, seq: int) -> Entry:
 
 
 @given(st.lists(keys, max_size=60))
-def test_a_table_holds_what_was_added_and_not_removed(toggled: list[RecordKey]) -> None:
+def test_adds_and_removes_match_a_dict(toggled: list[RecordKey]) -> None:
     table = Table()
     expected: dict[RecordKey, Entry] = {}
     for seq, key in enumerate(toggled, start=1):

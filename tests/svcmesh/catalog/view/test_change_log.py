@@ -38,8 +38,13 @@ def log_of(
 def reported(log: ChangeLog) -> list[str]:
     """Return the reportable changes as strings, oldest first."""
     return [
-        " ".join(filter(None, (one.what, one.node, one.service, one.old, one.new, one.text)))
-        for one in reversed(list(log.latest()))
+        " ".join(
+            filter(
+                None,
+                (logged.what, logged.node, logged.service, logged.old, logged.new, logged.text),
+            )
+        )
+        for logged in reversed(list(log.latest()))
     ]
 
 
@@ -111,7 +116,7 @@ def test_node_failure_recovery_leave_and_join_are_reported() -> None:
         RecordChanged(N1, Kind.SERVICE, "web-1", WEB, None),
         NodeBound(N1.node_id, "n1", is_alive=True),
     )
-    assert [one.what for one in log.latest()][::-1] == [
+    assert [logged.what for logged in log.latest()][::-1] == [
         "node failed", "node returned", "node left", "node joined",
     ]  # fmt: skip
 
@@ -225,8 +230,8 @@ def test_flapping_check_does_not_evict_other_entries() -> None:
     found = list(log.of(N1, "c"))
     assert len(found) <= DETAILED + 2 * CHANGES_MAX // 3600 + 2
     # Merging preserves the number of changes and the time spent critical.
-    assert sum(one.count for one in found) == 2 * CHANGES_MAX
-    (whole, *_) = [one for one in found if one.count == 3600]
+    assert sum(logged.count for logged in found) == 2 * CHANGES_MAX
+    (whole, *_) = [logged for logged in found if logged.count == 3600]
     assert (whole.old, whole.new, whole.out_s) == ("passing", "passing", 1800.0)
 
 
@@ -239,10 +244,10 @@ def test_unpersisted_entries_are_not_merged() -> None:
 def test_ongoing_failure_does_not_expire() -> None:
     log = log_of(of_check(CRITICAL, PASSING), of_check(PASSING, CRITICAL))
     log.settle(through=2, now_utc=9e9, age_s_max=10.0)
-    assert [one.at_utc for one in log.of(N1, "c")] == [201.0]
+    assert [logged.at_utc for logged in log.of(N1, "c")] == [201.0]
 
 
 def test_old_entries_expire() -> None:
     log = log_of(of_check(PASSING, CRITICAL), of_check(CRITICAL, PASSING))
     log.settle(through=2, now_utc=211.0, age_s_max=10.0)
-    assert [one.at_utc for one in log.latest()] == [201.0]
+    assert [logged.at_utc for logged in log.latest()] == [201.0]
