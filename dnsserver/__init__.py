@@ -1,4 +1,4 @@
-"""A DNS front for a service directory: sans-IO answers and the asyncio server around them."""
+"""A DNS server for a service directory: a sans-I/O responder and an asyncio server around it."""
 
 from contextlib import suppress
 from importlib import import_module
@@ -66,13 +66,13 @@ _HOMES = (
 if not TYPE_CHECKING:
 
     def __getattr__(name: str) -> object:
-        """Import a name when somebody asks for it: who only checks settings needs no event loop."""
+        """Import public names lazily, so that validating settings does not load the server."""
         if name in __all__:
             for home in map(import_module, _HOMES):
                 if hasattr(home, name):
                     return getattr(home, name)
         if not name.startswith("_"):
-            # Programs reach modules by name after importing the package alone.
+            # Support `dnsserver.SUBMODULE` after a plain `import dnsserver`.
             with suppress(ModuleNotFoundError):
                 return import_module(f"{__name__}.{name}")
         raise AttributeError(f"module {__name__!r} has no attribute {name!r}")

@@ -1,7 +1,7 @@
-"""IP addresses as text, as packed bytes, in hex names and in reverse names."""
+"""Conversion of IP addresses between text, packed bytes, hex labels and reverse DNS names."""
 
 import ipaddress
-from socket import AF_INET, AF_INET6, inet_pton  # noqa: TID251  # they only compute
+from socket import AF_INET, AF_INET6, inet_pton  # noqa: TID251  # no I/O
 
 from dnsserver.records import AAAA, A
 
@@ -9,7 +9,10 @@ _V4_MAPPED = b"\0" * 10 + b"\xff\xff"
 
 
 def pack_address(text: str) -> bytes | None:
-    """Return 4 or 16 bytes, None for what is no IP. An IPv4-mapped IPv6 address is IPv4."""
+    """Return an IP address as 4 or 16 bytes, or None if `text` is not an IP address.
+
+    An IPv4-mapped IPv6 address is returned as IPv4.
+    """
     try:
         if ":" not in text:
             return inet_pton(AF_INET, text)
@@ -20,25 +23,26 @@ def pack_address(text: str) -> bytes | None:
 
 
 def spell_address(text: str) -> str | None:
-    """Return the one spelling that an IP address has here, None for what is no IP.
+    """Return the canonical text of an IP address, or None if `text` is not an IP address.
 
-    `0:0:0:0:0:0:0:1` is `::1`, and `::ffff:10.0.0.1` is `10.0.0.1`: whoever tells addresses apart
-    by their text needs that. An address with a zone, `fe80::1%eth0`, means nothing to others.
+    `0:0:0:0:0:0:0:1` becomes `::1` and `::ffff:10.0.0.1` becomes `10.0.0.1`, so addresses can be
+    compared as strings. An address with a zone, such as `fe80::1%eth0`, is rejected because it is
+    meaningless to other hosts.
     """
     packed = pack_address(text)
     if packed is None:
         return None
-    # The system reads IPv4 in this spelling only.
+    # `inet_pton` accepts IPv4 addresses only in canonical form.
     return str(ipaddress.ip_address(packed)) if ":" in text else text
 
 
 def client_host(host: str) -> str:
-    """Return a client's address as text: IPv4 if that is how it came to an IPv6 socket."""
+    """Return a client's IP address, converting an IPv4-mapped IPv6 address to plain IPv4."""
     return host.removeprefix("::ffff:") if "." in host else host
 
 
 def preferred_address(default: str, ipv4: str, ipv6: str, type_: int) -> str:
-    """Return the address to answer a query of this type with, given the tagged ones."""
+    """Return the tagged address (`ipv4` or `ipv6`) for this query type, or else `default`."""
     if type_ == A:
         return ipv4 or default
     if type_ == AAAA:
@@ -47,16 +51,17 @@ def preferred_address(default: str, ipv4: str, ipv6: str, type_: int) -> str:
 
 
 def hex_label(packed: bytes) -> bytes:
-    """Return the label, in wire form, that spells an address before `addr`."""
+    """Return a packed IP address as the wire-format hex label of a `HEX.addr` name."""
     digits = packed.hex().encode("ascii")
     return bytes((len(digits),)) + digits
 
 
 def address_of_hex(label: str) -> bytes | None:
-    """Return the address that a label before `addr` spells; empty for a wrong length.
+    """Decode the hex label of a `HEX.addr` name into a packed IP address.
 
-    None when it is not hex. As in Consul, one digit too many makes it not hex, any other length
-    is a name without data.
+    Return None if the label is not valid hex, and empty bytes if it has the wrong length. As in
+    Consul, one extra digit counts as invalid hex, and any other wrong length gives a name without
+    records.
     """
     if len(label) // 2 not in (4, 16):
         return b""
@@ -68,7 +73,7 @@ def address_of_hex(label: str) -> bytes | None:
 
 
 def address_of_reverse(labels: tuple[bytes, ...]) -> str | None:
-    """Return the address of an `in-addr.arpa` or `ip6.arpa` name in lower case, None if not one."""
+    """Return the IP address in a lowercase `in-addr.arpa` or `ip6.arpa` name, or None."""
     match labels:
         case (*octets, b"in-addr", b"arpa") if len(octets) == 4:
             text = b".".join(reversed(octets))

@@ -1,4 +1,4 @@
-"""Sockets to listen on: UDP and TCP with the same port."""
+"""Binds a UDP and a TCP listening socket to the same port."""
 
 import socket
 from typing import Final
@@ -6,7 +6,7 @@ from typing import Final
 from dnsserver.errors import DnsBindError
 
 ANY_PORT_ATTEMPTS: Final = 8
-"""How often a free port is looked for that UDP and TCP can share, when port 0 was asked."""
+"""Attempts to find a port that is free for both UDP and TCP, when port 0 is requested."""
 
 Address = tuple[str, int]
 
@@ -18,7 +18,10 @@ def address_text(address: Address) -> str:
 
 
 def bind_pair(address: Address, *, is_dual: bool) -> tuple[socket.socket, socket.socket]:
-    """Return a UDP and a TCP socket with the same port; `is_dual` IPv6 ones take IPv4 too."""
+    """Bind a UDP and a TCP socket to the same port and return them.
+
+    If `is_dual` is true, IPv6 sockets also accept IPv4 traffic.
+    """
     attempts_left = ANY_PORT_ATTEMPTS if address[1] == 0 else 1
     while True:
         attempts_left -= 1
@@ -36,7 +39,7 @@ def _bind(address: Address, kind: socket.SocketKind, *, is_dual: bool) -> socket
     """Return a bound non-blocking socket.
 
     Raises:
-        DnsBindError: It cannot be bound.
+        DnsBindError: The address cannot be bound.
     """
     host, port = address
     family = socket.AF_INET6 if ":" in host else socket.AF_INET
@@ -45,7 +48,7 @@ def _bind(address: Address, kind: socket.SocketKind, *, is_dual: bool) -> socket
     try:
         sock.setblocking(False)
         if kind == socket.SOCK_STREAM:
-            # Not for UDP: there it lets two servers share a port, and one of them hears nothing.
+            # On UDP, this option would let two servers bind one port, and one would get no queries.
             sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
         if family == socket.AF_INET6:
             sock.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, int(not is_dual))

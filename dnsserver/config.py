@@ -1,6 +1,6 @@
-"""Settings of the DNS front: Consul's `dns_config` with Consul's defaults, and the server's bounds.
+"""DNS server settings: Consul's `dns_config`, with the same defaults, and resource limits.
 
-Which instances are healthy enough (`only_passing`) is the directory's business.
+Filtering instances by health (`only_passing`) is left to the directory.
 """
 
 from collections.abc import Mapping
@@ -12,12 +12,12 @@ from dnsserver.labels import encode_name
 TTL_S_MAX = 2**31 - 1
 """RFC 2181 section 8."""
 SMALL_ANSWERS_MAX = 8
-"""Most answers about a service for a client without EDNS0, whatever the configuration."""
+"""Hard limit on answer records in a service response to a client without EDNS0."""
 
 
 @dataclass(frozen=True, kw_only=True, slots=True)
 class SoaConfig:
-    """Fields of the SOA record, seconds, 0 to 2^31 - 1."""
+    """Timer fields of the SOA record, in seconds from 0 to 2^31 - 1."""
 
     refresh_s: int = 3600
     retry_s: int = 600
@@ -33,50 +33,56 @@ class SoaConfig:
 
 @dataclass(frozen=True, kw_only=True, slots=True)
 class RecursorConfig:
-    """Who is asked for names outside our domains."""
+    """The upstream DNS servers (recursors) that resolve names outside the served domains."""
 
     addresses: tuple[tuple[str, int], ...] = ()
-    """(IP, port) of each, in the order in which they are asked. Empty: such names are refused."""
+    """The (IP, port) of each recursor, in the order tried. If empty, such names get REFUSED."""
     timeout_s: float = 2.0
-    """How long one of them may take before the next is asked. Above 0."""
+    """How long to wait for one recursor before trying the next. Must be positive."""
     is_random: bool = False
-    """Whether each query goes to them in an order of its own."""
+    """Whether to shuffle the order of recursors for each query."""
     queries_max: int = 512
-    """Queries under way at a time; a further one fails. At least 1; each takes a socket."""
+    """Maximum concurrent queries, each using one socket. Further queries fail. At least 1."""
 
     def __post_init__(self) -> None:
         """Raise `DnsConfigError` for a value out of range."""
         for host, port in self.addresses:
             if not 1 <= port <= 65535:
                 raise DnsConfigError(f"recursor {host}: port {port} is not between 1 and 65535")
-        if not self.timeout_s > 0:  # NaN is not, either
-            raise DnsConfigError(f"recursor timeout_s: {self.timeout_s} is not above 0")
+        if not self.timeout_s > 0:  # also rejects NaN
+            raise DnsConfigError(f"recursor timeout_s: must be positive, got {self.timeout_s}")
         if self.queries_max < 1:
-            raise DnsConfigError(f"recursor queries_max: {self.queries_max} is below 1")
+            raise DnsConfigError(
+                f"recursor queries_max: must be at least 1, got {self.queries_max}"
+            )
 
 
 @dataclass(frozen=True, kw_only=True, slots=True)
 class DnsConfig:
-    """How names are answered."""
+    """Domains, TTLs and size limits that determine the DNS server's responses."""
 
     domain: str = "svcmesh."
-    """The primary domain; with or without the final dot, in any letter case."""
+    """The primary domain. Case-insensitive, and the trailing dot is optional."""
     alt_domain: str = "consul."
-    """A second domain with the same content; empty for none."""
+    """A second domain that serves the same records. Empty disables it."""
     node_ttl_s: int = 0
-    """TTL of answers about nodes, hex addresses and name servers."""
+    """TTL of records for nodes, `HEX.addr` names and name servers."""
     service_ttl_s: Mapping[str, int] = field(default_factory=dict)
-    """TTL by service name. `prefix*` is a pattern, `*` is for all; a full name wins, then the
-    longest prefix. Services without an entry have TTL 0. Letter case does not matter."""
+    """TTL by service name, case-insensitive.
+
+    `prefix*` matches a prefix and `*` every service. An exact name takes precedence, then the
+    longest prefix. Unmatched services have TTL 0.
+    """
     udp_answer_limit: int = 3
-    """Most answers about a service over UDP to a client without EDNS0, or with a size up to 512.
-    There are never more than 8. 0: none."""
+    """Maximum answer records in a UDP service response, if the client has no EDNS0 or advertises at
+    most 512 bytes. Capped at 8. With 0, such responses have no answer records.
+    """
     a_record_limit: int = 0
-    """Most addresses in the answer for a service, on any transport. 0: no limit."""
+    """Maximum address records in a service response, over UDP or TCP. 0 means no limit."""
     enable_truncate: bool = False
-    """Whether TC is set when something was left out."""
+    """Whether to set the TC flag when records are omitted from a service response."""
     enable_additional_node_meta_txt: bool = True
-    """Whether a node's metadata comes along as TXT where only its address was asked for."""
+    """Whether to add node metadata as TXT records to the additional section."""
     soa: SoaConfig = field(default_factory=SoaConfig)
     recursors: RecursorConfig = field(default_factory=RecursorConfig)
 
@@ -91,16 +97,16 @@ class DnsConfig:
             _check_ttl(f"service_ttl_s[{service!r}]", ttl_s)
         for name in ("udp_answer_limit", "a_record_limit"):
             if getattr(self, name) < 0:
-                raise DnsConfigError(f"{name}: {getattr(self, name)} is below 0")
+                raise DnsConfigError(f"{name}: must not be negative, got {getattr(self, name)}")
 
     @property
     def has_recursors(self) -> bool:
-        """Whether names outside our domains are passed on, and RA is set."""
+        """Whether names outside the served domains are forwarded, and the RA flag is set."""
         return bool(self.recursors.addresses)
 
     @property
     def small_answers_max(self) -> int:
-        """The limit that is in force for a small response about a service."""
+        """The effective limit on answer records in a 512-byte UDP response for a service."""
         return min(SMALL_ANSWERS_MAX, self.udp_answer_limit)
 
 
@@ -117,7 +123,7 @@ class ServiceTtls:
         )
 
     def ttl_s(self, service: str) -> int:
-        """Return the TTL for `service`, which is in lower case; 0 when nothing matches."""
+        """Return the TTL for a lowercase service name, or 0 if no pattern matches."""
         exact = self._exact.get(service)
         if exact is not None:
             return exact
@@ -126,38 +132,44 @@ class ServiceTtls:
 
 @dataclass(frozen=True, kw_only=True, slots=True)
 class ServerLimits:
-    """Bounds of the listening side."""
+    """Rate, batch and connection limits of the UDP and TCP listeners."""
 
     responses_per_s: int = 0
-    """UDP responses that a client's network (IPv4 /24, IPv6 /56) may have in a second; 0: any."""
+    """UDP responses per second for each client network (IPv4 /24, IPv6 /56). 0 means no limit."""
     slip: int = 2
-    """One in so many responses above that limit is sent with TC and nothing else, the others are
-    dropped. 1: all are, 0: none."""
+    """One in this many rate-limited responses is sent empty with the TC flag, and the rest are
+    dropped. 1 sends all of them this way, and 0 drops all.
+    """
     batch_queries: int = 64
-    """Queries of one socket answered before the event loop gets its turn; at least 1."""
+    """Maximum queries handled on one socket before yielding to the event loop. At least 1."""
     batch_s: float = 0.002
-    """The same as a time: no further query is begun after this long."""
+    """Time after which a batch stops and yields to the event loop."""
     tcp_connections_max: int = 512
-    """Open TCP connections; a further one takes the place of the one that is idle for longest. At
-    least 1."""
+    """Maximum open TCP connections.
+
+    At the limit, a new connection replaces the one that has been idle longest. At least 1.
+    """
     tcp_idle_timeout_s: float = 8.0
-    """A connection ends when this long passes without a whole query, or with an answer that the
-    client does not take. Above 0."""
+    """Close a connection after this long without a complete query, or without the client reading
+    its responses. Must be positive.
+    """
     tcp_pending_max: int = 64
-    """Queries of one connection for which others are being asked; nothing is read meanwhile when
-    there are so many. At least 1."""
+    """Maximum deferred queries per connection, such as those waiting for a recursor.
+
+    At the limit, the server stops reading from the connection. At least 1.
+    """
 
     def __post_init__(self) -> None:
         """Raise `DnsConfigError` for a value out of range."""
         for name in ("batch_queries", "tcp_connections_max", "tcp_pending_max"):
             if getattr(self, name) < 1:
-                raise DnsConfigError(f"{name}: {getattr(self, name)} is below 1")
+                raise DnsConfigError(f"{name}: must be at least 1, got {getattr(self, name)}")
         for name in ("responses_per_s", "slip"):
             if getattr(self, name) < 0:
-                raise DnsConfigError(f"{name}: {getattr(self, name)} is below 0")
+                raise DnsConfigError(f"{name}: must not be negative, got {getattr(self, name)}")
         for name in ("batch_s", "tcp_idle_timeout_s"):
             if not getattr(self, name) > 0:
-                raise DnsConfigError(f"{name}: {getattr(self, name)} is not above 0")
+                raise DnsConfigError(f"{name}: must be positive, got {getattr(self, name)}")
 
 
 def _check_ttl(name: str, value: int) -> None:

@@ -1,4 +1,4 @@
-"""What the DNS front has done since it was made, for metrics."""
+"""Counters of the DNS server's activity, for metrics."""
 
 from collections import Counter
 from collections.abc import Iterator
@@ -9,30 +9,32 @@ from dnsserver.records import RCODE_NAMES
 
 @dataclass(slots=True)
 class DnsCounters:
-    """Totals; read them at any time, only the server changes them."""
+    """The DNS server's activity counters. Read them at any time; only the server updates them."""
 
     udp_queries: int = 0
     tcp_queries: int = 0
     responses: Counter[int] = field(default_factory=Counter)
     """By response code."""
     recursor_queries: int = 0
-    """Questions that recursors were asked, however many of them."""
+    """Queries sent to recursors, counted once however many recursors were tried."""
     rejected: Counter[str] = field(default_factory=Counter)
-    """Messages that were no acceptable query, by reason: short, response, opcode, count,
-    oversized, question, record, option."""
+    """Invalid or unsupported messages, by reason: short, response, opcode, count, oversized,
+    question, record, option.
+    """
     dropped: Counter[str] = field(default_factory=Counter)
-    """What the server could not do, by reason: udp_send, udp_receive, tcp_limit, tcp_idle,
-    tcp_reset, rate_limit, recursor_failed (one of them), recursor_limit, recursor_reply,
-    recursor_duplicate (waited for identical queries, which all failed)."""
+    """Dropped packets, connections and queries, by reason: udp_send, udp_receive, tcp_limit,
+    tcp_idle, tcp_reset, rate_limit, recursor_failed (once per recursor), recursor_limit,
+    recursor_reply, recursor_duplicate (waited for identical queries, which all failed).
+    """
     slipped: int = 0
-    """Responses above the rate limit that were sent with TC and nothing else."""
+    """Rate-limited responses that were sent empty with the TC flag."""
     shortened: int = 0
-    """Responses that leave something out, with TC or without."""
+    """Responses with records omitted, whether or not TC was set."""
     tcp_connections: int = 0
-    """Open now."""
+    """TCP connections currently open."""
 
     def totals(self) -> dict[str, int]:
-        """Return every counter by name, the parts of a group as `group.part`."""
+        """Return all counters by name. Grouped counters are named like `dropped.tcp_idle`."""
         return dict(self._totals())
 
     def _totals(self) -> Iterator[tuple[str, int]]:

@@ -1,4 +1,4 @@
-"""Answers that wait for others: recursors, or those who know another data center."""
+"""Completes responses that must wait, for example for a recursor or a remote datacenter."""
 
 import asyncio
 import time
@@ -9,24 +9,24 @@ from dnsserver.responder import Forward, LookUp, Pending, Resolve, Responder
 
 
 class DeferredResolver:
-    """Brings answers to an end for which others have to be asked, each in a task of its own."""
+    """Completes DNS queries that cannot be answered immediately, each in its own task."""
 
     def __init__(self) -> None:
         self._tasks: set[asyncio.Task[None]] = set()
 
     def use(self, responder: Responder, recursors: Recursors) -> None:
-        """Finish answers by these, also those that are under way. Called once before `finish`."""
+        """Set the responder and recursors, also for pending queries. Call before `finish`."""
         self._responder, self._recursors = responder, recursors
 
     def start(self, work: Coroutine[None, None, None]) -> asyncio.Task[None]:
-        """Run `work` until it ends or `close` is called."""
+        """Run `work` in a task that `close` cancels, and return the task."""
         task = asyncio.get_running_loop().create_task(work)
         self._tasks.add(task)
         task.add_done_callback(self._tasks.discard)
         return task
 
     async def finish(self, pending: Pending) -> bytes:
-        """Return the response, once what it waits for is known."""
+        """Wait for the data that a pending query needs, and return the encoded response."""
         outcome: bytes | Pending = pending
         while not isinstance(outcome, bytes):
             match outcome:
@@ -44,7 +44,7 @@ class DeferredResolver:
         return outcome
 
     async def close(self) -> None:
-        """Give up what is under way."""
+        """Cancel all pending queries and wait for their tasks to finish."""
         tasks = list(self._tasks)
         for task in tasks:
             task.cancel()

@@ -1,7 +1,7 @@
-"""What the DNS front asks of whoever knows the cluster.
+"""The interface through which the DNS server looks up nodes, services and prepared queries.
 
-Names are looked up without regard to letter case; the implementation folds them. Every method
-answers at once; what takes longer is an answer to await.
+Lookups are case-insensitive, and the implementation is responsible for case folding. Lookups must
+not block: one that needs more time returns an object with a function to await.
 """
 
 from collections.abc import Awaitable, Callable
@@ -13,12 +13,12 @@ from dnsserver.instances import NodeAnswer, ServiceAnswer, Stamp
 from dnsserver.pool import ServicePool
 
 SERVER_SERVICE: Final = "consul"
-"""The service that every server agent publishes of itself."""
+"""The service that every server agent registers for itself."""
 
 
 @dataclass(frozen=True, slots=True)
 class ServerAnswer:
-    """An alive server agent, for NS and SOA answers."""
+    """A live server agent, listed as a name server in NS and SOA responses."""
 
     node: str
     address: str
@@ -26,46 +26,46 @@ class ServerAnswer:
 
 @dataclass(frozen=True, slots=True)
 class QueryAnswer:
-    """What a prepared query selects."""
+    """The service instances that a prepared query selected."""
 
     service: str
     pool: ServicePool
     datacenter: str
-    """Where the instances are, in lower case."""
+    """The datacenter of the instances, in lowercase."""
     ttl_s: int | None = None
-    """None: that of the service."""
+    """The query's TTL. If None, the service's TTL applies."""
     is_kept: bool = True
-    """False: the next client, or the next query, may have another answer."""
+    """Whether the response can be cached. False if it may differ between clients or queries."""
 
 
 @dataclass(frozen=True, slots=True)
 class AskOthers:
-    """Another data center has to be asked what a prepared query selects."""
+    """A prepared query result that must be awaited, for example from another datacenter."""
 
     ask: Callable[[], Awaitable[QueryAnswer | None]]
-    """None: nobody could say. It does not raise."""
+    """Returns the result, or None if the query could not be executed. Never raises."""
 
 
 @dataclass(frozen=True, slots=True)
 class Unanswerable:
-    """The prepared query exists, but cannot be executed under this name."""
+    """Marks a prepared query that exists but cannot be executed with the requested name."""
 
 
 @dataclass(frozen=True, slots=True)
 class RemoteNode:
-    """What is known of a node of another data center."""
+    """The result of a node lookup in another datacenter. `node` is None if there is no match."""
 
     node: NodeAnswer | None
     stamp: Stamp
 
 
 class Lost(Enum):
-    """Why nothing can be said of a name in another data center."""
+    """The reason why a lookup in another datacenter failed."""
 
     UNKNOWN = "unknown"
-    """There is no data center of this name."""
+    """No datacenter with this name is known."""
     UNREACHABLE = "unreachable"
-    """Nobody there answers."""
+    """No server in the datacenter responded."""
 
 
 T = TypeVar("T")
@@ -73,40 +73,39 @@ T = TypeVar("T")
 
 @dataclass(frozen=True, slots=True)
 class ToFetch(Generic[T]):
-    """Something that is not at hand, as what another data center knows."""
+    """A lookup result that is not available yet and must be awaited with `fetch`."""
 
     fetch: Callable[[], Awaitable[T | Lost]]
-    """Get it. It does not raise."""
+    """Returns the result, or the reason for a failure. Never raises."""
 
 
 class RemoteDirectory(Protocol):
-    """Other data centers as DNS needs them, what is at hand of them at once."""
+    """Looks up services and nodes in other datacenters, without blocking."""
 
     def service(
         self, datacenter: str, name: str, tag: str | None
     ) -> ServicePool | Lost | ToFetch[ServicePool]:
-        """Instances that no critical check excludes."""
+        """Return the instances of a service in `datacenter` that have no critical check."""
 
     def node(self, datacenter: str, name: str) -> RemoteNode | Lost | ToFetch[RemoteNode]: ...
 
 
 class NoOthers:
-    """There is one data center only."""
+    """A `RemoteDirectory` for a single-datacenter setup: every other datacenter is unknown."""
 
     def service(self, datacenter: str, name: str, tag: str | None) -> Lost:
-        """Nothing."""
         return Lost.UNKNOWN
 
     def node(self, datacenter: str, name: str) -> Lost:
-        """Nothing."""
         return Lost.UNKNOWN
 
 
 @runtime_checkable
 class DottedNames(Protocol):
-    """What a directory should know too if names in it have dots: which names they end in.
+    """Optional `Directory` methods for node names and tags that contain dots.
 
-    `example.node` exists if there is a node `db.example`, though nothing is known of it (RFC 8020).
+    If there is a node `db.example`, then `example.node` is an empty non-terminal: it exists but has
+    no records (RFC 8020).
     """
 
     def has_node_below(self, name: str) -> bool: ...
@@ -116,79 +115,81 @@ class DottedNames(Protocol):
 
 @dataclass(frozen=True, slots=True)
 class ReverseAnswer:
-    """Whose an address is, for PTR."""
+    """The node or service that an IP address belongs to, for a PTR response."""
 
     node: str = ""
-    """A node's name; empty: of none."""
+    """The node name, or empty if no node has the address."""
     service: str = ""
-    """A service's; likewise."""
+    """The service name, or empty if no service has the address."""
 
 
 @runtime_checkable
 class Asking(Protocol):
-    """What a directory has whose own data center others may know, and not it.
+    """Optional `Directory` methods for delegating lookups in the local datacenter.
 
-    Then `others` is asked about nodes and services there, too.
+    While `asks_others` is true, local nodes and services are also looked up through
+    `Directory.others`.
     """
 
     @property
     def asks_others(self) -> bool:
-        """Whether that is so now."""
+        """Whether lookups in the local datacenter are currently delegated."""
 
     def by_address(self, address: str) -> ReverseAnswer | Lost | ToFetch[ReverseAnswer]:
-        """Whose an IP is, which is in canonical text form (RFC 5952)."""
+        """Return the node or service that has this IP address, given in RFC 5952 form."""
 
 
 @runtime_checkable
 class Filling(Protocol):
-    """What a directory has that does not know everything when it starts."""
+    """Optional `Directory` method for a directory that is incomplete until its first sync."""
 
     async def ready(self) -> bool:
-        """Wait a little until it does. False: it does not yet."""
+        """Wait briefly for the first sync. Return True if the directory is ready."""
 
 
 class Directory(Protocol):
-    """The cluster as DNS needs it."""
+    """The source of the nodes, services and prepared queries that the DNS server serves."""
 
     @property
     def datacenter(self) -> str:
-        """Our data center, in lower case."""
+        """The local datacenter, in lowercase."""
 
     @property
     def is_ready(self) -> bool:
-        """False until the first synchronisation; an unknown name is SERVFAIL till then.
+        """Whether the first sync has finished. Until then, unknown names get SERVFAIL.
 
-        Of a directory that is `Filling` all names are.
+        If the directory implements `SyncingDirectory`, known names get SERVFAIL too.
         """
 
     @property
     def others(self) -> RemoteDirectory:
-        """Names in other data centers."""
+        """The directory for names in other datacenters."""
 
     def node(self, name: str) -> NodeAnswer | None: ...
 
     def node_stamp(self, name: str) -> Stamp:
-        """The stamp of what `node` answers for this name, also when that is None."""
+        """Return the validity marker for the result of `node(name)`, even if that is None."""
 
     def node_by_address(self, address: str) -> NodeAnswer | None:
-        """The node with this IP, for PTR. `address` is in canonical text form (RFC 5952)."""
+        """Return the node with this IP address (in RFC 5952 form) for a PTR query, or None."""
 
     def service(self, name: str, tag: str | None) -> ServicePool | ToFetch[ServicePool]:
-        """Instances that no critical check excludes: none of them when there is no such service.
+        """Return the instances of a service that have no critical check.
 
-        Consul, too, answers NXDOMAIN for both. The pool is the directory's: it changes it as the
-        catalog changes. One that takes a while to fill may be fetched.
+        The pool is empty if the service does not exist. As in Consul, an unknown service and one
+        without healthy instances both get NXDOMAIN. The directory owns the pool and updates it as
+        the catalog changes. A pool that is slow to build can be returned as a `ToFetch`.
         """
 
     def prepared_query(
         self, name: str, datacenter: str | None, client: str
     ) -> QueryAnswer | AskOthers | Unanswerable | None:
-        """What a prepared query selects for a client at this address; None: there is none.
+        """Execute a prepared query for the client IP `client`. Return None if it is unknown.
 
-        Without a data center, or in our own, a query of ours is meant.
+        If `datacenter` is None or the local datacenter, the query is looked up locally.
         """
 
     def services_by_address(self, address: str) -> tuple[ServiceAnswer, ...]:
-        """Instances whose own address this is, for PTR; the first one is answered."""
+        """Return the instances with this service address. PTR responses use the first one."""
 
     def servers(self) -> tuple[ServerAnswer, ...]: ...

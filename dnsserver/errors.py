@@ -1,26 +1,26 @@
-"""What can go wrong in the DNS front, by whose fault it is."""
+"""Exceptions raised by the DNS server."""
 
 
 class DnsServerError(Exception):
-    """Root of this package's errors."""
+    """Base class of the `dnsserver` package's errors."""
 
 
 class DnsConfigError(DnsServerError, ValueError):
-    """A setting is out of range. The text names it and what was expected."""
+    """A setting is invalid. The message names the setting and the expected value."""
 
 
 class DnsBindError(DnsServerError):
-    """A listening address cannot be used; what the system said of it is the cause.
+    """A listening address cannot be bound. `__cause__` holds the underlying error.
 
-    Nothing is left open, and the server can be started again.
+    No socket is left open, and the server can be started again.
     """
 
 
 class QueryRejectedError(DnsServerError):
-    """A packet is no query that can be answered. Never leaves the responder.
+    """A packet is not a valid, supported DNS query. The responder always catches this error.
 
-    `reason` names the counter. `rcode` is what the sender is told, None for silence; `question`
-    is the question section as far as it could be read, to be echoed.
+    `reason` is the key in `DnsCounters.rejected`. `rcode` is the response code to send, or None to
+    drop the packet. `question` is the question section to echo, if it could be parsed.
     """
 
     def __init__(self, reason: str, rcode: int | None, question: bytes = b"") -> None:

@@ -1,14 +1,14 @@
-"""Nodes and instances of services as answers need them, and whether an answer is still right."""
+"""Node and service instance data for DNS responses, and the marker that invalidates caches."""
 
 from dataclasses import dataclass, field
 from typing import Final
 
 
 class Stamp:
-    """Says whether an answer is still what the directory would give.
+    """A flag that shows whether a cached response still matches the directory.
 
-    Whoever made an answer keeps the stamp that came with what it was made from. With the next
-    change of that the directory makes `is_current` False, for good.
+    The directory returns one with each result, and the cache stores it with the response. When the
+    data changes, the directory sets `is_current` to False permanently.
     """
 
     __slots__ = ("is_current",)
@@ -19,33 +19,33 @@ class Stamp:
 
 @dataclass(frozen=True, slots=True)
 class NodeAnswer:
-    """A node, alive or not: DNS answers for a node whatever its health (as Consul does)."""
+    """The DNS data of a node. As in Consul, a node resolves regardless of its health."""
 
     name: str
     address: str
-    """An IP, or a host name (then answered as CNAME)."""
+    """An IP address, or a hostname, which is returned as a CNAME."""
     meta: dict[str, str] = field(default_factory=dict)
-    """Answered as TXT records, RFC 1464 encoded."""
+    """Node metadata, returned as TXT records in RFC 1464 format."""
     lan_ipv4: str = ""
-    """The node's tagged address `lan_ipv4`, which A and ANY prefer to `address`. Empty: none."""
+    """The `lan_ipv4` tagged address, or empty. A and ANY queries prefer it to `address`."""
     lan_ipv6: str = ""
-    """The same of `lan_ipv6`: AAAA prefers it, and everything that takes both families."""
+    """The `lan_ipv6` tagged address, or empty. Preferred for every query type except A."""
 
 
-# Each field is final for type checkers. To make a `frozen` one takes four times as long, and each
-# instance of a service that is asked for needs one.
+# The fields are `Final` instead of the class being frozen, because a frozen dataclass takes four
+# times as long to construct, and every instance of a queried service needs one.
 @dataclass(slots=True)
 class ServiceAnswer:
-    """One healthy enough instance of a service."""
+    """The DNS data of one service instance."""
 
     node: Final[NodeAnswer]
     service: Final[str]
     address: Final[str]
-    """The instance's own address; empty means the node's."""
+    """The service address. If empty, the node's address is used."""
     port: Final[int]
     weight: Final[int]
-    """0 to 65535: Weights.Passing or Weights.Warning, by its health. A warning may weigh 0."""
+    """SRV weight from 0 to 65535: `Weights.Passing` or `Weights.Warning`, depending on health."""
     tags: Final[tuple[str, ...]] = ()
     lan_ipv4: Final[str] = ""
-    """The instance's own tagged address `lan_ipv4`, as for a node. Its port is not used in DNS."""
+    """The service's `lan_ipv4` tagged address, used as for a node. DNS ignores its port."""
     lan_ipv6: Final[str] = ""

@@ -1,7 +1,7 @@
-"""Domain names in wire form: a length byte before each label, a zero byte at the end, no pointers.
+"""Domain names in uncompressed wire format: length-prefixed labels, then a zero byte.
 
-All names inside the package are such bytes, so that their length is their size and comparing is
-cheap. Lower-casing the whole name is safe: a length is at most 63, below the letters.
+The package uses this format for all names, so `len` gives the encoded size and comparison is cheap.
+Lowercasing a whole name is safe, because a length byte is at most 63 and is never an ASCII letter.
 """
 
 from functools import lru_cache
@@ -13,11 +13,12 @@ ROOT = b"\0"
 
 
 def encode_name(text: str) -> bytes | None:
-    """Return the wire form of a dotted name, None when it has empty or too long labels.
+    """Encode a dotted name in wire format. Return None for an empty label or excess length.
 
-    The final dot is optional. Characters outside ASCII are sent as UTF-8, as they are.
+    The trailing dot is optional. Non-ASCII characters are encoded as UTF-8, without IDNA
+    conversion.
     """
-    # A longer text is no name, nor worth remembering.
+    # Reject overlong input first, to keep it out of the cache.
     return _encode_name(text) if len(text) <= NAME_BYTES_MAX else None
 
 
@@ -47,7 +48,7 @@ def split_labels(name: bytes) -> tuple[bytes, ...]:
 
 
 def is_name_untrusted(data: bytes) -> bool:
-    """Say whether this is a whole name in wire form, and no more."""
+    """Return True if `data` is exactly one uncompressed domain name in wire format."""
     if data == ROOT:
         return True
     return (
@@ -60,11 +61,11 @@ def is_name_untrusted(data: bytes) -> bool:
 
 @lru_cache(maxsize=1024)
 def _is_end_untrusted(data: bytes) -> bool:
-    # Names differ most in their first label.
+    # Only the suffix is cached, because names differ mostly in their first label.
     return is_name_untrusted(data)
 
 
 def label_text(label: bytes) -> str:
-    """Return a label for looking up; one with dots or unprintable bytes matches no usual name."""
+    """Decode a DNS label for directory lookups, escaping dots and non-ASCII bytes."""
     text = label.decode("ascii", "backslashreplace")
     return text.replace(".", "\\.") if "." in text else text

@@ -1,6 +1,6 @@
-"""From a question and the directory to the records of an answer, as Consul gives them.
+"""Resolves a DNS question to resource records from the directory, following Consul's rules.
 
-What is left out when they do not fit is `message.py`'s business.
+`message.py` encodes the records and drops those that do not fit.
 """
 
 from collections.abc import Awaitable, Callable, Hashable
@@ -49,9 +49,9 @@ from dnsserver.zones import Zone, Zones
 T = TypeVar("T")
 
 ALIASES_MAX: Final = 16
-"""How many aliases in a row are followed inside our own zones."""
+"""Maximum length of a CNAME chain that is followed within the served zones."""
 FETCHES_MAX: Final = 16
-"""How much is fetched for one answer."""
+"""Maximum number of deferred fetches for one query."""
 
 _ADDRESS_TYPES: Final = frozenset({records.A, records.AAAA, records.ANY, records.TXT})
 _AUTHORITY_TYPES: Final = frozenset({records.SOA, records.NS, records.AXFR})
@@ -59,50 +59,50 @@ _ALIAS_TYPES: Final = frozenset({records.CNAME, records.A, records.AAAA})
 
 _NOTHING: Final = {rcode: DnsAnswer(rcode) for rcode in (records.NOERROR, records.NXDOMAIN)}
 _ALWAYS: Final = Stamp()
-"""Of what is no matter of the directory."""
+"""For results that do not depend on the directory."""
 
 
 class LookupRequest(Struct):
-    """A question that is looked up."""
+    """A DNS question to resolve, with the state collected while resolving it."""
 
     name: bytes
-    """In lower case."""
+    """The query name in wire format, in lowercase."""
     type: int
     room: SizeLimit
     serial: int
-    """For the SOA."""
+    """The serial number for SOA records."""
     client: str = ""
-    """The address that the answer is for: the client's, or what it says of its subnet."""
+    """The EDNS client subnet address if the query has one, otherwise the client's IP address."""
     is_ready: bool = False
-    """Whether the directory is known to be."""
+    """Whether the directory has already been found ready."""
     aliases: tuple[bytes, ...] = ()
-    """The names that have led here, in lower case."""
+    """The CNAME targets followed so far, in lowercase."""
     fetched: dict[Hashable, Any] = field(default_factory=dict)
-    """What was not at hand, and has been got for this question."""
+    """Results of the deferred fetches made for this question."""
 
 
 class LookupResult(Struct):
-    """What a question is answered with: an answer, or many that are drawn from a row."""
+    """The result of a lookup: fixed records, or a row from which each response selects some."""
 
     answer: DnsAnswer
     stamp: Stamp | None = None
-    """Whether it still holds. None: it is for once only."""
+    """Shows whether the result is still valid. If None, the result must not be cached."""
     soa: bytes = b""
-    """Says that there is nothing, and what time it is, as the serial."""
+    """The encoded SOA record of a negative response, whose serial is the current time."""
     addresses: Row[bytes] | None = None
     targets: Row[Target] | None = None
     unresolved: tuple[bytes, ...] = ()
-    """Host names outside our zones that recursors could say more about."""
+    """Hostnames outside the served zones, to be resolved through recursors."""
     alias_ttl_s: int | None = None
-    """Of what they say; None: their own."""
+    """TTL for the records of CNAME targets. None keeps their original TTL."""
 
 
 class OutOfZone(Struct, frozen=True):
-    """The question is for recursors."""
+    """Marks a question that this server has no records for and must forward to a recursor."""
 
 
 class NotAtHandError(Exception):
-    """Something has to be fetched before there is an answer."""
+    """The lookup cannot continue until `fetch` has been awaited. `key` identifies the data."""
 
     def __init__(self, key: Hashable, fetch: Callable[[], Awaitable[object]]) -> None:
         super().__init__()
@@ -110,11 +110,11 @@ class NotAtHandError(Exception):
 
 
 class _NobodyKnowsError(Exception):
-    """There may be an answer, but not now."""
+    """The data for the name is temporarily unavailable. The response is SERVFAIL."""
 
 
 class Lookup:
-    """Answers questions about a directory. `rng` decides what comes first."""
+    """Resolves DNS questions against a directory. `rng` randomizes the order of records."""
 
     def __init__(self, directory: Directory, config: DnsConfig, rng: Random) -> None:
         self._directory, self._config, self._rng = directory, config, rng
@@ -125,16 +125,16 @@ class Lookup:
         self._asking = directory if isinstance(directory, Asking) else None
 
     def look_up(self, asked: LookupRequest) -> LookupResult | OutOfZone:
-        """Look a question up.
+        """Resolve a question without blocking. Return `OutOfZone` if it needs a recursor.
 
         Raises:
-            NotAtHandError: Something has to be fetched first, as `fetch` does.
+            FetchRequiredError: Some data is not available yet. Pass the error to `fetch`.
         """
         name = asked.name
         zone = self._zones.of_services.get(name[1 + name[0] :])
         try:
             if zone is not None and asked.type not in _AUTHORITY_TYPES:
-                # Nearly all are.
+                # Fast path for `NAME.service.DOMAIN`, by far the most common query.
                 return self._service(asked, zone, label_text(name[1 : 1 + name[0]]))
             labels = split_labels(name)
             zone = self._zones.find(labels)
@@ -151,7 +151,7 @@ class Lookup:
     async def fetch(
         self, asked: LookupRequest, missing: NotAtHandError
     ) -> LookupResult | OutOfZone:
-        """Look a question up for which something was missing."""
+        """Fetch the missing data and retry the lookup. Give SERVFAIL after too many fetches."""
         for _ in range(FETCHES_MAX):
             asked.fetched[missing.key] = await missing.fetch()
             try:
@@ -186,7 +186,7 @@ class Lookup:
             case _:
                 assert_never(name)
 
-    # -- what is there ---------------------------------------------------------------------------
+    # -- lookups by type -------------------------------------------------------------------------
 
     def _service(
         self,
@@ -198,7 +198,7 @@ class Lookup:
     ) -> LookupResult:
         datacenter = datacenter or self._directory.datacenter
         pool = self._pool(asked, datacenter, service, tag)
-        # Nobody forwards this part of the domain alone, and Consul's SOA is always the domain's.
+        # Use the zone's SOA, as Consul does: resolvers do not forward `connect` on its own.
         is_whole = service.startswith(CONNECT)
         if pool is None:
             return self._absent(asked, zone, is_whole=is_whole)
@@ -211,7 +211,7 @@ class Lookup:
         return self._absent(asked, zone, stamp, datacenter, is_whole=is_whole)
 
     def _is_service_on_the_way(self, service: str, tag: str | None, datacenter: str) -> bool:
-        """Whether other names end in this one, which has no instances itself."""
+        """Return True if this service name has no instances but longer names end in it."""
         if tag is None:
             return service.startswith("_")  # as `_tcp.service`
         return (
@@ -224,7 +224,7 @@ class Lookup:
         if datacenter in (None, self._directory.datacenter):
             return _negative(asked, zone, records.NOERROR, _ALWAYS)
         try:
-            # It exists if there is such a data center. Each has servers, which are this service.
+            # The name exists if the datacenter does. Every datacenter has the server service.
             is_there = self._pool(asked, datacenter, SERVER_SERVICE, None) is not None
         except _NobodyKnowsError:
             is_there = False
@@ -253,7 +253,7 @@ class Lookup:
         ttl_s = self._ttls.ttl_s(found.service.lower()) if found.ttl_s is None else found.ttl_s
         answered = self._instances(asked, zone, pool, found.datacenter, ttl_s, stamp)
         if not answered.soa:
-            # As in Consul: who is near may be selected by where the client is.
+            # As in Consul, scope the answer to the client subnet, which can affect the order.
             answered.answer.is_for_subnet = True
         return answered
 
@@ -273,7 +273,7 @@ class Lookup:
             if node is None and self._dotted is not None and self._dotted.has_node_below(name.node):
                 return _negative(asked, zone, records.NOERROR, stamp)
         if node is None:
-            # There is no end of such names: none is kept.
+            # Do not cache unknown node names, because their number is unbounded.
             return self._absent(asked, zone, None, datacenter)
         return self._node_answer(asked, node, stamp)
 
@@ -311,7 +311,7 @@ class Lookup:
         return LookupResult(DnsAnswer(answers=[soa], authority=nameservers, additional=glue))
 
     def _reverse(self, asked: LookupRequest, labels: tuple[bytes, ...]) -> LookupResult | OutOfZone:
-        """Answer from an address to the first name that has it, in the primary zone."""
+        """Resolve a reverse (PTR) name to a node or service name in the primary zone."""
         zone, datacenter = self._zones.primary, self._directory.datacenter
         target, stamp, ttl_s = None, None, self._config.node_ttl_s
         if (address := address_of_reverse(labels)) is not None:
@@ -324,7 +324,7 @@ class Lookup:
         if target is None:
             if self._config.has_recursors:
                 return OutOfZone()
-            # There are no recursors to ask, and Consul says so in this way.
+            # Without recursors, Consul responds with SERVFAIL and RA set.
             return LookupResult(
                 DnsAnswer(records.SERVFAIL, is_authoritative=False, has_recursion=True)
             )
@@ -335,7 +335,7 @@ class Lookup:
         return LookupResult(answer, stamp)
 
     def _owner(self, asked: LookupRequest, address: str) -> tuple[ReverseAnswer, Stamp | None]:
-        """Return whose an address is, and whether that still holds."""
+        """Return the node or service that has an address, and a validity marker if cacheable."""
         directory = self._directory
         if self._asking is not None and self._asking.asks_others:
             found = self._at_hand(asked, ("address", address), self._asking.by_address(address))
@@ -355,7 +355,7 @@ class Lookup:
         ttl_s: int,
         stamp: Stamp | None,
     ) -> LookupResult:
-        """Answer with a pool that is not empty."""
+        """Build the lookup result for a non-empty pool of service instances."""
         if asked.room.answers_max == 0 and not self._config.enable_truncate:
             return _negative(asked, zone, records.NOERROR, stamp)
         type_ = asked.type
@@ -367,8 +367,8 @@ class Lookup:
             answered.addresses = None
         hosts = _row(pool, host_encoding(type_))
         if len(hosts) and asked.name in map(bytes.lower, hosts):
-            # An instance whose address is the very name that was asked: the node's address helps.
-            # Differs from Consul, which compares letter case too and answers with a loop.
+            # An instance's address is the queried name itself, so use its node's address. Differs
+            # from Consul, which compares case-sensitively and can return a CNAME loop.
             pool = without_host(pool, asked.name)
             return self._instances(asked, zone, pool, datacenter, ttl_s, None)
         if type_ == records.SRV:
@@ -384,26 +384,26 @@ class Lookup:
             return answered
         return _negative(asked, zone, records.NOERROR, stamp)
 
-    # -- aliases ---------------------------------------------------------------------------------
+    # -- CNAMEs  ---------------------------------------------------------------------------------
 
     def _alias(self, asked: LookupRequest, answered: LookupResult, host: bytes, ttl_s: int) -> None:
-        """Answer with an alias, and what is known of the name that it leads to."""
+        """Set the answer section to a CNAME for `host`, followed by the target's records."""
         alias = record(ASKED, records.CNAME, ttl_s, b"", host)
         answered.answer.answers = [alias, *self._follow(asked, answered, host)]
-        # That has its own changes.
+        # Do not cache: the target's records can change independently.
         answered.stamp = None
 
     def _follow_targets(
         self, asked: LookupRequest, answered: LookupResult, targets: Row[Target]
     ) -> None:
-        """Answer with targets of which some are host names, and what is known of these."""
+        """Select SRV records and add their targets' addresses, resolving hostname targets."""
         drawn = targets.draw(asked.room.targets_useful, self._rng)
         additional: list[Record] = []
         for one in drawn:
             if one.address is not None:
                 additional.append(one.address)
                 continue
-            # What is not at hand of a target, the client can ask for.
+            # Skip targets that need a fetch. The client can resolve them itself.
             with suppress(NotAtHandError):
                 additional += self._follow(asked, answered, one.srv.target)
         answered.answer.answers = [one.srv for one in drawn]
@@ -411,7 +411,11 @@ class Lookup:
         answered.stamp = answered.targets = None
 
     def _follow(self, asked: LookupRequest, answered: LookupResult, host: bytes) -> list[Record]:
-        """Return what is known of a host name; one outside our zones is noted for recursors."""
+        """Return the CNAME and address records of a hostname in the served zones.
+
+        A hostname outside them yields no records, and is added to `result.unresolved` if there are
+        recursors.
+        """
         name = host.lower()
         labels = split_labels(name)
         zone = self._zones.find(labels)
@@ -426,7 +430,7 @@ class Lookup:
         try:
             found = self._look_up(inner, zone, labels)
         except _NobodyKnowsError:
-            # One of many targets is no reason to say nothing of the others.
+            # One unavailable target must not fail the response for the others.
             return []
         answered.unresolved += found.unresolved
         answers = found.answer.answers
@@ -439,12 +443,12 @@ class Lookup:
             if one.type in _ALIAS_TYPES
         ]
 
-    # -- what may not be at hand -----------------------------------------------------------------
+    # -- data that needs a fetch -----------------------------------------------------------------
 
     def _pool(
         self, asked: LookupRequest, datacenter: str, service: str, tag: str | None
     ) -> ServicePool | None:
-        """Return the instances of a service; None: there is no such data center."""
+        """Return the instances of a service, or None if the datacenter is unknown."""
         found: ServicePool | Lost | ToFetch[ServicePool]
         if self._is_known_here(datacenter):
             self._require_ready(asked)
@@ -456,25 +460,25 @@ class Lookup:
         return self._at_hand(asked, ("service", datacenter, service, tag), found)
 
     def _is_known_here(self, datacenter: str) -> bool:
-        """Return whether the directory itself has what is in a data center."""
+        """Return True if the directory serves `datacenter` itself, not through `others`."""
         is_ours = datacenter == self._directory.datacenter
         return is_ours and (self._asking is None or not self._asking.asks_others)
 
     def _at_hand(
         self, asked: LookupRequest, key: Hashable, found: T | Lost | ToFetch[T]
     ) -> T | None:
-        """Return what was found or fetched; None: its data center does not exist."""
+        """Return a directory result or its fetched value, or None for an unknown datacenter."""
         if isinstance(found, ToFetch):
             if key not in asked.fetched:
                 raise NotAtHandError(key, found.fetch)
             found = asked.fetched[key]
         if found is Lost.UNREACHABLE:
-            # Differs from a name that is not there, so that nobody keeps that in mind.
+            # Respond with SERVFAIL, because resolvers would cache NXDOMAIN.
             raise _NobodyKnowsError
         return None if found is Lost.UNKNOWN else found
 
     def _require_ready(self, asked: LookupRequest) -> None:
-        """See to it that the directory is not filling any more."""
+        """Raise if the directory has not finished its first sync."""
         if self._filling is None or asked.is_ready:
             return
         asked.is_ready = self._directory.is_ready
@@ -493,11 +497,11 @@ class Lookup:
         *,
         is_whole: bool = False,
     ) -> LookupResult:
-        """Answer for a name that is not in the directory, which may still be filling.
+        """Return NXDOMAIN for a name that is not in the directory, or raise if it is syncing.
 
-        With `is_whole` the SOA is that of the domain.
+        With `uses_zone_soa`, the SOA record's owner is the zone apex.
         """
-        # Who was asked in another data center knows.
+        # A result from a remote datacenter does not depend on the local sync state.
         is_ours = datacenter is None or datacenter == self._directory.datacenter
         if is_ours and not asked.is_ready and not self._directory.is_ready:
             raise _NobodyKnowsError
@@ -509,7 +513,7 @@ class Lookup:
 
 
 def _row(pool: ServicePool, encoding: Encoding[T]) -> Row[T]:
-    """Return what the instances of a pool are answered with; that of a large one takes a while."""
+    """Return a pool's row of encoded records. Raise `FetchRequiredError` if slow to build."""
     if not pool.has_row(encoding):
         raise NotAtHandError(encoding.key, partial(pool.make_row, encoding))
     return pool.row(encoding)
@@ -522,9 +526,9 @@ def _negative(asked: LookupRequest, zone: Zone, rcode: int, stamp: Stamp | None)
 
 @lru_cache
 def _soa(zone: Zone, serial: int, name_bytes: int, above: int) -> bytes:
-    """Return the SOA record of the name that was asked, or of one that it ends in, `above` it."""
-    # Differs from Consul, whose SOA is always the domain's. Who forwards only a part of it, as
-    # `service.consul`, would get one from outside, for which BIND refuses the whole answer. So a
-    # name without such records is its own zone, and an unknown one is in that above it.
+    """Return an SOA record whose owner is the query name's suffix at byte `owner_offset`."""
+    # Differs from Consul, whose SOA owner is always the domain. If BIND forwards only a subdomain,
+    # such as `service.consul`, it rejects a response with an SOA from outside it. So the owner is
+    # the query name for NODATA, and its parent for NXDOMAIN.
     owner = (0xC000 | HEADER_BYTES + above).to_bytes(2, "big")
     return owner + zone.soa_data(serial, name_bytes)

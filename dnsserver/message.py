@@ -1,11 +1,11 @@
-"""From the records of an answer to the bytes of a response that fits.
+"""Encodes resource records into a DNS response that fits the client's size limit.
 
-Consul's rules: a small UDP response about a service has at most so many answers; then answers are
-left out from the end until the rest fits, and with them the additional records that nothing refers
-to any more.
+Truncation follows Consul. A 512-byte UDP response for a service has a limited number of answer
+records. Answers are then dropped from the end until the rest fits, along with the additional
+records that only they referred to.
 
-Only whole names are compressed (RFC 1035 section 4.1.4): an owner that was asked, or that a record
-before it points to. That is nearly all there is to gain, and lets records be encoded once.
+Only whole owner names are compressed (RFC 1035 section 4.1.4): the query name, and names in earlier
+records. This gives nearly all of the possible saving and lets each record be encoded once.
 """
 
 import struct
@@ -24,24 +24,23 @@ from dnsserver.service_records import Target
 
 UDP_BYTES_DEFAULT: Final = 512
 UDP_BYTES_MAX: Final = 65507
-"""What fits into an IPv4 datagram."""
+"""The largest UDP payload of an IPv4 datagram."""
 TCP_BYTES_MAX: Final = 65535
 SMALL_UNCOMPRESSED_BYTES_MAX: Final = 505
-"""A shortened small response keeps to this also when somebody on the way unpacks its names."""
+"""A shortened 512-byte response stays within this size even if a forwarder decompresses it."""
 
 QR, AA, TC, RD, RA, AD, CD = 0x8000, 0x0400, 0x0200, 0x0100, 0x0080, 0x0020, 0x0010
 
 IPV4_RECORD_BYTES: Final = 16
 IPV6_RECORD_BYTES: Final = 28
-"""Of the name that was asked."""
+"""Size of an address record whose owner is a pointer to the query name."""
 
 QUESTION_END_BYTES: Final = 4
 """Type and class."""
 
 HELD_MIN: Final = 6
 HELD_MAX: Final = 32
-"""Responses that are used again: whole rounds of the instances at first, then with each turn one is
-new."""
+"""Size range of the set of cached responses that `rotate_responses` cycles through."""
 
 _HEADER: Final = struct.Struct(">HHHHHH")
 _HEAD: Final = struct.Struct(">HHHHH")
@@ -50,7 +49,7 @@ _POINTER_REACH: Final = 0x4000
 
 
 class DnsAnswer(Struct):
-    """The sections of a response."""
+    """The response code, flags and record sections of a DNS response, before encoding."""
 
     rcode: int = 0
     answers: Sequence[Record] = ()
@@ -58,31 +57,31 @@ class DnsAnswer(Struct):
     additional: Sequence[Record] = ()
     is_authoritative: bool = True
     has_recursion: bool = False
-    """Whether to say that recursion is available although there is no recursor."""
+    """Whether to set the RA flag even if no recursor is configured."""
     has_edns: bool = True
-    """Whether the client's EDNS0 is answered with ours."""
+    """Whether to include an OPT record if the query had one."""
     is_of_service: bool = False
-    """Whether a small response is limited to a number of answers."""
+    """Whether this is a service response, to which `SizeLimit.answers_max` applies."""
     is_for_subnet: bool = False
-    """Whether it is meant for the client's subnet, as far as the client has told it."""
+    """Whether the response is scoped to the query's EDNS client subnet, if it has one."""
 
 
 class SizeLimit(Struct, frozen=True):
-    """How large a response may be."""
+    """The maximum size of a DNS response, in bytes and in answer records."""
 
     bytes_max: int
     answers_max: int | None
-    """The same for the answers about a service. None: no limit but the size."""
+    """Maximum answer records in a service response. If None, only `bytes_max` applies."""
 
     @property
     def addresses_useful(self) -> int:
-        """How many addresses need to be known to decide what is left out."""
+        """The number of address records to select: one more than can possibly fit."""
         return self._useful(IPV4_RECORD_BYTES)
 
     @property
     def targets_useful(self) -> int:
-        """The same for targets."""
-        # An SRV record with the address of its target has more.
+        """The number of SRV records to select: one more than can possibly fit."""
+        # An SRV record and its target's address record take more than 40 bytes.
         return self._useful(40)
 
     def _useful(self, bytes_min: int) -> int:
@@ -91,7 +90,7 @@ class SizeLimit(Struct, frozen=True):
 
 
 def _room_for(edns: Edns | None, config: DnsConfig, *, is_tcp: bool) -> SizeLimit:
-    """Return the room for the response to a client with this EDNS0."""
+    """Return the response size limit for a query's transport and EDNS0 payload size."""
     if is_tcp:
         return SizeLimit(TCP_BYTES_MAX, None)
     offered = UDP_BYTES_DEFAULT if edns is None else edns.udp_bytes
@@ -101,18 +100,19 @@ def _room_for(edns: Edns | None, config: DnsConfig, *, is_tcp: bool) -> SizeLimi
 
 
 Response = tuple[bytes, bytes, bool]
-"""A response without the id and the question, which are the client's: the flags and counts between
-them, what follows, and whether something was left out."""
+"""An encoded response without its ID and question, which are copied from the query: the header's
+flags and counts, the records, and whether any records were omitted.
+"""
 
 
 class ResponseTemplate:
-    """How responses are made to all queries that differ only in id and name."""
+    """Encodes responses for all queries that differ only in their ID and name."""
 
     def __init__(self, query: Query, config: DnsConfig, *, is_tcp: bool) -> None:
         self.type, self.edns, self.is_tcp, self._config = query.type, query.edns, is_tcp, config
         self.room = _room_for(query.edns, config, is_tcp=is_tcp)
         self.subnet = "" if query.edns is None else query.edns.subnet_address
-        """An address in the subnet that the queries are for; empty: they do not say."""
+        """The EDNS client subnet address of the queries, or empty if they have none."""
         self._flags = QR | query.flags & 0x7800 | (RA if config.has_recursors else 0)
         if query.opcode == OPCODE_QUERY:
             self._flags |= query.flags & (RD | CD)
@@ -121,7 +121,7 @@ class ResponseTemplate:
     def addresses(
         self, name: bytes, answer: DnsAnswer, row: Row[bytes], rng: Random
     ) -> Iterator[Response]:
-        """Yield responses with addresses of a row, which are encoded already, while it stays."""
+        """Yield A/AAAA responses from a row of encoded records. Valid until the row changes."""
         config, opt, answers_max = self._config, self._opt_for(answer), self.room.answers_max
         start_bytes = HEADER_BYTES + len(name) + QUESTION_END_BYTES
         bytes_max = self.room.bytes_max - start_bytes - len(opt)
@@ -141,7 +141,7 @@ class ResponseTemplate:
     def targets(
         self, name: bytes, answer: DnsAnswer, row: Row[Target], rng: Random
     ) -> Iterator[Response]:
-        """Yield responses with targets of a row, while it stays. None of them is a host name."""
+        """Yield SRV responses from a row with no hostname targets. Valid until it changes."""
         while True:
             yield self._encode_targets(name, answer, row, rng)
 
@@ -159,7 +159,7 @@ class ResponseTemplate:
         answers, additional = bytearray(), bytearray()
         answer_count = size = 0
         for srv, address, _ in drawn[:answers_max]:
-            assert address is not None, "none is a host name"
+            assert address is not None, "hostname targets are resolved during lookup"
             target, end = srv.target, start + len(answers) + len(ASKED) + len(srv.data)
             owner = places[target] = _place(target, end - len(target))
             size += len(name) + len(target) if is_unpacked else len(ASKED) + len(owner)
@@ -167,7 +167,7 @@ class ResponseTemplate:
             if size > limit and answers:
                 break
             answers += ASKED + srv.data
-            # Also if another one has the same: HAProxy uses each for one target only.
+            # Repeat duplicate addresses, because HAProxy uses each for only one SRV record.
             additional += owner + address.data
             answer_count += 1
         additional_count = answer_count
@@ -178,7 +178,7 @@ class ResponseTemplate:
             if len(answers) + len(additional) + len(texts) <= bytes_max:
                 additional += texts
                 additional_count += len(metadata)
-        # A single one may be too large: with its address, or altogether.
+        # Even one SRV record may be too large, with or without its address.
         if len(answers) + len(additional) > bytes_max:
             additional_count = 0
             additional.clear()
@@ -190,12 +190,12 @@ class ResponseTemplate:
         return head, b"".join((answers, additional, opt)), is_cut
 
     def encode_negative(self, rcode: int, soa: bytes) -> Response:
-        """Return a response that has nothing but a short SOA record: that always fits."""
+        """Return a negative response with only an SOA record, which always fits."""
         head = _HEAD.pack(self._flags | AA | rcode, 1, 0, 1, 1 if self._opt else 0)
         return head, soa + self._opt, False
 
     def encode(self, name: bytes, answer: DnsAnswer) -> Response:
-        """Return a response that is never larger than the room. Answers are never reordered."""
+        """Encode a response within the size limit, dropping records but never reordering them."""
         opt, answers_max = self._opt_for(answer), self.room.answers_max
         answers, authority, additional = answer.answers, answer.authority, answer.additional
         if answer.is_of_service and answers_max is not None and len(answers) > answers_max:
@@ -214,8 +214,8 @@ class ResponseTemplate:
             body = _encode(known, start, answers)
         is_cut = sets_tc = len(answers) < len(answer.answers)
         if is_cut and answer.is_of_service and answers and answers[-1].type != CNAME:
-            # Some answers are as good as all: not of a node, nor if that is a mere alias. Differs
-            # from Consul, which sends a datagram larger than what the client takes.
+            # A partial service response is usable, unlike a partial node response or a bare CNAME.
+            # Differs from Consul, which exceeds the client's size limit instead.
             sets_tc = self._config.enable_truncate
         head = self._head(answer, len(answers), len(authority), len(additional), sets_tc=sets_tc)
         return head, body + opt, is_cut or len(additional) < len(answer.additional)
@@ -240,17 +240,18 @@ class ResponseTemplate:
 
 
 def in_turn(made: Iterator[Response], count: int, rng: Random) -> Iterator[Response]:
-    """Yield responses that are made without end, each of them many times, but not in a row.
+    """Cycle endlessly through a cache of `responses`, adding a new one after each cycle.
 
-    To make one takes up to as long as a packet's way in and out. `count` is how many things they
-    are drawn from.
+    Encoding a response can cost as much as receiving and sending a packet, so each is reused.
+    `count` is the number of records that responses are selected from. The cache starts with a
+    multiple of `count` responses, so that each record comes first equally often.
     """
     held: list[Response] = []
     for _ in range(count * -(-HELD_MIN // count)):
         held.append(next(made))
         yield held[-1]
     for turn in counted():
-        # From another place each time: who always asks as the tenth gets all of them, too.
+        # Start at random, so that a client that sends every Nth query still sees them all.
         at = int(rng.random() * len(held))
         yield from held[at:]
         yield from held[:at]
@@ -261,10 +262,7 @@ def in_turn(made: Iterator[Response], count: int, rng: Random) -> Iterator[Respo
 
 
 def shortened(answers: Sequence[Record], addresses_max: int) -> list[Record]:
-    """Return answers with at most so many that are no aliases.
-
-    Aliases are kept, as many as lead to an address: without it they are of no use.
-    """
+    """Return `answers` with all CNAME records but at most `addresses_max` other records."""
     found: list[Record] = []
     for one in answers:
         if one.type == CNAME:
@@ -276,7 +274,7 @@ def shortened(answers: Sequence[Record], addresses_max: int) -> list[Record]:
 
 
 def encode_rejection(packet: bytes, rcode: int, question: bytes) -> bytes:
-    """Return the response to a packet that is no acceptable query; it has at least a header."""
+    """Return the error response for a rejected packet, which must have a complete header."""
     id_, flags = struct.unpack_from(">HH", packet)
     opcode = flags & 0x7800 if rcode == NOTIMP else 0
     kept = flags & (TC | RD | RA | AD | CD)
@@ -285,13 +283,16 @@ def encode_rejection(packet: bytes, rcode: int, question: bytes) -> bytes:
 
 
 def encode_slip(query: Query) -> bytes:
-    """Return the response that has nothing but TC."""
+    """Return an empty response with the TC flag, which makes the client retry over TCP."""
     flags = QR | AA | TC | query.flags & (0x7800 | RD | CD)
     return query.id + _HEAD.pack(flags, 1, 0, 0, 0) + query.question
 
 
 def _opt_record(edns: Edns | None, *, is_for_subnet: bool) -> bytes:
-    """Return our OPT: version 0 whatever was asked, no DO, the client's size and subnet echoed."""
+    """Return the response's OPT record, or empty bytes if the query had none.
+
+    It has version 0 and no DO flag, and echoes the client's payload size and subnet.
+    """
     if edns is None:
         return b""
     options = edns.subnet_echo(is_for_subnet=is_for_subnet)
@@ -299,7 +300,10 @@ def _opt_record(edns: Edns | None, *, is_for_subnet: bool) -> bytes:
 
 
 def _encode(known: Mapping[bytes, bytes], start: int, records: Iterable[Record]) -> bytes:
-    """Return records as they follow at `start`. `known` says how names before them are written."""
+    """Encode records that begin at message offset `start`, compressing their owner names.
+
+    `known` maps names earlier in the message to their compression pointers.
+    """
     places, body = dict(known), bytearray()
     for owner, data, target in records:
         place = places.get(owner)
@@ -314,18 +318,18 @@ def _encode(known: Mapping[bytes, bytes], start: int, records: Iterable[Record])
 
 
 def _place(name: bytes, at: int) -> bytes:
-    """Return how a name that is at `at` is written after it."""
-    # Pointers do not reach far into a large response.
+    """Return a compression pointer to offset `at`, or `name` itself if that is out of range."""
+    # A pointer has only 14 bits.
     return (0xC000 | at).to_bytes(2, "big") if at < _POINTER_REACH else name
 
 
 def _what_fits(name: bytes, answers: Iterable[Record], bytes_max: int) -> list[Record]:
-    """Return as many answers as fit behind the question."""
+    """Return the leading answer records that fit in `bytes_max` bytes after the question."""
     found: list[Record] = []
     size = start = HEADER_BYTES + len(name) + QUESTION_END_BYTES
     known = {ASKED, name}
     for one in answers:
-        # Pointers do not reach far into a large response.
+        # A compression pointer has only 14 bits.
         is_near = one.owner in known and size < _POINTER_REACH
         size += len(one.data) + (len(ASKED) if is_near else len(one.owner))
         if size > start + bytes_max:

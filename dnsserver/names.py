@@ -1,20 +1,20 @@
-"""What a name inside a zone asks for.
+"""Parses the labels of a query name that precede the zone.
 
     [TAG.]NAME.service[.DC]     instances of a service
-    _NAME._TAG[.service][.DC]   the same as RFC 2782 writes it; `_tcp` stands for no tag, and
-                                `service` may only be left out when SRV is asked
-    NODE.node[.DC]              a node; its name may contain dots
-    HEX.addr[.anything]         the address that is spelled in hex
-    NAME.query[.DC]             what a prepared query selects; its name may contain dots
-    NAME.connect[.DC]           what the service mesh calls in place of a service
-    NAME.ingress                a feature that is not here: answered as an unknown name
+    _NAME._TAG[.service][.DC]   the same in RFC 2782 form; `_tcp` means no tag, and `service` is
+                                optional only in SRV queries
+    NODE.node[.DC]              a node, whose name may contain dots
+    HEX.addr[.anything]         an IP address encoded in hex
+    NAME.query[.DC]             a prepared query, whose name may contain dots
+    NAME.connect[.DC]           the service mesh endpoints of a service
+    NAME.ingress                not supported: treated as an unknown name
 
-What such names end in (`service`, `DC`, `_tcp.service`) exists too, without records: a resolver
-that asks label by label would stop there (RFC 8020).
+Suffixes of these names (`service`, `DC`, `_tcp.service`) exist as empty non-terminals. NXDOMAIN
+would stop a resolver that queries label by label (RFC 8020).
 
-DC may be followed by the label `dc`, as later versions of Consul have it.
+DC may be followed by the label `dc`, as in later Consul versions.
 
-The rightmost keyword decides. `_udp` is a tag like any other, as in Consul.
+The rightmost keyword determines the type of name. As in Consul, `_udp` is an ordinary tag.
 """
 
 from collections.abc import Sequence
@@ -28,7 +28,7 @@ from dnsserver.labels import label_text
 UNBUILT = frozenset({b"ingress"})
 KEYWORDS = frozenset({b"service", b"node", b"addr", b"query", b"connect"}) | UNBUILT
 CONNECT = "\0connect "
-"""Before the name of a service that is asked for by the mesh. No label of a query begins so."""
+"""Prefix that marks a service name as a `connect` lookup. Ordinary names never start with it."""
 
 
 class ServiceName(Struct, frozen=True):
@@ -44,7 +44,7 @@ class NodeName(Struct, frozen=True):
 
 class AddressName(Struct, frozen=True):
     packed: bytes
-    """4 or 16 bytes, or none: a name that exists and has no data."""
+    """The 4- or 16-byte address, or empty for a name that exists but has no records."""
 
 
 class QueryName(Struct, frozen=True):
@@ -53,11 +53,11 @@ class QueryName(Struct, frozen=True):
 
 
 class UnsupportedName(Struct, frozen=True):
-    """A name of a kind that would be looked up, and is never found."""
+    """A name of a recognized but unsupported type, such as `NAME.ingress`. It gets NXDOMAIN."""
 
 
 class InnerName(Struct, frozen=True):
-    """A name that has no records, only others below it: in every data center, or in one."""
+    """A name that has no records but has names under it, such as `service.DOMAIN` (RFC 8020)."""
 
     datacenter: str | None
 
@@ -66,14 +66,14 @@ Name = ServiceName | NodeName | AddressName | QueryName | UnsupportedName | Inne
 
 
 def parse_name(labels: Sequence[bytes], type_: int) -> Name | None:
-    """Say what is asked by the labels before the zone, in lower case. None: an invalid name."""
+    """Parse the lowercase labels that precede the zone. Return None for an invalid name."""
     for at in range(len(labels) - 1, -1, -1):
         label = labels[at]
         if label in KEYWORDS:
             return _parse_kind(label, labels[:at], labels[at + 1 :])
         if type_ == records.SRV and label.startswith(b"_"):
             return _parse_kind(b"service", labels[: at + 1], labels[at + 1 :])
-    # `_web._tcp` is a service when SRV is asked, and the same name whatever is asked.
+    # `_web._tcp` is a service in SRV queries, so the name must exist for other types too.
     at = next((at for at, label in enumerate(labels) if not label.startswith(b"_")), len(labels))
     return _parse_inner(labels[at:])
 
@@ -102,7 +102,7 @@ def _parse_kind(kind: bytes, before: Sequence[bytes], after: Sequence[bytes]) ->
 
 
 def _parse_inner(after: Sequence[bytes]) -> InnerName | None:
-    """The end of other names, of which only the data center is left."""
+    """Parse a name suffix that is at most a datacenter. Return None if it has more labels."""
     if after and after[-1] == b"dc":
         after = after[:-1]
     if len(after) > 1:

@@ -1,4 +1,4 @@
-"""Records about nodes: their metadata, and the alive servers as name servers."""
+"""Builds TXT records from node metadata, and NS records from the live servers."""
 
 import re
 from collections.abc import Sequence
@@ -14,7 +14,7 @@ from dnsserver.zones import Zone
 
 NAMESERVERS_MAX: Final = 3
 VALUE_ONLY_PREFIX: Final = "rfc1035-"
-"""Metadata keys with this prefix, in any letter case, are sent as their value alone."""
+"""For metadata keys with this prefix (case-insensitive), the TXT record has only the value."""
 
 _HOST_LABEL: Final = re.compile(r"[a-z0-9-]+")
 _OUTER_SPACE: Final = re.compile(r"^ +| +$")
@@ -26,7 +26,10 @@ def meta_records(node: NodeAnswer, owner: bytes, ttl_s: int) -> list[Record]:
 
 
 def meta_text(key: str, value: str) -> str:
-    """Return one entry as RFC 1464 writes an attribute: "`" quotes itself, "=" and outer spaces."""
+    """Return a metadata entry as TXT text: `key=value`, with RFC 1464 escaping.
+
+    For a key that starts with `rfc1035-`, return only the value.
+    """
     if key.lower().startswith(VALUE_ONLY_PREFIX):
         return value
     quoted = key.replace("`", "``").replace("=", "`=")
@@ -37,9 +40,9 @@ def meta_text(key: str, value: str) -> str:
 def nameserver_records(
     servers: Sequence[ServerAnswer], zone: Zone, datacenter: str, ttl_s: int, rng: Random
 ) -> tuple[list[Record], list[Record]]:
-    """Return NS records for some of the servers and the records with their addresses.
+    """Return NS records for up to three random servers, and their glue records.
 
-    A server whose node name is no host label is left out, as in Consul.
+    As in Consul, servers whose node name is not a valid hostname label are skipped.
     """
     nameservers: list[Record] = []
     glue: list[Record] = []

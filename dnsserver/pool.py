@@ -1,10 +1,11 @@
-"""The instances that a service name stands for, and the records made of them.
+"""The instances of a service, with their cached, pre-encoded DNS records.
 
-The directory adds and removes instances one by one. Records are encoded when they are first asked
-for; from then on they follow the instances, at a cost that hardly depends on their number.
+The directory adds and removes instances one at a time. A *row* holds a pool's records for one query
+type and TTL. It is built on first use and then updated incrementally, at a cost that barely depends
+on the number of instances.
 """
 
-import asyncio  # noqa: TID251 -- to wait for a row, nothing else here does
+import asyncio  # noqa: TID251 -- only `make_row` uses it
 from collections.abc import Callable, Hashable, Iterable, Iterator, Sequence
 from random import Random
 from typing import Any, Final, Generic, NamedTuple, TypeVar
@@ -15,58 +16,57 @@ from dnsserver.labels import encode_name
 from dnsserver.records import AAAA, ANY, ASKED, A, address_data
 
 ROWS_MAX: Final = 16
-"""Of one pool: of each type, and of TTLs that prepared queries have."""
+"""Maximum cached rows per pool. Each combination of query type and TTL needs one."""
 
 DIRECT_MAX: Final = 256
-"""Of more instances, a row is made in short steps."""
+"""For pools with more instances than this, rows are built incrementally."""
 
 T = TypeVar("T", bound=Hashable)
 
 
 class Encoding(NamedTuple, Generic[T]):
-    """What to make of an instance."""
+    """A function that converts a service instance to a DNS record, with a cache key."""
 
     key: Hashable
-    """Stands for all that the result depends on besides the instance."""
+    """Identifies every input of `encode` other than the instance."""
     encode: Callable[[ServiceAnswer], T | None]
-    """None: it is not answered with."""
+    """Returns None if the instance has no record of this type."""
 
 
 class Row(Generic[T]):
-    """What instances are answered with, each thing once, in an order that is ever another one.
+    """A deduplicated list of DNS records that is returned in a rotating, shuffled order.
 
-    Answers begin with each item in turn. Those that have had their turn are mixed meanwhile (Fisher
-    and Yates, one step for each answer), so each round has an order of its own.
+    Each item comes first once per round. Items that have already been first are shuffled, with one
+    Fisher-Yates step per response, so each round has a new order.
     """
 
     __slots__ = ("_at", "_is_ordered", "_items", "_uses")
 
     def __init__(self, items: Iterable[T], *, is_ordered: bool) -> None:
-        """`is_ordered`: answers keep to the order of the items."""
+        """Create a row. If `is_ordered` is true, `draw` keeps the items in their given order."""
         self._is_ordered = is_ordered
         self._uses: dict[T, int] = {}
-        """How many instances there are of each."""
+        """The number of instances that share each item."""
         for item in items:
             self._uses[item] = self._uses.get(item, 0) + 1
         self._items = list(self._uses)
         self._at = -1
-        """Whose turn it is; below 0 before the first."""
+        """Index of the item that comes first in the next draw. Negative before the first draw."""
 
     def __len__(self) -> int:
-        """The number of different items."""
         return len(self._items)
 
     def __iter__(self) -> Iterator[T]:
-        """Yield all items as they are kept."""
+        """Iterate over all items in their current order."""
         return iter(self._items)
 
     def draw(self, count: int, rng: Random) -> list[T]:
-        """Return so many of the items, or all there are."""
+        """Return up to `count` items and, unless the row is ordered, advance the rotation."""
         items, at = self._items, self._at
         if self._is_ordered or not items:
             return items[:count]
         if at < 0:
-            # Quicker than `shuffle`.
+            # Faster than `shuffle`.
             items.sort(key=lambda _: rng.random())
         if not 0 <= at < len(items):
             at = 0
@@ -79,13 +79,13 @@ class Row(Generic[T]):
         return drawn
 
     def add(self, item: T) -> None:
-        """Add what one more instance is answered with."""
+        """Add an instance's record, or increment its reference count if already present."""
         uses = self._uses[item] = self._uses.get(item, 0) + 1
         if uses == 1:
             self._items.append(item)
 
     def discard(self, item: T) -> None:
-        """Remove what one instance was answered with."""
+        """Decrement a record's reference count, and remove the record when it reaches zero."""
         uses = self._uses.pop(item, 0)
         if uses > 1:
             self._uses[item] = uses - 1
@@ -94,29 +94,29 @@ class Row(Generic[T]):
 
 
 class Location(NamedTuple):
-    """Where an instance is found, for one type of query."""
+    """The IP address or hostname of a service instance, for one query type."""
 
     packed: bytes | None
     host: bytes | None
-    """A host name in place of an address: set when `packed` is None, unless the name is no name."""
+    """The wire-format hostname, set if the address is a valid name rather than an IP address."""
     is_node: bool = False
-    """Whether the address is the one that the node's own name has."""
+    """Whether the address is the node's primary address, which the node's name resolves to."""
 
 
 class _Making(NamedTuple):
-    """A row that is being made."""
+    """The state of a row that is being built incrementally."""
 
     changes: list[tuple[ServiceAnswer, bool]]
-    """Which instances have come, or gone, since."""
+    """Instances added (True) or removed (False) since the build started."""
     ended: asyncio.Event
-    """For who needs it too."""
+    """Set when the build stops, to wake other tasks that need the row."""
 
 
 class ServicePool:
-    """The instances of a service, with a tag or all of them, that may be answered.
+    """The instances that DNS can return for one service, optionally filtered by tag.
 
-    Without `rng` answers are in the order in which instances came. A pool that is not complete
-    gives answers that nobody should keep.
+    If `rng` is None, responses list the instances in insertion order. Responses are not cached
+    while `is_complete` is false.
     """
 
     __slots__ = ("_instances", "_making", "_rng", "_rows", "is_complete", "is_lasting", "stamp")
@@ -124,42 +124,44 @@ class ServicePool:
     def __init__(
         self, rng: Random | None, instances: dict[Hashable, ServiceAnswer] | None = None
     ) -> None:
-        """`instances`, by key, are there from the start; the pool changes them."""
+        """Create a pool. It takes ownership of `instances`, the initial instances by key."""
         self._rng = rng
         self._instances = {} if instances is None else instances
         self._rows: dict[Hashable, tuple[Encoding[Any], Row[Any]]] = {}
         self._making: dict[Hashable, _Making] = {}
         self.is_complete = True
         self.is_lasting = False
-        """Whether the directory gives this very pool again. Then its rows may be made in steps."""
+        """Whether the directory reuses this pool, in which case rows can be built incrementally."""
         self.stamp = Stamp()
 
     @classmethod
     def of(cls, instances: Iterable[ServiceAnswer], rng: Random | None) -> "ServicePool":
-        """Return a pool of instances that are all known; without `rng` their order is kept."""
+        """Return a complete pool of `instances`. If `rng` is None, their order is preserved."""
         return cls(rng, dict(enumerate(instances)))
 
     def __len__(self) -> int:
-        """The number of instances."""
         return len(self._instances)
 
     @property
     def is_ordered(self) -> bool:
-        """Whether answers keep the order of the instances."""
+        """Whether responses list the instances in insertion order instead of shuffling them."""
         return self._rng is None
 
     def instances(self) -> tuple[ServiceAnswer, ...]:
-        """Return all instances, in the order in which they came."""
+        """Return all instances in insertion order."""
         return tuple(self._instances.values())
 
     def has_row(self, encoding: Encoding[T]) -> bool:
-        """Whether a row is there, or had better be made at once."""
+        """Return True if `row` can be called directly, without awaiting `make_row` first.
+
+        That is the case if the records are cached, or if the pool is small or not reused.
+        """
         return (
             not self.is_lasting or len(self._instances) <= DIRECT_MAX or encoding.key in self._rows
         )
 
     def row(self, encoding: Encoding[T]) -> Row[T]:
-        """Return what the instances are answered with."""
+        """Return the instances' records for `encoding`, building and caching them if needed."""
         known = self._rows.get(encoding.key)
         if known is not None:
             return known[1]
@@ -167,7 +169,7 @@ class ServicePool:
         return self._keep(encoding, [item for item in found if item is not None])
 
     async def make_row(self, encoding: Encoding[T]) -> None:
-        """Make a row in short steps, between which others have their turn."""
+        """Build and cache the records for `encoding`, yielding to the event loop in between."""
         while (others := self._making.get(encoding.key)) is not None:
             await others.ended.wait()
         if encoding.key in self._rows:
@@ -195,20 +197,20 @@ class ServicePool:
         return row
 
     def address_row(self, type_: int, ttl_s: int) -> Row[bytes]:
-        """Return the records of the addresses for A, for AAAA, or of both kinds."""
+        """Return the instances' address records: A, AAAA, or both for any other `type_`."""
         return self.row(address_encoding(type_, ttl_s))
 
     def like(self, instances: Iterable[ServiceAnswer]) -> "ServicePool":
-        """Return a pool of these, in order or not as this one is."""
+        """Return a new pool of `instances` that is ordered or shuffled like this one."""
         return ServicePool.of(instances, self._rng)
 
     def renew(self) -> None:
-        """Invalidate the answers that were made from it."""
+        """Invalidate all cached responses that were built from this pool."""
         self.stamp.is_current = False
         self.stamp = Stamp()
 
     def put(self, key: Hashable, instance: ServiceAnswer) -> None:
-        """Add an instance, or replace the one of this key; nothing happens when it is the same."""
+        """Add or replace the instance with this key. Does nothing if it is unchanged."""
         old = self._instances.get(key)
         if old is not None:
             if old == instance:
@@ -218,7 +220,7 @@ class ServicePool:
         self._change(instance, has_come=True)
 
     def discard(self, key: Hashable) -> None:
-        """Remove an instance, if it is there."""
+        """Remove the instance with this key, if present."""
         instance = self._instances.pop(key, None)
         if instance is not None:
             self._change(instance, has_come=False)
@@ -234,27 +236,27 @@ class ServicePool:
 
     @property
     def members(self) -> Sequence[ServiceAnswer]:
-        """The same as `instances`."""
+        """All instances, as returned by `instances()`."""
         return self.instances()
 
     @property
     def ipv4(self) -> Sequence[ServiceAnswer]:
-        """Those with an address for A."""
+        """The instances that have an IPv4 address."""
         return [one for one in self._instances.values() if address_of(one, A)]
 
     @property
     def ipv6(self) -> Sequence[ServiceAnswer]:
-        """Those with an address for AAAA."""
+        """The instances that have an IPv6 address."""
         return [one for one in self._instances.values() if address_of(one, AAAA)]
 
     @property
     def hosts(self) -> Sequence[ServiceAnswer]:
-        """Those with a host name in place of an address."""
+        """The instances whose address is a hostname."""
         return [one for one in self._instances.values() if locate(one, ANY).host]
 
 
 def address_encoding(type_: int, ttl_s: int) -> Encoding[bytes]:
-    """Return how to make records of addresses for A, for AAAA, or of both kinds."""
+    """Return the encoding of instances as address records: A, AAAA, or both for other types."""
 
     def encode(instance: ServiceAnswer) -> bytes | None:
         packed = address_of(instance, type_)
@@ -264,12 +266,12 @@ def address_encoding(type_: int, ttl_s: int) -> Encoding[bytes]:
 
 
 def host_encoding(type_: int) -> Encoding[bytes]:
-    """Return how to find the host names that stand in place of an address for a type of query."""
+    """Return the encoding that extracts the hostname of instances that have no IP address."""
     return Encoding((type_, "host"), lambda instance: locate(instance, type_).host)
 
 
 def address_of(instance: ServiceAnswer, type_: int) -> bytes | None:
-    """Return the packed address to answer a query of this type with, if there is one."""
+    """Return an instance's packed IP address for this query type, or None if it has none."""
     packed = locate(instance, type_).packed
     if packed is None or (type_ == A and len(packed) != 4) or (type_ == AAAA and len(packed) == 4):
         return None
@@ -277,7 +279,7 @@ def address_of(instance: ServiceAnswer, type_: int) -> bytes | None:
 
 
 def locate(instance: ServiceAnswer, type_: int) -> Location:
-    """Find an instance at its own address, or else at its node's."""
+    """Return an instance's IP address or hostname, falling back to its node's address."""
     address = instance.address
     if instance.lan_ipv4 or instance.lan_ipv6:
         address = preferred_address(address, instance.lan_ipv4, instance.lan_ipv6, type_)

@@ -1,8 +1,8 @@
-"""Queries from the network: bytes to a `Query`, or a reason why not.
+"""Decodes and validates DNS queries received from the network.
 
-Strict about the header and the question, and about EDNS0 (RFC 6891) with client subnet (RFC 7871);
-other records are skipped. The work for one packet is bounded: one question, at most four records,
-and no compression pointer is ever followed.
+The header, the question, EDNS0 (RFC 6891) and the client subnet option (RFC 7871) are validated.
+Other records are skipped. The work per packet is bounded: there is one question and at most four
+records, and compression pointers are never followed.
 """
 
 import struct
@@ -15,7 +15,7 @@ from dnsserver.labels import NAME_BYTES_MAX
 from dnsserver.records import FORMERR, HEADER_BYTES, NOTIMP, OPCODE_NOTIFY, OPCODE_QUERY, OPT
 
 QUERY_BYTES_MAX = 4096
-"""A question and its options never need more."""
+"""Maximum query size, which is ample for one question and its options."""
 OPTION_CLIENT_SUBNET = 8
 
 _HEADER = struct.Struct(">HHHHHH")
@@ -23,20 +23,24 @@ _TYPE_AND_CLASS = struct.Struct(">HH")
 _RECORD_FIXED = struct.Struct(">HHIH")
 _SUBNET_FIXED = struct.Struct(">HBB")
 _PREFIX_AT = 6
-"""Of the prefix in the option; the scope follows it."""
+"""Offset of the source prefix length in the option. The scope prefix length follows it."""
 _SUBNET_PREFIX_MAX = {0: 0, 1: 32, 2: 128}
 
 
 class Edns(Struct, frozen=True):
-    """What the client's OPT record says."""
+    """The EDNS0 parameters from a query's OPT record."""
 
     udp_bytes: int
-    """The size of UDP responses that it takes, as sent; below 512 counts as 512."""
+    """The UDP payload size that the client advertised. Values below 512 are treated as 512."""
     subnet_option: bytes
-    """Its client subnet, made ready to echo with scope 0. Empty: none."""
+    """The client subnet option, encoded with scope 0 for the response. Empty if absent."""
 
     def subnet_echo(self, *, is_for_subnet: bool) -> bytes:
-        """Return the option to answer with: good for every client, or for this subnet only."""
+        """Return the client subnet option for the response, or empty bytes if there is none.
+
+        The scope is the client's prefix length if `is_for_subnet` is true, otherwise 0 (valid for
+        all clients).
+        """
         option = self.subnet_option
         if not option or not is_for_subnet:
             return option
@@ -45,19 +49,19 @@ class Edns(Struct, frozen=True):
 
     @property
     def subnet_address(self) -> str:
-        """The address of the client subnet; empty without one."""
+        """The address in the client subnet option, or empty if there is none."""
         packed = self.subnet_option[_PREFIX_AT + 2 :]
         size = {1: 4, 2: 16}.get(self.subnet_option[_PREFIX_AT - 1] if packed else 0)
         return "" if size is None else str(ip_address(packed.ljust(size, b"\0")))
 
 
 class Query(Struct, frozen=True):
-    """One well-formed query."""
+    """A decoded, well-formed DNS query."""
 
     id: bytes
     flags: int
     name: bytes
-    """As sent, letter case included."""
+    """The query name in wire format, with its original case."""
     type: int
     question: bytes
     """The whole question section, to be echoed."""
@@ -69,10 +73,10 @@ class Query(Struct, frozen=True):
 
 
 def decode_query_untrusted(packet: bytes) -> Query:
-    """Return the query in `packet`.
+    """Decode a DNS query.
 
     Raises:
-        QueryRejectedError: It is none, or more than is answered.
+        QueryRejectedError: The packet is malformed, too large or not a supported query.
     """
     if len(packet) < HEADER_BYTES:
         raise QueryRejectedError("short", None)
@@ -81,8 +85,8 @@ def decode_query_untrusted(packet: bytes) -> Query:
         raise QueryRejectedError("response", None)
     if flags >> 11 & 15 not in (OPCODE_QUERY, OPCODE_NOTIFY):
         raise QueryRejectedError("opcode", NOTIMP)
-    # A NOTIFY may bring one answer, an IXFR one authority record (RFC 1995, 1996), and OPT can
-    # be followed by a signature.
+    # A NOTIFY may have one answer record and an IXFR one authority record (RFC 1995, 1996). The OPT
+    # record can be followed by a signature.
     if questions != 1 or answers > 1 or authorities > 1 or additionals > 2:
         raise QueryRejectedError("count", FORMERR)
     if len(packet) > QUERY_BYTES_MAX:
@@ -94,7 +98,7 @@ def decode_query_untrusted(packet: bytes) -> Query:
     question = packet[HEADER_BYTES:end]
     edns = None
     for number in range(answers + authorities + additionals):
-        # Like the reference, a packet that ends where a record was announced is taken as it is.
+        # As in Consul, accept a packet that ends where another record should start.
         if end == len(packet):
             break
         type_, size, data, end = _read_record(packet, end, question)
@@ -105,7 +109,10 @@ def decode_query_untrusted(packet: bytes) -> Query:
 
 
 def _question_name_end(packet: bytes) -> int:
-    """Return where the question's name ends. A pointer there could only lead into the header."""
+    """Return the offset just past the question's name.
+
+    Compression pointers are rejected, because here they could only point into the header.
+    """
     at = HEADER_BYTES
     while at < len(packet) and (length := packet[at]):
         at += 1 + length
@@ -115,7 +122,7 @@ def _question_name_end(packet: bytes) -> int:
 
 
 def _read_record(packet: bytes, at: int, question: bytes) -> tuple[int, int, bytes, int]:
-    """Return type, class, data and end of the record at `at`."""
+    """Return the type, class, RDATA and end offset of the record at offset `at`."""
     while at < len(packet) and (length := packet[at]):
         if length & 0xC0 == 0xC0:
             at += 1
@@ -135,7 +142,7 @@ def _read_record(packet: bytes, at: int, question: bytes) -> tuple[int, int, byt
 
 
 def _read_options(data: bytes, question: bytes) -> bytes:
-    """Check the framing of EDNS0 options; return the first client subnet, made ready to echo."""
+    """Validate EDNS0 option framing, and return the first client subnet option to echo."""
     subnet = b""
     at = 0
     while at < len(data):

@@ -1,10 +1,10 @@
-"""Response rate limiting: less use for whoever sends queries in other people's names. No I/O.
+"""Response rate limiting (RRL), which mitigates DNS reflection attacks. No I/O.
 
-A flood of queries with a forged source has its answers go to the victim. So UDP responses to one
-network are limited, with a bucket of tokens for each; the network stands for the clients in it,
-because a forger varies the last bits. Of the responses above the limit one in `slip` is sent, empty
-and with TC: a real client of that network comes back over TCP, whose source cannot be forged, and
-the victim gets no more than the forger has sent.
+Responses to queries with a spoofed source address go to the victim, so UDP responses are limited
+with one token bucket per network. Limits apply per network because an attacker can vary the low
+address bits. Above the limit, one in `slip` responses is sent empty with the TC flag. A real client
+then retries over TCP, which cannot be spoofed, and the victim receives no more bytes than the
+attacker sent.
 """
 
 from enum import Enum, auto
@@ -12,26 +12,27 @@ from ipaddress import IPv6Address
 from typing import Final
 
 NETWORKS_MAX: Final = 65536
-"""Networks that are kept apart, in both halves of the table together."""
+"""Maximum number of tracked networks, across both generations of the table."""
 
 IPV6_PREFIX_BYTES: Final = 7
-"""A /56, what one customer mostly gets. IPv4 is limited by /24."""
+"""A /56, the typical allocation to one customer. IPv4 is limited per /24."""
 
 
 class Verdict(Enum):
-    """What is to be done with a response."""
+    """The rate limiter's decision for one response."""
 
     SEND = auto()
     SLIP = auto()
-    """Send TC in its place."""
+    """Send an empty response with the TC flag instead."""
     DROP = auto()
 
 
 class RateLimiter:
-    """Decides which responses are sent, for one listener or several.
+    """Token bucket rate limiter for UDP responses, which listeners can share.
 
-    A network may have `per_s` responses in a second, and as many at once. `slip` 1: every one above
-    that is a TC, 0: none.
+    Each client network gets `per_s` responses per second, with a burst of the same size. One in
+    `slip` responses above the limit is sent truncated, and the rest are dropped. If `slip` is 0,
+    all are dropped.
     """
 
     def __init__(self, per_s: int, slip: int) -> None:
@@ -40,11 +41,11 @@ class RateLimiter:
         self._old: dict[str | bytes, list[float]] = {}
 
     def __len__(self) -> int:
-        """The number of networks that are kept apart."""
+        """Return the number of tracked networks."""
         return len(self._young) + len(self._old)
 
     def judge(self, host: str, *, now: float) -> Verdict:
-        """Say what is to be done with a response to a client at `host`, an IP as text."""
+        """Decide whether to send, truncate or drop a response to the client IP `host`."""
         bucket = self._bucket(_network(host), now)
         tokens, at, refused = bucket
         tokens = min(tokens + (now - at) * self._per_s, float(self._per_s))
@@ -59,7 +60,7 @@ class RateLimiter:
         return Verdict.DROP if bucket[2] % self._slip else Verdict.SLIP
 
     def _bucket(self, network: str | bytes, now: float) -> list[float]:
-        """Return tokens, the time they were counted and the responses refused, to be changed."""
+        """Return a network's mutable bucket: [tokens, last refill time, limited responses]."""
         bucket = self._young.get(network)
         if bucket is None:
             if len(self._young) >= NETWORKS_MAX // 2:

@@ -1,4 +1,4 @@
-"""Resource records, encoded once for all responses, and the numbers of RFC 1035 and later ones."""
+"""Pre-encoded resource records, and the type and response codes of RFC 1035 and later RFCs."""
 
 import struct
 from typing import Final, NamedTuple
@@ -36,7 +36,7 @@ OPCODE_NOTIFY: Final = 4
 
 HEADER_BYTES: Final = 12
 ASKED: Final = (0xC000 | HEADER_BYTES).to_bytes(2, "big")
-"""The name that was asked, as the owner of a record: a pointer to the question."""
+"""Compression pointer to the query name, for use as a record's owner."""
 
 TXT_STRING_BYTES_MAX: Final = 255
 
@@ -46,21 +46,21 @@ _CLASS_IN: Final = 1
 
 
 class Record(NamedTuple):
-    """One record of class IN. Only its owner depends on the response that it is in."""
+    """A resource record of class IN, pre-encoded except for its owner name."""
 
     owner: bytes
-    """A name in wire form, or `ASKED`."""
+    """A name in wire format, or `QNAME_POINTER`."""
     data: bytes
-    """Type, class, TTL, length and the data itself."""
+    """The encoded TYPE, CLASS, TTL, RDLENGTH and RDATA."""
     target: bytes = b""
-    """The name that the data ends with: the owners of later records may point there."""
+    """The name at the end of the RDATA, if any. Later records can compress against it."""
 
     @property
     def type(self) -> int:
         return int.from_bytes(self.data[:2], "big")
 
     def moved(self, owner: bytes, ttl_s: int | None) -> "Record":
-        """Return the same with another owner, and with another TTL unless that is None."""
+        """Return a copy with a new owner and, unless `ttl_s` is None, a new TTL."""
         data = self.data
         if ttl_s is not None:
             data = data[:4] + ttl_s.to_bytes(4, "big") + data[8:]
@@ -68,19 +68,19 @@ class Record(NamedTuple):
 
 
 def record(owner: bytes, type_: int, ttl_s: int, data: bytes, target: bytes = b"") -> Record:
-    """Return a record whose data is `data`, then the name `target`."""
+    """Return a record whose RDATA is `data` followed by the name `target`."""
     fixed = _FIXED.pack(type_, _CLASS_IN, ttl_s, len(data) + len(target))
     return Record(owner, fixed + data + target, target)
 
 
 def address_data(packed: bytes, ttl_s: int) -> bytes:
-    """Return an A or AAAA record without its owner, by the length of the address."""
+    """Encode an A (4-byte address) or AAAA (16-byte) record without its owner name."""
     size = len(packed)
     return _FIXED.pack(A if size == 4 else AAAA, _CLASS_IN, ttl_s, size) + packed
 
 
 def address_record(owner: bytes, packed: bytes, ttl_s: int) -> Record:
-    """Return the same with its owner."""
+    """Return an A record for a 4-byte address, or an AAAA record for a 16-byte address."""
     return Record(owner, address_data(packed, ttl_s))
 
 
@@ -92,8 +92,8 @@ def srv_record(owner: bytes, ttl_s: int, *, weight: int, port: int, target: byte
 
 
 def txt_record(owner: bytes, ttl_s: int, text: str) -> Record:
-    """Return a TXT record; a text over 255 bytes becomes several strings of one record."""
-    # Differs from Consul, which sends no response at all for such a text.
+    """Return a TXT record, splitting `text` into strings of at most 255 bytes."""
+    # Differs from Consul, which sends no response if the text exceeds 255 bytes.
     data = text.encode("utf-8", "surrogatepass")
     strings = [
         data[at : at + TXT_STRING_BYTES_MAX]

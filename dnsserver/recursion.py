@@ -1,17 +1,17 @@
-"""Asking recursors: names outside our domains as they are, and host names for aliases.
+"""Forwards out-of-zone queries to recursors, and resolves CNAME and SRV targets through them.
 
-Every question goes out from a socket of its own, connected, with a random port and id (RFC 5452);
-anything that comes back without that id and question is ignored, up to a number. A recursor
-that fails, refuses or is silent is followed by the next one. How many questions may be under way is
-bounded; nobody else waits for them.
+Each query uses its own connected socket, with a random port and ID (RFC 5452). A limited number of
+packets with the wrong ID or question are ignored. If a recursor fails, refuses or times out, the
+next one is tried. The number of concurrent queries is limited, and they do not delay other queries.
 
-One that is silent is tried with a question that every recursor knows: it may be the name that takes
-so long. If it is silent then too it is dead: the log says so, and as long as others live it is
-asked nothing but the same again.
+A timeout may be caused by the name rather than the recursor, so the recursor is then probed with a
+query for the root name servers. If the probe fails too, the recursor is logged as down. While any
+other recursor works, it receives only probes.
 
 A recursor may forward queries back to this server. Two measures contain such a loop. Only a few
-queries for one question are forwarded until one of them is answered. And a silent recursor is sent
-a query for a random name: if that query arrives here, the recursor is skipped until this changes.
+queries for one question are forwarded until one of them is answered. An unresponsive recursor is
+also sent a query for a random name: if that query arrives here, the recursor is skipped until this
+changes.
 """
 
 import asyncio
@@ -44,13 +44,16 @@ if TYPE_CHECKING:
 logger = logging.getLogger("dns.recursor")
 
 TRY_S: Final = 1.0
-"""In which a recursor answers the question that all know."""
+"""Timeout for a probe of a recursor."""
 TRY_AGAIN_S: Final = 3.0
-"""Between two attempts to reach a dead one."""
+"""Interval between probes of a recursor that is down."""
 
 REPLIES_MAX: Final = 64
-"""What comes back for one question, before it counts as failed. Each one that is not the answer may
-be a guess of its id, and they are read without giving others their turn."""
+"""Maximum packets read for one query before it fails.
+
+Each mismatched packet may be an attempt to guess the ID, and they are read without yielding to the
+event loop.
+"""
 
 DUPLICATES_MAX: Final = 4
 """Queries for one question that are forwarded before any is answered; later ones wait. It is more
@@ -65,14 +68,14 @@ _QUERY_HEADER = struct.pack(">HHHHHH", 0, _RECURSION_DESIRED, 1, 0, 0, 0)
 
 
 _ROOT_SERVERS: Final = b"\0\0\2\0\1"
-"""The question that every recursor knows: where the root is."""
+"""The probe question, `. IN NS`, which every recursor can answer."""
 
 
 _AskInTurn = Callable[[Sequence[Address]], Awaitable[tuple[bytes, Address] | tuple[None, None]]]
 
 
 class Failure(Struct, frozen=True):
-    """A recursor that does not answer."""
+    """Records that a recursor is down, since when, and why."""
 
     address: Address
     since_utc: float
@@ -85,7 +88,7 @@ class Failure(Struct, frozen=True):
 
 
 class _Question(Struct, frozen=True):
-    """A query on its way to recursors."""
+    """A query packet to send to recursors, with the ID and question that a reply must match."""
 
     packet: bytes
     id: int
@@ -103,7 +106,7 @@ class _Duplicates:
 
 
 class Recursors:
-    """Asks the configured recursors. `rng` makes ids and must be hard to predict."""
+    """Client for the configured recursors. `rng` generates query IDs and must be unpredictable."""
 
     def __init__(self, config: RecursorConfig, counters: DnsCounters, rng: Random) -> None:
         self._config, self._counters, self._rng = config, counters, rng
@@ -116,29 +119,29 @@ class Recursors:
         """The question of each loop probe in flight, and whether it has arrived at this server."""
         self._is_closed = False
         if config.addresses:
-            # It reads addresses. Loading takes longer than the event loop may stand still.
+            # Preload dnslib in a thread, because importing it would block the event loop.
             Thread(target=import_module, args=("dnslib",), daemon=True).start()
 
     @property
     def config(self) -> RecursorConfig:
-        """By which it was made."""
         return self._config
 
     @property
     def failures(self) -> Sequence[Failure]:
-        """Those that are dead, the one first that has been so for longest."""
+        """The recursors that are down, in the order in which they first failed."""
         return tuple(self._failures.values())
 
     def close(self) -> None:
-        """Try to reach nobody any more. Questions under way are answered."""
+        """Stop probing recursors. Queries in flight still complete."""
         self._is_closed = True
         for task in self._trying.values():
             task.cancel()
 
     async def forward(self, pending: Forward) -> bytes | None:
-        """Return the first good response as it came, with the client's id; None: there is none.
+        """Forward a query and return the first usable response, or None if there is none.
 
-        What does not fit the client is cut down to a TC.
+        The response gets the client's query ID. If it exceeds the client's size limit, its records
+        are removed and TC is set.
         """
         if (question := pending.query.question.lower()) in self._loop_probes:
             self._loop_probes[question] = True
@@ -153,7 +156,7 @@ class Recursors:
         return reply
 
     async def resolve(self, pending: Resolve) -> Mapping[bytes, Sequence[Record]]:
-        """Return the addresses of the targets for which there are any."""
+        """Resolve each target hostname to its records, which are empty if the lookup failed."""
         type_ = AAAA if pending.query.type == AAAA else A
         found = await asyncio.gather(
             *(self._addresses(target, type_) for target in pending.targets)
@@ -189,7 +192,7 @@ class Recursors:
             self._under_way -= 1
 
     async def _limit_duplicates(self, question: bytes, ask: _AskInTurn) -> bytes | None:
-        """Call `ask`, but first wait for a response if the question is already in flight too often.
+        """Call `send`, but first wait for a response if too many duplicates are in flight.
 
         Responses are not shared, because they depend on each query's flags and EDNS options.
         """
@@ -237,7 +240,7 @@ class Recursors:
     async def _ask_one(
         self, asked: _Question, address: Address, *, is_tcp: bool, bytes_max: int
     ) -> bytes | None:
-        """Ask one recursor, again over TCP when its answer was cut and a whole one is of use."""
+        """Query one recursor. Retry a truncated reply over TCP if `bytes_max` exceeds 512."""
         if is_tcp:
             return await self._exchange(_ask_tcp, asked, address)
         reply = await self._exchange(_ask_udp, asked, address)
@@ -256,22 +259,22 @@ class Recursors:
             async with asyncio.timeout(self._config.timeout_s):
                 return await ask(asked, address)
         except (OSError, asyncio.IncompleteReadError, ReplyError):
-            # Silence, nobody there, or a connection that ended; TimeoutError is an OSError.
+            # Timeout (an OSError), refused or closed connection, or invalid replies.
             if not self._is_closed and address not in self._trying:
                 trying = self._trying[address] = asyncio.create_task(self._try(address))
                 trying.add_done_callback(lambda _: self._trying.pop(address))
             return None
 
     async def _try(self, address: Address) -> None:
-        """Find out whether a recursor is dead; if so, until it is not."""
+        """Probe a recursor, and keep it marked as down until a probe succeeds."""
         while reason := await self._diagnose(address):
             known = self._failures.get(address)
             if known is None or known.is_loop != (reason == LOOP_REASON):
                 self._failures[address] = Failure(address, time.time(), reason)
-                logger.warning("recursor %s does not answer: %s", address_text(address), reason)
+                logger.warning("recursor %s is not responding: %s", address_text(address), reason)
             await asyncio.sleep(TRY_AGAIN_S)
         if self._failures.pop(address, None) is not None:
-            logger.info("recursor %s answers again", address_text(address))
+            logger.info("recursor %s is responding again", address_text(address))
 
     async def _diagnose(self, address: Address) -> str:
         """Return why a recursor is unusable, or "" if it works."""
@@ -298,7 +301,7 @@ class Recursors:
             del self._loop_probes[question]
 
     async def _silence(self, address: Address) -> str:
-        """Say why a recursor does not even answer what all know; empty if it does."""
+        """Send a root NS query to a recursor. Return why it failed, or "" on any reply."""
         try:
             async with asyncio.timeout(TRY_S):
                 await _ask_udp(
@@ -312,7 +315,7 @@ class Recursors:
 
 
 async def _ask_udp(asked: _Question, address: Address) -> bytes:
-    """Send a query and wait for its answer. The kernel drops what comes from elsewhere."""
+    """Send a query over UDP and return the matching reply. The kernel drops other senders."""
     loop = asyncio.get_running_loop()
     with socket.socket(_family(address), socket.SOCK_DGRAM) as sock:
         sock.setblocking(False)
@@ -322,7 +325,7 @@ async def _ask_udp(asked: _Question, address: Address) -> bytes:
             reply = await loop.sock_recv(sock, _RECEIVE_BYTES)
             if is_reply_untrusted(reply, asked.id, asked.question):
                 return reply
-    raise ReplyError("somebody is guessing")
+    raise ReplyError("too many UDP replies with the wrong ID or question (possible spoofing)")
 
 
 async def _ask_tcp(asked: _Question, address: Address) -> bytes:
@@ -334,7 +337,7 @@ async def _ask_tcp(asked: _Question, address: Address) -> bytes:
             reply = await reader.readexactly(length)
             if is_reply_untrusted(reply, asked.id, asked.question):
                 return reply
-        raise ReplyError("no answer among many")
+        raise ReplyError("too many TCP replies with the wrong ID or question")
     finally:
         writer.close()
 
@@ -343,45 +346,45 @@ def _family(address: Address) -> socket.AddressFamily:
     return socket.AF_INET6 if ":" in address[0] else socket.AF_INET
 
 
-# Responses of recursors: whether one answers a query, and the addresses in it.
+# Parsing of recursor responses.
 #
-# Addresses are read by dnslib: they are asked for only where a service has a host name. What is
-# malformed ends the reading.
+# dnslib parses address records, which are needed only when an address is a hostname. Parsing
+# fails at the first malformed record.
 
 RECORDS_MAX: Final = 64
-"""Of one response; more are not read."""
+"""Maximum number of answer records parsed from one response."""
 
 _FLAGS_AND_COUNTS = struct.Struct(">HHH")
 _QR, _TC = 0x8000, 0x0200
 
 
 class ReplyError(ValueError):
-    """A response cannot be read."""
+    """A recursor's response is malformed or does not match the query."""
 
 
 def is_reply_untrusted(packet: bytes, id_: int, question: bytes) -> bool:
-    """Say whether this is the response to the query with this id and question."""
+    """Return True if `packet` is a response with this query ID and question."""
     if len(packet) < HEADER_BYTES + len(question):
         return False
     flags, questions, _ = _FLAGS_AND_COUNTS.unpack_from(packet, 2)
     if int.from_bytes(packet[:2], "big") != id_ or not flags & _QR or questions != 1:
         return False
-    # A recursor may answer in other letter case, which is no other name.
+    # A recursor may change the case of the name.
     return packet[HEADER_BYTES : HEADER_BYTES + len(question)].lower() == question.lower()
 
 
 def rcode_of(packet: bytes) -> int:
-    """Return the response code, without the upper bits that EDNS0 has."""
+    """Return a response's RCODE, ignoring the extended bits in an OPT record."""
     return packet[3] & 15
 
 
 def is_truncated(packet: bytes) -> bool:
-    """Say whether TC is set."""
+    """Return True if the message's TC flag is set."""
     return bool(int.from_bytes(packet[2:4], "big") & _TC)
 
 
 def truncated(packet: bytes, question: bytes) -> bytes:
-    """Return a response without its records, and with TC."""
+    """Return a copy of a response with all records removed and the TC flag set."""
     flags = int.from_bytes(packet[2:4], "big") | _TC
     return packet[:2] + flags.to_bytes(2, "big") + b"\0\1\0\0\0\0\0\0" + question
 
@@ -390,9 +393,9 @@ def addresses_untrusted(packet: bytes, question: bytes) -> list[Record]:
     """Return the A, AAAA and CNAME records of the answer section.
 
     Raises:
-        ReplyError: It is malformed.
+        ReplyError: The response is malformed.
     """
-    # Not before there is something to read: it takes a moment to load.
+    # Imported lazily because it is slow to load.
     from dnslib.buffer import BufferError as CutError
     from dnslib.label import DNSBuffer
 
@@ -414,7 +417,7 @@ def addresses_untrusted(packet: bytes, question: bytes) -> list[Record]:
                 found.append(record(name, CNAME, ttl_s, b"", _read_name(buffer)))
                 buffer.offset = data_at + data_bytes
     except (CutError, RecursionError) as error:
-        # Pointers to pointers are followed one call deeper each.
+        # dnslib follows compression pointers recursively, so a long chain overflows the stack.
         raise ReplyError(str(error)) from error
     return found
 
@@ -422,7 +425,7 @@ def addresses_untrusted(packet: bytes, question: bytes) -> list[Record]:
 def _read_name(buffer: "DNSBuffer") -> bytes:
     labels: tuple[bytes, ...] = buffer.decode_name().label
     name = b"".join(bytes((len(label),)) + label for label in labels) + b"\0"
-    # The library takes the reserved lengths for labels, and names of any length.
+    # dnslib accepts reserved label lengths and names of any length.
     if len(name) > NAME_BYTES_MAX or any(len(label) > LABEL_BYTES_MAX for label in labels):
-        raise ReplyError("a name is malformed")
+        raise ReplyError("recursor response contains a malformed name")
     return name

@@ -1,7 +1,7 @@
-"""The DNS front without its sockets: a packet in; a packet, silence or work for others out.
+"""The sans-I/O core of the DNS server: turns a query packet into a response or pending work.
 
-An answer is looked up, drawn and encoded. What has been found is kept as long as it holds: how
-queries are answered that differ only in id and name, and what each of the names stands for.
+Responses are cached at two levels. Queries that differ only in ID and name share a parsed template,
+and each template caches the responses for each name until the directory invalidates them.
 """
 
 from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
@@ -34,17 +34,17 @@ from dnsserver.query import Query, decode_query_untrusted
 from dnsserver.records import HEADER_BYTES, SERVFAIL, SRV, Record
 
 FORMS_MAX: Final = 1024
-"""Kinds of queries, by all but id and name, of which it is known how they are answered."""
+"""Maximum cached response templates per transport."""
 FORM_BYTES_MAX: Final = 128
-"""Of what is behind the name."""
+"""A query is not cached if more than this many bytes follow its name."""
 KEPT_BYTES_MAX: Final = 64 * 1024 * 1024
-"""Of the responses that are kept; all are forgotten when there would be more."""
+"""Size limit of the response cache. The whole cache is cleared when it would be exceeded."""
 REPLY_BYTES_MIN: Final = 16_384
-"""What a name counts for at least: so there are never more than 4,096."""
+"""Minimum size charged for each cached name, which limits the cache to 4,096 names."""
 
 
 class Forward(Struct, frozen=True):
-    """A query that recursors are to be asked, as it is."""
+    """A pending query that must be forwarded to the recursors."""
 
     query: Query
     packet: bytes
@@ -53,7 +53,7 @@ class Forward(Struct, frozen=True):
 
 
 class Resolve(Struct, frozen=True):
-    """A query whose answer has host names that recursors are to be asked for."""
+    """A pending query whose answer contains hostnames that the recursors must resolve."""
 
     query: Query
     form: ResponseTemplate
@@ -63,14 +63,14 @@ class Resolve(Struct, frozen=True):
 
 
 class Awaited(Struct, frozen=True):
-    """A question that can be looked up only when others have answered."""
+    """A lookup that can complete only after data has been fetched."""
 
     plan: Callable[[], Awaitable[LookupResult | OutOfZone]]
-    """Look it up then. It does not raise."""
+    """Fetches the data and returns the lookup result. Never raises."""
 
 
 class LookUp(Struct, frozen=True):
-    """A query whose answer others are to be asked for."""
+    """A pending query that waits for the directory, for example for a remote datacenter."""
 
     packet: bytes
     form: ResponseTemplate
@@ -78,33 +78,33 @@ class LookUp(Struct, frozen=True):
 
 
 Pending = Forward | Resolve | LookUp
-"""What there is to do before a query can be answered."""
+"""Asynchronous work that must finish before a query can be answered."""
 
 
 class Reply(Struct, gc=False):
-    """How one name is answered as long as nothing changes.
+    """The cached responses for one query name, valid until invalidated or expired.
 
-    The garbage collector leaves replies out, of which there are many. Nothing that one holds may
-    lead back to it.
+    Replies are numerous, so the garbage collector does not track them. They must therefore never be
+    part of a reference cycle.
     """
 
     responses: Response | Iterator[Response]
-    """The only one, or another one each time, without end."""
+    """A single response, or an endless iterator of responses in varying record order."""
     rcode: int
     stamp: Stamp
     expires_at_utc: float
 
 
 class CachedQuery(Struct):
-    """What is known of queries that differ only in id and name."""
+    """The template and cached replies shared by queries that differ only in ID and name."""
 
     form: ResponseTemplate
     replies: dict[bytes, Reply] = {}
-    """By name, in lower case."""
+    """Keyed by lowercase query name."""
 
 
 class Responder:
-    """Answers packets from a directory; counts what it does."""
+    """Turns DNS query packets into responses from a directory, and updates counters. No I/O."""
 
     def __init__(
         self, directory: Directory, config: DnsConfig, counters: DnsCounters, rng: Random
@@ -112,17 +112,17 @@ class Responder:
         self._config, self._counters, self._rng = config, counters, rng
         self._answerer = Lookup(directory, config, rng)
         self._by_udp: dict[bytes, CachedQuery] = {}
-        """By all of a packet but its id and name."""
+        """Keyed by the query packet without its ID and name."""
         self._by_tcp: dict[bytes, CachedQuery] = {}
         self._kept_bytes = 0
-        """Of the replies in both, as large as they may become."""
+        """Estimated maximum size of the replies in both caches."""
 
     def respond_udp(
         self, packet: bytes, now_utc: float, client: str = ""
     ) -> bytes | Pending | None:
-        """Return the response to a datagram, None when there is none to give.
+        """Return the response to a UDP query, pending work, or None to drop the packet.
 
-        `now_utc` is wall-clock seconds, the serial of the SOA; `client` the address that asks.
+        `now_utc` is Unix time, used as the SOA serial. `client` is the sender's IP address.
         """
         self._counters.udp_queries += 1
         return self._respond(packet, now_utc, client, self._by_udp)
@@ -130,12 +130,16 @@ class Responder:
     def respond_tcp(
         self, packet: bytes, now_utc: float, client: str = ""
     ) -> bytes | Pending | None:
-        """Do the same for a message over TCP, without its length; the response may be large."""
+        """Return the response to a TCP query, pending work, or None to drop the message.
+
+        Neither `packet` nor the response includes the length prefix. See `respond_udp` for the
+        other parameters.
+        """
         self._counters.tcp_queries += 1
         return self._respond(packet, now_utc, client, self._by_tcp)
 
     def slip(self, packet: bytes) -> bytes | None:
-        """Return an empty response that has the client ask over TCP, None if it is no query."""
+        """Return an empty TC response that prompts a retry over TCP, or None if invalid."""
         self._counters.udp_queries += 1
         try:
             query = decode_query_untrusted(packet)
@@ -146,7 +150,7 @@ class Responder:
         return encode_slip(query)
 
     def finish_look_up(self, pending: LookUp, plan: LookupResult | OutOfZone) -> bytes | Pending:
-        """Answer by what others have said."""
+        """Return the response for a completed lookup, or more work if it needs recursors."""
         if isinstance(plan, OutOfZone) or plan.unresolved:
             return _for_recursors(pending.packet, pending.form, plan)
         return self._finish(decode_query_untrusted(pending.packet), pending.form, plan)
@@ -154,9 +158,9 @@ class Responder:
     def resume(
         self, pending: Resolve, found: Mapping[bytes, Sequence[Record]], *, now_utc: float
     ) -> bytes:
-        """Answer when recursors have been asked for the host names in it.
+        """Return the response to a query after recursors have resolved its target hostnames.
 
-        `found` is what they said; a target without an entry is taken to be unknown to them.
+        `found` maps each hostname to its records. A missing hostname adds no records.
         """
         answer, ttl_s = pending.found.answer, pending.found.alias_ttl_s
         records = [one for target in pending.targets for one in found.get(target, ())]
@@ -168,7 +172,7 @@ class Responder:
         return self._finish(pending.query, pending.form, pending.found)
 
     def fail(self, query: Query, room: SizeLimit) -> bytes:
-        """Return the answer to a query that no recursor could answer."""
+        """Return the SERVFAIL response for a query that no recursor answered."""
         answer = DnsAnswer(SERVFAIL, is_authoritative=False)
         return self._finish(
             query, ResponseTemplate(query, self._config, is_tcp=False), LookupResult(answer)
@@ -183,7 +187,7 @@ class Responder:
         if known is not None:
             reply = known.replies.get(name)
             if reply is not None and reply.stamp.is_current and now_utc < reply.expires_at_utc:
-                # Nearly all queries end here.
+                # Cache hit: the common case.
                 response = reply.responses
                 head, rest, is_cut = response if isinstance(response, tuple) else next(response)
                 counters = self._counters
@@ -231,7 +235,7 @@ class Responder:
         return encode_rejection(packet, rejection.rcode, rejection.question)
 
     def _learn(self, packet: bytes, query: Query, by_form: dict[bytes, CachedQuery]) -> CachedQuery:
-        """Return what is known of queries like this one, and recognize the next."""
+        """Create the template for queries like `query`, and cache it unless it is too large."""
         known = CachedQuery(ResponseTemplate(query, self._config, is_tcp=by_form is self._by_tcp))
         rest = packet[HEADER_BYTES + len(query.name) :]
         if len(rest) <= FORM_BYTES_MAX:
@@ -252,7 +256,7 @@ class Responder:
     def _send(
         self, id_: bytes, question: bytes, rcode: int, responses: Response | Iterator[Response]
     ) -> bytes:
-        """Count a response, and give it what is the client's."""
+        """Return the next response with the query's ID and question inserted, and count it."""
         head, rest, is_cut = responses if isinstance(responses, tuple) else next(responses)
         self._counters.responses[rcode] += 1
         self._counters.shortened += is_cut
@@ -271,9 +275,9 @@ def _for_recursors(
 def _responses(
     form: ResponseTemplate, name: bytes, found: LookupResult, rng: Random
 ) -> tuple[Response | Iterator[Response], int]:
-    """Return the response with what was found for a name in lower case, or many, drawn by `rng`.
+    """Encode a lookup result as one response, or as an iterator of shuffled responses.
 
-    Also how many of them are held at most.
+    Also return the maximum number of responses that this keeps in memory. `name` must be lowercase.
     """
     if found.soa:
         return form.encode_negative(found.answer.rcode, found.soa), 1
@@ -286,6 +290,6 @@ def _responses(
     else:
         return form.encode(name, found.answer), 1
     if form.is_tcp or count > HELD_MAX:
-        # They are large.
+        # These responses can be large, so encode each one on demand.
         return responses, 0
     return in_turn(responses, count, rng), HELD_MAX

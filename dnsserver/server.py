@@ -1,6 +1,6 @@
-"""The DNS front with its sockets: UDP and TCP on several addresses, one event loop.
+"""The asyncio DNS server, which listens on UDP and TCP on one or more addresses.
 
-Nothing that comes in stops the server; what is dropped is counted.
+No input stops the server. Dropped packets and connections are counted.
 """
 
 import asyncio
@@ -21,10 +21,10 @@ from dnsserver.udp import UdpListener
 
 
 class DnsServer:
-    """Answers DNS on UDP and TCP from a directory.
+    """A DNS server that answers UDP and TCP queries from a `Directory`.
 
-    Made outside of an event loop or inside; `start` and `close` belong to one loop. It can be
-    started again after it was closed.
+    It can be constructed outside an event loop, but `start` and `close` must run on the same loop.
+    It can be restarted after `close`.
     """
 
     def __init__(
@@ -35,7 +35,7 @@ class DnsServer:
         rng: Random,
         limits: ServerLimits | None = None,
     ) -> None:
-        """`rng` decides the order of answers; it is used by nobody else afterwards."""
+        """Create the server without listening. `rng` shuffles records and must not be shared."""
         self.counters = DnsCounters()
         self._directory, self._rng = directory, rng
         self._finisher = DeferredResolver()
@@ -47,16 +47,16 @@ class DnsServer:
 
     @property
     def addresses(self) -> tuple[Address, ...]:
-        """Where it listens, with the ports that were chosen for port 0."""
+        """The listening addresses, with the actual port where port 0 was requested."""
         return tuple(listener.address for listener in self._udp)
 
     @property
     def recursor_failures(self) -> Sequence[Failure]:
-        """Which recursors do not answer, since when and why."""
+        """The recursors that are down, each with the time and reason of its failure."""
         return () if self._recursors is None else self._recursors.failures
 
     def reconfigure(self, config: DnsConfig, limits: ServerLimits) -> None:
-        """Answer by these settings from the next query on; kept answers are forgotten."""
+        """Apply new settings to subsequent queries, and clear the response cache."""
         self._limits = limits
         self._responder = Responder(self._directory, config, self.counters, self._rng)
         if self._recursors is None or self._recursors.config != config.recursors:
@@ -75,11 +75,11 @@ class DnsServer:
     async def start(self, addresses: Sequence[Address]) -> None:
         """Listen on UDP and TCP at each (IP, port).
 
-        Port 0 takes a port that is free for both. `::` alone stands for every address of both
-        families, beside an IPv4 address for those of IPv6.
+        Port 0 selects a port that is free for both. `::` accepts both IPv4 and IPv6, unless
+        `addresses` also contains an IPv4 address, in which case it accepts only IPv6.
 
         Raises:
-            DnsBindError: An address cannot be used; nothing is left open.
+            DnsBindError: An address cannot be bound. No socket is left open.
         """
         assert not self._udp, "already started"
         try:
@@ -92,10 +92,10 @@ class DnsServer:
             raise
 
     async def close(self) -> None:
-        """Stop listening and end all connections. Does nothing when it is not running."""
+        """Stop listening and close all connections. Does nothing if the server is not running."""
         for udp in self._udp:
             udp.close()
-        # Those that were accepted last are among the connections then.
+        # Close the listeners first, so that just-accepted connections are aborted too.
         await asyncio.gather(*(tcp.close() for tcp in self._tcp))
         for connection in self._connections:
             connection.abort()

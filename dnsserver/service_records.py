@@ -1,4 +1,4 @@
-"""Records about the instances of a service, as pools keep them."""
+"""Builds SRV records, and their additional records, for service instances."""
 
 from dataclasses import replace
 from typing import NamedTuple
@@ -12,22 +12,22 @@ from dnsserver.zones import Zone
 
 
 class Target(NamedTuple):
-    """What an SRV answer has of an instance."""
+    """An instance's SRV record, with the related records for the additional section."""
 
     srv: Record
     address: Record | None
-    """Of the target. None: that is a host name."""
+    """The target's A or AAAA record, or None if the instance's address is a hostname."""
     metadata: tuple[Record, ...]
-    """Of the node."""
+    """TXT records with the node's metadata."""
 
 
 def target_encoding(
     zone: Zone, datacenter: str, ttl_s: int, *, has_metadata: bool
 ) -> Encoding[Target]:
-    """Return how to make SRV records with what comes along; an instance may have no target.
+    """Return the encoding of instances as SRV records with their additional records.
 
-    That is the node's name when the address is the node's, otherwise a hex name, or the host name
-    that is given as address.
+    The SRV target is the node's name if the instance uses the node's address, a `HEX.addr` name for
+    any other IP address, or the instance's hostname. Instances without a valid target are skipped.
     """
     addresses_end = zone.addresses_end(datacenter)
 
@@ -51,7 +51,10 @@ def target_encoding(
 
 
 def without_host(pool: ServicePool, name: bytes) -> ServicePool:
-    """Return a pool in which those that have this host name as address are at their nodes."""
+    """Return a copy of `pool` in which instances with hostname `name` use their node's address.
+
+    An instance is dropped if its node's address is that hostname too.
+    """
     found: list[ServiceAnswer] = []
     for one in pool.instances():
         if (locate(one, ANY).host or b"").lower() == name.lower():

@@ -1,9 +1,9 @@
-"""DNS over TCP (RFC 7766): queries with a length each, pipelined, on connections that stay open.
+"""DNS over TCP (RFC 7766): length-prefixed, pipelined queries on persistent connections.
 
-Answers come in the order of the queries, but for those that others have to be asked for: nothing
-waits for these, as section 6.2.1.1 allows. Who does not read answers is not read from, and who
-sends no queries or takes no answers for a while is closed. So of a connection there is never more
-in memory than a buffer of queries, a batch of answers and a number of answers under way.
+Responses are sent in query order, except for deferred ones, which do not hold up the rest (section
+6.2.1.1). The server stops reading from a client that does not read its responses, and closes idle
+connections. Memory per connection is therefore limited to one query buffer, one batch of responses
+and a fixed number of deferred queries.
 """
 
 import asyncio
@@ -20,17 +20,17 @@ from dnsserver.responder import Pending, Responder
 
 BACKLOG: Final = 128
 ACCEPTING_TURNS: Final = 3
-"""Of the loop, until a connection that was just accepted is made."""
+"""Event loop iterations that asyncio needs to set up a connection after accepting it."""
 LENGTH_BYTES: Final = 2
 MESSAGE_BYTES_MAX: Final = QUERY_BYTES_MAX + 1
-"""What is looked at of a message. One byte more than is answered shows that it is longer."""
+"""Bytes read from each message. The extra byte reveals that a query is oversized."""
 BUFFER_BYTES: Final = 2 * (LENGTH_BYTES + MESSAGE_BYTES_MAX)
 BATCH_BYTES: Final = 16_384
-"""No further answer is begun in a batch that is as large, nor while as much is not sent."""
+"""A batch stops at this size, and responses pause while this many bytes are unsent."""
 
 
 class TcpListener:
-    """Accepts connections on a socket; `connections` are those of all listeners."""
+    """Accepts DNS connections on one TCP socket. All listeners share the `connections` set."""
 
     def __init__(
         self,
@@ -46,30 +46,31 @@ class TcpListener:
         self.use(responder, limits)
 
     def use(self, responder: Responder, limits: ServerLimits) -> None:
-        """Answer by these from the next batch on."""
+        """Use this responder and these limits, starting with the next batch of queries."""
         self.responder, self.limits = responder, limits
 
     async def listen(self, sock: socket.socket) -> None:
-        """Begin to accept. The socket, which is bound, belongs to the listener from now on."""
+        """Start accepting connections. The listener takes ownership of the bound socket."""
         self._server = await self._loop.create_server(
             lambda: TcpConnection(self), sock=sock, backlog=BACKLOG
         )
 
     async def close(self) -> None:
-        """Accept no more. Connections stay as they are."""
+        """Stop accepting connections, leaving existing ones open."""
         if self._server is None:
             return
         for sock in self._server.sockets:
             self._loop.remove_reader(sock)
-        # asyncio loses whom it has accepted but not attached when its server is closed.
+        # Closing the server would leak sockets that asyncio has accepted but not yet set up.
         for _ in range(ACCEPTING_TURNS):
             await asyncio.sleep(0)
         self._server.close()
 
     def admit(self, connection: "TcpConnection", *, now: float) -> bool:
-        """Count a new connection. The one that is idle for longest makes room if there is none.
+        """Register a new connection. Return False if at the limit and all others are busy.
 
-        False: all are busy. Else those who open many could keep everybody else out.
+        At the limit, the connection that has been idle longest is closed, so that a client cannot
+        lock others out by opening many.
         """
         connections = self._connections
         if len(connections) >= self.limits.tcp_connections_max:
@@ -84,37 +85,37 @@ class TcpListener:
         return True
 
     def forget(self, connection: "TcpConnection") -> None:
-        """Leave out a connection that has ended."""
+        """Stop tracking a closed connection."""
         self._connections.discard(connection)
         self.counters.tcp_connections = len(self._connections)
 
 
 class TcpConnection(asyncio.BufferedProtocol):
-    """One client's connection, from its beginning to its end.
+    """One client's DNS-over-TCP connection.
 
-    Invariant: it reads if and only if all whole queries in the buffer are answered and the answers
-    go out, so that there is always room in the buffer.
+    Invariant: the connection reads only while every complete query in the buffer has been handled
+    and responses can be sent. The buffer therefore always has free space when it reads.
     """
 
     def __init__(self, listener: TcpListener) -> None:
         self._listener, self._loop = listener, asyncio.get_running_loop()
         self._buffer = bytearray(BUFFER_BYTES)
         self._filled = 0
-        """How much of the buffer has been received."""
+        """Number of received bytes in the buffer."""
         self._to_skip = 0
-        """What is still to come of a message that is longer than what is looked at."""
+        """Remaining bytes of an oversized message, which are discarded as they arrive."""
         self._pending: set[asyncio.Task[None]] = set()
-        """Answers that others are asked for."""
+        """Tasks of the deferred queries."""
         self._is_writable = True
         self._is_scheduled = False
-        """Whether the next batch has its turn already."""
+        """Whether the next batch is already scheduled on the event loop."""
         self._has_ended = False
         """Whether the client has closed its side; it may still wait for answers."""
         self._active_at = self._loop.time()
         self._timer: asyncio.TimerHandle | None = None
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        """Begin, if there is room."""
+        """Start the idle timer, or abort the connection if the listener cannot admit it."""
         self._transport = cast(asyncio.Transport, transport)
         if not self._listener.admit(self, now=self._loop.time()):
             self._transport.abort()
@@ -124,7 +125,7 @@ class TcpConnection(asyncio.BufferedProtocol):
         self._arm(self._active_at)
 
     def connection_lost(self, exc: Exception | None) -> None:
-        """Give up what is under way."""
+        """Unregister the connection, and cancel its idle timer and deferred queries."""
         if exc is not None:
             self._listener.counters.dropped["tcp_reset"] += 1
         self._listener.forget(self)
@@ -132,51 +133,54 @@ class TcpConnection(asyncio.BufferedProtocol):
             self._timer.cancel()
         for task in self._pending:
             task.cancel()
-        # Python 3.11 would leave it in a ring, for the garbage collector.
-        self._transport._read_ready_cb = None  # type: ignore[attr-defined] # of its own transports
+        # Break a reference cycle that Python 3.11 leaves to the garbage collector.
+        self._transport._read_ready_cb = None  # type: ignore[attr-defined] # asyncio internal
 
     def get_buffer(self, sizehint: int) -> memoryview:
-        """Return the room that is left, of which there is some."""
+        """Return the free part of the receive buffer, which is never empty."""
         return memoryview(self._buffer)[self._filled :]
 
     def buffer_updated(self, nbytes: int) -> None:
-        """Answer what has come."""
+        """Process the queries that have arrived."""
         self._filled += nbytes
         self._go_on()
 
     def eof_received(self) -> bool:
-        """Note that no more queries will come. The connection stays until all are answered."""
+        """Record the client's EOF, and keep the connection open until all responses are sent."""
         self._has_ended = True
         self._go_on()
         return True
 
     def pause_writing(self) -> None:
-        """Answer nothing while the client does not read."""
+        """Stop processing queries until the client reads its responses."""
         self._is_writable = False
 
     def resume_writing(self) -> None:
-        """The client reads again: go on with what came meanwhile."""
+        """Resume processing queries after the client has read its responses."""
         self._is_writable = True
         self._active_at = self._loop.time()
         self._go_on()
 
     def idle_since(self, now: float) -> float:
-        """Say when something last happened: now if answers are under way that will be read."""
+        """Return the time of the last activity, or `now` if the connection is busy.
+
+        It is busy if it has deferred queries and the client is reading responses.
+        """
         return now if self._pending and self._is_writable else self._active_at
 
     def abort(self) -> None:
-        """End the connection now."""
+        """Close the connection immediately, discarding unsent data."""
         self._transport.abort()
 
     def _go_on(self) -> None:
-        """Answer a batch; then read, wait or end, whichever it is time for."""
+        """Process one batch of queries, then resume reading, pause or close the connection."""
         if self._is_scheduled or self._transport.is_closing():
             return
         is_all = self._answer_batch() if self._may_answer else False
         if not is_all or not self._may_answer:
             self._transport.pause_reading()
             if self._may_answer:
-                # Others have their turn first.
+                # Yield to the event loop before the next batch.
                 self._is_scheduled = True
                 self._loop.call_soon(self._take_turn)
         elif not self._has_ended:
@@ -195,7 +199,7 @@ class TcpConnection(asyncio.BufferedProtocol):
         self._go_on()
 
     def _answer_batch(self) -> bool:
-        """Answer some of the queries in the buffer; say whether no whole one is left there."""
+        """Respond to a batch of buffered queries. Return True if no complete query remains."""
         buffer, limits, respond = self._buffer, self._listener.limits, self._respond
         now_utc, deadline_at = time.time(), self._loop.time() + limits.batch_s
         at = 0
@@ -235,7 +239,7 @@ class TcpConnection(asyncio.BufferedProtocol):
         return is_all
 
     def _respond(self, packet: bytes, now_utc: float) -> bytes | None:
-        """Return the response to a message, if it is here by now and there is one to give."""
+        """Return the response to a message, or None if it is dropped or deferred."""
         response = self._listener.responder.respond_tcp(packet, now_utc, self._client)
         if response is None or isinstance(response, bytes):
             return response
@@ -259,7 +263,7 @@ class TcpConnection(asyncio.BufferedProtocol):
         self._timer = self._loop.call_at(idle_since + timeout_s, self._end_if_idle)
 
     def _end_if_idle(self) -> None:
-        """End the connection when nothing has happened for long; look again later if not."""
+        """Abort the connection if the idle timeout has elapsed, otherwise restart the timer."""
         now = self._loop.time()
         idle_since = self.idle_since(now)
         if now - idle_since >= self._listener.limits.tcp_idle_timeout_s:

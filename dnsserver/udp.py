@@ -1,9 +1,8 @@
-"""One UDP socket of the DNS front, read in bounded batches.
+"""A UDP listener that reads queries in bounded batches.
 
-So a flood of queries leaves the loop to others. The answers to a batch go out one after the other:
-to wake a client for each of them would cost more than to make them. What cannot be received or sent
-is counted. Reading many at once with recvmmsg was tried: less than a tenth faster, for a page of
-ctypes.
+Batching keeps a query flood from starving the event loop. A batch's responses are sent together,
+because waking a client for each one costs more than building it. Receive and send errors are
+counted. `recvmmsg` was tested: it was less than 10% faster and needed a page of ctypes code.
 """
 
 import asyncio
@@ -24,20 +23,20 @@ from dnsserver.query import QUERY_BYTES_MAX
 from dnsserver.ratelimit import RateLimiter, Verdict
 from dnsserver.responder import Pending, Responder
 
-# Linux; the socket module names it from Python 3.14 on only.
+# Linux value. The socket module defines it only in Python 3.14 and later.
 _IP_PKTINFO: Final = 8
 _PKTINFO_V4 = struct.Struct("=i4s4s")
 _V4_MAPPED: Final = bytes(10) + b"\xff\xff"
 _ANCILLARY_BYTES: Final = 64
 _NO_PACKET: Final = bytes(4)
-"""What the system says of the size of the next datagram when there is none."""
+"""The FIONREAD result when no datagram is waiting."""
 
 Ancillary = list[tuple[int, int, bytes]]
 _NONE: Ancillary = []
 
 
 class UdpListener:
-    """Answers what comes in on a socket whenever the loop finds it readable."""
+    """Responds to DNS queries on one UDP socket whenever the event loop reports it readable."""
 
     def __init__(
         self,
@@ -58,7 +57,7 @@ class UdpListener:
         asyncio.get_running_loop().add_reader(sock, self._read_batch)
 
     def use(self, responder: Responder, limits: ServerLimits, limiter: RateLimiter | None) -> None:
-        """Answer by these from the next batch on."""
+        """Use this responder and these limits, starting with the next batch of queries."""
         self._responder, self._limits, self._limiter = responder, limits, limiter
 
     def close(self) -> None:
@@ -70,14 +69,14 @@ class UdpListener:
             self._send(*answered)
 
     def _answer_batch(self) -> list[tuple[bytes, Address, Ancillary]]:
-        """Return the responses to some of the queries that wait, and to whom they go."""
+        """Read a batch of queries. Return (response, client, ancillary data) for each to send."""
         answered: list[tuple[bytes, Address, Ancillary]] = []
         now_utc, deadline_at = time.time(), time.monotonic() + self._limits.batch_s
         receive, ancillary = self._sock.recvfrom, _NONE
         respond = self._responder.respond_udp if self._limiter is None else self._respond_if_few
         for number in range(self._limits.batch_queries):
             try:
-                # One byte more than is answered shows that a datagram is longer.
+                # The extra byte reveals that a query is oversized.
                 if self._is_wildcard:
                     packet, ancillary, _, client = self._sock.recvmsg(
                         QUERY_BYTES_MAX + 1, _ANCILLARY_BYTES
@@ -95,8 +94,8 @@ class UdpListener:
                 answered.append((response, client, ancillary))
             elif response is not None:
                 self._finish_later(response, client, ancillary)
-            # Mostly there is one. Asking costs less than the exception that would say so; in a
-            # flood it is asked once a batch.
+            # Usually only one query is waiting, and FIONREAD is cheaper than a BlockingIOError.
+            # Under load it is called only once per batch.
             if not number and ioctl(self._sock, termios.FIONREAD, _NO_PACKET) == _NO_PACKET:
                 break
             if not number & 7 and time.monotonic() >= deadline_at:
@@ -104,7 +103,7 @@ class UdpListener:
         return answered
 
     def _respond_if_few(self, packet: bytes, now_utc: float, host: str) -> bytes | Pending | None:
-        """Respond if the client may have a response; tell it to use TCP, or nothing, if not."""
+        """Return the normal response, a TC response or None, as the rate limiter decides."""
         assert self._limiter is not None
         match self._limiter.judge(host, now=time.monotonic()):
             case Verdict.SEND:
@@ -131,12 +130,12 @@ class UdpListener:
             else:
                 self._sock.sendto(response, client)
         except OSError:
-            # A full send buffer, or nobody there any more: the client asks again.
+            # The send buffer is full or the client is unreachable. The client will retry.
             self._counters.dropped["udp_send"] += 1
 
 
 def _ask_for_destination(sock: socket.socket) -> None:
-    """Have each datagram say which of our addresses it was sent to, to answer from that one."""
+    """Receive each datagram's destination address, so that the response can be sent from it."""
     if sock.family == socket.AF_INET6:
         sock.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_RECVPKTINFO, 1)
     else:
@@ -144,10 +143,10 @@ def _ask_for_destination(sock: socket.socket) -> None:
 
 
 def _as_source(level: int, type_: int, data: bytes) -> tuple[int, int, bytes]:
-    """Turn what a datagram said about its destination into the source of the response."""
+    """Convert a query's PKTINFO message into one that sets the response's source address."""
     if level == socket.IPPROTO_IP and type_ == _IP_PKTINFO and len(data) == _PKTINFO_V4.size:
         _, local, _ = _PKTINFO_V4.unpack(data)
-        # No interface: routing decides, as for a bound socket.
+        # Clear the interface index so that routing selects it, as for a bound socket.
         data = _PKTINFO_V4.pack(0, local, b"\0\0\0\0")
     elif level == socket.IPPROTO_IPV6 and data.startswith(_V4_MAPPED):
         data = data[:16] + bytes(4)

@@ -1,4 +1,4 @@
-"""The domains that are answered for, and the names inside them that answers point at."""
+"""The zones that the server is authoritative for, and the names and SOA records in them."""
 
 from struct import Struct
 from typing import Final
@@ -11,36 +11,37 @@ _SOA_END: Final = Struct(">IIII")
 
 
 class Zone:
-    """One domain. Answers use the zone that was asked, pointers from addresses the primary one."""
+    """One served domain. Responses use the queried zone, and PTR records the primary zone."""
 
-    # Differs from Consul 1.8, which always names the primary domain; later releases do as we do.
+    # Differs from Consul 1.8, which always uses the primary domain. Later versions do not.
 
     def __init__(self, domain: str, config: DnsConfig) -> None:
         self.domain = domain.lower().removesuffix(".") + "."
-        """With the final dot."""
+        """Lowercase, with the trailing dot."""
         self.name = encode_name(self.domain) or b""
         self.labels = split_labels(self.name)
         soa = config.soa
-        # Its TTL is the negative one, by RFC 2308.
+        # The SOA record's TTL is the negative caching TTL (RFC 2308).
         self._soa_start = record(b"", SOA, soa.min_ttl_s, b"").data[:-2]
         self._soa_end = _SOA_END.pack(soa.refresh_s, soa.retry_s, soa.expire_s, soa.min_ttl_s)
 
     def node_name(self, node: str, datacenter: str) -> bytes | None:
-        """Return `NODE.node.DC.` in this zone, None when the node's name fits no label."""
+        """Return `NODE.node.DC.DOMAIN` in wire format, or None if it is not a valid name."""
         return encode_name(f"{node}.node.{datacenter}.{self.domain}")
 
     def addresses_end(self, datacenter: str) -> bytes | None:
-        """Return `addr.DC.` in this zone: what the hex names of addresses end in."""
+        """Return `addr.DC.DOMAIN`, the suffix of hex address names, or None if it is invalid."""
         return encode_name(f"addr.{datacenter}.{self.domain}")
 
     def service_name(self, service: str, datacenter: str) -> bytes | None:
-        """Return `SERVICE.service.DC.` in this zone, None when the service's name fits no label."""
+        """Return `SERVICE.service.DC.DOMAIN` in wire format, or None if it is not a valid name."""
         return encode_name(f"{service}.service.{datacenter}.{self.domain}")
 
     def soa_data(self, serial: int, name_bytes: int = 0) -> bytes:
-        """Return a start of authority, without its owner.
+        """Return the zone's encoded SOA record, without its owner name.
 
-        Where the name that was asked is in this zone, and so long, the names in it point there.
+        If the query name is in this zone, pass its length as `name_bytes` to compress the record's
+        names against it.
         """
         end = self.name
         if name_bytes:
@@ -51,7 +52,7 @@ class Zone:
 
 
 class Zones:
-    """The primary zone and the alternative one."""
+    """The zones for the primary domain and the optional alternate domain."""
 
     def __init__(self, config: DnsConfig) -> None:
         self.primary = Zone(config.domain, config)
@@ -59,12 +60,12 @@ class Zones:
         if config.alt_domain.strip("."):
             zones.append(Zone(config.alt_domain, config))
         self.of_services = {b"\x07service" + zone.name: zone for zone in zones}
-        """By what the names of services without a tag or data center end in."""
-        # The longer one first: one domain may be inside the other.
+        """Each zone, keyed by `service.DOMAIN` in wire format."""
+        # Match the longer domain first, because one may be a subdomain of the other.
         self._zones = sorted(zones, key=lambda zone: len(zone.labels), reverse=True)
 
     def find(self, labels: tuple[bytes, ...]) -> Zone | None:
-        """Return the zone that a name in lower case belongs to."""
+        """Return the zone that contains a lowercase name, or None."""
         for zone in self._zones:
             if labels[-len(zone.labels) :] == zone.labels:
                 return zone

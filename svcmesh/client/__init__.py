@@ -1,7 +1,7 @@
-"""The Python client that applications import: find services, register them, balance calls.
+"""Python client library for service discovery, registration, load balancing and locks.
 
-`AsyncClient` is for asyncio, `Client` for threads. It needs an agent of svcmesh or of Consul, and
-imports nothing of the agent.
+Use `AsyncClient` with asyncio and `Client` with threads. The library talks to a svcmesh or Consul
+agent over HTTP and does not import the agent's code.
 """
 
 from svcmesh.client.asynchronous import AsyncClient, ClientConfig

@@ -1,4 +1,4 @@
-"""The client for asyncio."""
+"""The asyncio client."""
 
 import asyncio
 from collections.abc import AsyncIterator
@@ -27,22 +27,26 @@ from svcmesh.net.api_connection import ApiConnection, TlsFiles, agent_access
 
 @dataclass(frozen=True, kw_only=True, slots=True)
 class ClientConfig:
-    """How a client behaves, whatever its agent."""
+    """Client settings that do not depend on which agent is used."""
 
     timeout_s: float = 10.0
-    """Deadline of every call that has none of its own."""
+    """Default timeout for calls that do not pass their own `timeout_s`."""
     watch: WatchConfig = WatchConfig()
     picker: PickerConfig = PickerConfig()
     cache_dir: Path | None = None
-    """Folder in which pickers keep what they know, for a start while the agent is down."""
+    """Directory where pickers cache instances, so they can start while the agent is down.
+
+    None disables the disk cache.
+    """
     seed: int | None = None
-    """Of jitter and choices; for tests."""
+    """Seed for the client's jitter and random choices. Intended for tests."""
 
 
 class AsyncClient:
-    """Talks to one agent, usually the one on this host. An asynchronous context manager.
+    """Asyncio client for one agent, usually the local one. Use it with `async with`.
 
-    Belongs to the event loop that it is used in. Whatever it has begun ends when it is closed.
+    A client is bound to the event loop in which it is first used. Closing it stops its watches,
+    pickers and background renewals.
     """
 
     def __init__(
@@ -53,12 +57,14 @@ class AsyncClient:
         tls: TlsFiles = TlsFiles(),
         config: ClientConfig = ClientConfig(),
     ) -> None:
-        """Take `host:port`, `http(s)://host:port` or `unix:///path`, or what the environment says.
+        """Create a client without connecting.
 
-        An `ApiConnection` says everything, and the environment nothing.
+        `address` is `host:port`, `http(s)://host:port` or `unix:///path`. Settings that are omitted
+        are read from the environment. If `address` is an `ApiConnection`, then `token`, `tls` and
+        the environment are ignored.
 
         Raises:
-            AccessError: The address has no meaning, or a file cannot be read.
+            AccessError: The address is invalid, or a token or TLS file cannot be read.
         """
         self._config = config
         if not isinstance(address, ApiConnection):
@@ -70,18 +76,17 @@ class AsyncClient:
         return self
 
     async def __aexit__(self, *_: object) -> None:
-        """Close."""
         await self.close()
 
     async def close(self) -> None:
-        """Close every connection; what still waits ends with `ClientClosedError`."""
+        """Close all connections. Pending calls raise `ClientClosedError`."""
         await self._transport.close()
 
     async def services(self, *, timeout_s: float | None = None) -> dict[str, tuple[str, ...]]:
-        """Give every service's name and the tags of its instances.
+        """Return the name of every service in the catalog, mapped to its instances' tags.
 
         Raises:
-            ClientError: There is no answer.
+            ClientError: The request failed.
         """
         answer = await self._transport.get(
             "/v1/catalog/services", timeout_s=timeout_s or self._config.timeout_s
@@ -90,16 +95,16 @@ class AsyncClient:
         if not isinstance(found, dict) or not all(
             isinstance(tags, list | None) for tags in found.values()
         ):
-            raise BadAnswerError("not services with tags")
+            raise BadAnswerError("invalid agent response: expected a map of service names to tags")
         return {name: tuple(tags or ()) for name, tags in found.items()}
 
     async def instances(
         self, service: str | ServiceQuery, *, timeout_s: float | None = None
     ) -> tuple[Instance, ...]:
-        """Give the instances of a service now.
+        """Return the current instances of a service.
 
         Raises:
-            ClientError: There is no answer.
+            ClientError: The request failed.
         """
         query = _query(service)
         answer = await self._transport.get(
@@ -115,8 +120,8 @@ class AsyncClient:
         """Execute a prepared query.
 
         Raises:
-            RequestRefusedError: There is none of this name (404), or it cannot be executed.
-            ClientError: There is no answer.
+            RequestRefusedError: The query does not exist (404) or cannot be executed.
+            ClientError: The request failed for another reason.
         """
         wanted = PreparedQuery(query) if isinstance(query, str) else query
         answer = await self._transport.get(
@@ -127,7 +132,7 @@ class AsyncClient:
         return read_outcome(answer.value)
 
     def watch(self, service: str | ServiceQuery) -> ServiceWatch:
-        """Iterate over the instances of a service: now, and whenever they change."""
+        """Return an iterator that yields a service's instances now and after each change."""
         return ServiceWatch(
             self._transport,
             _query(service),
@@ -137,13 +142,13 @@ class AsyncClient:
         )
 
     def register(self, registration: Registration, *, waits: bool = True) -> ServiceRegistration:
-        """Register a service for as long as the context of the result lasts.
+        """Return a context manager that keeps a service registered until it exits.
 
-        With `waits` false, entering does not wait for the agent: the service is registered when
-        there is one.
+        If `waits` is false, entering returns immediately, and the service is registered in the
+        background once the agent is reachable.
 
         Raises:
-            ClientError: On entering: the agent cannot be told. Nothing is left behind.
+            ClientError: On entering, if registration fails. No background task is started.
         """
         return ServiceRegistration(
             self._transport,
@@ -154,13 +159,13 @@ class AsyncClient:
         )
 
     async def deregister(self, service_id: str, *, timeout_s: float | None = None) -> None:
-        """Take a service away from the agent, whoever registered it.
+        """Deregister a service from the agent, even if another client registered it.
 
         Raises:
-            ClientError: The agent was not told, or does not have it.
+            ClientError: The request failed, or the agent has no such service.
         """
         await self._transport.put(
-            # An id may be `..`, which would mean something in a path.
+            # Escape the ID, because a value such as `..` has a meaning in a URL path.
             f"/v1/agent/service/deregister/{path_segment(service_id)}",
             timeout_s=timeout_s or self._config.timeout_s,
         )
@@ -174,21 +179,23 @@ class AsyncClient:
         waits: bool = True,
         timeout_s: float | None = None,
     ) -> AsyncIterator[Picker]:
-        """Pick instances of a service, from a local copy that follows the agent's.
+        """Return a context manager that provides a load balancer for a service's instances.
 
-        Entering waits for the agent's first answer, unless there is one on disk or `waits` is
-        false. While the agent is down, the last instances known are picked, and
-        `Picker.freshness` says so. Share one picker: it knows how busy each instance is.
+        The `Picker` chooses from a local copy of the instances, which a background watch keeps up
+        to date. Entering waits for the agent's first response, unless instances are cached on disk
+        or `waits` is false. While the agent is down, the picker uses the last known instances and
+        `Picker.freshness` reports them as stale. Share one picker per service, because it tracks
+        the pending calls of each instance.
 
         Args:
-            service: Its name, or a query.
-            policy: How to choose; round robin by default. It belongs to this picker alone.
-            waits: Whether to wait for the first answer.
-            timeout_s: For how long.
+            service: A service name or a query.
+            policy: The load balancing policy, round-robin by default. Do not share it.
+            waits: Whether entering waits for the agent's first response.
+            timeout_s: How long to wait for that response.
 
         Raises:
-            DeadlineExceededError: There was no answer in time.
-            ClientError: The agent refuses the question.
+            DeadlineExceededError: The agent did not respond in time.
+            ClientError: The agent rejected the query.
         """
         query = _query(service)
         picker = Picker(policy, config=self._config.picker, rng=self._child_rng())
@@ -221,18 +228,18 @@ class AsyncClient:
         config: LockConfig = LockConfig(),
         wait_s: float | None = None,
     ) -> Lock:
-        """Hold a lock for as long as the context of the result lasts.
+        """Return a context manager that acquires a distributed lock and releases it on exit.
 
         Args:
-            key: Where it is; all who want it say the same.
-            value: What the key says meanwhile.
-            config: How it is held.
-            wait_s: How long entering waits for it; None: as long as it takes.
+            key: The KV key of the lock. All contenders must use the same key.
+            value: The value stored in the key while the lock is held.
+            config: The session TTL, lock delay and related settings.
+            wait_s: How long entering waits for the lock. None waits indefinitely.
 
         Raises:
-            DeadlineExceededError: On entering: it was not free in time.
-            LockLostError: On leaving: it was lost before.
-            ClientError: On entering: the agent cannot be asked.
+            DeadlineExceededError: On entering, if the lock was not acquired within `wait_s`.
+            LockLostError: On exit, if the lock was lost while the block ran.
+            ClientError: On entering, if a request to the agent failed.
         """
         keys = MutexKey(self._kv(), key, value)
         return self._lock(keys, config, wait_s)
@@ -246,7 +253,11 @@ class AsyncClient:
         config: LockConfig = LockConfig(),
         wait_s: float | None = None,
     ) -> Lock:
-        """Hold one of `limit` places, which all contenders say alike; otherwise as `lock`."""
+        """Return a context manager that holds one of a semaphore's `limit` slots.
+
+        All contenders must use the same KV `prefix` and `limit`. See `lock` for the other
+        parameters and the exceptions.
+        """
         if limit < 1:
             raise ValueError("limit must be positive")
         return self._lock(SemaphoreKeys(self._kv(), prefix, limit, value), config, wait_s)

@@ -1,6 +1,6 @@
-"""The last known instances of a query on disk, so that a process can start while its agent is down.
+"""Disk cache of service instances, so that a process can start while its agent is down.
 
-One file a query, replaced whole. What cannot be read is as good as absent.
+Each query has one file, which is replaced atomically. An unreadable file is treated as missing.
 """
 
 import hashlib
@@ -25,7 +25,7 @@ VERSION: Final = 1
 
 @dataclass(frozen=True, slots=True)
 class Kept:
-    """Instances as they were saved."""
+    """Service instances loaded from a cache file, with the time they were saved."""
 
     instances: tuple[Instance, ...]
     saved_utc: float
@@ -33,7 +33,7 @@ class Kept:
 
 
 class CacheFile:
-    """One query's file. Both methods block; they are called off the event loop."""
+    """The cache file for one service query. Both methods block: call them in a worker thread."""
 
     def __init__(self, folder: Path, query: ServiceQuery) -> None:
         fields = json.dumps(asdict(query), sort_keys=True).encode()
@@ -42,17 +42,17 @@ class CacheFile:
         self._query: Json = json.loads(fields)
 
     def load(self) -> Kept | None:
-        """Read the instances that were saved last; None: there are none that can be read."""
+        """Return the saved instances, or None if the file is missing, invalid or mismatched."""
         try:
             content = json.loads(read_limited(self.path, STATE_FILE))
             if content["version"] != VERSION or content["query"] != self._query:
                 return None
-            # Each field is looked at, since anybody may have edited the file.
+            # Validate every field, because the file may have been edited.
             return convert(content, Kept)
         except FileNotFoundError:
             return None
         except (OSError, ValueError, TypeError, KeyError, ValidationError) as error:
-            logger.warning("cache file %s is not readable: %r", self.path, error)
+            logger.warning("cannot read cache file %s: %r", self.path, error)
             return None
 
     def save(self, instances: Sequence[Instance], *, saved_utc: float) -> bool:
@@ -68,7 +68,7 @@ class CacheFile:
             unfinished.write_text(json.dumps(content), encoding="utf-8")
             os.replace(unfinished, self.path)
         except OSError as error:
-            logger.warning("cache file %s is not writable: %s", self.path, error)
+            logger.warning("cannot write cache file %s: %s", self.path, error)
             with suppress(OSError):
                 unfinished.unlink()
             return False

@@ -1,22 +1,25 @@
-"""What can go wrong for a program that uses the client, by whose fault it is."""
+"""Exceptions raised by the client library."""
 
 from svcmesh.errors import SvcmeshError
 
 
 class ClientError(SvcmeshError):
-    """Root of the client's errors. The client stays usable after each but `ClientClosedError`."""
+    """Base class of client errors. The client remains usable, except after `ClientClosedError`."""
 
 
 class AgentUnreachableError(ClientError):
-    """No answer from the agent; the reason is the cause. Cached instances are still served."""
+    """The agent did not respond. Pickers keep serving their cached instances.
+
+    `__cause__` holds the underlying error, if there is one.
+    """
 
 
 class DeadlineExceededError(AgentUnreachableError, TimeoutError):
-    """No answer within the deadline of the call."""
+    """The call did not complete before its timeout."""
 
 
 class RequestRefusedError(ClientError):
-    """The agent has answered with an error: `status`, and `text` in its words."""
+    """The agent responded with an HTTP error. `status` is the code and `text` the message."""
 
     def __init__(self, status: int, text: str) -> None:
         super().__init__(f"{status}: {text}" if text else str(status))
@@ -24,25 +27,25 @@ class RequestRefusedError(ClientError):
 
     @property
     def is_final(self) -> bool:
-        """Whether the same question would be refused again."""
+        """Whether the error is permanent, so that retrying the same request would not help."""
         return (400 <= self.status < 500 and self.status != 429) or self.status == 501
 
 
 class BadAnswerError(ClientError):
-    """The agent's answer is not what its API promises."""
+    """The agent's response is malformed or does not match the HTTP API's format."""
 
 
 class NoInstanceError(ClientError):
-    """There is no instance to pick: none is known, or none is usable."""
+    """The picker has no usable service instance to choose."""
 
 
 class ClientClosedError(ClientError):
-    """The client has been closed, before or during the call."""
+    """The client was closed before or during the call."""
 
 
 class LockLostError(ClientError):
-    """The lock may be somebody else's by now; the text says why."""
+    """The lock is no longer held, and another client may have it. The message gives the reason."""
 
 
 class LockConflictError(ClientError):
-    """The key is used for something else than such a lock."""
+    """The KV key is in use for another purpose, or the semaphore has a different limit."""

@@ -1,4 +1,4 @@
-"""What keeps a picker up to date: a watch, a file for when the agent is down, and coordinates."""
+"""Keeps a picker up to date from a service watch, a disk cache and network coordinates."""
 
 import asyncio
 import logging
@@ -25,11 +25,15 @@ from svcmesh.client.watches import ServiceWatch
 logger = logging.getLogger("svcmesh.client")
 
 RTT_REFRESH_S: Final = 60.0
-"""Coordinates settle over minutes; there is nothing to wait for."""
+"""Polling interval for network coordinates, which take minutes to converge."""
 
 
 class Feed:
-    """Runs in a task of its own until it is cancelled; `wait_ready` waits for the first answer."""
+    """Updates a picker with the instances that a service watch returns.
+
+    Call `run` in its own task and cancel the task to stop. `wait_ready` waits for the first
+    response.
+    """
 
     def __init__(
         self,
@@ -49,7 +53,7 @@ class Feed:
         self._refusal: ClientError | None = None
 
     async def load(self) -> bool:
-        """Begin with what is on disk; whether there was something."""
+        """Load cached instances from disk into the picker. Return True if a cache was found."""
         if self._cache_file is None:
             return False
         kept = await asyncio.to_thread(self._cache_file.load)
@@ -60,24 +64,24 @@ class Feed:
         return True
 
     async def wait_ready(self, timeout_s: float) -> None:
-        """Wait for the agent's first answer.
+        """Wait for the agent's first response.
 
         Raises:
-            DeadlineExceededError: There was none in time; the cause says why.
-            ClientError: The agent refuses the question.
+            DeadlineExceededError: No response arrived in time. The cause is the last error.
+            ClientError: The agent rejected the query.
         """
         try:
             async with asyncio.timeout(timeout_s):
                 await self._has_answer.wait()
         except TimeoutError:
             raise DeadlineExceededError(
-                f"no answer about {self._watch.query.service} within {timeout_s:g} s"
+                f"no response for service {self._watch.query.service} within {timeout_s:g} s"
             ) from self._watch.failure
         if self._refusal is not None:
             raise self._refusal
 
     async def run(self) -> None:
-        """Follow the service for as long as the client is open."""
+        """Keep the picker updated until the client is closed."""
         async with asyncio.TaskGroup() as tasks:
             tasks.create_task(self._follow())
             if self._wants_rtts:
@@ -91,7 +95,7 @@ class Feed:
             except ClientClosedError:
                 return
             except ClientError as error:
-                # Who waits for the first answer is told; who has one keeps it, and we go on asking.
+                # Report the error to `wait_ready`, keep any known instances, and retry.
                 self._refusal = error
                 self._mark_stale(error)
                 self._has_answer.set()
@@ -121,8 +125,8 @@ class Feed:
                 except ClientClosedError:
                     raise
                 except (ClientError, KeyError, TypeError) as error:
-                    # The nearest by what is known, then: the agent may keep no coordinates.
-                    logger.info("network coordinates: %s", error)
+                    # The agent may have coordinates disabled. Keep the current estimates.
+                    logger.info("cannot read network coordinates from the agent: %s", error)
                 await self._transport.pause(RTT_REFRESH_S * self._rng.uniform(0.9, 1.1))
 
     async def _read_coordinates(self) -> None:
@@ -133,7 +137,7 @@ class Feed:
         self._picker.update_rtts(rtts_s(own_node, read_coordinates(answer.value)))
 
 
-# How far nodes are from the agent, by the network coordinates that agents keep (Vivaldi).
+# Round-trip time estimates from the agents' Vivaldi network coordinates.
 
 
 @dataclass(frozen=True, slots=True)
@@ -145,22 +149,22 @@ class Coordinate:
     adjustment: float
 
     def rtt_s(self, other: "Coordinate") -> float:
-        """The estimated round trip between two places, in seconds."""
+        """Return the estimated round-trip time to `other`, in seconds."""
         raw_s = math.dist(self.vec, other.vec) + self.height + other.height
         adjusted_s = raw_s + self.adjustment + other.adjustment
         return adjusted_s if adjusted_s > 0 else raw_s
 
 
 def read_coordinates(answer: Json) -> dict[str, Coordinate]:
-    """Read an answer of `/v1/coordinate/nodes`, by node name.
+    """Parse a `/v1/coordinate/nodes` response into coordinates by node name.
 
     Raises:
-        BadAnswerError: It has another form.
+        BadAnswerError: The response is malformed.
     """
     try:
         return {str(entry["Node"]): _coordinate(entry["Coord"]) for entry in answer}
     except (TypeError, KeyError, ValueError) as error:
-        raise BadAnswerError(f"not a list of coordinates: {error!r}") from error
+        raise BadAnswerError(f"agent response is not a list of coordinates: {error!r}") from error
 
 
 def _coordinate(coord: Mapping[str, Json]) -> Coordinate:
@@ -171,7 +175,10 @@ def _coordinate(coord: Mapping[str, Json]) -> Coordinate:
 
 
 def rtts_s(own_node: str, coordinates: Mapping[str, Coordinate]) -> dict[str, float]:
-    """Round trips from our own node, by node name; those that are not known are left out."""
+    """Return the estimated round-trip time from the agent's node to each node, by name.
+
+    Nodes for which no estimate is possible are omitted.
+    """
     own = coordinates.get(own_node)
     if own is None:
         return {own_node: 0.0}

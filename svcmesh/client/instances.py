@@ -1,4 +1,4 @@
-"""Instances of a service, as applications see them, read from the agent's answers."""
+"""Service instances and service queries, and parsing of the agent's health responses."""
 
 from collections.abc import Iterable, Mapping
 from dataclasses import KW_ONLY, dataclass, field
@@ -8,17 +8,18 @@ from typing import Any, Final, Literal, TypeAlias
 from svcmesh.client.errors import BadAnswerError
 from svcmesh.lib.golang.formats import join_host_port
 
-Json: TypeAlias = Any  # an answer of the agent, checked where it is read
+Json: TypeAlias = Any  # decoded JSON from the agent, validated where it is parsed
 
 Health: TypeAlias = Literal["passing", "usable", "any"]
-"""Which instances are asked for: those that pass every check, those that DNS would answer with
-(warnings included), or all of them."""
+"""Health filter for instances: `passing` requires every check to pass, `usable` also accepts
+warnings (as DNS does), and `any` accepts all instances.
+"""
 
 MAINTENANCE_CHECKS: Final = ("_node_maintenance", "_service_maintenance:")
 
 
 class HealthStatus(Enum):
-    """The worst state of an instance's checks and of its node's."""
+    """The worst status among an instance's service checks and node checks."""
 
     PASSING = "passing"
     WARNING = "warning"
@@ -27,7 +28,7 @@ class HealthStatus(Enum):
 
     @property
     def is_usable(self) -> bool:
-        """Whether DNS would answer with the instance."""
+        """Whether the status is passing or warning, the statuses that DNS returns by default."""
         return self in (HealthStatus.PASSING, HealthStatus.WARNING)
 
 
@@ -36,17 +37,20 @@ _SEVERITY: Final = tuple(HealthStatus)
 
 @dataclass(frozen=True, kw_only=True, slots=True)
 class Instance:
-    """One instance of a service: where it is and what is known of it."""
+    """One instance of a service, with its address, health status and metadata."""
 
     service: str
     id: str
     node: str
     address: str
-    """The service's own, or its node's."""
+    """The service address, or the node address if the service has none."""
     port: int
     status: HealthStatus = HealthStatus.PASSING
     weight: int = 1
-    """Share of calls that it should get, for its status; 0: none while others have more."""
+    """Load balancing weight for the current health status.
+
+    An instance with weight 0 is picked only if no available instance has a positive weight.
+    """
     tags: tuple[str, ...] = ()
     meta: Mapping[str, str] = field(default_factory=dict, hash=False)
     node_meta: Mapping[str, str] = field(default_factory=dict, hash=False)
@@ -54,7 +58,7 @@ class Instance:
 
     @property
     def key(self) -> tuple[str, str]:
-        """What stays the same when its health or its port changes."""
+        """The node name and service ID, which identify the instance even if its port changes."""
         return self.node, self.id
 
     @property
@@ -63,28 +67,28 @@ class Instance:
         return join_host_port(self.address, self.port)
 
     def url(self, path: str = "/", *, scheme: str = "http") -> str:
-        """Give the address of `path` on this instance."""
+        """Return the URL of `path` on this instance."""
         return f"{scheme}://{self.authority}/{path.removeprefix('/')}"
 
 
 @dataclass(frozen=True, slots=True)
 class ServiceQuery:
-    """Which instances of which service."""
+    """A service name, with filters that select among its instances."""
 
     service: str
     _: KW_ONLY
     tags: tuple[str, ...] = ()
-    """Tags that an instance must have, all of them."""
+    """An instance must have all of these tags."""
     health: Health = "usable"
     near: str = ""
-    """A node, or `_agent`: nearest first."""
+    """Sort by round-trip time from this node. `_agent` means the agent's own node."""
     node_meta: tuple[tuple[str, str], ...] = ()
     filter: str = ""
-    """An expression of the agent's filter language."""
+    """A filter expression, evaluated by the agent."""
     datacenter: str = ""
 
     def parameters(self) -> list[tuple[str, str]]:
-        """Query parameters of the agent's API."""
+        """Return the URL query parameters for `/v1/health/service`."""
         parameters = [("tag", tag) for tag in self.tags]
         parameters += [("node-meta", f"{key}:{value}") for key, value in self.node_meta]
         if self.health == "passing":
@@ -95,10 +99,12 @@ class ServiceQuery:
         return parameters
 
     def read(self, answer: Json) -> tuple[Instance, ...]:
-        """Read an answer of `/v1/health/service`, in its order.
+        """Parse a `/v1/health/service` response into instances, preserving their order.
+
+        If `health` is `usable`, instances that are critical or in maintenance are dropped.
 
         Raises:
-            BadAnswerError: It has another form.
+            BadAnswerError: The response is malformed.
         """
         found = read_instances(answer)
         if self.health == "usable":
@@ -107,18 +113,20 @@ class ServiceQuery:
 
 
 def read_instances(answer: Json) -> tuple[Instance, ...]:
-    """Read an answer of `/v1/health/service`, in its order.
+    """Parse a `/v1/health/service` response into instances, preserving their order.
 
     Raises:
-        BadAnswerError: It has another form.
+        BadAnswerError: The response is malformed.
     """
     if not isinstance(answer, list):
-        # An empty object would be nobody.
-        raise BadAnswerError("not a list of service instances")
+        # Without this check, an empty JSON object would parse as zero instances.
+        raise BadAnswerError("agent response is not a list of service instances")
     try:
         return tuple(_instance(entry) for entry in answer)
     except (TypeError, KeyError, AttributeError, ValueError) as error:
-        raise BadAnswerError(f"not a list of service instances: {error!r}") from error
+        raise BadAnswerError(
+            f"agent response is not a list of service instances: {error!r}"
+        ) from error
 
 
 def _instance(entry: Json) -> Instance:

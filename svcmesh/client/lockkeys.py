@@ -1,7 +1,7 @@
-"""Which keys a lock is made of, as Consul's own clients lay them out, so that both can be mixed.
+"""KV layout of locks and semaphores, compatible with Consul's own client library.
 
-A mutex is one key that a session acquires. A semaphore is a folder: every contender acquires a key
-of its own in it, and `.lock` lists those that hold, changed by compare-and-set.
+A mutex is one key that a session acquires. A semaphore is a key prefix: each contender acquires its
+own key under the prefix, and the `.lock` key lists the holders and is updated by check-and-set.
 """
 
 import json
@@ -19,7 +19,7 @@ SEMAPHORE_FLAGS: Final = 0xE0F69A2BAA414DE0
 
 @dataclass(frozen=True, slots=True)
 class KvEntry:
-    """A key as the agent answered it."""
+    """A KV entry returned by the agent."""
 
     key: str
     flags: int
@@ -30,41 +30,47 @@ class KvEntry:
 
 @dataclass(frozen=True, slots=True)
 class Attempt:
-    """What came of trying to get the lock."""
+    """The result of one attempt to acquire a lock."""
 
     token: int | None
-    """The fencing token of whoever has it now; None: somebody else has it."""
+    """The fencing token if the lock was acquired, otherwise None."""
     index: int
-    """To wait from; 0: nothing to wait for, try again after a pause (the lock delay)."""
+    """Index for the next blocking query. If 0, retry after a pause, as for a lock delay."""
 
 
 class LockKeys(Protocol):
-    """How one kind of lock is taken."""
+    """The KV operations that implement one type of lock: a mutex or a semaphore."""
 
     @property
     def path(self) -> str:
-        """The key or folder, as messages name it."""
+        """The lock's KV key, as shown in messages."""
 
     @property
     def behavior(self) -> str:
-        """What becomes of a session's keys when it ends: `release` or `delete`."""
+        """What happens to the session's keys when it is invalidated: `release` or `delete`."""
 
     async def attempt(self, session: str) -> Attempt:
-        """Try once. Trying again with the lock in hand is fine.
+        """Try once to acquire the lock. This is safe if `session` already holds it.
 
         Raises:
-            ClientError: Nobody knows.
+            ClientError: A request failed, so the lock may or may not have been acquired.
         """
 
     async def holds(self, session: str, index: int, *, wait_s: float) -> tuple[bool, int]:
-        """Whether the session has it once the index is past `index` or the time over; the index."""
+        """Return whether `session` holds the lock, and the index for the next call.
+
+        Blocks until the KV index exceeds `index` or `wait_s` elapses.
+        """
 
     async def release(self, session: str, *, removes: bool) -> bool:
-        """Let go of it; whether the key was removed, because nobody else has it."""
+        """Release the lock. Return True if its key was deleted.
+
+        The key is deleted only if `removes` is true and no other session holds the lock.
+        """
 
 
 class Kv:
-    """The key/value calls that locks need."""
+    """The KV store requests that locks use."""
 
     def __init__(self, transport: Transport, *, timeout_s: float) -> None:
         self._transport, self._timeout_s = transport, timeout_s
@@ -72,15 +78,18 @@ class Kv:
     async def read(
         self, key: str, *, recurse: bool = False, index: int = 0, wait_s: float = 0.0
     ) -> tuple[list[KvEntry], int]:
-        """The entries there, none when there are none, and the index."""
+        """Return the entries at `key` and the KV index, or `([], 0)` if there are none.
+
+        The read is consistent. A nonzero `index` makes it a blocking query.
+        """
         query: list[tuple[str, str]] = [("consistent", "")]
         if recurse:
-            # With the names as they are: ours is looked for among them.
+            # `exact` returns key names unmodified, so that callers can look up their own key.
             query += [("recurse", ""), ("exact", "")]
         timeout_s = self._timeout_s
         if index:
             query += [("index", str(index)), ("wait", f"{wait_s:.3f}s")]
-            # An agent holds a question back for up to a sixteenth longer than it was asked to.
+            # The agent adds up to 1/16 of the wait time as jitter.
             timeout_s += wait_s * 17 / 16
         try:
             answer = await self._transport.get(key_path(key), query, timeout_s=timeout_s)
@@ -91,10 +100,12 @@ class Kv:
         try:
             return [_entry(each) for each in answer.value], answer.index
         except (TypeError, KeyError, ValueError) as error:
-            raise BadAnswerError(f"{key}: not a list of entries: {error!r}") from error
+            raise BadAnswerError(
+                f"{key}: agent response is not a list of KV entries: {error!r}"
+            ) from error
 
     async def put(self, key: str, value: bytes, *query: tuple[str, str]) -> bool:
-        """Write; whether it was done."""
+        """Write a key. Return False if a `cas`, `acquire` or `release` condition failed."""
         return bool(
             await self._transport.send(
                 "PUT", key_path(key), query, value, timeout_s=self._timeout_s
@@ -102,14 +113,14 @@ class Kv:
         )
 
     async def delete(self, key: str, *query: tuple[str, str]) -> bool:
-        """Delete; whether it was done."""
+        """Delete a key. Return False if a `cas` condition failed."""
         return bool(
             await self._transport.send("DELETE", key_path(key), query, timeout_s=self._timeout_s)
         )
 
 
 class MutexKey:
-    """One key, one holder."""
+    """A mutual exclusion lock, stored in one KV key that a session acquires."""
 
     behavior = "release"
 
@@ -118,10 +129,10 @@ class MutexKey:
         self._kv, self._value = kv, value
 
     async def attempt(self, session: str) -> Attempt:
-        """Acquire the key; see `LockKeys`.
+        """Try once to acquire the key for `session`.
 
         Raises:
-            LockConflictError: The key is something else.
+            LockConflictError: The key exists and is not marked as a lock.
         """
         entries, index = await self._kv.read(self.path)
         held_by = _session(entries)
@@ -131,21 +142,21 @@ class MutexKey:
             return Attempt(None, index)
         acquire = ("acquire", session), ("flags", str(MUTEX_FLAGS))
         if held_by != session and not await self._kv.put(self.path, self._value, *acquire):
-            # Somebody was faster, or the lock delay is on: the next attempt shows which.
+            # Another session won, or a lock delay is in effect. The next attempt shows which.
             return Attempt(None, 0)
         entries, index = await self._kv.read(self.path)
         if _session(entries) != session:
             return Attempt(None, 0)
-        # Of the whole store, and it never goes back, also when the key is deleted in between.
+        # The modify index is store-wide, so it increases even if the key was deleted in between.
         return Attempt(entries[0].modify_index, index)
 
     async def holds(self, session: str, index: int, *, wait_s: float) -> tuple[bool, int]:
-        """Whether the key is the session's."""
+        """Return whether `session` holds the key, and the index for the next blocking query."""
         entries, index = await self._kv.read(self.path, index=index, wait_s=wait_s)
         return _session(entries) == session, index
 
     async def release(self, session: str, *, removes: bool) -> bool:
-        """Release the key, and delete it if nobody has taken it since."""
+        """Release the key. With `removes`, delete it if still free and return True if deleted."""
         await self._kv.put(
             self.path, self._value, ("release", session), ("flags", str(MUTEX_FLAGS))
         )
@@ -158,7 +169,7 @@ class MutexKey:
 
 
 class SemaphoreKeys:
-    """A folder, and at most `limit` holders."""
+    """A semaphore with at most `limit` holders, stored under a KV prefix."""
 
     behavior = "delete"
 
@@ -168,10 +179,10 @@ class SemaphoreKeys:
         self._kv, self._limit, self._value = kv, limit, value
 
     async def attempt(self, session: str) -> Attempt:
-        """Enter the folder and then the list of holders, when there is room; see `LockKeys`.
+        """Create the session's contender key, then join the holders if a slot is free.
 
         Raises:
-            LockConflictError: The folder is something else, or has another limit.
+            LockConflictError: The `.lock` key is not a semaphore, or has a different limit.
         """
         own = f"{self._folder}{session}"
         by_key, index = await self._read()
@@ -192,13 +203,17 @@ class SemaphoreKeys:
         return Attempt(modified if session in holders else None, index)
 
     async def holds(self, session: str, index: int, *, wait_s: float) -> tuple[bool, int]:
-        """Whether the session is in the list, and its own key is there."""
+        """Return whether `session` holds a slot, and the index for the next blocking query."""
         by_key, index = await self._read(index=index, wait_s=wait_s)
         holders, _ = self._holders(by_key)
         return session in holders, index
 
     async def release(self, session: str, *, removes: bool) -> bool:
-        """Leave the list and the folder; the last one may take the list away."""
+        """Give up the session's slot and delete its contender key.
+
+        If `removes` is true and no holders remain, also delete the `.lock` key. Return True if that
+        key was deleted.
+        """
         while True:
             by_key, _ = await self._read()
             holders, modified = self._holders(by_key)
@@ -216,7 +231,7 @@ class SemaphoreKeys:
         return await self._kv.delete(self.path, ("cas", str(modified)))
 
     async def _read(self, *, index: int = 0, wait_s: float = 0.0) -> tuple[dict[str, KvEntry], int]:
-        """The entries of the folder by key, and the index."""
+        """Return the entries under the prefix by key, and the KV index."""
         entries, index = await self._kv.read(self._folder, recurse=True, index=index, wait_s=wait_s)
         return {entry.key: entry for entry in entries}, index
 
@@ -228,7 +243,7 @@ class SemaphoreKeys:
         )
 
     def _holders(self, by_key: dict[str, KvEntry]) -> tuple[list[str], int]:
-        """Those in the list whose session still is, and the index of the list; 0: there is none."""
+        """Return the holders with live sessions, and the `.lock` modify index (0 if absent)."""
         entry = by_key.get(self.path)
         if entry is None:
             return [], 0
@@ -240,11 +255,11 @@ class SemaphoreKeys:
                 f"{self.path}: the semaphore's limit is {content['Limit']}, not {self._limit}"
             )
         alive = {
-            each.session
-            for key, each in by_key.items()
-            if each.session and key == f"{self._folder}{each.session}"
+            contender.session
+            for key, contender in by_key.items()
+            if contender.session and key == f"{self._folder}{contender.session}"
         }
-        return [each for each in content["Holders"] if each in alive], entry.modify_index
+        return [holder for holder in content["Holders"] if holder in alive], entry.modify_index
 
 
 def _entry(value: dict[str, Any]) -> KvEntry:
@@ -262,7 +277,9 @@ def _decoded(entry: KvEntry) -> dict[str, Any]:
         content = json.loads(entry.value)
         return {"Limit": int(content["Limit"]), "Holders": list(content["Holders"] or ())}
     except (ValueError, TypeError, KeyError) as error:
-        raise LockConflictError(f"{entry.key}: not a list of holders: {error!r}") from error
+        raise LockConflictError(
+            f"{entry.key}: value is not a list of semaphore holders: {error!r}"
+        ) from error
 
 
 def _session(entries: list[KvEntry]) -> str:

@@ -1,7 +1,8 @@
-"""Locks: a session that is kept alive, keys that it holds, and the knowledge whether it still does.
+"""Distributed locks: session renewal, key acquisition and detection of a lost lock.
 
-The session has a TTL and no health checks, so that time alone ends it: a holder that cannot reach
-its agent knows from its own clock when to stop, and does so before anybody else can have the lock.
+The session has a TTL and no health checks, so it expires only by time. A holder that cannot reach
+its agent can therefore tell from its own clock when to stop, before another client can acquire the
+lock.
 """
 
 import asyncio
@@ -33,26 +34,29 @@ T = TypeVar("T")
 logger = logging.getLogger("svcmesh.client")
 
 DELAYED_S: Final = 1.0
-"""Pause between attempts while the lock delay is on; the servers do not say how long that is."""
+"""Retry interval during a lock delay. The servers do not report how long the delay lasts."""
 
 MONITOR_PAUSE_S: Final = 1.0
 
 LETTING_GO_S: Final = 1.0
-"""Longest pause between attempts to release: others wait."""
+"""Maximum backoff between release attempts. It is short because other contenders are waiting."""
 
 
 def clock_s() -> float:
-    """Seconds that go on while the host sleeps: a lock does not wait for a lid to open."""
+    """Return monotonic seconds, including time spent suspended where the OS supports it.
+
+    A session keeps expiring on the servers while this host sleeps.
+    """
     if hasattr(time, "CLOCK_BOOTTIME"):
         return time.clock_gettime(time.CLOCK_BOOTTIME)
     return time.monotonic()
 
 
 class Lock:
-    """A lock that is waited for on entering and released on leaving. Used once.
+    """Single-use async context manager that acquires a lock on entry and releases it on exit.
 
-    Leaving raises `LockLostError` when the lock was lost meanwhile, unless something else is
-    raised: what was done since may have been done by somebody else as well.
+    If the lock was lost in the meantime, exiting raises `LockLostError`, unless another exception
+    is already propagating. Work done after the loss was not protected by the lock.
     """
 
     def __init__(
@@ -68,18 +72,20 @@ class Lock:
         clock: Callable[[], float] = clock_s,
     ) -> None:
         self.lost = asyncio.Event()
-        """Set when the lock may be somebody else's, for those who wait; `is_held` is as quick."""
+        """Set when the lock is lost. Await this event instead of polling `is_held`."""
         self.failure: ClientError | None = None
-        """Why the agent was not reached last time; None while all is well."""
+        """The error from the most recent failed request, or None after a success."""
         self.is_removed = False
-        """Whether leaving has deleted the key (`LockConfig.removes_key`)."""
+        """Whether the key was deleted on exit. See `LockConfig.removes_key`."""
         self._transport, self._keys, self._config = transport, keys, config
         self._watch, self._wait_s, self._timeout_s = watch, wait_s, timeout_s
         self._rng, self._clock = rng, clock
         self._session = ""
         self._creating: asyncio.Task[str] | None = None
-        """The request for the newest session. It is not broken off: the agent would make one that
-        nobody knows of."""
+        """The latest request to create a session.
+
+        It is never canceled, because that could leave a session whose ID the client does not know.
+        """
         self._state: LeaseState | None = None
         self._token: int | None = None
         self._why = ""
@@ -88,12 +94,14 @@ class Lock:
 
     @property
     def key(self) -> str:
-        """Where the lock is."""
+        """The lock's KV key."""
         return self._keys.path
 
     @property
     def token(self) -> int:
-        """The fencing token: larger for every later holder. What is protected refuses smaller ones.
+        """The fencing token, which is larger for each later holder.
+
+        The protected resource should reject tokens smaller than the largest it has seen.
 
         Raises:
             LockLostError: The lock is not held.
@@ -104,38 +112,35 @@ class Lock:
 
     @property
     def is_held(self) -> bool:
-        """Whether nobody else can have the lock at this moment."""
+        """Whether this client holds the lock and its lease has not expired."""
         return self.remaining_s() > 0
 
     def remaining_s(self) -> float:
-        """For how long nobody else can have the lock, whatever happens; 0 when it is not held.
+        """Return the seconds left on the lock's lease, or 0 if the lock is not held.
 
-        It rises with every renewal. What takes longer than this may outlive the lock.
+        The session cannot expire within this time, even if the agent becomes unreachable. Each
+        renewal extends it. Work that takes longer may outlive the lock.
         """
         if self._token is None or self._why or self._state is None:
             return 0.0
         return max(0.0, self._state.reliable_until - self._clock())
 
     def check(self) -> None:
-        """Do nothing while the lock is held.
-
-        Raises:
-            LockLostError: It is not.
-        """
+        """Raise `LockLostError` if the lock is not held."""
         if not self.is_held:
             raise LockLostError(f"{self.key}: {self._why or 'not renewed in time'}")
 
     async def __aenter__(self) -> "Lock":
-        """Wait for the lock.
+        """Wait until the lock is acquired. On failure, try to destroy the session.
 
         Raises:
-            DeadlineExceededError: It was not free in time.
-            LockConflictError: The key is used for something else.
-            LockLostError: It has been used before.
-            ClientError: The agent cannot be asked, or refuses. Nothing is left behind.
+            DeadlineExceededError: The lock was not acquired in time.
+            LockConflictError: The key is in use for another purpose.
+            LockLostError: This object has already been entered.
+            ClientError: The agent is unreachable or rejected a request.
         """
         if self._was_used:
-            raise LockLostError(f"{self.key}: a lock is entered once; ask for another")
+            raise LockLostError(f"{self.key}: a Lock can be entered only once; create a new one")
         self._was_used = True
         try:
             async with asyncio.timeout(self._wait_s):
@@ -154,10 +159,10 @@ class Lock:
         return self
 
     async def __aexit__(self, _: object, error: object, *__: object) -> None:
-        """Release the lock. When the agent cannot be told, the end of the TTL does the rest.
+        """Release the lock. If the agent is unreachable, the lock expires with the session TTL.
 
         Raises:
-            LockLostError: It was lost meanwhile.
+            LockLostError: The lock was lost before exit, and no other exception is propagating.
         """
         was_held = self.is_held
         why = self._why or "not renewed in time"
@@ -177,14 +182,14 @@ class Lock:
                 if attempt.token is not None:
                     assert self._state is not None
                     if not self._why and self._clock() >= self._state.reliable_until:
-                        # The answer took longer than the session lasts for certain.
+                        # The lease expired while the response was in flight.
                         self._lose("not renewed in time")
                     if self._why:
                         continue
                     self._token = attempt.token
                     return attempt.index
                 if attempt.index:
-                    # Until whoever has it lets go.
+                    # Block until the lock's keys change.
                     await self._keys.holds(self._session, attempt.index, wait_s=self._watch.wait_s)
                 else:
                     await self._transport.pause(DELAYED_S * self._rng.uniform(0.5, 1.0))
@@ -194,7 +199,7 @@ class Lock:
                 if isinstance(error, RequestRefusedError) and error.is_final:
                     raise
                 if self._wait_s is None and (not self._session or self._why):
-                    # Nobody has said for how long to try, and there is nothing to hold on to.
+                    # With no wait limit and no live session, fail instead of retrying forever.
                     raise
                 self.failure = error
                 failures += 1
@@ -203,7 +208,7 @@ class Lock:
     async def _begin_session(self) -> None:
         await self._stop_tasks()
         if self._session:
-            # It may live on for a while and have the lock: we would wait for ourselves.
+            # The old session may still hold the lock, which would block the new one.
             with suppress(RequestRefusedError):
                 await self._keys.release(self._session, removes=False)
                 await self._destroy(self._session)
@@ -229,10 +234,10 @@ class Lock:
         try:
             return str(answer["ID"])
         except (TypeError, KeyError) as error:
-            raise BadAnswerError(f"not a session: {error!r}") from error
+            raise BadAnswerError(f"agent response has no session ID: {error!r}") from error
 
     async def _renew(self, state: LeaseState) -> None:
-        """Keep the session alive, until it is over."""
+        """Renew the session periodically until it is lost."""
         path = f"/v1/session/renew/{path_segment(self._session)}"
         while True:
             now = self._clock()
@@ -240,7 +245,7 @@ class Lock:
                 self._lose("not renewed in time")
                 return
             if now < state.renew_at:
-                # At most a second at a time: this clock may have run on while the host slept.
+                # Sleep at most a second, because asyncio's clock stops while the host sleeps.
                 due_s = min(state.renew_at, state.reliable_until) - now
                 await asyncio.sleep(min(due_s, 1.0))
                 continue
@@ -252,7 +257,7 @@ class Lock:
                 return
             except ClientError as error:
                 if isinstance(error, RequestRefusedError) and error.status == 404:
-                    self._lose("the session was ended")
+                    self._lose("the session was invalidated")
                     return
                 self.failure = error
                 state.handle_failure(now=self._clock())
@@ -261,7 +266,7 @@ class Lock:
                 state.handle_renewed(sent_at=now)
 
     async def _monitor(self, index: int) -> None:
-        """Notice when the lock is taken away."""
+        """Watch the lock's keys, and mark the lock as lost if the session no longer holds it."""
         failures = 0
         while not self._why:
             try:
@@ -283,7 +288,7 @@ class Lock:
             else:
                 failures = 0
                 if not has_it:
-                    self._lose("the key was taken away")
+                    self._lose("the session no longer holds the key")
 
     def _lose(self, why: str) -> None:
         if not self._why:
@@ -303,15 +308,17 @@ class Lock:
                 await self._let_go()
         except (ClientError, TimeoutError) as error:
             why = self.failure if isinstance(error, TimeoutError) else error
-            logger.warning("%s is not released, its session ends by its TTL: %s", self.key, why)
+            logger.warning(
+                "cannot release lock %s; it expires with the session TTL: %s", self.key, why
+            )
 
     async def _let_go(self) -> None:
-        """Release, and end the session. Doing so again is fine, so failures are tried again."""
+        """Release the lock and destroy the session, retrying after transient errors."""
         failures = 0
         while True:
             try:
                 with suppress(LockConflictError):
-                    # Without a token too: an attempt that was broken off may have had the lock.
+                    # Release even without a token: a canceled attempt may have acquired the lock.
                     self.is_removed = await self._keys.release(
                         self._session, removes=self._config.removes_key
                     )

@@ -1,11 +1,11 @@
-"""Load balancing inside the process: picks an instance for each call and learns from the outcome.
+"""Client-side load balancing: picks an instance for each call and tracks failures.
 
-A failed instance is set aside for a short time that doubles with every further failure. When the
-time is over, one call tries it: it is set aside again until that call has succeeded. When
-everything is set aside, the instance whose time ends first is picked, so there is always an
-answer while an instance is known.
+A failed instance is ejected for a short time that doubles with each further failure. When that time
+has elapsed, one trial call goes to the instance, which is ejected again until the trial succeeds.
+If all instances are ejected, the one whose ejection ends first is picked, so a pick succeeds
+whenever an instance is known.
 
-Thread-safe, and never blocks for longer than a pick takes; one picker serves threads and tasks.
+A picker is thread-safe and holds its lock only briefly, so threads and asyncio tasks can share it.
 """
 
 import threading
@@ -21,50 +21,51 @@ from svcmesh.client.instances import Instance
 from svcmesh.client.policies import Candidate, Policy, RoundRobin
 
 AVOID_TRIES: Final = 8
-"""Choices of the policy before one is taken that is not avoided, whatever the policy says."""
+"""How often to retry the policy before choosing a non-avoided instance at random."""
 
 JITTER: Final = 0.2
 
 
 @dataclass(frozen=True, kw_only=True, slots=True)
 class PickerConfig:
-    """How long failures keep an instance out."""
+    """Settings for temporarily ejecting instances that fail."""
 
     aside_s_min: float = 1.0
-    """After the first failure; twice as long after each further one."""
+    """Initial ejection time. It doubles with each further failure, up to `aside_s_max`."""
     aside_s_max: float = 60.0
     failures_to_set_aside: int = 1
-    """Failures in a row that set an instance aside."""
+    """Number of consecutive failures after which an instance is ejected."""
 
     def __post_init__(self) -> None:
-        """Check the relations of the fields."""
         if not 0 < self.aside_s_min <= self.aside_s_max or self.failures_to_set_aside < 1:
-            raise ValueError("0 < aside_s_min <= aside_s_max and failures_to_set_aside >= 1")
+            raise ValueError(
+                "expected 0 < aside_s_min <= aside_s_max and failures_to_set_aside >= 1"
+            )
 
 
 @dataclass(frozen=True, slots=True)
 class Freshness:
-    """How good what a picker has is."""
+    """Describes whether a picker's list of instances is up to date."""
 
     is_stale: bool
-    """True while the agent does not answer: the instances are those of `as_of_utc`."""
+    """True while the agent is not responding. The instances then date from `as_of_utc`."""
     as_of_utc: float | None
-    """Unix time of the last answer; None: there has been none, not even on disk."""
+    """Unix time of the last response, or None if there is no response and no disk cache."""
     failure: ClientError | None
-    """Why there is no answer."""
+    """The error that made the instances stale, if any."""
 
 
 @dataclass(frozen=True, slots=True)
 class Standing:
-    """What a picker knows of an instance, for people to look at."""
+    """Call statistics and ejection state of one instance in a picker, for monitoring."""
 
     instance: Instance
     pending: int
     calls: int
     failures: int
-    """Calls that have failed in a row, up to now."""
+    """The current number of consecutive failed calls."""
     aside_s: float
-    """How much longer it is set aside; 0: it is picked."""
+    """Seconds until the instance's ejection ends, or 0 if it is not ejected."""
 
 
 @dataclass(slots=True, eq=False)
@@ -74,14 +75,14 @@ class _Record:
     failures: int = 0
     aside_until_at: float = 0.0
     failed_after: int = 0
-    """The call, by number, that was the latest to begin when it failed last."""
+    """Sequence number of the last call that had started when a failure ejected the instance."""
 
 
 class Picker:
-    """Picks among the instances that `update` was told last.
+    """Client-side load balancer over the instances most recently passed to `update`.
 
-    Invariant: the policy's candidates are the records that are not set aside, or, when there is
-    none, the one whose time ends first.
+    Invariant: the policy's candidates are the instances that are not ejected or, if all are
+    ejected, the one whose ejection ends first.
     """
 
     def __init__(
@@ -100,12 +101,12 @@ class Picker:
         self._freshness = Freshness(is_stale=True, as_of_utc=None, failure=None)
         self._calls = 0
         self._review_at = float("inf")
-        """When the first of those set aside comes back."""
+        """When the earliest ejection ends."""
 
-    # -- what there is ----------------------------------------------------------------------
+    # -- instances --------------------------------------------------------------------------
 
     def update(self, instances: Sequence[Instance]) -> None:
-        """Pick among these from now on. What is known of those that stay is kept."""
+        """Replace the instances, keeping the statistics of those that have not changed address."""
         with self._lock:
             records = {}
             for instance in instances:
@@ -119,7 +120,7 @@ class Picker:
             self._review(self._clock())
 
     def update_rtts(self, rtts_s: Mapping[str, float]) -> None:
-        """Take estimated round trips by node name."""
+        """Set the estimated round-trip times, in seconds by node name."""
         with self._lock:
             self._rtts_s = rtts_s
             for record in self._records.values():
@@ -128,24 +129,24 @@ class Picker:
             self._review(self._clock())
 
     def update_freshness(self, freshness: Freshness) -> None:
-        """Take in how good the instances are."""
+        """Record whether the instances are up to date."""
         with self._lock:
             self._freshness = freshness
 
     @property
     def freshness(self) -> Freshness:
-        """How good the instances are."""
+        """Whether the instances are up to date, and when the agent last reported them."""
         with self._lock:
             return self._freshness
 
     @property
     def instances(self) -> tuple[Instance, ...]:
-        """All that are known, set aside or not."""
+        """All known instances, including ejected ones."""
         with self._lock:
             return tuple(record.candidate.instance for record in self._records.values())
 
     def standings(self) -> list[Standing]:
-        """What is known of each instance."""
+        """Return the call statistics and ejection state of each instance."""
         with self._lock:
             now = self._clock()
             return [
@@ -162,10 +163,10 @@ class Picker:
     # -- picking ----------------------------------------------------------------------------
 
     def pick(self, *, avoid: Collection[Instance] = ()) -> Instance:
-        """Choose an instance without saying how the call goes; prefer one that is not in `avoid`.
+        """Choose an instance, preferably not in `avoid`, without tracking the call's outcome.
 
         Raises:
-            NoInstanceError: None is known.
+            NoInstanceError: No instance is known.
         """
         with self._lock:
             return self._choose(avoid).candidate.instance
@@ -177,13 +178,14 @@ class Picker:
         avoid: Collection[Instance] = (),
         failures: tuple[type[BaseException], ...] = (Exception,),
     ) -> Iterator[Instance]:
-        """Choose an instance for one call, which is pending as long as the context lasts.
+        """Choose an instance and track the `with` block as one pending call to it.
 
-        Leaving by an exception of `failures` is a failure of the instance, leaving without one
-        a success; a cancelled call says nothing.
+        An exception listed in `failures` counts as a failure of the instance, and a normal exit as
+        a success. Any other exception, such as cancellation, counts as neither. Instances in
+        `avoid` are chosen only if no other is available.
 
         Raises:
-            NoInstanceError: None is known.
+            NoInstanceError: No instance is known.
         """
         with self._lock:
             record = self._choose(avoid)
@@ -199,17 +201,17 @@ class Picker:
         self._end(record, call, is_success=True)
 
     def fail(self, instance: Instance) -> None:
-        """Report a failure that was no exception, such as an answer of 503."""
+        """Report a failed call that did not raise an exception, such as an HTTP 503 response."""
         with self._lock:
             record = self._records.get(instance.key)
             if record is not None:
                 self._set_aside(record, self._calls)
 
-    # -- inside the lock --------------------------------------------------------------------
+    # -- internal helpers -------------------------------------------------------------------
 
     def _choose(self, avoid: Collection[Instance]) -> _Record:
         if not self._records:
-            raise NoInstanceError("no instance is known")
+            raise NoInstanceError("no service instance is available")
         now = self._clock()
         if now >= self._review_at:
             self._review(now)
@@ -234,7 +236,7 @@ class Picker:
         record.candidate.pending += 1
         record.calls += 1
         if record.failures >= self._config.failures_to_set_aside:
-            # The one call that tries it: until it is over, nobody else does.
+            # This is the trial call. Eject the instance again so other calls avoid it meanwhile.
             record.aside_until_at = self._clock() + self._aside_s(record.failures)
             self._review(self._clock())
         return self._calls
@@ -242,8 +244,8 @@ class Picker:
     def _end(self, record: _Record, call: int, *, is_success: bool | None) -> None:
         with self._lock:
             record.candidate.pending -= 1
-            # A call that began before the last failure says nothing about what came after it,
-            # and a hundred that fail together are one failure.
+            # Ignore calls that started before the last ejection. Their outcome is out of date, and
+            # many concurrent failures should count as one.
             if call <= record.failed_after and record.failures:
                 return
             if is_success and record.failures:
@@ -275,5 +277,5 @@ class Picker:
 
 
 def _has_moved(old: Instance, new: Instance) -> bool:
-    """Whether it is another process by all appearances: what failed there says nothing now."""
+    """Return True if the address or port changed, which makes past failures irrelevant."""
     return (old.address, old.port) != (new.address, new.port)

@@ -1,7 +1,7 @@
-"""Which of the usable instances the next call goes to. No I/O, no clock.
+"""Load balancing policies, which choose the instance for the next call. No I/O or clock.
 
-A policy is told the candidates whenever they change, and chooses one a call. It belongs to one
-picker, which calls it under its lock.
+A policy receives the candidates whenever they change, and chooses one per call. Each policy belongs
+to one picker, which calls it while holding its lock.
 """
 
 import heapq
@@ -15,45 +15,50 @@ from typing import Final, Protocol
 from svcmesh.client.instances import Instance
 
 LEAST_PENDING_SAMPLE: Final = 16
-"""Of more candidates than these, so many are looked at: nearly as even, at a bounded cost."""
+"""Maximum number of candidates compared per pick.
+
+Sampling balances almost as well as comparing all of them, at a bounded cost.
+"""
 
 NEAR_FACTOR: Final = 1.25
 NEAR_S: Final = 0.001
-"""What is no farther than this factor of, or this much behind, the nearest, is as near."""
+"""A candidate counts as nearest if its RTT is within `NEAR_FACTOR` times the lowest RTT, or at most
+`NEAR_S` above it.
+"""
 
 
 @dataclass(slots=True, eq=False)
 class Candidate:
-    """One instance as a policy sees it."""
+    """An instance that a policy can choose, with its current load and round-trip time."""
 
     instance: Instance
     pending: int = 0
-    """Calls under way."""
+    """Number of calls in progress."""
     rtt_s: float = float("inf")
-    """Estimated round trip to its node; infinite when it is not known."""
+    """Estimated round-trip time to the instance's node, or infinity if unknown."""
 
     @property
     def weight(self) -> int:
-        """A weight of 0 is the least, not none: whoever is asked to pick has to pick."""
+        """The instance's weight, with negative values treated as 0."""
         return max(self.instance.weight, 0)
 
 
 class Policy(Protocol):
-    """How a picker chooses an instance."""
+    """A load balancing policy: decides which instance a picker returns next."""
 
     def replace(self, candidates: Sequence[Candidate]) -> None:
-        """Choose among these from now on; there is at least one."""
+        """Replace the candidates to choose from. `candidates` is never empty."""
 
     def choose(self) -> Candidate:
-        """The candidate for the next call."""
+        """Return the candidate for the next call."""
 
 
 class RoundRobin:
-    """Each in turn, in proportion to the weights.
+    """Weighted round-robin load balancing.
 
-    Stride scheduling: every candidate has a position, the lowest is next, and moves on by the
-    inverse of its weight. A newcomer starts at a random place near the front, so that the many
-    clients of one service do not all begin with the same instance.
+    Uses stride scheduling: the candidate with the lowest position is chosen, and its position
+    advances by the inverse of its weight. A new candidate starts at a random position near the
+    front, so that a service's clients do not all start with the same instance.
     """
 
     def __init__(self, rng: Random | None = None) -> None:
@@ -61,7 +66,7 @@ class RoundRobin:
         self._queue: list[tuple[float, float, Candidate]] = []
 
     def replace(self, candidates: Sequence[Candidate]) -> None:
-        """Take new candidates; those that stay keep their place."""
+        """Replace the candidates. Those already present keep their position in the rotation."""
         places = {one.instance.key: place for place, _, one in self._queue}
         front = min(places.values(), default=0.0)
         queue = []
@@ -74,14 +79,14 @@ class RoundRobin:
         self._queue = queue
 
     def choose(self) -> Candidate:
-        """The one that waits longest for its share."""
+        """Return the next candidate in the weighted rotation."""
         place, tie, one = self._queue[0]
         heapq.heapreplace(self._queue, (place + 1 / max(one.weight, 1), tie, one))
         return one
 
 
 class RandomChoice:
-    """Any, with chances in proportion to the weights."""
+    """Random load balancing, with probabilities proportional to the weights."""
 
     def __init__(self, rng: Random | None = None) -> None:
         self._rng = rng or Random()
@@ -89,54 +94,53 @@ class RandomChoice:
         self._sums: list[int] = []
 
     def replace(self, candidates: Sequence[Candidate]) -> None:
-        """Take new candidates."""
         self._candidates = weighted(candidates)
         self._sums = list(accumulate(max(one.weight, 1) for one in self._candidates))
 
     def choose(self) -> Candidate:
-        """Choose one at random, by weight."""
+        """Return a random candidate, with probability proportional to its weight."""
         return self._candidates[bisect(self._sums, self._rng.random() * self._sums[-1])]
 
 
 class LeastPending:
-    """The one with the fewest calls under way, for its weight; among equals, any."""
+    """Load balancing by fewest pending calls relative to weight. Ties are broken at random."""
 
     def __init__(self, rng: Random | None = None) -> None:
         self._rng = rng or Random()
         self._candidates: Sequence[Candidate] = ()
 
     def replace(self, candidates: Sequence[Candidate]) -> None:
-        """Take new candidates."""
         self._candidates = weighted(candidates)
 
     def choose(self) -> Candidate:
-        """The least busy of a sample."""
+        """Return the least loaded candidate from a random sample."""
         count = min(LEAST_PENDING_SAMPLE, len(self._candidates))
         sample = self._rng.sample(self._candidates, count)
         return min(sample, key=lambda one: (one.pending + 1) / max(one.weight, 1))
 
 
 class Nearest:
-    """The nearest by network coordinates; of several about as near, the least busy one.
+    """Load balancing by lowest round-trip time, estimated from network coordinates.
 
-    Without coordinates, an instance on the agent's own node is near and all others are as far.
+    Among instances that are about equally near, the least loaded is chosen. Without coordinates,
+    instances on the agent's own node are preferred and all others are treated as equally distant.
     """
 
     def __init__(self, rng: Random | None = None) -> None:
         self._among = LeastPending(rng)
 
     def replace(self, candidates: Sequence[Candidate]) -> None:
-        """Take new candidates."""
+        """Replace the candidates, keeping only those with about the lowest round-trip time."""
         candidates = weighted(candidates)
         nearest_s = min(one.rtt_s for one in candidates)
         limit_s = max(nearest_s * NEAR_FACTOR, nearest_s + NEAR_S)
         self._among.replace([one for one in candidates if one.rtt_s <= limit_s])
 
     def choose(self) -> Candidate:
-        """One of the nearest."""
+        """Return the least loaded of the nearest candidates."""
         return self._among.choose()
 
 
 def weighted(candidates: Sequence[Candidate]) -> Sequence[Candidate]:
-    """The candidates with a weight; all when none has."""
+    """Return the candidates with a positive weight, or all of them if there are none."""
     return [one for one in candidates if one.weight] or candidates

@@ -1,4 +1,4 @@
-"""Executing a prepared query, and what its answer says."""
+"""Request parameters and results for executing prepared queries."""
 
 from dataclasses import KW_ONLY, dataclass
 
@@ -8,20 +8,20 @@ from svcmesh.client.instances import Instance, Json, read_instances
 
 @dataclass(frozen=True, slots=True)
 class PreparedQuery:
-    """Which prepared query, and for whom."""
+    """Identifies a prepared query to execute, with options for the execution."""
 
     name: str
-    """Its name, a name that its template takes, or its id."""
+    """The query's name or ID, or a name that matches a query template."""
     _: KW_ONLY
     limit: int = 0
-    """At most so many instances; 0: all of them."""
+    """Maximum number of instances to return. 0 means no limit."""
     near: str = ""
-    """A node, `_agent` or `_ip`: nearest first, whatever the query itself says."""
+    """Sort by distance from this node, `_agent` or `_ip`. Overrides the query's own setting."""
     datacenter: str = ""
-    """Whose query it is; empty: the agent's."""
+    """The datacenter that stores the query. Empty means the agent's datacenter."""
 
     def parameters(self) -> list[tuple[str, str]]:
-        """Query parameters of the agent's API."""
+        """Return the URL query parameters for `/v1/query/NAME/execute`."""
         limit = str(self.limit) if self.limit else ""
         given = (("limit", limit), ("near", self.near), ("dc", self.datacenter))
         return [(name, value) for name, value in given if value]
@@ -29,22 +29,22 @@ class PreparedQuery:
 
 @dataclass(frozen=True, kw_only=True, slots=True)
 class QueryOutcome:
-    """What executing a prepared query has found."""
+    """The result of executing a prepared query."""
 
     instances: tuple[Instance, ...]
-    """In the order of the query: random, or the nearest first."""
+    """In the order that the query returned them: shuffled, or nearest first."""
     service: str
     datacenter: str
-    """Where the instances are."""
+    """The datacenter that the instances are in."""
     failovers: int
-    """How many other data centers were asked because nobody was in the first."""
+    """How many other datacenters were tried because the first had no matching instance."""
 
 
 def read_outcome(answer: Json) -> QueryOutcome:
-    """Read an answer of `/v1/query/NAME/execute`.
+    """Parse a `/v1/query/NAME/execute` response.
 
     Raises:
-        BadAnswerError: It has another form.
+        BadAnswerError: The response is malformed.
     """
     try:
         return QueryOutcome(
@@ -54,4 +54,4 @@ def read_outcome(answer: Json) -> QueryOutcome:
             failovers=int(answer["Failovers"]),
         )
     except (TypeError, KeyError, ValueError) as error:
-        raise BadAnswerError(f"not the outcome of a query: {error!r}") from error
+        raise BadAnswerError(f"agent response is not a prepared query result: {error!r}") from error

@@ -1,14 +1,14 @@
-"""Registrations that are kept alive as long as their context lasts.
+"""Service registrations that are kept alive by heartbeats while their context is open.
 
-`RegistrationState` says when to register, and when to give a sign of life:
+`RegistrationState` schedules registration and heartbeats:
 
-| state        | due action | answer                | then                                      |
-|--------------|------------|-----------------------|-------------------------------------------|
-| unregistered | register   | done                  | registered, next sign of life in a third  |
-|              |            | none, or refused      | unregistered, after a growing pause       |
-| registered   | sign       | done                  | registered, next sign in a third          |
-|              |            | the agent forgot it   | unregistered, register at once            |
-|              |            | none                  | registered, after a growing pause         |
+| state        | action    | result                | next state                                   |
+|--------------|-----------|-----------------------|----------------------------------------------|
+| unregistered | register  | success               | registered; heartbeat within 1/3 of the TTL  |
+|              |           | no response, rejected | unregistered; retry with backoff             |
+| registered   | heartbeat | success               | registered; heartbeat within 1/3 of the TTL  |
+|              |           | rejected              | unregistered; register again immediately     |
+|              |           | no response           | registered; retry with backoff               |
 """
 
 import asyncio
@@ -28,10 +28,10 @@ from svcmesh.lib.golang.urls import path_segment
 logger = logging.getLogger("svcmesh.client")
 
 SIGNS_PER_TTL: Final = 3
-"""Two signs of life may be lost before the agent takes the service for dead."""
+"""Two heartbeats can be lost before the agent marks the service critical."""
 
 SIGN_S_MAX: Final = 5.0
-"""An agent that came back without our registration is noticed within this time."""
+"""Maximum heartbeat interval, which bounds the time to notice a lost registration."""
 
 RETRY_S_MIN: Final = 0.25
 RETRY_S_MAX: Final = 5.0
@@ -39,53 +39,60 @@ RETRY_S_MAX: Final = 5.0
 
 @dataclass(frozen=True, slots=True)
 class Registration:
-    """What is registered."""
+    """The definition of a service instance to register with the agent."""
 
     name: str
     _: KW_ONLY
     id: str = ""
-    """Of the instance, once on its agent. Empty: the name, with the port when there is one."""
+    """Service ID, unique on the agent. Defaults to `NAME-PORT`, or the name if there is no port."""
     port: int = 0
     address: str = ""
-    """Empty: the node's."""
+    """Service address. If empty, the node's address is used."""
     tags: tuple[str, ...] = ()
     meta: Mapping[str, str] = field(default_factory=dict)
     weights: tuple[int, int] | None = None
-    """Shares when passing and when warning."""
+    """Load balancing weights for the passing and the warning status."""
     ttl_s: float | None = 15.0
-    """The agent takes the service for dead when it has heard nothing for this long. None: it
-    stays until it is deregistered, with what `checks` say of its health."""
+    """TTL of the heartbeat check: the agent marks the service critical after this long without a
+    heartbeat. If None, there is no such check, only `checks` determine the service's health, and
+    the service stays until it is deregistered.
+    """
     deregister_after_s: float | None = 600.0
-    """How long a service that is not heard of stays registered; the agent's least is a minute."""
+    """How long the TTL check can be critical before the agent deregisters the service.
+
+    The agent's minimum is one minute. None disables this.
+    """
     checks: Sequence[Mapping[str, object]] = ()
-    """Further checks, as the agent's API takes them."""
+    """Additional health check definitions, in the format of the agent's HTTP API."""
     stays: bool = False
-    """Whether it is left registered at the end, so that the end of its TTL tells of it."""
+    """Leave the service registered on exit, so that it turns critical when its TTL expires."""
 
     def __post_init__(self) -> None:
-        """Check the fields."""
         if not self.name:
-            raise ValueError("a service needs a name")
+            raise ValueError("service name must not be empty")
         if self.ttl_s is not None and self.ttl_s < 1:
-            raise ValueError("ttl_s is at least a second")
+            raise ValueError("ttl_s must be at least 1 second")
 
     @property
     def service_id(self) -> str:
-        """The id, given or made."""
+        """`id` if it is set, otherwise an ID derived from the name and port."""
         return self.id or (f"{self.name}-{self.port}" if self.port else self.name)
 
     @property
     def check_id(self) -> str:
-        """Of the check that our signs of life feed."""
+        """The ID of the TTL check that heartbeats update."""
         return f"service:{self.service_id}"
 
     @property
     def sign_s(self) -> float:
-        """Time between two signs of life."""
+        """The interval between heartbeats, in seconds."""
         return SIGN_S_MAX if self.ttl_s is None else min(SIGN_S_MAX, self.ttl_s / SIGNS_PER_TTL)
 
     def body(self, status: str, output: str) -> dict[str, object]:
-        """The body of `/v1/agent/service/register`, with the current state of the check."""
+        """Return the `/v1/agent/service/register` request body.
+
+        `status` and `output` become the status and notes of the TTL check.
+        """
         checks = [dict(check) for check in self.checks]
         if self.ttl_s is not None:
             ttl: dict[str, object] = {
@@ -113,7 +120,7 @@ class Registration:
 
 
 class RegistrationState:
-    """Whether the agent knows the service, and when to do something about it."""
+    """Tracks whether a service is registered, and when its next request to the agent is due."""
 
     def __init__(self, sign_s: float, *, now: float, rng: Random) -> None:
         self.is_registered = False
@@ -122,18 +129,18 @@ class RegistrationState:
         self._failures = 0
 
     def handle_done(self, *, now: float) -> None:
-        """The agent has taken the registration, or the sign of life."""
+        """Record a successful registration or heartbeat, and schedule the next heartbeat."""
         self.is_registered = True
         self._failures = 0
         self.due_at = now + self._sign_s * self._rng.uniform(0.9, 1.0)
 
     def handle_forgotten(self, *, now: float) -> None:
-        """The agent does not know what we registered."""
+        """Record that the agent lost the registration, and schedule a new one immediately."""
         self.is_registered = False
         self.due_at = now
 
     def handle_failure(self, *, now: float) -> None:
-        """There was no answer, or the registration was refused."""
+        """Schedule a retry with backoff after a failed registration or heartbeat."""
         self._failures += 1
         pause_s = retry_pause_s(
             self._failures, least_s=RETRY_S_MIN, most_s=RETRY_S_MAX, rng=self._rng
@@ -142,10 +149,10 @@ class RegistrationState:
 
 
 class ServiceRegistration:
-    """Registers on entering, says regularly that the service lives, deregisters on leaving.
+    """Async context manager that registers a service, sends heartbeats and deregisters on exit.
 
-    One that `stays` is left behind. An agent that comes back without the registration gets it
-    again. Used once.
+    If `Registration.stays` is set, the service is not deregistered. If the agent restarts and loses
+    the registration, the service is registered again. Each object can be entered only once.
     """
 
     def __init__(
@@ -159,7 +166,7 @@ class ServiceRegistration:
     ) -> None:
         self.registration = registration
         self.failure: ClientError | None = None
-        """Why the agent could not be told last time; None while all is well."""
+        """The error from the last request to the agent, or None if it succeeded."""
         self._transport, self._waits = transport, waits
         self._timeout_s, self._rng = timeout_s, rng
         self._status, self._output = HealthStatus.PASSING, ""
@@ -169,16 +176,16 @@ class ServiceRegistration:
 
     @property
     def is_registered(self) -> bool:
-        """Whether the agent has it, as far as is known."""
+        """Whether the service is registered, according to the agent's last response."""
         return self._state is not None and self._state.is_registered
 
     async def __aenter__(self) -> "ServiceRegistration":
-        """Register.
+        """Register the service and start sending heartbeats.
 
         Raises:
-            ClientError: The agent cannot be told. Nothing is left behind.
+            ClientError: Registration failed. No heartbeat task is started.
         """
-        assert self._task is None, "a registration is used once"
+        assert self._task is None, "a ServiceRegistration can be entered only once"
         now = asyncio.get_running_loop().time()
         self._state = RegistrationState(self.registration.sign_s, now=now, rng=self._rng)
         if self._waits:
@@ -189,7 +196,10 @@ class ServiceRegistration:
         return self
 
     async def __aexit__(self, *_: object) -> None:
-        """Deregister. When the agent cannot be told, the end of the TTL does the rest."""
+        """Stop heartbeats and deregister the service, unless `Registration.stays` is set.
+
+        A failure is only logged. The TTL check, if there is one, then expires.
+        """
         assert self._task is not None
         self._task.cancel()
         with suppress(asyncio.CancelledError):
@@ -203,21 +213,23 @@ class ServiceRegistration:
                 timeout_s=self._timeout_s,
             )
         except RequestRefusedError as refusal:
-            # Forgotten by the agent, or taken away by somebody else: gone in any case.
-            logger.info("deregistering %s: %s", service_id, refusal)
+            # Usually the agent lost the service, or another client deregistered it.
+            logger.info("agent rejected deregistration of service %s: %s", service_id, refusal)
         except ClientError as failure:
-            logger.warning("%s is not deregistered: %s", service_id, failure)
+            logger.warning("cannot deregister service %s: %s", service_id, failure)
 
     async def set_status(self, status: HealthStatus, output: str = "") -> None:
-        """Say how the service is from now on; the agent is told at once, or when it is back.
+        """Set the status and output of the service's TTL check.
+
+        The update is sent in the background, immediately or once the agent is reachable.
 
         Raises:
-            ValueError: The registration has no TTL, or `status` is not for services to say.
+            ValueError: The registration has no TTL, or `status` is `MAINTENANCE`.
         """
         if self.registration.ttl_s is None:
-            raise ValueError("a registration without a TTL has no status of its own")
+            raise ValueError("cannot set the status of a registration without a TTL")
         if status is HealthStatus.MAINTENANCE:
-            raise ValueError("maintenance is the agent's to begin and end")
+            raise ValueError("cannot set status to maintenance; use the agent's maintenance mode")
         self._status, self._output = status, output
         self._changed.set()
 
@@ -236,7 +248,9 @@ class ServiceRegistration:
                 except RequestRefusedError as error:
                     if state.is_registered:
                         logger.warning(
-                            "registering %s again: %s", self.registration.service_id, error
+                            "heartbeat rejected; registering service %s again: %s",
+                            self.registration.service_id,
+                            error,
                         )
                         state.handle_forgotten(now=clock())
                     else:
@@ -248,7 +262,11 @@ class ServiceRegistration:
 
     def _note(self, error: ClientError) -> None:
         if self.failure is None:
-            logger.warning("keeping %s registered: %s", self.registration.service_id, error)
+            logger.warning(
+                "cannot keep service %s registered, retrying: %s",
+                self.registration.service_id,
+                error,
+            )
         self.failure = error
 
     async def _register(self) -> None:

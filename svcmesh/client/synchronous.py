@@ -1,7 +1,7 @@
-"""The client for threads: the asyncio client, on an event loop of its own in one thread.
+"""The blocking client, which runs `AsyncClient` on an event loop in a background thread.
 
-However many watches and pickers there are, it is one thread. Every method may be called from any
-thread; iterators and registrations are for one thread at a time, pickers for all.
+All watches and pickers of a client share that thread. Client methods can be called from any thread.
+Pickers are thread-safe, but each watch or registration must be used by one thread at a time.
 """
 
 import asyncio
@@ -28,19 +28,19 @@ P = ParamSpec("P")
 
 
 class HeldLock:
-    """A lock in hand; see `Lock`. Its properties may be read by any thread."""
+    """A lock acquired through `Client`. Any thread can read its properties. See also `Lock`."""
 
     def __init__(self, loop_thread: "LoopThread", lock: Lock) -> None:
         self._loop_thread, self._lock = loop_thread, lock
 
     @property
     def key(self) -> str:
-        """Where the lock is."""
+        """The lock's KV key."""
         return self._lock.key
 
     @property
     def token(self) -> int:
-        """The fencing token: larger for every later holder.
+        """The fencing token, which is larger for each later holder.
 
         Raises:
             LockLostError: The lock is not held.
@@ -49,31 +49,27 @@ class HeldLock:
 
     @property
     def is_held(self) -> bool:
-        """Whether nobody else can have the lock at this moment."""
+        """Whether this client holds the lock and its lease has not expired."""
         return self._lock.is_held
 
     @property
     def failure(self) -> Exception | None:
-        """Why the agent was not reached last time; None while all is well."""
+        """The error from the most recent failed request to the agent, or None after a success."""
         return self._lock.failure
 
     def remaining_s(self) -> float:
-        """For how long nobody else can have the lock, whatever happens; 0 when it is not held."""
+        """Return the seconds left on the lock's lease, or 0 if the lock is not held."""
         return self._lock.remaining_s()
 
     def check(self) -> None:
-        """Do nothing while the lock is held.
-
-        Raises:
-            LockLostError: It is not.
-        """
+        """Raise `LockLostError` if the lock is not held."""
         self._lock.check()
 
     def wait_lost(self, timeout_s: float | None = None) -> bool:
-        """Wait until the lock is lost; false when the time is over first.
+        """Block until the lock is lost and return True, or return False after `timeout_s`.
 
         Raises:
-            ClientClosedError: The client is closed meanwhile.
+            ClientClosedError: The client was closed while waiting.
         """
         return self._loop_thread.run(self._wait_lost(timeout_s))
 
@@ -87,24 +83,24 @@ class HeldLock:
 
 
 class Watch:
-    """An iterator over the instances of a service; see `ServiceWatch`."""
+    """Blocking iterator that yields a service's instances after each change; see `ServiceWatch`."""
 
     def __init__(self, loop_thread: "LoopThread", watch: ServiceWatch) -> None:
         self._loop_thread, self._watch = loop_thread, watch
 
     @property
     def failure(self) -> Exception | None:
-        """Why there was no answer last time; None while all is well."""
+        """The error from the last request to the agent, or None if it succeeded."""
         return self._watch.failure
 
     def __iter__(self) -> Iterator[tuple[Instance, ...]]:
         return self
 
     def __next__(self) -> tuple[Instance, ...]:
-        """Wait for instances other than the last ones.
+        """Block until the instances differ from the previous result, and return them.
 
         Raises:
-            RequestRefusedError: The question is wrong, and would be for ever.
+            RequestRefusedError: The agent rejected the query with a permanent error.
             StopIteration: The client is closed.
         """
         try:
@@ -113,11 +109,11 @@ class Watch:
             raise StopIteration from None
 
     def next(self, *, timeout_s: float) -> tuple[Instance, ...]:
-        """Do the same, within a time.
+        """Return the instances once they differ from the previous result, or time out.
 
         Raises:
-            DeadlineExceededError: Nothing has changed.
-            ClientError: The question is wrong, or the client closed.
+            DeadlineExceededError: Nothing changed within `timeout_s`.
+            ClientError: The agent rejected the query, or the client is closed.
         """
         return self._loop_thread.run(self._next(timeout_s))
 
@@ -128,36 +124,40 @@ class Watch:
         except StopAsyncIteration:
             raise ClientClosedError("the client is closed") from None
         except TimeoutError:
-            raise DeadlineExceededError(f"no change within {timeout_s} s") from self.failure
+            raise DeadlineExceededError(
+                f"service instances: no change within {timeout_s} s"
+            ) from self.failure
 
 
 class RegisteredService:
-    """A registration under way; see `ServiceRegistration`."""
+    """An active service registration made through `Client`. See also `ServiceRegistration`."""
 
     def __init__(self, loop_thread: "LoopThread", kept: ServiceRegistration) -> None:
         self._loop_thread, self._kept = loop_thread, kept
 
     @property
     def is_registered(self) -> bool:
-        """Whether the agent has it, as far as is known."""
+        """Whether the service is registered, according to the agent's last response."""
         return self._kept.is_registered
 
     @property
     def failure(self) -> Exception | None:
-        """Why the agent could not be told last time; None while all is well."""
+        """The error from the last request to the agent, or None if it succeeded."""
         return self._kept.failure
 
     def set_status(self, status: HealthStatus, output: str = "") -> None:
-        """Say how the service is from now on; the agent is told at once, or when it is back.
+        """Set the status and output of the service's TTL check.
+
+        The update is sent in the background, immediately or once the agent is reachable.
 
         Raises:
-            ValueError: The registration has no TTL, or `status` is not for services to say.
+            ValueError: The registration has no TTL, or `status` is `MAINTENANCE`.
         """
         self._loop_thread.run(self._kept.set_status(status, output))
 
 
 class LoopThread:
-    """An event loop in a thread, started with the first call and ended by `close`."""
+    """An event loop in a background thread, started on first use and stopped by `close`."""
 
     def __init__(self) -> None:
         self._lock = threading.Lock()
@@ -166,10 +166,12 @@ class LoopThread:
         self._is_closed = False
 
     def run(self, work: Coroutine[Any, Any, T]) -> T:
-        """Run a coroutine there and wait for it; an interrupt of this thread cancels it.
+        """Run a coroutine on the loop thread and return its result.
+
+        Interrupting the calling thread cancels the coroutine.
 
         Raises:
-            ClientClosedError: The thread was ended before or meanwhile.
+            ClientClosedError: The loop thread was stopped before or during the call.
         """
         try:
             loop = self._running_loop()
@@ -187,12 +189,12 @@ class LoopThread:
 
     @contextmanager
     def entered(self, context: AbstractAsyncContextManager[T]) -> Iterator[T]:
-        """Enter an asynchronous context there for as long as this one lasts."""
+        """Enter an async context manager on the loop thread for the duration of a `with` block."""
         value = self.run(_enter(context))
         try:
             yield value
         except BaseException as error:
-            # Closing the client has ended it as well.
+            # If the client is closed, the context's tasks have already been canceled.
             with suppress(ClientClosedError):
                 self.run(_leave(context, error))
             raise
@@ -200,7 +202,7 @@ class LoopThread:
             self.run(_leave(context, None))
 
     def close(self, last: Coroutine[Any, Any, None]) -> None:
-        """Run `last`, cancel whatever else runs, and end the thread."""
+        """Run the coroutine `last`, cancel all other tasks, and stop the thread."""
         with self._lock:
             was_closed, self._is_closed = self._is_closed, True
             loop, thread = self._loop, self._thread
@@ -227,13 +229,13 @@ class LoopThread:
 def _waits(
     method: Callable[Concatenate[AsyncClient, P], Coroutine[Any, Any, T]],
 ) -> Callable[Concatenate["Client", P], T]:
-    """The method of `AsyncClient`, which is waited for."""
+    """Wrap an `AsyncClient` coroutine method as a blocking `Client` method."""
 
     @wraps(method)
     def call(self: "Client", *args: P.args, **named: P.kwargs) -> T:
         return self._loop_thread.run(method(self._client, *args, **named))
 
-    return call  # type: ignore[return-value]  # nobody gives `self` by name
+    return call  # type: ignore[return-value]  # `self` is never passed by keyword
 
 
 def _enters(
@@ -241,7 +243,10 @@ def _enters(
     give: Callable[[LoopThread, T], M],
     kind: type[M],
 ) -> Callable[Concatenate["Client", P], AbstractContextManager[M]]:
-    """The method of `AsyncClient`, whose context gives what `give` makes of its value."""
+    """Wrap an `AsyncClient` method that returns an async context manager for use in `Client`.
+
+    The resulting context manager yields `wrap(loop_thread, value)`, of type `result_type`.
+    """
 
     @wraps(method)
     @contextmanager
@@ -249,15 +254,15 @@ def _enters(
         with self._loop_thread.entered(method(self._client, *args, **named)) as value:
             yield give(self._loop_thread, value)
 
-    shown = signature(method).replace(return_annotation=AbstractContextManager[kind])  # type: ignore[valid-type]  # as `help` has it
+    shown = signature(method).replace(return_annotation=AbstractContextManager[kind])  # type: ignore[valid-type]  # shown by `help()`
     vars(enter)["__signature__"] = shown
     return enter  # type: ignore[return-value]  # as above
 
 
 class Client:
-    """Talks to one agent, usually the one on this host. A context manager.
+    """Blocking client for one agent, usually the local one. Use it as a context manager.
 
-    After a fork, the child needs a client of its own: threads do not survive it.
+    After a fork, create a new client in the child, because the background thread does not survive.
     """
 
     def __init__(
@@ -268,10 +273,13 @@ class Client:
         tls: TlsFiles = TlsFiles(),
         config: ClientConfig = ClientConfig(),
     ) -> None:
-        """Take `host:port`, `http(s)://host:port` or `unix:///path`, or what the environment says.
+        """Create a client without connecting.
+
+        `address` is `host:port`, `http(s)://host:port` or `unix:///path`. Settings that are omitted
+        are read from the environment.
 
         Raises:
-            AccessError: The address has no meaning, or a file cannot be read.
+            AccessError: The address is invalid, or a token or TLS file cannot be read.
         """
         self._client = AsyncClient(address, token=token, tls=tls, config=config)
         self._loop_thread = LoopThread()
@@ -280,15 +288,17 @@ class Client:
         return self
 
     def __exit__(self, *_: object) -> None:
-        """Close."""
         self.close()
 
     def close(self) -> None:
-        """Close every connection and end the thread; calls under way in other threads end too."""
+        """Close all connections and stop the background thread.
+
+        Calls in progress in other threads raise `ClientClosedError`.
+        """
         self._loop_thread.close(self._client.close())
 
     def watch(self, service: str | ServiceQuery) -> Watch:
-        """Iterate over the instances of a service: now, and whenever they change."""
+        """Return an iterator that yields a service's instances now and after each change."""
         return Watch(self._loop_thread, self._client.watch(service))
 
     services = _waits(AsyncClient.services)
@@ -306,12 +316,12 @@ async def _enter(context: AbstractAsyncContextManager[T]) -> T:
 
 
 async def _leave(context: AbstractAsyncContextManager[Any], error: BaseException | None) -> None:
-    # The caller raises it again, so that a context could not swallow it. Ours never do.
+    # The caller re-raises, so a context cannot suppress the error. This package's never do.
     kind = None if error is None else type(error)
     await context.__aexit__(kind, error, None)
 
 
 def _run_loop(loop: asyncio.AbstractEventLoop) -> None:
-    # It cancels what is left at the end.
+    # On exit, the runner cancels any remaining tasks.
     with asyncio.Runner(loop_factory=lambda: loop):
         loop.run_forever()

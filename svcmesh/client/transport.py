@@ -1,4 +1,4 @@
-"""Requests to one agent, over aiohttp: deadlines, typed errors, closing."""
+"""HTTP transport to one agent, built on aiohttp, with timeouts and typed errors."""
 
 import asyncio
 import json
@@ -22,7 +22,7 @@ from svcmesh.lib.golang.formats import parse_uint
 from svcmesh.net.api_connection import AccessError, ApiConnection
 
 ANSWER_BYTES_MAX: Final = 256 * 1024 * 1024
-"""A hundred thousand instances with their checks are half of it."""
+"""Response size limit. 100,000 instances with their checks need about half of it."""
 
 PIECE_BYTES: Final = 1024 * 1024
 
@@ -31,26 +31,29 @@ ERROR_TEXT_MAX: Final = 500
 FORBIDDEN: Final = 403
 
 ALONE: Final = "X-Svcmesh-Alone"
-"""Of an answer whose agent reaches no other: it has all there is to be had."""
+"""Response header set by an agent that cannot reach any other agent to sync its catalog from."""
 
 
 @dataclass(frozen=True, slots=True)
 class JsonAnswer:
-    """The value of a JSON answer, and its index; 0 when it has none."""
+    """A decoded JSON response and its `X-Consul-Index`, which is 0 if the header is missing."""
 
     value: Json
     index: int
     is_whole: bool = True
-    """False: the agent does not know the whole catalog yet."""
+    """False if the agent has not finished syncing the catalog."""
 
 
 class Transport:
-    """Calls one agent. Belongs to the event loop that it is first used in."""
+    """Sends HTTP requests to one agent. Bound to the event loop in which it is first used."""
 
     def __init__(
         self, access: ApiConnection, decode: Callable[[bytes], Awaitable[Json]] | None = None
     ) -> None:
-        """`decode` reads JSON, for whoever cannot stand still meanwhile."""
+        """Create a transport without connecting.
+
+        `decode` replaces `json.loads` in `get`, for callers that must not block the event loop.
+        """
         self.access, self._decode = access, decode
         self._session: aiohttp.ClientSession | None = None
         self._tls: ssl.SSLContext | None = None
@@ -63,7 +66,7 @@ class Transport:
         return self._closed.is_set()
 
     async def close(self) -> None:
-        """Close every connection. Calls under way end with `ClientClosedError`."""
+        """Close all connections. Requests in progress raise `ClientClosedError`."""
         self._closed.set()
         if self._session is not None:
             await self._session.close()
@@ -71,31 +74,31 @@ class Transport:
     async def get(
         self, path: str, query: Sequence[tuple[str, str]] = (), *, timeout_s: float
     ) -> JsonAnswer:
-        """GET a JSON answer.
+        """Send a GET request and return the decoded JSON response.
 
         Raises:
-            ClientError: There is none.
+            ClientError: The request failed, or the response is not JSON.
         """
         content, headers = await self._request("GET", path, query, None, timeout_s)
         try:
             value = json.loads(content) if self._decode is None else await self._decode(content)
         except ValueError as error:
-            raise BadAnswerError(f"{path}: not JSON: {error}") from error
+            raise BadAnswerError(f"{path}: response is not JSON: {error}") from error
         try:
             index = parse_uint(headers.get("X-Consul-Index", ""))
         except ValueError:
-            # An answer without an index.
+            # The response has no valid index.
             index = 0
-        # An agent of 0.1.0 that has just started says it so. Later ones answer when they know all
-        # there is, or are alone.
+        # A 0.1.0 agent that has just started reports an incomplete catalog with this header. Later
+        # versions respond only once they have synced, or if they are alone.
         is_whole = headers.get("X-Consul-KnownLeader") != "false" or ALONE in headers
         return JsonAnswer(value, index, is_whole=is_whole)
 
     async def put(self, path: str, body: object = None, *, timeout_s: float) -> None:
-        """PUT a JSON body, or none.
+        """Send a PUT request with `body` encoded as JSON, or with no body if it is None.
 
         Raises:
-            ClientError: It was not taken.
+            ClientError: The request failed.
         """
         content = None if body is None else json.dumps(body).encode()
         await self._request("PUT", path, (), content, timeout_s)
@@ -109,22 +112,22 @@ class Transport:
         *,
         timeout_s: float,
     ) -> Json:
-        """Send bytes; the value of the JSON answer.
+        """Send a request with a raw body and return the decoded JSON response.
 
         Raises:
-            ClientError: There is none.
+            ClientError: The request failed, or the response is not JSON.
         """
         content, _ = await self._request(method, path, query, body, timeout_s)
         try:
             return json.loads(content)
         except ValueError as error:
-            raise BadAnswerError(f"{path}: not JSON: {error}") from error
+            raise BadAnswerError(f"{path}: response is not JSON: {error}") from error
 
     async def pause(self, seconds: float) -> None:
-        """Wait, unless the client is closed meanwhile.
+        """Sleep for `seconds`, or until the client is closed.
 
         Raises:
-            ClientClosedError: It is.
+            ClientClosedError: The client was closed before or during the sleep.
         """
         try:
             async with asyncio.timeout(seconds):
@@ -145,7 +148,7 @@ class Transport:
         try:
             return await self._request_once(method, path, query, body, timeout_s, headers)
         except RequestRefusedError as error:
-            # The file may have got another token while this one waited, and was revoked.
+            # The token may have been rotated during the request. Retry if the token file changed.
             if error.status != FORBIDDEN or (others := self.access.headers()) == headers:
                 raise
         return await self._request_once(method, path, query, body, timeout_s, others)
@@ -166,7 +169,7 @@ class Transport:
         access = self.access
         host = access.host or "localhost"
         base = URL.build(scheme=access.scheme, host=host, port=access.port or None)
-        # As it stands: a service may be called `..`.
+        # Do not normalize the path, because a service can be named `..`.
         url = base.with_path(f"{access.path}{path}", encoded=True)
         try:
             async with (
@@ -183,7 +186,7 @@ class Transport:
             ):
                 content = await _read_bounded(response)
         except TimeoutError as error:
-            raise DeadlineExceededError(f"{url}: no answer within {timeout_s:g} s") from error
+            raise DeadlineExceededError(f"{url}: no response within {timeout_s:g} s") from error
         except (aiohttp.ClientError, OSError) as error:
             if self.is_closed:
                 raise ClientClosedError("the client was closed during the call") from error
@@ -195,10 +198,10 @@ class Transport:
         return content, response.headers
 
     def _current_tls(self) -> ssl.SSLContext | None:
-        """The certificates as they are in their files now.
+        """Return the TLS context, reloading it if the certificate files have changed.
 
         Raises:
-            AccessError: They cannot be used, and never could.
+            AccessError: The files are invalid, and no earlier context is available.
         """
         files = self.access.tls
         if self.access.scheme != "https" or (stamp := files.stamp()) == self._tls_stamp:
@@ -206,7 +209,7 @@ class Transport:
         try:
             self._tls = files.context()
         except AccessError:
-            # They are being written.
+            # The files may be partly written. Keep using the previous context, if any.
             if self._tls is None:
                 raise
         else:
@@ -221,7 +224,7 @@ class Transport:
             connector = aiohttp.TCPConnector(limit=0)
         return aiohttp.ClientSession(
             connector=connector,
-            # Every call has its own deadline.
+            # Each request sets its own timeout.
             timeout=aiohttp.ClientTimeout(total=None),
             read_bufsize=PIECE_BYTES,
         )
@@ -232,6 +235,6 @@ async def _read_bounded(response: aiohttp.ClientResponse) -> bytes:
     async for piece in response.content.iter_any():
         size_bytes += len(piece)
         if size_bytes > ANSWER_BYTES_MAX:
-            raise BadAnswerError(f"an answer of more than {ANSWER_BYTES_MAX} bytes")
+            raise BadAnswerError(f"agent response is larger than {ANSWER_BYTES_MAX} bytes")
         pieces.append(piece)
     return b"".join(pieces)

@@ -1,13 +1,13 @@
-"""Watches: the instances of a service now, and again whenever they change.
+"""Service watches, built on blocking queries.
 
-`WatchState` has the rules of blocking queries, when to ask the agent again and from which index:
+`WatchState` decides when to send the next request, and with which index:
 
-| what happened                   | index asked from     | earliest time of the next question |
-|---------------------------------|----------------------|------------------------------------|
-| an answer, index not below ours | the answer's         | `pace_s` after the question        |
-| an answer, index below ours     | 0: of another run    | `pace_s` after the question        |
-| an answer without an index      | 0                    | `poll_s` after it                  |
-| a failure                       | 0: maybe another run | a pause that doubles, with jitter  |
+| last result                 | next index                      | earliest next request           |
+|-----------------------------|---------------------------------|---------------------------------|
+| same or higher index        | the response's index            | `pace_s` after the last request |
+| lower index                 | 0: the agent has restarted      | `pace_s` after the last request |
+| response without an index   | 0                               | `poll_s` after the response     |
+| failure                     | 0: the agent may have restarted | exponential backoff with jitter |
 """
 
 import asyncio
@@ -33,59 +33,62 @@ logger = logging.getLogger("svcmesh.client")
 T = TypeVar("T")
 
 KEYS: Final = "/v1/kv/"
-"""Below it, that there is no such thing is an answer: without an index, so it is polled."""
+"""Under this path, a 404 is a valid result. It carries no index, so the key is polled."""
 NOT_FOUND: Final = 404
 
 
 @dataclass(frozen=True, kw_only=True, slots=True)
 class WatchConfig:
-    """How eagerly a watch asks."""
+    """Timing of a watch's blocking queries and retries."""
 
     wait_s: float = 55.0
-    """How long the agent may hold a question back. An agent whose host vanished is noticed after
-    this and a sixteenth of it."""
+    """How long the agent may block a query.
+
+    If the agent's host disappears, the watch notices after 17/16 of this time plus the request
+    timeout.
+    """
     pace_s: float = 0.05
-    """Least time between two questions, so that a service that flaps does not keep us busy."""
+    """Minimum time between two requests, which limits the load from a flapping service."""
     poll_s: float = 5.0
-    """Pause where answers have no index to wait for."""
+    """Polling interval when responses have no index to block on."""
     retry_s_min: float = 0.25
     retry_s_max: float = 15.0
 
     def __post_init__(self) -> None:
-        """Check the relations of the fields."""
         if not (0 < self.wait_s <= 600 and self.pace_s >= 0 and self.poll_s > 0):
-            raise ValueError("0 < wait_s <= 600, pace_s >= 0 and poll_s > 0 are needed")
+            raise ValueError("expected 0 < wait_s <= 600, pace_s >= 0 and poll_s > 0")
         if not 0 < self.retry_s_min <= self.retry_s_max:
-            raise ValueError("0 < retry_s_min <= retry_s_max is needed")
+            raise ValueError("expected 0 < retry_s_min <= retry_s_max")
 
 
 def retry_pause_s(failures: int, *, least_s: float, most_s: float, rng: Random) -> float:
-    """How long to wait after this many failures in a row: doubling, the upper half at random.
+    """Return the exponential backoff, in seconds, after `failures` consecutive failures.
 
-    The jitter keeps the many watchers of one agent from coming back at once when it restarts.
+    The result is chosen at random from the upper half of the backoff interval, so that an agent's
+    watchers do not all reconnect together after it restarts.
     """
     longest_s = min(most_s, least_s * 2.0 ** min(failures - 1, 32))
     return rng.uniform(longest_s / 2, longest_s)
 
 
 class WatchState:
-    """The index to ask from and the time to ask at. `now` is monotonic seconds."""
+    """Tracks the index and send time of the next blocking query. `now` is monotonic seconds."""
 
     def __init__(self, config: WatchConfig, *, now: float, rng: Random) -> None:
         self.index = 0
-        """0: answer at once."""
+        """Index to block on. With 0, the agent responds immediately."""
         self.ask_at = now
         self.failures = 0
-        """In a row."""
+        """Number of consecutive failures."""
         self._config, self._rng = config, rng
         self._asked_at = now
 
     def handle_asked(self, *, now: float) -> None:
-        """Take in that the question was sent."""
+        """Record that a request was sent."""
         self._asked_at = now
 
     def handle_answer(self, index: int, *, now: float) -> None:
-        """Take in an answer's index; 0 when it had none."""
+        """Schedule the next request after a response. `index` is 0 if the response had none."""
         self.failures = 0
         if index <= 0:
             self.index = 0
@@ -95,9 +98,9 @@ class WatchState:
         self.ask_at = max(now, self._asked_at + self._config.pace_s)
 
     def handle_failure(self, *, now: float) -> None:
-        """Take in that there was no answer."""
+        """Reset the index and schedule a retry with backoff after a failed request."""
         self.failures += 1
-        # The agent may come back as another run, or another agent: its whole answer is wanted.
+        # The agent may be restarted or replaced, which would invalidate the index.
         self.index = 0
         self.ask_at = now + retry_pause_s(
             self.failures,
@@ -108,7 +111,7 @@ class WatchState:
 
 
 class BlockingQuery(Generic[T]):
-    """One question to the agent, which holds it back until there is another answer."""
+    """A repeatable blocking query that tracks the index, rate limit and retry backoff."""
 
     def __init__(
         self,
@@ -121,17 +124,17 @@ class BlockingQuery(Generic[T]):
         call_timeout_s: float,
         rng: Random,
     ) -> None:
-        """`read` makes of an answer what `ask` gives, or raises `BadAnswerError`."""
+        """Create the query. `read` parses each response, or raises `BadAnswerError`."""
         self._transport, self._path, self._query = transport, path, query
         self._read, self._config, self._rng = read, config, rng
         self._call_timeout_s = call_timeout_s
         self._state: WatchState | None = None
 
     async def ask(self) -> tuple[T, int]:
-        """Ask once, when it is time; the answer and its index.
+        """Send the next request when it is due, and return the parsed response and its index.
 
         Raises:
-            ClientError: There is none. It may be asked again.
+            ClientError: The request failed. Calling again retries after a backoff.
         """
         clock, config = asyncio.get_running_loop().time, self._config
         state = self._state = self._state or WatchState(config, now=clock(), rng=self._rng)
@@ -141,7 +144,7 @@ class BlockingQuery(Generic[T]):
         query, timeout_s = [*self._query], self._call_timeout_s
         if state.index:
             query += [("index", str(state.index)), ("wait", f"{config.wait_s:g}s")]
-            # An agent holds a question back for up to a sixteenth longer than it was asked to.
+            # The agent adds up to 1/16 of the wait time as jitter.
             timeout_s += config.wait_s * 17 / 16
         try:
             answer = await self._answer(query, timeout_s)
@@ -156,18 +159,19 @@ class BlockingQuery(Generic[T]):
         try:
             return await self._transport.get(self._path, query, timeout_s=timeout_s)
         except RequestRefusedError as error:
-            # Of all else, whoever does not know it is no agent.
+            # A 404 on any other path means that the server is not an agent.
             if error.status != NOT_FOUND or not self._path.startswith(KEYS):
                 raise
             return JsonAnswer(None, 0)
 
 
 class ServiceWatch:
-    """An asynchronous iterator over the instances of a service, whole each time.
+    """Async iterator that yields a service's full list of instances after each change.
 
-    Asks only while somebody waits for the next change, so a slow reader misses states in between
-    and never lags behind; there is no task to end. While the agent is down it waits for it.
-    Iteration ends when the watch or its client is closed. Not for several tasks at once.
+    It queries the agent only while a caller is waiting, and has no background task. A slow reader
+    therefore skips intermediate states instead of falling behind. While the agent is down, the
+    watch retries. Iteration stops when the watch or its client is closed. Use it from one task at a
+    time.
     """
 
     def __init__(
@@ -181,7 +185,7 @@ class ServiceWatch:
     ) -> None:
         self.query = query
         self.failure: ClientError | None = None
-        """Why there was no answer last time; None while all is well."""
+        """The error from the last request to the agent, or None if it succeeded."""
         self._question = BlockingQuery(
             transport,
             f"/v1/health/service/{path_segment(query.service)}",
@@ -198,10 +202,10 @@ class ServiceWatch:
         return self
 
     async def __anext__(self) -> tuple[Instance, ...]:
-        """Wait for instances other than the last ones; the first time, for any answer.
+        """Return the instances once they change. The first call returns the current ones.
 
         Raises:
-            RequestRefusedError: The question is wrong, and would be for ever.
+            RequestRefusedError: The agent rejected the query with a permanent error.
             StopAsyncIteration: The watch or its client is closed.
         """
         while not self._is_closed:
@@ -215,27 +219,29 @@ class ServiceWatch:
         raise StopAsyncIteration
 
     def close(self) -> None:
-        """End the iteration, at the next turn. Cancel the task that waits to end it at once."""
+        """Stop the iteration before its next request. To stop immediately, cancel the task."""
         self._is_closed = True
 
     async def ask(self) -> tuple[Instance, ...] | None:
-        """Ask once, when it is time; the answer, or None when there was none.
+        """Run one blocking query and return the instances, or None after a transient error.
+
+        Waits first if the rate limit or retry backoff requires it. The result may equal the
+        previous one.
 
         Raises:
-            RequestRefusedError: The question is wrong. It may be asked again, in case the agent
-                thinks otherwise some day.
+            RequestRefusedError: The agent rejected the query permanently. The watch stays usable.
             ClientClosedError: The client is closed.
         """
         try:
             instances, _ = await self._question.ask()
         except (AgentUnreachableError, BadAnswerError, RequestRefusedError) as error:
             if self.failure is None:
-                logger.warning("watching %s: %s", self.query.service, error)
+                logger.warning("error watching service %s: %s", self.query.service, error)
             self.failure = error
             if isinstance(error, RequestRefusedError) and error.is_final:
                 raise
             return None
         if self.failure is not None:
-            logger.info("watching %s: the agent answers again", self.query.service)
+            logger.info("watching service %s: the agent is responding again", self.query.service)
             self.failure = None
         return instances

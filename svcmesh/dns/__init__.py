@@ -1,1 +1,1 @@
-"""The agent's answers in its own DNS domain."""
+"""Connects the `dnsserver` package to the agent's catalog, prepared queries and ACLs."""

@@ -1,4 +1,4 @@
-"""What DNS answers for a node and for an instance of a service, made from their catalog rows."""
+"""Converts catalog rows for nodes and service instances into DNS data."""
 
 from dataclasses import replace
 from typing import Final
@@ -9,18 +9,18 @@ from svcmesh.catalog.view.health import instance_status
 from svcmesh.catalog.view.rows import NodeRow, ServiceRow
 
 UNKNOWN_STATUS_WEIGHT: Final = 1
-"""What an instance weighs of which a check says neither passing nor warning (as in Consul)."""
+"""SRV weight of an instance whose check status is unrecognized, as in Consul."""
 
 LAN_IPV4: Final = "lan_ipv4"
 LAN_IPV6: Final = "lan_ipv6"
-"""Tagged addresses that answers for their family prefer to the plain address."""
+"""Tagged addresses that take precedence over the default address for their IP version."""
 
 WAN: Final = "wan"
-"""The tagged address for other data centers, if they are to prefer it."""
+"""The tagged address returned to other datacenters that set `translate_wan_addrs`."""
 
 
 def node_answer(node: NodeRow, *, prefers_wan: bool = False) -> NodeAnswer:
-    """A node, whatever its health."""
+    """Return a node's DNS data, using its WAN address if `prefers_wan` and it has one."""
     record = node.body
     tagged = record.tagged_addresses
     if prefers_wan and (address := tagged.get(WAN)):
@@ -30,7 +30,7 @@ def node_answer(node: NodeRow, *, prefers_wan: bool = False) -> NodeAnswer:
 
 
 def instance_answer(row: ServiceRow, *, prefers_wan: bool = False) -> ServiceAnswer:
-    """An instance, whatever its health."""
+    """Return a service instance's DNS data, regardless of its health."""
     weight = health_weight(row, instance_status(row))
     answer = weighed_answer(row, node_answer(row.node, prefers_wan=prefers_wan), weight)
     wan = row.record.tagged_addresses.get(WAN) if prefers_wan else None
@@ -40,7 +40,7 @@ def instance_answer(row: ServiceRow, *, prefers_wan: bool = False) -> ServiceAns
 
 
 def weighed_answer(row: ServiceRow, node: NodeAnswer, weight: int) -> ServiceAnswer:
-    """An instance of this weight, on a node whose answer is there already."""
+    """Return a service instance's DNS data, with the given node data and SRV weight."""
     record = row.record
     tagged = record.tagged_addresses
     lan_ipv4 = tagged[LAN_IPV4].address if LAN_IPV4 in tagged else ""
@@ -51,14 +51,14 @@ def weighed_answer(row: ServiceRow, node: NodeAnswer, weight: int) -> ServiceAns
 
 
 def health_weight(row: ServiceRow, status: HealthStatus | None) -> int:
-    """What an instance of this status weighs in SRV records."""
+    """Return the SRV weight of an instance with this health status."""
     match status:
         case HealthStatus.PASSING:
             return row.record.weight_passing
         case HealthStatus.WARNING:
             return row.record.weight_warning
         case HealthStatus.CRITICAL:
-            # Selected because the check that says so is to be ignored; as in Consul.
+            # A prepared query that ignores the failing check can select it. Consul also uses 0.
             return 0
         case None:
             return UNKNOWN_STATUS_WEIGHT

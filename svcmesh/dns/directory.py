@@ -1,8 +1,8 @@
-"""The catalog view as the DNS front asks for it (`dnsserver.directory.Directory`).
+"""Implements `dnsserver.directory.Directory` on top of the catalog view.
 
-Services that were asked for are kept as pools that follow the catalog instance by instance, so an
-answer costs what is in it, and a change drops the answers about that service only. A large service
-is taken up in turns of the event loop. Queries for it wait meanwhile: an answer has all instances.
+Each queried service is cached as a pool that is updated one instance at a time. The cost of a
+response therefore depends only on its size, and a change invalidates only that service's responses.
+A large service is loaded incrementally, and its queries wait until all instances are loaded.
 """
 
 from collections.abc import Awaitable, Callable, Collection, Generator, Iterable
@@ -36,20 +36,20 @@ from svcmesh.queries.prepared import PreparedQueries
 from svcmesh.queries.selection import Selection
 
 DIRECT_ROWS_MAX: Final = 256
-"""A service with more instances is taken up in turns, which takes a few milliseconds at least."""
+"""Services with more instances are loaded incrementally, which takes a few milliseconds or more."""
 
 SELECTIONS_MAX: Final = 1024
-"""Pools of one service: of its tags, and of what prepared queries select."""
+"""Maximum cached pools per service. Each tag and prepared query selection needs one."""
 
 _Chosen = str | Selection | None
-"""Which instances of a service: those with a tag, what a prepared query selects, or all of them."""
+"""Selects a service's instances: by tag, by prepared query, or all of them if None."""
 
 _Answers = Callable[[ServiceRow], ServiceAnswer | None]
-"""What is answered for an instance; None: it is not one of them."""
+"""Converts an instance to its DNS data, or returns None to exclude it."""
 
 
 class _FollowedPool:
-    """A pool that follows the catalog, and the instances that it has not taken up yet."""
+    """A service pool that is kept in sync with the catalog, with the rows not yet loaded."""
 
     def __init__(self, rows: Collection[ServiceRow], answer: _Answers, rng: Random) -> None:
         self._answer = answer
@@ -59,12 +59,12 @@ class _FollowedPool:
         self.pool.is_lasting, self.pool.is_complete = True, not self._pending
 
     async def fill(self) -> ServicePool:
-        """Take up all instances, in turns with others; the pool is whole then."""
+        """Load the remaining instances, yielding to the event loop, and return the full pool."""
         await in_turns(self._steps())
         return self.pool
 
     def _steps(self) -> Generator[None]:
-        # Several may wait for the same pool: each takes what is left.
+        # Several tasks may fill the same pool. They share the remaining rows.
         while self._pending:
             row, _ = self._pending.popitem()
             self._take(row)
@@ -72,7 +72,7 @@ class _FollowedPool:
         self.pool.is_complete = True
 
     def update(self, row: ServiceRow) -> None:
-        """Take in what has become of an instance."""
+        """Apply a catalog change to one instance."""
         if not row.is_shown:
             self._pending.pop(row, None)
             self.pool.discard(row)
@@ -88,7 +88,7 @@ class _FollowedPool:
 
 
 class CatalogDirectory:
-    """Answers from a `CatalogView`, at a cost that depends on the answer only."""
+    """The DNS directory for the local catalog, with health and ACL filtering."""
 
     def __init__(
         self,
@@ -105,20 +105,20 @@ class CatalogDirectory:
         prefers_wan: bool = False,
         on_hidden: Callable[[RequiredAccess], None] = lambda _: None,
     ) -> None:
-        """It is the view's listener from now on.
+        """Create the directory and subscribe to changes in `view`.
 
         Args:
-            view: What is known.
-            is_ready: Whether that is what the others know.
-            when_ready: Waits a little until it is, and returns whether it is.
-            rng: Decides the order of instances.
-            only_passing: Leave out instances with a warning too, not only critical ones.
-            rights: Those of whoever asks.
-            queries: None: there are no prepared ones.
-            others: Knows the names of other data centers.
-            token: By which those are asked, if there is access control.
-            prefers_wan: Of the addresses that a query finds there those tagged so are wanted.
-            on_hidden: Is told when somebody asks for what is there and may not be seen.
+            view: The local catalog.
+            is_ready: Returns whether the catalog is in sync with the cluster.
+            when_ready: Waits briefly for the sync, and returns whether it has finished.
+            rng: Shuffles instances.
+            only_passing: Exclude instances with a warning as well as critical ones.
+            authorizer: The ACL permissions that apply to DNS queries.
+            queries: The prepared queries, or None to serve none.
+            others: Resolves names in other datacenters.
+            token: Returns the ACL token for other datacenters. None if ACLs are disabled.
+            prefers_wan: Use WAN addresses in prepared query results from other datacenters.
+            on_hidden: Called with the missing permission when ACLs hide a queried name.
         """
         self.others = others or NoOthers()
         self._view, self._is_ready, self._rng = view, is_ready, rng
@@ -128,16 +128,19 @@ class CatalogDirectory:
         self._sees = self._sight.instances
         self.datacenter = view.datacenter.lower()
         self._pools: dict[str, dict[_Chosen, _FollowedPool]] = {}
-        """By name and choice, of what was asked for; the oldest first."""
+        """Cached pools by service name, then by selector in order of creation."""
         self._nobody = ServicePool(rng)
-        """Answers for all services that nobody has. Their names have no end: none is kept."""
+        """Shared by all unknown services.
+
+        Their names are unbounded, so responses are not cached.
+        """
         self._nobody.is_complete = False
         self._nodes_stamp = Stamp()
-        """Of all nodes: another one with each change."""
+        """Covers all nodes, and is replaced whenever any node changes."""
         self._node_answers: dict[NodeRow, NodeAnswer] = {}
-        """Of the nodes with instances that were asked for, which share them."""
+        """Cached DNS data of nodes, shared by their service instances."""
         self._node_endings: set[str] | None = None
-        """What follows the dots in the names of all nodes; None: not known since one changed."""
+        """The suffixes after each dot in all node names. None if they must be recomputed."""
         self._queries: QueryNames | None = None
         if queries is not None:
             self._queries = QueryNames(queries, self.selected, rng, token, prefers_wan=prefers_wan)
@@ -145,7 +148,7 @@ class CatalogDirectory:
         view.listen(self._on_change)
 
     def reconfigure(self, *, only_passing: bool, rights: Authorizer = EVERYTHING) -> None:
-        """Choose anew what is left out. Answers made before must not be used any more."""
+        """Change the health and ACL filters. The caller must discard cached responses."""
         self._only_passing = only_passing
         self._sight = ResultFilter(rights)
         self._sees = self._sight.instances
@@ -154,15 +157,15 @@ class CatalogDirectory:
 
     @property
     def is_ready(self) -> bool:
-        """False until the first synchronisation."""
+        """Whether the catalog is in sync, so that DNS queries can be answered."""
         return self._is_ready()
 
     async def ready(self) -> bool:
-        """Wait a little until we know what the others know; whether we do."""
+        """Wait briefly for the catalog to sync. Return True if the directory is ready."""
         return self.is_ready if self._when_ready is None else await self._when_ready()
 
     def node(self, name: str) -> NodeAnswer | None:
-        """The node of this name, whatever its health."""
+        """Return the named node regardless of health, or None if unknown or denied by ACLs."""
         node = self._view.node(name)
         if node is None:
             return None
@@ -172,11 +175,11 @@ class CatalogDirectory:
         return self._node_answer(node)
 
     def node_stamp(self, name: str) -> Stamp:
-        """Current until any node comes, goes or changes."""
+        """Return a cache validity marker that expires when any node changes."""
         return self._nodes_stamp
 
     def has_node_below(self, name: str) -> bool:
-        """Whether some node's name ends in this one, as `db.example` ends in `example`."""
+        """Return True if a node's name ends in `.name`, as `db.example` does for `example`."""
         if self._node_endings is None:
             self._node_endings = {
                 ending
@@ -186,7 +189,7 @@ class CatalogDirectory:
         return name in self._node_endings
 
     def has_tag_below(self, service: str, tag: str) -> bool:
-        """Whether some tag of the service ends in this one, as `v1.2` ends in `2`."""
+        """Return True if a tag of the service ends in `.tag`, as `v1.2` does for `2`."""
         end = f".{tag}"
         if not any(one.endswith(end) for one in self._view.folded_tags(service)):
             return False
@@ -197,12 +200,12 @@ class CatalogDirectory:
         )
 
     def node_by_address(self, address: str) -> NodeAnswer | None:
-        """The node with this IP; the one that was there first when there are several."""
+        """Return the node with this IP address, or None. If several match, return the first."""
         nodes = filter(self._sight.nodes, self._view.nodes_by_address(address))
         return next(map(self._node_answer, nodes), None)
 
     def service(self, name: str, tag: str | None) -> ServicePool | ToFetch[ServicePool]:
-        """Instances that no critical check excludes."""
+        """Return the pool of a service's healthy instances, filtered by `tag` if given."""
         key = name.lower()
         if not self._view.service_rows(key):
             return self._nobody
@@ -214,7 +217,7 @@ class CatalogDirectory:
         return self._chosen(key, tag, self._answer_with(tag))
 
     def selected(self, selection: Selection) -> ServicePool | ToFetch[ServicePool]:
-        """Instances that a prepared query selects."""
+        """Return the pool of instances that match a prepared query's selection."""
         return self._chosen(selection.service, selection, self._answer_selected(selection))
 
     def _chosen(
@@ -236,20 +239,20 @@ class CatalogDirectory:
     def prepared_query(
         self, name: str, datacenter: str | None, client: str
     ) -> QueryAnswer | AskOthers | Unanswerable | None:
-        """What a prepared query selects for a client at this address."""
+        """Execute a prepared query for the client IP `client`. Return None if it is unknown."""
         if self._queries is None:
             return None
         return self._queries.look_up(name, datacenter, client)
 
     def services_by_address(self, address: str) -> tuple[ServiceAnswer, ...]:
-        """Instances whose own address this is, whatever their health."""
+        """Return the instances with this service address, regardless of their health."""
         return tuple(
             weighed_answer(row, self._node_answer(row.node), row.record.weight_passing)
             for row in filter(self._sees, self._view.services_by_address(address))
         )
 
     def servers(self) -> tuple[ServerAnswer, ...]:
-        """The alive server agents, by the service that they publish."""
+        """Return the live server agents, which are the passing instances of `consul`."""
         return tuple(
             ServerAnswer(row.node.name, row.node.body.address)
             for row in filter(self._sees, self._view.service(SERVER_SERVICE))
@@ -257,9 +260,9 @@ class CatalogDirectory:
         )
 
     def _on_change(self, rows: Iterable[ServiceRow], nodes: Iterable[str]) -> None:
-        """Bring what was asked for up to date."""
+        """Apply catalog changes to the cached pools and node data."""
         if any(True for _ in nodes):
-            # Few changes are of nodes, and then of the few rows that belong to them.
+            # Nodes rarely change, so it is cheap to drop all cached node data.
             self._node_answers.clear()
             self._node_endings = None
             self._nodes_stamp.is_current = False
@@ -275,7 +278,7 @@ class CatalogDirectory:
         self._view.watch((QUERIES,), self._on_query_change)
 
     def _on_query_change(self) -> None:
-        """End the answers to prepared queries: a name may stand for another one now."""
+        """Invalidate cached prepared query responses, because a query was changed."""
         self._watch_queries()
         for pools in self._pools.values():
             for chosen, followed in pools.items():
@@ -311,6 +314,6 @@ class CatalogDirectory:
 
 
 def _endings(name: str) -> list[str]:
-    """What follows each of the dots in a name."""
+    """Return the suffix after each dot in `name`."""
     parts = name.split(".")
     return [".".join(parts[at:]) for at in range(1, len(parts))]

@@ -1,7 +1,7 @@
-"""`NAME.query` in DNS: what a prepared query selects, as a pool to draw answers from.
+"""Resolves `NAME.query` DNS names by executing prepared queries.
 
-Answers without a wish for nearness come from pools that follow the catalog, so they cost no more
-than those about a service. Nearness is worked out anew when coordinates or instances have changed.
+Queries without `Near` use pools that track the catalog, so they cost no more than service lookups.
+For queries with `Near`, the order is recomputed when coordinates or instances change.
 """
 
 from collections.abc import Callable, Generator
@@ -29,21 +29,21 @@ from svcmesh.queries.selection import Selection, nearest_first
 from svcmesh.store.state.steps import at_once
 
 SORTED_MAX: Final = 64
-"""Selections kept in order of nearness; the least recently used goes first."""
+"""Size of the LRU cache of pools that are sorted by round-trip time."""
 
 DIRECT_MAX: Final = 64
-"""Of more instances, the order is worked out in turns of the event loop."""
+"""Pools with more instances are sorted incrementally, yielding to the event loop."""
 
 INSTANCES_MAX: Final = 4096
-"""The nearest ones, or of another data center any: as many as an answer over TCP has room for."""
+"""Maximum instances in a sorted or failover result: about as many as fit in a TCP response."""
 
 TTL_S_MAX: Final = 2**31 - 1
 
 
 class QueryNames:
-    """Looks up prepared queries for the DNS front.
+    """Executes prepared queries for the DNS server.
 
-    `selected` gives the pool of what a selection takes.
+    `selected` returns the pool of local instances that match a selection.
     """
 
     def __init__(
@@ -55,9 +55,11 @@ class QueryNames:
         *,
         prefers_wan: bool,
     ) -> None:
-        """`token`: by which other data centers are asked; None: there is no access control.
+        """Create the resolver for `NAME.query` lookups.
 
-        `prefers_wan`: of an address in another data center the one that is tagged so is wanted.
+        `token` returns the ACL token for requests to other datacenters, and is None if ACLs are
+        disabled. If `prefers_wan` is true, instances in other datacenters resolve to their WAN
+        addresses.
         """
         self._queries, self._engine, self._failover = queries, queries.engine, queries.failover
         self._selected, self._rng, self._token = selected, rng, token
@@ -69,7 +71,7 @@ class QueryNames:
     def look_up(
         self, name: str, datacenter: str | None, client: str
     ) -> QueryAnswer | AskOthers | Unanswerable | None:
-        """What the query of this name or id selects for a client at this address."""
+        """Execute the query with this name or ID for a client IP. Return None if unknown."""
         if datacenter is not None and datacenter != self._datacenter:
             return self._in_other(datacenter, name, client)
         try:
@@ -123,9 +125,9 @@ class QueryNames:
     def _sort(
         self, pool: ServicePool, key: tuple[Selection, str], places: int
     ) -> Generator[None, None, ServicePool]:
-        """Return a pool in order of nearness, in short steps."""
+        """Return the pool sorted by round-trip time, as a generator that yields between steps."""
         (_, near), stamp = key, pool.stamp
-        # Those that are equally far are in random order.
+        # Shuffle first, so that equally distant instances are in random order.
         instances = self._engine.drawn(pool.instances(), len(pool))
         is_placed, distances = self._engine.is_placed(near), [0.0] * len(instances)
         if is_placed:
@@ -135,13 +137,13 @@ class QueryNames:
                 yield
         nearest = nearest_first(instances, distances, near)
         ordered = ServicePool.of(nearest[:INSTANCES_MAX], None)
-        # Without a place for `near` the order is random, and is to be another one the next time.
+        # If `near` has no coordinate, the order is random and must not be cached.
         if is_placed:
             self._sorted[key] = stamp, places, ordered
         return ordered
 
     def _by_token(self, query: QueryRecord, name: str, asker: QuerySource) -> AskOthers:
-        """What the query's own token may see, and not whatever DNS shows to all."""
+        """Execute a query with its own stored ACL token instead of the agent's default token."""
 
         async def ask() -> QueryAnswer | None:
             try:
@@ -171,13 +173,13 @@ class QueryNames:
                 return self._nobody()
             except SvcmeshError:
                 return None
-            # In the order of the other side, which knows who is near.
+            # Keep the remote datacenter's order, which may be by round-trip time.
             return self._found(outcome.query, outcome, rng=None)
 
         return AskOthers(ask)
 
     def _name_token(self) -> None:
-        """Make the calls that follow for the agent's default token, as DNS answers for it."""
+        """Use the agent's default ACL token for the RPCs that this task makes next."""
         if self._token is not None:
             TOKEN.set(self._token() or ANONYMOUS)
 
@@ -200,11 +202,11 @@ class QueryNames:
 
 
 def ttl_s(given: str) -> int | None:
-    """The TTL that a prepared query gives, as DNS carries it; None: that of the service."""
+    """Convert a prepared query's TTL string to seconds, or None if it is empty or invalid."""
     if not given:
         return None
     try:
         return min(max(int(parse_duration(given)), 0), TTL_S_MAX)
     except ValueError:
-        # Of a peer that takes more for a duration than we do.
+        # Another agent may accept duration formats that this one does not.
         return None

@@ -1,4 +1,4 @@
-"""Whether DNS can answer for the catalog yet, and who waits for that."""
+"""Delays DNS queries until the catalog has synced and the default ACL token is resolved."""
 
 import asyncio
 from typing import Final
@@ -7,30 +7,32 @@ from svcmesh.acl.resolver import UNKNOWN, AclResolver
 from svcmesh.catalog.readiness import Readiness
 
 WAIT_S: Final = 2.0
-"""Of one query: less than the 3 to 5 s for which most clients wait. Those that ask again sooner are
-answered then."""
+"""Maximum wait per query, below the 3 to 5 s timeout of most clients.
+
+A client with a shorter timeout gets the response to its retry.
+"""
 PATIENCE_S: Final = 10.0
-"""If it has taken so long, as without a server that knows tokens, further queries do not wait."""
+"""After being unready this long, for example without an ACL server, queries fail immediately."""
 WAITING_MAX: Final = 1024
-"""Queries that wait; others fail at once."""
+"""Maximum number of waiting queries. Further queries fail immediately."""
 
 
 class DnsReadiness:
-    """Knows when the catalog is whole, and what of it may be shown."""
+    """Tracks whether the catalog has synced and the ACL permissions for DNS are known."""
 
     def __init__(self, catalog: Readiness, judge: AclResolver | None) -> None:
-        """`judge` knows what may be shown; None: there is no access control."""
+        """Create the tracker. `resolver` is None if ACLs are disabled."""
         self._catalog, self._judge = catalog, judge
         self._waiting = 0
         self._judged = asyncio.Event()
-        """Set once the agent's token is judged anew."""
+        """Set when the permissions of the agent's default token may have changed."""
         self._unready_since: float | None = None
 
     def is_ready(self) -> bool:
-        """Whether an answer would be the truth.
+        """Return True if the catalog has synced and the default ACL token, if any, resolves.
 
-        While nobody knows what may be shown, "there is none" would be a lie. So it would be if the
-        agent's token has ended: resolvers would remember it.
+        If the token is unresolved or has expired, names that exist would get NXDOMAIN, which
+        resolvers would cache.
         """
         judge = self._judge
         is_ready = self._catalog.is_ready and (
@@ -41,7 +43,7 @@ class DnsReadiness:
         return is_ready
 
     async def wait(self) -> bool:
-        """Wait a little until it is ready; whether it is."""
+        """Wait up to `WAIT_S` until DNS queries can be answered. Return True if they can."""
         now = asyncio.get_running_loop().time()
         if self._unready_since is None:
             self._unready_since = now
@@ -60,6 +62,6 @@ class DnsReadiness:
         return self.is_ready()
 
     def note_judged(self) -> None:
-        """Look again: something else may be shown now."""
+        """Wake waiting queries because the ACL permissions may have changed."""
         self._judged.set()
         self._judged = asyncio.Event()

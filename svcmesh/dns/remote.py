@@ -1,12 +1,12 @@
-"""Names of other data centers for DNS: fetched when they are asked for, and kept up to date.
+"""Cache of DNS lookups in other datacenters, fetched on demand and kept up to date.
 
-A name that has instances is *followed* from its first query on: a blocking query waits for its next
-change over there, so that answers come from memory and are as fresh as the way is long. Following
-ends when the name is no longer asked for. Beyond a number of names, and for names without
-instances, an answer is kept for `FRESH_S` instead.
+A name that has instances is *watched* from its first query: a blocking query waits for changes in
+the remote datacenter, so responses come from memory and lag only by the network delay. The watch
+stops when the name is no longer queried. Names without instances, and names beyond the watch limit,
+are cached for `FRESH_S` instead.
 
-When the other side cannot be reached, followed names are answered as they were last known, for as
-long as the configuration allows (`dns_config.max_stale`).
+If the remote datacenter is unreachable, watched names are served stale for up to
+`dns_config.max_stale`.
 """
 
 import asyncio
@@ -32,39 +32,39 @@ from svcmesh.net.rpc.token_context import ANONYMOUS, TOKEN
 logger = logging.getLogger("dns.wan")
 
 FETCH_S: Final = 3.0
-"""For the answer to a name that is not known here."""
+"""Timeout for fetching a name that is not cached."""
 FRESH_S: Final = 2.0
-"""How long an answer is good that is not kept up to date."""
+"""How long the result for an unwatched name is cached."""
 LOST_S: Final = 1.0
-"""How long it is taken for granted that nobody answers."""
+"""How long a failed lookup is cached."""
 FOLLOW_WAIT_S: Final = 30.0
-"""Of one blocking query; a name that nobody has asked for during two of them is let go."""
+"""Wait time of one blocking query. A name that is not queried for twice this long is dropped."""
 RETRY_S: Final = 2.0
-"""Between two attempts to reach the other side."""
+"""Retry interval while a remote datacenter is unreachable."""
 
 FOLLOWED_MAX: Final = 64
 KEPT_MAX: Final = 1024
 INSTANCES_MAX: Final = 65_536
-"""Of all names that are kept."""
+"""Maximum total instances across all cached names."""
 FETCHING_MAX: Final = 256
-"""Names of one data center that are being fetched; further ones are not answered."""
+"""Maximum concurrent fetches per datacenter. Lookups of further names fail."""
 LOST_MAX: Final = 64
-"""Data centers of which it is remembered that they did not answer."""
+"""Maximum number of datacenters that are remembered as unreachable."""
 WAITING_MAX: Final = 2048
-"""Queries that wait for one data center."""
+"""Maximum queries waiting for one datacenter."""
 
 FAILURES: Final = (NoPathError, UnreachableError, RpcError, DecodeError)
 
 
 class _Name(NamedTuple):
-    """All in lower case."""
+    """The cache key of a remote lookup. The datacenter, name and tag are lowercase."""
 
     datacenter: str
     method: str
     name: str
     tag: str | None
     token: str = ""
-    """By which it is asked for; empty: the agent's own."""
+    """The ACL token for the lookup. Empty means the agent's default token."""
 
 
 Finding = ServicePool | RemoteNode
@@ -74,7 +74,7 @@ class _Entry(Struct):
     finding: Finding | Lost
     version: str
     good_until: float
-    """No matter when it is followed and not lost."""
+    """Ignored while the name is watched and its datacenter is reachable."""
     asked_at: float
     following: "asyncio.Task[None] | None" = None
     lost_at: float | None = None
@@ -90,7 +90,7 @@ class _Entry(Struct):
 
 
 class RemoteNames:
-    """Services and nodes of other data centers, as far as DNS has been asked for them."""
+    """Resolves and caches services and nodes in other datacenters for the DNS server."""
 
     def __init__(
         self,
@@ -102,44 +102,45 @@ class RemoteNames:
         prefers_wan: bool = False,
         token: Callable[[], str] | None = None,
     ) -> None:
-        """`only_passing` leaves out instances with a warning too; `rng` orders instances.
+        """Create an empty cache.
 
-        `prefers_wan`: of a node's or service's addresses the one that is tagged so is wanted.
-        `token`: by which others are asked, if there is access control.
+        `only_passing` excludes instances with a warning, `rng` shuffles instances, and
+        `prefers_wan` requests WAN addresses. `token` returns the ACL token for remote requests, and
+        is None if ACLs are disabled.
         """
         self._remote, self._rng = remote, rng
         self._only_passing, self._max_stale_s = only_passing, max_stale_s
         self._prefers_wan, self._token = prefers_wan, token
         self._loop = asyncio.get_running_loop()
         self._kept: OrderedDict[_Name, _Entry] = OrderedDict()
-        """Those asked for last at the end."""
+        """In least recently used order."""
         self._instances = 0
         self._fetching = SharedTasks[_Name, Finding | Lost]()
         self._waiting: Counter[str] = Counter()
-        """Queries by data center."""
+        """Number of waiting queries per datacenter."""
         self._lost: set[str] = set()
-        """Data centers that could not be reached when they were asked last."""
+        """Datacenters whose most recent request failed."""
         self._counters: Counter[str] = Counter()
 
     def reconfigure(self, *, only_passing: bool, max_stale_s: float) -> None:
-        """Take changed settings into use; what was known is fetched anew."""
+        """Apply new settings, clearing the cache if `only_passing` changed."""
         if only_passing != self._only_passing:
             self.forget()
         self._only_passing, self._max_stale_s = only_passing, max_stale_s
 
     def forget(self) -> None:
-        """Fetch everything anew: something else may be seen now."""
+        """Clear the cache and stop all watches, for example after an ACL change."""
         for name in list(self._kept):
             self._drop(name)
 
     def counters(self) -> Mapping[str, int]:
-        """What was fetched, and what is kept."""
+        """Return the fetch counters and the numbers of cached, watched and stale names."""
         followed = sum(entry.following is not None for entry in self._kept.values())
         stale = sum(entry.lost_at is not None for entry in self._kept.values())
         return {**self._counters, "kept": len(self._kept), "followed": followed, "stale": stale}
 
     async def close(self) -> None:
-        """Follow and fetch nothing any more."""
+        """Cancel all fetches and watches."""
         following = [one.following for one in self._kept.values() if one.following is not None]
         await end_all([*self._fetching.values(), *following])
 
@@ -148,19 +149,22 @@ class RemoteNames:
     def service(
         self, datacenter: str, name: str, tag: str | None, token: str = ""
     ) -> ServicePool | Lost | ToFetch[ServicePool]:
-        """Instances that no critical check excludes; `token`: of whoever asks, if not by DNS."""
+        """Return the healthy instances of a service in another datacenter.
+
+        `token` overrides the agent's default ACL token, for callers other than the DNS server.
+        """
         tag = None if tag is None else tag.lower()
         key = _Name(datacenter.lower(), SERVICE, name.lower(), tag, token)
         found: ServicePool | Lost | ToFetch[ServicePool] = self._find(key)
         return found
 
     def node(self, datacenter: str, name: str) -> RemoteNode | Lost | ToFetch[RemoteNode]:
-        """A node, whatever its health."""
+        """Look up a node in another datacenter, regardless of its health."""
         key = _Name(datacenter.lower(), NODE, name.lower(), None)
         found: RemoteNode | Lost | ToFetch[RemoteNode] = self._find(key)
         return found
 
-    def _find(self, key: _Name) -> Any:  # noqa: ANN401 -- of the kind that the key's method gives
+    def _find(self, key: _Name) -> Any:  # noqa: ANN401 -- the type depends on `key.method`
         entry, now = self._kept.get(key), self._loop.time()
         if entry is None:
             return ToFetch(lambda: self._fetch(key))
@@ -218,7 +222,7 @@ class RemoteNames:
         answer = await self._remote.call(
             key.datacenter,
             key.method,
-            # Said only when it matters: servers of release 0.1.0 do not know it.
+            # Send the flag only if it is set, because 0.1.0 servers do not accept it.
             [*asked, True] if self._prefers_wan else asked,
             timeout_s=timeout_s,
             waits_s=wait_s,
@@ -229,14 +233,14 @@ class RemoteNames:
         version, instances = unpack_service_untrusted(answer)
         answers = [each.answer for each in instances if each.is_passing or not self._only_passing]
         pool = ServicePool.of(answers, self._rng)
-        # Each query is to ask here: so we learn that somebody wants the name.
+        # Bypass the response cache, so that each query marks the name as still in use.
         pool.is_complete = False
         return version, pool
 
-    # -- following ------------------------------------------------------------------------------
+    # -- watching  ------------------------------------------------------------------------------
 
     async def _follow(self, key: _Name, entry: _Entry) -> None:
-        """Keep a name up to date until nobody asks for it, or it has been lost for too long."""
+        """Keep a cached name up to date until it is unused, empty or unreachable for too long."""
         while True:
             wait_s = FOLLOW_WAIT_S if entry.lost_at is None else 0.0
             try:
@@ -271,7 +275,7 @@ class RemoteNames:
         entry.version, entry.finding = version, finding
         self._instances += entry.instances
 
-    # -- keeping --------------------------------------------------------------------------------
+    # -- caching --------------------------------------------------------------------------------
 
     def _keep(self, key: _Name, entry: _Entry) -> None:
         self._drop(key)
@@ -299,12 +303,12 @@ class RemoteNames:
         is_known = not isinstance(error, NoPathError)
         if is_known and key.datacenter not in self._lost and len(self._lost) < LOST_MAX:
             self._lost.add(key.datacenter)
-            logger.warning("datacenter %s does not answer: %s", key.datacenter, error)
+            logger.warning("datacenter %s is not responding to lookups: %s", key.datacenter, error)
 
     def _note_success(self, key: _Name) -> None:
         if key.datacenter in self._lost:
             self._lost.discard(key.datacenter)
-            logger.info("datacenter %s answers again", key.datacenter)
+            logger.info("datacenter %s is responding to lookups again", key.datacenter)
 
 
 def _has_any(finding: Finding) -> bool:

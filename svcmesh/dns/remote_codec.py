@@ -1,14 +1,14 @@
-"""What DNS in one data center is told of names in another, as it is carried between them.
+"""Wire format of DNS lookups between datacenters.
 
-| asked | answer |
+| request | response |
 | --- | --- |
 | [service, tag or null, version, seconds to wait] | [version, instances] |
 | [node, null, version, seconds to wait] | [version, node or null] |
 
-A node is [name, address, metadata, `lan_ipv4`, `lan_ipv6`], an instance [node, service, address,
-port, weight, tags, `lan_ipv4`, `lan_ipv6`, whether every check passes]. A version is a text that
-means something to the server that gave it. Whoever asks with one gets the answer when what was
-asked for has changed since, or the time is over; at once from another server, or with an empty one.
+A node is [name, address, metadata, `lan_ipv4`, `lan_ipv6`]. An instance is [node, service, address,
+port, weight, tags, `lan_ipv4`, `lan_ipv6`, whether every check passes]. A version is an opaque
+string that only the server that issued it can interpret. A request with that server's current
+version blocks until the result changes or the wait elapses. Any other request returns immediately.
 """
 
 from collections.abc import Sequence
@@ -22,27 +22,27 @@ from svcmesh.net.rpc.bodies import read_untrusted
 
 SERVICE: Final = "names.service"
 NODE: Final = "names.node"
-"""Methods that servers offer to other data centers."""
+"""RPC methods that servers expose to other datacenters."""
 
 INSTANCES_MAX: Final = 1024
-"""Of a service with more, other data centers are told of so many, chosen at random."""
+"""Maximum instances per response. For a larger service, a random subset is sent."""
 VERSION_LENGTH_MAX: Final = 64
 
 
 class RemoteInstance(Struct, frozen=True):
-    """An instance that no critical check excludes."""
+    """A service instance in another datacenter that has no critical check."""
 
     answer: ServiceAnswer
     is_passing: bool
 
 
 def pack_node(node: NodeAnswer) -> list[Any]:
-    """A node, as the body of an answer has it."""
+    """Encode a node as a list for an RPC response."""
     return [node.name, node.address, node.meta, node.lan_ipv4, node.lan_ipv6]
 
 
 def pack_instance(instance: RemoteInstance) -> list[Any]:
-    """An instance, likewise."""
+    """Encode a service instance as a list for an RPC response."""
     answer = instance.answer
     return [
         pack_node(answer.node), answer.service, answer.address, answer.port, answer.weight,
@@ -51,20 +51,20 @@ def pack_instance(instance: RemoteInstance) -> list[Any]:
 
 
 def unpack_service_untrusted(answer: object) -> tuple[str, Sequence[RemoteInstance]]:
-    """The version and the instances of an answer.
+    """Decode a `names.service` response into its version and instances.
 
     Raises:
-        DecodeError: It is none.
+        DecodeError: The response is malformed.
     """
     version, instances = read_untrusted(answer, _ServiceAnswer, "dns-names")
     return version, [_instance(*one) for one in instances]
 
 
 def unpack_node_untrusted(answer: object) -> tuple[str, NodeAnswer | None]:
-    """The version and the node of an answer.
+    """Decode a `names.node` response into its version and node, which is None if unknown.
 
     Raises:
-        DecodeError: It is none.
+        DecodeError: The response is malformed.
     """
     version, node = read_untrusted(answer, _NodeAnswer, "dns-names")
     return version, None if node is None else NodeAnswer(*node)

@@ -1,4 +1,4 @@
-"""A server's answers to the DNS of other data centers (`svcmesh/dns/remote_codec.py`)."""
+"""Server endpoint for DNS lookups from other datacenters. `remote_codec.py` has the format."""
 
 import secrets
 from collections.abc import Callable, Mapping
@@ -32,7 +32,7 @@ NAME_LENGTH_MAX: Final = 255
 
 
 class RemoteDnsEndpoint:
-    """Answers from the catalog. `rng` chooses from services that are too large."""
+    """Serves DNS lookups from other datacenters. `rng` samples services that are too large."""
 
     def __init__(
         self,
@@ -42,14 +42,14 @@ class RemoteDnsEndpoint:
         rng: Random,
         judge: AclResolver | None = None,
     ) -> None:
-        """`judge` knows what the caller may see; None: there is no access control."""
+        """Create the endpoint. `resolver` resolves callers' tokens; None if ACLs are disabled."""
         self._view, self._is_ready, self._rng, self._judge = view, is_ready, rng, judge
         self._run = secrets.token_hex(6)
-        """Begins our versions: those of others, and of earlier runs, say nothing here."""
+        """Version prefix, so that versions from other servers or earlier runs never match."""
 
     @property
     def methods(self) -> Mapping[str, Method]:
-        """By name."""
+        """The RPC handlers, by method name."""
         return {SERVICE: self._handle_service, NODE: self._handle_node}
 
     async def _handle_service(self, body: Body, timeout_s: float) -> Body:
@@ -98,14 +98,14 @@ class RemoteDnsEndpoint:
 
     def _check_ready(self, *, is_found: bool) -> None:
         if not is_found and not self._is_ready():
-            # Another server may know.
+            # The caller can retry on another server, whose catalog may have the name.
             raise RpcError(UNREACHABLE, "the catalog is not in sync yet")
 
     def _version(self, topics: tuple[Topic, ...]) -> str:
         return f"{self._run}:{self._view.topic_index(topics)}"
 
     async def _wait(self, topics: tuple[Topic, ...], version: str, wait_s: float) -> None:
-        """Wait until there is another version than this one of ours, or the time is over."""
+        """Block until the version of `topics` differs from `version`, or `wait_s` elapses."""
 
         def watch(on_change: Callable[[], None]) -> Callable[[], object]:
             return partial(self._view.cancel_watch, self._view.watch(topics, on_change))

@@ -1,4 +1,4 @@
-"""The agent's DNS server: started, and told of changed settings."""
+"""Sets up, starts and reconfigures the agent's DNS server."""
 
 import logging
 from collections.abc import Callable, Mapping
@@ -37,7 +37,7 @@ class ExternalSource(Protocol):
 
 
 class DnsRuntime:
-    """Answers DNS from the catalog, from `start` to `close`."""
+    """Runs the agent's DNS server, which serves the catalog and prepared queries."""
 
     def __init__(
         self,
@@ -48,14 +48,14 @@ class DnsRuntime:
         judge: AclResolver | None = None,
         external: ExternalSource | None = None,
     ) -> None:
-        """Begin.
+        """Create the DNS server without listening.
 
         Args:
-            config: Where to listen, and how to answer.
-            catalog: What is answered.
+            config: The listening addresses and DNS settings.
+            catalog: The nodes and services to serve.
             queries: Executes prepared queries.
-            remote: The way to other data centers.
-            judge: Knows what may be shown; None: there is no access control.
+            remote: The RPC client for other datacenters.
+            resolver: Resolves the default ACL token. None if ACLs are disabled.
             external: Resolves some names instead of the catalog.
         """
         self._config, self._judge = config, judge
@@ -109,11 +109,11 @@ class DnsRuntime:
 
     @property
     def _rights(self) -> Authorizer | None:
-        """What DNS may show, whoever asks: the agent's default token says so."""
+        """The permissions for all DNS queries: the default token's, or None if unresolved."""
         return EVERYTHING if self._judge is None else self._judge.by_default
 
     async def start(self) -> None:
-        """Listen.
+        """Listen on the configured DNS addresses, over UDP and TCP.
 
         Raises:
             DnsServerError, OSError: An address cannot be bound.
@@ -123,12 +123,12 @@ class DnsRuntime:
             logger.info("Started DNS server: address=%s network=udp,tcp", address)
 
     async def close(self) -> None:
-        """Stop answering."""
+        """Stop the DNS server and cancel lookups in other datacenters."""
         await self._server.close()
         await self.others.close()
 
     def reconfigure(self, config: AgentConfig) -> None:
-        """Take changed settings into use."""
+        """Apply reloaded settings and clear the response cache."""
         self._config = config
         self._directory.reconfigure(
             only_passing=config.dns.only_passing, rights=self._rights or Authorizer(())
@@ -139,7 +139,7 @@ class DnsRuntime:
         self._server.reconfigure(config.dns_server_config(), config.dns_server_limits())
 
     def facts(self) -> DnsFacts:
-        """What the list of problems is to know."""
+        """Return the number of recursors and those that are down or looping, for diagnostics."""
         dead: list[Cause] = []
         looping: list[Cause] = []
         for one in self._server.recursor_failures:
@@ -148,7 +148,7 @@ class DnsRuntime:
         return DnsFacts(len(self._config.recursors), dead, looping)
 
     def counters(self) -> Mapping[str, int]:
-        """Totals since the start."""
+        """Return the DNS server's counters, including those for remote datacenter lookups."""
         others = {f"others.{name}": count for name, count in self.others.counters().items()}
         return {**self._server.counters.totals(), **others}
 

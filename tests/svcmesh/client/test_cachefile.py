@@ -54,4 +54,4 @@ def test_a_folder_that_cannot_be_written_is_only_logged(
 ) -> None:
     (tmp_path / "file").write_text("in the way")
     assert not CacheFile(tmp_path / "file", QUERY).save(INSTANCES, saved_utc=1.0)
-    assert "is not writable" in caplog.text
+    assert "cannot write cache file" in caplog.text

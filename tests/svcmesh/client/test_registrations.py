@@ -83,5 +83,5 @@ def test_the_id_tells_two_processes_of_one_host_apart(
 
 @pytest.mark.parametrize(("name", "ttl_s"), [("", 15.0), ("web", 0.5)])
 def test_what_no_agent_would_take_is_refused(name: str, ttl_s: float) -> None:
-    with pytest.raises(ValueError, match=r"a service needs a name|ttl_s is at least"):
+    with pytest.raises(ValueError, match=r"name must not be empty|ttl_s must be at least"):
         Registration(name, ttl_s=ttl_s)
