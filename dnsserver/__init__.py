@@ -52,7 +52,7 @@ __all__ = [
     "Unanswerable",
 ]
 
-_HOMES = (
+_MODULES = (
     "dnsserver.config",
     "dnsserver.counters",
     "dnsserver.directory",
@@ -68,9 +68,9 @@ if not TYPE_CHECKING:
     def __getattr__(name: str) -> object:
         """Import public names lazily, so that validating settings does not load the server."""
         if name in __all__:
-            for home in map(import_module, _HOMES):
-                if hasattr(home, name):
-                    return getattr(home, name)
+            for module in map(import_module, _MODULES):
+                if hasattr(module, name):
+                    return getattr(module, name)
         if not name.startswith("_"):
             # Support `dnsserver.SUBMODULE` after a plain `import dnsserver`.
             with suppress(ModuleNotFoundError):

@@ -36,11 +36,11 @@ class DeferredResolver:
                         return self._responder.fail(outcome.query, outcome.room)
                     return reply
                 case Resolve():
-                    found = await self._recursors.resolve(outcome)
-                    outcome = self._responder.resume(outcome, found, now_utc=time.time())
+                    resolved = await self._recursors.resolve(outcome)
+                    outcome = self._responder.resume(outcome, resolved, now_utc=time.time())
                 case LookUp():
-                    plan = await outcome.awaited.plan()
-                    outcome = self._responder.finish_look_up(outcome, plan)
+                    result = await outcome.awaited.plan()
+                    outcome = self._responder.finish_look_up(outcome, result)
         return outcome
 
     async def close(self) -> None:

@@ -55,12 +55,12 @@ def is_name_untrusted(data: bytes) -> bool:
         bool(data)
         and data[0] <= LABEL_BYTES_MAX
         and len(data) <= NAME_BYTES_MAX
-        and _is_end_untrusted(data[1 + data[0] :])
+        and _is_suffix_untrusted(data[1 + data[0] :])
     )
 
 
 @lru_cache(maxsize=1024)
-def _is_end_untrusted(data: bytes) -> bool:
+def _is_suffix_untrusted(data: bytes) -> bool:
     # Only the suffix is cached, because names differ mostly in their first label.
     return is_name_untrusted(data)
 

@@ -48,17 +48,17 @@ from dnsserver.zones import Zone, Zones
 
 T = TypeVar("T")
 
-ALIASES_MAX: Final = 16
+CNAME_CHAIN_MAX: Final = 16
 """Maximum length of a CNAME chain that is followed within the served zones."""
 FETCHES_MAX: Final = 16
 """Maximum number of deferred fetches for one query."""
 
 _ADDRESS_TYPES: Final = frozenset({records.A, records.AAAA, records.ANY, records.TXT})
 _AUTHORITY_TYPES: Final = frozenset({records.SOA, records.NS, records.AXFR})
-_ALIAS_TYPES: Final = frozenset({records.CNAME, records.A, records.AAAA})
+_CNAME_CHAIN_TYPES: Final = frozenset({records.CNAME, records.A, records.AAAA})
 
-_NOTHING: Final = {rcode: DnsAnswer(rcode) for rcode in (records.NOERROR, records.NXDOMAIN)}
-_ALWAYS: Final = Stamp()
+_EMPTY_ANSWERS: Final = {rcode: DnsAnswer(rcode) for rcode in (records.NOERROR, records.NXDOMAIN)}
+_ALWAYS_VALID: Final = Stamp()
 """For results that do not depend on the directory."""
 
 
@@ -109,7 +109,7 @@ class NotAtHandError(Exception):
         self.key, self.fetch = key, fetch
 
 
-class _NobodyKnowsError(Exception):
+class _UnavailableError(Exception):
     """The data for the name is temporarily unavailable. The response is SERVFAIL."""
 
 
@@ -121,8 +121,8 @@ class Lookup:
         self._zones = Zones(config)
         self._ttls = ServiceTtls(config.service_ttl_s)
         self._dotted = directory if isinstance(directory, DottedNames) else None
-        self._filling = directory if isinstance(directory, Filling) else None
-        self._asking = directory if isinstance(directory, Asking) else None
+        self._syncing = directory if isinstance(directory, Filling) else None
+        self._delegating = directory if isinstance(directory, Asking) else None
 
     def look_up(self, asked: LookupRequest) -> LookupResult | OutOfZone:
         """Resolve a question without blocking. Return `OutOfZone` if it needs a recursor.
@@ -142,7 +142,7 @@ class Lookup:
                 return self._look_up(asked, zone, labels)
             if labels[-1:] == (b"arpa",):
                 return self._reverse(asked, labels)
-        except _NobodyKnowsError:
+        except _UnavailableError:
             return LookupResult(DnsAnswer(records.SERVFAIL))
         if self._config.has_recursors:
             return OutOfZone()
@@ -168,7 +168,7 @@ class Lookup:
         name = parse_name(labels[: -len(zone.labels)], asked.type)
         match name:
             case None:
-                return _negative(asked, zone, records.NXDOMAIN, _ALWAYS)
+                return _negative(asked, zone, records.NXDOMAIN, _ALWAYS_VALID)
             case ServiceName(service, tag, datacenter):
                 return self._service(asked, zone, service, tag, datacenter)
             case NodeName():
@@ -176,13 +176,13 @@ class Lookup:
             case AddressName(packed):
                 ttl_s = self._config.node_ttl_s
                 found = [address_record(ASKED, packed, ttl_s)] if packed else []
-                return LookupResult(DnsAnswer(answers=found), _ALWAYS)
+                return LookupResult(DnsAnswer(answers=found), _ALWAYS_VALID)
             case QueryName():
                 return self._query(asked, zone, name)
             case UnsupportedName():
                 return self._absent(asked, zone)
             case InnerName(datacenter):
-                return self._inner(asked, zone, datacenter)
+                return self._empty_non_terminal(asked, zone, datacenter)
             case _:
                 assert_never(name)
 
@@ -199,18 +199,18 @@ class Lookup:
         datacenter = datacenter or self._directory.datacenter
         pool = self._pool(asked, datacenter, service, tag)
         # Use the zone's SOA, as Consul does: resolvers do not forward `connect` on its own.
-        is_whole = service.startswith(CONNECT)
+        uses_zone_soa = service.startswith(CONNECT)
         if pool is None:
-            return self._absent(asked, zone, is_whole=is_whole)
+            return self._absent(asked, zone, is_whole=uses_zone_soa)
         stamp = pool.stamp if pool.is_complete else None
         if len(pool):
             ttl_s = self._ttls.ttl_s(service)
             return self._instances(asked, zone, pool, datacenter, ttl_s, stamp)
-        if self._is_service_on_the_way(service, tag, datacenter):
+        if self._is_empty_non_terminal(service, tag, datacenter):
             return _negative(asked, zone, records.NOERROR, None)
-        return self._absent(asked, zone, stamp, datacenter, is_whole=is_whole)
+        return self._absent(asked, zone, stamp, datacenter, is_whole=uses_zone_soa)
 
-    def _is_service_on_the_way(self, service: str, tag: str | None, datacenter: str) -> bool:
+    def _is_empty_non_terminal(self, service: str, tag: str | None, datacenter: str) -> bool:
         """Return True if this service name has no instances but longer names end in it."""
         if tag is None:
             return service.startswith("_")  # as `_tcp.service`
@@ -220,15 +220,17 @@ class Lookup:
             and self._dotted.has_tag_below(service, tag)
         )
 
-    def _inner(self, asked: LookupRequest, zone: Zone, datacenter: str | None) -> LookupResult:
+    def _empty_non_terminal(
+        self, asked: LookupRequest, zone: Zone, datacenter: str | None
+    ) -> LookupResult:
         if datacenter in (None, self._directory.datacenter):
-            return _negative(asked, zone, records.NOERROR, _ALWAYS)
+            return _negative(asked, zone, records.NOERROR, _ALWAYS_VALID)
         try:
             # The name exists if the datacenter does. Every datacenter has the server service.
-            is_there = self._pool(asked, datacenter, SERVER_SERVICE, None) is not None
-        except _NobodyKnowsError:
-            is_there = False
-        if not is_there:
+            exists = self._pool(asked, datacenter, SERVER_SERVICE, None) is not None
+        except _UnavailableError:
+            exists = False
+        if not exists:
             return self._absent(asked, zone)
         return _negative(asked, zone, records.NOERROR, None)
 
@@ -245,28 +247,28 @@ class Lookup:
             if isinstance(found, AskOthers):
                 raise NotAtHandError(key, found.ask)
         if not isinstance(found, QueryAnswer):
-            raise _NobodyKnowsError
+            raise _UnavailableError
         pool = found.pool
         stamp = pool.stamp if found.is_kept and pool.is_complete else None
         if not len(pool):
             return self._absent(asked, zone)
         ttl_s = self._ttls.ttl_s(found.service.lower()) if found.ttl_s is None else found.ttl_s
-        answered = self._instances(asked, zone, pool, found.datacenter, ttl_s, stamp)
-        if not answered.soa:
+        result = self._instances(asked, zone, pool, found.datacenter, ttl_s, stamp)
+        if not result.soa:
             # As in Consul, scope the answer to the client subnet, which can affect the order.
-            answered.answer.is_for_subnet = True
-        return answered
+            result.answer.is_for_subnet = True
+        return result
 
     def _node(self, asked: LookupRequest, zone: Zone, name: NodeName) -> LookupResult:
         if asked.type not in _ADDRESS_TYPES:
-            return LookupResult(DnsAnswer(), _ALWAYS)
+            return LookupResult(DnsAnswer(), _ALWAYS_VALID)
         datacenter = name.datacenter or self._directory.datacenter
-        if not self._is_known_here(datacenter):
+        if not self._is_local(datacenter):
             key = "node", datacenter, name.node
-            there = self._at_hand(asked, key, self._directory.others.node(datacenter, name.node))
-            if there is None:
+            remote = self._unwrap(asked, key, self._directory.others.node(datacenter, name.node))
+            if remote is None:
                 return self._absent(asked, zone)
-            node, stamp = there.node, None
+            node, stamp = remote.node, None
         else:
             self._require_ready(asked)
             node, stamp = self._directory.node(name.node), self._directory.node_stamp(name.node)
@@ -281,20 +283,20 @@ class Lookup:
         self, asked: LookupRequest, node: NodeAnswer, stamp: Stamp | None
     ) -> LookupResult:
         type_, ttl_s = asked.type, self._config.node_ttl_s
-        answered = LookupResult(DnsAnswer(), stamp)
+        result = LookupResult(DnsAnswer(), stamp)
         if type_ != records.TXT:
             address = preferred_address(node.address, node.lan_ipv4, node.lan_ipv6, type_)
             packed = pack_address(address)
             host = encode_name(node.address) if packed is None and node.address else None
             if host is not None:
-                self._alias(asked, answered, host, ttl_s)
+                self._add_cname(asked, result, host, ttl_s)
             elif packed and type_ in (records.ANY, records.A if len(packed) == 4 else records.AAAA):
-                answered.answer.answers = [address_record(ASKED, packed, ttl_s)]
+                result.answer.answers = [address_record(ASKED, packed, ttl_s)]
         if type_ in (records.TXT, records.ANY):
-            answered.answer.answers = [*answered.answer.answers, *meta_records(node, ASKED, ttl_s)]
+            result.answer.answers = [*result.answer.answers, *meta_records(node, ASKED, ttl_s)]
         elif self._config.enable_additional_node_meta_txt:
-            answered.answer.additional = meta_records(node, ASKED, ttl_s)
-        return answered
+            result.answer.additional = meta_records(node, ASKED, ttl_s)
+        return result
 
     def _authority(self, asked: LookupRequest, zone: Zone) -> LookupResult:
         self._require_ready(asked)
@@ -337,8 +339,8 @@ class Lookup:
     def _owner(self, asked: LookupRequest, address: str) -> tuple[ReverseAnswer, Stamp | None]:
         """Return the node or service that has an address, and a validity marker if cacheable."""
         directory = self._directory
-        if self._asking is not None and self._asking.asks_others:
-            found = self._at_hand(asked, ("address", address), self._asking.by_address(address))
+        if self._delegating is not None and self._delegating.asks_others:
+            found = self._unwrap(asked, ("address", address), self._delegating.by_address(address))
             return found or ReverseAnswer(), None
         self._require_ready(asked)
         if (node := directory.node_by_address(address)) is not None:
@@ -359,12 +361,12 @@ class Lookup:
         if asked.room.answers_max == 0 and not self._config.enable_truncate:
             return _negative(asked, zone, records.NOERROR, stamp)
         type_ = asked.type
-        answered = LookupResult(DnsAnswer(is_of_service=True), stamp, alias_ttl_s=ttl_s)
+        result = LookupResult(DnsAnswer(is_of_service=True), stamp, alias_ttl_s=ttl_s)
         if type_ in _ADDRESS_TYPES:
-            answered.addresses = _row(pool, address_encoding(type_, ttl_s))
-            if len(answered.addresses):
-                return answered
-            answered.addresses = None
+            result.addresses = _row(pool, address_encoding(type_, ttl_s))
+            if len(result.addresses):
+                return result
+            result.addresses = None
         hosts = _row(pool, host_encoding(type_))
         if len(hosts) and asked.name in map(bytes.lower, hosts):
             # An instance's address is the queried name itself, so use its node's address. Differs
@@ -374,43 +376,45 @@ class Lookup:
         if type_ == records.SRV:
             has_metadata = self._config.enable_additional_node_meta_txt
             encoding = target_encoding(zone, datacenter, ttl_s, has_metadata=has_metadata)
-            answered.targets = _row(pool, encoding)
+            result.targets = _row(pool, encoding)
             if len(hosts):
-                self._follow_targets(asked, answered, answered.targets)
-            if answered.targets is None or len(answered.targets):
-                return answered
+                self._follow_targets(asked, result, result.targets)
+            if result.targets is None or len(result.targets):
+                return result
         elif len(hosts):
-            self._alias(asked, answered, hosts.draw(1, self._rng)[0], ttl_s)
-            return answered
+            self._add_cname(asked, result, hosts.draw(1, self._rng)[0], ttl_s)
+            return result
         return _negative(asked, zone, records.NOERROR, stamp)
 
     # -- CNAMEs  ---------------------------------------------------------------------------------
 
-    def _alias(self, asked: LookupRequest, answered: LookupResult, host: bytes, ttl_s: int) -> None:
+    def _add_cname(
+        self, asked: LookupRequest, result: LookupResult, host: bytes, ttl_s: int
+    ) -> None:
         """Set the answer section to a CNAME for `host`, followed by the target's records."""
-        alias = record(ASKED, records.CNAME, ttl_s, b"", host)
-        answered.answer.answers = [alias, *self._follow(asked, answered, host)]
+        cname = record(ASKED, records.CNAME, ttl_s, b"", host)
+        result.answer.answers = [cname, *self._follow(asked, result, host)]
         # Do not cache: the target's records can change independently.
-        answered.stamp = None
+        result.stamp = None
 
     def _follow_targets(
-        self, asked: LookupRequest, answered: LookupResult, targets: Row[Target]
+        self, asked: LookupRequest, result: LookupResult, targets: Row[Target]
     ) -> None:
         """Select SRV records and add their targets' addresses, resolving hostname targets."""
-        drawn = targets.draw(asked.room.targets_useful, self._rng)
+        selected = targets.draw(asked.room.targets_useful, self._rng)
         additional: list[Record] = []
-        for one in drawn:
-            if one.address is not None:
-                additional.append(one.address)
+        for target in selected:
+            if target.address is not None:
+                additional.append(target.address)
                 continue
             # Skip targets that need a fetch. The client can resolve them itself.
             with suppress(NotAtHandError):
-                additional += self._follow(asked, answered, one.srv.target)
-        answered.answer.answers = [one.srv for one in drawn]
-        answered.answer.additional = additional + [text for one in drawn for text in one.metadata]
-        answered.stamp = answered.targets = None
+                additional += self._follow(asked, result, target.srv.target)
+        result.answer.answers = [one.srv for one in selected]
+        result.answer.additional = additional + [text for one in selected for text in one.metadata]
+        result.stamp = result.targets = None
 
-    def _follow(self, asked: LookupRequest, answered: LookupResult, host: bytes) -> list[Record]:
+    def _follow(self, asked: LookupRequest, result: LookupResult, host: bytes) -> list[Record]:
         """Return the CNAME and address records of a hostname in the served zones.
 
         A hostname outside them yields no records, and is added to `result.unresolved` if there are
@@ -420,27 +424,27 @@ class Lookup:
         labels = split_labels(name)
         zone = self._zones.find(labels)
         if zone is None:
-            if self._config.has_recursors and host not in answered.unresolved:
-                answered.unresolved += (host,)
+            if self._config.has_recursors and host not in result.unresolved:
+                result.unresolved += (host,)
             return []
-        if name in asked.aliases or len(asked.aliases) >= ALIASES_MAX:
+        if name in asked.aliases or len(asked.aliases) >= CNAME_CHAIN_MAX:
             return []
         aliases = (*asked.aliases, name)
         inner = replace(asked, name=name, type=records.ANY, aliases=aliases)
         try:
             found = self._look_up(inner, zone, labels)
-        except _NobodyKnowsError:
+        except _UnavailableError:
             # One unavailable target must not fail the response for the others.
             return []
-        answered.unresolved += found.unresolved
+        result.unresolved += found.unresolved
         answers = found.answer.answers
         if found.addresses is not None:
-            drawn = found.addresses.draw(asked.room.addresses_useful, self._rng)
-            answers = [Record(ASKED, one[len(ASKED) :]) for one in drawn]
+            selected = found.addresses.draw(asked.room.addresses_useful, self._rng)
+            answers = [Record(ASKED, entry[len(ASKED) :]) for entry in selected]
         return [
-            one.moved(host if one.owner == ASKED else one.owner, answered.alias_ttl_s)
+            one.moved(host if one.owner == ASKED else one.owner, result.alias_ttl_s)
             for one in answers
-            if one.type in _ALIAS_TYPES
+            if one.type in _CNAME_CHAIN_TYPES
         ]
 
     # -- data that needs a fetch -----------------------------------------------------------------
@@ -450,21 +454,23 @@ class Lookup:
     ) -> ServicePool | None:
         """Return the instances of a service, or None if the datacenter is unknown."""
         found: ServicePool | Lost | ToFetch[ServicePool]
-        if self._is_known_here(datacenter):
+        if self._is_local(datacenter):
             self._require_ready(asked)
             found = self._directory.service(service, tag)
             if isinstance(found, ServicePool):
                 return found
         else:
             found = self._directory.others.service(datacenter, service, tag)
-        return self._at_hand(asked, ("service", datacenter, service, tag), found)
+        return self._unwrap(asked, ("service", datacenter, service, tag), found)
 
-    def _is_known_here(self, datacenter: str) -> bool:
+    def _is_local(self, datacenter: str) -> bool:
         """Return True if the directory serves `datacenter` itself, not through `others`."""
-        is_ours = datacenter == self._directory.datacenter
-        return is_ours and (self._asking is None or not self._asking.asks_others)
+        is_local_datacenter = datacenter == self._directory.datacenter
+        return is_local_datacenter and (
+            self._delegating is None or not self._delegating.asks_others
+        )
 
-    def _at_hand(
+    def _unwrap(
         self, asked: LookupRequest, key: Hashable, found: T | Lost | ToFetch[T]
     ) -> T | None:
         """Return a directory result or its fetched value, or None for an unknown datacenter."""
@@ -474,19 +480,19 @@ class Lookup:
             found = asked.fetched[key]
         if found is Lost.UNREACHABLE:
             # Respond with SERVFAIL, because resolvers would cache NXDOMAIN.
-            raise _NobodyKnowsError
+            raise _UnavailableError
         return None if found is Lost.UNKNOWN else found
 
     def _require_ready(self, asked: LookupRequest) -> None:
         """Raise if the directory has not finished its first sync."""
-        if self._filling is None or asked.is_ready:
+        if self._syncing is None or asked.is_ready:
             return
         asked.is_ready = self._directory.is_ready
         if asked.is_ready:
             return
         if "ready" not in asked.fetched:
-            raise NotAtHandError("ready", self._filling.ready)
-        raise _NobodyKnowsError
+            raise NotAtHandError("ready", self._syncing.ready)
+        raise _UnavailableError
 
     def _absent(
         self,
@@ -502,13 +508,13 @@ class Lookup:
         With `uses_zone_soa`, the SOA record's owner is the zone apex.
         """
         # A result from a remote datacenter does not depend on the local sync state.
-        is_ours = datacenter is None or datacenter == self._directory.datacenter
-        if is_ours and not asked.is_ready and not self._directory.is_ready:
-            raise _NobodyKnowsError
+        is_local_datacenter = datacenter is None or datacenter == self._directory.datacenter
+        if is_local_datacenter and not asked.is_ready and not self._directory.is_ready:
+            raise _UnavailableError
         if is_whole:
-            above = len(asked.name) - len(zone.name)
-            soa = _soa(zone, asked.serial, len(asked.name), above)
-            return LookupResult(_NOTHING[records.NXDOMAIN], stamp, soa)
+            owner_offset = len(asked.name) - len(zone.name)
+            soa = _soa(zone, asked.serial, len(asked.name), owner_offset)
+            return LookupResult(_EMPTY_ANSWERS[records.NXDOMAIN], stamp, soa)
         return _negative(asked, zone, records.NXDOMAIN, stamp)
 
 
@@ -520,8 +526,10 @@ def _row(pool: ServicePool, encoding: Encoding[T]) -> Row[T]:
 
 
 def _negative(asked: LookupRequest, zone: Zone, rcode: int, stamp: Stamp | None) -> LookupResult:
-    above = 0 if rcode == records.NOERROR else 1 + asked.name[0]
-    return LookupResult(_NOTHING[rcode], stamp, _soa(zone, asked.serial, len(asked.name), above))
+    owner_offset = 0 if rcode == records.NOERROR else 1 + asked.name[0]
+    return LookupResult(
+        _EMPTY_ANSWERS[rcode], stamp, _soa(zone, asked.serial, len(asked.name), owner_offset)
+    )
 
 
 @lru_cache

@@ -38,7 +38,7 @@ IPV6_RECORD_BYTES: Final = 28
 QUESTION_END_BYTES: Final = 4
 """Type and class."""
 
-HELD_MIN: Final = 6
+ROTATION_MIN: Final = 6
 HELD_MAX: Final = 32
 """Size range of the set of cached responses that `rotate_responses` cycles through."""
 
@@ -76,20 +76,20 @@ class SizeLimit(Struct, frozen=True):
     @property
     def addresses_useful(self) -> int:
         """The number of address records to select: one more than can possibly fit."""
-        return self._useful(IPV4_RECORD_BYTES)
+        return self._records_needed(IPV4_RECORD_BYTES)
 
     @property
     def targets_useful(self) -> int:
         """The number of SRV records to select: one more than can possibly fit."""
         # An SRV record and its target's address record take more than 40 bytes.
-        return self._useful(40)
+        return self._records_needed(40)
 
-    def _useful(self, bytes_min: int) -> int:
+    def _records_needed(self, bytes_min: int) -> int:
         by_size = self.bytes_max // bytes_min + 1
         return by_size if self.answers_max is None else min(self.answers_max + 1, by_size)
 
 
-def _room_for(edns: Edns | None, config: DnsConfig, *, is_tcp: bool) -> SizeLimit:
+def _size_limit_for(edns: Edns | None, config: DnsConfig, *, is_tcp: bool) -> SizeLimit:
     """Return the response size limit for a query's transport and EDNS0 payload size."""
     if is_tcp:
         return SizeLimit(TCP_BYTES_MAX, None)
@@ -110,7 +110,7 @@ class ResponseTemplate:
 
     def __init__(self, query: Query, config: DnsConfig, *, is_tcp: bool) -> None:
         self.type, self.edns, self.is_tcp, self._config = query.type, query.edns, is_tcp, config
-        self.room = _room_for(query.edns, config, is_tcp=is_tcp)
+        self.room = _size_limit_for(query.edns, config, is_tcp=is_tcp)
         self.subnet = "" if query.edns is None else query.edns.subnet_address
         """The EDNS client subnet address of the queries, or empty if they have none."""
         self._flags = QR | query.flags & 0x7800 | (RA if config.has_recursors else 0)
@@ -133,10 +133,10 @@ class ResponseTemplate:
         if count * IPV6_RECORD_BYTES > bytes_max and sum(map(len, row)) > bytes_max:
             is_ipv4 = self.type == A
             count = min(count, bytes_max // (IPV4_RECORD_BYTES if is_ipv4 else IPV6_RECORD_BYTES))
-        is_cut = count < wanted
-        head = self._head(answer, count, 0, 0, sets_tc=is_cut and config.enable_truncate)
+        is_truncated = count < wanted
+        head = self._head(answer, count, 0, 0, sets_tc=is_truncated and config.enable_truncate)
         while True:
-            yield head, b"".join(row.draw(count, rng)) + opt, is_cut
+            yield head, b"".join(row.draw(count, rng)) + opt, is_truncated
 
     def targets(
         self, name: bytes, answer: DnsAnswer, row: Row[Target], rng: Random
@@ -151,18 +151,18 @@ class ResponseTemplate:
         opt, answers_max = self._opt_for(answer), self.room.answers_max
         start = HEADER_BYTES + len(name) + QUESTION_END_BYTES
         limit = bytes_max = self.room.bytes_max - start - len(opt)
-        drawn = row.draw(self.room.targets_useful, rng)
-        is_unpacked = answers_max is not None and len(drawn) > answers_max
-        if is_unpacked:
+        selected = row.draw(self.room.targets_useful, rng)
+        counts_uncompressed = answers_max is not None and len(selected) > answers_max
+        if counts_uncompressed:
             limit = SMALL_UNCOMPRESSED_BYTES_MAX - start
-        places = {name: ASKED}
+        pointers = {name: ASKED}
         answers, additional = bytearray(), bytearray()
         answer_count = size = 0
-        for srv, address, _ in drawn[:answers_max]:
+        for srv, address, _ in selected[:answers_max]:
             assert address is not None, "hostname targets are resolved during lookup"
             target, end = srv.target, start + len(answers) + len(ASKED) + len(srv.data)
-            owner = places[target] = _place(target, end - len(target))
-            size += len(name) + len(target) if is_unpacked else len(ASKED) + len(owner)
+            owner = pointers[target] = _pointer_to(target, end - len(target))
+            size += len(name) + len(target) if counts_uncompressed else len(ASKED) + len(owner)
             size += len(srv.data) + len(address.data)
             if size > limit and answers:
                 break
@@ -171,10 +171,14 @@ class ResponseTemplate:
             additional += owner + address.data
             answer_count += 1
         additional_count = answer_count
-        is_cut = answer_count < len(drawn)
-        metadata = () if is_cut else dict.fromkeys(text for one in drawn for text in one.metadata)
+        is_truncated = answer_count < len(selected)
+        metadata = (
+            ()
+            if is_truncated
+            else dict.fromkeys(text for record in selected for text in record.metadata)
+        )
         if metadata:
-            texts = _encode(places, start + len(answers) + len(additional), metadata)
+            texts = _encode(pointers, start + len(answers) + len(additional), metadata)
             if len(answers) + len(additional) + len(texts) <= bytes_max:
                 additional += texts
                 additional_count += len(metadata)
@@ -183,11 +187,11 @@ class ResponseTemplate:
             additional_count = 0
             additional.clear()
         if len(answers) > bytes_max:
-            answer_count, is_cut = 0, True
+            answer_count, is_truncated = 0, True
             answers.clear()
-        sets_tc = is_cut and (self._config.enable_truncate or not answers)
+        sets_tc = is_truncated and (self._config.enable_truncate or not answers)
         head = self._head(answer, answer_count, 0, additional_count, sets_tc=sets_tc)
-        return head, b"".join((answers, additional, opt)), is_cut
+        return head, b"".join((answers, additional, opt)), is_truncated
 
     def encode_negative(self, rcode: int, soa: bytes) -> Response:
         """Return a negative response with only an SOA record, which always fits."""
@@ -199,8 +203,8 @@ class ResponseTemplate:
         opt, answers_max = self._opt_for(answer), self.room.answers_max
         answers, authority, additional = answer.answers, answer.authority, answer.additional
         if answer.is_of_service and answers_max is not None and len(answers) > answers_max:
-            answers = shortened(answers, answers_max)
-            targets = {one.target for one in answers}
+            answers = limit_answers(answers, answers_max)
+            targets = {record.target for record in answers}
             additional = [one for one in additional if one.owner in targets]
         start = HEADER_BYTES + len(name) + QUESTION_END_BYTES
         bytes_max = self.room.bytes_max - start - len(opt)
@@ -210,15 +214,15 @@ class ResponseTemplate:
             additional = ()
             body = _encode(known, start, [*answers, *authority])
         if len(body) > bytes_max:
-            authority, answers = (), _what_fits(name, answers, bytes_max)
+            authority, answers = (), _fitting_answers(name, answers, bytes_max)
             body = _encode(known, start, answers)
-        is_cut = sets_tc = len(answers) < len(answer.answers)
-        if is_cut and answer.is_of_service and answers and answers[-1].type != CNAME:
+        is_truncated = sets_tc = len(answers) < len(answer.answers)
+        if is_truncated and answer.is_of_service and answers and answers[-1].type != CNAME:
             # A partial service response is usable, unlike a partial node response or a bare CNAME.
             # Differs from Consul, which exceeds the client's size limit instead.
             sets_tc = self._config.enable_truncate
         head = self._head(answer, len(answers), len(authority), len(additional), sets_tc=sets_tc)
-        return head, body + opt, is_cut or len(additional) < len(answer.additional)
+        return head, body + opt, is_truncated or len(additional) < len(answer.additional)
 
     def _opt_for(self, answer: DnsAnswer) -> bytes:
         if answer.is_for_subnet:
@@ -239,36 +243,36 @@ class ResponseTemplate:
         return _HEAD.pack(flags, 1, answers, authority, additional)
 
 
-def in_turn(made: Iterator[Response], count: int, rng: Random) -> Iterator[Response]:
+def in_turn(responses: Iterator[Response], count: int, rng: Random) -> Iterator[Response]:
     """Cycle endlessly through a cache of `responses`, adding a new one after each cycle.
 
     Encoding a response can cost as much as receiving and sending a packet, so each is reused.
     `count` is the number of records that responses are selected from. The cache starts with a
     multiple of `count` responses, so that each record comes first equally often.
     """
-    held: list[Response] = []
-    for _ in range(count * -(-HELD_MIN // count)):
-        held.append(next(made))
-        yield held[-1]
-    for turn in counted():
+    cached: list[Response] = []
+    for _ in range(count * -(-ROTATION_MIN // count)):
+        cached.append(next(responses))
+        yield cached[-1]
+    for cycle in counted():
         # Start at random, so that a client that sends every Nth query still sees them all.
-        at = int(rng.random() * len(held))
-        yield from held[at:]
-        yield from held[:at]
-        if len(held) < HELD_MAX:
-            held.append(next(made))
+        at = int(rng.random() * len(cached))
+        yield from cached[at:]
+        yield from cached[:at]
+        if len(cached) < HELD_MAX:
+            cached.append(next(responses))
         else:
-            held[turn % HELD_MAX] = next(made)
+            cached[cycle % HELD_MAX] = next(responses)
 
 
-def shortened(answers: Sequence[Record], addresses_max: int) -> list[Record]:
+def limit_answers(answers: Sequence[Record], addresses_max: int) -> list[Record]:
     """Return `answers` with all CNAME records but at most `addresses_max` other records."""
     found: list[Record] = []
-    for one in answers:
-        if one.type == CNAME:
-            found.append(one)
+    for record in answers:
+        if record.type == CNAME:
+            found.append(record)
         elif addresses_max > 0:
-            found.append(one)
+            found.append(record)
             addresses_max -= 1
     return found
 
@@ -277,9 +281,9 @@ def encode_rejection(packet: bytes, rcode: int, question: bytes) -> bytes:
     """Return the error response for a rejected packet, which must have a complete header."""
     id_, flags = struct.unpack_from(">HH", packet)
     opcode = flags & 0x7800 if rcode == NOTIMP else 0
-    kept = flags & (TC | RD | RA | AD | CD)
+    echoed = flags & (TC | RD | RA | AD | CD)
     count = 1 if question else 0
-    return _HEADER.pack(id_, QR | opcode | kept | rcode, count, 0, 0, 0) + question
+    return _HEADER.pack(id_, QR | opcode | echoed | rcode, count, 0, 0, 0) + question
 
 
 def encode_slip(query: Query) -> bytes:
@@ -304,36 +308,36 @@ def _encode(known: Mapping[bytes, bytes], start: int, records: Iterable[Record])
 
     `known` maps names earlier in the message to their compression pointers.
     """
-    places, body = dict(known), bytearray()
+    pointers, body = dict(known), bytearray()
     for owner, data, target in records:
-        place = places.get(owner)
+        place = pointers.get(owner)
         if place is None:
-            places[owner] = _place(owner, start + len(body))
+            pointers[owner] = _pointer_to(owner, start + len(body))
             place = owner
         body += place
         body += data
-        if target and target not in places:
-            places[target] = _place(target, start + len(body) - len(target))
+        if target and target not in pointers:
+            pointers[target] = _pointer_to(target, start + len(body) - len(target))
     return bytes(body)
 
 
-def _place(name: bytes, at: int) -> bytes:
+def _pointer_to(name: bytes, at: int) -> bytes:
     """Return a compression pointer to offset `at`, or `name` itself if that is out of range."""
     # A pointer has only 14 bits.
     return (0xC000 | at).to_bytes(2, "big") if at < _POINTER_REACH else name
 
 
-def _what_fits(name: bytes, answers: Iterable[Record], bytes_max: int) -> list[Record]:
+def _fitting_answers(name: bytes, answers: Iterable[Record], bytes_max: int) -> list[Record]:
     """Return the leading answer records that fit in `bytes_max` bytes after the question."""
     found: list[Record] = []
     size = start = HEADER_BYTES + len(name) + QUESTION_END_BYTES
     known = {ASKED, name}
-    for one in answers:
+    for record in answers:
         # A compression pointer has only 14 bits.
-        is_near = one.owner in known and size < _POINTER_REACH
-        size += len(one.data) + (len(ASKED) if is_near else len(one.owner))
+        is_near = record.owner in known and size < _POINTER_REACH
+        size += len(record.data) + (len(ASKED) if is_near else len(record.owner))
         if size > start + bytes_max:
             break
-        known |= {one.owner, one.target}
-        found.append(one)
+        known |= {record.owner, record.target}
+        found.append(record)
     return found

@@ -25,8 +25,8 @@ from dnsserver import records
 from dnsserver.addresses import address_of_hex
 from dnsserver.labels import label_text
 
-UNBUILT = frozenset({b"ingress"})
-KEYWORDS = frozenset({b"service", b"node", b"addr", b"query", b"connect"}) | UNBUILT
+UNSUPPORTED = frozenset({b"ingress"})
+KEYWORDS = frozenset({b"service", b"node", b"addr", b"query", b"connect"}) | UNSUPPORTED
 CONNECT = "\0connect "
 """Prefix that marks a service name as a `connect` lookup. Ordinary names never start with it."""
 
@@ -75,12 +75,12 @@ def parse_name(labels: Sequence[bytes], type_: int) -> Name | None:
             return _parse_kind(b"service", labels[: at + 1], labels[at + 1 :])
     # `_web._tcp` is a service in SRV queries, so the name must exist for other types too.
     at = next((at for at, label in enumerate(labels) if not label.startswith(b"_")), len(labels))
-    return _parse_inner(labels[at:])
+    return _parse_empty_non_terminal(labels[at:])
 
 
 def _parse_kind(kind: bytes, before: Sequence[bytes], after: Sequence[bytes]) -> Name | None:
     if not before:
-        return None if kind in UNBUILT else _parse_inner(after)
+        return None if kind in UNSUPPORTED else _parse_empty_non_terminal(after)
     if kind == b"addr":
         packed = address_of_hex(label_text(before[0])) if len(before) == 1 else None
         return None if packed is None else AddressName(packed)
@@ -101,7 +101,7 @@ def _parse_kind(kind: bytes, before: Sequence[bytes], after: Sequence[bytes]) ->
     return UnsupportedName()
 
 
-def _parse_inner(after: Sequence[bytes]) -> InnerName | None:
+def _parse_empty_non_terminal(after: Sequence[bytes]) -> InnerName | None:
     """Parse a name suffix that is at most a datacenter. Return None if it has more labels."""
     if after and after[-1] == b"dc":
         after = after[:-1]

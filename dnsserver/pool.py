@@ -103,7 +103,7 @@ class Location(NamedTuple):
     """Whether the address is the node's primary address, which the node's name resolves to."""
 
 
-class _Making(NamedTuple):
+class _RowBuild(NamedTuple):
     """The state of a row that is being built incrementally."""
 
     changes: list[tuple[ServiceAnswer, bool]]
@@ -128,7 +128,7 @@ class ServicePool:
         self._rng = rng
         self._instances = {} if instances is None else instances
         self._rows: dict[Hashable, tuple[Encoding[Any], Row[Any]]] = {}
-        self._making: dict[Hashable, _Making] = {}
+        self._making: dict[Hashable, _RowBuild] = {}
         self.is_complete = True
         self.is_lasting = False
         """Whether the directory reuses this pool, in which case rows can be built incrementally."""
@@ -166,15 +166,15 @@ class ServicePool:
         if known is not None:
             return known[1]
         found = map(encoding.encode, self._instances.values())
-        return self._keep(encoding, [item for item in found if item is not None])
+        return self._cache_row(encoding, [item for item in found if item is not None])
 
     async def make_row(self, encoding: Encoding[T]) -> None:
         """Build and cache the records for `encoding`, yielding to the event loop in between."""
-        while (others := self._making.get(encoding.key)) is not None:
-            await others.ended.wait()
+        while (running := self._making.get(encoding.key)) is not None:
+            await running.ended.wait()
         if encoding.key in self._rows:
             return
-        making = self._making[encoding.key] = _Making([], asyncio.Event())
+        build = self._making[encoding.key] = _RowBuild([], asyncio.Event())
         try:
             items: list[T] = []
             for number, instance in enumerate(self.instances(), 1):
@@ -182,14 +182,14 @@ class ServicePool:
                     items.append(item)
                 if not number % DIRECT_MAX:
                     await asyncio.sleep(0)
-            row = self._keep(encoding, items)
-            for instance, has_come in making.changes:
-                _note(encoding, row, instance, has_come=has_come)
+            row = self._cache_row(encoding, items)
+            for instance, is_added in build.changes:
+                _update_row(encoding, row, instance, has_come=is_added)
         finally:
             del self._making[encoding.key]
-            making.ended.set()
+            build.ended.set()
 
-    def _keep(self, encoding: Encoding[T], items: list[T]) -> Row[T]:
+    def _cache_row(self, encoding: Encoding[T], items: list[T]) -> Row[T]:
         if len(self._rows) >= ROWS_MAX:
             self._rows.clear()
         row = Row(items, is_ordered=self.is_ordered)
@@ -227,9 +227,9 @@ class ServicePool:
 
     def _change(self, instance: ServiceAnswer, *, has_come: bool) -> None:
         for encoding, row in self._rows.values():
-            _note(encoding, row, instance, has_come=has_come)
-        for making in self._making.values():
-            making.changes.append((instance, has_come))
+            _update_row(encoding, row, instance, has_come=has_come)
+        for build in self._making.values():
+            build.changes.append((instance, has_come))
         self.renew()
 
     # -- for directories written against release 0.1.0 -------------------------------------------
@@ -242,17 +242,17 @@ class ServicePool:
     @property
     def ipv4(self) -> Sequence[ServiceAnswer]:
         """The instances that have an IPv4 address."""
-        return [one for one in self._instances.values() if address_of(one, A)]
+        return [instance for instance in self._instances.values() if address_of(instance, A)]
 
     @property
     def ipv6(self) -> Sequence[ServiceAnswer]:
         """The instances that have an IPv6 address."""
-        return [one for one in self._instances.values() if address_of(one, AAAA)]
+        return [instance for instance in self._instances.values() if address_of(instance, AAAA)]
 
     @property
     def hosts(self) -> Sequence[ServiceAnswer]:
         """The instances whose address is a hostname."""
-        return [one for one in self._instances.values() if locate(one, ANY).host]
+        return [instance for instance in self._instances.values() if locate(instance, ANY).host]
 
 
 def address_encoding(type_: int, ttl_s: int) -> Encoding[bytes]:
@@ -294,7 +294,9 @@ def locate(instance: ServiceAnswer, type_: int) -> Location:
     return Location(None, encode_name(address) if address else None)
 
 
-def _note(encoding: Encoding[T], row: Row[T], instance: ServiceAnswer, *, has_come: bool) -> None:
+def _update_row(
+    encoding: Encoding[T], row: Row[T], instance: ServiceAnswer, *, has_come: bool
+) -> None:
     item = encoding.encode(instance)
     if item is not None:
         (row.add if has_come else row.discard)(item)

@@ -47,7 +47,7 @@ class RateLimiter:
     def judge(self, host: str, *, now: float) -> Verdict:
         """Decide whether to send, truncate or drop a response to the client IP `host`."""
         bucket = self._bucket(_network(host), now)
-        tokens, at, refused = bucket
+        tokens, at, limited = bucket
         tokens = min(tokens + (now - at) * self._per_s, float(self._per_s))
         bucket[1] = now
         if tokens >= 1:
@@ -56,7 +56,7 @@ class RateLimiter:
         bucket[0] = tokens
         if not self._slip:
             return Verdict.DROP
-        bucket[2] = refused + 1
+        bucket[2] = limited + 1
         return Verdict.DROP if bucket[2] % self._slip else Verdict.SLIP
 
     def _bucket(self, network: str | bytes, now: float) -> list[float]:

@@ -71,7 +71,7 @@ _ROOT_SERVERS: Final = b"\0\0\2\0\1"
 """The probe question, `. IN NS`, which every recursor can answer."""
 
 
-_AskInTurn = Callable[[Sequence[Address]], Awaitable[tuple[bytes, Address] | tuple[None, None]]]
+_SendInOrder = Callable[[Sequence[Address]], Awaitable[tuple[bytes, Address] | tuple[None, None]]]
 
 
 class Failure(Struct, frozen=True):
@@ -87,7 +87,7 @@ class Failure(Struct, frozen=True):
         return self.reason == LOOP_REASON
 
 
-class _Question(Struct, frozen=True):
+class _UpstreamQuery(Struct, frozen=True):
     """A query packet to send to recursors, with the ID and question that a reply must match."""
 
     packet: bytes
@@ -110,9 +110,9 @@ class Recursors:
 
     def __init__(self, config: RecursorConfig, counters: DnsCounters, rng: Random) -> None:
         self._config, self._counters, self._rng = config, counters, rng
-        self._under_way = 0
+        self._in_flight = 0
         self._failures: dict[Address, Failure] = {}
-        self._trying: dict[Address, asyncio.Task[None]] = {}
+        self._probe_tasks: dict[Address, asyncio.Task[None]] = {}
         self._duplicates: dict[bytes, _Duplicates] = {}
         """By question, in lowercase."""
         self._loop_probes: dict[bytes, bool] = {}
@@ -134,7 +134,7 @@ class Recursors:
     def close(self) -> None:
         """Stop probing recursors. Queries in flight still complete."""
         self._is_closed = True
-        for task in self._trying.values():
+        for task in self._probe_tasks.values():
             task.cancel()
 
     async def forward(self, pending: Forward) -> bytes | None:
@@ -146,13 +146,13 @@ class Recursors:
         if (question := pending.query.question.lower()) in self._loop_probes:
             self._loop_probes[question] = True
             return None
-        asked = self._renumbered(pending.packet, pending.query.question)
-        reply = await self._ask(asked, is_tcp=pending.is_tcp, bytes_max=pending.room.bytes_max)
+        query = self._with_random_id(pending.packet, pending.query.question)
+        reply = await self._query(query, is_tcp=pending.is_tcp, bytes_max=pending.room.bytes_max)
         if reply is None:
             return None
         reply = pending.packet[:2] + reply[2:]
         if len(reply) > pending.room.bytes_max:
-            return truncated(reply, asked.question)
+            return truncated(reply, query.question)
         return reply
 
     async def resolve(self, pending: Resolve) -> Mapping[bytes, Sequence[Record]]:
@@ -165,8 +165,8 @@ class Recursors:
 
     async def _addresses(self, target: bytes, type_: int) -> Sequence[Record]:
         question = target + struct.pack(">HH", type_, 1)
-        asked = self._renumbered(_QUERY_HEADER + question, question)
-        reply = await self._ask(asked, is_tcp=False, bytes_max=_RECEIVE_BYTES)
+        query = self._with_random_id(_QUERY_HEADER + question, question)
+        reply = await self._query(query, is_tcp=False, bytes_max=_RECEIVE_BYTES)
         if reply is None:
             return ()
         try:
@@ -175,23 +175,23 @@ class Recursors:
             self._counters.dropped["recursor_reply"] += 1
             return ()
 
-    def _renumbered(self, packet: bytes, question: bytes) -> _Question:
+    def _with_random_id(self, packet: bytes, question: bytes) -> _UpstreamQuery:
         id_ = self._rng.getrandbits(16)
-        return _Question(id_.to_bytes(2, "big") + packet[2:], id_, question)
+        return _UpstreamQuery(id_.to_bytes(2, "big") + packet[2:], id_, question)
 
-    async def _ask(self, asked: _Question, *, is_tcp: bool, bytes_max: int) -> bytes | None:
-        if self._under_way >= self._config.queries_max:
+    async def _query(self, asked: _UpstreamQuery, *, is_tcp: bool, bytes_max: int) -> bytes | None:
+        if self._in_flight >= self._config.queries_max:
             self._counters.dropped["recursor_limit"] += 1
             return None
-        self._under_way += 1
+        self._in_flight += 1
         self._counters.recursor_queries += 1
-        ask = partial(self._ask_in_turn, asked, is_tcp=is_tcp, bytes_max=bytes_max)
+        send = partial(self._query_in_order, asked, is_tcp=is_tcp, bytes_max=bytes_max)
         try:
-            return await self._limit_duplicates(asked.question.lower(), ask)
+            return await self._limit_duplicates(asked.question.lower(), send)
         finally:
-            self._under_way -= 1
+            self._in_flight -= 1
 
-    async def _limit_duplicates(self, question: bytes, ask: _AskInTurn) -> bytes | None:
+    async def _limit_duplicates(self, question: bytes, ask: _SendInOrder) -> bytes | None:
         """Call `send`, but first wait for a response if too many duplicates are in flight.
 
         Responses are not shared, because they depend on each query's flags and EDNS options.
@@ -217,12 +217,12 @@ class Recursors:
                 del self._duplicates[question]
         return reply
 
-    async def _ask_in_turn(
-        self, asked: _Question, addresses: Sequence[Address], *, is_tcp: bool, bytes_max: int
+    async def _query_in_order(
+        self, asked: _UpstreamQuery, addresses: Sequence[Address], *, is_tcp: bool, bytes_max: int
     ) -> tuple[bytes, Address] | tuple[None, None]:
         """Return the first usable response and the recursor that sent it."""
         for address in addresses:
-            reply = await self._ask_one(asked, address, is_tcp=is_tcp, bytes_max=bytes_max)
+            reply = await self._query_recursor(asked, address, is_tcp=is_tcp, bytes_max=bytes_max)
             if reply is not None and rcode_of(reply) in (NOERROR, NXDOMAIN):
                 return reply, address
             self._counters.dropped["recursor_failed"] += 1
@@ -231,28 +231,28 @@ class Recursors:
     def _in_order(self) -> Sequence[Address]:
         addresses = self._config.addresses
         if self._failures:
-            working = tuple(one for one in addresses if one not in self._failures)
+            working = tuple(address for address in addresses if address not in self._failures)
             addresses = working or tuple(
                 one for one in addresses if not self._failures[one].is_loop
             )
         return self._rng.sample(addresses, len(addresses)) if self._config.is_random else addresses
 
-    async def _ask_one(
-        self, asked: _Question, address: Address, *, is_tcp: bool, bytes_max: int
+    async def _query_recursor(
+        self, asked: _UpstreamQuery, address: Address, *, is_tcp: bool, bytes_max: int
     ) -> bytes | None:
         """Query one recursor. Retry a truncated reply over TCP if `bytes_max` exceeds 512."""
         if is_tcp:
-            return await self._exchange(_ask_tcp, asked, address)
-        reply = await self._exchange(_ask_udp, asked, address)
+            return await self._exchange(_query_tcp, asked, address)
+        reply = await self._exchange(_query_udp, asked, address)
         if reply is None or not is_truncated(reply) or bytes_max <= UDP_BYTES_DEFAULT:
             return reply
-        whole = await self._exchange(_ask_tcp, asked, address)
-        return reply if whole is None or len(whole) > bytes_max else whole
+        complete = await self._exchange(_query_tcp, asked, address)
+        return reply if complete is None or len(complete) > bytes_max else complete
 
     async def _exchange(
         self,
-        ask: Callable[[_Question, Address], Awaitable[bytes]],
-        asked: _Question,
+        ask: Callable[[_UpstreamQuery, Address], Awaitable[bytes]],
+        asked: _UpstreamQuery,
         address: Address,
     ) -> bytes | None:
         try:
@@ -260,12 +260,12 @@ class Recursors:
                 return await ask(asked, address)
         except (OSError, asyncio.IncompleteReadError, ReplyError):
             # Timeout (an OSError), refused or closed connection, or invalid replies.
-            if not self._is_closed and address not in self._trying:
-                trying = self._trying[address] = asyncio.create_task(self._try(address))
-                trying.add_done_callback(lambda _: self._trying.pop(address))
+            if not self._is_closed and address not in self._probe_tasks:
+                task = self._probe_tasks[address] = asyncio.create_task(self._probe(address))
+                task.add_done_callback(lambda _: self._probe_tasks.pop(address))
             return None
 
-    async def _try(self, address: Address) -> None:
+    async def _probe(self, address: Address) -> None:
         """Probe a recursor, and keep it marked as down until a probe succeeds."""
         while reason := await self._diagnose(address):
             known = self._failures.get(address)
@@ -280,8 +280,10 @@ class Recursors:
         """Return why a recursor is unusable, or "" if it works."""
         known = self._failures.get(address)
         if known is not None and known.is_loop:
-            return LOOP_REASON if await self._is_looping(address) else await self._silence(address)
-        reason = await self._silence(address)
+            return (
+                LOOP_REASON if await self._is_looping(address) else await self._probe_error(address)
+            )
+        reason = await self._probe_error(address)
         return LOOP_REASON if reason and await self._is_looping(address) else reason
 
     async def _is_looping(self, address: Address) -> bool:
@@ -293,19 +295,19 @@ class Recursors:
         try:
             with suppress(OSError, ReplyError):
                 async with asyncio.timeout(TRY_S):
-                    asked = self._renumbered(_QUERY_HEADER + question, question)
-                    if rcode_of(await _ask_udp(asked, address)) in (NOERROR, NXDOMAIN):
+                    query = self._with_random_id(_QUERY_HEADER + question, question)
+                    if rcode_of(await _query_udp(query, address)) in (NOERROR, NXDOMAIN):
                         return False
             return self._loop_probes[question]
         finally:
             del self._loop_probes[question]
 
-    async def _silence(self, address: Address) -> str:
+    async def _probe_error(self, address: Address) -> str:
         """Send a root NS query to a recursor. Return why it failed, or "" on any reply."""
         try:
             async with asyncio.timeout(TRY_S):
-                await _ask_udp(
-                    self._renumbered(_QUERY_HEADER + _ROOT_SERVERS, _ROOT_SERVERS), address
+                await _query_udp(
+                    self._with_random_id(_QUERY_HEADER + _ROOT_SERVERS, _ROOT_SERVERS), address
                 )
         except TimeoutError:
             return f"no reply within {TRY_S:.0f} s"
@@ -314,7 +316,7 @@ class Recursors:
         return ""
 
 
-async def _ask_udp(asked: _Question, address: Address) -> bytes:
+async def _query_udp(asked: _UpstreamQuery, address: Address) -> bytes:
     """Send a query over UDP and return the matching reply. The kernel drops other senders."""
     loop = asyncio.get_running_loop()
     with socket.socket(_family(address), socket.SOCK_DGRAM) as sock:
@@ -328,7 +330,7 @@ async def _ask_udp(asked: _Question, address: Address) -> bytes:
     raise ReplyError("too many UDP replies with the wrong ID or question (possible spoofing)")
 
 
-async def _ask_tcp(asked: _Question, address: Address) -> bytes:
+async def _query_tcp(asked: _UpstreamQuery, address: Address) -> bytes:
     reader, writer = await asyncio.open_connection(*address)
     try:
         writer.write(_LENGTH.pack(len(asked.packet)) + asked.packet)

@@ -33,9 +33,9 @@ from dnsserver.message import (
 from dnsserver.query import Query, decode_query_untrusted
 from dnsserver.records import HEADER_BYTES, SERVFAIL, SRV, Record
 
-FORMS_MAX: Final = 1024
+TEMPLATES_MAX: Final = 1024
 """Maximum cached response templates per transport."""
-FORM_BYTES_MAX: Final = 128
+TEMPLATE_BYTES_MAX: Final = 128
 """A query is not cached if more than this many bytes follow its name."""
 KEPT_BYTES_MAX: Final = 64 * 1024 * 1024
 """Size limit of the response cache. The whole cache is cleared when it would be exceeded."""
@@ -110,11 +110,11 @@ class Responder:
         self, directory: Directory, config: DnsConfig, counters: DnsCounters, rng: Random
     ) -> None:
         self._config, self._counters, self._rng = config, counters, rng
-        self._answerer = Lookup(directory, config, rng)
+        self._lookup = Lookup(directory, config, rng)
         self._by_udp: dict[bytes, CachedQuery] = {}
         """Keyed by the query packet without its ID and name."""
         self._by_tcp: dict[bytes, CachedQuery] = {}
-        self._kept_bytes = 0
+        self._cached_bytes = 0
         """Estimated maximum size of the replies in both caches."""
 
     def respond_udp(
@@ -163,7 +163,7 @@ class Responder:
         `found` maps each hostname to its records. A missing hostname adds no records.
         """
         answer, ttl_s = pending.found.answer, pending.found.alias_ttl_s
-        records = [one for target in pending.targets for one in found.get(target, ())]
+        records = [record for target in pending.targets for record in found.get(target, ())]
         records = [one.moved(one.owner, ttl_s) for one in records]
         if pending.query.type == SRV:
             answer.additional = [*answer.additional, *records]
@@ -179,47 +179,51 @@ class Responder:
         )
 
     def _respond(
-        self, packet: bytes, now_utc: float, client: str, by_form: dict[bytes, CachedQuery]
+        self, packet: bytes, now_utc: float, client: str, cache: dict[bytes, CachedQuery]
     ) -> bytes | Pending | None:
         name_end = packet.find(0, HEADER_BYTES) + 1
-        known = by_form.get(packet[2:HEADER_BYTES] + packet[name_end:])
+        cached = cache.get(packet[2:HEADER_BYTES] + packet[name_end:])
         name = packet[HEADER_BYTES:name_end].lower()
-        if known is not None:
-            reply = known.replies.get(name)
+        if cached is not None:
+            reply = cached.replies.get(name)
             if reply is not None and reply.stamp.is_current and now_utc < reply.expires_at_utc:
                 # Cache hit: the common case.
                 response = reply.responses
-                head, rest, is_cut = response if isinstance(response, tuple) else next(response)
+                head, rest, is_truncated = (
+                    response if isinstance(response, tuple) else next(response)
+                )
                 counters = self._counters
                 counters.responses[reply.rcode] += 1
-                counters.shortened += is_cut
+                counters.shortened += is_truncated
                 question = packet[HEADER_BYTES : name_end + QUESTION_END_BYTES]
                 return b"".join((packet[:2], head, question, rest))
-        if known is None or not is_name_untrusted(name):
+        if cached is None or not is_name_untrusted(name):
             try:
                 query = decode_query_untrusted(packet)
             except QueryRejectedError as rejection:
                 return self._reject(packet, rejection)
-            known = self._learn(packet, query, by_form)
+            cached = self._cache_template(packet, query, cache)
             name = query.name.lower()
-        form, serial = known.form, int(now_utc)
-        asked = LookupRequest(name, form.type, form.room, serial, form.subnet or client)
+        template, serial = cached.form, int(now_utc)
+        request = LookupRequest(
+            name, template.type, template.room, serial, template.subnet or client
+        )
         try:
-            found = self._answerer.look_up(asked)
+            found = self._lookup.look_up(request)
         except NotAtHandError as missing:
-            awaited = Awaited(partial(self._answerer.fetch, asked, missing))
-            return LookUp(packet, form, awaited)
+            awaited = Awaited(partial(self._lookup.fetch, request, missing))
+            return LookUp(packet, template, awaited)
         if isinstance(found, OutOfZone) or found.unresolved:
-            return _for_recursors(packet, form, found)
-        responses, held = _responses(form, name, found, self._rng)
+            return _for_recursors(packet, template, found)
+        responses, cached_count = _responses(template, name, found, self._rng)
         question = packet[HEADER_BYTES : HEADER_BYTES + len(name) + QUESTION_END_BYTES]
-        sent = self._send(packet[:2], question, found.answer.rcode, responses)
+        sent = self._assemble(packet[:2], question, found.answer.rcode, responses)
         if found.stamp is not None:
-            size = max(held * len(sent), REPLY_BYTES_MIN)
-            if self._kept_bytes + size > KEPT_BYTES_MAX:
-                self._forget()
-            self._kept_bytes += size
-            known.replies[name] = Reply(
+            size = max(cached_count * len(sent), REPLY_BYTES_MIN)
+            if self._cached_bytes + size > KEPT_BYTES_MAX:
+                self._clear_cache()
+            self._cached_bytes += size
+            cached.replies[name] = Reply(
                 responses,
                 found.answer.rcode,
                 found.stamp,
@@ -234,32 +238,34 @@ class Responder:
         self._counters.responses[rejection.rcode] += 1
         return encode_rejection(packet, rejection.rcode, rejection.question)
 
-    def _learn(self, packet: bytes, query: Query, by_form: dict[bytes, CachedQuery]) -> CachedQuery:
+    def _cache_template(
+        self, packet: bytes, query: Query, cache: dict[bytes, CachedQuery]
+    ) -> CachedQuery:
         """Create the template for queries like `query`, and cache it unless it is too large."""
-        known = CachedQuery(ResponseTemplate(query, self._config, is_tcp=by_form is self._by_tcp))
+        cached = CachedQuery(ResponseTemplate(query, self._config, is_tcp=cache is self._by_tcp))
         rest = packet[HEADER_BYTES + len(query.name) :]
-        if len(rest) <= FORM_BYTES_MAX:
-            if len(by_form) >= FORMS_MAX:
-                self._forget()
-            by_form[packet[2:HEADER_BYTES] + rest] = known
-        return known
+        if len(rest) <= TEMPLATE_BYTES_MAX:
+            if len(cache) >= TEMPLATES_MAX:
+                self._clear_cache()
+            cache[packet[2:HEADER_BYTES] + rest] = cached
+        return cached
 
-    def _forget(self) -> None:
+    def _clear_cache(self) -> None:
         self._by_udp.clear()
         self._by_tcp.clear()
-        self._kept_bytes = 0
+        self._cached_bytes = 0
 
     def _finish(self, query: Query, form: ResponseTemplate, found: LookupResult) -> bytes:
         responses, _ = _responses(form, query.name.lower(), found, self._rng)
-        return self._send(query.id, query.question, found.answer.rcode, responses)
+        return self._assemble(query.id, query.question, found.answer.rcode, responses)
 
-    def _send(
+    def _assemble(
         self, id_: bytes, question: bytes, rcode: int, responses: Response | Iterator[Response]
     ) -> bytes:
         """Return the next response with the query's ID and question inserted, and count it."""
-        head, rest, is_cut = responses if isinstance(responses, tuple) else next(responses)
+        head, rest, is_truncated = responses if isinstance(responses, tuple) else next(responses)
         self._counters.responses[rcode] += 1
-        self._counters.shortened += is_cut
+        self._counters.shortened += is_truncated
         return b"".join((id_, head, question, rest))
 
 

@@ -38,7 +38,7 @@ class DnsServer:
         """Create the server without listening. `rng` shuffles records and must not be shared."""
         self.counters = DnsCounters()
         self._directory, self._rng = directory, rng
-        self._finisher = DeferredResolver()
+        self._deferred = DeferredResolver()
         self._udp: list[UdpListener] = []
         self._tcp: list[TcpListener] = []
         self._connections: set[TcpConnection] = set()
@@ -63,7 +63,7 @@ class DnsServer:
             if self._recursors is not None:
                 self._recursors.close()
             self._recursors = Recursors(config.recursors, self.counters, SystemRandom())
-        self._finisher.use(self._responder, self._recursors)
+        self._deferred.use(self._responder, self._recursors)
         self._limiter = (
             RateLimiter(limits.responses_per_s, limits.slip) if limits.responses_per_s else None
         )
@@ -99,17 +99,17 @@ class DnsServer:
         await asyncio.gather(*(tcp.close() for tcp in self._tcp))
         for connection in self._connections:
             connection.abort()
-        await self._finisher.close()
+        await self._deferred.close()
         if self._recursors is not None:
             self._recursors.close()
         self._udp, self._tcp = [], []
 
     async def _listen(self, address: Address, *, is_dual: bool) -> None:
         udp_socket, tcp_socket = bind_pair(address, is_dual=is_dual)
-        responder, finisher, counters = self._responder, self._finisher, self.counters
+        responder, deferred, counters = self._responder, self._deferred, self.counters
         self._udp.append(
-            UdpListener(udp_socket, responder, finisher, counters, self._limits, self._limiter)
+            UdpListener(udp_socket, responder, deferred, counters, self._limits, self._limiter)
         )
-        tcp = TcpListener(responder, finisher, counters, self._limits, self._connections)
+        tcp = TcpListener(responder, deferred, counters, self._limits, self._connections)
         self._tcp.append(tcp)
         await tcp.listen(tcp_socket)

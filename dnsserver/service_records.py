@@ -55,11 +55,11 @@ def without_host(pool: ServicePool, name: bytes) -> ServicePool:
 
     An instance is dropped if its node's address is that hostname too.
     """
-    found: list[ServiceAnswer] = []
-    for one in pool.instances():
-        if (locate(one, ANY).host or b"").lower() == name.lower():
-            one = replace(one, address="", lan_ipv4="", lan_ipv6="")
-            if (locate(one, ANY).host or b"").lower() == name.lower():
+    instances: list[ServiceAnswer] = []
+    for instance in pool.instances():
+        if (locate(instance, ANY).host or b"").lower() == name.lower():
+            instance = replace(instance, address="", lan_ipv4="", lan_ipv6="")
+            if (locate(instance, ANY).host or b"").lower() == name.lower():
                 continue
-        found.append(one)
-    return pool.like(found)
+        instances.append(instance)
+    return pool.like(instances)

@@ -19,7 +19,7 @@ from dnsserver.query import QUERY_BYTES_MAX
 from dnsserver.responder import Pending, Responder
 
 BACKLOG: Final = 128
-ACCEPTING_TURNS: Final = 3
+ACCEPT_ITERATIONS: Final = 3
 """Event loop iterations that asyncio needs to set up a connection after accepting it."""
 LENGTH_BYTES: Final = 2
 MESSAGE_BYTES_MAX: Final = QUERY_BYTES_MAX + 1
@@ -35,12 +35,12 @@ class TcpListener:
     def __init__(
         self,
         responder: Responder,
-        finisher: DeferredResolver,
+        deferred: DeferredResolver,
         counters: DnsCounters,
         limits: ServerLimits,
         connections: "set[TcpConnection]",
     ) -> None:
-        self.finisher, self.counters, self._connections = finisher, counters, connections
+        self.finisher, self.counters, self._connections = deferred, counters, connections
         self._server: asyncio.Server | None = None
         self._loop = asyncio.get_running_loop()
         self.use(responder, limits)
@@ -62,7 +62,7 @@ class TcpListener:
         for sock in self._server.sockets:
             self._loop.remove_reader(sock)
         # Closing the server would leak sockets that asyncio has accepted but not yet set up.
-        for _ in range(ACCEPTING_TURNS):
+        for _ in range(ACCEPT_ITERATIONS):
             await asyncio.sleep(0)
         self._server.close()
 
@@ -75,7 +75,7 @@ class TcpListener:
         connections = self._connections
         if len(connections) >= self.limits.tcp_connections_max:
             self.counters.dropped["tcp_limit"] += 1
-            longest = min(connections, key=lambda one: one.idle_since(now))
+            longest = min(connections, key=lambda other: other.idle_since(now))
             if longest.idle_since(now) >= now:
                 return False
             connections.discard(longest)
@@ -109,7 +109,7 @@ class TcpConnection(asyncio.BufferedProtocol):
         self._is_writable = True
         self._is_scheduled = False
         """Whether the next batch is already scheduled on the event loop."""
-        self._has_ended = False
+        self._has_eof = False
         """Whether the client has closed its side; it may still wait for answers."""
         self._active_at = self._loop.time()
         self._timer: asyncio.TimerHandle | None = None
@@ -143,12 +143,12 @@ class TcpConnection(asyncio.BufferedProtocol):
     def buffer_updated(self, nbytes: int) -> None:
         """Process the queries that have arrived."""
         self._filled += nbytes
-        self._go_on()
+        self._advance()
 
     def eof_received(self) -> bool:
         """Record the client's EOF, and keep the connection open until all responses are sent."""
-        self._has_ended = True
-        self._go_on()
+        self._has_eof = True
+        self._advance()
         return True
 
     def pause_writing(self) -> None:
@@ -159,7 +159,7 @@ class TcpConnection(asyncio.BufferedProtocol):
         """Resume processing queries after the client has read its responses."""
         self._is_writable = True
         self._active_at = self._loop.time()
-        self._go_on()
+        self._advance()
 
     def idle_since(self, now: float) -> float:
         """Return the time of the last activity, or `now` if the connection is busy.
@@ -172,18 +172,18 @@ class TcpConnection(asyncio.BufferedProtocol):
         """Close the connection immediately, discarding unsent data."""
         self._transport.abort()
 
-    def _go_on(self) -> None:
+    def _advance(self) -> None:
         """Process one batch of queries, then resume reading, pause or close the connection."""
         if self._is_scheduled or self._transport.is_closing():
             return
-        is_all = self._answer_batch() if self._may_answer else False
-        if not is_all or not self._may_answer:
+        is_drained = self._answer_batch() if self._may_answer else False
+        if not is_drained or not self._may_answer:
             self._transport.pause_reading()
             if self._may_answer:
                 # Yield to the event loop before the next batch.
                 self._is_scheduled = True
-                self._loop.call_soon(self._take_turn)
-        elif not self._has_ended:
+                self._loop.call_soon(self._run_scheduled_batch)
+        elif not self._has_eof:
             self._transport.resume_reading()
         elif not self._pending:
             if self._filled:
@@ -194,9 +194,9 @@ class TcpConnection(asyncio.BufferedProtocol):
     def _may_answer(self) -> bool:
         return self._is_writable and len(self._pending) < self._listener.limits.tcp_pending_max
 
-    def _take_turn(self) -> None:
+    def _run_scheduled_batch(self) -> None:
         self._is_scheduled = False
-        self._go_on()
+        self._advance()
 
     def _answer_batch(self) -> bool:
         """Respond to a batch of buffered queries. Return True if no complete query remains."""
@@ -205,7 +205,7 @@ class TcpConnection(asyncio.BufferedProtocol):
         at = 0
         answers: list[bytes] = []
         answer_bytes = answered = 0
-        is_all = False
+        is_drained = False
         while True:
             skipped = min(self._to_skip, self._filled - at)
             at += skipped
@@ -214,7 +214,7 @@ class TcpConnection(asyncio.BufferedProtocol):
             size = min(length, MESSAGE_BYTES_MAX)
             end = at + LENGTH_BYTES + size
             if end > self._filled:
-                is_all = True
+                is_drained = True
                 break
             if (
                 answered == limits.batch_queries
@@ -236,7 +236,7 @@ class TcpConnection(asyncio.BufferedProtocol):
             self._active_at = self._loop.time()
         if answers:
             self._transport.write(b"".join(answers))
-        return is_all
+        return is_drained
 
     def _respond(self, packet: bytes, now_utc: float) -> bytes | None:
         """Return the response to a message, or None if it is dropped or deferred."""
@@ -256,13 +256,13 @@ class TcpConnection(asyncio.BufferedProtocol):
     def _on_finished(self, task: asyncio.Task[None]) -> None:
         self._pending.discard(task)
         self._active_at = self._loop.time()
-        self._go_on()
+        self._advance()
 
     def _arm(self, idle_since: float) -> None:
         timeout_s = self._listener.limits.tcp_idle_timeout_s
-        self._timer = self._loop.call_at(idle_since + timeout_s, self._end_if_idle)
+        self._timer = self._loop.call_at(idle_since + timeout_s, self._close_if_idle)
 
-    def _end_if_idle(self) -> None:
+    def _close_if_idle(self) -> None:
         """Abort the connection if the idle timeout has elapsed, otherwise restart the timer."""
         now = self._loop.time()
         idle_since = self.idle_since(now)

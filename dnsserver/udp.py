@@ -42,18 +42,18 @@ class UdpListener:
         self,
         sock: socket.socket,
         responder: Responder,
-        finisher: DeferredResolver,
+        deferred: DeferredResolver,
         counters: DnsCounters,
         limits: ServerLimits,
         limiter: RateLimiter | None,
     ) -> None:
-        self._sock, self._finisher, self._counters = sock, finisher, counters
+        self._sock, self._deferred, self._counters = sock, deferred, counters
         self.use(responder, limits, limiter)
         host, port = sock.getsockname()[:2]
         self.address: Address = (host, port)
         self._is_wildcard = ip_address(host).is_unspecified
         if self._is_wildcard:
-            _ask_for_destination(sock)
+            _enable_pktinfo(sock)
         asyncio.get_running_loop().add_reader(sock, self._read_batch)
 
     def use(self, responder: Responder, limits: ServerLimits, limiter: RateLimiter | None) -> None:
@@ -73,7 +73,9 @@ class UdpListener:
         answered: list[tuple[bytes, Address, Ancillary]] = []
         now_utc, deadline_at = time.time(), time.monotonic() + self._limits.batch_s
         receive, ancillary = self._sock.recvfrom, _NONE
-        respond = self._responder.respond_udp if self._limiter is None else self._respond_if_few
+        respond = (
+            self._responder.respond_udp if self._limiter is None else self._respond_rate_limited
+        )
         for number in range(self._limits.batch_queries):
             try:
                 # The extra byte reveals that a query is oversized.
@@ -102,7 +104,9 @@ class UdpListener:
                 break
         return answered
 
-    def _respond_if_few(self, packet: bytes, now_utc: float, host: str) -> bytes | Pending | None:
+    def _respond_rate_limited(
+        self, packet: bytes, now_utc: float, host: str
+    ) -> bytes | Pending | None:
         """Return the normal response, a TC response or None, as the rate limiter decides."""
         assert self._limiter is not None
         match self._limiter.judge(host, now=time.monotonic()):
@@ -116,11 +120,11 @@ class UdpListener:
 
     def _finish_later(self, pending: Pending, client: Address, ancillary: Ancillary) -> None:
         async def finish() -> None:
-            response = await self._finisher.finish(pending)
+            response = await self._deferred.finish(pending)
             if self._sock.fileno() >= 0:
                 self._send(response, client, ancillary)
 
-        self._finisher.start(finish())
+        self._deferred.start(finish())
 
     def _send(self, response: bytes, client: Address, ancillary: Ancillary) -> None:
         try:
@@ -134,7 +138,7 @@ class UdpListener:
             self._counters.dropped["udp_send"] += 1
 
 
-def _ask_for_destination(sock: socket.socket) -> None:
+def _enable_pktinfo(sock: socket.socket) -> None:
     """Receive each datagram's destination address, so that the response can be sent from it."""
     if sock.family == socket.AF_INET6:
         sock.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_RECVPKTINFO, 1)

@@ -88,15 +88,15 @@ class AsyncClient:
         Raises:
             ClientError: The request failed.
         """
-        answer = await self._transport.get(
+        response = await self._transport.get(
             "/v1/catalog/services", timeout_s=timeout_s or self._config.timeout_s
         )
-        found = answer.value
-        if not isinstance(found, dict) or not all(
-            isinstance(tags, list | None) for tags in found.values()
+        catalog = response.value
+        if not isinstance(catalog, dict) or not all(
+            isinstance(tags, list | None) for tags in catalog.values()
         ):
             raise BadAnswerError("invalid agent response: expected a map of service names to tags")
-        return {name: tuple(tags or ()) for name, tags in found.items()}
+        return {name: tuple(tags or ()) for name, tags in catalog.items()}
 
     async def instances(
         self, service: str | ServiceQuery, *, timeout_s: float | None = None
@@ -107,12 +107,12 @@ class AsyncClient:
             ClientError: The request failed.
         """
         query = _query(service)
-        answer = await self._transport.get(
+        response = await self._transport.get(
             f"/v1/health/service/{path_segment(query.service)}",
             query.parameters(),
             timeout_s=timeout_s or self._config.timeout_s,
         )
-        return query.read(answer.value)
+        return query.read(response.value)
 
     async def execute(
         self, query: str | PreparedQuery, *, timeout_s: float | None = None
@@ -123,13 +123,13 @@ class AsyncClient:
             RequestRefusedError: The query does not exist (404) or cannot be executed.
             ClientError: The request failed for another reason.
         """
-        wanted = PreparedQuery(query) if isinstance(query, str) else query
-        answer = await self._transport.get(
-            f"/v1/query/{path_segment(wanted.name)}/execute",
-            wanted.parameters(),
+        prepared = PreparedQuery(query) if isinstance(query, str) else query
+        response = await self._transport.get(
+            f"/v1/query/{path_segment(prepared.name)}/execute",
+            prepared.parameters(),
             timeout_s=timeout_s or self._config.timeout_s,
         )
-        return read_outcome(answer.value)
+        return read_outcome(response.value)
 
     def watch(self, service: str | ServiceQuery) -> ServiceWatch:
         """Return an iterator that yields a service's instances now and after each change."""
@@ -199,20 +199,20 @@ class AsyncClient:
         """
         query = _query(service)
         picker = Picker(policy, config=self._config.picker, rng=self._child_rng())
-        folder = self._config.cache_dir
+        cache_dir = self._config.cache_dir
         feed = Feed(
             self.watch(query),
             picker,
             self._transport,
-            cache_file=None if folder is None else CacheFile(folder, query),
+            cache_file=None if cache_dir is None else CacheFile(cache_dir, query),
             wants_rtts=isinstance(policy, Nearest),
             call_timeout_s=self._config.timeout_s,
             rng=self._child_rng(),
         )
-        has_copy = await feed.load()
+        is_cached = await feed.load()
         task = asyncio.create_task(feed.run(), name=f"svcmesh: follow {query.service}")
         try:
-            if waits and not has_copy:
+            if waits and not is_cached:
                 await feed.wait_ready(timeout_s or self._config.timeout_s)
             yield picker
         finally:

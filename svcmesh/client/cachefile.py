@@ -62,14 +62,14 @@ class CacheFile:
             "query": self._query,
             **to_builtins(Kept(tuple(instances), saved_utc)),
         }
-        unfinished = self.path.with_name(f".{self.path.name}.{os.getpid()}")
+        temporary = self.path.with_name(f".{self.path.name}.{os.getpid()}")
         try:
             self.path.parent.mkdir(parents=True, exist_ok=True)
-            unfinished.write_text(json.dumps(content), encoding="utf-8")
-            os.replace(unfinished, self.path)
+            temporary.write_text(json.dumps(content), encoding="utf-8")
+            os.replace(temporary, self.path)
         except OSError as error:
             logger.warning("cannot write cache file %s: %s", self.path, error)
             with suppress(OSError):
-                unfinished.unlink()
+                temporary.unlink()
             return False
         return True

@@ -49,18 +49,18 @@ class Feed:
         self._watch, self._picker, self._transport = watch, picker, transport
         self._cache_file, self._wants_rtts = cache_file, wants_rtts
         self._call_timeout_s, self._rng = call_timeout_s, rng
-        self._has_answer = asyncio.Event()
-        self._refusal: ClientError | None = None
+        self._has_response = asyncio.Event()
+        self._rejection: ClientError | None = None
 
     async def load(self) -> bool:
         """Load cached instances from disk into the picker. Return True if a cache was found."""
         if self._cache_file is None:
             return False
-        kept = await asyncio.to_thread(self._cache_file.load)
-        if kept is None:
+        cached = await asyncio.to_thread(self._cache_file.load)
+        if cached is None:
             return False
-        self._picker.update(kept.instances)
-        self._picker.update_freshness(Freshness(True, kept.saved_utc, None))
+        self._picker.update(cached.instances)
+        self._picker.update_freshness(Freshness(True, cached.saved_utc, None))
         return True
 
     async def wait_ready(self, timeout_s: float) -> None:
@@ -72,22 +72,22 @@ class Feed:
         """
         try:
             async with asyncio.timeout(timeout_s):
-                await self._has_answer.wait()
+                await self._has_response.wait()
         except TimeoutError:
             raise DeadlineExceededError(
                 f"no response for service {self._watch.query.service} within {timeout_s:g} s"
             ) from self._watch.failure
-        if self._refusal is not None:
-            raise self._refusal
+        if self._rejection is not None:
+            raise self._rejection
 
     async def run(self) -> None:
         """Keep the picker updated until the client is closed."""
         async with asyncio.TaskGroup() as tasks:
-            tasks.create_task(self._follow())
+            tasks.create_task(self._watch_instances())
             if self._wants_rtts:
-                tasks.create_task(self._follow_coordinates())
+                tasks.create_task(self._poll_coordinates())
 
-    async def _follow(self) -> None:
+    async def _watch_instances(self) -> None:
         saved = None
         while True:
             try:
@@ -96,9 +96,9 @@ class Feed:
                 return
             except ClientError as error:
                 # Report the error to `wait_ready`, keep any known instances, and retry.
-                self._refusal = error
+                self._rejection = error
                 self._mark_stale(error)
-                self._has_answer.set()
+                self._has_response.set()
                 continue
             if instances is None:
                 self._mark_stale(self._watch.failure)
@@ -106,8 +106,8 @@ class Feed:
             now_utc = time.time()
             self._picker.update(instances)
             self._picker.update_freshness(Freshness(False, now_utc, None))
-            self._refusal = None
-            self._has_answer.set()
+            self._rejection = None
+            self._has_response.set()
             if self._cache_file is not None and instances != saved:
                 save = self._cache_file.save
                 if await asyncio.to_thread(save, instances, saved_utc=now_utc):
@@ -117,7 +117,7 @@ class Feed:
         as_of_utc = self._picker.freshness.as_of_utc
         self._picker.update_freshness(Freshness(True, as_of_utc, failure))
 
-    async def _follow_coordinates(self) -> None:
+    async def _poll_coordinates(self) -> None:
         with suppress(ClientClosedError):
             while True:
                 try:
@@ -130,11 +130,11 @@ class Feed:
                 await self._transport.pause(RTT_REFRESH_S * self._rng.uniform(0.9, 1.1))
 
     async def _read_coordinates(self) -> None:
-        about = await self._transport.get("/v1/agent/self", timeout_s=self._call_timeout_s)
-        own_node = str(about.value["Config"]["NodeName"])
-        self._picker.update_rtts({own_node: 0.0})
-        answer = await self._transport.get("/v1/coordinate/nodes", timeout_s=self._call_timeout_s)
-        self._picker.update_rtts(rtts_s(own_node, read_coordinates(answer.value)))
+        agent_info = await self._transport.get("/v1/agent/self", timeout_s=self._call_timeout_s)
+        local_node = str(agent_info.value["Config"]["NodeName"])
+        self._picker.update_rtts({local_node: 0.0})
+        response = await self._transport.get("/v1/coordinate/nodes", timeout_s=self._call_timeout_s)
+        self._picker.update_rtts(rtts_s(local_node, read_coordinates(response.value)))
 
 
 # Round-trip time estimates from the agents' Vivaldi network coordinates.
@@ -174,17 +174,17 @@ def _coordinate(coord: Mapping[str, Json]) -> Coordinate:
     )
 
 
-def rtts_s(own_node: str, coordinates: Mapping[str, Coordinate]) -> dict[str, float]:
+def rtts_s(local_node: str, coordinates: Mapping[str, Coordinate]) -> dict[str, float]:
     """Return the estimated round-trip time from the agent's node to each node, by name.
 
     Nodes for which no estimate is possible are omitted.
     """
-    own = coordinates.get(own_node)
-    if own is None:
-        return {own_node: 0.0}
-    found = {
-        name: own.rtt_s(other)
+    local = coordinates.get(local_node)
+    if local is None:
+        return {local_node: 0.0}
+    estimates = {
+        name: local.rtt_s(other)
         for name, other in coordinates.items()
-        if len(own.vec) == len(other.vec)
+        if len(local.vec) == len(other.vec)
     }
-    return found | {own_node: 0.0}
+    return estimates | {local_node: 0.0}

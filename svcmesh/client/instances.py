@@ -106,10 +106,10 @@ class ServiceQuery:
         Raises:
             BadAnswerError: The response is malformed.
         """
-        found = read_instances(answer)
+        instances = read_instances(answer)
         if self.health == "usable":
-            return tuple(instance for instance in found if instance.status.is_usable)
-        return found
+            return tuple(instance for instance in instances if instance.status.is_usable)
+        return instances
 
 
 def read_instances(answer: Json) -> tuple[Instance, ...]:

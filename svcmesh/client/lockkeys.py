@@ -92,13 +92,13 @@ class Kv:
             # The agent adds up to 1/16 of the wait time as jitter.
             timeout_s += wait_s * 17 / 16
         try:
-            answer = await self._transport.get(key_path(key), query, timeout_s=timeout_s)
+            response = await self._transport.get(key_path(key), query, timeout_s=timeout_s)
         except RequestRefusedError as error:
             if error.status == 404:
                 return [], 0
             raise
         try:
-            return [_entry(each) for each in answer.value], answer.index
+            return [_entry(item) for item in response.value], response.index
         except (TypeError, KeyError, ValueError) as error:
             raise BadAnswerError(
                 f"{key}: agent response is not a list of KV entries: {error!r}"
@@ -184,23 +184,23 @@ class SemaphoreKeys:
         Raises:
             LockConflictError: The `.lock` key is not a semaphore, or has a different limit.
         """
-        own = f"{self._folder}{session}"
+        contender_key = f"{self._folder}{session}"
         by_key, index = await self._read()
-        if own not in by_key:
+        if contender_key not in by_key:
             acquire = ("acquire", session), ("flags", str(SEMAPHORE_FLAGS))
-            if not await self._kv.put(own, self._value, *acquire):
+            if not await self._kv.put(contender_key, self._value, *acquire):
                 return Attempt(None, 0)
             by_key, index = await self._read()
-        holders, modified = self._holders(by_key)
+        holders, modify_index = self._holders(by_key)
         if session in holders:
-            return Attempt(modified, index)
+            return Attempt(modify_index, index)
         if len(holders) >= self._limit:
             return Attempt(None, index)
-        if not await self._write(sorted([*holders, session]), modified):
+        if not await self._write(sorted([*holders, session]), modify_index):
             return Attempt(None, 0)
         by_key, index = await self._read()
-        holders, modified = self._holders(by_key)
-        return Attempt(modified if session in holders else None, index)
+        holders, modify_index = self._holders(by_key)
+        return Attempt(modify_index if session in holders else None, index)
 
     async def holds(self, session: str, index: int, *, wait_s: float) -> tuple[bool, int]:
         """Return whether `session` holds a slot, and the index for the next blocking query."""
@@ -216,30 +216,30 @@ class SemaphoreKeys:
         """
         while True:
             by_key, _ = await self._read()
-            holders, modified = self._holders(by_key)
+            holders, modify_index = self._holders(by_key)
             if session not in holders or await self._write(
-                [each for each in holders if each != session], modified
+                [holder for holder in holders if holder != session], modify_index
             ):
                 break
         await self._kv.delete(f"{self._folder}{session}")
         if not removes:
             return False
         by_key, _ = await self._read()
-        holders, modified = self._holders(by_key)
-        if not modified or holders:
+        holders, modify_index = self._holders(by_key)
+        if not modify_index or holders:
             return False
-        return await self._kv.delete(self.path, ("cas", str(modified)))
+        return await self._kv.delete(self.path, ("cas", str(modify_index)))
 
     async def _read(self, *, index: int = 0, wait_s: float = 0.0) -> tuple[dict[str, KvEntry], int]:
         """Return the entries under the prefix by key, and the KV index."""
         entries, index = await self._kv.read(self._folder, recurse=True, index=index, wait_s=wait_s)
         return {entry.key: entry for entry in entries}, index
 
-    async def _write(self, holders: list[str], modified: int) -> bool:
+    async def _write(self, holders: list[str], modify_index: int) -> bool:
         content = {"Limit": self._limit, "Holders": dict.fromkeys(holders, True)}
         value = json.dumps(content).encode()
         return await self._kv.put(
-            self.path, value, ("cas", str(modified)), ("flags", str(SEMAPHORE_FLAGS))
+            self.path, value, ("cas", str(modify_index)), ("flags", str(SEMAPHORE_FLAGS))
         )
 
     def _holders(self, by_key: dict[str, KvEntry]) -> tuple[list[str], int]:

@@ -33,12 +33,12 @@ T = TypeVar("T")
 
 logger = logging.getLogger("svcmesh.client")
 
-DELAYED_S: Final = 1.0
+LOCK_DELAY_RETRY_S: Final = 1.0
 """Retry interval during a lock delay. The servers do not report how long the delay lasts."""
 
 MONITOR_PAUSE_S: Final = 1.0
 
-LETTING_GO_S: Final = 1.0
+RELEASE_RETRY_S_MAX: Final = 1.0
 """Maximum backoff between release attempts. It is short because other contenders are waiting."""
 
 
@@ -88,7 +88,7 @@ class Lock:
         """
         self._state: LeaseState | None = None
         self._token: int | None = None
-        self._why = ""
+        self._lost_reason = ""
         self._was_used = False
         self._tasks: list[asyncio.Task[None]] = []
 
@@ -121,14 +121,14 @@ class Lock:
         The session cannot expire within this time, even if the agent becomes unreachable. Each
         renewal extends it. Work that takes longer may outlive the lock.
         """
-        if self._token is None or self._why or self._state is None:
+        if self._token is None or self._lost_reason or self._state is None:
             return 0.0
         return max(0.0, self._state.reliable_until - self._clock())
 
     def check(self) -> None:
         """Raise `LockLostError` if the lock is not held."""
         if not self.is_held:
-            raise LockLostError(f"{self.key}: {self._why or 'not renewed in time'}")
+            raise LockLostError(f"{self.key}: {self._lost_reason or 'not renewed in time'}")
 
     async def __aenter__(self) -> "Lock":
         """Wait until the lock is acquired. On failure, try to destroy the session.
@@ -146,14 +146,14 @@ class Lock:
             async with asyncio.timeout(self._wait_s):
                 index = await self._acquire()
         except TimeoutError as error:
-            await self._end()
+            await self._clean_up()
             if isinstance(error, ClientError):
                 raise
             text = f"{self.key}: not acquired within {self._wait_s:g} s"
-            why = "" if self.failure is None else f": {self.failure}"
-            raise DeadlineExceededError(f"{text}{why}") from self.failure
+            reason = "" if self.failure is None else f": {self.failure}"
+            raise DeadlineExceededError(f"{text}{reason}") from self.failure
         except BaseException:
-            await self._end()
+            await self._clean_up()
             raise
         self._tasks.append(self._start(self._monitor(index), "watch"))
         return self
@@ -165,26 +165,26 @@ class Lock:
             LockLostError: The lock was lost before exit, and no other exception is propagating.
         """
         was_held = self.is_held
-        why = self._why or "not renewed in time"
-        self._lose("released")
-        await self._end()
+        reason = self._lost_reason or "not renewed in time"
+        self._mark_lost("released")
+        await self._clean_up()
         if not was_held and error is None:
-            raise LockLostError(f"{self.key}: {why}")
+            raise LockLostError(f"{self.key}: {reason}")
 
     async def _acquire(self) -> int:
         failures = 0
         while True:
             try:
-                if not self._session or self._why:
-                    await self._begin_session()
+                if not self._session or self._lost_reason:
+                    await self._start_session()
                 attempt = await self._keys.attempt(self._session)
                 failures, self.failure = 0, None
                 if attempt.token is not None:
                     assert self._state is not None
-                    if not self._why and self._clock() >= self._state.reliable_until:
+                    if not self._lost_reason and self._clock() >= self._state.reliable_until:
                         # The lease expired while the response was in flight.
-                        self._lose("not renewed in time")
-                    if self._why:
+                        self._mark_lost("not renewed in time")
+                    if self._lost_reason:
                         continue
                     self._token = attempt.token
                     return attempt.index
@@ -192,27 +192,27 @@ class Lock:
                     # Block until the lock's keys change.
                     await self._keys.holds(self._session, attempt.index, wait_s=self._watch.wait_s)
                 else:
-                    await self._transport.pause(DELAYED_S * self._rng.uniform(0.5, 1.0))
+                    await self._transport.pause(LOCK_DELAY_RETRY_S * self._rng.uniform(0.5, 1.0))
             except (ClientClosedError, LockConflictError):
                 raise
             except ClientError as error:
                 if isinstance(error, RequestRefusedError) and error.is_final:
                     raise
-                if self._wait_s is None and (not self._session or self._why):
+                if self._wait_s is None and (not self._session or self._lost_reason):
                     # With no wait limit and no live session, fail instead of retrying forever.
                     raise
                 self.failure = error
                 failures += 1
                 await self._transport.pause(self._retry_s(failures))
 
-    async def _begin_session(self) -> None:
+    async def _start_session(self) -> None:
         await self._stop_tasks()
         if self._session:
             # The old session may still hold the lock, which would block the new one.
             with suppress(RequestRefusedError):
                 await self._keys.release(self._session, removes=False)
                 await self._destroy(self._session)
-        self._session = self._why = ""
+        self._session = self._lost_reason = ""
         sent_at = self._clock()
         self._creating = self._start(self._create_session(), "create")
         self._session = await asyncio.shield(self._creating)
@@ -228,11 +228,11 @@ class Lock:
             "NodeChecks": [],
             "Behavior": self._keys.behavior,
         }
-        answer = await self._transport.send(
+        response = await self._transport.send(
             "PUT", "/v1/session/create", (), json.dumps(body).encode(), timeout_s=self._timeout_s
         )
         try:
-            return str(answer["ID"])
+            return str(response["ID"])
         except (TypeError, KeyError) as error:
             raise BadAnswerError(f"agent response has no session ID: {error!r}") from error
 
@@ -242,7 +242,7 @@ class Lock:
         while True:
             now = self._clock()
             if now >= state.reliable_until:
-                self._lose("not renewed in time")
+                self._mark_lost("not renewed in time")
                 return
             if now < state.renew_at:
                 # Sleep at most a second, because asyncio's clock stops while the host sleeps.
@@ -253,11 +253,11 @@ class Lock:
             try:
                 await self._transport.put(path, timeout_s=min(self._timeout_s, left_s))
             except ClientClosedError:
-                self._lose("the client is closed")
+                self._mark_lost("the client is closed")
                 return
             except ClientError as error:
                 if isinstance(error, RequestRefusedError) and error.status == 404:
-                    self._lose("the session was invalidated")
+                    self._mark_lost("the session was invalidated")
                     return
                 self.failure = error
                 state.handle_failure(now=self._clock())
@@ -268,13 +268,13 @@ class Lock:
     async def _monitor(self, index: int) -> None:
         """Watch the lock's keys, and mark the lock as lost if the session no longer holds it."""
         failures = 0
-        while not self._why:
+        while not self._lost_reason:
             try:
-                has_it, index = await self._keys.holds(
+                is_held, index = await self._keys.holds(
                     self._session, index, wait_s=self._watch.wait_s
                 )
             except ClientClosedError:
-                self._lose("the client is closed")
+                self._mark_lost("the client is closed")
             except ClientError as error:
                 self.failure = error
                 failures, index = failures + 1, 0
@@ -282,21 +282,21 @@ class Lock:
                 if isinstance(error, LockConflictError) or (
                     retries is not None and failures > retries
                 ):
-                    self._lose(f"monitoring failed: {error}")
+                    self._mark_lost(f"monitoring failed: {error}")
                     return
                 await asyncio.sleep(MONITOR_PAUSE_S)
             else:
                 failures = 0
-                if not has_it:
-                    self._lose("the session no longer holds the key")
+                if not is_held:
+                    self._mark_lost("the session no longer holds the key")
 
-    def _lose(self, why: str) -> None:
-        if not self._why:
-            self._why = why
+    def _mark_lost(self, why: str) -> None:
+        if not self._lost_reason:
+            self._lost_reason = why
             if self._token is not None:
                 self.lost.set()
 
-    async def _end(self) -> None:
+    async def _clean_up(self) -> None:
         await self._stop_tasks()
         if not self._session and self._creating is not None:
             with suppress(ClientError):
@@ -305,14 +305,14 @@ class Lock:
             return
         try:
             async with asyncio.timeout(self._timeout_s):
-                await self._let_go()
+                await self._release()
         except (ClientError, TimeoutError) as error:
-            why = self.failure if isinstance(error, TimeoutError) else error
+            reason = self.failure if isinstance(error, TimeoutError) else error
             logger.warning(
-                "cannot release lock %s; it expires with the session TTL: %s", self.key, why
+                "cannot release lock %s; it expires with the session TTL: %s", self.key, reason
             )
 
-    async def _let_go(self) -> None:
+    async def _release(self) -> None:
         """Release the lock and destroy the session, retrying after transient errors."""
         failures = 0
         while True:
@@ -330,7 +330,9 @@ class Lock:
                     raise
                 self.failure = error
                 failures += 1
-                pause_s = retry_pause_s(failures, least_s=0.1, most_s=LETTING_GO_S, rng=self._rng)
+                pause_s = retry_pause_s(
+                    failures, least_s=0.1, most_s=RELEASE_RETRY_S_MAX, rng=self._rng
+                )
                 await self._transport.pause(pause_s)
             else:
                 return
@@ -347,8 +349,8 @@ class Lock:
             with suppress(asyncio.CancelledError):
                 await task
 
-    def _start(self, work: Coroutine[object, object, T], what: str) -> asyncio.Task[T]:
-        return asyncio.create_task(work, name=f"svcmesh: {what} {self.key}")
+    def _start(self, coroutine: Coroutine[object, object, T], what: str) -> asyncio.Task[T]:
+        return asyncio.create_task(coroutine, name=f"svcmesh: {what} {self.key}")
 
     def _retry_s(self, failures: int) -> float:
         return retry_pause_s(

@@ -100,7 +100,7 @@ class Picker:
         self._rtts_s: Mapping[str, float] = {}
         self._freshness = Freshness(is_stale=True, as_of_utc=None, failure=None)
         self._calls = 0
-        self._review_at = float("inf")
+        self._refresh_at = float("inf")
         """When the earliest ejection ends."""
 
     # -- instances --------------------------------------------------------------------------
@@ -117,7 +117,7 @@ class Picker:
                 record.candidate.rtt_s = self._rtts_s.get(instance.node, float("inf"))
                 records[instance.key] = record
             self._records = records
-            self._review(self._clock())
+            self._refresh_candidates(self._clock())
 
     def update_rtts(self, rtts_s: Mapping[str, float]) -> None:
         """Set the estimated round-trip times, in seconds by node name."""
@@ -126,7 +126,7 @@ class Picker:
             for record in self._records.values():
                 node = record.candidate.instance.node
                 record.candidate.rtt_s = rtts_s.get(node, float("inf"))
-            self._review(self._clock())
+            self._refresh_candidates(self._clock())
 
     def update_freshness(self, freshness: Freshness) -> None:
         """Record whether the instances are up to date."""
@@ -193,19 +193,19 @@ class Picker:
         try:
             yield record.candidate.instance
         except failures:
-            self._end(record, call, is_success=False)
+            self._finish_call(record, call, is_success=False)
             raise
         except BaseException:
-            self._end(record, call, is_success=None)
+            self._finish_call(record, call, is_success=None)
             raise
-        self._end(record, call, is_success=True)
+        self._finish_call(record, call, is_success=True)
 
     def fail(self, instance: Instance) -> None:
         """Report a failed call that did not raise an exception, such as an HTTP 503 response."""
         with self._lock:
             record = self._records.get(instance.key)
             if record is not None:
-                self._set_aside(record, self._calls)
+                self._record_failure(record, self._calls)
 
     # -- internal helpers -------------------------------------------------------------------
 
@@ -213,8 +213,8 @@ class Picker:
         if not self._records:
             raise NoInstanceError("no service instance is available")
         now = self._clock()
-        if now >= self._review_at:
-            self._review(now)
+        if now >= self._refresh_at:
+            self._refresh_candidates(now)
         avoided = {instance.key for instance in avoid}
         chosen = self._policy.choose()
         for _ in range(AVOID_TRIES):
@@ -237,11 +237,11 @@ class Picker:
         record.calls += 1
         if record.failures >= self._config.failures_to_set_aside:
             # This is the trial call. Eject the instance again so other calls avoid it meanwhile.
-            record.aside_until_at = self._clock() + self._aside_s(record.failures)
-            self._review(self._clock())
+            record.aside_until_at = self._clock() + self._ejection_s(record.failures)
+            self._refresh_candidates(self._clock())
         return self._calls
 
-    def _end(self, record: _Record, call: int, *, is_success: bool | None) -> None:
+    def _finish_call(self, record: _Record, call: int, *, is_success: bool | None) -> None:
         with self._lock:
             record.candidate.pending -= 1
             # Ignore calls that started before the last ejection. Their outcome is out of date, and
@@ -250,28 +250,28 @@ class Picker:
                 return
             if is_success and record.failures:
                 record.failures, record.aside_until_at = 0, 0.0
-                self._review(self._clock())
+                self._refresh_candidates(self._clock())
             elif is_success is False:
-                self._set_aside(record, self._calls)
+                self._record_failure(record, self._calls)
 
-    def _set_aside(self, record: _Record, latest_call: int) -> None:
+    def _record_failure(self, record: _Record, latest_call: int) -> None:
         record.failures += 1
         if record.failures >= self._config.failures_to_set_aside:
             record.failed_after = latest_call
-            record.aside_until_at = self._clock() + self._aside_s(record.failures)
-            self._review(self._clock())
+            record.aside_until_at = self._clock() + self._ejection_s(record.failures)
+            self._refresh_candidates(self._clock())
 
-    def _aside_s(self, failures: int) -> float:
+    def _ejection_s(self, failures: int) -> float:
         doublings = min(failures - self._config.failures_to_set_aside, 32)
         longest_s = min(self._config.aside_s_max, self._config.aside_s_min * 2.0**doublings)
         return longest_s * self._rng.uniform(1 - JITTER, 1)
 
-    def _review(self, now: float) -> None:
-        aside = [one for one in self._records.values() if one.aside_until_at > now]
-        self._review_at = min((one.aside_until_at for one in aside), default=float("inf"))
+    def _refresh_candidates(self, now: float) -> None:
+        ejected = [record for record in self._records.values() if record.aside_until_at > now]
+        self._refresh_at = min((one.aside_until_at for one in ejected), default=float("inf"))
         usable = [one for one in self._records.values() if one.aside_until_at <= now]
-        if not usable and aside:
-            usable = [min(aside, key=lambda one: one.aside_until_at)]
+        if not usable and ejected:
+            usable = [min(ejected, key=lambda one: one.aside_until_at)]
         if usable:
             self._policy.replace([one.candidate for one in usable])
 

@@ -67,11 +67,11 @@ class RoundRobin:
 
     def replace(self, candidates: Sequence[Candidate]) -> None:
         """Replace the candidates. Those already present keep their position in the rotation."""
-        places = {one.instance.key: place for place, _, one in self._queue}
-        front = min(places.values(), default=0.0)
+        positions = {candidate.instance.key: position for position, _, candidate in self._queue}
+        front = min(positions.values(), default=0.0)
         queue = []
         for one in weighted(candidates):
-            place = places.get(one.instance.key)
+            place = positions.get(one.instance.key)
             if place is None:
                 place = front + self._rng.random() / max(one.weight, 1)
             queue.append((place, self._rng.random(), one))
@@ -80,9 +80,9 @@ class RoundRobin:
 
     def choose(self) -> Candidate:
         """Return the next candidate in the weighted rotation."""
-        place, tie, one = self._queue[0]
-        heapq.heapreplace(self._queue, (place + 1 / max(one.weight, 1), tie, one))
-        return one
+        position, tie, candidate = self._queue[0]
+        heapq.heapreplace(self._queue, (position + 1 / max(candidate.weight, 1), tie, candidate))
+        return candidate
 
 
 class RandomChoice:
@@ -95,7 +95,7 @@ class RandomChoice:
 
     def replace(self, candidates: Sequence[Candidate]) -> None:
         self._candidates = weighted(candidates)
-        self._sums = list(accumulate(max(one.weight, 1) for one in self._candidates))
+        self._sums = list(accumulate(max(candidate.weight, 1) for candidate in self._candidates))
 
     def choose(self) -> Candidate:
         """Return a random candidate, with probability proportional to its weight."""
@@ -116,7 +116,7 @@ class LeastPending:
         """Return the least loaded candidate from a random sample."""
         count = min(LEAST_PENDING_SAMPLE, len(self._candidates))
         sample = self._rng.sample(self._candidates, count)
-        return min(sample, key=lambda one: (one.pending + 1) / max(one.weight, 1))
+        return min(sample, key=lambda candidate: (candidate.pending + 1) / max(candidate.weight, 1))
 
 
 class Nearest:
@@ -127,20 +127,20 @@ class Nearest:
     """
 
     def __init__(self, rng: Random | None = None) -> None:
-        self._among = LeastPending(rng)
+        self._least_pending = LeastPending(rng)
 
     def replace(self, candidates: Sequence[Candidate]) -> None:
         """Replace the candidates, keeping only those with about the lowest round-trip time."""
         candidates = weighted(candidates)
-        nearest_s = min(one.rtt_s for one in candidates)
+        nearest_s = min(candidate.rtt_s for candidate in candidates)
         limit_s = max(nearest_s * NEAR_FACTOR, nearest_s + NEAR_S)
-        self._among.replace([one for one in candidates if one.rtt_s <= limit_s])
+        self._least_pending.replace([one for one in candidates if one.rtt_s <= limit_s])
 
     def choose(self) -> Candidate:
         """Return the least loaded of the nearest candidates."""
-        return self._among.choose()
+        return self._least_pending.choose()
 
 
 def weighted(candidates: Sequence[Candidate]) -> Sequence[Candidate]:
     """Return the candidates with a positive weight, or all of them if there are none."""
-    return [one for one in candidates if one.weight] or candidates
+    return [candidate for candidate in candidates if candidate.weight] or candidates

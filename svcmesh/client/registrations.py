@@ -27,7 +27,7 @@ from svcmesh.lib.golang.urls import path_segment
 
 logger = logging.getLogger("svcmesh.client")
 
-SIGNS_PER_TTL: Final = 3
+HEARTBEATS_PER_TTL: Final = 3
 """Two heartbeats can be lost before the agent marks the service critical."""
 
 SIGN_S_MAX: Final = 5.0
@@ -86,7 +86,9 @@ class Registration:
     @property
     def sign_s(self) -> float:
         """The interval between heartbeats, in seconds."""
-        return SIGN_S_MAX if self.ttl_s is None else min(SIGN_S_MAX, self.ttl_s / SIGNS_PER_TTL)
+        return (
+            SIGN_S_MAX if self.ttl_s is None else min(SIGN_S_MAX, self.ttl_s / HEARTBEATS_PER_TTL)
+        )
 
     def body(self, status: str, output: str) -> dict[str, object]:
         """Return the `/v1/agent/service/register` request body.
@@ -125,14 +127,14 @@ class RegistrationState:
     def __init__(self, sign_s: float, *, now: float, rng: Random) -> None:
         self.is_registered = False
         self.due_at = now
-        self._sign_s, self._rng = sign_s, rng
+        self._heartbeat_s, self._rng = sign_s, rng
         self._failures = 0
 
     def handle_done(self, *, now: float) -> None:
         """Record a successful registration or heartbeat, and schedule the next heartbeat."""
         self.is_registered = True
         self._failures = 0
-        self.due_at = now + self._sign_s * self._rng.uniform(0.9, 1.0)
+        self.due_at = now + self._heartbeat_s * self._rng.uniform(0.9, 1.0)
 
     def handle_forgotten(self, *, now: float) -> None:
         """Record that the agent lost the registration, and schedule a new one immediately."""
@@ -145,7 +147,7 @@ class RegistrationState:
         pause_s = retry_pause_s(
             self._failures, least_s=RETRY_S_MIN, most_s=RETRY_S_MAX, rng=self._rng
         )
-        self.due_at = now + min(pause_s, self._sign_s)
+        self.due_at = now + min(pause_s, self._heartbeat_s)
 
 
 class ServiceRegistration:
@@ -191,7 +193,8 @@ class ServiceRegistration:
         if self._waits:
             await self._register()
         self._task = asyncio.create_task(
-            self._keep(self._state), name=f"svcmesh: keep {self.registration.service_id} registered"
+            self._keep_registered(self._state),
+            name=f"svcmesh: keep {self.registration.service_id} registered",
         )
         return self
 
@@ -212,9 +215,9 @@ class ServiceRegistration:
                 f"/v1/agent/service/deregister/{path_segment(service_id)}",
                 timeout_s=self._timeout_s,
             )
-        except RequestRefusedError as refusal:
+        except RequestRefusedError as rejection:
             # Usually the agent lost the service, or another client deregistered it.
-            logger.info("agent rejected deregistration of service %s: %s", service_id, refusal)
+            logger.info("agent rejected deregistration of service %s: %s", service_id, rejection)
         except ClientError as failure:
             logger.warning("cannot deregister service %s: %s", service_id, failure)
 
@@ -233,7 +236,7 @@ class ServiceRegistration:
         self._status, self._output = status, output
         self._changed.set()
 
-    async def _keep(self, state: RegistrationState) -> None:
+    async def _keep_registered(self, state: RegistrationState) -> None:
         clock = asyncio.get_running_loop().time
         with suppress(ClientClosedError):
             while True:
@@ -242,7 +245,7 @@ class ServiceRegistration:
                         await self._changed.wait()
                 self._changed.clear()
                 try:
-                    await (self._sign() if state.is_registered else self._register())
+                    await (self._send_heartbeat() if state.is_registered else self._register())
                 except ClientClosedError:
                     raise
                 except RequestRefusedError as error:
@@ -254,13 +257,13 @@ class ServiceRegistration:
                         )
                         state.handle_forgotten(now=clock())
                     else:
-                        self._note(error)
+                        self._record_failure(error)
                         state.handle_failure(now=clock())
                 except ClientError as error:
-                    self._note(error)
+                    self._record_failure(error)
                     state.handle_failure(now=clock())
 
-    def _note(self, error: ClientError) -> None:
+    def _record_failure(self, error: ClientError) -> None:
         if self.failure is None:
             logger.warning(
                 "cannot keep service %s registered, retrying: %s",
@@ -277,7 +280,7 @@ class ServiceRegistration:
         )
         self._handle_done()
 
-    async def _sign(self) -> None:
+    async def _send_heartbeat(self) -> None:
         if self.registration.ttl_s is None:
             service_id = path_segment(self.registration.service_id)
             await self._transport.get(f"/v1/agent/service/{service_id}", timeout_s=self._timeout_s)

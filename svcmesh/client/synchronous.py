@@ -133,17 +133,17 @@ class RegisteredService:
     """An active service registration made through `Client`. See also `ServiceRegistration`."""
 
     def __init__(self, loop_thread: "LoopThread", kept: ServiceRegistration) -> None:
-        self._loop_thread, self._kept = loop_thread, kept
+        self._loop_thread, self._registration = loop_thread, kept
 
     @property
     def is_registered(self) -> bool:
         """Whether the service is registered, according to the agent's last response."""
-        return self._kept.is_registered
+        return self._registration.is_registered
 
     @property
     def failure(self) -> Exception | None:
         """The error from the last request to the agent, or None if it succeeded."""
-        return self._kept.failure
+        return self._registration.failure
 
     def set_status(self, status: HealthStatus, output: str = "") -> None:
         """Set the status and output of the service's TTL check.
@@ -153,7 +153,7 @@ class RegisteredService:
         Raises:
             ValueError: The registration has no TTL, or `status` is `MAINTENANCE`.
         """
-        self._loop_thread.run(self._kept.set_status(status, output))
+        self._loop_thread.run(self._registration.set_status(status, output))
 
 
 class LoopThread:
@@ -165,7 +165,7 @@ class LoopThread:
         self._thread: threading.Thread | None = None
         self._is_closed = False
 
-    def run(self, work: Coroutine[Any, Any, T]) -> T:
+    def run(self, coroutine: Coroutine[Any, Any, T]) -> T:
         """Run a coroutine on the loop thread and return its result.
 
         Interrupting the calling thread cancels the coroutine.
@@ -176,9 +176,9 @@ class LoopThread:
         try:
             loop = self._running_loop()
         except ClientClosedError:
-            work.close()
+            coroutine.close()
             raise
-        future = asyncio.run_coroutine_threadsafe(work, loop)
+        future = asyncio.run_coroutine_threadsafe(coroutine, loop)
         try:
             return future.result()
         except CancelledError:
@@ -226,7 +226,7 @@ class LoopThread:
             return self._loop
 
 
-def _waits(
+def _blocking_method(
     method: Callable[Concatenate[AsyncClient, P], Coroutine[Any, Any, T]],
 ) -> Callable[Concatenate["Client", P], T]:
     """Wrap an `AsyncClient` coroutine method as a blocking `Client` method."""
@@ -238,9 +238,9 @@ def _waits(
     return call  # type: ignore[return-value]  # `self` is never passed by keyword
 
 
-def _enters(
+def _blocking_context(
     method: Callable[Concatenate[AsyncClient, P], AbstractAsyncContextManager[T]],
-    give: Callable[[LoopThread, T], M],
+    wrap: Callable[[LoopThread, T], M],
     kind: type[M],
 ) -> Callable[Concatenate["Client", P], AbstractContextManager[M]]:
     """Wrap an `AsyncClient` method that returns an async context manager for use in `Client`.
@@ -250,12 +250,12 @@ def _enters(
 
     @wraps(method)
     @contextmanager
-    def enter(self: "Client", *args: P.args, **named: P.kwargs) -> Iterator[M]:
-        with self._loop_thread.entered(method(self._client, *args, **named)) as value:
-            yield give(self._loop_thread, value)
+    def enter(self: "Client", *args: P.args, **kwargs: P.kwargs) -> Iterator[M]:
+        with self._loop_thread.entered(method(self._client, *args, **kwargs)) as value:
+            yield wrap(self._loop_thread, value)
 
-    shown = signature(method).replace(return_annotation=AbstractContextManager[kind])  # type: ignore[valid-type]  # shown by `help()`
-    vars(enter)["__signature__"] = shown
+    public_signature = signature(method).replace(return_annotation=AbstractContextManager[kind])  # type: ignore[valid-type]  # shown by `help()`
+    vars(enter)["__signature__"] = public_signature
     return enter  # type: ignore[return-value]  # as above
 
 
@@ -301,14 +301,14 @@ class Client:
         """Return an iterator that yields a service's instances now and after each change."""
         return Watch(self._loop_thread, self._client.watch(service))
 
-    services = _waits(AsyncClient.services)
-    instances = _waits(AsyncClient.instances)
-    execute = _waits(AsyncClient.execute)
-    deregister = _waits(AsyncClient.deregister)
-    picker = _enters(AsyncClient.picker, lambda _, picker: picker, Picker)
-    register = _enters(AsyncClient.register, RegisteredService, RegisteredService)
-    lock = _enters(AsyncClient.lock, HeldLock, HeldLock)
-    semaphore = _enters(AsyncClient.semaphore, HeldLock, HeldLock)
+    services = _blocking_method(AsyncClient.services)
+    instances = _blocking_method(AsyncClient.instances)
+    execute = _blocking_method(AsyncClient.execute)
+    deregister = _blocking_method(AsyncClient.deregister)
+    picker = _blocking_context(AsyncClient.picker, lambda _, picker: picker, Picker)
+    register = _blocking_context(AsyncClient.register, RegisteredService, RegisteredService)
+    lock = _blocking_context(AsyncClient.lock, HeldLock, HeldLock)
+    semaphore = _blocking_context(AsyncClient.semaphore, HeldLock, HeldLock)
 
 
 async def _enter(context: AbstractAsyncContextManager[T]) -> T:
@@ -317,8 +317,8 @@ async def _enter(context: AbstractAsyncContextManager[T]) -> T:
 
 async def _leave(context: AbstractAsyncContextManager[Any], error: BaseException | None) -> None:
     # The caller re-raises, so a context cannot suppress the error. This package's never do.
-    kind = None if error is None else type(error)
-    await context.__aexit__(kind, error, None)
+    error_type = None if error is None else type(error)
+    await context.__aexit__(error_type, error, None)
 
 
 def _run_loop(loop: asyncio.AbstractEventLoop) -> None:

@@ -21,16 +21,16 @@ from svcmesh.client.instances import Json
 from svcmesh.lib.golang.formats import parse_uint
 from svcmesh.net.api_connection import AccessError, ApiConnection
 
-ANSWER_BYTES_MAX: Final = 256 * 1024 * 1024
+RESPONSE_BYTES_MAX: Final = 256 * 1024 * 1024
 """Response size limit. 100,000 instances with their checks need about half of it."""
 
-PIECE_BYTES: Final = 1024 * 1024
+CHUNK_BYTES: Final = 1024 * 1024
 
 ERROR_TEXT_MAX: Final = 500
 
 FORBIDDEN: Final = 403
 
-ALONE: Final = "X-Svcmesh-Alone"
+ALONE_HEADER: Final = "X-Svcmesh-Alone"
 """Response header set by an agent that cannot reach any other agent to sync its catalog from."""
 
 
@@ -91,7 +91,7 @@ class Transport:
             index = 0
         # A 0.1.0 agent that has just started reports an incomplete catalog with this header. Later
         # versions respond only once they have synced, or if they are alone.
-        is_whole = headers.get("X-Consul-KnownLeader") != "false" or ALONE in headers
+        is_whole = headers.get("X-Consul-KnownLeader") != "false" or ALONE_HEADER in headers
         return JsonAnswer(value, index, is_whole=is_whole)
 
     async def put(self, path: str, body: object = None, *, timeout_s: float) -> None:
@@ -149,9 +149,9 @@ class Transport:
             return await self._request_once(method, path, query, body, timeout_s, headers)
         except RequestRefusedError as error:
             # The token may have been rotated during the request. Retry if the token file changed.
-            if error.status != FORBIDDEN or (others := self.access.headers()) == headers:
+            if error.status != FORBIDDEN or (new_headers := self.access.headers()) == headers:
                 raise
-        return await self._request_once(method, path, query, body, timeout_s, others)
+        return await self._request_once(method, path, query, body, timeout_s, new_headers)
 
     async def _request_once(
         self,
@@ -165,7 +165,7 @@ class Transport:
         if self.is_closed:
             raise ClientClosedError("the client is closed")
         if self._session is None:
-            self._session = self._make_session()
+            self._session = self._create_session()
         access = self.access
         host = access.host or "localhost"
         base = URL.build(scheme=access.scheme, host=host, port=access.port or None)
@@ -190,8 +190,8 @@ class Transport:
         except (aiohttp.ClientError, OSError) as error:
             if self.is_closed:
                 raise ClientClosedError("the client was closed during the call") from error
-            why = str(error) or type(error).__name__
-            raise AgentUnreachableError(f"{url}: {why}") from error
+            reason = str(error) or type(error).__name__
+            raise AgentUnreachableError(f"{url}: {reason}") from error
         if response.status != 200:
             text = content.decode(errors="replace").strip()[:ERROR_TEXT_MAX]
             raise RequestRefusedError(response.status, text)
@@ -216,7 +216,7 @@ class Transport:
             self._tls_stamp = stamp
         return self._tls
 
-    def _make_session(self) -> aiohttp.ClientSession:
+    def _create_session(self) -> aiohttp.ClientSession:
         connector: aiohttp.BaseConnector
         if self.access.socket_path:
             connector = aiohttp.UnixConnector(self.access.socket_path, limit=0)
@@ -226,15 +226,15 @@ class Transport:
             connector=connector,
             # Each request sets its own timeout.
             timeout=aiohttp.ClientTimeout(total=None),
-            read_bufsize=PIECE_BYTES,
+            read_bufsize=CHUNK_BYTES,
         )
 
 
 async def _read_bounded(response: aiohttp.ClientResponse) -> bytes:
-    pieces, size_bytes = [], 0
-    async for piece in response.content.iter_any():
-        size_bytes += len(piece)
-        if size_bytes > ANSWER_BYTES_MAX:
-            raise BadAnswerError(f"agent response is larger than {ANSWER_BYTES_MAX} bytes")
-        pieces.append(piece)
-    return b"".join(pieces)
+    chunks, size_bytes = [], 0
+    async for chunk in response.content.iter_any():
+        size_bytes += len(chunk)
+        if size_bytes > RESPONSE_BYTES_MAX:
+            raise BadAnswerError(f"agent response is larger than {RESPONSE_BYTES_MAX} bytes")
+        chunks.append(chunk)
+    return b"".join(chunks)

@@ -32,7 +32,7 @@ logger = logging.getLogger("svcmesh.client")
 
 T = TypeVar("T")
 
-KEYS: Final = "/v1/kv/"
+KV_PATH: Final = "/v1/kv/"
 """Under this path, a 404 is a valid result. It carries no index, so the key is polled."""
 NOT_FOUND: Final = 404
 
@@ -81,11 +81,11 @@ class WatchState:
         self.failures = 0
         """Number of consecutive failures."""
         self._config, self._rng = config, rng
-        self._asked_at = now
+        self._sent_at = now
 
     def handle_asked(self, *, now: float) -> None:
         """Record that a request was sent."""
-        self._asked_at = now
+        self._sent_at = now
 
     def handle_answer(self, index: int, *, now: float) -> None:
         """Schedule the next request after a response. `index` is 0 if the response had none."""
@@ -95,7 +95,7 @@ class WatchState:
             self.ask_at = now + self._config.poll_s * self._rng.uniform(0.9, 1.1)
             return
         self.index = 0 if index < self.index else index
-        self.ask_at = max(now, self._asked_at + self._config.pace_s)
+        self.ask_at = max(now, self._sent_at + self._config.pace_s)
 
     def handle_failure(self, *, now: float) -> None:
         """Reset the index and schedule a retry with backoff after a failed request."""
@@ -147,20 +147,20 @@ class BlockingQuery(Generic[T]):
             # The agent adds up to 1/16 of the wait time as jitter.
             timeout_s += config.wait_s * 17 / 16
         try:
-            answer = await self._answer(query, timeout_s)
-            value = self._read(answer)
+            response = await self._get(query, timeout_s)
+            value = self._read(response)
         except ClientError:
             state.handle_failure(now=clock())
             raise
-        state.handle_answer(answer.index, now=clock())
-        return value, answer.index
+        state.handle_answer(response.index, now=clock())
+        return value, response.index
 
-    async def _answer(self, query: Sequence[tuple[str, str]], timeout_s: float) -> JsonAnswer:
+    async def _get(self, query: Sequence[tuple[str, str]], timeout_s: float) -> JsonAnswer:
         try:
             return await self._transport.get(self._path, query, timeout_s=timeout_s)
         except RequestRefusedError as error:
             # A 404 on any other path means that the server is not an agent.
-            if error.status != NOT_FOUND or not self._path.startswith(KEYS):
+            if error.status != NOT_FOUND or not self._path.startswith(KV_PATH):
                 raise
             return JsonAnswer(None, 0)
 

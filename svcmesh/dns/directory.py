@@ -41,21 +41,23 @@ DIRECT_ROWS_MAX: Final = 256
 SELECTIONS_MAX: Final = 1024
 """Maximum cached pools per service. Each tag and prepared query selection needs one."""
 
-_Chosen = str | Selection | None
+_Selector = str | Selection | None
 """Selects a service's instances: by tag, by prepared query, or all of them if None."""
 
-_Answers = Callable[[ServiceRow], ServiceAnswer | None]
+_ToAnswer = Callable[[ServiceRow], ServiceAnswer | None]
 """Converts an instance to its DNS data, or returns None to exclude it."""
 
 
-class _FollowedPool:
+class _TrackedPool:
     """A service pool that is kept in sync with the catalog, with the rows not yet loaded."""
 
-    def __init__(self, rows: Collection[ServiceRow], answer: _Answers, rng: Random) -> None:
+    def __init__(self, rows: Collection[ServiceRow], answer: _ToAnswer, rng: Random) -> None:
         self._answer = answer
         self._pending = dict.fromkeys(rows) if len(rows) > DIRECT_ROWS_MAX else {}
         found = ((row, answer(row)) for row in (() if self._pending else rows))
-        self.pool = ServicePool(rng, {row: one for row, one in found if one is not None})
+        self.pool = ServicePool(
+            rng, {row: instance for row, instance in found if instance is not None}
+        )
         self.pool.is_lasting, self.pool.is_complete = True, not self._pending
 
     async def fill(self) -> ServicePool:
@@ -67,7 +69,7 @@ class _FollowedPool:
         # Several tasks may fill the same pool. They share the remaining rows.
         while self._pending:
             row, _ = self._pending.popitem()
-            self._take(row)
+            self._load(row)
             yield
         self.pool.is_complete = True
 
@@ -77,9 +79,9 @@ class _FollowedPool:
             self._pending.pop(row, None)
             self.pool.discard(row)
         elif row not in self._pending:
-            self._take(row)
+            self._load(row)
 
-    def _take(self, row: ServiceRow) -> None:
+    def _load(self, row: ServiceRow) -> None:
         found = self._answer(row)
         if found is None:
             self.pool.discard(row)
@@ -124,22 +126,22 @@ class CatalogDirectory:
         self._view, self._is_ready, self._rng = view, is_ready, rng
         self._when_ready = when_ready
         self._only_passing, self._on_hidden = only_passing, on_hidden
-        self._sight = ResultFilter(rights)
-        self._sees = self._sight.instances
+        self._filter = ResultFilter(rights)
+        self._may_read = self._filter.instances
         self.datacenter = view.datacenter.lower()
-        self._pools: dict[str, dict[_Chosen, _FollowedPool]] = {}
+        self._pools: dict[str, dict[_Selector, _TrackedPool]] = {}
         """Cached pools by service name, then by selector in order of creation."""
-        self._nobody = ServicePool(rng)
+        self._empty_pool = ServicePool(rng)
         """Shared by all unknown services.
 
         Their names are unbounded, so responses are not cached.
         """
-        self._nobody.is_complete = False
+        self._empty_pool.is_complete = False
         self._nodes_stamp = Stamp()
         """Covers all nodes, and is replaced whenever any node changes."""
         self._node_answers: dict[NodeRow, NodeAnswer] = {}
         """Cached DNS data of nodes, shared by their service instances."""
-        self._node_endings: set[str] | None = None
+        self._node_suffixes: set[str] | None = None
         """The suffixes after each dot in all node names. None if they must be recomputed."""
         self._queries: QueryNames | None = None
         if queries is not None:
@@ -150,9 +152,9 @@ class CatalogDirectory:
     def reconfigure(self, *, only_passing: bool, rights: Authorizer = EVERYTHING) -> None:
         """Change the health and ACL filters. The caller must discard cached responses."""
         self._only_passing = only_passing
-        self._sight = ResultFilter(rights)
-        self._sees = self._sight.instances
-        self._node_endings = None
+        self._filter = ResultFilter(rights)
+        self._may_read = self._filter.instances
+        self._node_suffixes = None
         self._pools.clear()
 
     @property
@@ -169,7 +171,7 @@ class CatalogDirectory:
         node = self._view.node(name)
         if node is None:
             return None
-        if not self._sight.node(node.name):
+        if not self._filter.node(node.name):
             self._on_hidden(RequiredAccess(Resource.NODE, AccessLevel.READ, node.name))
             return None
         return self._node_answer(node)
@@ -180,61 +182,63 @@ class CatalogDirectory:
 
     def has_node_below(self, name: str) -> bool:
         """Return True if a node's name ends in `.name`, as `db.example` does for `example`."""
-        if self._node_endings is None:
-            self._node_endings = {
+        if self._node_suffixes is None:
+            self._node_suffixes = {
                 ending
-                for node in filter(self._sight.nodes, self._view.nodes())
-                for ending in _endings(node.key)
+                for node in filter(self._filter.nodes, self._view.nodes())
+                for ending in _suffixes(node.key)
             }
-        return name in self._node_endings
+        return name in self._node_suffixes
 
     def has_tag_below(self, service: str, tag: str) -> bool:
         """Return True if a tag of the service ends in `.tag`, as `v1.2` does for `2`."""
-        end = f".{tag}"
-        if not any(one.endswith(end) for one in self._view.folded_tags(service)):
+        suffix = f".{tag}"
+        if not any(name.endswith(suffix) for name in self._view.folded_tags(service)):
             return False
-        return self._sees is None or any(
-            one.lower().endswith(end)
-            for row in filter(self._sees, self._view.service_rows(service))
+        return self._may_read is None or any(
+            one.lower().endswith(suffix)
+            for row in filter(self._may_read, self._view.service_rows(service))
             for one in row.record.tags
         )
 
     def node_by_address(self, address: str) -> NodeAnswer | None:
         """Return the node with this IP address, or None. If several match, return the first."""
-        nodes = filter(self._sight.nodes, self._view.nodes_by_address(address))
+        nodes = filter(self._filter.nodes, self._view.nodes_by_address(address))
         return next(map(self._node_answer, nodes), None)
 
     def service(self, name: str, tag: str | None) -> ServicePool | ToFetch[ServicePool]:
         """Return the pool of a service's healthy instances, filtered by `tag` if given."""
         key = name.lower()
         if not self._view.service_rows(key):
-            return self._nobody
+            return self._empty_pool
         if tag is None:
-            return self._chosen(key, None, self._service_answer)
+            return self._pool_for(key, None, self._service_answer)
         tag = tag.lower()
         if tag not in self._view.folded_tags(key):
-            return self._nobody
-        return self._chosen(key, tag, self._answer_with(tag))
+            return self._empty_pool
+        return self._pool_for(key, tag, self._answer_with(tag))
 
     def selected(self, selection: Selection) -> ServicePool | ToFetch[ServicePool]:
         """Return the pool of instances that match a prepared query's selection."""
-        return self._chosen(selection.service, selection, self._answer_selected(selection))
+        return self._pool_for(selection.service, selection, self._answer_selected(selection))
 
-    def _chosen(
-        self, key: str, chosen: _Chosen, answer: _Answers
+    def _pool_for(
+        self, key: str, selector: _Selector, answer: _ToAnswer
     ) -> ServicePool | ToFetch[ServicePool]:
-        followed = self._pools.get(key, {}).get(chosen)
-        if followed is None:
+        tracked = self._pools.get(key, {}).get(selector)
+        if tracked is None:
             rows = self._view.service_rows(key)
             if not rows:
-                return self._nobody
-            if self._sees is not None and not any(map(self._sees, islice(rows, DIRECT_ROWS_MAX))):
-                self._on_hidden(self._sight.missing_for(next(iter(rows))))
+                return self._empty_pool
+            if self._may_read is not None and not any(
+                map(self._may_read, islice(rows, DIRECT_ROWS_MAX))
+            ):
+                self._on_hidden(self._filter.missing_for(next(iter(rows))))
             pools = self._pools.setdefault(key, {})
             if len(pools) >= SELECTIONS_MAX:
                 pools.pop(next(iter(pools))).pool.renew()
-            followed = pools[chosen] = _FollowedPool(rows, answer, self._rng)
-        return followed.pool if followed.pool.is_complete else ToFetch(followed.fill)
+            tracked = pools[selector] = _TrackedPool(rows, answer, self._rng)
+        return tracked.pool if tracked.pool.is_complete else ToFetch(tracked.fill)
 
     def prepared_query(
         self, name: str, datacenter: str | None, client: str
@@ -248,14 +252,14 @@ class CatalogDirectory:
         """Return the instances with this service address, regardless of their health."""
         return tuple(
             weighed_answer(row, self._node_answer(row.node), row.record.weight_passing)
-            for row in filter(self._sees, self._view.services_by_address(address))
+            for row in filter(self._may_read, self._view.services_by_address(address))
         )
 
     def servers(self) -> tuple[ServerAnswer, ...]:
         """Return the live server agents, which are the passing instances of `consul`."""
         return tuple(
             ServerAnswer(row.node.name, row.node.body.address)
-            for row in filter(self._sees, self._view.service(SERVER_SERVICE))
+            for row in filter(self._may_read, self._view.service(SERVER_SERVICE))
             if row.node.is_own and is_passing(row)
         )
 
@@ -264,13 +268,13 @@ class CatalogDirectory:
         if any(True for _ in nodes):
             # Nodes rarely change, so it is cheap to drop all cached node data.
             self._node_answers.clear()
-            self._node_endings = None
+            self._node_suffixes = None
             self._nodes_stamp.is_current = False
             self._nodes_stamp = Stamp()
         for row in rows:
             for key in group_keys(row.record):
-                for followed in self._pools.get(key, {}).values():
-                    followed.update(row)
+                for tracked in self._pools.get(key, {}).values():
+                    tracked.update(row)
                 if key in self._pools and not self._view.service_rows(key):
                     del self._pools[key]
 
@@ -281,17 +285,19 @@ class CatalogDirectory:
         """Invalidate cached prepared query responses, because a query was changed."""
         self._watch_queries()
         for pools in self._pools.values():
-            for chosen, followed in pools.items():
-                if isinstance(chosen, Selection):
-                    followed.pool.renew()
+            for selector, tracked in pools.items():
+                if isinstance(selector, Selection):
+                    tracked.pool.renew()
 
-    def _answer_with(self, tag: str) -> _Answers:
+    def _answer_with(self, tag: str) -> _ToAnswer:
         tags = (tag,)
         return lambda row: self._service_answer(row) if has_tags(row, tags) else None
 
-    def _answer_selected(self, selection: Selection) -> _Answers:
+    def _answer_selected(self, selection: Selection) -> _ToAnswer:
         def answer(row: ServiceRow) -> ServiceAnswer | None:
-            return self._known_answer(row, instance_status(row)) if selection.takes(row) else None
+            return (
+                self._readable_answer(row, instance_status(row)) if selection.takes(row) else None
+            )
 
         return answer
 
@@ -299,10 +305,12 @@ class CatalogDirectory:
         if self._only_passing and not is_passing(row):
             return None
         status = instance_status(row)
-        return None if status is HealthStatus.CRITICAL else self._known_answer(row, status)
+        return None if status is HealthStatus.CRITICAL else self._readable_answer(row, status)
 
-    def _known_answer(self, row: ServiceRow, status: HealthStatus | None) -> ServiceAnswer | None:
-        if self._sees is not None and not self._sees(row):
+    def _readable_answer(
+        self, row: ServiceRow, status: HealthStatus | None
+    ) -> ServiceAnswer | None:
+        if self._may_read is not None and not self._may_read(row):
             return None
         return weighed_answer(row, self._node_answer(row.node), health_weight(row, status))
 
@@ -313,7 +321,7 @@ class CatalogDirectory:
         return answer
 
 
-def _endings(name: str) -> list[str]:
+def _suffixes(name: str) -> list[str]:
     """Return the suffix after each dot in `name`."""
     parts = name.split(".")
     return [".".join(parts[at:]) for at in range(1, len(parts))]

@@ -73,7 +73,7 @@ class QueryNames:
     ) -> QueryAnswer | AskOthers | Unanswerable | None:
         """Execute the query with this name or ID for a client IP. Return None if unknown."""
         if datacenter is not None and datacenter != self._datacenter:
-            return self._in_other(datacenter, name, client)
+            return self._execute_remote(datacenter, name, client)
         try:
             query, _ = self._engine.resolve(name)
         except QueryNotFoundError:
@@ -81,7 +81,7 @@ class QueryNames:
         except QueryError:
             return Unanswerable()
         if query.token and self._token is not None:
-            return self._by_token(query, name, QuerySource(address=client))
+            return self._execute_with_query_token(query, name, QuerySource(address=client))
         pool = self._selected(Selection.of(query))
         if isinstance(pool, ToFetch):
             return AskOthers(lambda: self._fetched(query, pool, client))
@@ -98,7 +98,7 @@ class QueryNames:
         self, query: QueryRecord, pool: ServicePool, client: str
     ) -> QueryAnswer | AskOthers:
         if not len(pool) and has_failover(query):
-            return self._in_others(query)
+            return self._execute_failover(query)
 
         def answer(pool: ServicePool) -> QueryAnswer:
             is_kept = not query.near
@@ -108,12 +108,12 @@ class QueryNames:
         if not near:
             return answer(pool)
         key = (Selection.of(query), near)
-        places = self._engine.view.topic_index((COORDINATES,))
-        kept = self._sorted.get(key)
-        if kept is not None and kept[0].is_current and kept[1] == places:
+        coordinates_index = self._engine.view.topic_index((COORDINATES,))
+        cached = self._sorted.get(key)
+        if cached is not None and cached[0].is_current and cached[1] == coordinates_index:
             self._sorted.move_to_end(key)
-            return answer(kept[2])
-        steps = self._sort(pool, key, places)
+            return answer(cached[2])
+        steps = self._sort(pool, key, coordinates_index)
         if len(pool) <= DIRECT_MAX:
             return answer(at_once(steps))
 
@@ -123,7 +123,7 @@ class QueryNames:
         return AskOthers(ask)
 
     def _sort(
-        self, pool: ServicePool, key: tuple[Selection, str], places: int
+        self, pool: ServicePool, key: tuple[Selection, str], coordinates_index: int
     ) -> Generator[None, None, ServicePool]:
         """Return the pool sorted by round-trip time, as a generator that yields between steps."""
         (_, near), stamp = key, pool.stamp
@@ -132,17 +132,19 @@ class QueryNames:
         is_placed, distances = self._engine.is_placed(near), [0.0] * len(instances)
         if is_placed:
             distance = lru_cache(None)(self._engine.distance(near))
-            for place, instance in enumerate(instances):
-                distances[place] = distance(instance.node.name)
+            for position, instance in enumerate(instances):
+                distances[position] = distance(instance.node.name)
                 yield
         nearest = nearest_first(instances, distances, near)
         ordered = ServicePool.of(nearest[:INSTANCES_MAX], None)
         # If `near` has no coordinate, the order is random and must not be cached.
         if is_placed:
-            self._sorted[key] = stamp, places, ordered
+            self._sorted[key] = stamp, coordinates_index, ordered
         return ordered
 
-    def _by_token(self, query: QueryRecord, name: str, asker: QuerySource) -> AskOthers:
+    def _execute_with_query_token(
+        self, query: QueryRecord, name: str, asker: QuerySource
+    ) -> AskOthers:
         """Execute a query with its own stored ACL token instead of the agent's default token."""
 
         async def ask() -> QueryAnswer | None:
@@ -150,40 +152,40 @@ class QueryNames:
                 outcome = await self._queries.execute(name, asker)
             except (QueryError, QueryNotFoundError):
                 return None
-            return self._found(query, outcome, rng=None)
+            return self._to_answer(query, outcome, rng=None)
 
         return AskOthers(ask)
 
-    def _in_others(self, query: QueryRecord) -> AskOthers:
+    def _execute_failover(self, query: QueryRecord) -> AskOthers:
         async def ask() -> QueryAnswer | None:
-            self._name_token()
+            self._use_default_token()
             outcome = await self._failover.execute(query, limit=INSTANCES_MAX)
             if outcome is None:
-                return self._nobody(query.service)
-            return self._found(query, outcome, rng=self._rng)
+                return self._empty_answer(query.service)
+            return self._to_answer(query, outcome, rng=self._rng)
 
         return AskOthers(ask)
 
-    def _in_other(self, datacenter: str, name: str, client: str) -> AskOthers:
+    def _execute_remote(self, datacenter: str, name: str, client: str) -> AskOthers:
         async def ask() -> QueryAnswer | None:
-            self._name_token()
+            self._use_default_token()
             try:
                 outcome = await self._failover.execute_named(datacenter, name, client=client)
             except (QueryNotFoundError, NoPathError):
-                return self._nobody()
+                return self._empty_answer()
             except SvcmeshError:
                 return None
             # Keep the remote datacenter's order, which may be by round-trip time.
-            return self._found(outcome.query, outcome, rng=None)
+            return self._to_answer(outcome.query, outcome, rng=None)
 
         return AskOthers(ask)
 
-    def _name_token(self) -> None:
+    def _use_default_token(self) -> None:
         """Use the agent's default ACL token for the RPCs that this task makes next."""
         if self._token is not None:
             TOKEN.set(self._token() or ANONYMOUS)
 
-    def _found(
+    def _to_answer(
         self, query: QueryRecord, outcome: QueryResult, *, rng: Random | None
     ) -> QueryAnswer:
         datacenter = outcome.datacenter.lower()
@@ -197,7 +199,7 @@ class QueryNames:
             is_kept=False,
         )
 
-    def _nobody(self, service: str = "") -> QueryAnswer:
+    def _empty_answer(self, service: str = "") -> QueryAnswer:
         return QueryAnswer(service, ServicePool(self._rng), self._datacenter, is_kept=False)
 
 

@@ -22,9 +22,9 @@ class DnsReadiness:
 
     def __init__(self, catalog: Readiness, judge: AclResolver | None) -> None:
         """Create the tracker. `resolver` is None if ACLs are disabled."""
-        self._catalog, self._judge = catalog, judge
+        self._catalog, self._resolver = catalog, judge
         self._waiting = 0
-        self._judged = asyncio.Event()
+        self._acl_changed = asyncio.Event()
         """Set when the permissions of the agent's default token may have changed."""
         self._unready_since: float | None = None
 
@@ -34,9 +34,9 @@ class DnsReadiness:
         If the token is unresolved or has expired, names that exist would get NXDOMAIN, which
         resolvers would cache.
         """
-        judge = self._judge
+        resolver = self._resolver
         is_ready = self._catalog.is_ready and (
-            judge is None or judge.by_default not in (None, UNKNOWN.rights)
+            resolver is None or resolver.by_default not in (None, UNKNOWN.rights)
         )
         if is_ready:
             self._unready_since = None
@@ -54,7 +54,7 @@ class DnsReadiness:
             async with asyncio.timeout(WAIT_S):
                 while not self.is_ready():
                     if await self._catalog.wait(WAIT_S) and not self.is_ready():
-                        await self._judged.wait()
+                        await self._acl_changed.wait()
         except TimeoutError:
             pass
         finally:
@@ -63,5 +63,5 @@ class DnsReadiness:
 
     def note_judged(self) -> None:
         """Wake waiting queries because the ACL permissions may have changed."""
-        self._judged.set()
-        self._judged = asyncio.Event()
+        self._acl_changed.set()
+        self._acl_changed = asyncio.Event()

@@ -35,7 +35,7 @@ FETCH_S: Final = 3.0
 """Timeout for fetching a name that is not cached."""
 FRESH_S: Final = 2.0
 """How long the result for an unwatched name is cached."""
-LOST_S: Final = 1.0
+FAILURE_TTL_S: Final = 1.0
 """How long a failed lookup is cached."""
 FOLLOW_WAIT_S: Final = 30.0
 """Wait time of one blocking query. A name that is not queried for twice this long is dropped."""
@@ -48,7 +48,7 @@ INSTANCES_MAX: Final = 65_536
 """Maximum total instances across all cached names."""
 FETCHING_MAX: Final = 256
 """Maximum concurrent fetches per datacenter. Lookups of further names fail."""
-LOST_MAX: Final = 64
+UNREACHABLE_MAX: Final = 64
 """Maximum number of datacenters that are remembered as unreachable."""
 WAITING_MAX: Final = 2048
 """Maximum queries waiting for one datacenter."""
@@ -67,11 +67,11 @@ class _Name(NamedTuple):
     """The ACL token for the lookup. Empty means the agent's default token."""
 
 
-Finding = ServicePool | RemoteNode
+RemoteResult = ServicePool | RemoteNode
 
 
 class _Entry(Struct):
-    finding: Finding | Lost
+    finding: RemoteResult | Lost
     version: str
     good_until: float
     """Ignored while the name is watched and its datacenter is reachable."""
@@ -112,13 +112,13 @@ class RemoteNames:
         self._only_passing, self._max_stale_s = only_passing, max_stale_s
         self._prefers_wan, self._token = prefers_wan, token
         self._loop = asyncio.get_running_loop()
-        self._kept: OrderedDict[_Name, _Entry] = OrderedDict()
+        self._cache: OrderedDict[_Name, _Entry] = OrderedDict()
         """In least recently used order."""
         self._instances = 0
-        self._fetching = SharedTasks[_Name, Finding | Lost]()
+        self._fetching = SharedTasks[_Name, RemoteResult | Lost]()
         self._waiting: Counter[str] = Counter()
         """Number of waiting queries per datacenter."""
-        self._lost: set[str] = set()
+        self._unreachable: set[str] = set()
         """Datacenters whose most recent request failed."""
         self._counters: Counter[str] = Counter()
 
@@ -130,18 +130,20 @@ class RemoteNames:
 
     def forget(self) -> None:
         """Clear the cache and stop all watches, for example after an ACL change."""
-        for name in list(self._kept):
+        for name in list(self._cache):
             self._drop(name)
 
     def counters(self) -> Mapping[str, int]:
         """Return the fetch counters and the numbers of cached, watched and stale names."""
-        followed = sum(entry.following is not None for entry in self._kept.values())
-        stale = sum(entry.lost_at is not None for entry in self._kept.values())
-        return {**self._counters, "kept": len(self._kept), "followed": followed, "stale": stale}
+        followed = sum(entry.following is not None for entry in self._cache.values())
+        stale = sum(entry.lost_at is not None for entry in self._cache.values())
+        return {**self._counters, "kept": len(self._cache), "followed": followed, "stale": stale}
 
     async def close(self) -> None:
         """Cancel all fetches and watches."""
-        following = [one.following for one in self._kept.values() if one.following is not None]
+        following = [
+            cached.following for cached in self._cache.values() if cached.following is not None
+        ]
         await end_all([*self._fetching.values(), *following])
 
     # -- for DNS --------------------------------------------------------------------------------
@@ -165,11 +167,11 @@ class RemoteNames:
         return found
 
     def _find(self, key: _Name) -> Any:  # noqa: ANN401 -- the type depends on `key.method`
-        entry, now = self._kept.get(key), self._loop.time()
+        entry, now = self._cache.get(key), self._loop.time()
         if entry is None:
             return ToFetch(lambda: self._fetch(key))
         entry.asked_at = now
-        self._kept.move_to_end(key)
+        self._cache.move_to_end(key)
         if not entry.is_good(now):
             return ToFetch(lambda: self._fetch(key))
         if entry.lost_at is not None:
@@ -178,52 +180,54 @@ class RemoteNames:
 
     # -- fetching -------------------------------------------------------------------------------
 
-    async def _fetch(self, key: _Name) -> Finding | Lost:
+    async def _fetch(self, key: _Name) -> RemoteResult | Lost:
         datacenter = key.datacenter
-        under_way = sum(name.datacenter == datacenter for name in self._fetching)
-        is_full = key not in self._fetching and under_way >= FETCHING_MAX
+        in_flight = sum(name.datacenter == datacenter for name in self._fetching)
+        is_full = key not in self._fetching and in_flight >= FETCHING_MAX
         if self._waiting[datacenter] >= WAITING_MAX or is_full:
             self._counters["refused"] += 1
             return Lost.UNREACHABLE
         self._waiting[datacenter] += 1
         try:
-            return await asyncio.shield(self._fetching.begin(key, lambda: self._bring(key)))
+            return await asyncio.shield(
+                self._fetching.begin(key, lambda: self._fetch_and_cache(key))
+            )
         finally:
             self._waiting[datacenter] -= 1
             if not self._waiting[datacenter]:
                 del self._waiting[datacenter]
 
-    async def _bring(self, key: _Name) -> Finding | Lost:
+    async def _fetch_and_cache(self, key: _Name) -> RemoteResult | Lost:
         self._counters["fetched"] += 1
         now = self._loop.time()
         try:
-            version, finding = await self._ask(key, "", 0.0, timeout_s=FETCH_S)
+            version, result = await self._request(key, "", 0.0, timeout_s=FETCH_S)
         except FAILURES as error:
-            self._note_failure(key, error)
-            lost = Lost.UNKNOWN if isinstance(error, NoPathError) else Lost.UNREACHABLE
-            self._keep(key, _Entry(lost, "", now + LOST_S, now))
-            return lost
-        self._note_success(key)
-        entry = _Entry(finding, version, self._loop.time() + FRESH_S, now)
-        self._keep(key, entry)
-        followed = sum(one.following is not None for one in self._kept.values())
-        if _has_any(finding) and followed < FOLLOWED_MAX:
-            entry.following = self._loop.create_task(self._follow(key, entry))
+            self._record_failure(key, error)
+            failure = Lost.UNKNOWN if isinstance(error, NoPathError) else Lost.UNREACHABLE
+            self._store(key, _Entry(failure, "", now + FAILURE_TTL_S, now))
+            return failure
+        self._record_success(key)
+        entry = _Entry(result, version, self._loop.time() + FRESH_S, now)
+        self._store(key, entry)
+        watched = sum(cached.following is not None for cached in self._cache.values())
+        if _has_any(result) and watched < FOLLOWED_MAX:
+            entry.following = self._loop.create_task(self._watch(key, entry))
         else:
             self._loop.call_later(FRESH_S, self._expire, key, entry)
-        return finding
+        return result
 
-    async def _ask(
+    async def _request(
         self, key: _Name, version: str, wait_s: float, *, timeout_s: float
-    ) -> tuple[str, Finding]:
+    ) -> tuple[str, RemoteResult]:
         if self._token is not None:
             TOKEN.set(key.token or self._token() or ANONYMOUS)
-        asked = [key.name, key.tag, version, wait_s]
+        body = [key.name, key.tag, version, wait_s]
         answer = await self._remote.call(
             key.datacenter,
             key.method,
             # Send the flag only if it is set, because 0.1.0 servers do not accept it.
-            [*asked, True] if self._prefers_wan else asked,
+            [*body, True] if self._prefers_wan else body,
             timeout_s=timeout_s,
             waits_s=wait_s,
         )
@@ -231,7 +235,11 @@ class RemoteNames:
             version, node = unpack_node_untrusted(answer)
             return version, RemoteNode(node, Stamp())
         version, instances = unpack_service_untrusted(answer)
-        answers = [each.answer for each in instances if each.is_passing or not self._only_passing]
+        answers = [
+            instance.answer
+            for instance in instances
+            if instance.is_passing or not self._only_passing
+        ]
         pool = ServicePool.of(answers, self._rng)
         # Bypass the response cache, so that each query marks the name as still in use.
         pool.is_complete = False
@@ -239,17 +247,17 @@ class RemoteNames:
 
     # -- watching  ------------------------------------------------------------------------------
 
-    async def _follow(self, key: _Name, entry: _Entry) -> None:
+    async def _watch(self, key: _Name, entry: _Entry) -> None:
         """Keep a cached name up to date until it is unused, empty or unreachable for too long."""
         while True:
             wait_s = FOLLOW_WAIT_S if entry.lost_at is None else 0.0
             try:
-                version, finding = await self._ask(
+                version, result = await self._request(
                     key, entry.version, wait_s, timeout_s=wait_s + FETCH_S
                 )
             except FAILURES as error:
                 now = self._loop.time()
-                self._note_failure(key, error)
+                self._record_failure(key, error)
                 if entry.lost_at is None:
                     entry.lost_at = now
                     entry.good_until = now + self._max_stale_s
@@ -257,37 +265,37 @@ class RemoteNames:
                     break
                 await asyncio.sleep(RETRY_S)
                 continue
-            self._note_success(key)
+            self._record_success(key)
             entry.lost_at = None
-            self._take(entry, version, finding)
+            self._update(entry, version, result)
             is_idle = self._loop.time() - entry.asked_at > FOLLOW_WAIT_S * 2
-            if is_idle or not _has_any(finding):
+            if is_idle or not _has_any(result):
                 break
         entry.following = None
-        if self._kept.get(key) is entry:
+        if self._cache.get(key) is entry:
             self._drop(key)
 
-    def _take(self, entry: _Entry, version: str, finding: Finding) -> None:
+    def _update(self, entry: _Entry, version: str, result: RemoteResult) -> None:
         if version == entry.version:
             return
         self._counters["changes"] += 1
         self._instances -= entry.instances
-        entry.version, entry.finding = version, finding
+        entry.version, entry.finding = version, result
         self._instances += entry.instances
 
     # -- caching --------------------------------------------------------------------------------
 
-    def _keep(self, key: _Name, entry: _Entry) -> None:
+    def _store(self, key: _Name, entry: _Entry) -> None:
         self._drop(key)
-        self._kept[key] = entry
+        self._cache[key] = entry
         self._instances += entry.instances
-        while len(self._kept) > KEPT_MAX or (
-            self._instances > INSTANCES_MAX and len(self._kept) > 1
+        while len(self._cache) > KEPT_MAX or (
+            self._instances > INSTANCES_MAX and len(self._cache) > 1
         ):
-            self._drop(next(iter(self._kept)))
+            self._drop(next(iter(self._cache)))
 
     def _drop(self, key: _Name) -> None:
-        entry = self._kept.pop(key, None)
+        entry = self._cache.pop(key, None)
         if entry is None:
             return
         self._instances -= entry.instances
@@ -295,21 +303,25 @@ class RemoteNames:
             entry.following.cancel()
 
     def _expire(self, key: _Name, entry: _Entry) -> None:
-        if self._kept.get(key) is entry:
+        if self._cache.get(key) is entry:
             self._drop(key)
 
-    def _note_failure(self, key: _Name, error: Exception) -> None:
+    def _record_failure(self, key: _Name, error: Exception) -> None:
         self._counters["failed"] += 1
         is_known = not isinstance(error, NoPathError)
-        if is_known and key.datacenter not in self._lost and len(self._lost) < LOST_MAX:
-            self._lost.add(key.datacenter)
+        if (
+            is_known
+            and key.datacenter not in self._unreachable
+            and len(self._unreachable) < UNREACHABLE_MAX
+        ):
+            self._unreachable.add(key.datacenter)
             logger.warning("datacenter %s is not responding to lookups: %s", key.datacenter, error)
 
-    def _note_success(self, key: _Name) -> None:
-        if key.datacenter in self._lost:
-            self._lost.discard(key.datacenter)
+    def _record_success(self, key: _Name) -> None:
+        if key.datacenter in self._unreachable:
+            self._unreachable.discard(key.datacenter)
             logger.info("datacenter %s is responding to lookups again", key.datacenter)
 
 
-def _has_any(finding: Finding) -> bool:
-    return finding.node is not None if isinstance(finding, RemoteNode) else len(finding) > 0
+def _has_any(result: RemoteResult) -> bool:
+    return result.node is not None if isinstance(result, RemoteNode) else len(result) > 0

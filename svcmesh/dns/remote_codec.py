@@ -57,7 +57,7 @@ def unpack_service_untrusted(answer: object) -> tuple[str, Sequence[RemoteInstan
         DecodeError: The response is malformed.
     """
     version, instances = read_untrusted(answer, _ServiceAnswer, "dns-names")
-    return version, [_instance(*one) for one in instances]
+    return version, [_instance(*fields) for fields in instances]
 
 
 def unpack_node_untrusted(answer: object) -> tuple[str, NodeAnswer | None]:

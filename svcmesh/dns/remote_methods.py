@@ -43,8 +43,8 @@ class RemoteDnsEndpoint:
         judge: AclResolver | None = None,
     ) -> None:
         """Create the endpoint. `resolver` resolves callers' tokens; None if ACLs are disabled."""
-        self._view, self._is_ready, self._rng, self._judge = view, is_ready, rng, judge
-        self._run = secrets.token_hex(6)
+        self._view, self._is_ready, self._rng, self._resolver = view, is_ready, rng, judge
+        self._run_id = secrets.token_hex(6)
         """Version prefix, so that versions from other servers or earlier runs never match."""
 
     @property
@@ -53,19 +53,19 @@ class RemoteDnsEndpoint:
         return {SERVICE: self._handle_service, NODE: self._handle_node}
 
     async def _handle_service(self, body: Body, timeout_s: float) -> Body:
-        name, tag, version, wait_s, prefers_wan = _asked_untrusted(body)
+        name, tag, version, wait_s, prefers_wan = _parse_request_untrusted(body)
         topics = (service_topic(name), service_checks_topic(name))
         await self._wait(topics, version, min(wait_s, timeout_s))
         version = self._version(topics)
         return [version, await self._instances(name, tag, prefers_wan)]
 
     async def _handle_node(self, body: Body, timeout_s: float) -> Body:
-        name, _, version, wait_s, prefers_wan = _asked_untrusted(body)
+        name, _, version, wait_s, prefers_wan = _parse_request_untrusted(body)
         topics = (node_topic(name),)
         await self._wait(topics, version, min(wait_s, timeout_s))
         row = self._view.node(name)
-        if row is not None and self._judge is not None:
-            row = row if (await self._judge.callers_sight()).node(row.name) else None
+        if row is not None and self._resolver is not None:
+            row = row if (await self._resolver.callers_sight()).node(row.name) else None
         self._check_ready(is_found=row is not None)
         return [
             self._version(topics),
@@ -74,16 +74,18 @@ class RemoteDnsEndpoint:
 
     async def _instances(self, name: str, tag: str | None, prefers_wan: bool) -> list[Body]:
         wanted = () if tag is None else (tag.lower(),)
-        sees = None
-        if self._judge is not None:
-            sight = await self._judge.callers_sight()
-            sees = sight.instances
-            if need := sight.missing_for_all(self._view.service_rows(name.lower())):
+        may_read = None
+        if self._resolver is not None:
+            result_filter = await self._resolver.callers_sight()
+            may_read = result_filter.instances
+            if missing := result_filter.missing_for_all(self._view.service_rows(name.lower())):
                 what = f"a lookup of {name} from another datacenter"
-                await self._judge.hide_from_token(TOKEN.get() or "", need, what)
+                await self._resolver.hide_from_token(TOKEN.get() or "", missing, what)
         found = await collect(
             tuple(self._view.service_rows(name.lower())),
-            lambda row: row.node.is_shown and (sees is None or sees(row)) and has_tags(row, wanted),
+            lambda row: (
+                row.node.is_shown and (may_read is None or may_read(row)) and has_tags(row, wanted)
+            ),
         )
         self._check_ready(is_found=bool(found))
         self._rng.shuffle(found)
@@ -102,7 +104,7 @@ class RemoteDnsEndpoint:
             raise RpcError(UNREACHABLE, "the catalog is not in sync yet")
 
     def _version(self, topics: tuple[Topic, ...]) -> str:
-        return f"{self._run}:{self._view.topic_index(topics)}"
+        return f"{self._run_id}:{self._view.topic_index(topics)}"
 
     async def _wait(self, topics: tuple[Topic, ...], version: str, wait_s: float) -> None:
         """Block until the version of `topics` differs from `version`, or `wait_s` elapses."""
@@ -113,7 +115,7 @@ class RemoteDnsEndpoint:
         await holds_within(lambda: version != self._version(topics), wait_s, watch)
 
 
-def _asked_untrusted(body: Body) -> tuple[str, str | None, str, float, bool]:
+def _parse_request_untrusted(body: Body) -> tuple[str, str | None, str, float, bool]:
     match body:
         case [
             str() as name, None | str() as tag, str() as version, int() | float() as wait_s, *more,

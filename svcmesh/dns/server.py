@@ -58,7 +58,7 @@ class DnsRuntime:
             resolver: Resolves the default ACL token. None if ACLs are disabled.
             external: Resolves some names instead of the catalog.
         """
-        self._config, self._judge = config, judge
+        self._config, self._resolver = config, judge
         self._readiness = DnsReadiness(catalog.readiness, judge)
         token = None if judge is None else lambda: judge.tokens.default
         if external is not None:
@@ -79,15 +79,15 @@ class DnsRuntime:
             only_passing=config.dns.only_passing,
             queries=queries,
             others=self.others,
-            rights=self._rights or Authorizer(()),
+            rights=self._authorizer or Authorizer(()),
             token=token,
             prefers_wan=config.translate_wan_addrs,
-            on_hidden=self._note_hidden,
+            on_hidden=self._report_denial,
         )
         directory: Directory = self._directory
         if external is not None:
             directory = external.wrap_directory(self._directory)
-            external.listen(self._look_anew)
+            external.listen(self._invalidate_caches)
         self._server = DnsServer(
             directory,
             config.dns_server_config(),
@@ -96,21 +96,21 @@ class DnsRuntime:
         )
         self._addresses = [Address(host, config.ports.dns) for host in config.dns_addrs]
         if judge is not None:
-            judge.listen(self._look_anew)
+            judge.listen(self._invalidate_caches)
 
-    def _look_anew(self) -> None:
+    def _invalidate_caches(self) -> None:
         self._readiness.note_judged()
         self.others.forget()
         self.reconfigure(self._config)
 
-    def _note_hidden(self, need: RequiredAccess) -> None:
-        if self._judge is not None:
-            self._judge.hide_by_default(need, "a DNS query")
+    def _report_denial(self, missing: RequiredAccess) -> None:
+        if self._resolver is not None:
+            self._resolver.hide_by_default(missing, "a DNS query")
 
     @property
-    def _rights(self) -> Authorizer | None:
+    def _authorizer(self) -> Authorizer | None:
         """The permissions for all DNS queries: the default token's, or None if unresolved."""
-        return EVERYTHING if self._judge is None else self._judge.by_default
+        return EVERYTHING if self._resolver is None else self._resolver.by_default
 
     async def start(self) -> None:
         """Listen on the configured DNS addresses, over UDP and TCP.
@@ -131,7 +131,7 @@ class DnsRuntime:
         """Apply reloaded settings and clear the response cache."""
         self._config = config
         self._directory.reconfigure(
-            only_passing=config.dns.only_passing, rights=self._rights or Authorizer(())
+            only_passing=config.dns.only_passing, rights=self._authorizer or Authorizer(())
         )
         self.others.reconfigure(
             only_passing=config.dns.only_passing, max_stale_s=_max_stale_s(config)
@@ -142,9 +142,11 @@ class DnsRuntime:
         """Return the number of recursors and those that are down or looping, for diagnostics."""
         dead: list[Cause] = []
         looping: list[Cause] = []
-        for one in self._server.recursor_failures:
-            cause = Cause(f"{Address(*one.address)}: {one.reason}", since_utc=one.since_utc)
-            (looping if one.is_loop else dead).append(cause)
+        for failure in self._server.recursor_failures:
+            cause = Cause(
+                f"{Address(*failure.address)}: {failure.reason}", since_utc=failure.since_utc
+            )
+            (looping if failure.is_loop else dead).append(cause)
         return DnsFacts(len(self._config.recursors), dead, looping)
 
     def counters(self) -> Mapping[str, int]:
