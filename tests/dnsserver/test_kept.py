@@ -280,7 +280,7 @@ def test_many_questions_about_a_large_service_hold_little() -> None:
 def test_the_responses_that_are_kept_are_bounded_by_their_size(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(responder, "KEPT_BYTES_MAX", 1 << 20, raising=False)
+    monkeypatch.setattr(responder, "KEPT_BYTES_MAX", 1 << 20)
     client = Client(directory_with(30))
     tracemalloc.start()
     try:

@@ -194,7 +194,7 @@ def test_a_dead_recursor_is_named_and_holds_queries_up_no_more_until_it_is_back(
         assert server.counters.dropped["recursor_failed"] == asked
         dead.respond_udp = rcode(5)
         await until(lambda: not server.recursor_failures)
-        assert [one.getMessage().rpartition(" does")[0] for one in caplog.records[:1]] == [
+        assert [one.getMessage().rpartition(" is not responding")[0] for one in caplog.records[:1]] == [
             f"recursor {failure.address[0]}:{failure.address[1]}"
         ]
         assert [one.levelname for one in caplog.records] == ["WARNING", "INFO"]

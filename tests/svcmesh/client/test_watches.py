@@ -88,5 +88,5 @@ def test_a_pause_is_bounded_after_any_number_of_failures(failures: int) -> None:
     [{"wait_s": 0}, {"wait_s": 601}, {"pace_s": -1}, {"poll_s": 0}, {"retry_s_min": 99}],
 )
 def test_a_configuration_that_makes_no_sense_is_refused(wrong: dict[str, float]) -> None:
-    with pytest.raises(ValueError, match="needed"):
+    with pytest.raises(ValueError, match="expected"):
         WatchConfig(**wrong)
