@@ -7,7 +7,7 @@ must always end up matching a naive table of the writes.
 from dataclasses import dataclass, field
 from random import Random
 
-from hypothesis import given
+from hypothesis import example, given
 from hypothesis import strategies as st
 
 from svcmesh.catalog.records import Body, Kind, NodeId
@@ -84,14 +84,12 @@ class Writer:
 
     def __init__(self, name: str, config: ReplicaConfig, rumors: list[bytes]) -> None:
         self.name, self.epoch = name, 0
-        self.external: dict[str, Body] = {}
         self._config, self._rumors = config, rumors
         self.now = 0.0
         self.restart({})
 
     def restart(self, records: dict[str, Body]) -> None:
         self.epoch += 1
-        self.external = {}
         self.replica = Replica(
             self._config,
             name=self.name,
@@ -144,6 +142,15 @@ def receive(rumors: list[bytes]) -> tuple[Replica, Shown]:
     skew_ms=st.integers(-3, 3),
     order=st.randoms(use_true_random=False),
 )
+@example(
+    steps=[
+        Write("w0", "k0", is_delete=False, is_external=True, then_flush=False),
+        Write("w1", "k0", is_delete=True, is_external=True, then_flush=False),
+    ],
+    datagram_bytes=300,
+    skew_ms=0,
+    order=Random(1),
+)
 def test_reordered_and_duplicated_broadcasts_give_the_written_state(
     steps: list[Write | Restart], datagram_bytes: int, skew_ms: int, order: Random
 ) -> None:
@@ -161,13 +168,11 @@ def test_reordered_and_duplicated_broadcasts_give_the_written_state(
         body = service(step.key, n + 1)
         wall_ms = WALL_START_MS + n + (skew_ms if step.writer == "w1" else 0)
         if step.is_external and not step.is_delete:
-            writer.external[step.key] = body
             table.write_external(step.writer, writer.epoch, step.key, body, wall_ms)
             writer.replica.put_external([("x", body)], now=writer.now, wall_ms=wall_ms)
         elif step.is_external:
-            # Deleting what a writer does not know has no effect.
-            if writer.external.pop(step.key, None) is not None:
-                table.write_external(step.writer, writer.epoch, step.key, None, wall_ms)
+            # A delete writes a tombstone even if the writer has never seen the record.
+            table.write_external(step.writer, writer.epoch, step.key, None, wall_ms)
             writer.replica.delete_external(
                 "x", Kind.SERVICE, step.key, now=writer.now, wall_ms=wall_ms
             )
