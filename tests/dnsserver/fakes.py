@@ -1,4 +1,4 @@
-"""A directory in memory, and a client that decodes with dnslib: a second implementation."""
+"""An in-memory directory, and a client that decodes responses independently with dnslib."""
 
 import struct
 from collections.abc import Mapping, Sequence
@@ -34,7 +34,7 @@ NOW_UTC = 1_795_231_444.5
 
 @dataclass
 class FakeDirectory:
-    """Looks things up in lists, as slowly as can be seen to be right."""
+    """A directory that searches plain lists, so that it is obviously correct."""
 
     datacenter: str = "dc1"
     is_ready: bool = True
@@ -45,7 +45,7 @@ class FakeDirectory:
     queries: dict[str, QueryAnswer | AskOthers | Unanswerable] = field(default_factory=dict)
     others: RemoteDirectory = field(default_factory=NoOthers)
     asked_by: list[str] = field(default_factory=list)
-    """The clients that prepared queries were looked up for."""
+    """The client address of each prepared query lookup."""
 
     def node(self, name: str) -> NodeAnswer | None:
         return next((node for node in self.nodes if node.name.lower() == name), None)
@@ -69,7 +69,7 @@ class FakeDirectory:
             ),
             Random(len(self.instances)),
         )
-        # Tests change the lists as they like: nothing made from them is kept.
+        # Tests modify the lists directly, so responses must not be cached.
         pool.is_complete = False
         return pool
 
@@ -122,7 +122,7 @@ class FakeDirectory:
 
 @dataclass(frozen=True)
 class Seen:
-    """A response as dnslib decodes it; records as `name ttl class type data`, sorted."""
+    """A response decoded by dnslib. Records are sorted `name ttl class type data` strings."""
 
     rcode: str
     flags: str
@@ -131,7 +131,7 @@ class Seen:
     authority: list[str]
     additional: list[str]
     opt: tuple[int, int, bytes] | None
-    """Size, TTL (extended code, version and flags) and options."""
+    """The OPT record's payload size, TTL (extended RCODE, version and flags) and options."""
     size: int
 
 
@@ -197,7 +197,7 @@ def decode(response: bytes | None) -> Seen:
 
 
 class Client:
-    """Asks a responder over a directory."""
+    """Sends queries directly to a `Responder` for a directory, without sockets."""
 
     def __init__(
         self, directory: FakeDirectory, config: DnsConfig | None = None, seed: int = 1

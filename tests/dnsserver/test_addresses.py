@@ -1,4 +1,4 @@
-"""Addresses and names as text and as bytes."""
+"""Conversion of addresses and names between text and bytes."""
 
 import sys
 from collections.abc import Callable

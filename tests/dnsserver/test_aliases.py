@@ -1,4 +1,4 @@
-"""Addresses that are host names; expectations are recorded answers of Consul 1.8.7."""
+"""Hostname addresses and CNAMEs. Expected values are responses recorded from Consul 1.8.7."""
 
 from itertools import pairwise
 
@@ -127,7 +127,7 @@ def test_a_host_name_that_fits_no_name_is_left_out() -> None:
 
 
 def chain(length: int) -> FakeDirectory:
-    """`s0` is an alias of `s1`, and so on; the last one has four addresses."""
+    """Return a directory with a CNAME chain from `s0` to a service with four addresses."""
     directory = FakeDirectory()
     node = directory.add_node("n", "10.0.0.1")
     for number in range(length):

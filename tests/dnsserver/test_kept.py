@@ -1,4 +1,4 @@
-"""Answers that are kept: always what the directory would say now, and evenly spread."""
+"""The response cache: responses stay current, and load is spread evenly."""
 
 import struct
 import tracemalloc
@@ -12,7 +12,7 @@ from tests.dnsserver.fakes import NOW_UTC, Client, FakeDirectory, decode, opt_re
 
 
 class KeptDirectory(FakeDirectory):
-    """Keeps its pools, as a real directory does, and counts what it is asked."""
+    """A directory that reuses its pools, as the real one does, and counts lookups."""
 
     def __init__(self) -> None:
         super().__init__()
@@ -168,7 +168,7 @@ def test_load_is_spread_evenly_over_ten_thousand_queries(
     for _ in range(10_000):
         response = client.raw(packet)
         assert response is not None
-        # Behind the question are the pointer, type, class, TTL and length of the first record.
+        # Skip the question and the first record's pointer, type, class, TTL and length.
         at = 12 + len(query(WEB)) - 12 + 12
         firsts[response[at : at + (4 if type_ == "A" else 32)]] += 1
         if edns is None and count <= 40 and _ % 10 == 0:
@@ -181,7 +181,7 @@ def test_load_is_spread_evenly_over_ten_thousand_queries(
 @pytest.mark.parametrize("type_", ["A", "SRV"])
 @pytest.mark.parametrize("edns", [None, 1232])
 def test_any_instance_may_follow_any_other(type_: str, edns: int | None) -> None:
-    """Else all clients of one that is down would go to the same second one."""
+    """Otherwise all clients of a failed instance would fail over to the same instance."""
     client = Client(directory_with(3))
     packet = query(WEB, type_, opt=b"" if edns is None else opt_record(edns))
     orders = Counter(client.raw(packet) for _ in range(600))
@@ -208,7 +208,7 @@ def test_a_small_part_of_many_instances_is_given_evenly() -> None:
 
 @pytest.mark.parametrize("type_", ["A", "AAAA"])
 def test_a_long_answer_follows_its_service(type_: str) -> None:
-    """Instances come and go, several have one address, and others have none of this family."""
+    """Add and remove instances, some with shared addresses or the other IP version."""
     directory = directory_with(0)
     pool = directory.pools["web", None] = ServicePool(Random(1))
     client, rng = Client(directory), Random(2)
@@ -236,7 +236,7 @@ def chi_square(times: Counter[bytes] | Counter[str], total: int, categories: int
 
 
 def critical(degrees: int) -> float:
-    """Above this once in a thousand times (Wilson and Hilferty)."""
+    """Return the chi-square critical value for p = 0.001 (Wilson-Hilferty approximation)."""
     spread = 2 / (9 * degrees)
     return float(degrees * (1 - spread + 3.09 * spread**0.5) ** 3)
 
@@ -263,7 +263,7 @@ def test_a_flood_of_names_is_bounded_and_leaves_the_answers_right(
 
 
 def test_many_questions_about_a_large_service_hold_little() -> None:
-    # They differ in the size that they offer, and each has answers of its own.
+    # Each EDNS0 payload size gets its own cache entry.
     client = Client(directory_with(2000))
     tracemalloc.start()
     try:

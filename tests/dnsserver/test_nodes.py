@@ -1,4 +1,4 @@
-"""Look-ups of nodes, hex names and the zone; expectations are recorded answers of Consul 1.8.7."""
+"""Node, hex address and zone lookups. Expected values were recorded from Consul 1.8.7."""
 
 import pytest
 

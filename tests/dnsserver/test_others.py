@@ -1,4 +1,4 @@
-"""Names in other data centers, as Consul 1.8.7 answers them; and what is asked for first."""
+"""Names in other datacenters (as in Consul 1.8.7), and lookups that must wait for data."""
 
 import asyncio
 from random import Random
@@ -24,7 +24,7 @@ ALIAS = ServiceAnswer(NODE, "al", "example.com", 81, 1)
 
 
 class Others:
-    """dc2 with a node and two services; everything is at hand once it was fetched."""
+    """A datacenter `dc2` with one node and two services, cached after the first service fetch."""
 
     def __init__(self, *, is_at_hand: bool = True) -> None:
         self.is_at_hand = is_at_hand
@@ -179,7 +179,7 @@ def test_an_answer_is_kept_as_long_as_what_it_was_made_from() -> None:
     assert client.ask("web.service.dc2.consul").answer
     pool = others.pools["web", None]
     others.is_at_hand = False
-    assert client.ask("web.service.dc2.consul").answer, "it is still good"
+    assert client.ask("web.service.dc2.consul").answer, "the response is still cached"
     pool.stamp.is_current = False
     assert isinstance(
         client.responder.respond_udp(query("web.service.dc2.consul"), NOW_UTC), LookUp
@@ -201,7 +201,7 @@ def test_an_alias_into_another_data_center_brings_its_address_along() -> None:
 
 
 class Filling(FakeDirectory):
-    """Does not know everything when it starts."""
+    """A directory that is incomplete until its first sync."""
 
     becomes_ready = True
 

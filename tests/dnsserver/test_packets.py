@@ -1,4 +1,4 @@
-"""Headers, EDNS0 and packets that are no proper queries; recorded answers of Consul 1.8.7."""
+"""Headers, EDNS0 and malformed queries. Expected values were recorded from Consul 1.8.7."""
 
 import struct
 
@@ -202,7 +202,7 @@ def test_the_bytes_of_a_simple_answer_are_those_that_consul_sends(client: Client
 
 
 def skip_name(message: bytes, at: int) -> int:
-    """Return where a name ends, having followed its pointers to their end."""
+    """Return the offset just past a name, validating its compression pointers."""
     end = None
     while length := message[at]:
         if length >= 0xC0:
@@ -217,7 +217,7 @@ def skip_name(message: bytes, at: int) -> int:
 
 
 def offered_bytes(message: bytes) -> int:
-    """Walk through a whole message by hand; return the size that its OPT names, at least 512."""
+    """Parse a whole message and return its OPT payload size, which is at least 512."""
     questions, *sections = struct.unpack_from(">HHHH", message, 4)
     at = 12
     size = 512

@@ -1,4 +1,4 @@
-"""Pools of instances: they come and go one by one, and the records made of them follow."""
+"""Service pools: encoded records track the instances as they are added and removed."""
 
 import asyncio
 from collections import Counter
@@ -96,7 +96,7 @@ async def test_the_records_of_a_large_pool_are_made_in_steps_while_it_changes() 
     count = 4 * DIRECT_MAX
     pool = ServicePool.of((numbered(number) for number in range(count)), Random(1))
     encoding = address_encoding(A, 5)
-    assert pool.has_row(encoding)  # it may be another pool next time
+    assert pool.has_row(encoding)  # a pool that is not reused is encoded directly
     pool.is_lasting = True
     assert not pool.has_row(encoding)
 

@@ -1,4 +1,4 @@
-"""`NAME.query`: what a prepared query selects, as the directory says."""
+"""`NAME.query` lookups of prepared queries, with a fake directory."""
 
 import asyncio
 from random import Random
@@ -19,7 +19,7 @@ from dnsserver.responder import LookUp
 from tests.dnsserver.fakes import NOW_UTC, Client, FakeDirectory, decode, opt_record, query, soa
 
 SUBNET = b"\0\x08\0\x08\0\x01\x20\x00\x0a\x01\x00\x02"
-"""The option: 10.1.0.2/32, scope 0."""
+"""An EDNS client subnet option for 10.1.0.2/32, with scope 0."""
 
 
 def instances(*addresses: str) -> list[ServiceAnswer]:

@@ -1,4 +1,4 @@
-"""How many responses a client's network may have."""
+"""Response rate limiting per client network."""
 
 import asyncio
 from random import Random

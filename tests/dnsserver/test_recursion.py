@@ -1,4 +1,4 @@
-"""Names outside our domains and host names as addresses, with recursors on real sockets."""
+"""Forwarding of out-of-zone names and hostname targets, with fake recursors on real sockets."""
 
 import asyncio
 import struct
@@ -17,11 +17,11 @@ from tests.networks import OWN_ADDRESS
 from tests.patience import until
 
 Respond = Callable[[bytes], list[bytes]]
-"""What a recursor sends back for a query over UDP."""
+"""Returns the packets that a fake recursor sends in reply to a query."""
 
 
 def records(text: str) -> Respond:
-    """Answer every query with these records."""
+    """Return a responder that answers every query with these zone file records."""
 
     def respond(packet: bytes) -> list[bytes]:
         asked = DNSRecord.parse(packet)
@@ -46,7 +46,7 @@ def silent(packet: bytes) -> list[bytes]:
 
 
 class Recursor(asyncio.DatagramProtocol):
-    """A recursor for UDP and TCP that answers as it is told and notes what it was asked."""
+    """A fake UDP and TCP recursor that sends scripted replies and records its queries."""
 
     def __init__(self, udp: Respond, tcp: Respond | None = None) -> None:
         self.respond_udp, self._tcp = udp, tcp or udp
@@ -115,7 +115,7 @@ def test_a_foreign_name_is_answered_as_the_recursor_does() -> None:
         [(response, source)] = await ask_udp(address, packet)
         assert source == address
         assert response == packet[:2] + reply
-        # Nothing but the id is another one.
+        # Only the ID differs.
         assert [asked[2:] for asked in recursor.asked] == [packet[2:]]
 
     run(scenario, recursor)
@@ -194,9 +194,9 @@ def test_a_dead_recursor_is_named_and_holds_queries_up_no_more_until_it_is_back(
         assert server.counters.dropped["recursor_failed"] == asked
         dead.respond_udp = rcode(5)
         await until(lambda: not server.recursor_failures)
-        assert [one.getMessage().rpartition(" is not responding")[0] for one in caplog.records[:1]] == [
-            f"recursor {failure.address[0]}:{failure.address[1]}"
-        ]
+        assert [
+            one.getMessage().rpartition(" is not responding")[0] for one in caplog.records[:1]
+        ] == [f"recursor {failure.address[0]}:{failure.address[1]}"]
         assert [one.levelname for one in caplog.records] == ["WARNING", "INFO"]
 
     run(scenario, dead, Recursor(EXAMPLE), timeout_s=0.05)
@@ -242,7 +242,7 @@ def test_when_no_recursor_helps_the_answer_is_a_failure() -> None:
 def test_a_silent_recursor_holds_nobody_else_up() -> None:
     async def scenario(server: DnsServer, address: tuple[str, int]) -> None:
         foreign, ours = query("www.example.com"), query("web.service.svcmesh")
-        # The answer to the second comes while the first is waited for.
+        # The second query is answered while the first is still pending.
         [(response, _)] = await ask_udp(address, foreign, ours)
         assert decode(response).answer == ["web.service.svcmesh. 0 IN A 10.0.0.1"]
         reader, writer = await asyncio.open_connection(*address)
@@ -297,7 +297,7 @@ def test_a_query_over_tcp_is_passed_on_over_tcp() -> None:
     async def scenario(server: DnsServer, address: tuple[str, int]) -> None:
         reader, writer = await asyncio.open_connection(*address)
         writer.write(framed(query("www.example.com")))
-        # A client that closes its side waits for the answer nevertheless.
+        # A client that half-closes the connection still gets its response.
         writer.write_eof()
         assert len(decode(await read_framed(reader)).answer) == 60
         writer.close()

@@ -1,4 +1,4 @@
-"""What recursors send is read as cautiously as what clients send."""
+"""Parsing of recursor responses, which are as untrusted as client queries."""
 
 import struct
 

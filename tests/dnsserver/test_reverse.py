@@ -1,4 +1,4 @@
-"""From addresses to names; expectations are recorded answers of Consul 1.8.7, except TTLs."""
+"""Reverse (PTR) lookups. Expected values were recorded from Consul 1.8.7, except for TTLs."""
 
 import pytest
 

@@ -1,4 +1,4 @@
-"""The server over real sockets on loopback, on ports that the system chooses."""
+"""The DNS server on real loopback sockets with ephemeral ports."""
 
 import asyncio
 import gc
@@ -240,7 +240,7 @@ def test_an_idle_or_stalled_connection_is_ended(sent: bytes) -> None:
         reader, writer = await asyncio.open_connection(*address)
         writer.write(sent)
         async with asyncio.timeout(60):
-            # What was sent too late for a busy server is answered with a reset.
+            # Data that arrives after the idle timeout causes a reset.
             with suppress(ConnectionResetError):
                 await reader.read()
         assert server.counters.dropped == {"tcp_idle": 1}
@@ -395,7 +395,7 @@ def test_who_arrives_by_tcp_while_the_server_closes_is_hung_up_on(
             for _ in range(turns):
                 await asyncio.sleep(0)
             await server.close()
-        # What was aborted ends in the next turn.
+        # Aborted connections close in the next event loop iteration.
         await asyncio.sleep(0)
 
     asyncio.run(main())

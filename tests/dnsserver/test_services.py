@@ -1,4 +1,4 @@
-"""Look-ups of services; expectations are the recorded answers of Consul 1.8.7."""
+"""Service lookups. Expected values are responses recorded from Consul 1.8.7."""
 
 import pytest
 
@@ -97,7 +97,7 @@ def test_a_tag_with_a_dot_is_asked_with_two_labels(client: Client) -> None:
 def test_a_type_without_records_is_no_data_with_soa(client: Client, type_: str) -> None:
     seen = client.ask("confds.service.svcmesh", type_)
     assert (seen.rcode, seen.answer) == ("NOERROR", [])
-    # By the name itself: whatever part of the domain a resolver forwards, that is inside.
+    # The SOA owner is the query name, so it is inside any zone that a resolver forwards.
     assert seen.authority == [soa("svcmesh", "confds.service.svcmesh")]
 
 

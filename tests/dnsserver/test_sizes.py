@@ -1,4 +1,4 @@
-"""What is left out, and when TC says so; the counts of Consul 1.8.7 where it keeps to the size."""
+"""Truncation and the TC flag. Record counts match Consul 1.8.7 where it obeys the size limit."""
 
 from collections import Counter
 
@@ -119,7 +119,7 @@ def test_metadata_is_left_out_when_a_small_response_is_cut() -> None:
 
 
 def test_a_cut_small_response_keeps_to_its_size_even_uncompressed() -> None:
-    # Recorded: Consul gives one of six here.
+    # Consul was recorded returning one of the six instances.
     directory = FakeDirectory()
     service = "a-service-with-quite-a-long-name-for-the-size-test-of-responses"
     for number in range(6):
@@ -148,7 +148,7 @@ def test_tc_says_of_a_node_that_its_metadata_is_not_all_there() -> None:
     client = Client(directory)
     assert client.ask("big.node.svcmesh", "TXT").flags == "qr aa tc rd"
     assert client.ask("big.node.svcmesh", "ANY", edns=600).flags == "qr aa tc rd"
-    # Nothing of the answer is missing: RFC 2181, section 9.
+    # The answer section is complete, so TC is not set (RFC 2181, section 9).
     assert client.ask("big.node.svcmesh").flags == "qr aa rd"
     assert client.ask("big.node.svcmesh", "TXT", edns=4096).flags == "qr aa rd"
     assert client.ask("big.node.svcmesh", "TXT", is_tcp=True).flags == "qr aa rd"

@@ -1,4 +1,4 @@
-"""One TCP connection, driven by hand: no sockets, so that every bound can be seen."""
+"""One TCP connection on a fake transport, so that every limit can be observed."""
 
 import asyncio
 import struct
@@ -23,7 +23,7 @@ LARGE = query("many.service.svcmesh", "SRV")
 
 
 class Wire(asyncio.Transport):
-    """A transport that keeps what is written."""
+    """A transport that records what is written to it."""
 
     def __init__(self) -> None:
         super().__init__()
@@ -55,7 +55,7 @@ class Wire(asyncio.Transport):
 
     @property
     def responses(self) -> list[bytes]:
-        """All that was written, message by message."""
+        """The written messages, without their length prefixes."""
         data, found = b"".join(self.writes), []
         while data:
             (length,) = struct.unpack_from(">H", data)
@@ -66,7 +66,7 @@ class Wire(asyncio.Transport):
 
 
 class Bench:
-    """A connection over a wire."""
+    """A `TcpConnection` on a fake transport, with its listener and directory."""
 
     def __init__(self, limits: ServerLimits) -> None:
         self.counters = DnsCounters()
@@ -83,7 +83,7 @@ class Bench:
         self.connection.connection_made(self.wire)
 
     def hold_answers(self) -> asyncio.Event:
-        """Let others be asked for `FAR`; they answer when the event is set."""
+        """Defer the response to `FAR` until the returned event is set."""
         event = asyncio.Event()
 
         async def ask() -> QueryAnswer | None:
@@ -94,7 +94,7 @@ class Bench:
         return event
 
     async def send(self, data: bytes) -> int:
-        """Give the connection as much as it reads; return how much that was."""
+        """Feed `data` to the connection until it stops reading. Return the bytes accepted."""
         sent = 0
         while sent < len(data):
             for _ in range(2000):
@@ -119,7 +119,7 @@ class Bench:
 
 
 UNTIMED = ServerLimits(batch_s=1e6, tcp_idle_timeout_s=1e6)
-"""On a busy machine, too, only what is counted ends anything."""
+"""Limits without effective timeouts, so that results do not depend on machine load."""
 
 
 def run(scenario: Callable[[Bench], Awaitable[None]], limits: ServerLimits = UNTIMED) -> None:
@@ -186,7 +186,7 @@ def test_messages_are_the_same_however_they_are_cut(messages: list[bytes], cuts:
         alone = Responder(bench.directory, DnsConfig(), DnsCounters(), Random(1))
         expected = [alone.respond_tcp(message, 0.0) for message in messages]
         data, at, number = b"".join(map(framed, messages)), 0, 0
-        # Of much data, no piece is so small that there are more than a thousand.
+        # Use a minimum chunk size, so that there are at most about 1,000 chunks.
         least = len(data) // 1000
         while at < len(data):
             piece = data[at : at + max(least, cuts[number % len(cuts)])]
@@ -307,7 +307,7 @@ def test_a_connection_too_many_takes_the_place_of_the_one_that_is_idle_for_longe
     async def scenario(bench: Bench) -> None:
         wires = [bench.wire, *(Wire() for _ in range(3))]
         for wire in wires[1:]:
-            # The clock of the loop has gone on.
+            # Let the event loop's clock advance.
             await asyncio.sleep(0.002)
             TcpConnection(bench.listener).connection_made(wire)
         assert [wire.ends for wire in wires] == [["aborted"], ["aborted"], [], []]

@@ -1,4 +1,4 @@
-"""A stand-in for an agent that can be stopped, restarted, and made to forget."""
+"""A fake agent that can be stopped, restarted and made to lose its state."""
 
 import asyncio
 import base64
@@ -22,11 +22,11 @@ EAGER = ClientConfig(
     picker=PickerConfig(aside_s_min=0.1),
     seed=1,
 )
-"""Pauses so short that a test does not notice them."""
+"""Client settings with delays short enough not to slow tests down."""
 
 
 class FakeAgent:
-    """Services of one node, blocking queries, checks that are fed."""
+    """An HTTP server that imitates one agent's services, TTL checks, KV store and sessions."""
 
     def __init__(self) -> None:
         self.services: dict[str, dict[str, Any]] = {}
@@ -37,17 +37,17 @@ class FakeAgent:
         self.tokens: list[str] = []
         self.revoked: set[str] = set()
         self.refusals: dict[str, int] = {}
-        """Status to answer with, by a part of the path."""
+        """HTTP error status to return for paths that contain the key."""
         self.coordinates: list[dict[str, Any]] = []
         self.keys: dict[str, dict[str, Any]] = {}
         self.sessions: dict[str, dict[str, Any]] = {}
         self.delayed: set[str] = set()
-        """Keys on which a lock delay is."""
+        """Keys with a lock delay in effect."""
         self.answers = asyncio.Event()
-        """While it is clear, no new session is told of."""
+        """While this is clear, responses to session creation are held back."""
         self.answers.set()
         self.headers: dict[str, str] = {}
-        """More of them, in answers about instances."""
+        """Extra headers for `/v1/health/service` responses."""
         self.port = 0
         self._changed = asyncio.Event()
         self._runner: web.AppRunner | None = None
@@ -58,7 +58,7 @@ class FakeAgent:
         return f"{OWN_ADDRESS}:{self.port}"
 
     async def start(self, *, tls: ssl.SSLContext | None = None, path: Path | None = None) -> None:
-        """Listen, on the same port as before, or on a Unix socket."""
+        """Listen on the previous port, if any, or on the Unix socket `path`."""
         app = web.Application()
         app.router.add_route("*", "/{path:.*}", self._answer)
         self._runner = web.AppRunner(app, handler_cancellation=True, shutdown_timeout=0.01)
@@ -81,7 +81,7 @@ class FakeAgent:
         self._runner = None
 
     def forget(self) -> None:
-        """What a restart without a data directory does."""
+        """Discard all services and reset the index, like a restart without a data directory."""
         self.services.clear()
         self.statuses.clear()
         self.index = 3
@@ -96,7 +96,7 @@ class FakeAgent:
         self.touch()
 
     def touch(self) -> None:
-        """A change of something else: another index, the same instances."""
+        """Advance the index and wake blocking queries, without changing any instance."""
         self.index += 1
         self._wake()
 
@@ -156,14 +156,14 @@ class FakeAgent:
         return web.Response()
 
     def write(self, key: str, value: bytes = b"", *, flags: int = 0, session: str = "") -> None:
-        """Put a key as it is."""
+        """Store a KV entry directly, without checking locks."""
         self.touch()
         encoded = base64.b64encode(value).decode() or None
         self.keys[key] = {"Key": key, "Flags": flags, "Value": encoded, "Session": session or None,
                           "ModifyIndex": self.index}  # fmt: skip
 
     def end_session(self, session: str) -> None:
-        """What the servers do when its TTL is over."""
+        """Invalidate a session, as the servers do when its TTL expires."""
         ended = self.sessions.pop(session)
         for key, entry in list(self.keys.items()):
             if entry["Session"] == session:
@@ -216,7 +216,7 @@ class FakeAgent:
         return web.json_response(done)
 
     def _execute(self, name: str, request: web.Request) -> web.Response:
-        """A query of this name on the service of this name; `elsewhere` has failed over."""
+        """Execute a prepared query for the service `name`. `elsewhere` simulates a failover."""
         if name != "elsewhere" and not self._entries(name):
             return web.Response(status=404, text="Query not found")
         limit = int(request.query.get("limit", 0)) or None
@@ -231,7 +231,7 @@ class FakeAgent:
         )
 
     async def _hold(self, request: web.Request) -> None:
-        """Hold a blocking query back until something changes, or its time is over."""
+        """Block until the index changes or the query's wait time elapses."""
         if int(request.query.get("index", 0)) == self.index:
             with contextlib.suppress(TimeoutError):
                 async with asyncio.timeout(float(request.query["wait"].removesuffix("s"))):
@@ -268,12 +268,12 @@ async def agent_and_client(
         async with AsyncClient(agent.address, config=config) as client:
             yield agent, client
     finally:
-        if agent._runner is not None:  # our own
+        if agent._runner is not None:  # still running
             await agent.stop()
 
 
 class AgentThread:
-    """A `FakeAgent` that is told what to do from other threads."""
+    """Runs a `FakeAgent` in its own thread, for tests of the blocking client."""
 
     def __init__(self) -> None:
         self._loop = asyncio.new_event_loop()
@@ -285,7 +285,7 @@ class AgentThread:
     async def _make(self) -> FakeAgent:
         return FakeAgent()
 
-    def do(self, work: Callable[[], Any]) -> Any:  # whatever the work gives
+    def do(self, work: Callable[[], Any]) -> Any:  # the coroutine's result
         return asyncio.run_coroutine_threadsafe(work(), self._loop).result(DEADLINE_S)
 
     def start(self) -> None:
@@ -303,7 +303,7 @@ class AgentThread:
     def end(self) -> None:
         self._loop.call_soon_threadsafe(self._loop.stop)
         self._thread.join()
-        # Connections that were closed last are let go of in the next turns.
+        # Recently closed connections need a few more loop iterations to be released.
         self._loop.run_until_complete(self._let_go())
         self._loop.close()
 

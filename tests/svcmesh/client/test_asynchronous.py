@@ -1,4 +1,4 @@
-"""The asyncio client against a stand-in agent on loopback, with pauses that are next to nothing."""
+"""The asyncio client against a fake agent on loopback, with minimal delays."""
 
 import asyncio
 import contextlib
@@ -36,7 +36,7 @@ def unused_port() -> int:
     return port
 
 
-# -- asking -------------------------------------------------------------------------------------
+# -- queries ------------------------------------------------------------------------------------
 
 
 async def test_a_prepared_query_is_executed() -> None:

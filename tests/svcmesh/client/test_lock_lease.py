@@ -1,4 +1,4 @@
-"""How long a session is relied on."""
+"""The lease that determines how long a session is considered valid."""
 
 from random import Random
 

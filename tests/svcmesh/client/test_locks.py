@@ -1,4 +1,4 @@
-"""Locks against a stand-in agent: getting, keeping, losing and leaving them."""
+"""Acquiring, renewing, losing and releasing locks, against a fake agent."""
 
 import asyncio
 import contextlib
@@ -25,7 +25,7 @@ from tests.svcmesh.client.fakes import EAGER, FakeAgent, agent_and_client
 
 
 class Clock:
-    """Goes when it is told to."""
+    """A clock that tests advance manually."""
 
     def __init__(self) -> None:
         self.now = 1000.0
@@ -36,7 +36,7 @@ class Clock:
 
 @contextlib.asynccontextmanager
 async def clocked(agent: FakeAgent, clock: Clock) -> AsyncIterator[Lock]:
-    """A lock whose clock is ours; its agent is `agent`."""
+    """Yield a lock on `agent` that reads time from `clock`."""
     transport = Transport(agent_access(agent.address))
     keys = MutexKey(Kv(transport, timeout_s=1.0), "k")
     try:
@@ -163,7 +163,7 @@ async def test_time_alone_ends_a_lock_while_the_agent_is_down() -> None:
                 clock.now += 14.0
                 assert 0 < lock.remaining_s() < 1
                 clock.now += 0.9
-                # At once, without a turn of the loop; before the servers' 15 s are over.
+                # Detected without a loop iteration, and before the servers' 15 s TTL expires.
                 assert not lock.is_held
                 await lock.lost.wait()
 
@@ -177,7 +177,7 @@ async def test_a_lock_that_was_got_too_late_is_got_again_with_another_session() 
         async def slow(session: str) -> Attempt:
             made = await attempt(session)
             if len(agent.requests) < 6:
-                # The answer has been on its way for longer than the session's TTL.
+                # Simulate a response that took as long as the session's TTL.
                 clock.now += 15.0
             return made
 
@@ -185,7 +185,7 @@ async def test_a_lock_that_was_got_too_late_is_got_again_with_another_session() 
         async with lock:
             assert lock.is_held
             assert sum("session/create" in each for each in agent.requests) == 2
-            # The first one is not left to stand in our own way.
+            # The first session was destroyed, so it cannot block the second.
             assert list(agent.sessions) == [holder(agent)]
     await agent.stop()
 
@@ -193,7 +193,7 @@ async def test_a_lock_that_was_got_too_late_is_got_again_with_another_session() 
 async def test_a_release_that_fails_is_tried_again() -> None:
     async with agent_and_client() as (agent, client):
         async with client.lock("k"):
-            # As while the servers elect a leader.
+            # Simulate a leader election.
             agent.refusals["/kv/"] = 500
             asyncio.get_running_loop().call_later(0.1, agent.refusals.clear)
         assert agent.sessions == {}

@@ -35,7 +35,7 @@ def picker(clock: Clock, *instances: Instance, **config: float) -> Picker:
 
 
 def fail_once(subject: Picker, target: Instance) -> None:
-    """One call to `target` that fails."""
+    """Make one call to `target` and fail it."""
     others = [one for one in subject.instances if one != target]
     call = subject.use(avoid=others)
     assert call.__enter__() == target
@@ -43,7 +43,7 @@ def fail_once(subject: Picker, target: Instance) -> None:
 
 
 def fail(call: AbstractContextManager[Instance]) -> None:
-    """End a call by an error, which is not swallowed."""
+    """Exit a call's context with an error, and check that the error is not suppressed."""
     assert not call.__exit__(OSError, OSError("down"), None)
 
 
@@ -209,7 +209,7 @@ def test_threads_may_share_it() -> None:
                             raise OSError
                 except OSError:
                     continue
-        except BaseException as error:  # told to the test
+        except BaseException as error:  # asserted on below
             failures.append(error)
 
     threads = [threading.Thread(target=work, args=(seed,)) for seed in range(8)]
@@ -222,7 +222,7 @@ def test_threads_may_share_it() -> None:
 
 
 class PickerMachine(RuleBasedStateMachine):
-    """Whatever happens: what is picked is known, and nothing set aside while there is better."""
+    """Checks that a picker returns only known instances, and ejected ones only as a last resort."""
 
     def __init__(self) -> None:
         super().__init__()

@@ -1,4 +1,4 @@
-"""The client for threads, against a stand-in agent that runs in a thread of its own."""
+"""The blocking client, against a fake agent in a separate thread."""
 
 import subprocess
 import sys
@@ -42,9 +42,9 @@ def test_a_service_is_registered_found_and_gone_again(agent: AgentThread, client
     with client.register(Registration("web", port=80)) as registration:
         assert registration.is_registered
         registration.set_status(HealthStatus.CRITICAL, "out of order")
-        wait_until(lambda: client.instances("web") == (), what="it is gone")
+        wait_until(lambda: client.instances("web") == (), what="the instance is excluded")
         registration.set_status(HealthStatus.PASSING)
-        wait_until(lambda: len(client.instances("web")) == 1, what="it is back")
+        wait_until(lambda: len(client.instances("web")) == 1, what="the instance is included again")
         assert client.services() == {"web": ()}
     assert agent.fake.services == {}
 
@@ -69,11 +69,11 @@ def test_a_picker_serves_on_while_the_agent_is_down(agent: AgentThread, client: 
     agent.put("web-1")
     with client.picker("web") as picker:
         agent.stop()
-        wait_until(lambda: picker.freshness.is_stale, what="it knows that it is stale")
+        wait_until(lambda: picker.freshness.is_stale, what="the picker is stale")
         with picker.use() as endpoint:
             assert endpoint.id == "web-1"
         agent.start()
-        wait_until(lambda: not picker.freshness.is_stale, what="it is fresh again")
+        wait_until(lambda: not picker.freshness.is_stale, what="the picker is up to date")
 
 
 def test_threads_share_a_client(agent: AgentThread, client: Client) -> None:
@@ -99,7 +99,7 @@ def test_closing_ends_iterations_in_other_threads(agent: AgentThread, client: Cl
 
     thread = threading.Thread(target=follow)
     thread.start()
-    wait_until(lambda: len(agent.fake.requests) == 2, what="the second question")
+    wait_until(lambda: len(agent.fake.requests) == 2, what="the second request")
     client.close()
     thread.join(DEADLINE_S)
     assert not thread.is_alive()

@@ -1,4 +1,4 @@
-"""Ways to an agent: TLS and Unix sockets."""
+"""The client's transport: TLS, Unix sockets and ACL tokens."""
 
 import ssl
 from dataclasses import replace
@@ -27,8 +27,8 @@ def server_context(folder: Path) -> ssl.SSLContext:
     ("tls", "is_trusted"),
     [
         ({"ca_file": "ca.pem", "server_name": "localhost"}, True),
-        ({"ca_file": "ca.pem"}, False),  # the certificate has another name than the address
-        ({"server_name": "localhost"}, False),  # nobody we know has signed it
+        ({"ca_file": "ca.pem"}, False),  # hostname mismatch
+        ({"server_name": "localhost"}, False),  # untrusted issuer
         ({"is_verified": False}, True),
     ],
 )
@@ -88,7 +88,7 @@ async def test_a_token_that_is_replaced_in_its_file_is_used_at_once(tmp_path: Pa
         await client.services()
         file.write_text("new")
         await client.services()
-        # While it is being written, the last one counts.
+        # While the file is empty or missing, the previous token is used.
         file.write_text("")
         await client.services()
         file.unlink()
@@ -101,7 +101,7 @@ async def test_who_waited_by_a_token_that_was_revoked_asks_again_by_the_new_one(
     agent = FakeAgent()
     await agent.start()
     agent.revoked = {"old"}
-    # Replaced as soon as the first request is there.
+    # The token is rotated as soon as the first request arrives.
     file: Any = SimpleNamespace(read=lambda: "new" if agent.tokens else "old")
     async with AsyncClient(
         replace(parse_address(agent.address), token_file=file), config=EAGER

@@ -1,4 +1,4 @@
-"""What DNS is told of the catalog."""
+"""The DNS directory backed by the catalog."""
 
 import asyncio
 from random import Random

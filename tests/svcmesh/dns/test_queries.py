@@ -1,4 +1,4 @@
-"""What the directory tells DNS of prepared queries."""
+"""Prepared query lookups through the catalog's DNS directory."""
 
 import asyncio
 from random import Random
@@ -31,7 +31,7 @@ from tests.svcmesh.queries.records import query_record
 
 
 class FakeElsewhere:
-    """Answers with what a test has put there."""
+    """Stands in for other datacenters, returning the result or error that a test sets."""
 
     def __init__(self) -> None:
         self.outcome: QueryResult | None = None
@@ -55,7 +55,7 @@ class FakeElsewhere:
 
 
 class World:
-    """A view with external nodes, and the directory over it."""
+    """A catalog view with external nodes, and a DNS directory backed by it."""
 
     def __init__(self) -> None:
         self.view = CatalogView(local_node_id=NodeId("a"), datacenter="DC1", index_start=1)
@@ -72,7 +72,7 @@ class World:
         self.view.apply(RecordChanged(ExternalNode(node), kind, record_id, None, body))
 
     def add(self, number: int, status: str = "passing", *, at: float | None = None) -> None:
-        """`web-N` on `nodeN` at 10.0.0.N, `at` seconds from the origin."""
+        """Add a `web` instance on `nodeN`, whose coordinate is `at` seconds from the origin."""
         node = f"node{number}"
         where = None if at is None else Coordinate((at, *[0.0] * 7), 0.1, 0.0, 0.0)
         address = f"10.0.{number >> 8}.{number & 255}"
@@ -196,7 +196,7 @@ def test_near_the_agent_and_near_the_client() -> None:
         world.add(number)
     assert {world.ports()[0] for _ in range(20)} == {1}
     assert {world.ports("ip", client="10.0.0.3")[0] for _ in range(20)} == {3}
-    # Nobody knows where this client is: in random order, as always.
+    # The client's address matches no node, so the order is random.
     assert not world.look_up("ip", client="10.9.9.9").pool.is_ordered
 
 

@@ -1,4 +1,4 @@
-"""When DNS answers for the catalog."""
+"""Delaying DNS queries until the catalog and the ACL permissions are ready."""
 
 import asyncio
 from types import SimpleNamespace
@@ -45,7 +45,7 @@ async def test_they_wait_for_a_moment_only_and_not_for_ever(
     dns = DnsReadiness(catalog, None)
     assert [await dns.wait() for _ in range(4)] == [False] * 4
     monkeypatch.setattr(readiness, "WAIT_S", 60.0)
-    assert not await dns.wait(), "at once"
+    assert not await dns.wait(), "fails immediately"
     catalog.change(is_ready=True, is_alone=True)
     assert dns.is_ready()
     catalog.change(is_ready=False, is_alone=False)

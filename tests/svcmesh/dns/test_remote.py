@@ -1,4 +1,4 @@
-"""DNS names of other data centers: fetched, followed, and what is said while they are lost."""
+"""DNS lookups in other datacenters: fetching, watching and stale responses."""
 
 import asyncio
 from collections.abc import Callable, Coroutine, Mapping
@@ -34,7 +34,7 @@ A = NodeId("aaaaaaaa-0000-0000-0000-000000000000")
 
 
 class There:
-    """dc2, as it is reached: a catalog, and the way to it."""
+    """A fake `dc2`: its catalog, and an RPC transport to it that can be made to fail."""
 
     def __init__(self) -> None:
         self.view = CatalogView(local_node_id=A, datacenter="dc2", index_start=1)
@@ -90,7 +90,7 @@ class There:
             self.waiting.discard(task)
 
     def cut(self, failure: Exception) -> None:
-        """What is under way fails, and everything from now on."""
+        """Fail all pending and future calls with `failure`."""
         self.failure = failure
         for task in self.waiting:
             task.cancel()
@@ -123,7 +123,7 @@ def run(
 
 
 async def web(names: RemoteNames, tag: str | None = None, datacenter: str = "dc2") -> object:
-    """Ports, tags and such of the instances; what is not at hand is fetched."""
+    """Return a summary of each `web` instance, fetching the service if it is not cached."""
     found = names.service(datacenter, "WEB", tag)
     if isinstance(found, ToFetch):
         found = await found.fetch()
@@ -243,7 +243,7 @@ def test_an_unknown_data_center_and_a_silent_one_are_told_apart() -> None:
         there.failure = UnreachableError()
         assert await web(names) is Lost.UNREACHABLE
         assert len(there.calls) == 2
-        assert await web(names) is Lost.UNREACHABLE, "for a moment nobody asks again"
+        assert await web(names) is Lost.UNREACHABLE, "the failure is cached briefly"
         assert len(there.calls) == 2
 
     run(scenario)
@@ -336,7 +336,7 @@ def test_a_silent_data_center_takes_up_bounded_room(monkeypatch: pytest.MonkeyPa
         waiting += [asyncio.create_task(ask("s1")) for _ in range(2)]
         await asyncio.sleep(0)
         assert await ask("s1") is Lost.UNREACHABLE, "too many queries"
-        assert await ask("web", "dc9") is Lost.UNKNOWN, "others are not held up"
+        assert await ask("web", "dc9") is Lost.UNKNOWN, "other datacenters are unaffected"
         for task in waiting:
             task.cancel()
 
@@ -380,7 +380,7 @@ def test_a_server_that_is_not_in_sync_leaves_the_answer_to_another() -> None:
         with pytest.raises(RpcError) as refused:
             await there.call("dc2", SERVICE, ["nope", None, "", 0.0], timeout_s=1.0)
         assert refused.value.code == "unreachable"
-        assert await web(names) == [BLUE], "what it knows it says"
+        assert await web(names) == [BLUE], "known names are still served"
 
     run(scenario)
 
