@@ -11,13 +11,13 @@ from dnsserver.labels import encode_name
 LONGEST = "ffff:ffff:ffff:ffff:ffff:ffff:255.255.255.255"
 
 
-def test_the_longest_way_to_write_an_address_is_one() -> None:
+def test_longest_ipv6_notation_is_accepted() -> None:
     assert pack_address(LONGEST) == b"\xff" * 16
     assert spell_address(LONGEST) == "ffff:ffff:ffff:ffff:ffff:ffff:ffff:ffff"
 
 
 @pytest.mark.parametrize("function", [pack_address, spell_address, encode_name])
-def test_texts_of_any_length_are_not_remembered(function: Callable[[str], object]) -> None:
+def test_overlong_input_is_not_cached(function: Callable[[str], object]) -> None:
     text = "host-" * 10_000
     holders = sys.getrefcount(text)
     assert function(text) is None

@@ -6,7 +6,7 @@ from dnsserver import DnsConfig
 from tests.dnsserver.fakes import Client, FakeDirectory, soa
 
 
-def test_a_host_name_as_service_address_is_an_alias_for_every_type() -> None:
+def test_service_hostname_is_a_cname_for_every_type() -> None:
     directory = FakeDirectory()
     node = directory.add_node("confdc1", "10.20.5.1")
     directory.add_instance(node, "confdc", 5432, address="db.example.com")
@@ -20,7 +20,7 @@ def test_a_host_name_as_service_address_is_an_alias_for_every_type() -> None:
     assert seen.additional == []
 
 
-def test_a_host_name_as_node_address_is_an_alias() -> None:
+def test_node_hostname_is_a_cname() -> None:
     directory = FakeDirectory()
     node = directory.add_node("hostn", "host.example.org", {"a": "b"})
     directory.add_instance(node, "hn", 80)
@@ -33,7 +33,7 @@ def test_a_host_name_as_node_address_is_an_alias() -> None:
     assert seen.additional == ['hostn.node.dc1.svcmesh. 0 IN TXT "a=b"']
 
 
-def test_addresses_win_over_aliases_of_the_same_service() -> None:
+def test_ip_addresses_take_precedence_over_hostnames() -> None:
     directory = FakeDirectory()
     directory.add_instance(directory.add_node("m1", "10.0.0.55"), "mix", 1, address="e.example.com")
     directory.add_instance(directory.add_node("m2", "10.0.0.56"), "mix", 2)
@@ -44,7 +44,7 @@ def test_addresses_win_over_aliases_of_the_same_service() -> None:
     ]
 
 
-def test_of_several_aliases_one_is_given() -> None:
+def test_only_one_of_several_hostnames_is_returned() -> None:
     directory = FakeDirectory()
     for number in range(6):
         node = directory.add_node(f"n{number}", "10.0.0.1")
@@ -52,7 +52,7 @@ def test_of_several_aliases_one_is_given() -> None:
     assert len(Client(directory).ask("hosts.service.svcmesh", edns=1232).answer) == 1
 
 
-def test_an_alias_into_our_own_domain_brings_its_addresses_along() -> None:
+def test_in_zone_cname_includes_target_addresses() -> None:
     directory = FakeDirectory()
     directory.add_instance(directory.add_node("n1", "10.0.0.1"), "web", 80)
     node = directory.add_node("h", "10.0.0.50")
@@ -68,7 +68,7 @@ def test_an_alias_into_our_own_domain_brings_its_addresses_along() -> None:
     assert seen.additional == ["n1.node.consul. 0 IN A 10.0.0.1"]
 
 
-def test_an_alias_to_a_large_service_has_as_many_addresses_as_that() -> None:
+def test_cname_to_large_service_has_the_same_answer_limit() -> None:
     directory = FakeDirectory()
     directory.add_many("many", 40)
     node = directory.add_node("al1", "10.0.3.1")
@@ -79,7 +79,7 @@ def test_an_alias_to_a_large_service_has_as_many_addresses_as_that() -> None:
     assert (len(whole.answer), whole.flags) == (1 + 40, "qr aa rd")
 
 
-def test_aliases_that_point_at_each_other_end() -> None:
+def test_cname_loop_terminates() -> None:
     directory = FakeDirectory()
     node = directory.add_node("loop", "10.0.0.52")
     directory.add_instance(node, "lp", 1, address="lp2.service.svcmesh")
@@ -92,7 +92,7 @@ def test_aliases_that_point_at_each_other_end() -> None:
     ]
 
 
-def test_an_instance_whose_address_is_the_asked_name_is_at_its_node() -> None:
+def test_self_referencing_instance_uses_its_node_address() -> None:
     directory = FakeDirectory()
     node = directory.add_node("selfc", "10.0.0.54")
     directory.add_instance(node, "selfc", 1, address="selfc.service.svcmesh")
@@ -106,7 +106,7 @@ def test_an_instance_whose_address_is_the_asked_name_is_at_its_node() -> None:
     ]
 
 
-def test_what_looks_like_an_address_and_is_none_is_a_host_name() -> None:
+def test_invalid_ip_address_is_treated_as_a_hostname() -> None:
     directory = FakeDirectory()
     directory.add_instance(directory.add_node("zone", "fe80::1%lo"), "zn", 1)
     directory.add_instance(directory.add_node("badip", "10.0.0.300"), "bi", 1)
@@ -115,7 +115,7 @@ def test_what_looks_like_an_address_and_is_none_is_a_host_name() -> None:
     assert client.ask("bi.service.svcmesh").answer == ["bi.service.svcmesh. 0 IN CNAME 10.0.0.300."]
 
 
-def test_a_host_name_that_fits_no_name_is_left_out() -> None:
+def test_invalid_hostname_is_omitted() -> None:
     directory = FakeDirectory()
     node = directory.add_node("n", "10.0.0.1")
     directory.add_instance(node, "web", 1, address="x" * 64 + ".example.com")
@@ -138,13 +138,13 @@ def chain(length: int) -> FakeDirectory:
     return directory
 
 
-def test_the_number_of_answers_is_of_addresses_and_not_of_the_aliases_that_lead_there() -> None:
+def test_answer_limit_does_not_count_cnames() -> None:
     seen = Client(chain(3)).ask("s0.service.svcmesh")
     assert [" CNAME " in record for record in seen.answer].count(True) == 3
     assert [" A " in record for record in seen.answer].count(True) == 3
 
 
-def test_a_chain_that_does_not_fit_says_so_whatever_is_configured() -> None:
+def test_oversized_cname_chain_always_sets_tc() -> None:
     directory = FakeDirectory()
     node = directory.add_node("n", "10.0.0.1")
     names = [f"{letter * 60}.service.svcmesh" for letter in "abcdefgh"]

@@ -11,7 +11,7 @@ from dnsserver import DnsConfig, NodeAnswer, ServiceAnswer, ServicePool, Stamp, 
 from tests.dnsserver.fakes import NOW_UTC, Client, FakeDirectory, decode, opt_record, query, soa
 
 
-class KeptDirectory(FakeDirectory):
+class PooledDirectory(FakeDirectory):
     """A directory that reuses its pools, as the real one does, and counts lookups."""
 
     def __init__(self) -> None:
@@ -35,8 +35,8 @@ class KeptDirectory(FakeDirectory):
         pool.put(number, ServiceAnswer(node, service, "", 8000, 1))
 
 
-def directory_with(count: int, service: str = "web") -> KeptDirectory:
-    directory = KeptDirectory()
+def directory_with(count: int, service: str = "web") -> PooledDirectory:
+    directory = PooledDirectory()
     for number in range(count):
         directory.put(service, number)
     return directory
@@ -45,7 +45,7 @@ def directory_with(count: int, service: str = "web") -> KeptDirectory:
 WEB = "web.service.svcmesh"
 
 
-def test_a_repeated_query_is_answered_without_asking_the_directory() -> None:
+def test_repeated_query_is_served_from_cache() -> None:
     directory = directory_with(3)
     client = Client(directory)
     answers = {tuple(client.ask(WEB).answer) for _ in range(50)}
@@ -55,7 +55,7 @@ def test_a_repeated_query_is_answered_without_asking_the_directory() -> None:
     assert client.counters.udp_queries == 50
 
 
-def test_a_change_shows_in_the_next_answer() -> None:
+def test_change_appears_in_next_response() -> None:
     directory = directory_with(2)
     client = Client(directory)
     assert len(client.ask(WEB).answer) == 2
@@ -68,7 +68,7 @@ def test_a_change_shows_in_the_next_answer() -> None:
     assert client.ask(WEB).answer == [f"{WEB}. 0 IN A 10.1.0.7"]
 
 
-def test_a_change_of_another_service_leaves_the_answer_prepared() -> None:
+def test_change_to_another_service_keeps_response_cached() -> None:
     directory = directory_with(3)
     client = Client(directory)
     client.ask(WEB)
@@ -78,7 +78,7 @@ def test_a_change_of_another_service_leaves_the_answer_prepared() -> None:
 
 
 @pytest.mark.parametrize("is_tcp", [False, True])
-def test_options_and_letter_case_are_echoed_whatever_was_asked_before(is_tcp: bool) -> None:
+def test_cached_response_echoes_query_options_and_case(is_tcp: bool) -> None:
     directory = directory_with(3)
     client = Client(directory)
     for number in range(200):
@@ -95,7 +95,7 @@ def test_options_and_letter_case_are_echoed_whatever_was_asked_before(is_tcp: bo
         assert all(line.startswith(f"{name}. 0 IN A ") for line in seen.answer)
 
 
-def test_an_echoed_option_never_makes_an_answer_too_large() -> None:
+def test_echoed_option_never_exceeds_size_limit() -> None:
     client = Client(directory_with(400))
     subnet = struct.pack(">HHHBB", 8, 20, 2, 128, 0) + bytes(range(16))
     for size in range(513, 700):
@@ -108,7 +108,7 @@ def test_an_echoed_option_never_makes_an_answer_too_large() -> None:
         assert decode(with_subnet).opt == (size, 0, subnet)
 
 
-def test_a_negative_answer_says_the_time_it_is() -> None:
+def test_negative_response_has_current_time_as_serial() -> None:
     client = Client(directory_with(0))
     respond = client.responder.respond_udp
     for seconds in (0.0, 0.4, 0.9, 1.5, 7.0):
@@ -121,7 +121,7 @@ def test_a_negative_answer_says_the_time_it_is() -> None:
         assert authority == expected
 
 
-def test_an_answer_that_is_not_final_is_not_kept() -> None:
+def test_servfail_is_not_cached() -> None:
     directory = directory_with(0)
     directory.is_ready = False
     client = Client(directory)
@@ -132,7 +132,7 @@ def test_an_answer_that_is_not_final_is_not_kept() -> None:
     assert client.ask("n1.node.svcmesh").rcode == "NXDOMAIN"
 
 
-def test_a_node_is_looked_up_again_when_it_has_changed() -> None:
+def test_changed_node_is_looked_up_again() -> None:
     directory = directory_with(0)
     directory.add_node("n1", "10.0.0.1")
     client = Client(directory)
@@ -143,7 +143,7 @@ def test_a_node_is_looked_up_again_when_it_has_changed() -> None:
     assert client.ask("n1.node.svcmesh").answer == ["n1.node.svcmesh. 0 IN A 10.0.0.2"]
 
 
-def test_an_alias_is_followed_anew_each_time() -> None:
+def test_cname_response_is_not_cached() -> None:
     directory = directory_with(1)
     node = NodeAnswer("n9", "10.0.0.9")
     pool = directory.service("alias", None)
@@ -189,7 +189,7 @@ def test_any_instance_may_follow_any_other(type_: str, edns: int | None) -> None
     assert min(orders.values()) > 40
 
 
-def test_a_small_part_of_many_instances_is_given_evenly() -> None:
+def test_truncated_responses_sample_instances_evenly() -> None:
     count = 2500
     client = Client(directory_with(count))
     packet = query(WEB, opt=opt_record(4096))
@@ -207,7 +207,7 @@ def test_a_small_part_of_many_instances_is_given_evenly() -> None:
 
 
 @pytest.mark.parametrize("type_", ["A", "AAAA"])
-def test_a_long_answer_follows_its_service(type_: str) -> None:
+def test_large_response_tracks_instance_changes(type_: str) -> None:
     """Add and remove instances, some with shared addresses or the other IP version."""
     directory = directory_with(0)
     pool = directory.pools["web", None] = ServicePool(Random(1))
@@ -241,7 +241,7 @@ def critical(degrees: int) -> float:
     return float(degrees * (1 - spread + 3.09 * spread**0.5) ** 3)
 
 
-def test_a_flood_of_names_is_bounded_and_leaves_the_answers_right(
+def test_flood_of_names_keeps_cache_bounded_and_correct(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(responder, "KEPT_BYTES_MAX", 100 * responder.REPLY_BYTES_MIN)
@@ -262,7 +262,7 @@ def test_a_flood_of_names_is_bounded_and_leaves_the_answers_right(
     assert grown < 200_000
 
 
-def test_many_questions_about_a_large_service_hold_little() -> None:
+def test_distinct_queries_for_large_service_use_little_memory() -> None:
     # Each EDNS0 payload size gets its own cache entry.
     client = Client(directory_with(2000))
     tracemalloc.start()
@@ -277,7 +277,7 @@ def test_many_questions_about_a_large_service_hold_little() -> None:
     assert grown < 8 << 20
 
 
-def test_the_responses_that_are_kept_are_bounded_by_their_size(
+def test_cache_is_bounded_by_response_size(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(responder, "KEPT_BYTES_MAX", 1 << 20)
@@ -295,7 +295,7 @@ def test_the_responses_that_are_kept_are_bounded_by_their_size(
     assert grown < 2 << 20
 
 
-def test_no_datagram_gets_what_was_kept_for_a_connection() -> None:
+def test_udp_query_never_gets_cached_tcp_response() -> None:
     client = Client(directory_with(500))
     asked = query(WEB)
     assert len(client.raw(asked, is_tcp=True) or b"") > 4096
@@ -304,7 +304,7 @@ def test_no_datagram_gets_what_was_kept_for_a_connection() -> None:
     assert len(client.raw(asked) or b"") <= 512
 
 
-def test_configured_ttls_and_limits_hold_for_prepared_answers() -> None:
+def test_configured_ttls_and_limits_apply_to_cached_responses() -> None:
     directory = directory_with(9)
     config = DnsConfig(service_ttl_s={"web": 7}, udp_answer_limit=5, enable_truncate=True)
     client = Client(directory, config)

@@ -26,14 +26,14 @@ META = [
 ]
 
 
-def test_a_gives_the_address_and_the_metadata_in_additional(client: Client) -> None:
+def test_a_query_returns_address_with_metadata_in_additional(client: Client) -> None:
     seen = client.ask("confdnode.node.svcmesh")
     assert (seen.rcode, seen.flags) == ("NOERROR", "qr aa rd")
     assert seen.answer == ["confdnode.node.svcmesh. 0 IN A 10.20.1.1"]
     assert (seen.authority, seen.additional) == ([], META)
 
 
-def test_txt_gives_the_metadata_and_any_gives_both(client: Client) -> None:
+def test_txt_returns_metadata_and_any_adds_the_address(client: Client) -> None:
     assert client.ask("confdnode.node.svcmesh", "TXT").answer == META
     assert client.ask("confdnode.node.svcmesh", "ANY").answer == [
         "confdnode.node.svcmesh. 0 IN A 10.20.1.1",
@@ -41,7 +41,7 @@ def test_txt_gives_the_metadata_and_any_gives_both(client: Client) -> None:
     ]
 
 
-def test_the_other_family_is_no_data_without_soa(client: Client) -> None:
+def test_other_address_family_is_nodata_without_soa(client: Client) -> None:
     seen = client.ask("confdnode.node.svcmesh", "AAAA")
     assert (seen.rcode, seen.answer, seen.authority) == ("NOERROR", [], [])
     assert seen.additional == META
@@ -52,9 +52,7 @@ def test_the_other_family_is_no_data_without_soa(client: Client) -> None:
 
 
 @pytest.mark.parametrize("name", ["confdnode.node", "nope.node", "confdnode.node.nowhere"])
-def test_types_that_no_node_has_are_no_data_even_of_unknown_nodes(
-    client: Client, name: str
-) -> None:
+def test_unsupported_type_is_nodata_even_for_unknown_nodes(client: Client, name: str) -> None:
     seen = client.ask(f"{name}.svcmesh", "SRV")
     assert (seen.rcode, seen.answer, seen.authority) == ("NOERROR", [], [])
 
@@ -62,14 +60,16 @@ def test_types_that_no_node_has_are_no_data_even_of_unknown_nodes(
 @pytest.mark.parametrize(
     "name", ["nope.node", "x.confdnode.node", "confdnode.node.nowhere", "a.node.b.c"]
 )
-def test_an_unknown_node_does_not_exist(client: Client, name: str) -> None:
+def test_unknown_node_is_nxdomain(client: Client, name: str) -> None:
     seen = client.ask(f"{name}.svcmesh")
     above = name.partition(".")[2]
     assert (seen.rcode, seen.authority) == ("NXDOMAIN", [soa("svcmesh", f"{above}.svcmesh")])
 
 
 @pytest.mark.parametrize("name", ["CONFDNODE.NODE.svcmesh", "confdnode.node.dc1.consul"])
-def test_a_node_is_found_in_any_case_data_center_and_domain(client: Client, name: str) -> None:
+def test_node_resolves_in_any_case_and_with_datacenter_or_alt_domain(
+    client: Client, name: str
+) -> None:
     assert client.ask(name).answer == [f"{name}. 0 IN A 10.20.1.1"]
 
 
@@ -96,7 +96,7 @@ def test_additional_metadata_can_be_turned_off(directory: FakeDirectory) -> None
         ("rfc1035-", "bare", "bare"),
     ],
 )
-def test_metadata_is_written_as_rfc_1464_says(key: str, value: str, text: str) -> None:
+def test_metadata_is_escaped_per_rfc_1464(key: str, value: str, text: str) -> None:
     directory = FakeDirectory()
     directory.add_node("n", "10.0.0.1", {key: value})
     response = Client(directory).raw(query("n.node.svcmesh", "TXT"))
@@ -113,7 +113,7 @@ def test_metadata_over_255_bytes_becomes_several_strings() -> None:
 
 
 @pytest.mark.parametrize("type_", ["A", "AAAA", "SRV", "TXT", "ANY", "MX"])
-def test_a_hex_name_gives_its_address_to_every_type(client: Client, type_: str) -> None:
+def test_hex_name_returns_its_address_for_every_type(client: Client, type_: str) -> None:
     for name in ("0a140263.addr.svcmesh", "0A140263.ADDR.dc1.consul", "0a140263.addr.x.y.svcmesh"):
         assert client.ask(name, type_).answer == [f"{name}. 0 IN A 10.20.2.99"]
     name = "20010db8000000000000000000000001.addr.svcmesh"
@@ -121,7 +121,7 @@ def test_a_hex_name_gives_its_address_to_every_type(client: Client, type_: str) 
 
 
 @pytest.mark.parametrize("label", ["0a14", "0a14026", "20010db800000000000000000000001"])
-def test_a_hex_name_of_another_length_is_no_data_without_soa(client: Client, label: str) -> None:
+def test_hex_name_of_wrong_length_is_nodata_without_soa(client: Client, label: str) -> None:
     seen = client.ask(f"{label}.addr.svcmesh")
     assert (seen.rcode, seen.answer, seen.authority) == ("NOERROR", [], [])
 
@@ -129,13 +129,13 @@ def test_a_hex_name_of_another_length_is_no_data_without_soa(client: Client, lab
 @pytest.mark.parametrize(
     "label", ["zz140263", "0a1402633", "x.0a140263", "0a 40263", "2001:db8::0000000000000000000001"]
 )
-def test_what_is_not_hex_does_not_exist(client: Client, label: str) -> None:
+def test_invalid_hex_name_is_nxdomain(client: Client, label: str) -> None:
     assert client.ask(f"{label}.addr.svcmesh").rcode == "NXDOMAIN"
 
 
 @pytest.mark.parametrize("name", ["", "consul.service.", "foo."])
 @pytest.mark.parametrize("domain", ["svcmesh", "consul"])
-def test_soa_and_ns_of_any_name_are_those_of_its_domain(
+def test_soa_and_ns_queries_return_the_zones_records(
     client: Client, name: str, domain: str
 ) -> None:
     nameserver = f"{domain}. 0 IN NS n1.node.dc1.{domain}."
@@ -147,7 +147,7 @@ def test_soa_and_ns_of_any_name_are_those_of_its_domain(
     assert (seen.answer, seen.authority, seen.additional) == ([nameserver], [], [glue])
 
 
-def test_at_most_three_servers_with_host_names_are_name_servers() -> None:
+def test_ns_lists_at_most_three_servers_with_valid_hostnames() -> None:
     directory = FakeDirectory()
     directory.server_list = [ServerAnswer(f"s{n}", f"2001:db8::{n}") for n in range(5)]
     assert len(Client(directory).ask("svcmesh", "NS").answer) == 3
@@ -167,7 +167,7 @@ def test_the_apex_has_no_other_records(client: Client) -> None:
 @pytest.mark.parametrize(
     "name", ["www.example.com", "", "svcmeshx", "foo.xsvcmesh", "consul.com", "web.service"]
 )
-def test_a_foreign_name_is_refused_without_authority(client: Client, name: str) -> None:
+def test_out_of_zone_name_is_refused_without_aa(client: Client, name: str) -> None:
     seen = client.ask(name, "A", edns=1232)
     assert (seen.rcode, seen.flags, seen.opt) == ("REFUSED", "qr rd", None)
     assert len(seen.question) == 1
@@ -188,7 +188,7 @@ def test_one_domain_may_be_inside_the_other() -> None:
         ]
 
 
-def test_without_alternative_domain_only_the_primary_one_is_answered(
+def test_empty_alt_domain_serves_only_the_primary_domain(
     directory: FakeDirectory,
 ) -> None:
     client = Client(directory, DnsConfig(alt_domain=""))

@@ -23,7 +23,7 @@ WEB = ServiceAnswer(NODE, "web", "10.2.2.2", 80, 1, ("v1",))
 ALIAS = ServiceAnswer(NODE, "al", "example.com", 81, 1)
 
 
-class Others:
+class FakeRemoteDirectory:
     """A datacenter `dc2` with one node and two services, cached after the first service fetch."""
 
     def __init__(self, *, is_at_hand: bool = True) -> None:
@@ -51,20 +51,20 @@ class Others:
 
         return self._node(datacenter, name) if self.is_at_hand else ToFetch(fetch)
 
-    def _lost(self, datacenter: str) -> Lost | None:
+    def _failure(self, datacenter: str) -> Lost | None:
         if datacenter != "dc2":
             return Lost.UNKNOWN
         return None if self.is_reachable else Lost.UNREACHABLE
 
     def _service(self, datacenter: str, name: str, tag: str | None) -> ServicePool | Lost:
         none = ServicePool.of([], Random(1))
-        return self._lost(datacenter) or self.pools.setdefault((name, tag), none)
+        return self._failure(datacenter) or self.pools.setdefault((name, tag), none)
 
     def _node(self, datacenter: str, name: str) -> RemoteNode | Lost:
-        return self._lost(datacenter) or RemoteNode(NODE if name == "s2" else None, Stamp())
+        return self._failure(datacenter) or RemoteNode(NODE if name == "s2" else None, Stamp())
 
 
-def client_of(others: Others, config: DnsConfig | None = None) -> Client:
+def client_of(others: FakeRemoteDirectory, config: DnsConfig | None = None) -> Client:
     return Client(FakeDirectory(others=others), config)
 
 
@@ -103,20 +103,20 @@ def fetched(client: Client, name: str, type_: str, *, is_tcp: bool = False) -> S
 
 @pytest.mark.parametrize(("name", "type_", "answer", "additional"), ANSWERS)
 @pytest.mark.parametrize("is_tcp", [False, True])
-def test_what_is_at_hand_is_answered_like_a_name_of_our_own(
+def test_cached_remote_name_resolves_like_a_local_name(
     name: str, type_: str, answer: list[str], additional: list[str], is_tcp: bool
 ) -> None:
-    seen = client_of(Others()).ask(name, type_, is_tcp=is_tcp)
+    seen = client_of(FakeRemoteDirectory()).ask(name, type_, is_tcp=is_tcp)
     assert (seen.rcode, seen.answer, seen.additional) == ("NOERROR", answer, additional)
     assert "aa" in seen.flags
 
 
 @pytest.mark.parametrize(("name", "type_", "answer", "additional"), ANSWERS)
 @pytest.mark.parametrize("is_tcp", [False, True])
-def test_what_is_not_at_hand_is_fetched_and_answered_alike(
+def test_uncached_remote_name_is_fetched_and_resolved(
     name: str, type_: str, answer: list[str], additional: list[str], is_tcp: bool
 ) -> None:
-    others = Others(is_at_hand=False)
+    others = FakeRemoteDirectory(is_at_hand=False)
     seen = fetched(client_of(others), name, type_, is_tcp=is_tcp)
     assert (seen.rcode, seen.answer, seen.additional) == ("NOERROR", answer, additional)
     assert others.fetched == 1
@@ -133,17 +133,17 @@ def test_what_is_not_at_hand_is_fetched_and_answered_alike(
     ],
 )
 @pytest.mark.parametrize("is_at_hand", [True, False])
-def test_what_is_not_there_is_nxdomain(name: str, is_at_hand: bool) -> None:
-    client = client_of(Others(is_at_hand=is_at_hand))
+def test_unknown_remote_name_is_nxdomain(name: str, is_at_hand: bool) -> None:
+    client = client_of(FakeRemoteDirectory(is_at_hand=is_at_hand))
     seen = client.ask(name) if is_at_hand else fetched(client, name, "A")
     above = name.partition(".")[2]
     assert (seen.rcode, seen.authority) == ("NXDOMAIN", [soa("consul", above)])
 
 
 @pytest.mark.parametrize("is_at_hand", [True, False])
-def test_another_data_center_is_on_the_way_to_its_names_if_it_exists(is_at_hand: bool) -> None:
+def test_known_remote_datacenter_is_an_empty_non_terminal(is_at_hand: bool) -> None:
     def rcode(name: str) -> str:
-        client = client_of(Others(is_at_hand=is_at_hand))
+        client = client_of(FakeRemoteDirectory(is_at_hand=is_at_hand))
         return (client.ask(name) if is_at_hand else fetched(client, name, "A")).rcode
 
     assert [rcode(name) for name in ("dc2.consul", "service.dc2.consul")] == ["NOERROR"] * 2
@@ -152,8 +152,8 @@ def test_another_data_center_is_on_the_way_to_its_names_if_it_exists(is_at_hand:
 
 @pytest.mark.parametrize("name", ["web.service.dc2.consul", "s2.node.dc2.consul"])
 @pytest.mark.parametrize("is_at_hand", [True, False])
-def test_when_nobody_answers_it_is_servfail(name: str, is_at_hand: bool) -> None:
-    others = Others(is_at_hand=is_at_hand)
+def test_unreachable_datacenter_is_servfail(name: str, is_at_hand: bool) -> None:
+    others = FakeRemoteDirectory(is_at_hand=is_at_hand)
     others.is_reachable = False
     client = client_of(others)
     seen = client.ask(name) if is_at_hand else fetched(client, name, "A")
@@ -161,20 +161,20 @@ def test_when_nobody_answers_it_is_servfail(name: str, is_at_hand: bool) -> None
 
 
 @pytest.mark.parametrize("name", ["web.service.dc2.foo.consul", "web.service.dc2.dc.dc.consul"])
-def test_more_labels_than_a_data_center_are_no_name(name: str) -> None:
-    assert client_of(Others(is_at_hand=False)).ask(name).rcode == "NXDOMAIN"
+def test_extra_labels_after_datacenter_are_nxdomain(name: str) -> None:
+    assert client_of(FakeRemoteDirectory(is_at_hand=False)).ask(name).rcode == "NXDOMAIN"
 
 
-def test_the_own_data_center_is_never_asked_for_elsewhere() -> None:
-    others = Others(is_at_hand=False)
+def test_local_datacenter_is_never_fetched_remotely() -> None:
+    others = FakeRemoteDirectory(is_at_hand=False)
     client = Client(FakeDirectory(others=others, instances=[WEB], nodes=[NODE]))
     for name in ("web.service.DC1.consul", "web.service.dc1.dc.consul", "s2.node.dc1.consul"):
         assert client.ask(name).rcode == "NOERROR"
     assert others.fetched == 0
 
 
-def test_an_answer_is_kept_as_long_as_what_it_was_made_from() -> None:
-    others = Others()
+def test_remote_response_is_cached_until_its_pool_is_invalidated() -> None:
+    others = FakeRemoteDirectory()
     client = client_of(others)
     assert client.ask("web.service.dc2.consul").answer
     pool = others.pools["web", None]
@@ -186,9 +186,9 @@ def test_an_answer_is_kept_as_long_as_what_it_was_made_from() -> None:
     )
 
 
-def test_an_alias_into_another_data_center_brings_its_address_along() -> None:
+def test_cname_to_remote_datacenter_includes_target_address() -> None:
     alias = ServiceAnswer(NODE, "here", "web.service.dc2.consul", 80, 1)
-    others = Others(is_at_hand=False)
+    others = FakeRemoteDirectory(is_at_hand=False)
     client = Client(FakeDirectory(others=others, instances=[alias]))
     assert fetched(client, "here.service.consul", "A").answer == [
         "here.service.consul. 0 IN CNAME web.service.dc2.consul.",
@@ -200,7 +200,7 @@ def test_an_alias_into_another_data_center_brings_its_address_along() -> None:
     ]
 
 
-class Filling(FakeDirectory):
+class SyncingFake(FakeDirectory):
     """A directory that is incomplete until its first sync."""
 
     becomes_ready = True
@@ -211,17 +211,17 @@ class Filling(FakeDirectory):
 
 
 @pytest.mark.parametrize("name", ["web.service.consul", "s2.node.consul", "no.service.dc1.consul"])
-def test_names_wait_for_a_directory_that_is_filling(name: str) -> None:
+def test_queries_wait_for_a_syncing_directory(name: str) -> None:
     expected = Client(FakeDirectory(instances=[WEB], nodes=[NODE])).ask(name)
-    client = Client(Filling(is_ready=False, instances=[WEB], nodes=[NODE]))
+    client = Client(SyncingFake(is_ready=False, instances=[WEB], nodes=[NODE]))
     assert fetched(client, name, "A") == expected
     assert client.ask(name) == expected
-    directory = Filling(is_ready=False, instances=[WEB], nodes=[NODE])
+    directory = SyncingFake(is_ready=False, instances=[WEB], nodes=[NODE])
     directory.becomes_ready = False
     assert fetched(Client(directory), name, "A").rcode == "SERVFAIL"
 
 
-def test_what_does_not_depend_on_it_is_answered_meanwhile() -> None:
-    client = Client(Filling(is_ready=False, others=Others()))
+def test_hex_and_remote_names_resolve_during_sync() -> None:
+    client = Client(SyncingFake(is_ready=False, others=FakeRemoteDirectory()))
     assert client.ask("0a000001.addr.consul").answer == ["0a000001.addr.consul. 0 IN A 10.0.0.1"]
     assert client.ask("web.service.dc2.consul").answer

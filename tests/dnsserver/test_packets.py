@@ -45,7 +45,7 @@ def header_of(response: bytes | None) -> tuple[int, tuple[int, ...]]:
         (0x2110, 0xA400),
     ],
 )
-def test_a_response_keeps_opcode_rd_and_cd_of_queries_and_nothing_of_notifies(
+def test_response_echoes_opcode_and_for_queries_rd_and_cd(
     client: Client, asked: int, answered: int
 ) -> None:
     assert header_of(client.raw(query(WEB, flags=asked))) == (answered, (1, 1, 0, 0))
@@ -60,14 +60,14 @@ def test_other_opcodes_are_not_implemented(client: Client, asked: int, answered:
 
 
 @pytest.mark.parametrize("packet", [b"", b"\1\2\xff", HEADER[:11], query(WEB, flags=0x8100)])
-def test_less_than_a_header_and_responses_get_silence(client: Client, packet: bytes) -> None:
+def test_short_packets_and_responses_are_dropped(client: Client, packet: bytes) -> None:
     assert client.raw(packet) is None
 
 
 @pytest.mark.parametrize(
     "counts", [(0, 0, 0, 0), (2, 0, 0, 0), (1, 2, 0, 0), (1, 0, 2, 0), (1, 0, 0, 3)]
 )
-def test_unusual_counts_are_format_errors_without_question(
+def test_unusual_counts_are_formerr_without_question(
     client: Client, counts: tuple[int, int, int, int]
 ) -> None:
     response = client.raw(query(WEB, counts=counts, flags=0x07F0))
@@ -90,11 +90,11 @@ def test_unusual_counts_are_format_errors_without_question(
         (b"\x3f" + b"a" * 63) * 70 + b"\0\0\1\0\1",
     ],
 )
-def test_a_broken_question_is_a_format_error(client: Client, body: bytes) -> None:
+def test_malformed_question_is_formerr(client: Client, body: bytes) -> None:
     assert header_of(client.raw(HEADER + body)) == (0x8101, (0, 0, 0, 0))
 
 
-def test_the_longest_possible_name_is_a_proper_question(client: Client) -> None:
+def test_maximum_length_name_is_accepted(client: Client) -> None:
     name = (b"\x3f" + b"a" * 63) * 3 + b"\x3d" + b"b" * 61 + b"\0"
     assert header_of(client.raw(HEADER + name + b"\0\1\0\1")) == (0x8105, (1, 0, 0, 0))
 
@@ -107,20 +107,20 @@ def test_a_label_may_hold_any_bytes(client: Client) -> None:
     assert response[12 : len(packet)] == packet[12:]
 
 
-def test_a_dot_inside_a_label_separates_nothing(client: Client) -> None:
+def test_dot_inside_label_is_not_a_separator(client: Client) -> None:
     packet = HEADER + b"\x08prod.web\7service\7svcmesh\0\0\1\0\1"
     assert header_of(client.raw(packet))[0] == 0x8503
     packet = HEADER + b"\3web\x0fservice.svcmesh\0\0\1\0\1"
     assert header_of(client.raw(packet))[0] == 0x8105
 
 
-def test_trailing_bytes_and_missing_records_are_overlooked(client: Client) -> None:
+def test_trailing_bytes_and_missing_records_are_ignored(client: Client) -> None:
     assert len(decode(client.raw(query(WEB, rest=b"zzzz"))).answer) == 1
     assert len(decode(client.raw(query(WEB, counts=(1, 1, 0, 0)))).answer) == 1
     assert len(decode(client.raw(query(WEB, counts=(1, 0, 0, 2)))).answer) == 1
 
 
-def test_a_packet_larger_than_any_query_is_a_format_error(client: Client) -> None:
+def test_oversized_query_is_formerr(client: Client) -> None:
     assert header_of(client.raw(query(WEB, rest=b"\0" * 4096), is_tcp=True))[0] == 0x8101
     assert client.counters.rejected == {"oversized": 1}
 
@@ -139,9 +139,7 @@ def test_a_packet_larger_than_any_query_is_a_format_error(client: Client) -> Non
         opt_record(1232, options=b"\0\x08\0\x05\0\0\x08\0\1"),
     ],
 )
-def test_a_broken_additional_record_is_a_format_error_with_the_question(
-    client: Client, rest: bytes
-) -> None:
+def test_malformed_additional_record_is_formerr_with_question(client: Client, rest: bytes) -> None:
     response = client.raw(query(WEB, counts=(1, 0, 0, 1), rest=rest))
     assert header_of(response) == (0x8101, (1, 0, 0, 0))
 
@@ -154,7 +152,7 @@ def test_edns_is_answered_with_version_0_and_the_clients_size(client: Client, si
         assert seen.opt == (size, 0, b"")
 
 
-def test_the_last_opt_of_the_additional_section_counts(client: Client) -> None:
+def test_last_opt_in_additional_section_is_used(client: Client) -> None:
     two = opt_record(1232) + opt_record(600)
     assert decode(client.raw(query(WEB, counts=(1, 0, 0, 2), rest=two))).opt == (600, 0, b"")
     in_answer = query(WEB, counts=(1, 1, 0, 0), rest=opt_record(1232))
@@ -193,7 +191,7 @@ def test_a_client_subnet_is_echoed_with_scope_0(client: Client, asked: str, echo
         assert seen.opt == (1232, 0, option(echoed))
 
 
-def test_the_bytes_of_a_simple_answer_are_those_that_consul_sends(client: Client) -> None:
+def test_simple_response_matches_consul_byte_for_byte(client: Client) -> None:
     response = client.raw(query(WEB))
     assert response == bytes.fromhex(
         "123485000001000100000000037765620773657276696365077376636d6573680000010001"
@@ -260,7 +258,9 @@ SEEDS = [
 
 @given(packet=st.binary(max_size=600), is_tcp=st.booleans())
 @example(packet=HEADER, is_tcp=False)
-def test_arbitrary_bytes_get_silence_or_a_response_that_fits(packet: bytes, is_tcp: bool) -> None:
+def test_arbitrary_bytes_are_dropped_or_get_a_response_that_fits(
+    packet: bytes, is_tcp: bool
+) -> None:
     check_response(packet, is_tcp=is_tcp)
 
 
@@ -271,7 +271,7 @@ def test_arbitrary_bytes_get_silence_or_a_response_that_fits(packet: bytes, is_t
     insert=st.tuples(st.integers(0, 100), st.binary(max_size=20)),
     is_tcp=st.booleans(),
 )
-def test_mutated_queries_get_silence_or_a_response_that_fits(
+def test_mutated_queries_are_dropped_or_get_a_response_that_fits(
     seed: bytes,
     flips: list[tuple[int, int]],
     cut: int,

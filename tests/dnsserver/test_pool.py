@@ -17,7 +17,7 @@ from dnsserver.records import AAAA, A
     st.integers(0, 2**32),
     st.integers(1, 40),
 )
-def test_a_row_has_each_item_once_as_long_as_somebody_uses_it(
+def test_row_holds_each_item_once_while_referenced(
     steps: list[tuple[bool, int]], seed: int, wanted: int
 ) -> None:
     row, rng = Row[int]([], is_ordered=False), Random(seed)
@@ -49,7 +49,7 @@ def instance(number: int, **changes: object) -> ServiceAnswer:
     return ServiceAnswer(node=node, service="web", **(fields | changes))
 
 
-def test_a_stamp_is_current_until_something_changes() -> None:
+def test_validity_marker_is_current_until_pool_changes() -> None:
     pool = ServicePool(Random(1))
     pool.put("a", instance(1))
     stamp = pool.stamp
@@ -64,7 +64,7 @@ def test_a_stamp_is_current_until_something_changes() -> None:
     assert len(pool) == 0
 
 
-def test_instances_are_told_apart_by_what_they_can_be_answered_with() -> None:
+def test_instances_are_classified_by_address_type() -> None:
     pool = ServicePool.of(
         (
             instance(1),
@@ -78,7 +78,7 @@ def test_instances_are_told_apart_by_what_they_can_be_answered_with() -> None:
     assert sizes == [4, 2, 2, 1]
 
 
-def test_encoded_addresses_follow_the_instances() -> None:
+def test_encoded_addresses_track_instance_changes() -> None:
     pool = ServicePool.of(map(instance, (1, 2)), Random(1))
     row = pool.address_row(A, 5)
     assert len(row) == 2
@@ -92,7 +92,7 @@ def test_encoded_addresses_follow_the_instances() -> None:
     assert len(pool.address_row(AAAA, 5)) == 1
 
 
-async def test_the_records_of_a_large_pool_are_made_in_steps_while_it_changes() -> None:
+async def test_large_row_is_built_incrementally_during_changes() -> None:
     count = 4 * DIRECT_MAX
     pool = ServicePool.of((numbered(number) for number in range(count)), Random(1))
     encoding = address_encoding(A, 5)

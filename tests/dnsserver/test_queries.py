@@ -46,7 +46,7 @@ def test_addresses_and_targets_have_the_ttl_of_the_query() -> None:
     assert seen.additional == ["n1.node.dc1.svcmesh. 12 IN A 10.1.0.1"]
 
 
-def test_without_a_ttl_that_of_the_service_counts() -> None:
+def test_query_without_ttl_uses_the_service_ttl() -> None:
     client = Client(
         directory(q=answer("10.1.0.1", service="Web")), DnsConfig(service_ttl_s={"web": 7})
     )
@@ -54,19 +54,19 @@ def test_without_a_ttl_that_of_the_service_counts() -> None:
 
 
 @pytest.mark.parametrize("name", ["no.query.svcmesh", "empty.query.svcmesh"])
-def test_what_is_unknown_or_selects_nobody_is_nxdomain(name: str) -> None:
+def test_unknown_or_empty_query_is_nxdomain(name: str) -> None:
     seen = Client(directory(empty=answer())).ask(name)
     assert (seen.rcode, seen.authority) == ("NXDOMAIN", [soa("svcmesh", "query.svcmesh")])
 
 
-def test_before_the_first_synchronisation_nobody_is_servfail() -> None:
+def test_unknown_or_empty_query_is_servfail_before_first_sync() -> None:
     subject = directory(empty=answer())
     subject.is_ready = False
     for name in ("no.query.svcmesh", "empty.query.svcmesh"):
         assert Client(subject).ask(name).rcode == "SERVFAIL"
 
 
-def test_what_cannot_be_executed_is_servfail() -> None:
+def test_unexecutable_query_is_servfail() -> None:
     assert Client(directory(t=Unanswerable())).ask("t.query.svcmesh").rcode == "SERVFAIL"
 
 
@@ -75,7 +75,7 @@ def test_a_name_may_have_dots() -> None:
     assert Client(subject).ask("a.b.query.svcmesh").rcode == "NOERROR"
 
 
-def test_instances_that_are_in_an_order_are_answered_in_it() -> None:
+def test_ordered_pool_keeps_its_order_in_responses() -> None:
     addresses = [f"10.1.0.{n}" for n in (9, 2, 7, 1, 5)]
     pool = ServicePool.of(instances(*addresses), None)
     client = Client(directory(near=answer(pool=pool, is_kept=False)))
@@ -89,7 +89,7 @@ def test_instances_that_are_in_an_order_are_answered_in_it() -> None:
         assert [record.rdata.port for record in targets] == [81, 82, 83, 84, 85][:count]
 
 
-def test_the_directory_is_asked_for_the_client_or_for_its_subnet() -> None:
+def test_directory_receives_client_address_or_edns_subnet() -> None:
     subject = directory(q=answer("10.1.0.1", is_kept=False))
     respond = Client(subject).responder.respond_udp
     respond(query("q.query.svcmesh"), NOW_UTC, "192.0.2.7")
@@ -98,7 +98,7 @@ def test_the_directory_is_asked_for_the_client_or_for_its_subnet() -> None:
 
 
 @pytest.mark.parametrize("is_kept", [False, True])
-def test_the_answer_is_for_the_subnet_and_its_absence_is_for_all(is_kept: bool) -> None:
+def test_answer_is_scoped_to_subnet_and_nxdomain_is_not(is_kept: bool) -> None:
     client = Client(directory(q=answer("10.1.0.1", is_kept=is_kept)))
     for _ in range(3):
         seen = decode(client.raw(query("q.query.svcmesh", opt=opt_record(1232, options=SUBNET))))
@@ -110,7 +110,7 @@ def test_the_answer_is_for_the_subnet_and_its_absence_is_for_all(is_kept: bool) 
         )  # fmt: skip
 
 
-def test_a_kept_answer_is_given_without_asking_until_its_pool_changes() -> None:
+def test_response_is_cached_until_its_pool_changes() -> None:
     found = answer("10.1.0.1")
     subject = directory(q=found)
     client = Client(subject)
@@ -122,7 +122,7 @@ def test_a_kept_answer_is_given_without_asking_until_its_pool_changes() -> None:
     assert client.ask("q.query.svcmesh").answer == ["q.query.svcmesh. 0 IN A 10.1.0.9"]
 
 
-def asked_elsewhere(found: QueryAnswer | None, name: str = "Q.query.svcmesh") -> bytes:
+def remote_response(found: QueryAnswer | None, name: str = "Q.query.svcmesh") -> bytes:
     async def ask() -> QueryAnswer | None:
         return found
 
@@ -133,12 +133,12 @@ def asked_elsewhere(found: QueryAnswer | None, name: str = "Q.query.svcmesh") ->
     return client.responder.finish_look_up(pending, plan)
 
 
-def test_what_others_are_asked_for_is_answered_when_they_have_answered() -> None:
-    seen = decode(asked_elsewhere(answer("10.2.0.1", datacenter="dc2", ttl_s=3, is_kept=False)))
+def test_remote_query_result_is_returned_after_fetch() -> None:
+    seen = decode(remote_response(answer("10.2.0.1", datacenter="dc2", ttl_s=3, is_kept=False)))
     assert seen.answer == ["Q.query.svcmesh. 3 IN A 10.2.0.1"]
 
 
-def test_targets_elsewhere_are_named_there() -> None:
+def test_remote_srv_targets_name_the_remote_datacenter() -> None:
     found = answer("10.2.0.1", datacenter="dc2", is_kept=False)
 
     async def ask() -> QueryAnswer | None:
@@ -152,6 +152,6 @@ def test_targets_elsewhere_are_named_there() -> None:
     assert seen.answer == ["q.query.svcmesh. 0 IN SRV 1 1 81 n1.node.dc2.svcmesh."]
 
 
-def test_when_nobody_can_say_it_is_servfail_and_when_nobody_is_there_nxdomain() -> None:
-    assert decode(asked_elsewhere(None)).rcode == "SERVFAIL"
-    assert decode(asked_elsewhere(answer(is_kept=False))).rcode == "NXDOMAIN"
+def test_failed_remote_query_is_servfail_and_empty_one_is_nxdomain() -> None:
+    assert decode(remote_response(None)).rcode == "SERVFAIL"
+    assert decode(remote_response(answer(is_kept=False))).rcode == "NXDOMAIN"

@@ -16,7 +16,7 @@ def verdicts(limiter: RateLimiter, host: str, count: int, *, now: float) -> list
     return [limiter.judge(host, now=now).name for _ in range(count)]
 
 
-def test_a_network_has_its_rate_and_as_much_at_once() -> None:
+def test_network_gets_its_rate_with_an_equal_burst() -> None:
     limiter = RateLimiter(10, slip=0)
     assert verdicts(limiter, "192.0.2.1", 12, now=0.0) == ["SEND"] * 10 + ["DROP"] * 2
     assert verdicts(limiter, "192.0.2.1", 6, now=0.5) == ["SEND"] * 5 + ["DROP"]
@@ -33,13 +33,13 @@ def test_clients_of_one_network_share_its_rate() -> None:
     assert limiter.judge("2001:db8:0:100::1", now=0.0) is Verdict.SEND
 
 
-def test_one_in_so_many_refused_responses_slips() -> None:
+def test_every_nth_limited_response_slips() -> None:
     limiter = RateLimiter(1, slip=3)
     found = verdicts(limiter, "192.0.2.1", 7, now=0.0)
     assert found == ["SEND", "DROP", "DROP", "SLIP", "DROP", "DROP", "SLIP"]
 
 
-def test_the_table_is_bounded_and_forgets_the_oldest(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_table_is_bounded_and_evicts_oldest_networks(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(dnsserver.ratelimit, "NETWORKS_MAX", 100)
     limiter = RateLimiter(1, slip=0)
     for number in range(200):
@@ -50,7 +50,7 @@ def test_the_table_is_bounded_and_forgets_the_oldest(monkeypatch: pytest.MonkeyP
     assert limiter.judge("10.0.0.1", now=0.0) is Verdict.SEND
 
 
-async def test_who_is_limited_over_udp_is_answered_over_tcp() -> None:
+async def test_rate_limited_client_is_served_over_tcp() -> None:
     limits = ServerLimits(responses_per_s=1, slip=1)
     server = DnsServer(web_directory(), DnsConfig(), rng=Random(1), limits=limits)
     await server.start([("127.0.0.1", 0)])

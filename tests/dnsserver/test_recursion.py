@@ -104,7 +104,7 @@ def run(
 EXAMPLE = records("www.example.com. 300 A 192.0.2.1")
 
 
-def test_a_foreign_name_is_answered_as_the_recursor_does() -> None:
+def test_out_of_zone_response_is_relayed_unchanged() -> None:
     packet = query(
         "www.Example.com", opt=opt_record(1232, do=True, options=b"\0\x0a\0\x08cookie!!")
     )
@@ -121,7 +121,7 @@ def test_a_foreign_name_is_answered_as_the_recursor_does() -> None:
     run(scenario, recursor)
 
 
-def test_each_query_has_an_id_and_a_port_of_its_own() -> None:
+def test_each_forwarded_query_has_a_random_id_and_port() -> None:
     recursor = Recursor(EXAMPLE)
 
     async def scenario(server: DnsServer, address: tuple[str, int]) -> None:
@@ -149,7 +149,7 @@ def test_answers_with_a_wrong_id_or_question_are_ignored() -> None:
     run(scenario, Recursor(forged_then_real))
 
 
-def test_a_recursor_in_whose_name_somebody_guesses_ids_is_not_listened_to() -> None:
+def test_too_many_wrong_ids_fail_over_to_next_recursor() -> None:
     def guesses(packet: bytes) -> list[bytes]:
         [real] = records("www.example.com. 300 A 203.0.113.66")(packet)
         right = int.from_bytes(real[:2], "big")
@@ -167,7 +167,7 @@ def test_a_recursor_in_whose_name_somebody_guesses_ids_is_not_listened_to() -> N
 
 
 @pytest.mark.parametrize("first", [silent, rcode(2), rcode(5)], ids=["silent", "failed", "refused"])
-def test_the_next_recursor_is_asked_when_one_does_not_help(first: Respond) -> None:
+def test_next_recursor_is_tried_after_a_failure(first: Respond) -> None:
     async def scenario(server: DnsServer, address: tuple[str, int]) -> None:
         [(response, _)] = await ask_udp(address, query("www.example.com"))
         assert decode(response).answer == ["www.example.com. 300 IN A 192.0.2.1"]
@@ -176,7 +176,7 @@ def test_the_next_recursor_is_asked_when_one_does_not_help(first: Respond) -> No
     run(scenario, Recursor(first), Recursor(EXAMPLE), timeout_s=0.2)
 
 
-def test_a_dead_recursor_is_named_and_holds_queries_up_no_more_until_it_is_back(
+def test_dead_recursor_is_logged_and_skipped_until_it_recovers(
     monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
     monkeypatch.setattr(recursion, "TRY_S", 0.05)
@@ -202,7 +202,7 @@ def test_a_dead_recursor_is_named_and_holds_queries_up_no_more_until_it_is_back(
     run(scenario, dead, Recursor(EXAMPLE), timeout_s=0.05)
 
 
-def test_a_name_that_takes_too_long_makes_no_recursor_dead() -> None:
+def test_slow_name_does_not_mark_recursor_down() -> None:
     def only_the_root(packet: bytes) -> list[bytes]:
         return rcode(0)(packet) if packet[12] == 0 else []
 
@@ -218,7 +218,7 @@ def test_a_name_that_takes_too_long_makes_no_recursor_dead() -> None:
     run(scenario, slow, Recursor(EXAMPLE), timeout_s=0.1)
 
 
-def test_a_name_that_does_not_exist_is_an_answer() -> None:
+def test_nxdomain_does_not_fail_over() -> None:
     second = Recursor(EXAMPLE)
 
     async def scenario(server: DnsServer, address: tuple[str, int]) -> None:
@@ -229,7 +229,7 @@ def test_a_name_that_does_not_exist_is_an_answer() -> None:
     run(scenario, Recursor(rcode(3)), second)
 
 
-def test_when_no_recursor_helps_the_answer_is_a_failure() -> None:
+def test_servfail_when_all_recursors_fail() -> None:
     async def scenario(server: DnsServer, address: tuple[str, int]) -> None:
         [(response, _)] = await ask_udp(address, query("www.example.com", opt=opt_record(1232)))
         seen = decode(response)
@@ -239,14 +239,14 @@ def test_when_no_recursor_helps_the_answer_is_a_failure() -> None:
     run(scenario, Recursor(silent), Recursor(rcode(2)), timeout_s=0.1)
 
 
-def test_a_silent_recursor_holds_nobody_else_up() -> None:
+def test_unresponsive_recursor_does_not_delay_other_queries() -> None:
     async def scenario(server: DnsServer, address: tuple[str, int]) -> None:
-        foreign, ours = query("www.example.com"), query("web.service.svcmesh")
+        external, in_zone = query("www.example.com"), query("web.service.svcmesh")
         # The second query is answered while the first is still pending.
-        [(response, _)] = await ask_udp(address, foreign, ours)
+        [(response, _)] = await ask_udp(address, external, in_zone)
         assert decode(response).answer == ["web.service.svcmesh. 0 IN A 10.0.0.1"]
         reader, writer = await asyncio.open_connection(*address)
-        writer.write(framed(foreign) + framed(ours))
+        writer.write(framed(external) + framed(in_zone))
         assert decode(await read_framed(reader)).answer
         writer.close()
         await writer.wait_closed()
@@ -256,7 +256,7 @@ def test_a_silent_recursor_holds_nobody_else_up() -> None:
     run(scenario, Recursor(silent), directory=directory)
 
 
-def test_queries_above_the_bound_fail_at_once() -> None:
+def test_queries_above_the_limit_fail_immediately() -> None:
     async def scenario(server: DnsServer, address: tuple[str, int]) -> None:
         packets = [query(f"{number}.example.com") for number in range(5)]
         [(response, _)] = await ask_udp(address, *packets)
@@ -269,15 +269,15 @@ def test_queries_above_the_bound_fail_at_once() -> None:
 LONG = "\n".join(f"www.example.com. 300 A 192.0.2.{number}" for number in range(1, 61))
 
 
-def cut(packet: bytes) -> list[bytes]:
+def truncated_reply(packet: bytes) -> list[bytes]:
     asked = DNSRecord.parse(packet)
     reply = asked.reply()
     reply.header.tc = 1
     return [reply.pack()]
 
 
-def test_a_cut_answer_is_fetched_again_over_tcp_for_who_can_take_it() -> None:
-    recursor = Recursor(cut, records(LONG))
+def test_truncated_reply_is_retried_over_tcp_for_edns_clients() -> None:
+    recursor = Recursor(truncated_reply, records(LONG))
 
     async def scenario(server: DnsServer, address: tuple[str, int]) -> None:
         packet = query("www.example.com", opt=opt_record(4096))
@@ -291,7 +291,7 @@ def test_a_cut_answer_is_fetched_again_over_tcp_for_who_can_take_it() -> None:
     run(scenario, recursor)
 
 
-def test_a_query_over_tcp_is_passed_on_over_tcp() -> None:
+def test_tcp_query_is_forwarded_over_tcp() -> None:
     recursor = Recursor(silent, records(LONG))
 
     async def scenario(server: DnsServer, address: tuple[str, int]) -> None:
@@ -306,7 +306,7 @@ def test_a_query_over_tcp_is_passed_on_over_tcp() -> None:
     run(scenario, recursor)
 
 
-def test_an_answer_larger_than_the_client_takes_becomes_a_tc() -> None:
+def test_reply_above_client_size_limit_is_truncated() -> None:
     async def scenario(server: DnsServer, address: tuple[str, int]) -> None:
         [(response, _)] = await ask_udp(address, query("www.example.com"))
         seen = decode(response)
@@ -327,7 +327,7 @@ CHAIN = records("db.example.com. 60 CNAME x.example.net.\nx.example.net. 30 A 19
 
 
 @pytest.mark.parametrize("type_", ["A", "ANY"])
-def test_a_service_at_a_host_name_brings_what_recursors_say_of_it(type_: str) -> None:
+def test_service_hostname_is_resolved_through_recursors(type_: str) -> None:
     async def scenario(server: DnsServer, address: tuple[str, int]) -> None:
         [(response, _)] = await ask_udp(address, query("db.service.svcmesh", type_))
         seen = decode(response)
@@ -341,7 +341,7 @@ def test_a_service_at_a_host_name_brings_what_recursors_say_of_it(type_: str) ->
     run(scenario, Recursor(CHAIN), directory=alias_directory())
 
 
-def test_srv_of_a_host_name_brings_its_addresses_as_additional_records() -> None:
+def test_srv_hostname_addresses_are_in_additional_section() -> None:
     async def scenario(server: DnsServer, address: tuple[str, int]) -> None:
         [(response, _)] = await ask_udp(address, query("db.service.svcmesh", "SRV"))
         seen = decode(response)
@@ -354,7 +354,7 @@ def test_srv_of_a_host_name_brings_its_addresses_as_additional_records() -> None
     run(scenario, Recursor(CHAIN), directory=alias_directory())
 
 
-def test_a_node_at_a_host_name_keeps_the_ttl_of_the_recursor() -> None:
+def test_node_hostname_keeps_the_recursors_ttl() -> None:
     async def scenario(server: DnsServer, address: tuple[str, int]) -> None:
         [(response, _)] = await ask_udp(address, query("ext.node.svcmesh"))
         assert "x.example.net. 30 IN A 192.0.2.7" in decode(response).answer
@@ -362,7 +362,7 @@ def test_a_node_at_a_host_name_keeps_the_ttl_of_the_recursor() -> None:
     run(scenario, Recursor(CHAIN), directory=alias_directory())
 
 
-def test_aaaa_of_a_host_name_asks_for_aaaa() -> None:
+def test_aaaa_query_resolves_hostname_with_aaaa() -> None:
     recursor = Recursor(records("db.example.com. 60 AAAA 2001:db8::7"))
 
     async def scenario(server: DnsServer, address: tuple[str, int]) -> None:
@@ -374,7 +374,7 @@ def test_aaaa_of_a_host_name_asks_for_aaaa() -> None:
 
 
 @pytest.mark.parametrize("junk", [b"\xc0", b"\xc0\x0c\0\1\0\1\0\0\0\0\0\4\1", b"\xff" * 40, b""])
-def test_a_malformed_answer_about_a_host_name_leaves_the_alias(junk: bytes) -> None:
+def test_malformed_recursor_reply_leaves_only_the_cname(junk: bytes) -> None:
     def respond(packet: bytes) -> list[bytes]:
         return [packet[:2] + b"\x81\x80" + b"\0\1\0\2\0\0\0\0" + packet[12:] + junk]
 
@@ -386,7 +386,7 @@ def test_a_malformed_answer_about_a_host_name_leaves_the_alias(junk: bytes) -> N
     run(scenario, Recursor(respond), directory=alias_directory())
 
 
-def test_an_unknown_address_is_passed_on_and_a_known_one_is_not() -> None:
+def test_ptr_is_forwarded_only_for_unknown_addresses() -> None:
     recursor = Recursor(rcode(3))
 
     async def scenario(server: DnsServer, address: tuple[str, int]) -> None:

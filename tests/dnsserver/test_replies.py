@@ -35,7 +35,7 @@ def reply(zone: str) -> bytes:
     return packed
 
 
-def test_addresses_and_aliases_are_read_with_their_compressed_names() -> None:
+def test_addresses_and_cnames_with_compressed_names_are_parsed() -> None:
     found = addresses_untrusted(reply(ANSWERS), QUESTION)
     web = b"\3web\7example\3com\0"
     assert found == [
@@ -45,7 +45,7 @@ def test_addresses_and_aliases_are_read_with_their_compressed_names() -> None:
     ]
 
 
-def test_only_so_many_records_are_read() -> None:
+def test_number_of_parsed_records_is_limited() -> None:
     many = "\n".join(f"www.example.com. 60 IN A 192.0.2.{number}" for number in range(200))
     assert len(addresses_untrusted(reply(many), QUESTION)) == RECORDS_MAX
 
@@ -63,7 +63,7 @@ def test_a_malformed_name_is_an_error(name: bytes) -> None:
 
 
 @given(st.binary(max_size=300), st.integers(0, 65535))
-def test_any_bytes_behind_the_question_are_read_or_refused(rest: bytes, count: int) -> None:
+def test_arbitrary_records_are_parsed_or_rejected(rest: bytes, count: int) -> None:
     packet = ASKED[:6] + struct.pack(">HHH", count, 0, 0) + QUESTION + rest
     try:
         found = addresses_untrusted(packet, QUESTION)
@@ -73,7 +73,7 @@ def test_any_bytes_behind_the_question_are_read_or_refused(rest: bytes, count: i
 
 
 @given(st.data())
-def test_a_reply_with_changed_bytes_is_read_or_refused(data: st.DataObject) -> None:
+def test_mutated_reply_is_parsed_or_rejected(data: st.DataObject) -> None:
     packet = bytearray(reply(ANSWERS))
     for _ in range(data.draw(st.integers(1, 4))):
         packet[data.draw(st.integers(12 + len(QUESTION), len(packet) - 1))] = data.draw(
@@ -86,13 +86,13 @@ def test_a_reply_with_changed_bytes_is_read_or_refused(data: st.DataObject) -> N
 
 
 @given(st.binary(max_size=100))
-def test_nothing_but_a_response_to_the_question_is_one(packet: bytes) -> None:
+def test_reply_must_match_id_and_question(packet: bytes) -> None:
     assert not is_reply_untrusted(packet, 0x1234, QUESTION)
     assert not is_reply_untrusted(ASKED, 0x1234, QUESTION)
     assert is_reply_untrusted(reply(ANSWERS), 0x1234, QUESTION)
     assert not is_reply_untrusted(reply(ANSWERS), 0x1235, QUESTION)
 
 
-def test_a_cut_reply_has_the_question_and_tc() -> None:
+def test_truncated_reply_has_only_question_and_tc() -> None:
     cut = truncated(reply(ANSWERS), QUESTION)
     assert cut == ASKED[:2] + b"\x87\x80" + b"\0\1\0\0\0\0\0\0" + QUESTION

@@ -65,6 +65,6 @@ def test_any_other_reverse_name_is_servfail_with_recursion_available(
     assert (seen.answer, seen.authority) == ([], [])
 
 
-def test_edns_is_answered_in_both_cases(client: Client) -> None:
+def test_opt_is_returned_for_known_and_unknown_addresses(client: Client) -> None:
     for name in ("1.2.20.10.in-addr.arpa", "77.2.20.10.in-addr.arpa"):
         assert client.ask(name, "PTR", edns=1232).opt == (1232, 0, b"")

@@ -106,7 +106,7 @@ def test_udp_and_tcp_are_answered_on_the_same_port() -> None:
     run_with_server(scenario)
 
 
-def test_new_settings_are_in_force_from_the_next_query_on() -> None:
+def test_reconfigure_applies_to_the_next_query() -> None:
     async def scenario(server: DnsServer, address: tuple[str, int]) -> None:
         [(before, _)] = await ask_udp(address, WEB)
         server.reconfigure(DnsConfig(service_ttl_s={"*": 9}), ServerLimits())
@@ -119,7 +119,7 @@ def test_new_settings_are_in_force_from_the_next_query_on() -> None:
     run_with_server(scenario)
 
 
-async def test_several_addresses_are_listened_on() -> None:
+async def test_server_listens_on_several_addresses() -> None:
     server = DnsServer(web_directory(), DnsConfig(), rng=Random(1))
     await server.start([("127.0.0.1", 0), ("127.0.0.2", 0)])
     try:
@@ -130,7 +130,7 @@ async def test_several_addresses_are_listened_on() -> None:
         await server.close()
 
 
-def test_a_wildcard_listener_answers_from_the_address_that_was_asked() -> None:
+def test_wildcard_listener_responds_from_the_queried_address() -> None:
     async def scenario(server: DnsServer, address: tuple[str, int]) -> None:
         [(_, source)] = await ask_udp(("127.0.0.2", address[1]), WEB)
         assert source == ("127.0.0.2", address[1])
@@ -139,7 +139,7 @@ def test_a_wildcard_listener_answers_from_the_address_that_was_asked() -> None:
 
 
 @needs_ipv6
-def test_the_wildcard_of_ipv6_serves_ipv4_too() -> None:
+def test_ipv6_wildcard_also_serves_ipv4() -> None:
     async def scenario(server: DnsServer, address: tuple[str, int]) -> None:
         [(response, source)] = await ask_udp(("127.0.0.2", address[1]), WEB)
         assert (response[3] & 0x0F, source) == (0, ("127.0.0.2", address[1]))
@@ -153,13 +153,13 @@ def test_the_wildcard_of_ipv6_serves_ipv4_too() -> None:
 
 
 @needs_ipv6
-async def test_the_wildcards_of_both_families_can_be_given_together() -> None:
+async def test_ipv4_and_ipv6_wildcards_can_be_combined() -> None:
     server = DnsServer(web_directory(), DnsConfig(), rng=Random(1))
     await server.start([("::", 0), ("0.0.0.0", 0)])
     await server.close()
 
 
-def test_garbage_is_counted_and_the_server_goes_on() -> None:
+def test_garbage_is_counted_and_server_keeps_running() -> None:
     async def scenario(server: DnsServer, address: tuple[str, int]) -> None:
         garbage = [b"\0" * 3, b"\xff" * 600, b"\0" * 65000, query("x", flags=0x8000)]
         responses = await ask_udp(address, *garbage, WEB, responses=2)
@@ -171,7 +171,7 @@ def test_garbage_is_counted_and_the_server_goes_on() -> None:
     run_with_server(scenario)
 
 
-def test_a_flood_is_answered_in_batches_that_leave_the_loop_to_others() -> None:
+def test_query_flood_is_handled_in_bounded_batches() -> None:
     async def scenario(server: DnsServer, address: tuple[str, int]) -> None:
         client = socket.socket(socket.AF_INET, socket.SOCK_DGRAM)
         try:
@@ -221,7 +221,7 @@ def test_a_query_that_arrives_byte_by_byte_is_answered() -> None:
     run_with_server(scenario)
 
 
-def test_an_oversized_or_unreadable_tcp_message_does_not_end_the_connection() -> None:
+def test_oversized_or_malformed_tcp_message_keeps_connection_open() -> None:
     async def scenario(server: DnsServer, address: tuple[str, int]) -> None:
         reader, writer = await asyncio.open_connection(*address)
         writer.write(framed(WEB + b"\0" * 60000) + framed(b"\1\2\3") + framed(b"") + framed(WEB))
@@ -235,7 +235,7 @@ def test_an_oversized_or_unreadable_tcp_message_does_not_end_the_connection() ->
 
 
 @pytest.mark.parametrize("sent", [b"", b"\0", framed(WEB)[:10], framed(WEB)])
-def test_an_idle_or_stalled_connection_is_ended(sent: bytes) -> None:
+def test_idle_or_stalled_connection_is_closed(sent: bytes) -> None:
     async def scenario(server: DnsServer, address: tuple[str, int]) -> None:
         reader, writer = await asyncio.open_connection(*address)
         writer.write(sent)
@@ -250,7 +250,7 @@ def test_an_idle_or_stalled_connection_is_ended(sent: bytes) -> None:
     run_with_server(scenario, limits=ServerLimits(tcp_idle_timeout_s=0.05))
 
 
-def test_a_client_that_takes_no_answers_is_ended() -> None:
+def test_client_that_does_not_read_is_disconnected() -> None:
     async def scenario(server: DnsServer, address: tuple[str, int]) -> None:
         sock = socket.socket(socket.AF_INET, socket.SOCK_STREAM)
         sock.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 4096)
@@ -275,7 +275,7 @@ def test_a_client_that_takes_no_answers_is_ended() -> None:
     run_with_server(scenario, limits=ServerLimits(tcp_idle_timeout_s=0.1))
 
 
-def test_a_connection_over_the_limit_takes_the_place_of_an_idle_one() -> None:
+def test_connection_over_the_limit_replaces_an_idle_one() -> None:
     async def scenario(server: DnsServer, address: tuple[str, int]) -> None:
         first_reader, first = await asyncio.open_connection(*address)
         first.write(framed(WEB))
@@ -294,7 +294,7 @@ def test_a_connection_over_the_limit_takes_the_place_of_an_idle_one() -> None:
     run_with_server(scenario, limits=ServerLimits(tcp_connections_max=1))
 
 
-def test_a_client_that_hangs_up_inside_a_message_is_counted() -> None:
+def test_disconnect_in_mid_message_is_counted() -> None:
     async def scenario(server: DnsServer, address: tuple[str, int]) -> None:
         _, writer = await asyncio.open_connection(*address)
         writer.write(framed(WEB)[:9])
@@ -328,7 +328,7 @@ async def test_an_address_in_use_is_named_in_the_error_and_nothing_stays_open(
     await server.close()
 
 
-async def test_an_address_that_is_not_ours_or_no_address_is_a_bind_error() -> None:
+async def test_non_local_or_invalid_address_is_a_bind_error() -> None:
     no_port = "127.0.0.1", 99_999
     for address in (("192.0.2.1", 0), ("not-an-address", 0), ("fe80::1:2:3:4", 0), no_port):
         server = DnsServer(web_directory(), DnsConfig(), rng=Random(1))
@@ -336,7 +336,7 @@ async def test_an_address_that_is_not_ours_or_no_address_is_a_bind_error() -> No
             await server.start([address])
 
 
-async def test_closing_ends_open_connections_and_frees_the_port() -> None:
+async def test_close_drops_connections_and_frees_the_port() -> None:
     server = DnsServer(web_directory(), DnsConfig(), rng=Random(1))
     await server.start([(OWN_ADDRESS, 0)])
     address = server.addresses[0]
@@ -353,7 +353,7 @@ async def test_closing_ends_open_connections_and_frees_the_port() -> None:
     await server.close()
 
 
-def test_large_answers_go_by_udp_when_the_client_takes_them() -> None:
+def test_large_response_uses_udp_if_edns_size_allows() -> None:
     async def scenario(server: DnsServer, address: tuple[str, int]) -> None:
         packet = query("many.service.svcmesh", "SRV", opt=opt_record(65535))
         [(response, _)] = await ask_udp(address, packet)
@@ -371,18 +371,18 @@ def test_large_answers_go_by_udp_when_the_client_takes_them() -> None:
         {"tcp_idle_timeout_s": nan},
     ],
 )
-def test_limits_out_of_range_are_refused(settings: dict[str, int]) -> None:
+def test_out_of_range_limits_are_rejected(settings: dict[str, int]) -> None:
     with pytest.raises(DnsConfigError, match=next(iter(settings))):
         ServerLimits(**settings)
 
 
-def test_a_recursor_without_a_port_is_refused() -> None:
+def test_recursor_with_invalid_port_is_rejected() -> None:
     with pytest.raises(DnsConfigError, match="port 99999"):
         RecursorConfig(addresses=(("127.0.0.1", 99_999),))
 
 
 @pytest.mark.parametrize("turns", range(6))
-def test_who_arrives_by_tcp_while_the_server_closes_is_hung_up_on(
+def test_connection_accepted_during_close_is_not_leaked(
     turns: int, recwarn: pytest.WarningsRecorder
 ) -> None:
     gc.collect()

@@ -31,7 +31,7 @@ def renamed(lines: list[str], name: str) -> list[str]:
     return [line.replace("confds.service.svcmesh.", name) for line in lines]
 
 
-def test_a_gives_the_nodes_address_or_the_instances_own(client: Client) -> None:
+def test_a_query_returns_service_address_or_node_address(client: Client) -> None:
     seen = client.ask("confds.service.svcmesh")
     assert (seen.rcode, seen.flags) == ("NOERROR", "qr aa rd")
     assert (seen.answer, seen.authority, seen.additional) == (BOTH, [], [])
@@ -39,7 +39,7 @@ def test_a_gives_the_nodes_address_or_the_instances_own(client: Client) -> None:
 
 
 @pytest.mark.parametrize("type_", ["ANY", "TXT"])
-def test_any_and_txt_give_addresses(client: Client, type_: str) -> None:
+def test_any_and_txt_return_addresses(client: Client, type_: str) -> None:
     assert client.ask("confds.service.svcmesh", type_).answer == BOTH
 
 
@@ -69,7 +69,7 @@ def test_srv_points_to_node_names_or_hex_names_with_their_addresses(client: Clie
     ]
 
 
-def test_srv_targets_are_in_the_domain_that_was_asked(client: Client) -> None:
+def test_srv_targets_use_the_queried_domain(client: Client) -> None:
     seen = client.ask("dev.confds.service.consul", "SRV")
     assert seen.answer == ["dev.confds.service.consul. 0 IN SRV 1 1 8081 0a140902.addr.dc1.consul."]
     assert seen.additional == ["0a140902.addr.dc1.consul. 0 IN A 10.20.9.2"]
@@ -78,23 +78,21 @@ def test_srv_targets_are_in_the_domain_that_was_asked(client: Client) -> None:
 @pytest.mark.parametrize(
     "name", ["_confds._prod.service.svcmesh", "_confds._prod.svcmesh", "_confds._prod.dc1.consul"]
 )
-def test_rfc_2782_names_select_a_tag_and_may_leave_the_service_label_out(
-    client: Client, name: str
-) -> None:
+def test_rfc_2782_names_select_a_tag_and_may_omit_service_label(client: Client, name: str) -> None:
     domain = name.rsplit(".", 1)[1]
     assert client.ask(name, "SRV").answer == [
         f"{name}. 0 IN SRV 1 1 8080 confdn1.node.dc1.{domain}."
     ]
 
 
-def test_a_tag_with_a_dot_is_asked_with_two_labels(client: Client) -> None:
+def test_tag_with_a_dot_spans_two_labels(client: Client) -> None:
     assert client.ask("a.b.confds.service.svcmesh").answer == [
         "a.b.confds.service.svcmesh. 0 IN A 10.20.9.2"
     ]
 
 
 @pytest.mark.parametrize("type_", ["AAAA", "MX"])
-def test_a_type_without_records_is_no_data_with_soa(client: Client, type_: str) -> None:
+def test_type_without_records_is_nodata_with_soa(client: Client, type_: str) -> None:
     seen = client.ask("confds.service.svcmesh", type_)
     assert (seen.rcode, seen.answer) == ("NOERROR", [])
     # The SOA owner is the query name, so it is inside any zone that a resolver forwards.
@@ -117,15 +115,13 @@ def test_a_type_without_records_is_no_data_with_soa(client: Client, type_: str) 
     ],
 )
 @pytest.mark.parametrize("domain", ["svcmesh", "consul"])
-def test_unknown_names_do_not_exist_and_say_so_with_the_soa_of_the_name_above(
-    client: Client, name: str, domain: str
-) -> None:
+def test_unknown_name_is_nxdomain_with_parent_soa(client: Client, name: str, domain: str) -> None:
     seen = client.ask(f"{name}.{domain}")
     assert (seen.rcode, seen.flags, seen.answer) == ("NXDOMAIN", "qr aa rd", [])
     assert seen.authority == [soa(domain, f"{name}.{domain}".partition(".")[2])]
 
 
-def test_a_service_that_is_not_in_the_mesh_has_no_name_there(client: Client) -> None:
+def test_connect_name_of_non_mesh_service_is_nxdomain(client: Client) -> None:
     seen = client.ask("confds.connect.svcmesh")
     assert (seen.rcode, seen.answer, seen.authority) == (
         "NXDOMAIN",
@@ -141,14 +137,14 @@ def test_a_service_that_is_not_in_the_mesh_has_no_name_there(client: Client) -> 
         "service.dc1.dc", "_tcp.service", "_tcp.service.dc1", "_tcp", "_confds._tcp", "_tcp.dc1",
     ],
 )  # fmt: skip
-def test_names_that_others_end_in_exist_without_records(client: Client, name: str) -> None:
+def test_empty_non_terminals_are_nodata(client: Client, name: str) -> None:
     for type_ in ("A", "ANY"):
         seen = client.ask(f"{name}.svcmesh", type_)
         assert (seen.rcode, seen.flags, seen.answer) == ("NOERROR", "qr aa rd", [])
         assert seen.authority == [soa("svcmesh", f"{name}.svcmesh")]
 
 
-def test_a_service_of_which_nothing_may_be_answered_does_not_exist(
+def test_service_without_healthy_instances_is_nxdomain(
     directory: FakeDirectory, client: Client
 ) -> None:
     directory.unhealthy_services.add("confds")
@@ -172,7 +168,7 @@ def test_a_known_name_is_answered_before_the_directory_is_ready(
     assert client.ask("confds.service.svcmesh").answer == BOTH
 
 
-def test_weights_are_those_of_the_instances() -> None:
+def test_srv_records_carry_instance_weights() -> None:
     directory = FakeDirectory()
     directory.add_instance(directory.add_node("h1", "10.0.0.1"), "web", 81, weight=65535)
     directory.add_instance(directory.add_node("h2", "10.0.0.2"), "web", 82, weight=0)
@@ -201,7 +197,7 @@ def test_two_instances_on_one_node_are_one_address_and_two_targets() -> None:
     ]
 
 
-def test_node_metadata_can_be_kept_out_of_srv_answers() -> None:
+def test_node_metadata_can_be_omitted_from_srv_responses() -> None:
     directory = FakeDirectory()
     directory.add_instance(directory.add_node("n1", "10.0.0.1", {"k": "v"}), "web", 80)
     client = Client(directory, DnsConfig(enable_additional_node_meta_txt=False))
@@ -210,7 +206,7 @@ def test_node_metadata_can_be_kept_out_of_srv_answers() -> None:
     ]
 
 
-def test_a_node_name_that_fits_no_label_is_replaced_by_the_hex_name() -> None:
+def test_overlong_node_name_falls_back_to_hex_target() -> None:
     directory = FakeDirectory()
     directory.add_instance(directory.add_node("L" * 64, "10.0.0.44"), "web", 89)
     assert Client(directory).ask("web.service.svcmesh", "SRV").answer == [
@@ -249,7 +245,7 @@ def test_an_ipv4_mapped_address_is_ipv4() -> None:
     assert client.ask("v46.service.svcmesh", "AAAA").answer == []
 
 
-def test_ttls_are_the_configured_ones() -> None:
+def test_configured_ttls_are_applied() -> None:
     directory = FakeDirectory()
     node = directory.add_node("n1", "10.0.0.1", {"k": "v"})
     for service in ("web", "web2", "other"):

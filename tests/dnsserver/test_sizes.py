@@ -29,7 +29,7 @@ def test_a_small_udp_response_has_three_answers_and_no_tc(type_: str, edns: int 
     assert (seen.opt is None) == (edns is None)
 
 
-def test_every_instance_is_there_over_tcp_and_with_enough_edns() -> None:
+def test_all_instances_are_returned_over_tcp_or_with_large_edns() -> None:
     client = Client(directory_of(40))
     for seen in (
         client.ask("many.service.svcmesh", "SRV", is_tcp=True),
@@ -51,7 +51,7 @@ def test_every_instance_is_there_over_tcp_and_with_enough_edns() -> None:
         (1232, "SRV", 21),
     ],
 )
-def test_as_many_answers_as_fit_into_the_clients_size(edns: int, type_: str, count: int) -> None:
+def test_answers_fill_the_clients_edns_size(edns: int, type_: str, count: int) -> None:
     directory = FakeDirectory()
     for number in range(40):
         node = directory.add_node(f"m{number:02}", f"10.1.0.{number}")
@@ -64,7 +64,7 @@ def test_as_many_answers_as_fit_into_the_clients_size(edns: int, type_: str, cou
     assert seen.opt == (edns, 0, b"")
 
 
-def test_tc_says_that_answers_were_left_out_when_truncation_is_on() -> None:
+def test_enable_truncate_sets_tc_when_answers_are_omitted() -> None:
     client = Client(directory_of(40), DnsConfig(enable_truncate=True))
     assert client.ask("many.service.svcmesh").flags == "qr aa tc rd"
     assert client.ask("many.service.svcmesh", "SRV", edns=600).flags == "qr aa tc rd"
@@ -73,7 +73,7 @@ def test_tc_says_that_answers_were_left_out_when_truncation_is_on() -> None:
     assert client.counters.shortened == 2
 
 
-def test_exactly_as_many_as_allowed_is_not_cut() -> None:
+def test_response_at_the_answer_limit_is_not_truncated() -> None:
     client = Client(directory_of(3), DnsConfig(enable_truncate=True))
     assert client.ask("many.service.svcmesh", "SRV").flags == "qr aa rd"
 
@@ -85,7 +85,7 @@ def test_the_udp_answer_limit_is_at_most_eight(limit: int, count: int) -> None:
 
 
 @pytest.mark.parametrize("type_", ["A", "SRV", "ANY"])
-def test_a_small_response_without_any_answer_says_so_as_one_without_data(type_: str) -> None:
+def test_zero_udp_answer_limit_returns_nodata(type_: str) -> None:
     client = Client(directory_of(4), DnsConfig(udp_answer_limit=0))
     seen = client.ask("many.service.svcmesh", type_)
     # RFC 2308 section 2.2, and Consul.
@@ -97,7 +97,7 @@ def test_a_small_response_without_any_answer_says_so_as_one_without_data(type_: 
     assert (seen.flags, seen.answer, seen.authority) == ("qr aa tc rd", [], [])
 
 
-def test_the_a_record_limit_holds_everywhere_but_not_for_srv() -> None:
+def test_a_record_limit_applies_to_all_transports_but_not_srv() -> None:
     client = Client(directory_of(40), DnsConfig(a_record_limit=2, enable_truncate=True))
     for seen in (
         client.ask("many.service.svcmesh"),
@@ -108,7 +108,7 @@ def test_the_a_record_limit_holds_everywhere_but_not_for_srv() -> None:
     assert len(client.ask("many.service.svcmesh", "SRV", is_tcp=True).answer) == 40
 
 
-def test_metadata_is_left_out_when_a_small_response_is_cut() -> None:
+def test_metadata_is_omitted_from_truncated_small_response() -> None:
     directory = FakeDirectory()
     for number in range(4):
         node = directory.add_node(f"n{number}", f"10.0.0.{number}", {"k": "v"})
@@ -118,7 +118,7 @@ def test_metadata_is_left_out_when_a_small_response_is_cut() -> None:
     assert all(" IN A " in line for line in seen.additional)
 
 
-def test_a_cut_small_response_keeps_to_its_size_even_uncompressed() -> None:
+def test_truncated_small_response_fits_even_uncompressed() -> None:
     # Consul was recorded returning one of the six instances.
     directory = FakeDirectory()
     service = "a-service-with-quite-a-long-name-for-the-size-test-of-responses"
@@ -130,7 +130,7 @@ def test_a_cut_small_response_keeps_to_its_size_even_uncompressed() -> None:
     assert (len(seen.answer), len(seen.additional)) == (1, 1)
 
 
-def test_a_nodes_metadata_that_does_not_fit_is_left_out_and_never_limited_to_three() -> None:
+def test_node_metadata_is_limited_by_size_not_by_count() -> None:
     directory = FakeDirectory()
     directory.add_node("big", "10.0.0.1", {f"k{n}": "v" * 100 for n in range(10)})
     directory.add_node("small", "10.0.0.2", {f"k{n}": "v" for n in range(10)})
@@ -142,7 +142,7 @@ def test_a_nodes_metadata_that_does_not_fit_is_left_out_and_never_limited_to_thr
     assert len(client.ask("small.node.svcmesh", "TXT").answer) == 10
 
 
-def test_tc_says_of_a_node_that_its_metadata_is_not_all_there() -> None:
+def test_truncated_node_metadata_sets_tc() -> None:
     directory = FakeDirectory()
     directory.add_node("big", "10.0.0.1", {f"k{n}": "v" * 100 for n in range(10)})
     client = Client(directory)
@@ -154,7 +154,7 @@ def test_tc_says_of_a_node_that_its_metadata_is_not_all_there() -> None:
     assert client.ask("big.node.svcmesh", "TXT", is_tcp=True).flags == "qr aa rd"
 
 
-def test_an_answer_that_cannot_fit_at_all_is_left_out() -> None:
+def test_oversized_record_is_omitted() -> None:
     directory = FakeDirectory()
     directory.add_node("n", "10.0.0.1", {"k": "v" * 600})
     client = Client(directory, DnsConfig(enable_truncate=True))
@@ -162,7 +162,7 @@ def test_an_answer_that_cannot_fit_at_all_is_left_out() -> None:
     assert (seen.answer, seen.flags) == ([], "qr aa tc rd")
 
 
-def test_a_target_that_cannot_fit_at_all_is_left_out_and_tc_says_so() -> None:
+def test_oversized_srv_target_is_omitted_with_tc() -> None:
     directory = FakeDirectory()
     host = ".".join(["h" * 60] * 4)
     directory.add_instance(directory.add_node("n", "10.0.0.1"), "s" * 63, 1, address=host)
@@ -197,7 +197,7 @@ def test_a_large_tcp_response_has_correct_names_beyond_16_kib_and_fits() -> None
     assert len(client.ask("huge.service.svcmesh", is_tcp=True).answer) == 3000
 
 
-def test_each_instance_is_equally_often_among_three_of_ten() -> None:
+def test_each_instance_is_selected_equally_often() -> None:
     client = Client(directory_of(10), seed=7)
     rounds = 4000
     seen = Counter(
@@ -239,11 +239,11 @@ _A_QUERY = bytes.fromhex("123401000001000000000000") + (
         {"a_record_limit": -1},
     ],
 )
-def test_settings_out_of_range_are_refused(settings: dict[str, object]) -> None:
+def test_out_of_range_settings_are_rejected(settings: dict[str, object]) -> None:
     with pytest.raises(DnsConfigError, match=next(iter(settings))):
         DnsConfig(**settings)
 
 
-def test_soa_settings_out_of_range_are_refused() -> None:
+def test_out_of_range_soa_settings_are_rejected() -> None:
     with pytest.raises(DnsConfigError, match="min_ttl_s"):
         SoaConfig(min_ttl_s=-1)

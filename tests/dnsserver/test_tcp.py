@@ -22,7 +22,7 @@ FAR = query("far.query.svcmesh")
 LARGE = query("many.service.svcmesh", "SRV")
 
 
-class Wire(asyncio.Transport):
+class FakeTransport(asyncio.Transport):
     """A transport that records what is written to it."""
 
     def __init__(self) -> None:
@@ -65,7 +65,7 @@ class Wire(asyncio.Transport):
         return found
 
 
-class Bench:
+class Harness:
     """A `TcpConnection` on a fake transport, with its listener and directory."""
 
     def __init__(self, limits: ServerLimits) -> None:
@@ -78,7 +78,7 @@ class Bench:
         finisher = DeferredResolver()
         finisher.use(responder, Recursors(config.recursors, self.counters, rng))
         self.listener = TcpListener(responder, finisher, self.counters, limits, set())
-        self.wire = Wire()
+        self.wire = FakeTransport()
         self.connection = TcpConnection(self.listener)
         self.connection.connection_made(self.wire)
 
@@ -122,9 +122,9 @@ UNTIMED = ServerLimits(batch_s=1e6, tcp_idle_timeout_s=1e6)
 """Limits without effective timeouts, so that results do not depend on machine load."""
 
 
-def run(scenario: Callable[[Bench], Awaitable[None]], limits: ServerLimits = UNTIMED) -> None:
+def run(scenario: Callable[[Harness], Awaitable[None]], limits: ServerLimits = UNTIMED) -> None:
     async def main() -> None:
-        bench = Bench(limits)
+        bench = Harness(limits)
         await scenario(bench)
         bench.lose()
         await bench.turns()
@@ -132,8 +132,8 @@ def run(scenario: Callable[[Bench], Awaitable[None]], limits: ServerLimits = UNT
     asyncio.run(main())
 
 
-def test_what_comes_together_is_answered_in_one_write() -> None:
-    async def scenario(bench: Bench) -> None:
+def test_pipelined_queries_are_answered_in_one_write() -> None:
+    async def scenario(bench: Harness) -> None:
         await bench.send(b"".join(framed(bytes((0, number)) + WEB[2:]) for number in range(20)))
         assert len(bench.wire.writes) == 1
         assert [response[1] for response in bench.wire.responses] == list(range(20))
@@ -141,8 +141,8 @@ def test_what_comes_together_is_answered_in_one_write() -> None:
     run(scenario)
 
 
-def test_a_batch_ends_for_others_to_have_their_turn() -> None:
-    async def scenario(bench: Bench) -> None:
+def test_batch_limit_yields_to_the_event_loop() -> None:
+    async def scenario(bench: Harness) -> None:
         room = bench.connection.get_buffer(-1)
         room[: 7 * len(framed(WEB))] = framed(WEB) * 7
         bench.connection.buffer_updated(7 * len(framed(WEB)))
@@ -158,7 +158,7 @@ def test_a_batch_ends_for_others_to_have_their_turn() -> None:
 
 
 def test_a_batch_of_large_answers_ends_early() -> None:
-    async def scenario(bench: Bench) -> None:
+    async def scenario(bench: Harness) -> None:
         await bench.send(framed(LARGE) * 100)
         await bench.turns()
         responses = bench.wire.responses
@@ -181,8 +181,8 @@ MESSAGES = st.one_of(
 @given(st.lists(MESSAGES, max_size=12), st.lists(st.integers(1, 5000), min_size=1, max_size=30))
 @example([WEB.ljust(65535, b"\0"), WEB], [1, 2, 3, 4096])
 @example([b"", b"", WEB], [1])
-def test_messages_are_the_same_however_they_are_cut(messages: list[bytes], cuts: list[int]) -> None:
-    async def scenario(bench: Bench) -> None:
+def test_responses_do_not_depend_on_segmentation(messages: list[bytes], cuts: list[int]) -> None:
+    async def scenario(bench: Harness) -> None:
         alone = Responder(bench.directory, DnsConfig(), DnsCounters(), Random(1))
         expected = [alone.respond_tcp(message, 0.0) for message in messages]
         data, at, number = b"".join(map(framed, messages)), 0, 0
@@ -201,8 +201,8 @@ def test_messages_are_the_same_however_they_are_cut(messages: list[bytes], cuts:
 
 
 @given(st.binary(max_size=3000))
-def test_garbage_has_no_effect_but_errors(data: bytes) -> None:
-    async def scenario(bench: Bench) -> None:
+def test_garbage_causes_only_error_responses(data: bytes) -> None:
+    async def scenario(bench: Harness) -> None:
         await bench.send(data)
         await bench.turns()
         assert all(len(response) >= 12 for response in bench.wire.responses)
@@ -211,8 +211,8 @@ def test_garbage_has_no_effect_but_errors(data: bytes) -> None:
     run(scenario)
 
 
-def test_who_does_not_read_is_not_read_from() -> None:
-    async def scenario(bench: Bench) -> None:
+def test_reading_pauses_while_client_does_not_read() -> None:
+    async def scenario(bench: Harness) -> None:
         assert bench.wire.high == BATCH_BYTES
         bench.connection.pause_writing()
         sent = await bench.send(framed(WEB) * 5000)
@@ -226,8 +226,8 @@ def test_who_does_not_read_is_not_read_from() -> None:
     run(scenario)
 
 
-def test_answers_under_way_are_bounded_and_nobody_else_waits_for_them() -> None:
-    async def scenario(bench: Bench) -> None:
+def test_deferred_queries_are_bounded_and_do_not_block_others() -> None:
+    async def scenario(bench: Harness) -> None:
         event = bench.hold_answers()
         await bench.send(framed(FAR) + framed(WEB) + framed(FAR))
         # RFC 7766 section 6.2.1.1: the one that could be answered is not held up.
@@ -245,8 +245,8 @@ def test_answers_under_way_are_bounded_and_nobody_else_waits_for_them() -> None:
     run(scenario, replace(UNTIMED, tcp_pending_max=5))
 
 
-def test_who_has_said_all_still_gets_what_is_under_way() -> None:
-    async def scenario(bench: Bench) -> None:
+def test_deferred_response_is_sent_after_client_eof() -> None:
+    async def scenario(bench: Harness) -> None:
         event = bench.hold_answers()
         await bench.send(framed(FAR))
         assert bench.connection.eof_received()
@@ -261,8 +261,8 @@ def test_who_has_said_all_still_gets_what_is_under_way() -> None:
     run(scenario)
 
 
-def test_an_end_inside_a_message_is_counted_when_the_others_are_answered() -> None:
-    async def scenario(bench: Bench) -> None:
+def test_eof_in_mid_message_is_counted_after_earlier_responses() -> None:
+    async def scenario(bench: Harness) -> None:
         await bench.send(framed(WEB) + framed(WEB)[:20])
         bench.connection.eof_received()
         assert len(bench.wire.responses) == 1
@@ -272,8 +272,8 @@ def test_an_end_inside_a_message_is_counted_when_the_others_are_answered() -> No
     run(scenario)
 
 
-def test_what_is_under_way_is_given_up_with_the_connection() -> None:
-    async def scenario(bench: Bench) -> None:
+def test_deferred_queries_are_canceled_when_connection_is_lost() -> None:
+    async def scenario(bench: Harness) -> None:
         event = bench.hold_answers()
         await bench.send(framed(FAR))
         bench.wire.abort()
@@ -288,8 +288,8 @@ def test_what_is_under_way_is_given_up_with_the_connection() -> None:
 
 
 @pytest.mark.parametrize("is_writable", [True, False])
-def test_who_waits_for_others_is_not_idle_unless_by_not_reading(is_writable: bool) -> None:
-    async def scenario(bench: Bench) -> None:
+def test_connection_with_deferred_query_is_idle_only_if_not_reading(is_writable: bool) -> None:
+    async def scenario(bench: Harness) -> None:
         bench.hold_answers()
         await bench.send(framed(FAR))
         if not is_writable:
@@ -303,9 +303,9 @@ def test_who_waits_for_others_is_not_idle_unless_by_not_reading(is_writable: boo
     run(scenario, replace(UNTIMED, tcp_idle_timeout_s=0.001))
 
 
-def test_a_connection_too_many_takes_the_place_of_the_one_that_is_idle_for_longest() -> None:
-    async def scenario(bench: Bench) -> None:
-        wires = [bench.wire, *(Wire() for _ in range(3))]
+def test_connection_over_the_limit_replaces_the_longest_idle() -> None:
+    async def scenario(bench: Harness) -> None:
+        wires = [bench.wire, *(FakeTransport() for _ in range(3))]
         for wire in wires[1:]:
             # Let the event loop's clock advance.
             await asyncio.sleep(0.002)
@@ -317,11 +317,11 @@ def test_a_connection_too_many_takes_the_place_of_the_one_that_is_idle_for_longe
     run(scenario, replace(UNTIMED, tcp_connections_max=2))
 
 
-def test_a_connection_too_many_is_not_served_while_all_others_are_busy() -> None:
-    async def scenario(bench: Bench) -> None:
+def test_connection_over_the_limit_is_aborted_if_all_others_are_busy() -> None:
+    async def scenario(bench: Harness) -> None:
         bench.hold_answers()
         await bench.send(framed(FAR))
-        wire = Wire()
+        wire = FakeTransport()
         TcpConnection(bench.listener).connection_made(wire)
         assert (bench.wire.ends, wire.ends) == ([], ["aborted"])
         assert bench.counters.tcp_connections == 1

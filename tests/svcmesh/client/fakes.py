@@ -304,10 +304,10 @@ class AgentThread:
         self._loop.call_soon_threadsafe(self._loop.stop)
         self._thread.join()
         # Recently closed connections need a few more loop iterations to be released.
-        self._loop.run_until_complete(self._let_go())
+        self._loop.run_until_complete(self._drain())
         self._loop.close()
 
-    async def _let_go(self) -> None:
+    async def _drain(self) -> None:
         left = asyncio.all_tasks() - {asyncio.current_task()}
         for task in left:
             task.cancel()

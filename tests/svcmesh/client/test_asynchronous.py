@@ -64,21 +64,21 @@ async def test_services_and_instances_are_read() -> None:
         assert (found.id, found.authority) == ("web-1", "127.0.0.9:80")
 
 
-async def test_another_servers_object_is_not_services() -> None:
+async def test_malformed_services_response_is_an_error() -> None:
     async with agent_and_client() as (agent, client):
         agent.put("status", "status", Tags="ok")
         with pytest.raises(BadAnswerError):
             await client.services()
 
 
-async def test_without_an_agent_a_call_fails_with_the_reason() -> None:
+async def test_call_without_agent_fails_with_the_cause() -> None:
     async with AsyncClient(f"{OWN_ADDRESS}:{unused_port()}", config=EAGER) as client:
         with pytest.raises(AgentUnreachableError) as raised:
             await client.services()
         assert isinstance(raised.value.__cause__, OSError)
 
 
-async def test_a_silent_agent_costs_no_more_than_the_deadline() -> None:
+async def test_unresponsive_agent_raises_deadline_exceeded() -> None:
     with socket.create_server(("127.0.0.1", 0)) as silent:
         address = f"127.0.0.1:{silent.getsockname()[1]}"
         async with AsyncClient(address, config=EAGER) as client:
@@ -86,7 +86,7 @@ async def test_a_silent_agent_costs_no_more_than_the_deadline() -> None:
                 await client.services(timeout_s=0.05)
 
 
-async def test_a_refusal_has_its_status_and_text() -> None:
+async def test_http_error_carries_status_and_text() -> None:
     async with agent_and_client() as (agent, client):
         agent.refusals["/health/"] = 403
         with pytest.raises(RequestRefusedError) as raised:
@@ -97,7 +97,7 @@ async def test_a_refusal_has_its_status_and_text() -> None:
 # -- watching -----------------------------------------------------------------------------------
 
 
-async def test_a_watch_gives_what_is_there_and_every_change_and_nothing_else() -> None:
+async def test_watch_yields_current_instances_and_then_only_changes() -> None:
     async with agent_and_client() as (agent, client):
         watch = client.watch("web")
         assert await anext(watch) == ()
@@ -121,7 +121,7 @@ async def test_a_slow_reader_gets_the_latest_state_only() -> None:
         assert len(await anext(watch)) == 5
 
 
-async def test_a_watch_outlives_its_agent() -> None:
+async def test_watch_survives_agent_restart() -> None:
     async with agent_and_client() as (agent, client):
         agent.put("web-1")
         watch = client.watch("web")
@@ -136,7 +136,7 @@ async def test_a_watch_outlives_its_agent() -> None:
         assert watch.failure is None
 
 
-async def test_an_agent_that_is_not_ready_is_asked_again_and_a_wrong_question_is_not() -> None:
+async def test_watch_retries_500_and_raises_on_400() -> None:
     async with agent_and_client() as (agent, client):
         watch = client.watch("web")
         agent.refusals["/health/"] = 500
@@ -158,7 +158,7 @@ async def test_a_watch_may_be_cancelled_and_resumed() -> None:
         assert len(await anext(watch)) == 1
 
 
-async def test_closing_the_client_ends_its_iterators() -> None:
+async def test_closing_the_client_stops_its_watches() -> None:
     async with agent_and_client() as (agent, client):
         seen = []
 
@@ -174,7 +174,7 @@ async def test_closing_the_client_ends_its_iterators() -> None:
             await client.services()
 
 
-async def test_the_query_goes_to_the_agent_with_the_index() -> None:
+async def test_watch_sends_query_parameters_and_index() -> None:
     async with agent_and_client() as (agent, client):
         watch = client.watch(ServiceQuery("a/b", tags=("x",)))
         await anext(watch)
@@ -199,15 +199,17 @@ async def test_a_service_is_registered_as_long_as_the_context_lasts() -> None:
         assert agent.services == {}
 
 
-async def test_signs_of_life_go_out_and_carry_the_status() -> None:
+async def test_heartbeats_are_sent_with_current_status() -> None:
     async with agent_and_client() as (agent, client), client.register(WEB) as registration:
         await registration.set_status(HealthStatus.WARNING, "slow")
         await until(lambda: agent.statuses["service:web-80"] == "warning")
-        signs = [one for one in agent.requests if "/check/update/" in one]
-        await until(lambda: sum("/check/update/" in r for r in agent.requests) > len(signs) + 1)
+        heartbeats = [request for request in agent.requests if "/check/update/" in request]
+        await until(
+            lambda: sum("/check/update/" in r for r in agent.requests) > len(heartbeats) + 1
+        )
 
 
-async def test_an_agent_that_comes_back_without_the_service_gets_it_again() -> None:
+async def test_service_is_registered_again_after_agent_loses_it() -> None:
     async with agent_and_client() as (agent, client), client.register(WEB) as registration:
         await registration.set_status(HealthStatus.WARNING, "slow")
         await until(lambda: agent.statuses["service:web-80"] == "warning")
@@ -220,20 +222,20 @@ async def test_an_agent_that_comes_back_without_the_service_gets_it_again() -> N
         await until(lambda: registration.failure is None)
 
 
-async def test_without_a_ttl_it_is_seen_to_that_the_agent_remembers(
+async def test_service_without_ttl_is_registered_again_if_lost(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr("svcmesh.client.registrations.SIGN_S_MAX", 0.02)
     registration = Registration("web", ttl_s=None)
-    async with agent_and_client() as (agent, client), client.register(registration) as kept:
+    async with agent_and_client() as (agent, client), client.register(registration) as registered:
         assert agent.statuses == {}
         with pytest.raises(ValueError, match="without a TTL"):
-            await kept.set_status(HealthStatus.PASSING)
+            await registered.set_status(HealthStatus.PASSING)
         agent.forget()
         await until(lambda: "web" in agent.services)
 
 
-async def test_without_an_agent_registering_fails_or_waits_as_asked() -> None:
+async def test_register_without_agent_fails_unless_waits_is_false() -> None:
     agent = FakeAgent()
     agent.port = unused_port()
     async with AsyncClient(agent.address, config=EAGER) as client:
@@ -248,7 +250,7 @@ async def test_without_an_agent_registering_fails_or_waits_as_asked() -> None:
         await agent.stop()
 
 
-async def test_leaving_while_the_agent_is_down_keeps_the_programs_own_error() -> None:
+async def test_exit_with_agent_down_propagates_the_original_error() -> None:
     async with agent_and_client() as (agent, client):
 
         async def program() -> None:
@@ -263,7 +265,7 @@ async def test_leaving_while_the_agent_is_down_keeps_the_programs_own_error() ->
 # -- picking ------------------------------------------------------------------------------------
 
 
-async def test_a_picker_follows_the_service() -> None:
+async def test_picker_tracks_instance_changes() -> None:
     async with agent_and_client() as (agent, client):
         agent.put("web-1")
         async with client.picker("web") as picker:
@@ -306,7 +308,7 @@ async def test_a_process_can_start_while_the_agent_is_down(tmp_path: Path) -> No
             await until(lambda: len(picker.instances) == 2)
 
 
-async def test_without_anything_to_go_by_entering_a_picker_has_a_deadline() -> None:
+async def test_picker_without_agent_or_cache_times_out() -> None:
     async with AsyncClient(f"{OWN_ADDRESS}:{unused_port()}", config=EAGER) as client:
         with pytest.raises(DeadlineExceededError) as raised:
             async with client.picker("web", timeout_s=0.05):
@@ -317,7 +319,7 @@ async def test_without_anything_to_go_by_entering_a_picker_has_a_deadline() -> N
                 picker.pick()
 
 
-async def test_a_question_that_is_refused_is_told_on_entering() -> None:
+async def test_rejected_query_raises_on_entering_picker() -> None:
     async with agent_and_client() as (agent, client):
         agent.refusals["/health/"] = 400
         with pytest.raises(RequestRefusedError):
@@ -325,7 +327,7 @@ async def test_a_question_that_is_refused_is_told_on_entering() -> None:
                 raise AssertionError("not entered")
 
 
-async def test_a_picker_survives_a_refusal_that_comes_later() -> None:
+async def test_picker_survives_a_later_rejection() -> None:
     async with agent_and_client() as (agent, client):
         agent.put("web-1")
         async with client.picker("web") as picker:
@@ -338,7 +340,7 @@ async def test_a_picker_survives_a_refusal_that_comes_later() -> None:
             await until(lambda: not picker.freshness.is_stale and len(picker.instances) == 2)
 
 
-async def test_the_nearest_goes_by_the_coordinates_of_the_nodes() -> None:
+async def test_nearest_uses_node_coordinates() -> None:
     async with agent_and_client() as (agent, client):
         for name, x in (("n1", 0.0), ("n2", 0.050), ("n3", 0.010)):
             coord = {"Vec": [x], "Height": 0.0, "Adjustment": 0.0}
@@ -349,7 +351,7 @@ async def test_the_nearest_goes_by_the_coordinates_of_the_nodes() -> None:
             await until(lambda: {picker.pick().id for _ in range(20)} == {"near"})
 
 
-async def test_the_nearest_is_on_our_own_node_when_there_are_no_coordinates() -> None:
+async def test_nearest_prefers_local_node_without_coordinates() -> None:
     async with agent_and_client() as (agent, client):
         agent.refusals["/coordinate/"] = 501
         agent.put("other", Node="n2")

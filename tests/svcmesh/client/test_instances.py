@@ -25,7 +25,7 @@ def test_an_instance_is_read_with_its_node() -> None:
     )  # fmt: skip
 
 
-def test_the_address_of_the_service_wins_over_that_of_the_node() -> None:
+def test_service_address_takes_precedence_over_node_address() -> None:
     (found,) = read_instances([entry(Address="fd00::1")])
     assert found.authority == "[fd00::1]:80"
     assert found.url("x", scheme="https") == "https://[fd00::1]:80/x"
@@ -39,18 +39,18 @@ def test_the_address_of_the_service_wins_over_that_of_the_node() -> None:
         (("warning", "critical", "passing"), HealthStatus.CRITICAL),
     ],
 )
-def test_the_worst_check_decides(statuses: tuple[str, ...], status: HealthStatus) -> None:
+def test_status_is_that_of_the_worst_check(statuses: tuple[str, ...], status: HealthStatus) -> None:
     (found,) = read_instances([entry(*statuses)])
     assert found.status is status
 
 
 @pytest.mark.parametrize("check_id", ["_node_maintenance", "_service_maintenance:web-1"])
-def test_maintenance_is_told_apart_from_failure(check_id: str) -> None:
+def test_maintenance_is_distinguished_from_critical(check_id: str) -> None:
     (found,) = read_instances([entry("critical", check_id=check_id)])
     assert found.status is HealthStatus.MAINTENANCE
 
 
-def test_the_weight_is_that_of_the_status() -> None:
+def test_weight_depends_on_status() -> None:
     weights = {"Passing": 10, "Warning": 2}
     passing, warning = read_instances(
         [entry("passing", Weights=weights), entry("warning", Weights=weights)]
@@ -58,13 +58,13 @@ def test_the_weight_is_that_of_the_status() -> None:
     assert (passing.weight, warning.weight) == (10, 2)
 
 
-def test_usable_are_those_that_dns_would_answer_with() -> None:
+def test_usable_filter_keeps_passing_and_warning() -> None:
     answer = [entry("passing", ID="p"), entry("warning", ID="w"), entry("critical", ID="c")]
     assert [one.id for one in ServiceQuery("web").read(answer)] == ["p", "w"]
     assert [one.id for one in ServiceQuery("web", health="any").read(answer)] == ["p", "w", "c"]
 
 
-def test_a_query_becomes_the_parameters_of_the_api() -> None:
+def test_query_converts_to_url_parameters() -> None:
     query = ServiceQuery(
         "web", tags=("a", "b"), health="passing", near="_agent", node_meta=(("k", "v"),),
         filter='Service.Port == "80"', datacenter="dc2",
@@ -85,7 +85,7 @@ JSON = st.recursive(
 
 
 @given(JSON)
-def test_any_answer_is_read_or_is_a_bad_answer(answer: object) -> None:
+def test_arbitrary_json_is_parsed_or_rejected(answer: object) -> None:
     try:
         read_instances(answer)
     except BadAnswerError:
@@ -93,11 +93,11 @@ def test_any_answer_is_read_or_is_a_bad_answer(answer: object) -> None:
 
 
 @pytest.mark.parametrize("nobody", [[], None])
-def test_a_query_may_find_nobody(nobody: object) -> None:
+def test_prepared_query_result_can_be_empty(nobody: object) -> None:
     answer = {"Service": "web", "Nodes": nobody, "Datacenter": "dc1", "Failovers": 0}
     assert read_outcome(answer).instances == ()
 
 
-def test_an_empty_object_is_not_nobody() -> None:
+def test_empty_object_is_not_an_empty_instance_list() -> None:
     with pytest.raises(BadAnswerError):
         read_instances({})

@@ -8,7 +8,7 @@ from svcmesh.client import LockConfig
 from svcmesh.client.lock_lease import LeaseState
 
 
-def test_it_is_relied_on_for_less_than_its_ttl_from_the_sending_of_the_request() -> None:
+def test_lease_is_shorter_than_ttl_and_measured_from_send_time() -> None:
     state = LeaseState(20.0, sent_at=100.0, rng=Random(1))
     assert 118.0 < state.reliable_until < 120.0
     assert state.renew_at == pytest.approx(100 + 20 / 3)
@@ -16,7 +16,7 @@ def test_it_is_relied_on_for_less_than_its_ttl_from_the_sending_of_the_request()
     assert 128.0 < state.reliable_until < 130.0
 
 
-def test_failed_renewals_prolong_nothing_and_are_tried_again_before_the_end() -> None:
+def test_failed_renewals_are_retried_without_extending_the_lease() -> None:
     state = LeaseState(20.0, sent_at=0.0, rng=Random(1))
     end = state.reliable_until
     tries = 0
@@ -28,6 +28,6 @@ def test_failed_renewals_prolong_nothing_and_are_tried_again_before_the_end() ->
 
 
 @pytest.mark.parametrize("wrong", [{"ttl_s": 9.0}, {"ttl_s": 1e6}, {"lock_delay_s": 61.0}])
-def test_what_the_servers_would_refuse_is_refused_here(wrong: dict[str, float]) -> None:
+def test_settings_outside_server_limits_are_rejected(wrong: dict[str, float]) -> None:
     with pytest.raises(ValueError, match="between"):
         LockConfig(**wrong)

@@ -51,7 +51,7 @@ def holder(agent: FakeAgent, key: str = "k") -> str | None:
     return session
 
 
-async def test_a_lock_is_a_key_of_a_session_without_checks_and_leaves_none_behind() -> None:
+async def test_lock_uses_a_session_without_checks_and_destroys_it() -> None:
     async with agent_and_client() as (agent, client):
         async with client.lock("k", value=b"me") as lock:
             ((session, about),) = agent.sessions.items()
@@ -67,7 +67,7 @@ async def test_a_lock_is_a_key_of_a_session_without_checks_and_leaves_none_behin
         assert agent.keys == {}
 
 
-async def test_the_second_waits_for_the_first_and_has_a_larger_token() -> None:
+async def test_second_contender_waits_and_gets_a_larger_token() -> None:
     async with (
         agent_and_client() as (agent, client),
         AsyncClient(agent.address, config=EAGER) as other,
@@ -87,7 +87,7 @@ async def test_the_second_waits_for_the_first_and_has_a_larger_token() -> None:
         assert got[0] > first
 
 
-async def test_the_wait_has_an_end_and_leaves_no_session() -> None:
+async def test_wait_timeout_leaves_no_session() -> None:
     async with agent_and_client() as (agent, client), client.lock("k"):
         with pytest.raises(DeadlineExceededError):
             async with client.lock("k", wait_s=0.05):
@@ -95,7 +95,7 @@ async def test_the_wait_has_an_end_and_leaves_no_session() -> None:
         assert len(agent.sessions) == 1
 
 
-async def test_the_end_of_a_wait_says_why_the_agent_did_not_help() -> None:
+async def test_wait_timeout_reports_the_last_agent_error() -> None:
     async with agent_and_client() as (agent, client):
         agent.refusals["/session/create"] = 500
         with pytest.raises(DeadlineExceededError, match=r"not acquired within .* refused"):
@@ -112,7 +112,7 @@ async def test_a_cancelled_wait_leaves_no_session() -> None:
         assert len(agent.sessions) == 1
 
 
-async def test_a_wait_that_ends_before_the_session_is_known_leaves_none_either() -> None:
+async def test_cancel_during_session_creation_leaves_no_session() -> None:
     async with agent_and_client() as (agent, client):
         agent.answers.clear()
         waiting = asyncio.create_task(client.lock("k").__aenter__())
@@ -136,7 +136,7 @@ async def test_a_lock_delay_is_waited_out() -> None:
 
 
 @pytest.mark.parametrize("how", ["session", "key"])
-async def test_a_lock_that_is_taken_away_is_known_to_be_lost(how: str) -> None:
+async def test_loss_of_session_or_key_is_detected(how: str) -> None:
     async with agent_and_client() as (agent, client):
         with pytest.raises(LockLostError):  # noqa: PT012  # raised on leaving
             async with client.lock("k") as lock:
@@ -153,7 +153,7 @@ async def test_a_lock_that_is_taken_away_is_known_to_be_lost(how: str) -> None:
                 assert lock.remaining_s() == 0
 
 
-async def test_time_alone_ends_a_lock_while_the_agent_is_down() -> None:
+async def test_lock_expires_by_local_clock_while_agent_is_down() -> None:
     agent, clock = FakeAgent(), Clock()
     await agent.start()
     async with clocked(agent, clock) as lock:
@@ -168,7 +168,7 @@ async def test_time_alone_ends_a_lock_while_the_agent_is_down() -> None:
                 await lock.lost.wait()
 
 
-async def test_a_lock_that_was_got_too_late_is_got_again_with_another_session() -> None:
+async def test_lock_acquired_after_lease_expiry_is_reacquired_with_new_session() -> None:
     agent, clock = FakeAgent(), Clock()
     await agent.start()
     async with clocked(agent, clock) as lock:
@@ -190,7 +190,7 @@ async def test_a_lock_that_was_got_too_late_is_got_again_with_another_session() 
     await agent.stop()
 
 
-async def test_a_release_that_fails_is_tried_again() -> None:
+async def test_failed_release_is_retried() -> None:
     async with agent_and_client() as (agent, client):
         async with client.lock("k"):
             # Simulate a leader election.
@@ -200,7 +200,7 @@ async def test_a_release_that_fails_is_tried_again() -> None:
         assert holder(agent) is None
 
 
-async def test_renewals_keep_it_beyond_its_ttl() -> None:
+async def test_renewals_hold_the_lock_beyond_its_ttl() -> None:
     agent, clock = FakeAgent(), Clock()
     await agent.start()
     async with clocked(agent, clock) as lock, lock:
@@ -212,7 +212,7 @@ async def test_renewals_keep_it_beyond_its_ttl() -> None:
     await agent.stop()
 
 
-async def test_an_error_in_the_body_wins_over_the_loss_of_the_lock() -> None:
+async def test_exception_in_body_takes_precedence_over_lock_loss() -> None:
     async with agent_and_client() as (agent, client):
         with pytest.raises(ZeroDivisionError):  # noqa: PT012  # raised on leaving
             async with client.lock("k") as lock:
@@ -221,7 +221,7 @@ async def test_an_error_in_the_body_wins_over_the_loss_of_the_lock() -> None:
                 raise ZeroDivisionError
 
 
-async def test_monitoring_gives_up_after_the_failures_that_are_allowed() -> None:
+async def test_lock_is_lost_after_monitor_retries_are_exhausted() -> None:
     async with agent_and_client() as (agent, client):
         with pytest.raises(LockLostError, match="monitoring failed"):  # noqa: PT012  # raised on leaving
             async with client.lock("k", config=LockConfig(monitor_retries=0)) as lock:
@@ -231,7 +231,7 @@ async def test_monitoring_gives_up_after_the_failures_that_are_allowed() -> None
                 agent.refusals.clear()
 
 
-async def test_a_key_of_something_else_is_left_alone_and_a_lock_is_entered_once() -> None:
+async def test_non_lock_key_is_a_conflict_and_lock_is_single_use() -> None:
     async with agent_and_client() as (agent, client):
         agent.write("k", b"data")
         with pytest.raises(LockConflictError):
@@ -245,7 +245,7 @@ async def test_a_key_of_something_else_is_left_alone_and_a_lock_is_entered_once(
             await lock.__aenter__()
 
 
-async def test_a_semaphore_has_as_many_places_as_it_says_and_cleans_up() -> None:
+async def test_semaphore_enforces_its_limit_and_cleans_up() -> None:
     async with agent_and_client() as (agent, client):
         config = LockConfig(removes_key=True)
         async with (
@@ -262,7 +262,7 @@ async def test_a_semaphore_has_as_many_places_as_it_says_and_cleans_up() -> None
         assert agent.sessions == {}
 
 
-async def test_a_place_of_a_holder_that_died_is_free() -> None:
+async def test_slot_of_dead_holder_is_free() -> None:
     async with agent_and_client() as (agent, client):
         agent.write("s/.lock", json.dumps({"Limit": 1, "Holders": {"dead": True}}).encode(),
                     flags=0xE0F69A2BAA414DE0)  # fmt: skip

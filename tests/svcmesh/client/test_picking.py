@@ -66,7 +66,7 @@ def test_calls_are_pending_while_their_context_lasts(clock: Clock) -> None:
     assert (standing.pending, standing.calls, standing.failures) == (0, 2, 0)
 
 
-def test_a_failed_instance_is_set_aside_and_comes_back(clock: Clock) -> None:
+def test_failed_instance_is_ejected_temporarily(clock: Clock) -> None:
     subject = picker(clock, A, B)
     fail_once(subject, A)
     assert picked(subject) == {"w2"}
@@ -74,7 +74,7 @@ def test_a_failed_instance_is_set_aside_and_comes_back(clock: Clock) -> None:
     assert picked(subject) == {"w1", "w2"}
 
 
-def test_every_further_failure_sets_it_aside_for_longer_up_to_a_bound(clock: Clock) -> None:
+def test_ejection_time_doubles_up_to_the_maximum(clock: Clock) -> None:
     subject = picker(clock, A, B)
     longest = []
     for _ in range(6):
@@ -86,7 +86,7 @@ def test_every_further_failure_sets_it_aside_for_longer_up_to_a_bound(clock: Clo
     assert all(0.8 * bound <= s <= bound for s, bound in zip(longest, bounds, strict=True))
 
 
-def test_a_success_clears_what_was_held_against_it(clock: Clock) -> None:
+def test_success_resets_failure_count(clock: Clock) -> None:
     subject = picker(clock, A)
     fail_once(subject, A)
     clock.now += 2
@@ -95,7 +95,7 @@ def test_a_success_clears_what_was_held_against_it(clock: Clock) -> None:
     assert (subject.standings()[0].failures, subject.standings()[0].aside_s) == (0, 0)
 
 
-def test_one_call_at_a_time_tries_an_instance_that_comes_back(clock: Clock) -> None:
+def test_recovering_instance_gets_one_trial_call(clock: Clock) -> None:
     subject = picker(clock, A, B)
     fail_once(subject, A)
     clock.now += 1.01
@@ -105,7 +105,7 @@ def test_one_call_at_a_time_tries_an_instance_that_comes_back(clock: Clock) -> N
     assert picked(subject) == {"w1", "w2"}
 
 
-def test_when_all_are_set_aside_the_first_to_return_is_picked(clock: Clock) -> None:
+def test_if_all_are_ejected_the_first_to_return_is_picked(clock: Clock) -> None:
     subject = picker(clock, A, B)
     fail_once(subject, A)
     clock.now += 0.5
@@ -123,7 +123,7 @@ def test_calls_that_fail_together_are_one_failure(clock: Clock) -> None:
     assert subject.standings()[0].failures == 1
 
 
-def test_an_older_success_does_not_excuse_a_newer_failure(clock: Clock) -> None:
+def test_older_success_does_not_clear_newer_failure(clock: Clock) -> None:
     subject = picker(clock, A)
     with subject.use():
         fail_once(subject, A)
@@ -137,7 +137,7 @@ def test_only_the_given_exceptions_are_failures(clock: Clock) -> None:
     assert subject.standings()[0].failures == 0
 
 
-def test_a_cancelled_call_says_nothing(clock: Clock) -> None:
+def test_interrupted_call_is_not_a_failure(clock: Clock) -> None:
     subject = picker(clock, A)
     with pytest.raises(KeyboardInterrupt), subject.use():
         raise KeyboardInterrupt
@@ -151,7 +151,7 @@ def test_a_failure_can_be_reported_without_an_exception(clock: Clock) -> None:
     assert subject.standings()[0].failures == 1
 
 
-def test_several_failures_can_be_asked_for_before_it_is_set_aside(clock: Clock) -> None:
+def test_ejection_threshold_is_configurable(clock: Clock) -> None:
     subject = picker(clock, A, B, failures_to_set_aside=3)
     fail_once(subject, A)
     fail_once(subject, A)
@@ -160,13 +160,13 @@ def test_several_failures_can_be_asked_for_before_it_is_set_aside(clock: Clock) 
     assert picked(subject) == {"w2"}
 
 
-def test_what_is_to_be_avoided_is_picked_only_when_there_is_nothing_else(clock: Clock) -> None:
+def test_avoided_instance_is_picked_only_as_last_resort(clock: Clock) -> None:
     subject = picker(clock, A, B, C)
     assert {subject.pick(avoid=[A, B]).id for _ in range(20)} == {"w3"}
     assert subject.pick(avoid=[A, B, C]) in (A, B, C)
 
 
-def test_what_is_known_of_an_instance_survives_an_update(clock: Clock) -> None:
+def test_statistics_survive_an_update(clock: Clock) -> None:
     subject = picker(clock, A, B)
     fail_once(subject, A)
     with subject.use(avoid=[A]):
@@ -175,7 +175,7 @@ def test_what_is_known_of_an_instance_survives_an_update(clock: Clock) -> None:
     assert [s.pending for s in subject.standings()] == [0, 0, 0]
 
 
-def test_an_instance_with_another_port_is_another_process(clock: Clock) -> None:
+def test_port_change_resets_statistics(clock: Clock) -> None:
     subject = picker(clock, A)
     fail_once(subject, A)
     subject.update([instance(1, port=81)])
@@ -191,7 +191,7 @@ def test_an_instance_may_vanish_during_a_call(clock: Clock) -> None:
     assert subject.standings() == []
 
 
-def test_threads_may_share_it() -> None:
+def test_picker_is_thread_safe() -> None:
     subject = Picker(LeastPending(), config=PickerConfig(aside_s_min=0.001, aside_s_max=0.002))
     group = [instance(n) for n in range(5)]
     subject.update(group)

@@ -22,7 +22,7 @@ def chosen(policy: Policy, count: int) -> list[str]:
     return [policy.choose().instance.id for _ in range(count)]
 
 
-def test_round_robin_takes_each_in_turn() -> None:
+def test_round_robin_cycles_through_candidates() -> None:
     policy = RoundRobin(Random(1))
     policy.replace(candidates(1, 1, 1))
     turns = chosen(policy, 9)
@@ -30,7 +30,7 @@ def test_round_robin_takes_each_in_turn() -> None:
     assert turns == turns[:3] * 3
 
 
-def test_round_robin_gives_shares_by_weight_and_spreads_them() -> None:
+def test_round_robin_interleaves_by_weight() -> None:
     policy = RoundRobin(Random(1))
     policy.replace(candidates(5, 1))
     turns = chosen(policy, 60)
@@ -39,7 +39,7 @@ def test_round_robin_gives_shares_by_weight_and_spreads_them() -> None:
     assert {later - earlier for earlier, later in pairwise(rare)} == {6}
 
 
-def test_round_robin_of_many_clients_does_not_begin_with_the_same_instance() -> None:
+def test_round_robin_start_varies_between_clients() -> None:
     firsts: Counter[str] = Counter()
     for seed in range(300):
         policy = RoundRobin(Random(seed))
@@ -48,7 +48,7 @@ def test_round_robin_of_many_clients_does_not_begin_with_the_same_instance() -> 
     assert min(firsts.values()) > 70
 
 
-def test_round_robin_goes_on_where_it_was_when_others_come_and_go() -> None:
+def test_round_robin_keeps_position_when_candidates_change() -> None:
     policy = RoundRobin(Random(1))
     first, second, third = candidates(1, 1, 1)
     policy.replace([first, second])
@@ -74,7 +74,7 @@ def test_a_weight_of_zero_is_chosen_only_when_there_is_nothing_else(policy: Poli
     assert set(chosen(policy, 200)) == {"w0", "w1"}
 
 
-def test_least_pending_takes_the_least_busy_for_its_weight() -> None:
+def test_least_pending_picks_lowest_load_per_weight() -> None:
     policy = LeastPending(Random(1))
     first, second, third = group = candidates(1, 1, 10)
     first.pending, second.pending, third.pending = 3, 2, 9
@@ -90,13 +90,13 @@ def test_least_pending_does_not_prefer_the_first_among_equals() -> None:
     assert min(Counter(chosen(policy, 300)).values()) > 70
 
 
-def test_nearest_stays_near() -> None:
+def test_nearest_picks_only_lowest_rtt_candidates() -> None:
     policy = Nearest(Random(1))
     policy.replace(candidates(1, 1, 1, 1, rtts_s=(0.020, 0.0205, 0.060, float("inf"))))
     assert set(chosen(policy, 100)) == {"w0", "w1"}
 
 
-def test_nearest_without_any_distance_takes_all() -> None:
+def test_nearest_without_rtts_uses_all_candidates() -> None:
     policy = Nearest(Random(1))
     policy.replace(candidates(1, 1))
     assert set(chosen(policy, 100)) == {"w0", "w1"}

@@ -38,7 +38,9 @@ def client(agent: AgentThread) -> Iterator[Client]:
         yield subject
 
 
-def test_a_service_is_registered_found_and_gone_again(agent: AgentThread, client: Client) -> None:
+def test_service_is_registered_discovered_and_deregistered(
+    agent: AgentThread, client: Client
+) -> None:
     with client.register(Registration("web", port=80)) as registration:
         assert registration.is_registered
         registration.set_status(HealthStatus.CRITICAL, "out of order")
@@ -65,7 +67,7 @@ def test_a_watch_is_an_iterator(agent: AgentThread, client: Client) -> None:
     assert [one.id for one in watch.next(timeout_s=DEADLINE_S)] == ["web-1"]
 
 
-def test_a_picker_serves_on_while_the_agent_is_down(agent: AgentThread, client: Client) -> None:
+def test_picker_keeps_serving_while_the_agent_is_down(agent: AgentThread, client: Client) -> None:
     agent.put("web-1")
     with client.picker("web") as picker:
         agent.stop()
@@ -91,7 +93,7 @@ def test_threads_share_a_client(agent: AgentThread, client: Client) -> None:
     assert counts == [1] * 160
 
 
-def test_closing_ends_iterations_in_other_threads(agent: AgentThread, client: Client) -> None:
+def test_close_stops_watches_in_other_threads(agent: AgentThread, client: Client) -> None:
     seen = []
 
     def follow() -> None:
@@ -106,7 +108,7 @@ def test_closing_ends_iterations_in_other_threads(agent: AgentThread, client: Cl
     assert seen == [()]
 
 
-def test_a_closed_client_says_so_and_may_be_closed_again(client: Client) -> None:
+def test_closed_client_raises_and_close_is_idempotent(client: Client) -> None:
     client.services()
     client.close()
     client.close()
@@ -115,9 +117,7 @@ def test_a_closed_client_says_so_and_may_be_closed_again(client: Client) -> None
     assert list(client.watch("web")) == []
 
 
-def test_closing_inside_a_registration_ends_it_without_a_failure(
-    agent: AgentThread, client: Client
-) -> None:
+def test_close_inside_a_registration_does_not_raise(agent: AgentThread, client: Client) -> None:
     with client.register(Registration("web")):
         client.close()
 

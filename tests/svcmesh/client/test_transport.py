@@ -32,7 +32,7 @@ def server_context(folder: Path) -> ssl.SSLContext:
         ({"is_verified": False}, True),
     ],
 )
-async def test_an_agent_is_talked_to_when_its_certificate_is_good(
+async def test_connection_requires_a_trusted_certificate(
     tmp_path: Path, tls: dict[str, str], is_trusted: bool
 ) -> None:
     if "ca_file" in tls:
@@ -51,7 +51,7 @@ async def test_an_agent_is_talked_to_when_its_certificate_is_good(
     await agent.stop()
 
 
-async def test_an_agent_behind_a_unix_socket_is_talked_to(tmp_path: Path) -> None:
+async def test_client_connects_over_unix_socket(tmp_path: Path) -> None:
     agent = FakeAgent()
     await agent.start(path=tmp_path / "api.sock")
     agent.put("web-1")
@@ -60,7 +60,7 @@ async def test_an_agent_behind_a_unix_socket_is_talked_to(tmp_path: Path) -> Non
     await agent.stop()
 
 
-async def test_a_service_that_is_called_like_a_folder_is_asked_for_in_that_of_a_proxy() -> None:
+async def test_dot_dot_service_name_is_escaped_under_path_prefix() -> None:
     agent = FakeAgent()
     await agent.start()
     async with AsyncClient(f"{agent.address}/consul", config=EAGER) as client:
@@ -70,7 +70,7 @@ async def test_a_service_that_is_called_like_a_folder_is_asked_for_in_that_of_a_
     await agent.stop()
 
 
-async def test_the_token_goes_along(tmp_path: Path) -> None:
+async def test_token_is_sent(tmp_path: Path) -> None:
     agent = FakeAgent()
     await agent.start()
     async with AsyncClient(agent.address, token="t0ken", config=EAGER) as client:
@@ -79,7 +79,7 @@ async def test_the_token_goes_along(tmp_path: Path) -> None:
     await agent.stop()
 
 
-async def test_a_token_that_is_replaced_in_its_file_is_used_at_once(tmp_path: Path) -> None:
+async def test_token_file_change_applies_immediately(tmp_path: Path) -> None:
     agent, file = FakeAgent(), tmp_path / "token"
     await agent.start()
     file.write_text("old")
@@ -97,7 +97,7 @@ async def test_a_token_that_is_replaced_in_its_file_is_used_at_once(tmp_path: Pa
     await agent.stop()
 
 
-async def test_who_waited_by_a_token_that_was_revoked_asks_again_by_the_new_one() -> None:
+async def test_request_denied_with_rotated_token_is_retried_with_new_token() -> None:
     agent = FakeAgent()
     await agent.start()
     agent.revoked = {"old"}
@@ -115,7 +115,7 @@ async def test_who_waited_by_a_token_that_was_revoked_asks_again_by_the_new_one(
     await agent.stop()
 
 
-async def test_certificates_that_are_replaced_are_used_without_a_restart(tmp_path: Path) -> None:
+async def test_rotated_certificates_are_used_without_restart(tmp_path: Path) -> None:
     agent = FakeAgent()
     await agent.start(tls=server_context(tmp_path))
     files = TlsFiles(ca_file=str(tmp_path / "ca.pem"), server_name="localhost")
@@ -135,7 +135,7 @@ async def test_certificates_that_are_replaced_are_used_without_a_restart(tmp_pat
         ({"X-Consul-KnownLeader": "false", "X-Svcmesh-Alone": "true"}, True),
     ],
 )
-async def test_an_agent_that_reaches_nobody_is_believed_unlike_one_that_still_looks(
+async def test_response_is_complete_if_agent_is_synced_or_alone(
     headers: dict[str, str], is_whole: bool
 ) -> None:
     agent = FakeAgent()

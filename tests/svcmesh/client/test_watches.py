@@ -13,25 +13,25 @@ def state() -> WatchState:
     return WatchState(CONFIG, now=0.0, rng=Random(1))
 
 
-def test_it_asks_at_once_for_any_answer() -> None:
+def test_first_request_is_immediate_and_non_blocking() -> None:
     assert (state().index, state().ask_at) == (0, 0.0)
 
 
-def test_an_answer_moves_the_index_on() -> None:
+def test_response_advances_the_index() -> None:
     watch = state()
     watch.handle_asked(now=1.0)
     watch.handle_answer(7, now=4.0)
     assert (watch.index, watch.ask_at) == (7, 4.0)
 
 
-def test_answers_in_quick_succession_are_paced() -> None:
+def test_requests_are_rate_limited() -> None:
     watch = state()
     watch.handle_asked(now=1.0)
     watch.handle_answer(7, now=1.1)
     assert watch.ask_at == 1.5
 
 
-def test_an_index_that_goes_back_is_another_runs_and_starts_anew() -> None:
+def test_lower_index_resets_to_zero() -> None:
     watch = state()
     watch.handle_answer(70, now=1.0)
     watch.handle_answer(7, now=2.0)
@@ -40,14 +40,14 @@ def test_an_index_that_goes_back_is_another_runs_and_starts_anew() -> None:
     assert watch.index == 7
 
 
-def test_without_an_index_it_polls_slowly() -> None:
+def test_response_without_index_falls_back_to_polling() -> None:
     watch = state()
     watch.handle_answer(0, now=1.0)
     assert watch.index == 0
     assert 10.0 <= watch.ask_at <= 12.0
 
 
-def test_after_a_failure_the_whole_answer_is_wanted() -> None:
+def test_failure_resets_the_index() -> None:
     watch = state()
     watch.handle_answer(7, now=1.0)
     watch.handle_failure(now=2.0)
@@ -55,7 +55,7 @@ def test_after_a_failure_the_whole_answer_is_wanted() -> None:
     assert 2.5 <= watch.ask_at <= 3.0
 
 
-def test_pauses_double_up_to_the_longest_and_end_with_an_answer() -> None:
+def test_backoff_doubles_up_to_maximum_and_resets_on_response() -> None:
     watch = state()
     longest = []
     for _ in range(8):
@@ -68,7 +68,7 @@ def test_pauses_double_up_to_the_longest_and_end_with_an_answer() -> None:
     assert watch.ask_at <= 1.0
 
 
-def test_a_thousand_watchers_do_not_come_back_as_a_herd() -> None:
+def test_backoff_jitter_spreads_out_watchers() -> None:
     rng = Random(5)
     pauses = [retry_pause_s(3, least_s=1.0, most_s=30.0, rng=rng) for _ in range(1000)]
     tenths = [0] * 10
@@ -79,7 +79,7 @@ def test_a_thousand_watchers_do_not_come_back_as_a_herd() -> None:
 
 
 @given(failures=st.integers(1, 10**6))
-def test_a_pause_is_bounded_after_any_number_of_failures(failures: int) -> None:
+def test_backoff_is_bounded_after_any_number_of_failures(failures: int) -> None:
     assert 0 < retry_pause_s(failures, least_s=0.1, most_s=5.0, rng=Random(1)) <= 5.0
 
 
@@ -87,6 +87,6 @@ def test_a_pause_is_bounded_after_any_number_of_failures(failures: int) -> None:
     "wrong",
     [{"wait_s": 0}, {"wait_s": 601}, {"pace_s": -1}, {"poll_s": 0}, {"retry_s_min": 99}],
 )
-def test_a_configuration_that_makes_no_sense_is_refused(wrong: dict[str, float]) -> None:
+def test_invalid_config_is_rejected(wrong: dict[str, float]) -> None:
     with pytest.raises(ValueError, match="expected"):
         WatchConfig(**wrong)

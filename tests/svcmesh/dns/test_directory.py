@@ -72,7 +72,7 @@ def test_a_passing_instance_has_its_passing_weight() -> None:
 
 
 @pytest.mark.parametrize(("tag", "count"), [("blue", 1), ("BLUE", 1), ("green", 0)])
-def test_tags_are_matched_without_regard_to_letter_case(tag: str, count: int) -> None:
+def test_tag_matching_is_case_insensitive(tag: str, count: int) -> None:
     assert len(directory(view_with_web()).service("web", tag)) == count
 
 
@@ -80,7 +80,7 @@ def test_an_unknown_service_has_no_instances() -> None:
     assert not len(directory(view_with_web()).service("db", None))
 
 
-def test_what_is_left_out_can_be_chosen_anew() -> None:
+def test_only_passing_can_be_reconfigured() -> None:
     view = view_with_web()
     put(view, Kind.CHECK, "c", CheckRecord(id="c", name="c", status=HealthStatus.WARNING))
     found = CatalogDirectory(view, is_ready=lambda: True, rng=Random(1))
@@ -91,7 +91,7 @@ def test_what_is_left_out_can_be_chosen_anew() -> None:
     assert len(found.service("web", None)) == 1
 
 
-def test_what_may_not_be_read_looks_unknown() -> None:
+def test_names_denied_by_acls_appear_unknown() -> None:
     view = view_with_web()
     hidden: list[RequiredAccess] = []
     found = CatalogDirectory(
@@ -125,7 +125,7 @@ def test_what_may_not_be_read_looks_unknown() -> None:
         ("strange", "web-1", True, []),
     ],
 )
-def test_checks_of_the_instance_and_of_its_node_decide(
+def test_service_and_node_checks_determine_inclusion_and_weight(
     status: str, service_id: str, only_passing: bool, weights: list[int]
 ) -> None:
     view = view_with_web()
@@ -134,28 +134,28 @@ def test_checks_of_the_instance_and_of_its_node_decide(
     assert [answer.weight for answer in found.instances()] == weights
 
 
-def test_a_failed_nodes_instances_are_not_answered_but_the_node_is() -> None:
+def test_failed_node_resolves_but_its_instances_do_not() -> None:
     view = view_with_web()
     view.apply(NodeHealthChanged(A, is_alive=False))
     assert directory(view).service("web", None).instances() == ()
     assert directory(view).node("A") == NODE_A
 
 
-def test_a_left_nodes_service_is_gone() -> None:
+def test_left_node_and_its_services_are_removed() -> None:
     view = view_with_web()
     view.apply(NodeUnbound(A))
     assert directory(view).service("web", None).instances() == ()
     assert directory(view).node("a") is None
 
 
-def test_a_weight_of_zero_is_answered_as_it_is() -> None:
+def test_zero_weight_is_preserved() -> None:
     view = view_with_web()
     put(view, Kind.SERVICE, "w", ServiceRecord("w", "zero", weight_passing=0))
     (answer,) = directory(view).service("zero", None).instances()
     assert answer.weight == 0
 
 
-def test_tagged_addresses_of_both_families_come_along() -> None:
+def test_ipv4_and_ipv6_tagged_addresses_are_included() -> None:
     view = view_with_web()
     tagged = {"lan_ipv4": "10.0.0.1", "lan_ipv6": "fd00::1", "wan": "198.51.100.1"}
     put(view, Kind.NODE, "", NodeRecord("a", "10.0.0.1", "dc1", tagged_addresses=tagged))
@@ -175,7 +175,7 @@ def test_tagged_addresses_of_both_families_come_along() -> None:
         ("10.0.0.9", "10.0.0.9"),
     ],
 )
-def test_an_address_is_found_in_any_spelling(registered: str, asked: str) -> None:
+def test_address_lookup_matches_any_notation(registered: str, asked: str) -> None:
     view = view_with_web()
     put(view, Kind.NODE, "", NodeRecord("a", registered, "dc1"))
     put(view, Kind.SERVICE, "w", ServiceRecord("w", "other", address=registered))
@@ -195,7 +195,7 @@ def test_addresses_are_looked_up_for_nodes_and_instances() -> None:
     assert [answer.service for answer in found.services_by_address("10.9.9.9")] == ["other"]
 
 
-def test_servers_are_the_alive_agents_that_publish_themselves() -> None:
+def test_servers_are_live_agents_with_the_consul_service() -> None:
     view = view_with_web()
     put(view, Kind.SERVICE, "consul", ServiceRecord("consul", "consul", port=8300))
     external = ExternalNode("e")
@@ -207,12 +207,12 @@ def test_servers_are_the_alive_agents_that_publish_themselves() -> None:
     assert directory(view).servers() == ()
 
 
-def test_only_our_own_data_center_is_known() -> None:
+def test_directory_reports_lowercase_datacenter_and_readiness() -> None:
     found = directory(view_with_web(), ready=False)
     assert (found.datacenter, found.is_ready) == ("dc1", False)
 
 
-def test_what_names_with_dots_end_in_exists_as_long_as_they_do() -> None:
+def test_suffixes_of_dotted_names_exist_while_the_names_do() -> None:
     view = view_with_web()
     client = Client(directory(view))
     names = ("example.node.svcmesh", "2.web.service.svcmesh")
@@ -227,14 +227,14 @@ def test_what_names_with_dots_end_in_exists_as_long_as_they_do() -> None:
     assert [client.ask(name).rcode for name in names] == ["NXDOMAIN", "NXDOMAIN"]
 
 
-def test_another_data_center_is_told_what_the_caller_may_read() -> None:
+def test_remote_lookup_is_filtered_by_the_callers_token() -> None:
     tokens = Tokens({"see": "service:r:* node:r:*", "anonymous": ""})
     own = AgentTokenStore(load_config({"dev": True}, []).acl, GroupCommitter(DataDir(None)))
 
     async def ask(token: str | None) -> tuple[int, bool]:
-        judge = AclResolver(own, tokens, node_name="n1")
+        resolver = AclResolver(own, tokens, node_name="n1")
         names = RemoteDnsEndpoint(
-            view_with_web(), is_ready=lambda: True, rng=Random(1), judge=judge
+            view_with_web(), is_ready=lambda: True, rng=Random(1), judge=resolver
         )
         TOKEN.set(token)
         _, found = await names.methods["names.service"](["web", None, "", 0.0], 1.0)
@@ -246,7 +246,7 @@ def test_another_data_center_is_told_what_the_caller_may_read() -> None:
     assert asyncio.run(ask("unknown")) == (0, False)
 
 
-def test_names_that_nobody_has_do_not_push_out_the_answers_that_are_kept(
+def test_unknown_names_do_not_evict_cached_responses(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     found = directory(view_with_web())

@@ -30,7 +30,7 @@ from tests.dnsserver.fakes import Client
 from tests.svcmesh.queries.records import query_record
 
 
-class FakeElsewhere:
+class FakeFailover:
     """Stands in for other datacenters, returning the result or error that a test sets."""
 
     def __init__(self) -> None:
@@ -59,7 +59,7 @@ class World:
 
     def __init__(self) -> None:
         self.view = CatalogView(local_node_id=NodeId("a"), datacenter="DC1", index_start=1)
-        self.elsewhere = FakeElsewhere()
+        self.elsewhere = FakeFailover()
         engine = QueryEngine(
             self.view, NodeCoordinates(self.view, moves=tuple), node_name="node1", rng=Random(1)
         )
@@ -103,7 +103,7 @@ class World:
         return [instance.port for instance in self.look_up(name, client).pool.instances()]
 
 
-def test_unknown_known_and_unanswerable() -> None:
+def test_lookup_distinguishes_unknown_valid_and_unexecutable_queries() -> None:
     world = World()
     world.query("t-", number=2, template_type="name_prefix_match", service="${name.suffix}")
     world.query("q", dns_ttl="1500ms")
@@ -117,7 +117,7 @@ def test_unknown_known_and_unanswerable() -> None:
     assert world.look_up("t-web").ttl_s is None
 
 
-def test_the_pool_follows_the_catalog_and_its_answers_end() -> None:
+def test_catalog_change_updates_pool_and_invalidates_responses() -> None:
     world = World()
     world.query()
     world.add(1)
@@ -132,14 +132,14 @@ def test_the_pool_follows_the_catalog_and_its_answers_end() -> None:
     assert sorted(world.ports()) == [2, 3]
 
 
-def test_a_check_that_is_ignored_leaves_the_weight_of_a_critical_instance_zero() -> None:
+def test_critical_instance_with_ignored_check_has_weight_zero() -> None:
     world = World()
     world.query(ignored_checks=("c",))
     world.add(1, "critical")
     assert [i.weight for i in world.look_up().pool.instances()] == [0]
 
 
-def test_another_definition_is_answered_at_once() -> None:
+def test_updated_query_definition_applies_immediately() -> None:
     world = World()
     client = Client(world.directory)
     world.query()
@@ -150,7 +150,7 @@ def test_another_definition_is_answered_at_once() -> None:
     assert client.ask("q.query.svcmesh").answer == ["q.query.svcmesh. 9 IN A 10.0.0.1"]
 
 
-def test_a_duration_that_a_peer_made_up_is_none() -> None:
+def test_invalid_ttl_is_ignored_and_negative_ttl_is_zero() -> None:
     world = World()
     world.query(dns_ttl="soon")
     world.query("minus", number=2, dns_ttl="-5s")
@@ -176,7 +176,7 @@ def test_a_template_with_any_number_of_tags_keeps_a_bounded_number_of_pools() ->
     assert world.ports("t-1") == [1]
 
 
-def test_near_a_node_the_nearest_come_first_and_change_with_where_they_are() -> None:
+def test_near_node_sorts_by_current_coordinates() -> None:
     world = World()
     world.query(near="node2")
     for number, at in ((1, 0.1), (2, 0.2), (3, 0.25), (4, 0.9)):
@@ -188,7 +188,7 @@ def test_near_a_node_the_nearest_come_first_and_change_with_where_they_are() -> 
     assert world.ports() == [2, 4, 3, 1]
 
 
-def test_near_the_agent_and_near_the_client() -> None:
+def test_near_agent_and_near_ip_put_that_node_first() -> None:
     world = World()
     world.query(near="_agent")
     world.query("ip", number=2, near="_ip")
@@ -200,7 +200,7 @@ def test_near_the_agent_and_near_the_client() -> None:
     assert not world.look_up("ip", client="10.9.9.9").pool.is_ordered
 
 
-def test_places_that_nobody_knows_are_in_random_order_behind_the_node_itself() -> None:
+def test_nodes_without_coordinates_follow_the_near_node_in_random_order() -> None:
     world = World()
     world.query(near="node1")
     for number in (1, 2, 3):
@@ -222,7 +222,7 @@ def test_the_first_answer_has_the_nearest_of_very_many_instances() -> None:
     assert sorted(world.ports()[1:4]) == [698, 701, 702]
 
 
-def test_very_many_instances_near_to_nobody_knows_where_are_all_answered_first_in_turn() -> None:
+def test_large_service_near_unknown_node_is_shuffled() -> None:
     world = World()
     world.query(near="nowhere")
     for number in range(1, 600):
@@ -230,18 +230,18 @@ def test_very_many_instances_near_to_nobody_knows_where_are_all_answered_first_i
     assert len({world.ports()[0] for _ in range(200)}) > 100
 
 
-async def test_with_nobody_here_others_are_asked() -> None:
+async def test_query_fails_over_without_local_instances() -> None:
     world = World()
     world.query(nearest_n=1, dns_ttl="5s")
     world.add(1, "critical")
     found = world.directory.prepared_query("q", None, "")
     assert isinstance(found, AskOthers)
-    nobody = await found.ask()
-    assert nobody is not None
-    assert (len(nobody.pool), nobody.is_kept) == (0, False)
-    there = World()
-    there.add(9)
-    rows = there.view.service("web")
+    empty = await found.ask()
+    assert empty is not None
+    assert (len(empty.pool), empty.is_kept) == (0, False)
+    remote = World()
+    remote.add(9)
+    rows = remote.view.service("web")
     world.elsewhere.outcome = QueryResult(query_record(), "DC2", rows, 1)
     answer = await found.ask()
     assert answer is not None
@@ -255,7 +255,7 @@ async def test_with_nobody_here_others_are_asked() -> None:
     ("failure", "is_nobody"),
     [(QueryNotFoundError(), True), (NoPathError(), True), (UnreachableError(), False)],
 )
-async def test_a_query_of_another_data_center_that_is_not_there_or_not_reached(
+async def test_remote_query_is_empty_if_unknown_and_none_if_unreachable(
     failure: Exception, is_nobody: bool
 ) -> None:
     world = World()
@@ -267,7 +267,7 @@ async def test_a_query_of_another_data_center_that_is_not_there_or_not_reached(
     assert (answer is not None) is is_nobody
 
 
-def test_our_own_data_center_may_be_named() -> None:
+def test_local_datacenter_can_be_given_explicitly() -> None:
     world = World()
     world.query()
     world.add(1)

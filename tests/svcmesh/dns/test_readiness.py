@@ -13,7 +13,7 @@ from svcmesh.dns import readiness
 from svcmesh.dns.readiness import DnsReadiness
 
 
-async def test_queries_wait_until_the_catalog_is_whole() -> None:
+async def test_queries_wait_until_the_catalog_has_synced() -> None:
     catalog = Readiness(is_ready=False)
     dns = DnsReadiness(catalog, None)
     first, second = (asyncio.ensure_future(dns.wait()) for _ in range(2))
@@ -24,19 +24,19 @@ async def test_queries_wait_until_the_catalog_is_whole() -> None:
     assert dns.is_ready()
 
 
-async def test_they_wait_until_it_is_known_what_may_be_shown() -> None:
-    judge: Any = SimpleNamespace(by_default=None)
-    dns = DnsReadiness(Readiness(is_ready=True), judge)
+async def test_queries_wait_until_the_default_token_resolves() -> None:
+    resolver: Any = SimpleNamespace(by_default=None)
+    dns = DnsReadiness(Readiness(is_ready=True), resolver)
     waiting = asyncio.ensure_future(dns.wait())
-    for rights in (UNKNOWN.rights, EVERYTHING):
+    for authorizer in (UNKNOWN.rights, EVERYTHING):
         await asyncio.sleep(0)
         assert not waiting.done()
-        judge.by_default = rights
+        resolver.by_default = authorizer
         dns.note_judged()
     assert await waiting
 
 
-async def test_they_wait_for_a_moment_only_and_not_for_ever(
+async def test_wait_times_out_and_stops_after_prolonged_unreadiness(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(readiness, "WAIT_S", 0.01)
@@ -55,7 +55,7 @@ async def test_they_wait_for_a_moment_only_and_not_for_ever(
     assert await again
 
 
-async def test_a_bounded_number_waits(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_number_of_waiting_queries_is_limited(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(readiness, "WAITING_MAX", 1)
     catalog = Readiness(is_ready=False)
     dns = DnsReadiness(catalog, None)

@@ -33,7 +33,7 @@ from tests.patience import until
 A = NodeId("aaaaaaaa-0000-0000-0000-000000000000")
 
 
-class There:
+class RemoteDatacenter:
     """A fake `dc2`: its catalog, and an RPC transport to it that can be made to fail."""
 
     def __init__(self) -> None:
@@ -96,7 +96,7 @@ class There:
             task.cancel()
 
 
-Scenario = Callable[[RemoteNames, There], Coroutine[None, None, None]]
+Scenario = Callable[[RemoteNames, RemoteDatacenter], Coroutine[None, None, None]]
 
 
 def run(
@@ -107,7 +107,7 @@ def run(
     prefers_wan: bool = False,
 ) -> None:
     async def main() -> None:
-        there = There()
+        there = RemoteDatacenter()
         names = RemoteNames(
             there,
             only_passing=only_passing,
@@ -132,7 +132,7 @@ async def web(names: RemoteNames, tag: str | None = None, datacenter: str = "dc2
     return sorted((one.service, one.port, one.weight, one.tags) for one in found.instances())
 
 
-def at_hand(names: RemoteNames, tag: str | None = None) -> int | None:
+def cached_count(names: RemoteNames, tag: str | None = None) -> int | None:
     found = names.service("dc2", "web", tag)
     return len(found) if isinstance(found, ServicePool) else None
 
@@ -140,32 +140,34 @@ def at_hand(names: RemoteNames, tag: str | None = None) -> int | None:
 BLUE = ("Web", 80, 5, ("Blue",))
 
 
-def test_a_service_is_fetched_once_and_then_at_hand() -> None:
-    async def scenario(names: RemoteNames, there: There) -> None:
-        assert at_hand(names) is None
+def test_service_is_fetched_once_and_then_cached() -> None:
+    async def scenario(names: RemoteNames, there: RemoteDatacenter) -> None:
+        assert cached_count(names) is None
         first, second = await asyncio.gather(web(names), web(names))
         assert first == second == [BLUE]
-        assert at_hand(names) == 1
+        assert cached_count(names) == 1
         fetches = [body for _, body in there.calls if body[3] == 0.0]
         assert fetches == [["web", None, "", 0.0]]
 
     run(scenario)
 
 
-def test_changes_over_there_arrive_by_themselves() -> None:
-    async def scenario(names: RemoteNames, there: There) -> None:
+def test_remote_changes_update_the_cache() -> None:
+    async def scenario(names: RemoteNames, there: RemoteDatacenter) -> None:
         await web(names)
         there.service("web-2")
-        await until(lambda: at_hand(names) == 2)
+        await until(lambda: cached_count(names) == 2)
         there.check(HealthStatus.CRITICAL)
-        await until(lambda: at_hand(names) == 1)
+        await until(lambda: cached_count(names) == 1)
 
     run(scenario)
 
 
 @pytest.mark.parametrize(("only_passing", "expected"), [(False, [("Web", 80, 2)]), (True, [])])
-def test_a_warning_counts_as_it_does_at_home(only_passing: bool, expected: object) -> None:
-    async def scenario(names: RemoteNames, there: There) -> None:
+def test_warning_status_is_handled_as_for_local_services(
+    only_passing: bool, expected: object
+) -> None:
+    async def scenario(names: RemoteNames, there: RemoteDatacenter) -> None:
         there.check(HealthStatus.WARNING)
         found = await web(names)
         assert isinstance(found, list)
@@ -178,10 +180,10 @@ def test_a_warning_counts_as_it_does_at_home(only_passing: bool, expected: objec
     ("prefers_wan", "service", "node"),
     [(False, ("", 80), "10.0.0.1"), (True, ("198.51.100.7", 8080), "198.51.100.1")],
 )
-def test_addresses_that_are_reached_from_here_are_given_where_they_are_wanted(
+def test_wan_addresses_are_returned_if_preferred(
     prefers_wan: bool, service: tuple[str, int], node: str
 ) -> None:
-    async def scenario(names: RemoteNames, there: There) -> None:
+    async def scenario(names: RemoteNames, there: RemoteDatacenter) -> None:
         tagged = {"wan": "198.51.100.1", "lan_ipv4": "10.0.0.1"}
         there.put(Kind.NODE, "", NodeRecord("n1", "10.0.0.1", "dc2", tagged_addresses=tagged))
         tagged_service = {"wan": TaggedAddress("198.51.100.7", 8080)}
@@ -198,8 +200,8 @@ def test_addresses_that_are_reached_from_here_are_given_where_they_are_wanted(
 
 
 @pytest.mark.parametrize(("tag", "count"), [("blue", 1), ("BLUE", 1), ("green", 0)])
-def test_a_tag_chooses(tag: str, count: int) -> None:
-    async def scenario(names: RemoteNames, _: There) -> None:
+def test_tag_filters_instances(tag: str, count: int) -> None:
+    async def scenario(names: RemoteNames, _: RemoteDatacenter) -> None:
         found = await web(names, tag)
         assert isinstance(found, list)
         assert len(found) == count
@@ -207,8 +209,8 @@ def test_a_tag_chooses(tag: str, count: int) -> None:
     run(scenario)
 
 
-def test_a_node_is_fetched_and_followed() -> None:
-    async def scenario(names: RemoteNames, there: There) -> None:
+def test_node_is_fetched_and_watched() -> None:
+    async def scenario(names: RemoteNames, there: RemoteDatacenter) -> None:
         def node() -> NodeAnswer | None:
             found = names.node("DC2", "N1")
             return found.node if isinstance(found, RemoteNode) else None
@@ -223,22 +225,22 @@ def test_a_node_is_fetched_and_followed() -> None:
     run(scenario)
 
 
-def test_what_is_not_there_is_asked_for_again_after_a_while(
+def test_empty_result_expires_and_is_not_watched(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(remote, "FRESH_S", 0.02)
 
-    async def scenario(names: RemoteNames, _: There) -> None:
+    async def scenario(names: RemoteNames, _: RemoteDatacenter) -> None:
         assert await web(names, "green") == []
-        assert at_hand(names, "green") == 0
-        await until(lambda: at_hand(names, "green") is None)
+        assert cached_count(names, "green") == 0
+        await until(lambda: cached_count(names, "green") is None)
         assert names.counters()["followed"] == 0
 
     run(scenario)
 
 
-def test_an_unknown_data_center_and_a_silent_one_are_told_apart() -> None:
-    async def scenario(names: RemoteNames, there: There) -> None:
+def test_unknown_and_unreachable_datacenters_are_distinguished() -> None:
+    async def scenario(names: RemoteNames, there: RemoteDatacenter) -> None:
         assert await web(names, datacenter="dc9") is Lost.UNKNOWN
         there.failure = UnreachableError()
         assert await web(names) is Lost.UNREACHABLE
@@ -250,32 +252,32 @@ def test_an_unknown_data_center_and_a_silent_one_are_told_apart() -> None:
 
 
 @pytest.mark.parametrize("failure", [UnreachableError(), RpcError("internal", "a bug")])
-def test_a_followed_name_is_answered_as_last_known_while_the_other_side_is_lost(
+def test_watched_name_is_served_stale_while_datacenter_is_unreachable(
     failure: Exception, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(remote, "RETRY_S", 0.01)
 
-    async def scenario(names: RemoteNames, there: There) -> None:
+    async def scenario(names: RemoteNames, there: RemoteDatacenter) -> None:
         await web(names)
         await until(lambda: bool(there.waiting))
         there.cut(failure)
         await until(lambda: names.counters()["stale"] == 1)
-        assert at_hand(names) == 1
+        assert cached_count(names) == 1
         assert names.counters()["answered_stale"] >= 1
         there.service("web-2")
         there.failure = None
-        await until(lambda: at_hand(names) == 2)
+        await until(lambda: cached_count(names) == 2)
         assert names.counters()["stale"] == 0
 
     run(scenario)
 
 
-def test_what_is_known_is_not_answered_for_longer_than_allowed(
+def test_stale_result_expires_after_max_stale(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(remote, "RETRY_S", 0.01)
 
-    async def scenario(names: RemoteNames, there: There) -> None:
+    async def scenario(names: RemoteNames, there: RemoteDatacenter) -> None:
         await web(names)
         await until(lambda: bool(there.waiting))
         there.cut(UnreachableError())
@@ -285,8 +287,8 @@ def test_what_is_known_is_not_answered_for_longer_than_allowed(
     run(scenario, max_stale_s=0.05)
 
 
-def test_nothing_stale_is_answered_if_that_is_not_allowed() -> None:
-    async def scenario(names: RemoteNames, there: There) -> None:
+def test_zero_max_stale_disables_stale_results() -> None:
+    async def scenario(names: RemoteNames, there: RemoteDatacenter) -> None:
         await web(names)
         await until(lambda: bool(there.waiting))
         there.cut(UnreachableError())
@@ -296,8 +298,8 @@ def test_nothing_stale_is_answered_if_that_is_not_allowed() -> None:
     run(scenario, max_stale_s=0.0)
 
 
-def test_a_data_center_that_is_gone_takes_its_names_with_it() -> None:
-    async def scenario(names: RemoteNames, there: There) -> None:
+def test_removed_datacenter_evicts_its_names() -> None:
+    async def scenario(names: RemoteNames, there: RemoteDatacenter) -> None:
         await web(names)
         await until(lambda: bool(there.waiting))
         there.cut(NoPathError())
@@ -307,10 +309,10 @@ def test_a_data_center_that_is_gone_takes_its_names_with_it() -> None:
     run(scenario)
 
 
-def test_a_name_that_nobody_asks_for_is_let_go(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_unused_name_is_evicted(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(remote, "FOLLOW_WAIT_S", 0.01)
 
-    async def scenario(names: RemoteNames, there: There) -> None:
+    async def scenario(names: RemoteNames, there: RemoteDatacenter) -> None:
         await web(names)
         await until(lambda: names.counters()["kept"] == 0)
         await until(lambda: not there.waiting)
@@ -318,11 +320,11 @@ def test_a_name_that_nobody_asks_for_is_let_go(monkeypatch: pytest.MonkeyPatch) 
     run(scenario)
 
 
-def test_a_silent_data_center_takes_up_bounded_room(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_fetches_for_unresponsive_datacenter_are_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(remote, "FETCHING_MAX", 3)
     monkeypatch.setattr(remote, "WAITING_MAX", 5)
 
-    async def scenario(names: RemoteNames, there: There) -> None:
+    async def scenario(names: RemoteNames, there: RemoteDatacenter) -> None:
         there.silent = True
 
         async def ask(name: str, datacenter: str = "dc2") -> object:
@@ -343,11 +345,11 @@ def test_a_silent_data_center_takes_up_bounded_room(monkeypatch: pytest.MonkeyPa
     run(scenario)
 
 
-def test_what_is_kept_is_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_cache_and_watch_counts_are_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(remote, "KEPT_MAX", 4)
     monkeypatch.setattr(remote, "FOLLOWED_MAX", 2)
 
-    async def scenario(names: RemoteNames, there: There) -> None:
+    async def scenario(names: RemoteNames, there: RemoteDatacenter) -> None:
         for number in range(10):
             record = ServiceRecord(id=f"s{number}", name=f"s{number}", port=1)
             there.put(Kind.SERVICE, record.id, record)
@@ -361,10 +363,10 @@ def test_what_is_kept_is_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
     run(scenario)
 
 
-def test_a_large_service_is_told_in_part(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_large_service_is_sampled(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("svcmesh.dns.remote_methods.INSTANCES_MAX", 7)
 
-    async def scenario(names: RemoteNames, there: There) -> None:
+    async def scenario(names: RemoteNames, there: RemoteDatacenter) -> None:
         for number in range(20):
             there.service(f"web-{number}")
         found = await web(names)
@@ -374,8 +376,8 @@ def test_a_large_service_is_told_in_part(monkeypatch: pytest.MonkeyPatch) -> Non
     run(scenario)
 
 
-def test_a_server_that_is_not_in_sync_leaves_the_answer_to_another() -> None:
-    async def scenario(names: RemoteNames, there: There) -> None:
+def test_unsynced_server_reports_unreachable_for_unknown_names() -> None:
+    async def scenario(names: RemoteNames, there: RemoteDatacenter) -> None:
         there.is_ready = False
         with pytest.raises(RpcError) as refused:
             await there.call("dc2", SERVICE, ["nope", None, "", 0.0], timeout_s=1.0)
@@ -385,8 +387,8 @@ def test_a_server_that_is_not_in_sync_leaves_the_answer_to_another() -> None:
     run(scenario)
 
 
-def test_a_version_of_another_server_does_not_wait() -> None:
-    async def scenario(_: RemoteNames, there: There) -> None:
+def test_version_from_another_server_does_not_block() -> None:
+    async def scenario(_: RemoteNames, there: RemoteDatacenter) -> None:
         other = RemoteDnsEndpoint(there.view, is_ready=lambda: True, rng=Random(1))
         body = ["web", None, "", 0.0]
         version, _instances = await other.methods[SERVICE](body, 1.0)
@@ -400,8 +402,8 @@ def test_a_version_of_another_server_does_not_wait() -> None:
 @pytest.mark.parametrize(
     "body", [None, [], ["web"], ["web", 1, "", 0.0], ["w" * 256, None, "", 0.0], [b"web"] * 4]
 )
-def test_what_asks_for_no_name_is_refused(body: object) -> None:
-    async def scenario(_: RemoteNames, there: There) -> None:
+def test_malformed_request_is_rejected(body: object) -> None:
+    async def scenario(_: RemoteNames, there: RemoteDatacenter) -> None:
         for method in (SERVICE, NODE):
             with pytest.raises(RpcError) as refused:
                 await there.call("dc2", method, body, timeout_s=1.0)
@@ -429,11 +431,11 @@ GOOD = ["n1", "10.0.0.1", {}, "", ""]
         ["v", [[GOOD, "web", "", 80, 1, [], "", "", True]] * (remote_codec.INSTANCES_MAX + 1)],
     ],
 )
-def test_an_answer_of_no_form_is_a_failure_like_any_other(answer: object) -> None:
+def test_malformed_response_counts_as_unreachable(answer: object) -> None:
     with pytest.raises(DecodeError):
         remote_codec.unpack_service_untrusted(answer)
 
-    async def scenario(names: RemoteNames, there: There) -> None:
+    async def scenario(names: RemoteNames, there: RemoteDatacenter) -> None:
         async def say(_: object, __: float) -> object:
             return answer
 
@@ -444,8 +446,8 @@ def test_an_answer_of_no_form_is_a_failure_like_any_other(answer: object) -> Non
     run(scenario)
 
 
-def test_who_has_a_token_of_his_own_is_answered_by_that() -> None:
-    async def scenario(_: RemoteNames, there: There) -> None:
+def test_callers_token_overrides_the_default_token() -> None:
+    async def scenario(_: RemoteNames, there: RemoteDatacenter) -> None:
         asked: list[str | None] = []
         call = there.call
 
