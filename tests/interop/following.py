@@ -1,7 +1,7 @@
-"""What every program that calls services has to follow, and web servers to call.
+"""A shared scenario that checks whether a client or load balancer tracks a service's instances.
 
-The story is the same for all: a second instance, the 101st, one with an IPv6 address, a restart of
-the agent, and what changes after that.
+The scenario adds a second instance, grows to 101, adds an IPv6 instance, restarts the agent, and
+then deregisters most instances. This module also provides the backend web servers.
 """
 
 import asyncio
@@ -19,7 +19,7 @@ MANY = 101
 
 
 class Instance(NamedTuple):
-    """One instance of the service, and what it answers."""
+    """A service instance. `answer` is the number that identifies it in responses."""
 
     address: str
     port: int
@@ -27,11 +27,11 @@ class Instance(NamedTuple):
 
 
 Call = Callable[[int], set[int]]
-"""Calls the service so many times by the program; gives the answers, and -1 for a failure."""
+"""Sends that many requests through the program and returns the responses, with -1 for failures."""
 
 
 async def _answer(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-    with suppress(OSError, EOFError):  # of those who only look whether anybody listens
+    with suppress(OSError, EOFError):  # TCP health checks close without a request
         await reader.readuntil(b"\r\n\r\n")
         port = b"%d" % writer.get_extra_info("sockname")[1]
         head = b"HTTP/1.1 200 OK\r\nConnection: close\r\nContent-Length: %d\r\n\r\n"
@@ -41,7 +41,7 @@ async def _answer(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) ->
 
 @contextmanager
 def web_servers(address: str) -> Iterator[list[Instance]]:
-    """That many, each answering with its port, and one more at an IPv6 address if there are any."""
+    """Run `MANY` web servers that respond with their port, plus one on ::1 if IPv6 works."""
     found = SimpleQueue[tuple[list[Instance], Callable[[], object]]]()
 
     async def serve() -> None:
@@ -66,7 +66,7 @@ def web_servers(address: str) -> Iterator[list[Instance]]:
 
 
 def call_web(address: str, count: int) -> set[int]:
-    """Call them by a load balancer that listens at port 8080."""
+    """Send requests to the load balancer on port 8080. Return the responses; -1 is a failure."""
     front, answers = HTTPConnection(address, 8080, timeout=PATIENCE_S), set[int]()
     try:
         for _ in range(count):
@@ -88,9 +88,10 @@ def follow(
     said: Callable[[], str],
     **definition: object,
 ) -> None:
-    """Play the story.
+    """Run the scenario, and fail unless `call` reaches exactly the registered instances.
 
-    `said` is what the program has to say when it falls short, `definition` more of the service.
+    `program_output` returns the program's log for failure messages. `definition` holds additional
+    fields of the service registration.
     """
     there: dict[str, int] = {}
     reached: set[int] = set()
@@ -103,14 +104,14 @@ def follow(
             there[f"web-{number}"] = one.answer
 
     def reaches_all() -> bool:
-        """Whether all that are there are called, and nobody else."""
+        """Return True if requests reach all registered instances and no others."""
         nonlocal reached
         reached = call(2 * len(there))
         return reached == {*there.values()}
 
     def difference() -> str:
         wanted = {*there.values()}
-        return f"lacks {wanted - reached}, has {reached - wanted}\n{said()}\n{agent.output()}"
+        return f"missing {wanted - reached}, extra {reached - wanted}\n{said()}\n{agent.output()}"
 
     for count in (1, 2, MANY, len(instances)):
         register(count)
@@ -127,4 +128,4 @@ def follow(
     for service_id in [*there][1:-1]:
         agent.http(f"/v1/agent/service/deregister/{service_id}", method="PUT")
         del there[service_id]
-    wait_until(reaches_all, what=lambda: f"most have gone: {difference()}")
+    wait_until(reaches_all, what=lambda: f"after deregistration: {difference()}")

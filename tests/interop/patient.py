@@ -1,7 +1,7 @@
-"""The program, for agents of which a test expects that nothing is wrong.
+"""Run the svcmesh CLI with the diagnostics for host resources disabled.
 
-That its host is short of processor time, or its disk slow or full, is the machine's matter, and no
-verdict on what is tested.
+Use it for tests that expect no problems to be reported. CPU pressure, clock drift and a slow or
+full disk depend on the test machine and must not fail those tests.
 """
 
 import sys

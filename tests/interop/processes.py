@@ -1,4 +1,4 @@
-"""Real programs as children of a test: agents of ours, and counterparts."""
+"""Run svcmesh agents and third-party programs as child processes of a test."""
 
 import contextlib
 import io
@@ -19,11 +19,11 @@ import pytest
 SERF_STATUS = {1: "alive", 2: "leaving", 3: "left", 4: "failed"}
 
 PATIENCE_S = 180.0
-"""How long anything may take on a busy machine; only what never comes is waited for so long."""
+"""The default timeout. It is generous for busy machines, and only failing tests reach it."""
 
 
 def require_program(name: str) -> str:
-    """The path of a program, or a skip that says what to install."""
+    """Return the path of the program `name`, or skip the test if it is not installed."""
     path = shutil.which(name)
     if path is None:
         pytest.skip(f"{name} is not installed")
@@ -37,9 +37,10 @@ def wait_until(
     within_s: float = PATIENCE_S,
     every_s: float = 0.05,
 ) -> float:
-    """Poll until `condition` is truthy; seconds it took, or a failure that says `what`.
+    """Poll until `condition` is truthy, and return the elapsed seconds.
 
-    A condition that raises OSError, as every refusal of an agent is, does not hold yet.
+    An OSError, which includes HTTP errors, counts as false. After `within_s`, the test fails with
+    the message `what`.
     """
     start = time.monotonic()
     while True:
@@ -56,10 +57,11 @@ def wait_until(
 
 
 def fetch(request: urllib.request.Request | str, *, timeout_s: float = PATIENCE_S) -> bytes:
-    """The body of an answer.
+    """Send an HTTP request and return the response body.
 
     Raises:
-        urllib.error.HTTPError: It is no success. The body can be read; the connection is closed.
+        urllib.error.HTTPError: The status is an error. The connection is closed, but the body can
+        still be read.
     """
     try:
         with urllib.request.urlopen(request, timeout=timeout_s) as answer:
@@ -73,14 +75,14 @@ def fetch(request: urllib.request.Request | str, *, timeout_s: float = PATIENCE_
 
 
 class Child:
-    """A process with its output in a file."""
+    """A child process whose output is appended to a log file."""
 
     def __init__(self, command: list[str], log: Path, *, cwd: Path | None = None) -> None:
         self.log, self._command, self._cwd = log, command, cwd
         self.begin()
 
     def begin(self) -> None:
-        """Start it, again if it has ended."""
+        """Start the process. Call it again to restart a process that has exited."""
         with self.log.open("ab") as out:
             self.process = subprocess.Popen(
                 self._command, stdout=out, stderr=subprocess.STDOUT, cwd=self._cwd
@@ -94,7 +96,7 @@ class Child:
         self.process.wait()
 
     def interrupt(self) -> int:
-        """Ask it to leave; its exit code."""
+        """Send SIGINT, wait for the process to exit, and return its exit status."""
         self.process.send_signal(signal.SIGINT)
         return self.process.wait(timeout=PATIENCE_S)
 
@@ -104,7 +106,7 @@ class Child:
 
 
 class Svcmesh(Child):
-    """One agent of ours, all ports at their defaults on an address of its own."""
+    """A svcmesh agent process that uses the default ports on its own loopback address."""
 
     def __init__(
         self,
@@ -115,7 +117,7 @@ class Svcmesh(Child):
         tree: Path | None = None,
         program: str = "cli",
     ) -> None:
-        """Start it; from `tree` if it is to be of another release."""
+        """Start the agent. `tree` is the source tree of a different release to run, if any."""
         self.name, self.address, self.folder = name, address, folder
         super().__init__(
             [
@@ -140,7 +142,7 @@ class Svcmesh(Child):
         return json.loads(content) if content.strip() else None
 
     def statuses(self) -> dict[str, str]:
-        """Status by member name; empty while there is no answer."""
+        """Return the status of each member by name, or an empty dict if the request fails."""
         with contextlib.suppress(OSError):
             return {
                 member["Name"]: SERF_STATUS[member["Status"]]
@@ -152,7 +154,7 @@ class Svcmesh(Child):
         self.http("/v1/agent/service/register", method="PUT", body=definition)
 
     def wait_until_kept(self, member: str, *, pool: str = "peers") -> None:
-        """Until its disk knows a member, which it will look for after a restart."""
+        """Wait until the agent has saved `member` to disk as a peer to rejoin after a restart."""
         file = self.folder / self.name / "serf" / f"{pool}.json"
         wait_until(lambda: f'"{member}"' in file.read_text(), what=f"{member} in {file}")
 
@@ -165,7 +167,7 @@ class Svcmesh(Child):
 
 
 class Serf(Child):
-    """One `serf agent`."""
+    """A `serf agent` process."""
 
     def __init__(self, name: str, address: str, folder: Path, *flags: str) -> None:
         self.name, self.address = name, address
@@ -199,7 +201,7 @@ Agent = TypeVar("Agent", Svcmesh, Serf)
 
 @contextlib.contextmanager
 def running(first: Agent, *others: Svcmesh | Serf) -> Iterator[Agent]:
-    """Agents that answer, of which the first is returned; killed if they still run at the end."""
+    """Wait until all agents respond, yield the first, and kill any that still run on exit."""
     with ended_afterwards(first, *others):
         for agent in (first, *others):
             agent.wait_until_up()
@@ -208,7 +210,7 @@ def running(first: Agent, *others: Svcmesh | Serf) -> Iterator[Agent]:
 
 @contextlib.contextmanager
 def ended_afterwards(*children: Child) -> Iterator[None]:
-    """Kill whatever of `children` still runs at the end."""
+    """Kill any of `children` that are still running when the block exits."""
     try:
         yield
     finally:

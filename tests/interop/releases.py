@@ -1,4 +1,4 @@
-"""Earlier releases of svcmesh, taken out of git's history to run beside this one."""
+"""Extract earlier svcmesh releases from Git history, to run them alongside this one."""
 
 import subprocess
 from pathlib import Path
@@ -7,11 +7,11 @@ import pytest
 
 ROOT = Path(__file__).parents[2]
 RELEASE_0_1_0 = "32795ef"
-"""Its servers know of no groups with names, nor of levels."""
+"""The commit of release 0.1.0, whose servers have no cluster ID or cluster version."""
 
 
 def earlier_release(commit: str, folder: Path) -> Path:
-    """Its source tree; skips the test where the history does not go back so far."""
+    """Extract and return the source tree of `commit`. Skip the test if the clone lacks it."""
     done = subprocess.run(
         ["git", "-C", str(ROOT), "archive", commit, "cli", "dnsserver", "gossip", "svcmesh"],
         capture_output=True,

@@ -1,4 +1,4 @@
-"""Access control on real agents: without servers, and of what logs, answers and disks tell."""
+"""ACLs on real agents: token resolution without servers, and secrets in logs and files."""
 
 import json
 import re
@@ -29,14 +29,14 @@ DEFAULT = "d0000000-0000-4000-8000-00000000dddd"
 PERSISTED = "e0000000-0000-4000-8000-00000000eeee"
 OF_OLD_QUERY = "f0000000-0000-4000-8000-00000000ffff"
 OLD_QUERY = Path(__file__).parents[1] / "promises" / "0.1.0" / "external.journal"
-"""A prepared query with this token, as a server of that release kept it."""
+"""A journal written by release 0.1.0, with a prepared query that contains that token."""
 MADE_UP = "b0000000-0000-4000-8000-00000000bbbb"
 RULES = 'node_prefix "" { policy = "read" } service_prefix "" { policy = "read" }'
 
 
 @pytest.fixture(scope="module")
 def folder(tmp_path_factory: pytest.TempPathFactory) -> Path:
-    """Where the agents keep what they have, and nobody else anything."""
+    """Return a directory that holds only the agents' data and logs."""
     return tmp_path_factory.mktemp("agents")
 
 
@@ -60,7 +60,7 @@ def flags(tmp_path_factory: pytest.TempPathFactory) -> tuple[str, ...]:
 
 @pytest.fixture(scope="module")
 def agents(folder: Path, flags: tuple[str, ...]) -> Iterator[tuple[Svcmesh, Svcmesh]]:
-    """A server that was of an earlier release, and a client. The last test ends both."""
+    """Start a server with data from release 0.1.0, and a client. The last test stops both."""
     (folder / "s1").mkdir()
     shutil.copy(OLD_QUERY, folder / "s1")
     assert OF_OLD_QUERY in readable(folder / "s1" / OLD_QUERY.name)
@@ -70,13 +70,13 @@ def agents(folder: Path, flags: tuple[str, ...]) -> Iterator[tuple[Svcmesh, Svcm
         policy = {"Name": "see", "Rules": RULES}
         wait_until(
             lambda: client.http("/v1/acl/policy", method="PUT", body=policy, token=MANAGEMENT),
-            what=lambda: f"a policy is made\n{client.output()}",
+            what=lambda: f"a policy is created\n{client.output()}",
         )
         yield server, client
 
 
 def readable(path: Path) -> str:
-    """What is in a file, also as base64."""
+    """Return a file's content, followed by the decoded form of any base64 strings in it."""
     content = path.read_text("latin-1")
     hidden = (one[: len(one) // 4 * 4] for one in re.findall(r"[A-Za-z0-9+/]{40,}=*", content))
     return content + b"".join(map(b64decode, hidden)).decode("latin-1")
@@ -133,13 +133,13 @@ def test_secrets_are_told_to_nobody_and_kept_only_where_they_have_to_be(
         ask("/v1/agent/service/register", {"Name": "web"}, token=secret)
         ask("/v1/kv/a", 1, token="", bearer=secret)
         ask(f"/v1/agent/services?token={secret}", method="GET", token="")
-        # Where people put secrets that belong elsewhere.
+        # Requests that put a secret in the wrong place.
         ask(f"/v1/acl/token/{secret}", method="GET")
         ask("/v1/acl/token", {"SecretID": secret, "Policies": [{"Name": secret[:4]}]})
         ask("/v1/agent/token/other", {"Token": secret})
     ask("/v1/acl/login", {"AuthMethod": "people", "BearerToken": f"{proof}x"}, "POST")
     DNSRecord.question("web.service.svcmesh").send(client.address, 8600)
-    # Who manages tokens sees them in queries, whichever agent is asked.
+    # A management token can read the tokens in prepared queries, through any agent.
     assert login in ask("/v1/query", method="GET")
 
     for agent in agents:
@@ -152,7 +152,7 @@ def test_secrets_are_told_to_nobody_and_kept_only_where_they_have_to_be(
     secrets = {MANAGEMENT, RECOVERY, DEFAULT, PERSISTED, OF_OLD_QUERY, MADE_UP, login, proof}
 
     def places() -> dict[str, set[str]]:
-        """Files with secrets in them, but for those of the servers' store."""
+        """Return the secrets found in each file, excluding the Raft directory."""
         found: dict[str, set[str]] = {}
         for path in folder.rglob("*"):
             if path.is_file() and path.parent.name != "raft":
@@ -167,7 +167,7 @@ def test_secrets_are_told_to_nobody_and_kept_only_where_they_have_to_be(
 
 
 def status(agent: Svcmesh, token: str) -> int:
-    """How this agent answers who asks for the nodes."""
+    """Return the HTTP status of listing the nodes with `token`."""
     try:
         nodes = agent.http("/v1/catalog/nodes", token=token)
     except urllib.error.HTTPError as refusal:
@@ -189,9 +189,9 @@ def test_agents_know_tokens_without_servers(
     for token in (kept, revoked):
         assert status(client, token["SecretID"]) == 200
     client.http(f"/v1/acl/token/{revoked['AccessorID']}", method="DELETE", token=MANAGEMENT)
-    wait_until(lambda: status(client, revoked["SecretID"]) == 403, what="it is revoked")
+    wait_until(lambda: status(client, revoked["SecretID"]) == 403, what="token revoked")
     book = folder / "c1" / "acl-book"
-    wait_until(lambda: kept["AccessorID"] in book.read_text("latin-1"), what="it is on disk")
+    wait_until(lambda: kept["AccessorID"] in book.read_text("latin-1"), what="token on disk")
 
     server.kill()
 
@@ -204,5 +204,5 @@ def test_agents_know_tokens_without_servers(
     client.terminate()
     again = Svcmesh("c1", client.address, folder, *flags, "-retry-join", server.address)
     with ended_afterwards(again):
-        wait_until(lambda: status(again, MADE_UP), what="it is back")
+        wait_until(lambda: status(again, MADE_UP), what="agent restart")
         check(again)

@@ -1,5 +1,4 @@
-"""Access control that data centers share: tokens of the primary one count in the other, and go on
-to count without it."""
+"""ACL replication: the primary datacenter's tokens work in a secondary, even during an outage."""
 
 import urllib.error
 from collections.abc import Callable, Iterator
@@ -33,7 +32,7 @@ acl {{
 
 
 class World:
-    """A server of each data center, and a client of the second."""
+    """One server in each of two datacenters, and a client agent in the secondary."""
 
     def __init__(self, folder: Path) -> None:
         make(OURS, folder, "ca", "create")
@@ -61,7 +60,7 @@ def world(tmp_path_factory: pytest.TempPathFactory) -> Iterator[World]:
     with ended_afterwards(*found.all):
         wait_until(
             lambda: is_copied(found),
-            what=lambda: f"access control is copied\n{found.two.output()[-3000:]}",
+            what=lambda: f"ACLs are replicated\n{found.two.output()[-3000:]}",
         )
         yield found
 
@@ -82,7 +81,7 @@ def status(agent: Svcmesh, token: str, *, path: str = "/v1/agent/self") -> int:
 
 
 def until_everywhere(world: World, is_so: Callable[[Svcmesh], bool], what: str) -> None:
-    """Wait until something is so at each agent."""
+    """Wait until `condition` is true for every agent."""
     wait_until(lambda: all(map(is_so, world.all)), what=what)
 
 
@@ -99,7 +98,7 @@ def test_a_token_counts_in_both_and_is_revoked_in_both(world: World) -> None:
     there = "/v1/catalog/nodes?dc="
     assert [status(world.client, secret, path=there + dc) for dc in ("dc1", "dc2")] == [200, 200]
     world.one.http(f"/v1/acl/token/{token['AccessorID']}", method="DELETE", token=MANAGEMENT)
-    until_everywhere(world, lambda one: status(one, secret) == 403, "all refuse it")
+    until_everywhere(world, lambda one: status(one, secret) == 403, "token denied")
     assert [status(world.client, secret, path=there + dc) for dc in ("dc1", "dc2")] == [403, 403]
 
 
@@ -109,7 +108,7 @@ def test_without_the_primary_data_center_nothing_changes_but_what_is_shared(worl
     world.one.kill()
     assert [status(one, secret) for one in (world.two, world.client)] == [200, 200]
     assert status(world.client, "b0000000-0000-4000-8000-00000000bbbb") == 403
-    # Local tokens belong to where they are made; the others are the primary's.
+    # Local tokens are created in the secondary datacenter. Global tokens need the primary.
     assert status(world.client, make_token(world.client, Local=True)["SecretID"]) == 200
     with pytest.raises(urllib.error.HTTPError) as refused:
         make_token(world.client)

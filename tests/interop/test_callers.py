@@ -1,4 +1,4 @@
-"""Load balancers by the manual's own lines: they follow every instance, and feel no restart."""
+"""Load balancers configured as in the manual track all instances and survive agent restarts."""
 
 import shlex
 import sys
@@ -91,12 +91,12 @@ def test_nginx(agent: Svcmesh, instances: list[Instance], tmp_path: Path) -> Non
             wait_until((tmp_path / "nginx.pid").exists, what=nginx.output)
             follow(agent, instances, call, lambda: keeper.output() + nginx.output())
         finally:
-            nginx.terminate()  # with its workers
+            nginx.terminate()  # SIGTERM also stops its workers
 
 
 def test_envoy(agent: Svcmesh, instances: list[Instance], tmp_path: Path) -> None:
     program = require_program("envoy")
-    # The manual's lines for a cluster are in this file.
+    # The example file must contain the manual's cluster configuration.
     lines = snippets("Envoy", ADDRESS)[0].splitlines()[1:]
     text = ENVOY.read_text()
     assert all(line.partition("#")[0].rstrip() in text for line in lines)

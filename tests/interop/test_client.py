@@ -1,4 +1,4 @@
-"""The Python client with real agents: over their ends and returns, and as its examples show it."""
+"""The Python client with real agents, including agent restarts and the example programs."""
 
 import asyncio
 import signal
@@ -51,13 +51,13 @@ def test_a_service_is_found_through_another_agent_and_balanced(tmp_path: Path) -
         ):
 
             def picked() -> set[int]:
-                # None is known as long as the agent is not in sync.
+                # There are no instances until the agent has synced.
                 with suppress(NoInstanceError):
                     return {picker.pick().port for _ in range(100)}
                 return set()
 
             wait_until(lambda: picked() == {1, 2}, what="both are picked")
-            # Longer than the TTL: what keeps it alive works, if late on a busy machine.
+            # Wait longer than the TTL to check renewal, which may be late on a busy machine.
             time.sleep(3.5)
             wait_until(lambda: len(at_first.instances("web")) == 2, what="both are kept alive")
         watch = at_first.watch("web")
@@ -101,7 +101,7 @@ def test_a_process_starts_while_the_agent_is_down(tmp_path: Path) -> None:
     with running(agent):
         agent.register(Name="web", Port=7)
         with Client(f"{address}:8500", config=config) as client, client.picker("web"):
-            wait_until(lambda: list((tmp_path / "cache").glob("*.json")), what="it is kept")
+            wait_until(lambda: list((tmp_path / "cache").glob("*.json")), what="cache file")
         agent.kill()
     with Client(f"{address}:8500", config=config) as client, client.picker("web") as picker:
         assert picker.pick().port == 7
@@ -129,7 +129,7 @@ def test_the_examples_do_what_they_say(tmp_path: Path) -> None:
                 )
             wait_until(
                 lambda: len(agent.http("/v1/health/service/hello?passing")) == 2,
-                what="both are well",
+                what="both are passing",
             )
             caller = Child(
                 [sys.executable, str(EXAMPLES / "caller.py"), where, "--calls=4"],

@@ -1,4 +1,4 @@
-"""Three agents as a user starts them, dug with the programs a user has."""
+"""A cluster of three real agents, queried with dig and nslookup."""
 
 import contextlib
 import signal
@@ -24,7 +24,7 @@ pytestmark = pytest.mark.interop
 
 
 def dig(server: Svcmesh, name: str, kind: str) -> list[str]:
-    """The answer section as `dig +short` prints it, sorted."""
+    """Return the sorted lines of `dig +short`."""
     done = subprocess.run(
         [require_program("dig"), f"@{server.address}", "-p", "8600", name, kind, "+short"],
         capture_output=True, text=True, timeout=PATIENCE_S, check=False,
@@ -76,7 +76,7 @@ class Cluster:
 
 @pytest.fixture
 def cluster(tmp_path: Path) -> Iterator[Cluster]:
-    """n1 (server), n2 and n3 on 127.0.20.2 to .4, joined, all ports at their defaults."""
+    """Start a cluster of n1 (server), n2 and n3 on 127.0.20.2 to .4, with the default ports."""
     first = Svcmesh("n1", "127.0.20.2", tmp_path, "-server", "-bootstrap-expect=1")
     rest = [
         Svcmesh(f"n{n}", f"127.0.20.{n + 1}", tmp_path, "-retry-join", "127.0.20.2",
@@ -119,7 +119,7 @@ def test_a_service_is_dug_on_the_other_agents_and_follows_its_agents_death_and_r
         lambda: n1.statuses().get("n2") == n3.statuses().get("n2") == "failed",
         what="n2 failed",
     )
-    # Nothing tells it whom to join but its data directory.
+    # There is no join flag: the agent rejoins the peers saved in its data directory.
     n2 = cluster.restart(1)
     cluster.wait_for([n1, n2, n3], "web.service.svcmesh", ["127.0.20.3"])
 
@@ -130,12 +130,12 @@ def test_a_restart_without_leaving_is_not_noticed(cluster: Cluster) -> None:
     cluster.wait_for([observer], "web.service.svcmesh", [n1.address])
     began_at = time.monotonic()
     n1.terminate()
-    while time.monotonic() < began_at + 3:  # a crash is out of DNS in two seconds
+    while time.monotonic() < began_at + 3:  # a crash would be out of DNS in two seconds
         assert dig(observer, "web.service.svcmesh", "A") == [n1.address]
     cluster.restart(0, "-server", "-bootstrap-expect=1")
     took_s = time.monotonic() - began_at
     cluster.wait_for([observer], "web.service.svcmesh", [n1.address])
-    # A busy machine may take longer than the others wait.
+    # On a busy machine, the restart may outlast the other agents' grace period.
     assert "member failed" not in observer.output() or took_s > AWAY_S - 3
 
 
@@ -145,7 +145,7 @@ def test_a_leaving_agent_takes_its_services_with_it(cluster: Cluster) -> None:
     cluster.wait_for([n1, n2], "cache.service.svcmesh", ["127.0.20.4"])
     assert n3.interrupt() == 0
     for other in (n1, n2):
-        # Told before it went, but who is told may be busy.
+        # The leave was broadcast before exit, but the receiver may not have processed it yet.
         wait_until_left(other, "n3")
         assert dig_rcode(other, "cache.service.svcmesh") == "NXDOMAIN"
         assert "cache" not in other.http("/v1/catalog/services")
@@ -221,5 +221,5 @@ def test_a_hangup_reloads_the_service_definitions(tmp_path: Path) -> None:
         )
         services.write_text('{"services": [{"nam": "broken"}]}')
         agent.process.send_signal(signal.SIGHUP)
-        wait_until(lambda: "services[0].nam" in agent.output(), what="the complaint")
+        wait_until(lambda: "services[0].nam" in agent.output(), what="error logged")
         assert list(agent.http("/v1/agent/services")) == ["two"]

@@ -1,4 +1,4 @@
-"""The command line with real agents, where what it shows needs one."""
+"""CLI commands whose output can only be tested with real agents."""
 
 import json
 import os
@@ -99,17 +99,17 @@ def test_a_watch_runs_its_child_for_every_change(
     with ended_afterwards(watch):
 
         def ids() -> list[list[str]]:
-            # Its last line may be half written.
+            # The last line may be incomplete.
             lines = [json.loads(line) for line in watch.output().split("\n")[:-1]]
             shown = [[entry["Service"]["ID"] for entry in line] for line in lines]
-            # A change of something else, such as a member that was busy, shows the same again.
+            # Drop repeats, which unrelated changes such as a suspected member can cause.
             return [now for before, now in pairwise([None, *shown]) if now != before]
 
         wait_until(lambda: ids() == [[]], what="nothing, at first")
         second.register(Name="seen", ID="seen-1", Port=80)
-        wait_until(lambda: ids() == [[], ["seen-1"]], what="it came")
+        wait_until(lambda: ids() == [[], ["seen-1"]], what="registration")
         second.http("/v1/agent/service/deregister/seen-1", method="PUT")
-        wait_until(lambda: ids() == [[], ["seen-1"], []], what="it went")
+        wait_until(lambda: ids() == [[], ["seen-1"], []], what="deregistration")
         watch.process.send_signal(signal.SIGINT)
         assert watch.process.wait(timeout=PATIENCE_S) == 0
 

@@ -1,4 +1,4 @@
-"""An agent of ours in the LAN pool of a real Consul agent: listed alive, user events both ways."""
+"""A svcmesh agent in a real Consul LAN pool: membership, and user events in both directions."""
 
 import json
 import os
@@ -20,7 +20,7 @@ THEIRS, OURS = "127.0.59.1", "127.0.59.2"
 
 
 class Consul(Child):
-    """One `consul agent -dev`."""
+    """A `consul agent -dev` process."""
 
     def __init__(self, folder: Path) -> None:
         assert CONSUL is not None
@@ -56,7 +56,7 @@ def agents(tmp_path_factory: pytest.TempPathFactory) -> Iterator[tuple[Consul, S
         ours.wait_until_up()
         wait_until(
             lambda: ours.statuses() == {"ours": "alive", "theirs": "alive"},
-            what=lambda: f"ours has joined\n{ours.output()}\n{theirs.output()}",
+            what=lambda: f"svcmesh has joined\n{ours.output()}\n{theirs.output()}",
         )
         yield theirs, ours
 
@@ -81,8 +81,8 @@ def test_user_events_both_ways(agents: tuple[Consul, Svcmesh]) -> None:
     def names(agent: Consul | Svcmesh) -> list[str]:
         return [event["Name"] for event in agent.http("/v1/event/list")]
 
-    wait_until(lambda: "from-theirs" in names(ours), what="theirs is heard here")
-    wait_until(lambda: "from-ours" in names(theirs), what="ours is heard there")
+    wait_until(lambda: "from-theirs" in names(ours), what="Consul's event received")
+    wait_until(lambda: "from-ours" in names(theirs), what="svcmesh's event received")
     (event,) = ours.http("/v1/event/list?name=from-theirs")
     assert event["Payload"] == "aGVsbG8="
     assert event["NodeFilter"] == "ours"

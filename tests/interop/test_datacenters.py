@@ -1,4 +1,4 @@
-"""One data center asked from another: real agents, dig, and servers that are killed meanwhile."""
+"""Cross-datacenter requests with real agents and dig, including while servers are killed."""
 
 import subprocess
 import threading
@@ -15,13 +15,13 @@ HERE, THERE = "127.0.51", "127.0.52"
 
 
 class World:
-    """A server and a client of dc1, two servers of dc2."""
+    """A server and a client agent in dc1, and two servers in dc2."""
 
     def __init__(self, folder_of: pytest.TempPathFactory) -> None:
         folder = folder_of.mktemp("datacenters")
         one = ("-server", "-bootstrap-expect=1", "-datacenter=dc1")
         self.server = Svcmesh("a1", f"{HERE}.1", folder, *one)
-        # All begin at once, and whoever is first finds nobody yet.
+        # All agents start together, so the first join attempts can fail.
         again = ("-retry-interval=1s", "-retry-interval-wan=1s")
         self.client = Svcmesh("a2", f"{HERE}.2", folder, f"-retry-join={HERE}.1", *again)
         self._two = ("-server", "-datacenter=dc2", f"-retry-join-wan={HERE}.1", *again)
@@ -39,9 +39,9 @@ class World:
 
 
 def is_whole(world: World) -> bool:
-    """Whether every agent knows all that the tests rely upon: whichever is asked answers the same.
+    """Return True if dc1 has a leader, dc2 has two Raft peers, and all agents list their nodes.
 
-    Raft's peers, members and nodes spread each in their own way.
+    Raft peers and catalog nodes propagate independently, so each is checked.
     """
     peers = world.client.http("/v1/operator/raft/configuration?dc=dc2")["Servers"]
     nodes = [
@@ -58,10 +58,10 @@ def world(tmp_path_factory: pytest.TempPathFactory) -> Iterator[World]:
     try:
         for agent in found.agents:
             agent.wait_until_up()
-        wait_until(lambda: is_whole(found), what="two data centers")
+        wait_until(lambda: is_whole(found), what="two datacenters")
         yield found
     finally:
-        # Those of now: the second is replaced.
+        # Read the list again, because a test replaces the second server.
         for agent in found.agents:
             agent.kill()
 
@@ -147,7 +147,7 @@ def test_a_server_that_is_killed_loses_no_read(world: World) -> None:
         for reader in readers:
             reader.join()
     if slowest_s > ReplicaConfig().silent_s:
-        # By then a server takes what it knows for all there is. On a machine that is far too busy
-        # that is too early.
+        # After `silent_s`, a restarted server serves its catalog even if it has not synced. An
+        # overloaded machine can reach that limit.
         errors = [error for error in errors if error != "empty"]
     assert errors == []

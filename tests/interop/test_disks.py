@@ -1,4 +1,4 @@
-"""Agents on disks that fail: full, read-only, somebody else's; and processes that are killed."""
+"""Agents with a full, read-only or inaccessible data directory, and agents that are killed."""
 
 import contextlib
 import json
@@ -24,7 +24,7 @@ KILL_ROUNDS = 8
 
 @contextlib.contextmanager
 def small_disk(path: Path, *options: str) -> Iterator[Path]:
-    """A file system of 256 KiB; only root can have one."""
+    """Mount a 256 KiB file system at `path`. Skip the test unless running as root."""
     if os.geteuid() != 0:
         pytest.skip("needs root to mount")
     path.mkdir()
@@ -42,7 +42,7 @@ def small_disk(path: Path, *options: str) -> Iterator[Path]:
 
 
 def fill(path: Path) -> Path:
-    """A file that takes all the room there is."""
+    """Fill the file system with one file, and return its path."""
     filler = path / "filler"
     with filler.open("wb", buffering=0) as file, contextlib.suppress(OSError):
         while True:
@@ -51,7 +51,7 @@ def fill(path: Path) -> Path:
 
 
 def start_and_wait(address: str, data_dir: Path, *, as_user: str = "") -> tuple[int, str]:
-    """Start an agent that should refuse; its exit code and what it says."""
+    """Run an agent that should fail to start, and return its exit status and stderr."""
     command = [
         *(["setpriv", f"--reuid={as_user}", "--clear-groups"] if as_user else []),
         *(sys.executable, "-m", "cli", "agent", "-node", "n1", "-bind", address),
@@ -63,7 +63,7 @@ def start_and_wait(address: str, data_dir: Path, *, as_user: str = "") -> tuple[
 
 def refusal(agent: Svcmesh, name: str) -> tuple[int, str]:
     with pytest.raises(urllib.error.HTTPError) as caught:
-        # More than what is left of the journal's last page.
+        # Larger than the free space in the journal's last page.
         agent.register(Name=name, Meta={f"k{number}": "x" * 500 for number in range(20)})
     with caught.value as answer:
         return answer.code, answer.read().decode()
@@ -83,9 +83,9 @@ def test_an_agent_goes_on_with_a_full_disk_and_recovers(tmp_path: Path) -> None:
             status, text = refusal(agent, "refused")
             assert status == 500
             assert f"{disk / 'n1'}: No space left on device" in text
-            assert services(agent) == {"before"}, "what was refused is not there either"
+            assert services(agent) == {"before"}, "the failed registration was applied"
             time.sleep(2)
-            assert agent.http("/v1/status/peers") is not None, "it goes on"
+            assert agent.http("/v1/status/peers") is not None, "the agent stopped serving"
             filler.unlink()
             wait_until(lambda: agent.register(Name="after") is None, what="recovered")
             agent.kill()
@@ -105,12 +105,12 @@ def test_a_read_only_folder_is_refused_by_name(tmp_path: Path) -> None:
 
 def test_a_folder_of_somebody_else_is_refused_by_name(tmp_path: Path) -> None:
     if os.geteuid() != 0:
-        pytest.skip("needs root to be somebody else")
+        pytest.skip("needs root to switch users")
     nobody = [require_program("setpriv"), "--reuid=65534", "--clear-groups"]
     if subprocess.run(
         [*nobody, sys.executable, "-c", "import cli"], capture_output=True
     ).returncode:
-        pytest.skip("nobody may not read this program")
+        pytest.skip("user nobody cannot read this checkout")
     folder = Path("/tmp") / f"svcmesh-of-root-{os.getpid()}"
     folder.mkdir(mode=0o755)
     try:
@@ -130,7 +130,6 @@ def test_a_second_agent_is_told_who_has_the_folder(tmp_path: Path) -> None:
 
 
 def test_what_was_acknowledged_survives_kills_at_any_instant(tmp_path: Path) -> None:
-    """Registers and deregisters until it is killed, several times; seed 1."""
     rng = Random(1)
     acknowledged: dict[str, int] = {}
     doubtful: set[str] = set()
@@ -167,7 +166,7 @@ def test_what_was_acknowledged_survives_kills_at_any_instant(tmp_path: Path) -> 
 def _kill_while_registering(
     agent: Svcmesh, rng: Random, acknowledged: dict[str, int], doubtful: set[str]
 ) -> None:
-    """Kill the process while a thread of its own has a request under way."""
+    """Register services until a timer thread kills the agent, probably during a request."""
     timer = threading.Timer(rng.uniform(0, 0.03), agent.process.kill)
     timer.start()
     with contextlib.suppress(OSError, HTTPException, json.JSONDecodeError):

@@ -1,4 +1,4 @@
-"""Eureka's own clients with an agent for their server: what they register and what they find."""
+"""Real Eureka clients register with an agent and discover services through it."""
 
 import subprocess
 import sys
@@ -72,18 +72,18 @@ async def main():
     say([])
 
 def say(ports):
-    # In one piece: its thread writes there, too.
+    # Use a single write, because the client's thread also writes to stdout.
     print(" ".join(["ports", *map(str, ports)]) + "\\n", end="", flush=True)
 
 asyncio.run(main())
 """
-"""Follows the lines of its input, and says at each where it would call `web`."""
+"""A client that reads commands from stdin and prints the ports of `web` after each one."""
 
 
 @contextmanager
 def python_client() -> Iterator[Callable[..., set[int]]]:
-    """Gives a command, and reads at which ports the client would call `web`."""
-    # It never ends its thread, so it has a process of its own.
+    """Yield a function that sends a command and returns the client's ports for `web`."""
+    # Use a separate process, because the client never stops its thread.
     with subprocess.Popen(
         [sys.executable, "-c", PYTHON_CLIENT],
         stdin=subprocess.PIPE,
@@ -94,7 +94,7 @@ def python_client() -> Iterator[Callable[..., set[int]]]:
         def found(command: str = "") -> set[int]:
             assert client.stdout is not None
             print(command, file=client.stdin, flush=True)
-            # Beside what it has to say for itself.
+            # Skip the client's log output.
             said = next(line for line in client.stdout if line.startswith("ports"))
             return {*map(int, said.split()[1:])}
 
@@ -129,7 +129,7 @@ def test_instances_of_eureka_and_services_of_consul_are_one(tmp_path: Path) -> N
 
 def test_its_client_knows_every_instance_and_feels_no_restart(tmp_path: Path) -> None:
     agent = Svcmesh("n1", ADDRESS, tmp_path, "-eureka-port=8761")
-    # Nobody calls them: what counts is whom the client would call.
+    # No servers are needed: the test checks only the client's instance list.
     instances = [Instance(ADDRESS, port, port) for port in range(9000, 9000 + MANY)]
     with running(agent), python_client() as found:
         follow(agent, [*instances, Instance("fd00::1", 80, 80)], lambda _: found(), str)
@@ -142,7 +142,7 @@ def test_the_client_for_node_registers_and_reads_changes(tmp_path: Path) -> None
         pytest.skip("eureka-js-client is not installed")
     agent = Svcmesh("n1", ADDRESS, tmp_path, "-eureka-port=8761")
     with running(agent):
-        # It gives up registering after a few seconds.
+        # Start the client after the agent, because it retries registration for only a few seconds.
         client = Child([node, "-e", JS_CLIENT], tmp_path / "client.log")
         with ended_afterwards(client):
             wait_until(lambda: agent.http("/v1/health/service/jsapp?passing"), what="it registers")

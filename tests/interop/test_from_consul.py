@@ -1,4 +1,4 @@
-"""A host of a real Consul cluster gets our agent, and Consul's back."""
+"""Migrate a host of a real Consul cluster to svcmesh, and roll it back."""
 
 import contextlib
 import json
@@ -32,7 +32,7 @@ def http(address: str, path: str, *, method: str = "GET", body: object = None) -
 
 
 class Host:
-    """The configurations of both agents of one host, and the lines that end and start Consul's."""
+    """A host's Consul and svcmesh configuration, and commands to stop and start Consul."""
 
     def __init__(
         self,
@@ -43,7 +43,7 @@ class Host:
         joins: str = SERVER,
         **settings: object,
     ) -> None:
-        """`joins` is where one of Consul's servers is; `settings` are for Consul's agent only."""
+        """Write both files. `joins` is a Consul server's address; `settings` are for Consul."""
         common = {"node_name": name, "bind_addr": address, "client_addr": address}
         common |= {"retry_join": [joins], "retry_interval": "1s"}
         self.consul, self.ours = folder / "consul.json", folder / "svcmesh.json"
@@ -88,7 +88,7 @@ def host(tmp_path: Path) -> Iterator[Host]:
 
 
 def node_id() -> str | None:
-    """Of `web-1`, in the catalog of Consul's server."""
+    """Return the node ID of `web-1` in Consul's catalog, or None if it is unavailable."""
     with contextlib.suppress(OSError):
         if (found := http(SERVER, "/v1/catalog/node/web-1")) is not None:
             return str(found["Node"]["ID"])
@@ -96,7 +96,7 @@ def node_id() -> str | None:
 
 
 def is_passing(service: str) -> bool:
-    """Whether Consul's server gives an instance of it."""
+    """Return True if the Consul server lists a passing instance of `service`."""
     return bool(http(SERVER, f"/v1/health/service/{service}?passing"))
 
 

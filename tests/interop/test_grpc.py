@@ -1,4 +1,4 @@
-"""gRPC's own client (`xds:///web`) and Envoy follow a service by xDS."""
+"""gRPC clients (`xds:///web`) and Envoy track a service's instances through xDS."""
 
 import os
 import subprocess
@@ -46,7 +46,7 @@ require('readline').createInterface({{ input: process.stdin }}).on('line', async
   console.log([...answers].join(' '));
 }}).on('close', () => process.exit(0));
 """
-"""Reads how many calls to make, and writes what was answered."""
+"""A Node.js client that reads a number of calls from stdin and prints the distinct responses."""
 
 
 class Backend(grpc.GenericRpcHandler):
@@ -78,7 +78,7 @@ def backends() -> Iterator[list[Backend]]:
 
 @pytest.fixture
 def instances() -> Iterator[list[Instance]]:
-    """Many, of which most have one server."""
+    """Yield `MANY` instances, most of which share one server, plus an IPv6 one if possible."""
     others = Backend(ports=MANY - 3)
     group = [Backend(), Backend(), others, Backend()]
     found = [Instance(ADDRESS, port, one.port) for one in group for port in one.ports]
@@ -116,12 +116,12 @@ def test_calls_go_to_the_instances_of_a_service(
         wait_until(lambda: reached() == wanted, what=lambda: f"{what}\n{agent.output()}")
 
     ports = [backend.port for backend in backends]
-    follows(set(), "nobody is there")
+    follows(set(), "no instances")
     for number, port in enumerate(ports):
         agent.register(Name="web", ID=f"web-{number}", Address=ADDRESS, Port=port)
-        follows(set(ports[: number + 1]), "an instance came")
+        follows(set(ports[: number + 1]), "an instance was added")
     agent.http("/v1/agent/service/deregister/web-0", method="PUT")
-    follows(set(ports[1:]), "an instance went")
+    follows(set(ports[1:]), "an instance was removed")
     agent.http("/v1/agent/service/maintenance/web-1?enable=true", method="PUT")
     follows({ports[2]}, "an instance is in maintenance")
 
@@ -162,7 +162,7 @@ def test_the_client_for_node_feels_no_restart(
             print(count, file=client.stdin, flush=True)
             return {*map(int, client.stdout.readline().split())}
 
-        # It takes seconds to connect to many, whoever tells it of them.
+        # Use few instances: with any xDS server, this client takes seconds to connect to many.
         follow(agent, [*instances[:2], instances[-1]], call, str)
         client.stdin.close()
 
@@ -176,12 +176,12 @@ def test_envoy_passes_requests_on_to_the_instances_of_a_service(
     envoy = Child([program, "-c", str(file), "--concurrency", "1"], tmp_path / "envoy.log")
 
     def answers() -> bool:
-        # The agent's own API is as good a web server as any.
+        # The agent's HTTP API serves as the backend.
         return fetch(f"http://{ADDRESS}:8080/v1/status/leader") != b""
 
     with ended_afterwards(envoy):
         agent.register(Name="web", Address=ADDRESS, Port=8500)
-        wait_until(answers, what=lambda: f"an instance came\n{envoy.output()}{agent.output()}")
+        wait_until(answers, what=lambda: f"an instance is up\n{envoy.output()}{agent.output()}")
         agent.http("/v1/agent/service/deregister/web", method="PUT")
 
         def is_refused() -> bool:
@@ -190,4 +190,4 @@ def test_envoy_passes_requests_on_to_the_instances_of_a_service(
             except HTTPError as error:
                 return error.code == 503
 
-        wait_until(is_refused, what="the instance went")
+        wait_until(is_refused, what="the instance was removed")

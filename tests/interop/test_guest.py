@@ -1,4 +1,4 @@
-"""An agent of ours as a guest in the cluster of a real Consul."""
+"""A svcmesh agent in coexistence mode in a real Consul cluster."""
 
 import json
 import os
@@ -39,7 +39,7 @@ def agents(tmp_path_factory: pytest.TempPathFactory) -> Iterator[tuple[Consul, S
         ours.wait_until_up()
         wait_until(
             lambda: ours.statuses() == {"ours": "alive", "theirs": "alive"},
-            what=lambda: f"ours has joined\n{ours.output()}\n{theirs.output()}",
+            what=lambda: f"svcmesh has joined\n{ours.output()}\n{theirs.output()}",
         )
         yield theirs, ours
 
@@ -108,7 +108,7 @@ def test_its_sidecars_are_in_consuls_mesh(agents: tuple[Consul, Svcmesh]) -> Non
     denial = {"SourceName": "*", "DestinationName": "web", "Action": "deny"}
     made = theirs.http("/v1/connect/intentions", method="POST", body=json.dumps(denial).encode())
     assert not is_allowed(theirs)
-    wait_until(lambda: not is_allowed(ours), what="denied by us, too")
+    wait_until(lambda: not is_allowed(ours), what="denied by svcmesh")
     ours.http(f"/v1/connect/intentions/{made['ID']}", method="DELETE")
     ours.http("/v1/agent/service/deregister/web", method="PUT")
     wait_until(lambda: theirs.http("/v1/health/connect/web") == [], what="the sidecar is gone")

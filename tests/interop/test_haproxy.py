@@ -1,4 +1,4 @@
-"""HAProxy's `resolvers` and `server-template` on SRV, as the manual has them, follow instances."""
+"""HAProxy tracks instances through SRV records, configured as in the manual."""
 
 import subprocess
 import urllib.error
@@ -55,7 +55,7 @@ class Backend:
                 self.wfile.write(str(self.server.server_port).encode())
 
             def log_message(self, format: str, *args: object) -> None:
-                """Keep quiet."""
+                """Suppress the access log."""
 
         self.server = ThreadingHTTPServer((ADDRESS, 0), Handler)
         self.port = self.server.server_port
@@ -95,7 +95,7 @@ def backends() -> Iterator[list[Backend]]:
 
 
 def reached(count: int = 12) -> set[int]:
-    """Ports that answer through HAProxy; 0 stands for its own 503."""
+    """Return the ports that respond through HAProxy; 0 for HTTP errors, -1 for other errors."""
     ports = set()
     for _ in range(count):
         try:
@@ -121,13 +121,13 @@ def test_servers_follow_the_instances_of_a_service(
 
     for number, port in enumerate(ports):
         agent.register(Name="web", ID=f"web-{number}", Address=ADDRESS, Port=port)
-        follows(set(ports[: number + 1]), "an instance came")
+        follows(set(ports[: number + 1]), "an instance was added")
     agent.http("/v1/agent/service/deregister/web-0", method="PUT")
-    follows(set(ports[1:]), "an instance went")
+    follows(set(ports[1:]), "an instance was removed")
     agent.http("/v1/agent/service/maintenance/web-1?enable=true", method="PUT")
     follows({ports[2]}, "an instance is in maintenance")
     agent.http("/v1/agent/service/maintenance/web-1?enable=false", method="PUT")
-    follows(set(ports[1:]), "it is back")
+    follows(set(ports[1:]), "maintenance ended")
     agent.http("/v1/agent/service/deregister/web-1", method="PUT")
     agent.http("/v1/agent/service/deregister/web-2", method="PUT")
-    follows({0}, "nobody is left")
+    follows({0}, "no instances")

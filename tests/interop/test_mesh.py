@@ -1,4 +1,4 @@
-"""Two Envoys as sidecars: a service reaches another by TLS, as far as intentions let it."""
+"""Two Envoy sidecars connect services over mTLS, subject to intentions."""
 
 import socket
 import sys
@@ -26,7 +26,7 @@ UPSTREAM = 9191
 
 @pytest.fixture
 def echo() -> Iterator[int]:
-    """The port of a service that says what it is told."""
+    """Run a TCP echo server and yield its port."""
     with closing(socket.create_server((ADDRESS, 0))) as server:
 
         def serve(connection: socket.socket) -> None:
@@ -80,6 +80,6 @@ def test_a_sidecar_leads_to_a_service_until_an_intention_denies_it(
         wait_until(is_answered, what=lambda: f"web reaches db\n{agent.output()}")
         denial = {"SourceName": "web", "DestinationName": "db", "Action": "deny"}
         made = agent.http("/v1/connect/intentions", method="POST", body=denial)
-        wait_until(lambda: not is_answered(), what=lambda: f"web is refused\n{agent.output()}")
+        wait_until(lambda: not is_answered(), what=lambda: f"web is denied\n{agent.output()}")
         agent.http(f"/v1/connect/intentions/{made['ID']}", method="DELETE")
-        wait_until(is_answered, what=lambda: f"web is let in again\n{agent.output()}")
+        wait_until(is_answered, what=lambda: f"web is allowed again\n{agent.output()}")

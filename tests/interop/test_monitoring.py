@@ -1,4 +1,4 @@
-"""The alerts and the dashboard in `examples/monitoring`: they fire, and use what agents have."""
+"""The example alerts fire correctly, and they and the dashboard use only existing metrics."""
 
 import json
 import re
@@ -35,7 +35,7 @@ AILING = {
     'consul_problems{job="svcmesh-dc1",severity="degraded",subject="backups"}': ("1x90", "0x90"),
     'consul_raft_peers{job="svcmesh-dc1"}': ("3x90", "3x90"),
 }
-"""Series of an ill and of a well data center, in promtool's notation."""
+"""Each series' values in an unhealthy and a healthy datacenter, in promtool's notation."""
 
 
 def series(*, is_ill: bool) -> list[dict[str, str]]:
@@ -49,7 +49,7 @@ def series(*, is_ill: bool) -> list[dict[str, str]]:
 
 
 def scenario(given: list[dict[str, str]], firing: Iterable[str]) -> dict[str, object]:
-    """A test of promtool: which alerts fire after 80 minutes."""
+    """Return a promtool test that expects exactly the alerts `firing` after 80 minutes."""
     samples = [{"labels": f'{{alertname="{name}"}}', "value": 1} for name in firing]
     expected = {
         "expr": 'count by (alertname) (ALERTS{alertstate="firing",severity=~"critical|warning"})',
@@ -82,7 +82,7 @@ def test_each_alert_fires_for_what_is_wrong_and_none_for_what_is_well(tmp_path: 
 def test_alerts_and_dashboard_use_metrics_that_a_server_has(tmp_path: Path) -> None:
     texts = [(MONITORING / name).read_text() for name in ("alerts.yml", "dashboard.json")]
     used = set(re.findall(r"\bconsul_\w+", " ".join(texts)))
-    # Those that are there only when something has happened, or with other servers.
+    # These metrics appear only after certain events, or with more than one server.
     used -= {
         "consul_dns_udp_queries_total",
         "consul_http_refused_total",

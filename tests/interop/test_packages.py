@@ -1,4 +1,4 @@
-"""What packages are made of: pinned dependencies, the service's confinement, man pages."""
+"""Packaging inputs: pinned dependencies, the systemd sandbox and man pages."""
 
 import re
 import subprocess

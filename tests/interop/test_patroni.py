@@ -1,4 +1,4 @@
-"""PyPI's `patroni`, which keeps one PostgreSQL the leader: its Consul class, twice."""
+"""Leader election between two instances of the Consul backend of Patroni (PostgreSQL HA)."""
 
 import json
 import logging
@@ -17,7 +17,7 @@ pytestmark = pytest.mark.interop
 
 ADDRESS = "127.0.41.4"
 SESSION_TTL_S = 3.0
-"""Patroni asks for half of its own."""
+"""Patroni requests a session TTL of half its `ttl` setting."""
 
 
 @pytest.fixture
@@ -33,7 +33,7 @@ def agent(tmp_path: Path) -> Iterator[Svcmesh]:
         yield subject
 
 
-def candidate(name: str) -> Any:  # patroni is not typed for others
+def candidate(name: str) -> Any:  # patroni exports no types
     config = {
         "ttl": 2 * SESSION_TTL_S, "retry_timeout": 10, "loop_wait": 1, "scope": "db", "name": name,
         "host": f"{ADDRESS}:8500", "namespace": "service", "register_service": True,

@@ -1,6 +1,6 @@
-"""Prometheus finds its targets in an agent, by the manual's lines: by Consul's API, and by DNS.
+"""Prometheus, configured as in the manual, discovers targets through the HTTP API and DNS.
 
-Debian's build leaves `consul_sd_configs` out; what Prometheus would ask is asked by hand there.
+Debian's build omits `consul_sd_configs`, so one test sends Prometheus's API requests itself.
 """
 
 import json
@@ -34,7 +34,7 @@ PROMETHEUS = f"{ADDRESS}:9090"
 GLOBAL = "global: {scrape_interval: 2s, scrape_timeout: 2s}\n"
 BY_API, BY_DNS = (GLOBAL + text for text in snippets("Prometheus", ADDRESS))
 ASK_AGENT = ("-dns-port=53", "-hcl=dns_config { enable_truncate = true }")
-"""How the manual sets up an agent that a host's resolver asks, less the resolver."""
+"""Flags that let the agent act as the host's DNS resolver."""
 
 
 @pytest.fixture
@@ -45,7 +45,7 @@ def agent(tmp_path: Path, request: pytest.FixtureRequest) -> Iterator[Svcmesh]:
 
 @pytest.fixture
 def target() -> Iterator[int]:
-    """A program with one metric; its port."""
+    """Run a scrape target with one metric, and yield its port."""
 
     class Handler(BaseHTTPRequestHandler):
         def do_GET(self) -> None:
@@ -55,9 +55,9 @@ def target() -> Iterator[int]:
             self.wfile.write(b"answer 42\n")
 
         def log_message(self, format: str, *args: object) -> None:
-            """Keep quiet."""
+            """Suppress the access log."""
 
-    # At every address of this host.
+    # Listen on all addresses, because each instance has a different one.
     server = ThreadingHTTPServer(("", 0), Handler)
     thread = Thread(target=server.serve_forever, args=(0.01,))
     thread.start()
@@ -90,7 +90,7 @@ def ask(path: str) -> Any:  # JSON
 
 
 def up() -> set[str]:
-    """Targets that were scraped well."""
+    """Return the addresses of the targets whose last scrape succeeded."""
     try:
         active = ask("/api/v1/targets?state=active")["activeTargets"]
     except OSError:
@@ -107,8 +107,8 @@ def test_targets_follow_a_service_by_the_api(agent: Svcmesh, target: int, tmp_pa
 @pytest.mark.parametrize("agent", [ASK_AGENT], indirect=True)
 def test_targets_follow_a_service_by_dns(agent: Svcmesh, target: int, tmp_path: Path) -> None:
     if os.geteuid() != 0 or shutil.which("unshare") is None:
-        pytest.skip("a resolver configuration of its own needs root and unshare")
-    # Prometheus asks the system's resolver, at port 53.
+        pytest.skip("a private resolv.conf needs root and unshare")
+    # Prometheus uses the system resolver, on port 53.
     resolver = tmp_path / "resolv.conf"
     resolver.write_text(f"nameserver {ADDRESS}\n")
     in_own_mounts = (
@@ -133,7 +133,7 @@ def test_what_prometheus_asks_by_the_api_is_answered_with_what_it_reads(
     agent.register(
         Name="web", ID="web-1", Port=target, Address=ADDRESS, Tags=["a", "b"], Meta={"k": "v"}
     )
-    # Its data center first, then the names of services, then the instances of each.
+    # Prometheus requests the datacenter, then the service names, then each service's instances.
     assert agent.http("/v1/agent/self")["Config"]["Datacenter"] == "dc1"
     assert agent.http("/v1/catalog/services?stale=&wait=120000ms")["web"] == ["a", "b"]
     (entry,) = agent.http("/v1/health/service/web?stale=&tag=a&tag=b&wait=120000ms")

@@ -1,4 +1,4 @@
-"""PyPI's `py-consul`, whose calls about agent, catalog and health are made against an agent."""
+"""The agent, catalog and health calls of the `py-consul` library, against a real agent."""
 
 import threading
 import time
@@ -160,7 +160,7 @@ def test_a_blocking_query_returns_without_a_change_when_the_wait_is_over(client:
         new_index, _ = client.catalog.services(index=index, wait="300ms")
         return time.monotonic() - started_at if new_index == index else None
 
-    # The agent may have something to change of its own.
+    # Retry if a background change advances the index.
     quiet = (found for _ in range(100) if (found := took_s()) is not None)
     assert 0.25 < next(quiet) < PATIENCE_S
 

@@ -1,4 +1,4 @@
-"""PyPI's `py-consul` on keys, sessions and transactions."""
+"""The KV, session, transaction and prepared query calls of the `py-consul` library."""
 
 import base64
 import threading
@@ -130,7 +130,7 @@ def test_prepared_queries(client: Any) -> None:
     assert client.query.execute("pq2-x")["Nodes"] == []
     assert client.query.delete(made["ID"]) is True
     assert client.query.list() == []
-    # Its way of saying 404.
+    # py-consul returns None for a 404.
     assert client.query.execute("pq2") is None
     client.agent.service.deregister("web-1")
 

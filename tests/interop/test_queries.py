@@ -1,4 +1,4 @@
-"""Prepared queries on real agents: they outlive everybody, and fail over to another data center."""
+"""Prepared queries on real agents: persistence, and failover to another datacenter."""
 
 import re
 import subprocess
@@ -54,7 +54,7 @@ def test_queries_and_nodes_without_an_agent_outlive_a_data_center_that_is_killed
         )
         client.http("/v1/query", method="POST", body={**QUERY, "Name": "by-client"})
         wait_until(lambda: query_names(server) == ["by-client", "web"], what="both queries")
-        # The journal keeps its order: when this is acknowledged, all before it is on the disk.
+        # The journal is ordered, so once this write is acknowledged, all earlier ones are on disk.
         mark = {"Node": "mark", "Address": "10.0.0.2"}
         server.http("/v1/catalog/register", method="PUT", body=mark)
         for agent in agents:
@@ -64,7 +64,7 @@ def test_queries_and_nodes_without_an_agent_outlive_a_data_center_that_is_killed
         server, client = agents
         for agent in agents:
             agent.wait_until_up()
-        # Queries and nodes come to the client one by one.
+        # Queries and nodes replicate to the client agent separately.
         wait_until(
             lambda: all(query_names(agent) == ["by-client", "web"] for agent in agents),
             what=lambda: f"the queries\n{server.output()}\n{client.output()}",
@@ -77,7 +77,7 @@ def test_queries_and_nodes_without_an_agent_outlive_a_data_center_that_is_killed
 
 @pytest.fixture(scope="module")
 def datacenters(tmp_path_factory: pytest.TempPathFactory) -> Iterator[tuple[Svcmesh, ...]]:
-    """A server and a client of dc1, and a server of dc2, which know each other."""
+    """Yield a server and a client agent in dc1 and a server in dc2, once they are federated."""
     folder = tmp_path_factory.mktemp("queries")
     here = Svcmesh("a1", "127.0.45.1", folder, *SERVER)
     join = ("-retry-join=127.0.45.1", "-retry-interval=1s")
@@ -87,7 +87,7 @@ def datacenters(tmp_path_factory: pytest.TempPathFactory) -> Iterator[tuple[Svcm
     with running(here, client, there):
         wait_until(
             lambda: client.http("/v1/catalog/datacenters") == ["dc1", "dc2"],
-            what="two data centers",
+            what="two datacenters",
         )
         yield here, client, there
 

@@ -1,7 +1,6 @@
-"""Real resolvers and query tools against an agent: what they print, and what they forward.
+"""Real resolvers and DNS tools against the DNS server.
 
-The agent is the process a user starts; unbound and dnsmasq forward its zone from ports of their
-own, as the documentation says to set them up.
+The resolvers listen on their own port and forward the svcmesh zone, as described in the manual.
 """
 
 import asyncio
@@ -21,7 +20,7 @@ pytestmark = pytest.mark.interop
 
 ADDRESS = "127.0.57.1"
 PORT = 8653
-"""Of a resolver: on an address of its own, and below what the system gives away."""
+"""The resolver's port, below the ephemeral range."""
 RESOLVER = (ADDRESS, PORT)
 ROOT = Path(__file__).parent.parent.parent
 
@@ -78,7 +77,7 @@ async def dig(address: tuple[str, int], *words: str) -> str:
 
 
 async def until_dug(pattern: str, address: tuple[str, int], *words: str) -> str:
-    """What dig prints, as soon as it is that: a resolver starts, and asks again, in its time."""
+    """Repeat dig until its output matches `pattern`, and return the output."""
     output = ""
     try:
         async with asyncio.timeout(PATIENCE_S):
@@ -93,7 +92,7 @@ async def until_dug(pattern: str, address: tuple[str, int], *words: str) -> str:
 def test_dig_understands_what_it_asks_for() -> None:
     async def main() -> None:
         async with running() as address:
-            # As it is: with a cookie and EDNS0.
+            # By default, dig sends a cookie and uses EDNS0.
             output = await dig(address, "web.service.svcmesh")
             assert "status: NOERROR" in output
             assert "WARNING" not in output.replace("WARNING: recursion requested", "")
@@ -175,7 +174,7 @@ stub-zone:
 
 def test_unbound_forwards_the_zone(unbound: Callable[[int], tuple[str, ...]]) -> None:
     async def main() -> None:
-        # Without honest TCs a resolver would take the first part of a large answer for all of it.
+        # Without the TC flag, a resolver would treat a truncated response as complete.
         agent = running(enable_truncate=True)
         async with agent as (_, agent_port), program(*unbound(agent_port)):
             await until_dug(r"10\.0\.0\.1", RESOLVER, "web.service.svcmesh")
@@ -187,11 +186,11 @@ def test_unbound_forwards_the_zone(unbound: Callable[[int], tuple[str, ...]]) ->
 
 def test_bind_forwards_a_part_of_the_zone(tmp_path: Path) -> None:
     path = require_program("named")
-    resolver = ("127.0.0.1", PORT)  # it listens on addresses that an interface has
+    resolver = ("127.0.0.1", PORT)  # BIND needs an address assigned to an interface
     hints, config = tmp_path / "hints", tmp_path / "named.conf"
     hints.write_text(f". 3600 NS root.\nroot. 3600 A {ADDRESS}\n")
 
-    # As the manual says: without that it takes 100 records.
+    # Use the manual's setting. By default, BIND accepts only 100 records per type.
     limit = re.search(r"max-records-per-type \d+;", (ROOT / "docs/dns.md").read_text())
     assert limit is not None
 

@@ -1,4 +1,4 @@
-"""A group of servers goes from one release to the next, server by server, while clients write."""
+"""Rolling upgrades from an earlier release, one agent at a time, while clients write."""
 
 import contextlib
 import time
@@ -24,13 +24,13 @@ def server(name: str, folder: Path, tree: Path | None) -> Svcmesh:
 
 
 def leader_of(asked: Svcmesh) -> str:
-    """The name of the server that leads; empty while nobody does."""
+    """Return the leader's name, or an empty string if there is no leader."""
     address = str(asked.http("/v1/status/leader")).partition(":")[0]
     return next((name for name, known in ADDRESSES.items() if known == address), "")
 
 
 def entries(of: Svcmesh) -> bytes:
-    """Every key as this server has it, with its indexes and locks."""
+    """Return the server's local KV entries, including indexes and locks."""
     return fetch(f"http://{of.address}:8500/v1/kv/?recurse&stale")
 
 
@@ -54,11 +54,11 @@ def test_servers_of_both_releases_are_one_group_until_the_last_one_is_upgraded(
         with Writers(client) as writers:
             time.sleep(1)
             first = leader_of(servers["s1"])
-            # Those that follow first, and then the one that leads: so each release leads the other.
+            # Upgrade the followers first and the leader last, so that each release leads the other.
             for name in sorted(ADDRESSES, key=lambda name: name == first):
                 wait_until(
                     lambda name=name: is_led_without(name, client, servers),
-                    what=f"another than {name} leads",
+                    what=f"a leader other than {name}",
                     every_s=1,
                 )
                 servers[name].terminate()
@@ -69,7 +69,7 @@ def test_servers_of_both_releases_are_one_group_until_the_last_one_is_upgraded(
                 time.sleep(1)
             wait_until(
                 lambda: len({group_of(client, name) for name in ADDRESSES} - {"-", ""}) == 1,
-                what="the group has a name",
+                what="a cluster ID",
             )
             time.sleep(1)
         assert sum(writers.confirmed.values()) > 100
@@ -85,7 +85,7 @@ def test_servers_of_both_releases_are_one_group_until_the_last_one_is_upgraded(
 
 @contextlib.contextmanager
 def ended_in_the_end(servers: dict[str, Svcmesh]) -> Iterator[None]:
-    """Kill whoever is there by then."""
+    """Kill the agents that are in `servers` when the block exits."""
     try:
         yield
     finally:
@@ -94,7 +94,7 @@ def ended_in_the_end(servers: dict[str, Svcmesh]) -> Iterator[None]:
 
 
 def is_led_without(name: str, client: Svcmesh, servers: dict[str, Svcmesh]) -> bool:
-    """Whether another server leads; if not, have this one hand over."""
+    """Return True if a different server is the leader. If `name` is, transfer leadership."""
     leads = leader_of(next(one for other, one in servers.items() if other != name))
     if leads == name:
         known = client.http("/v1/operator/raft/configuration")["Servers"]
@@ -104,7 +104,7 @@ def is_led_without(name: str, client: Svcmesh, servers: dict[str, Svcmesh]) -> b
 
 
 def group_of(asked: Svcmesh, name: str) -> str:
-    """The group that a server says it is of."""
+    """Return the cluster ID that the server `name` advertises in its gossip tags."""
     members = asked.http("/v1/agent/members")
     tags = next(one["Tags"] for one in members if one["Name"] == name)
     return str(tags.get("store", "").partition(":")[2])
@@ -143,7 +143,7 @@ def test_agents_of_both_releases_know_the_same_services(tmp_path: Path) -> None:
             agents[name] = start(name, None)
             agents[name].wait_until_up()
             agree_on(expected)
-            # What either release registers and takes away is seen by the other.
+            # Registrations and deregistrations propagate between the releases.
             agents[name].register(Name="web", ID=f"new-{name}", Port=81)
             agree_on(expected | {f"new-{name}"})
             agents[name].http(f"/v1/agent/service/deregister/new-{name}", method="PUT")

@@ -1,7 +1,7 @@
-"""Real `serf agent`s in our pool, and we in theirs.
+"""Gossip pools that mix svcmesh agents and real `serf agent` processes.
 
-Six pools run side by side for half a minute each, on addresses of their own: plain, with a 16-byte
-and with a 32-byte key; in one pool of each kind serf joins us, in the other we join serf.
+Six pools run in parallel for half a minute, on separate addresses. They cover no encryption, a
+16-byte key and a 32-byte key, each with Serf joining svcmesh and with svcmesh joining Serf.
 """
 
 import base64
@@ -21,20 +21,20 @@ KEYS = {"plain": None, "16-byte-key": bytes(range(16)), "32-byte-key": bytes(ran
 JOINERS = ("serf-joins-us", "we-join-serf")
 POOLS = [(kind, joiner) for kind in KEYS for joiner in JOINERS]
 WATCHED_S = 35
-"""Longer than both sides wait until they exchange their whole states."""
+"""How long each pool is observed. It exceeds the push/pull interval of both implementations."""
 
 
 @dataclass
 class Story:
-    """What was seen in one pool of two agents of ours (m1, m2) and two serfs (s1, s2)."""
+    """Observations of a pool with two svcmesh agents (m1, m2) and two Serf agents (s1, s2)."""
 
     not_alive: list[str] = field(default_factory=list)
-    """Observations, while they were watched, of a member that was not alive."""
+    """Member lists from the observation period in which not every member was alive."""
     rounds: int = 0
     was_told: bool = False
-    """Whether the first serf took our word for the death, before its own suspicion had ended."""
+    """True if s1 learned of the failure by gossip, before its own suspicion timer expired."""
     statuses: dict[str, dict[str, str]] = field(default_factory=dict)
-    """At the end: status by member, for each surviving observer."""
+    """The final status of each member, as seen by each surviving agent."""
 
 
 def watch_pool(number: int, kind: str, joiner: str, folder: Path) -> Story:
@@ -126,7 +126,7 @@ def test_a_killed_member_is_failed_and_a_leaving_one_left_on_both_sides(
 def test_evidence_of_two_of_ours_spreads_a_death_among_serfs_too(
     stories: dict[tuple[str, str], Story],
 ) -> None:
-    # Two of ours and a serf remain. Serf passes our suspicions on without their evidence, and takes
-    # our word for the death; alone it would wait for four seconds after its own first suspicion,
-    # which on a busy machine may be over first in one pool or another.
+    # Two svcmesh agents and one Serf agent remain. Serf forwards suspicions without svcmesh's crash
+    # evidence, but accepts its dead message. Alone, Serf would wait four seconds after its own
+    # first suspicion. On a busy machine that timer can win in some pools, so one is enough.
     assert any(stories[kind, "serf-joins-us"].was_told for kind in KEYS)

@@ -1,4 +1,4 @@
-"""Events, queries, tags, keys and coordinates between this library and real `serf agent`s."""
+"""Events, queries, tags, keys and coordinates between the gossip library and real Serf agents."""
 
 import asyncio
 import base64
@@ -35,7 +35,7 @@ def key_text(key: bytes) -> str:
 
 
 class Pool:
-    """One member of ours, `us`, and one `serf agent`, `them`."""
+    """A pool with one library member, named `us`, and one Serf agent, named `them`."""
 
     gossip: Gossip
 
@@ -61,7 +61,7 @@ async def until(condition: Callable[[], object], what: str) -> None:
 
 
 async def until_they(condition: Callable[[], object], what: str) -> None:
-    """As `until`, of what a command has to be run for: on a thread, our member needs the loop."""
+    """Like `until`, but run `condition` in a thread so that it does not block the local member."""
 
     async def holds() -> bool:
         return bool(await asyncio.to_thread(condition))
@@ -70,7 +70,7 @@ async def until_they(condition: Callable[[], object], what: str) -> None:
 
 
 async def until_done(attempt: Callable[[], Awaitable[bool]], what: str) -> None:
-    """Again until it succeeds: an answer that is late, or was lost, comes another time."""
+    """Retry `attempt` until it returns True, since gossip responses can be late or lost."""
     try:
         async with asyncio.timeout(PATIENCE_S):
             while not await attempt():  # noqa: ASYNC110 - what is awaited has no event of its own
@@ -83,7 +83,7 @@ async def until_done(attempt: Callable[[], Awaitable[bool]], what: str) -> None:
 async def pool(
     number: int, folder: Path, *serf_flags: str, key: bytes | None = None
 ) -> AsyncIterator[Pool]:
-    """Pools of different numbers may run side by side."""
+    """Run a two-member pool. Pools with different values of `number` can run concurrently."""
     require_program("serf")
     ours, theirs = f"127.0.{60 + number}.1", f"127.0.{60 + number}.2"
     flags = [*serf_flags, "-tag=role=serf"]
@@ -124,7 +124,7 @@ def test_user_events_both_ways(tmp_path: Path) -> None:
                     and (event.name, event.payload) == ("restart", b"from them")
                     for event in both.events
                 ),
-                "their event is told here",
+                "Serf's event is received",
             )
             both.gossip.user_event("deploy", b"from us")
             await until(
@@ -160,9 +160,9 @@ def test_queries_both_ways(tmp_path: Path) -> None:
                 )
                 return bool(json.loads(printed)["Acks"] == ["us"])
 
-            await until_done(ours, "they answer us")
-            await until_done(theirs, "we answer them")
-            await until_done(filtered, "only we answer what is for us")
+            await until_done(ours, "Serf responds")
+            await until_done(theirs, "the library responds")
+            await until_done(filtered, "the tag filter applies")
 
     asyncio.run(scenario())
 
@@ -228,11 +228,11 @@ def test_a_key_is_rotated_by_either_side(tmp_path: Path) -> None:
             ):
                 await until_done(partial(ours, operation, key), f"{operation} by us")
             await until_done(is_known_to_both, "both have the new key")
-            # And back, by them.
+            # Rotate back to the old key through Serf.
             for flag, key in (("-install", OLD), ("-use", OLD), ("-remove", NEW)):
                 await until_done(partial(theirs, flag, key_text(key), says="Success"), flag)
             await until_done(is_listed, "both have the old key")
-            await until_done(partial(theirs, "-remove", key_text(OLD), says="us"), "our refusal")
+            await until_done(partial(theirs, "-remove", key_text(OLD), says="us"), "rejection")
 
     asyncio.run(scenario())
 
@@ -242,10 +242,10 @@ def test_round_trips_are_estimated_on_both_sides(tmp_path: Path) -> None:
         async with pool(6, tmp_path) as both:
             await until(
                 lambda: both.gossip.cached_coordinate(MemberName("them")),
-                "we know where they are",
+                "Serf's coordinate is known",
             )
             await until_they(
-                lambda: "rtt:" in both.serf.command("rtt", "us"), "they know where we are"
+                lambda: "rtt:" in both.serf.command("rtt", "us"), "Serf has a coordinate"
             )
 
     asyncio.run(scenario())

@@ -1,4 +1,4 @@
-"""`svcmesh snapshot agent`: what it saves can be restored, and it keeps no more than it is to."""
+"""`svcmesh snapshot agent` saves restorable snapshots and enforces its retention limit."""
 
 import subprocess
 import sys

@@ -1,4 +1,4 @@
-"""The consistent store between real servers, one of which dies under load."""
+"""The KV store on real servers, with the leader killed under load."""
 
 import json
 import shlex
@@ -33,5 +33,5 @@ def test_the_death_of_the_leader_breaks_no_promise_and_holds_writes_up_for_a_whi
     assert not any(report["broken"].values()), report["broken"]
     assert report["faults"] == {"kill leader": 1}
     assert report["acknowledged_writes"] > 100
-    # On an idle machine the median is below 2 s, and one election in a few needs a second attempt.
+    # On an idle machine the median is below 2 s, but some elections need a second round.
     assert report["write_gap_median_s"] < 15

@@ -1,4 +1,4 @@
-"""The store moves from a real Consul while servers of ours are killed, and programs write."""
+"""Store cutover from a real Consul server, while clients write and svcmesh servers are killed."""
 
 import json
 import subprocess
@@ -23,7 +23,7 @@ KILLED = 4
 
 
 def agent(name: str, address: str, folder: Path, **settings: object) -> Svcmesh:
-    """A guest of Consul's."""
+    """Start a svcmesh agent in coexistence mode."""
     config = {"retry_join": [THEIRS, *OURS.values()], "consul": {"servers": [f"{THEIRS}:8500"]}}
     file = folder / f"{name}.json"
     file.write_text(json.dumps(config | settings))
@@ -50,7 +50,7 @@ def test_servers_that_die_while_the_store_moves_cost_no_write(tmp_path: Path) ->
     with ended_afterwards(consul, guest, *servers):
         wait_until(
             lambda: len(guest.statuses()) == 5 and guest.http("/v1/kv/first", method="PUT", body=1),
-            what=lambda: f"a guest in Consul's pool\n{guest.output()}",
+            what=lambda: f"the client agent in Consul's pool\n{guest.output()}",
         )
         with Writers(guest) as writers:
             for _ in range(KILLED):
@@ -69,7 +69,7 @@ def test_servers_that_die_while_the_store_moves_cost_no_write(tmp_path: Path) ->
             before = dict(writers.confirmed)
             wait_until(
                 lambda: all(writers.confirmed[key] > value for key, value in before.items()),
-                what=lambda: f"programs write to the new store: {writers.failures[-3:]}",
+                what=lambda: f"clients write to the new store: {writers.failures[-3:]}",
             )
         there = {one["Key"]: b64decode(one["Value"]) for one in guest.http("/v1/kv/?recurse")}
         assert all(int(there[key]) >= value for key, value in writers.confirmed.items())

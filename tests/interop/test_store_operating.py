@@ -1,4 +1,4 @@
-"""The consistent store as an operator sees it: three servers, asked by way of a fourth agent."""
+"""Operator tasks on a cluster of three servers, performed through a client agent."""
 
 import os
 import signal
@@ -21,14 +21,14 @@ pytestmark = pytest.mark.interop
 NET = "127.0.74"
 
 WAIT_S = 120
-"""Of a question; far more than another leader takes."""
+"""The wait time of blocking queries, far longer than a leader election."""
 
 
 JOIN = ("-retry-join", f"{NET}.1", "-retry-interval=1s")
 
 
 class Trio:
-    """Servers `s1` to `s3` and the agent `c`."""
+    """The servers `s1` to `s3` and the client agent `c`."""
 
     def __init__(self, folder: Path) -> None:
         self.folder = folder
@@ -39,7 +39,7 @@ class Trio:
         return Svcmesh(name, address, self.folder, "-server", "-bootstrap-expect=3", *JOIN)
 
     def restart(self, server: Svcmesh) -> None:
-        """Tell a server to stop, and start it again."""
+        """Stop a server with SIGTERM and start it again."""
         server.terminate()
         again = self.servers[self.servers.index(server)] = self.start(server.name, server.address)
         again.wait_until_up()
@@ -66,7 +66,7 @@ class Trio:
         return leading[0]
 
     def run(self, *arguments: str) -> list[str]:
-        """The lines that a command prints, asked of the agent that is no server."""
+        """Run a command against the client agent. Return its output lines, or [] on failure."""
         environment = {**os.environ, "SVCMESH_HTTP_ADDR": f"{self.client.address}:8500"}
         done = subprocess.run(
             [sys.executable, "-m", "cli", *arguments],
@@ -79,7 +79,7 @@ class Trio:
         return done.stdout.splitlines() if done.returncode == 0 else []
 
     def do(self, *arguments: str) -> list[str]:
-        """As `run`, of what may be done twice; again until a leader has done it."""
+        """Repeat an idempotent command until it succeeds, and return its output lines."""
         lines: list[str] = []
 
         def is_done() -> bool:
@@ -128,18 +128,18 @@ def test_leadership_is_handed_over(trio: Trio) -> None:
     former = trio.leader()
 
     def is_handed_over() -> bool:
-        # Others that are busy may not take it the first time.
+        # The transfer can fail if the other servers are busy.
         if trio.leader() is former:
             trio.run("operator", "raft", "transfer-leader")
         return trio.leader() is not former
 
-    wait_until(is_handed_over, what="another leads")
-    wait_until(trio.is_healthy, what="all are well")
+    wait_until(is_handed_over, what="a new leader")
+    wait_until(trio.is_healthy, what="a healthy cluster")
 
 
 def test_no_write_fails_when_servers_are_told_to_stop_one_after_the_other(trio: Trio) -> None:
     with Writers(trio.client) as writers:
-        # Whoever leads, each time: that is where it could hurt.
+        # Always restart the current leader, which is the worst case.
         for _ in range(3):
             leader = trio.leader()
             trio.restart(leader)
@@ -147,7 +147,7 @@ def test_no_write_fails_when_servers_are_told_to_stop_one_after_the_other(trio: 
                 lambda: (
                     trio.do("operator", "autopilot", "state")[0].split() == ["Healthy:", "true"]
                 ),
-                what="all are well",
+                what="a healthy cluster",
             )
     assert writers.failures == []
     assert min(writers.confirmed.values()) > 10
@@ -167,14 +167,14 @@ def test_a_question_that_waits_outlives_the_leader(trio: Trio) -> None:
 
     waiting = threading.Thread(target=ask)
     waiting.start()
-    time.sleep(1.0)  # long enough to be a question that has waited
+    time.sleep(1.0)  # let the query start blocking
     leader = trio.leader()
     leader.process.send_signal(signal.SIGSTOP)
     try:
         others = [server for server in trio.servers if server is not leader]
         wait_until(
             lambda: trio.run("kv", "put", "waited", "two"),
-            what=lambda: f"another leads\n{others[0].output()}",
+            what=lambda: f"a new leader\n{others[0].output()}",
         )
         waiting.join(timeout=2 * WAIT_S)
         assert found == [b"two"]

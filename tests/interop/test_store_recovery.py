@@ -1,4 +1,4 @@
-"""After a majority is lost for good one server goes on, and nobody else has to be restarted."""
+"""Outage recovery: after quorum is lost, one server recovers without restarting other agents."""
 
 import json
 import shutil
@@ -40,7 +40,7 @@ def test_clients_follow_the_server_that_goes_on_alone(tmp_path: Path, way: str) 
         if way == "command":
             wait_until(
                 lambda: survivor.http("/v1/operator/raft/recover", method="PUT"),
-                what="the survivor knows of no leader any more",
+                what="the survivor has no leader",
             )
         else:
             survivor.terminate()
@@ -49,7 +49,7 @@ def test_clients_follow_the_server_that_goes_on_alone(tmp_path: Path, way: str) 
             started.append(server(1, tmp_path))
         with ended_afterwards(*started[4:]):
             wait_until(
-                lambda: client.http("/v1/kv/after", method="PUT", body=2), what="a write is taken"
+                lambda: client.http("/v1/kv/after", method="PUT", body=2), what="a write succeeds"
             )
             assert len(client.http("/v1/kv/?keys")) == 2
             new = [server(number, tmp_path) for number in (2, 3)]

@@ -1,4 +1,4 @@
-"""The store moves from a real Consul, and goes back to it, while programs write and hold a lock."""
+"""Store cutover from a real Consul server and rollback, while clients write and hold a lock."""
 
 import json
 import subprocess
@@ -25,7 +25,7 @@ def store(*flags: str) -> subprocess.CompletedProcess[str]:
 
 
 def move(*flags: str) -> None:
-    """Move the store as soon as nothing is missing."""
+    """Retry `svcmesh migrate store` until it succeeds."""
 
     def has_moved() -> bool:
         done = store(*flags)
@@ -41,7 +41,7 @@ def test_consul_goes_on_with_all_that_was_written_since(tmp_path: Path) -> None:
         pytest.skip("no Consul binary: put one into PATH, or its path into CONSUL_BINARY")
     host = Host(tmp_path, "theirs", THEIRS, joins=THEIRS, server=True, bootstrap_expect=1)
     subprocess.run(["/bin/sh", "-c", host.start], check=True)
-    # Half of our servers' votes are on the host that goes back.
+    # The host that is rolled back holds one of the two svcmesh votes.
     host.ours.write_text(json.dumps(json.loads(host.ours.read_text()) | {"server": True}))
     at_once = 'autopilot { server_stabilization_time = "0s" }'
     flags = f'-hcl=consul {{ servers = ["{THEIRS}:8500"] }} {at_once}'
@@ -53,10 +53,10 @@ def test_consul_goes_on_with_all_that_was_written_since(tmp_path: Path) -> None:
     with ended_afterwards(guest, successor), ThreadPoolExecutor() as others:
         wait_until(
             lambda: guest.http("/v1/kv/first", method="PUT", body=1) is True,
-            what=lambda: f"a guest of Consul's\n{guest.output()}",
+            what=lambda: f"a write in coexistence mode\n{guest.output()}",
         )
         # Consul creates a session only for a node whose serfHealth check it has.
-        wait_until(lambda: guest.http("/v1/health/node/ours"), what="the guest in Consul's catalog")
+        wait_until(lambda: guest.http("/v1/health/node/ours"), what="the node in Consul's catalog")
         session = guest.http("/v1/session/create", method="PUT", body={"TTL": "300s"})["ID"]
         assert guest.http(f"/v1/kv/lock?acquire={session}", method="PUT", body=1) is True
         for key in "kept", "deleted":
@@ -77,7 +77,7 @@ def test_consul_goes_on_with_all_that_was_written_since(tmp_path: Path) -> None:
             assert back.result().returncode == 0, back.result().stderr
             wait_until(
                 lambda: all(writers.confirmed[key] > value for key, value in moved.items()),
-                what=lambda: f"programs write to Consul again: {writers.failures[-3:]}",
+                what=lambda: f"clients write to Consul again: {writers.failures[-3:]}",
             )
         there = {one["Key"]: one for one in http(THEIRS, "/v1/kv/?recurse")}
         for key, value in writers.confirmed.items():
@@ -87,7 +87,7 @@ def test_consul_goes_on_with_all_that_was_written_since(tmp_path: Path) -> None:
         assert "deleted" not in there
         assert guest.http(f"/v1/session/renew/{session}", method="PUT")
         assert writers.failures == []
-        # It could move another time.
+        # A second cutover is possible.
         move("-dry-run", "-yes")
 
         assert "the Consul servers have a leader" in store("-force").stderr
@@ -96,4 +96,4 @@ def test_consul_goes_on_with_all_that_was_written_since(tmp_path: Path) -> None:
             store("-force").stdout
             == "The rollback was undone: svcmesh's store is authoritative again\n"
         )
-        wait_until(lambda: guest.http("/v1/kv/lock")[0]["Session"] == session, what="and answers")
+        wait_until(lambda: guest.http("/v1/kv/lock")[0]["Session"] == session, what="lock kept")

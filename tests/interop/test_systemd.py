@@ -1,7 +1,7 @@
-"""`svcmesh migrate host` under systemd, with the units of Consul's package and of ours.
+"""`svcmesh migrate host` under systemd, with the units of the Consul and svcmesh packages.
 
-systemd runs as the first process of its own namespaces, over a copy of this host's files that
-nobody keeps: it has its own network, and nothing of the host is changed.
+systemd runs as PID 1 in separate namespaces, including a network namespace, on a temporary overlay
+of the host's file system. The host is not changed.
 """
 
 import os
@@ -23,7 +23,7 @@ pytestmark = pytest.mark.interop
 ROOT = Path(__file__).parents[2]
 SYSTEMD = Path("/lib/systemd/systemd")
 CGROUPS = (Path("/sys/fs/cgroup/systemd"), Path("/sys/fs/cgroup"))
-"""Where systemd's own groups are: beside others, or among them."""
+"""The root of systemd's cgroup hierarchy with cgroup v1 and v2, respectively."""
 BOOTED_S = 30.0
 
 BOOT = """\
@@ -92,13 +92,13 @@ IN_REACH = """\
 PrivateTmp=no
 ProtectHome=no
 """
-"""The program runs from this checkout, which may be anywhere."""
+"""Relaxes the sandbox, because svcmesh runs from this checkout, which may be in /tmp or /home."""
 USERS = "consul:x:991:991::/opt/consul:/bin/false\nsvcmesh:x:992:992::/var/lib/svcmesh:/bin/false\n"
 GROUPS = "consul:x:991:\nsvcmesh:x:992:\n"
 
 
 def write_files(folder: Path) -> None:
-    """What the packages install, and an operator writes."""
+    """Write the files that the packages would install and an operator would configure."""
     units = {"consul.service": CONSULS_UNIT}
     units["svcmesh.service"] = (ROOT / "packaging/debian/svcmesh.service").read_text()
     run = shlex.join([sys.executable, "-m", "cli"])
@@ -117,24 +117,24 @@ def write_files(folder: Path) -> None:
     for name, text in files.items():
         (folder / name).parent.mkdir(parents=True, exist_ok=True)
         (folder / name).write_text(text)
-    # Whatever umask an earlier test has left: others than root have to read them.
+    # Non-root users must be able to read the files, whatever umask an earlier test has set.
     for path in folder.rglob("*"):
         path.chmod(0o755)
 
 
 class Machine:
-    """One that systemd runs."""
+    """A container that runs systemd."""
 
     def __init__(self, first: int) -> None:
-        """`first` is its first process, as this host counts."""
+        """Attach to the container whose systemd has the host PID `init_pid`."""
         self._inside = ["nsenter", f"--target={first}", "--all", "--wd=/"]
 
     def run(self, *command: str) -> subprocess.CompletedProcess[str]:
-        """Run a command there, as root."""
+        """Run a command in the container as root."""
         return subprocess.run([*self._inside, *command], capture_output=True, text=True)
 
     def state(self, unit: str) -> str:
-        """Whether a unit runs."""
+        """Return the output of `systemctl is-active` for `unit`."""
         return self.run("systemctl", "is-active", unit).stdout.strip()
 
 
@@ -147,7 +147,7 @@ def machine(tmp_path: Path) -> Iterator[Machine]:
     spaces = ["--fork", "--kill-child", "--pid", "--mount", "--net", "--uts", "--ipc", "--cgroup"]
     unshare = ["unshare", *spaces, "--propagation=private"]
     if shutil.which("unshare") is None or subprocess.run([*unshare, "true"]).returncode:
-        pytest.skip("no right to make namespaces (unshare)")
+        pytest.skip("no permission to create namespaces (unshare)")
     write_files(tmp_path / "files")
     (tmp_path / "place").mkdir()
     needed = dict.fromkeys([ROOT, Path(sys.prefix), Path(CONSUL).resolve().parent])
@@ -161,13 +161,13 @@ def machine(tmp_path: Path) -> Iterator[Machine]:
     try:
         group.mkdir()
     except OSError as error:
-        pytest.skip(f"no right to make control groups: {error}")
+        pytest.skip(f"no permission to create control groups: {error}")
     enter = f"echo $$ >{group}/cgroup.procs && exec {shlex.join([*unshare, 'sh', '-c', script])}"
     with (tmp_path / "log").open("wb") as log:
         boot = subprocess.Popen(["sh", "-c", enter], stdout=log, stderr=log)
     try:
         booted_by = time.monotonic() + BOOTED_S
-        # Before it is systemd, its files are this host's, and so is whatever is asked there.
+        # Wait for systemd first: until then, commands would run on the host's file system.
         while (first := booted(boot)) is None or Machine(first).state("basic.target") != "active":
             if boot.poll() is not None or time.monotonic() > booted_by:
                 pytest.skip(f"systemd cannot be booted here: {(tmp_path / 'log').read_text()}")
@@ -180,7 +180,7 @@ def machine(tmp_path: Path) -> Iterator[Machine]:
 
 
 def booted(boot: subprocess.Popen[bytes]) -> int | None:
-    """The first process inside, once that is systemd."""
+    """Return the host PID of the container's PID 1, or None if that is not systemd yet."""
     children = Path(f"/proc/{boot.pid}/task/{boot.pid}/children")
     try:
         first = int(children.read_text())
@@ -190,7 +190,7 @@ def booted(boot: subprocess.Popen[bytes]) -> int | None:
 
 
 def remove(group: Path) -> list[Path]:
-    """Remove a control group with all below it; what is left."""
+    """Remove a cgroup tree. Return the first cgroup that cannot be removed in a list, or []."""
     for folder, _, __ in os.walk(group, topdown=False):
         try:
             os.rmdir(folder)
@@ -220,7 +220,7 @@ def test_a_host_goes_over_stays_so_and_goes_back(machine: Machine) -> None:
     assert machine.run("systemctl", "is-enabled", "svcmesh").stdout == "enabled\n"
     assert is_known()
 
-    # As Puppet does, which finds Consul stopped.
+    # Simulate configuration management, such as Puppet, restarting the stopped Consul service.
     machine.run("systemctl", "unmask", "consul")
     machine.run("systemctl", "start", "consul")
     assert (machine.state("svcmesh"), machine.state("consul")) == ("active", "inactive")

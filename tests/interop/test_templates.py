@@ -1,4 +1,4 @@
-"""`svcmesh template` with HAProxy and nginx: the examples' files, real programs, real requests."""
+"""`svcmesh template` with the example templates and real HAProxy and nginx processes."""
 
 import subprocess
 import sys
@@ -21,7 +21,7 @@ from tests.interop.test_haproxy import Backend
 
 pytestmark = pytest.mark.interop
 
-ADDRESS = "127.0.43.2"  # where those backends are
+ADDRESS = "127.0.43.2"  # the address that `Backend` listens on
 EXAMPLES = Path(__file__).parents[2] / "examples" / "templates"
 
 
@@ -40,7 +40,7 @@ def backends() -> Iterator[list[Backend]]:
 
 
 def example(name: str, folder: Path) -> Path:
-    """A template of the examples, for the addresses of this test."""
+    """Copy an example template to `folder`, with this test's address and paths."""
     text = (EXAMPLES / name).read_text().replace("127.0.0.2", ADDRESS).replace("/tmp", str(folder))
     (folder / name).write_text(text)
     return folder / name
@@ -77,8 +77,8 @@ def test_haproxy_follows_without_a_reload(
         )
 
     with ended_afterwards(haproxy, keeper):
-        # Without it a change would need a reload.
-        wait_until(socket.exists, what=lambda: f"HAProxy has begun\n{haproxy.output()}")
+        # Without the admin socket, a change would trigger a reload.
+        wait_until(socket.exists, what=lambda: f"HAProxy has started\n{haproxy.output()}")
         agent.register(Name="web", ID="web-0", Address=ADDRESS, Port=ports[0])
         follows({ports[0]})
         agent.register(Name="web", ID="a b; c", Address=ADDRESS, Port=ports[1])
@@ -90,7 +90,7 @@ def test_haproxy_follows_without_a_reload(
         agent.kill()
         assert reached(8080) == {ports[0]}
         assert str(ports[0]) in file.read_text()
-    # Of `-once`, when the file was new.
+    # The only reload is from `-once`, which created the file.
     assert reloads.read_text() == "\n"
 
 
@@ -125,14 +125,14 @@ def test_nginx_is_reloaded_with_what_it_accepts(
         tmp_path / "template.log",
     )
     with ended_afterwards(keeper, nginx):
-        # Before, it cannot be told to reload.
+        # nginx cannot be reloaded until it has written its PID file.
         wait_until(
-            (tmp_path / "nginx.pid").exists, what=lambda: f"nginx has begun\n{nginx.output()}"
+            (tmp_path / "nginx.pid").exists, what=lambda: f"nginx has started\n{nginx.output()}"
         )
         port = backends[0].port
         agent.register(Name="web", Address=ADDRESS, Port=port)
         wait_until(
             lambda: reached(8081) == {port},
-            what=lambda: f"nginx passes requests on\n{keeper.output()}\n{nginx.output()}",
+            what=lambda: f"nginx forwards requests\n{keeper.output()}\n{nginx.output()}",
         )
         nginx.terminate()

@@ -1,4 +1,4 @@
-"""TLS as an operator has it: certificates by command, agents that change over, strangers."""
+"""TLS on real agents: creating certificates, enabling TLS live, and rejecting untrusted peers."""
 
 import os
 import shutil
@@ -71,7 +71,7 @@ def test_authorities_of_consul_and_ours_sign_for_each_other(tmp_path: Path, auth
 
 
 class Agents:
-    """Three servers and a client, whose TLS comes from a file each."""
+    """Three servers and a client agent, each with its TLS settings in a separate file."""
 
     def __init__(self, folder: Path) -> None:
         self.folder = folder
@@ -117,7 +117,7 @@ def agents(tmp_path: Path) -> Iterator[Agents]:
 
 
 def refused_by_anyone(agents: Agents, reason: str) -> int:
-    """How many connections the servers have refused for a reason."""
+    """Return how many connections all servers have rejected for `reason`."""
     counts = []
     for server in agents.servers:
         statistics = server.http("/v1/agent/self")["Stats"]["rpc"]
@@ -146,8 +146,8 @@ def test_a_cluster_changes_over_to_mutual_tls_without_losing_a_write(agents: Age
                 written += 1
             except urllib.error.HTTPError as error:
                 text = error.read().decode()
-                # A busy machine may have an election: nothing was done, or the leader that was
-                # cannot say. The key is written again, so that all of them are there in the end.
+                # A busy machine can cause an election, so that the write fails or its outcome is
+                # unknown. The same key is then written again, so all keys exist in the end.
                 if not any(said in text for said in ("No cluster leader", "leadership was lost")):
                     failures.append(text)
             except OSError as error:
@@ -174,7 +174,7 @@ def test_a_cluster_changes_over_to_mutual_tls_without_losing_a_write(agents: Age
     assert len(agents.client.http("/v1/kv/k/?keys")) == written
     assert refused_by_anyone(agents, "not-encrypted") == 0
 
-    # Whoever has no certificate of ours gets no key, and the log says why.
+    # An agent without a certificate from the cluster's CA cannot read keys, and logs say why.
     others = agents.folder / "others"
     make_all(OURS, others)
     for number, (text, reason) in enumerate(
@@ -195,23 +195,23 @@ def test_a_cluster_changes_over_to_mutual_tls_without_losing_a_write(agents: Age
 
             def is_refused(stranger: Svcmesh = stranger, reason: str = reason) -> bool:
                 code = status(stranger, "/v1/kv/ready")
-                assert code != 200, "a stranger was let in"
+                assert code != 200, "an untrusted agent was accepted"
                 return code == 500 and refused_by_anyone(agents, reason) > 0
 
-            wait_until(is_refused, what="it is refused")
+            wait_until(is_refused, what="rejection")
             wait_until(
                 lambda: any(
                     "refused a connection from 127.0.0.1: it" in server.output()
                     for server in agents.servers
                 ),
-                what="a server says so",
+                what="a server logs the rejection",
             )
             wait_until(
                 lambda: "no connection to 127.0.70." in stranger.output(),  # noqa: B023  # called before the loop goes on
-                what="it says so itself",
+                what="the untrusted agent logs the failure",
             )
 
-    # The leader's death costs no more than without TLS.
+    # Leader failover also works with TLS.
     leading: list[Svcmesh] = []
 
     def is_led() -> bool:
@@ -219,7 +219,7 @@ def test_a_cluster_changes_over_to_mutual_tls_without_losing_a_write(agents: Age
         leading[:] = [one for one in agents.servers if leader.startswith(f"{one.address}:")]
         return bool(leading)
 
-    wait_until(is_led, what="somebody leads")
+    wait_until(is_led, what="a leader")
     leading[0].kill()
     agents.wait_until_store_works()
     assert len(agents.client.http("/v1/kv/k/?keys")) == written
@@ -253,7 +253,7 @@ def test_the_command_line_reaches_https_with_a_certificate(agents: Agents) -> No
     )  # fmt: skip
     assert (done.returncode, done.stderr) == (0, "")
     assert "x509: " in members(*flags).stderr, "no certificate for its address"
-    assert "-client-cert" in members(f"-ca-file={ca}", named).stderr, "no certificate of ours"
+    assert "-client-cert" in members(f"-ca-file={ca}", named).stderr, "no client certificate"
 
 
 def test_data_centers_call_each_other_and_check_whom_they_call(tmp_path: Path) -> None:
@@ -277,7 +277,7 @@ def test_data_centers_call_each_other_and_check_whom_they_call(tmp_path: Path) -
     wan = ("-retry-join-wan", s1.address, "-retry-interval-wan", "1s")
     s2 = agent("s2", "127.0.76.2", "dc2", *alone, *wan)
     c2 = agent("c2", "127.0.76.3", "dc2", "-retry-join", s2.address)
-    # Of the third data center, but with a certificate of the first.
+    # This server is in dc3 but presents a certificate for dc1.
     s3 = agent("s3", "127.0.77.2", "dc3", *alone, *wan, certificate="server")
     with running(s1, c1, s2, c2, s3):
         c2.register(Name="web", Port=80)
@@ -298,5 +298,5 @@ def test_data_centers_call_each_other_and_check_whom_they_call(tmp_path: Path) -
         until_answered(c1, "/v1/kv/a?dc=dc2", is_write=True)
         assert len(until_answered(c2, "/v1/kv/a")) == 1
         text = "its certificate is for server.dc1.consul, localhost, not for server.dc3.svcmesh or "
-        wait_until(lambda: text in s1.output(), what="the stranger is noticed")
+        wait_until(lambda: text in s1.output(), what="the wrong certificate is logged")
         assert status(c1, "/v1/catalog/nodes?dc=dc3") == 500

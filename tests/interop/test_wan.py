@@ -1,4 +1,4 @@
-"""Data centers on real sockets: joined by one command, with servers of ours and of Consul."""
+"""WAN federation on real sockets, with svcmesh and Consul servers."""
 
 import json
 import os
@@ -29,7 +29,7 @@ CONSUL = os.environ.get("CONSUL_BINARY") or shutil.which("consul")
 KEY = "lQEVY0ceVlwDJFTV+UylEQu4ar2wtKp0MXoYlpxxvw8="
 ALIVE_S = 20.0
 SOON = {"probe_interval": "1s", "probe_timeout": "500ms", "suspicion_mult": 3}
-"""Of the WAN pool, where a death is else given half a minute to be denied."""
+"""Shortens failure detection in the WAN pool, whose default suspicion lasts half a minute."""
 
 
 def server(name: str, address: str, folder: Path, datacenter: str, *flags: str) -> Svcmesh:
@@ -59,7 +59,7 @@ def command(agent: Svcmesh, *arguments: str) -> str:
 
 
 class TwoDatacenters:
-    """`a1` to `a3` and the client `ac` in dc1, `b1`, `b2` in dc2; joined by one command."""
+    """Servers `a1` to `a3` and client agent `ac` in dc1, and servers `b1` and `b2` in dc2."""
 
     def __init__(self, folder: Path) -> None:
         self.folder = folder
@@ -118,7 +118,7 @@ def test_one_join_brings_all_servers_of_both_together(both: TwoDatacenters) -> N
     def seen() -> list[dict[str, str]]:
         return [wan_statuses(both.agents[name]) for name in ("a1", "a2", "a3", "b1", "b2")]
 
-    # Who is busy for long may be taken for dead, until it says that it is not.
+    # A stalled server can be declared failed until it refutes that.
     wait_until(lambda: seen() == [ALL] * 5, what=lambda: f"all know all: {seen()}")
     assert wan_statuses(both.agents["ac"]) == {}
 
@@ -139,7 +139,7 @@ def test_keys_are_rotated_in_both_pools(both: TwoDatacenters) -> None:
         found = {ring["WAN"]: ring[kind] for ring in agent.http("/v1/operator/keyring")}
         return [found[True], found[False]]
 
-    # A member may be late with its answer; what it has done is not undone.
+    # Retry, because a member may respond late. The operations are idempotent.
     wait_until(lambda: rings("Keys") == [{KEY: 5}, {KEY: 4}], what=lambda: f"{rings('Keys')}")
     other = "A" * 43 + "="
     for method in ("POST", "PUT"):
@@ -250,7 +250,7 @@ def test_a_renamed_data_center_shows_everywhere_without_a_restart_of_others(
 
 
 class ConsulServer(Child):
-    """One server of Consul, in a data center of its own."""
+    """A Consul server that is the only member of dc1."""
 
     def __init__(self, address: str, folder: Path) -> None:
         assert CONSUL is not None
@@ -310,5 +310,5 @@ def test_a_server_of_consul_and_one_of_ours_are_peers(tmp_path: Path) -> None:
         command(ours, "leave")
         wait_until(
             lambda: theirs.wan_statuses().get("ours.dc2") == "left",
-            what="Consul lists us as left",
+            what="Consul lists svcmesh as left",
         )

@@ -1,4 +1,4 @@
-"""Clients that write without a pause while something happens to the servers."""
+"""Clients that write continuously while a test disrupts the servers."""
 
 import threading
 import time
@@ -8,7 +8,7 @@ from tests.interop.processes import Svcmesh
 
 
 class Writers:
-    """Clients that write numbers at one agent, each to its key, and note what was confirmed."""
+    """Threads that each write increasing numbers to one key and record the confirmed values."""
 
     def __init__(self, agent: Svcmesh) -> None:
         self.confirmed: dict[str, int] = {}
