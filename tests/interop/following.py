@@ -93,29 +93,33 @@ def follow(
     `program_output` returns the program's log for failure messages. `definition` holds additional
     fields of the service registration.
     """
-    there: dict[str, int] = {}
+    registered: dict[str, int] = {}
     reached: set[int] = set()
 
     def register(count: int) -> None:
-        for number, one in enumerate(instances[len(there) : count], len(there)):
+        for number, instance in enumerate(instances[len(registered) : count], len(registered)):
             agent.register(
-                Name="web", ID=f"web-{number}", Address=one.address, Port=one.port, **definition
+                Name="web",
+                ID=f"web-{number}",
+                Address=instance.address,
+                Port=instance.port,
+                **definition,
             )
-            there[f"web-{number}"] = one.answer
+            registered[f"web-{number}"] = instance.answer
 
     def reaches_all() -> bool:
         """Return True if requests reach all registered instances and no others."""
         nonlocal reached
-        reached = call(2 * len(there))
-        return reached == {*there.values()}
+        reached = call(2 * len(registered))
+        return reached == {*registered.values()}
 
     def difference() -> str:
-        wanted = {*there.values()}
+        wanted = {*registered.values()}
         return f"missing {wanted - reached}, extra {reached - wanted}\n{said()}\n{agent.output()}"
 
     for count in (1, 2, MANY, len(instances)):
         register(count)
-        wait_until(reaches_all, what=lambda: f"{len(there)} instances: {difference()}")
+        wait_until(reaches_all, what=lambda: f"{len(registered)} instances: {difference()}")
 
     agent.terminate()
     assert reaches_all(), f"without the agent: {difference()}"
@@ -125,7 +129,7 @@ def follow(
     for _ in range(3):
         assert reaches_all(), f"when the agent is back: {difference()}"
 
-    for service_id in [*there][1:-1]:
+    for service_id in [*registered][1:-1]:
         agent.http(f"/v1/agent/service/deregister/{service_id}", method="PUT")
-        del there[service_id]
+        del registered[service_id]
     wait_until(reaches_all, what=lambda: f"after deregistration: {difference()}")

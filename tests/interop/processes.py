@@ -51,8 +51,8 @@ def wait_until(
         except OSError as caught:
             error = caught
         if time.monotonic() - start > within_s:
-            said = what if isinstance(what, str) else what()
-            pytest.fail(f"not within {within_s:.0f} s: {said}{f' ({error})' if error else ''}")
+            message = what if isinstance(what, str) else what()
+            pytest.fail(f"not within {within_s:.0f} s: {message}{f' ({error})' if error else ''}")
         time.sleep(every_s)
 
 
@@ -64,8 +64,8 @@ def fetch(request: urllib.request.Request | str, *, timeout_s: float = PATIENCE_
         still be read.
     """
     try:
-        with urllib.request.urlopen(request, timeout=timeout_s) as answer:
-            return bytes(answer.read())
+        with urllib.request.urlopen(request, timeout=timeout_s) as response:
+            return bytes(response.read())
     except urllib.error.HTTPError as error:
         with error:
             body = error.read()

@@ -27,10 +27,10 @@ MANAGEMENT = "a0000000-0000-4000-8000-00000000aaaa"
 RECOVERY = "c0000000-0000-4000-8000-00000000cccc"
 DEFAULT = "d0000000-0000-4000-8000-00000000dddd"
 PERSISTED = "e0000000-0000-4000-8000-00000000eeee"
-OF_OLD_QUERY = "f0000000-0000-4000-8000-00000000ffff"
+OLD_QUERY_TOKEN = "f0000000-0000-4000-8000-00000000ffff"
 OLD_QUERY = Path(__file__).parents[1] / "promises" / "0.1.0" / "external.journal"
 """A journal written by release 0.1.0, with a prepared query that contains that token."""
-MADE_UP = "b0000000-0000-4000-8000-00000000bbbb"
+UNKNOWN_TOKEN = "b0000000-0000-4000-8000-00000000bbbb"
 RULES = 'node_prefix "" { policy = "read" } service_prefix "" { policy = "read" }'
 
 
@@ -63,7 +63,7 @@ def agents(folder: Path, flags: tuple[str, ...]) -> Iterator[tuple[Svcmesh, Svcm
     """Start a server with data from release 0.1.0, and a client. The last test stops both."""
     (folder / "s1").mkdir()
     shutil.copy(OLD_QUERY, folder / "s1")
-    assert OF_OLD_QUERY in readable(folder / "s1" / OLD_QUERY.name)
+    assert OLD_QUERY_TOKEN in readable(folder / "s1" / OLD_QUERY.name)
     server = Svcmesh("s1", "127.0.84.2", folder, *flags, "-server", "-bootstrap-expect=1")
     client = Svcmesh("c1", "127.0.84.3", folder, *flags, "-retry-join", server.address)
     with ended_afterwards(server, client):
@@ -90,13 +90,13 @@ def test_dns_does_not_deny_names_while_the_agents_token_is_unknown(
         assert RCODE[DNSRecord.parse(answer).header.rcode] == "SERVFAIL"
 
 
-def test_secrets_are_told_to_nobody_and_kept_only_where_they_have_to_be(
+def test_secrets_appear_in_no_log_error_or_unexpected_file(
     folder: Path, agents: tuple[Svcmesh, Svcmesh]
 ) -> None:
     _, client = agents
-    refusals: list[str] = []
+    errors: list[str] = []
 
-    def ask(
+    def request(
         path: str,
         body: object = None,
         method: str = "PUT",
@@ -110,37 +110,37 @@ def test_secrets_are_told_to_nobody_and_kept_only_where_they_have_to_be(
         try:
             return fetch(urllib.request.Request(url, data, headers, method=method)).decode()
         except urllib.error.HTTPError as refusal:
-            refusals.append(refusal.read().decode())
+            errors.append(refusal.read().decode())
             return ""
 
-    for secret in (DEFAULT, PERSISTED, OF_OLD_QUERY):
-        assert ask("/v1/acl/token", {"SecretID": secret, "Policies": [{"Name": "see"}]})
+    for secret in (DEFAULT, PERSISTED, OLD_QUERY_TOKEN):
+        assert request("/v1/acl/token", {"SecretID": secret, "Policies": [{"Name": "see"}]})
     key = ec.generate_private_key(ec.SECP256R1())
     public = key.public_key().public_bytes(Encoding.PEM, PublicFormat.SubjectPublicKeyInfo)
     config = {"JWTValidationPubKeys": [public.decode()], "JWTSupportedAlgs": ["ES256"]}
-    ask("/v1/acl/auth-method", {"Name": "people", "Type": "jwt", "Config": config})
+    request("/v1/acl/auth-method", {"Name": "people", "Type": "jwt", "Config": config})
     rule = {"AuthMethod": "people", "BindType": "service", "BindName": "web"}
-    ask("/v1/acl/binding-rule", rule)
+    request("/v1/acl/binding-rule", rule)
     proof = jwt.encode({"sub": "ann", "exp": time.time() + 600}, key, algorithm="ES256")
     login = json.loads(
-        ask("/v1/acl/login", {"AuthMethod": "people", "BearerToken": proof}, "POST")
+        request("/v1/acl/login", {"AuthMethod": "people", "BearerToken": proof}, "POST")
     )["SecretID"]
-    assert refusals == []
-    ask("/v1/agent/token/replication", {"Token": PERSISTED})
-    for secret in (login, PERSISTED, RECOVERY, MADE_UP):
+    assert errors == []
+    request("/v1/agent/token/replication", {"Token": PERSISTED})
+    for secret in (login, PERSISTED, RECOVERY, UNKNOWN_TOKEN):
         query = {"Name": secret[:4], "Token": secret, "Service": {"Service": "web"}}
-        ask("/v1/query", query, "POST")
-        ask("/v1/agent/service/register", {"Name": "web"}, token=secret)
-        ask("/v1/kv/a", 1, token="", bearer=secret)
-        ask(f"/v1/agent/services?token={secret}", method="GET", token="")
+        request("/v1/query", query, "POST")
+        request("/v1/agent/service/register", {"Name": "web"}, token=secret)
+        request("/v1/kv/a", 1, token="", bearer=secret)
+        request(f"/v1/agent/services?token={secret}", method="GET", token="")
         # Requests that put a secret in the wrong place.
-        ask(f"/v1/acl/token/{secret}", method="GET")
-        ask("/v1/acl/token", {"SecretID": secret, "Policies": [{"Name": secret[:4]}]})
-        ask("/v1/agent/token/other", {"Token": secret})
-    ask("/v1/acl/login", {"AuthMethod": "people", "BearerToken": f"{proof}x"}, "POST")
+        request(f"/v1/acl/token/{secret}", method="GET")
+        request("/v1/acl/token", {"SecretID": secret, "Policies": [{"Name": secret[:4]}]})
+        request("/v1/agent/token/other", {"Token": secret})
+    request("/v1/acl/login", {"AuthMethod": "people", "BearerToken": f"{proof}x"}, "POST")
     DNSRecord.question("web.service.svcmesh").send(client.address, 8600)
     # A management token can read the tokens in prepared queries, through any agent.
-    assert login in ask("/v1/query", method="GET")
+    assert login in request("/v1/query", method="GET")
 
     for agent in agents:
         about = Client(agent_access(f"{agent.address}:8500", token=MANAGEMENT))
@@ -149,7 +149,16 @@ def test_secrets_are_told_to_nobody_and_kept_only_where_they_have_to_be(
         capture.write_static(about.get("/v1/agent/self"), interval_s=0.5, duration_s=0.5)
         capture.run(interval_s=0.5, duration_s=0.5)
 
-    secrets = {MANAGEMENT, RECOVERY, DEFAULT, PERSISTED, OF_OLD_QUERY, MADE_UP, login, proof}
+    secrets = {
+        MANAGEMENT,
+        RECOVERY,
+        DEFAULT,
+        PERSISTED,
+        OLD_QUERY_TOKEN,
+        UNKNOWN_TOKEN,
+        login,
+        proof,
+    }
 
     def places() -> dict[str, set[str]]:
         """Return the secrets found in each file, excluding the Raft directory."""
@@ -162,8 +171,8 @@ def test_secrets_are_told_to_nobody_and_kept_only_where_they_have_to_be(
         return found
 
     wait_until(lambda: places() == {"c1/acl-tokens.json": {PERSISTED}}, what=lambda: str(places()))
-    assert [text for text in refusals if any(secret in text for secret in secrets)] == []
-    assert len(refusals) > len(secrets)
+    assert [text for text in errors if any(secret in text for secret in secrets)] == []
+    assert len(errors) > len(secrets)
 
 
 def status(agent: Svcmesh, token: str) -> int:
@@ -176,33 +185,35 @@ def status(agent: Svcmesh, token: str) -> int:
     return 200
 
 
-def test_agents_know_tokens_without_servers(
+def test_client_agent_resolves_tokens_without_servers(
     folder: Path, flags: tuple[str, ...], agents: tuple[Svcmesh, Svcmesh]
 ) -> None:
     server, client = agents
-    kept, revoked = (
+    valid, revoked = (
         client.http(
             "/v1/acl/token", method="PUT", body={"Policies": [{"Name": "see"}]}, token=MANAGEMENT
         )
         for _ in range(2)
     )
-    for token in (kept, revoked):
+    for token in (valid, revoked):
         assert status(client, token["SecretID"]) == 200
     client.http(f"/v1/acl/token/{revoked['AccessorID']}", method="DELETE", token=MANAGEMENT)
     wait_until(lambda: status(client, revoked["SecretID"]) == 403, what="token revoked")
-    book = folder / "c1" / "acl-book"
-    wait_until(lambda: kept["AccessorID"] in book.read_text("latin-1"), what="token on disk")
+    replica_file = folder / "c1" / "acl-book"
+    wait_until(
+        lambda: valid["AccessorID"] in replica_file.read_text("latin-1"), what="token on disk"
+    )
 
     server.kill()
 
     def check(agent: Svcmesh) -> None:
-        assert status(agent, kept["SecretID"]) == 200
+        assert status(agent, valid["SecretID"]) == 200
         assert status(agent, revoked["SecretID"]) in (403, 500)
-        assert status(agent, MADE_UP) == 500
+        assert status(agent, UNKNOWN_TOKEN) == 500
 
     check(client)
     client.terminate()
     again = Svcmesh("c1", client.address, folder, *flags, "-retry-join", server.address)
     with ended_afterwards(again):
-        wait_until(lambda: status(again, MADE_UP), what="agent restart")
+        wait_until(lambda: status(again, UNKNOWN_TOKEN), what="agent restart")
         check(again)

@@ -59,13 +59,13 @@ def world(tmp_path_factory: pytest.TempPathFactory) -> Iterator[World]:
     found = World(tmp_path_factory.mktemp("agents"))
     with ended_afterwards(*found.all):
         wait_until(
-            lambda: is_copied(found),
+            lambda: is_replicated(found),
             what=lambda: f"ACLs are replicated\n{found.two.output()[-3000:]}",
         )
         yield found
 
 
-def is_copied(world: World) -> bool:
+def is_replicated(world: World) -> bool:
     try:
         return status(world.client, MANAGEMENT, path="/v1/acl/tokens") == 200
     except OSError:
@@ -80,9 +80,9 @@ def status(agent: Svcmesh, token: str, *, path: str = "/v1/agent/self") -> int:
     return 200
 
 
-def until_everywhere(world: World, is_so: Callable[[Svcmesh], bool], what: str) -> None:
+def until_everywhere(world: World, condition: Callable[[Svcmesh], bool], what: str) -> None:
     """Wait until `condition` is true for every agent."""
-    wait_until(lambda: all(map(is_so, world.all)), what=what)
+    wait_until(lambda: all(map(condition, world.all)), what=what)
 
 
 def make_token(agent: Svcmesh, **fields: object) -> dict[str, str]:
@@ -91,7 +91,7 @@ def make_token(agent: Svcmesh, **fields: object) -> dict[str, str]:
     return made
 
 
-def test_a_token_counts_in_both_and_is_revoked_in_both(world: World) -> None:
+def test_global_token_is_valid_and_revoked_in_both_datacenters(world: World) -> None:
     token = make_token(world.client)
     secret = token["SecretID"]
     until_everywhere(world, lambda one: status(one, secret) == 200, "all know the token")
@@ -102,7 +102,7 @@ def test_a_token_counts_in_both_and_is_revoked_in_both(world: World) -> None:
     assert [status(world.client, secret, path=there + dc) for dc in ("dc1", "dc2")] == [403, 403]
 
 
-def test_without_the_primary_data_center_nothing_changes_but_what_is_shared(world: World) -> None:
+def test_only_global_writes_fail_while_the_primary_datacenter_is_down(world: World) -> None:
     secret = make_token(world.one)["SecretID"]
     until_everywhere(world, lambda one: status(one, secret) == 200, "all know the token")
     world.one.kill()

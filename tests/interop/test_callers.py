@@ -83,13 +83,13 @@ def test_nginx(agent: Svcmesh, instances: list[Instance], tmp_path: Path) -> Non
         "nginx -s", program + " -s"
     )
     words = [sys.executable, "-m", "cli", *shlex.split(command)[1:], f"-http-addr={ADDRESS}:8500"]
-    keeper = Child(words, tmp_path / "template.log", cwd=tmp_path)
-    with ended_afterwards(keeper):
-        wait_until((tmp_path / "upstream.conf").exists, what=keeper.output)
+    renderer = Child(words, tmp_path / "template.log", cwd=tmp_path)
+    with ended_afterwards(renderer):
+        wait_until((tmp_path / "upstream.conf").exists, what=renderer.output)
         nginx = Child([*program.split(), "-g", "daemon off;"], tmp_path / "nginx.log")
         try:
             wait_until((tmp_path / "nginx.pid").exists, what=nginx.output)
-            follow(agent, instances, call, lambda: keeper.output() + nginx.output())
+            follow(agent, instances, call, lambda: renderer.output() + nginx.output())
         finally:
             nginx.terminate()  # SIGTERM also stops its workers
 

@@ -33,7 +33,7 @@ EXAMPLES = Path(__file__).parents[2] / "examples" / "client"
 CONFIG = ClientConfig(watch=WatchConfig(retry_s_max=0.5))
 
 
-def test_a_service_is_found_through_another_agent_and_balanced(tmp_path: Path) -> None:
+def test_service_is_discovered_through_another_agent_and_load_balanced(tmp_path: Path) -> None:
     first = Svcmesh("n1", "127.0.45.2", tmp_path)
     second = Svcmesh("n2", "127.0.45.3", tmp_path, "-retry-join", first.address)
     with (
@@ -67,7 +67,7 @@ def test_a_service_is_found_through_another_agent_and_balanced(tmp_path: Path) -
 
 
 @pytest.mark.parametrize("forgets", [False, True], ids=["keeps", "forgets"])
-def test_a_registration_outlives_its_agent(tmp_path: Path, forgets: bool) -> None:
+def test_registration_survives_an_agent_restart(tmp_path: Path, forgets: bool) -> None:
     address = "127.0.46.2"
 
     async def scenario() -> None:
@@ -94,7 +94,7 @@ def test_a_registration_outlives_its_agent(tmp_path: Path, forgets: bool) -> Non
     asyncio.run(asyncio.wait_for(scenario(), 3 * PATIENCE_S))
 
 
-def test_a_process_starts_while_the_agent_is_down(tmp_path: Path) -> None:
+def test_client_starts_from_its_cache_while_the_agent_is_down(tmp_path: Path) -> None:
     address = "127.0.47.2"
     config = replace(CONFIG, cache_dir=tmp_path / "cache")
     agent = Svcmesh("n1", address, tmp_path)
@@ -108,7 +108,7 @@ def test_a_process_starts_while_the_agent_is_down(tmp_path: Path) -> None:
         assert picker.freshness.is_stale
 
 
-def test_the_examples_do_what_they_say(tmp_path: Path) -> None:
+def test_example_programs_register_call_and_deregister(tmp_path: Path) -> None:
     address = "127.0.48.2"
     agent = Svcmesh("n1", address, tmp_path)
     where = f"--agent={address}:8500"

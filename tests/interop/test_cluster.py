@@ -83,24 +83,24 @@ def cluster(tmp_path: Path) -> Iterator[Cluster]:
                 "-retry-interval", "1s")
         for n in (2, 3)
     ]  # fmt: skip
-    made = Cluster([first, *rest], tmp_path)
+    started = Cluster([first, *rest], tmp_path)
     try:
-        for agent in made.agents:
+        for agent in started.agents:
             agent.wait_until_up()
         wait_until(
             lambda: all(
                 agent.statuses() == {"n1": "alive", "n2": "alive", "n3": "alive"}
-                for agent in made.agents
+                for agent in started.agents
             ),
             what="three members everywhere",
         )
-        yield made
+        yield started
     finally:
-        with ended_afterwards(*made.agents):
+        with ended_afterwards(*started.agents):
             pass
 
 
-def test_a_service_is_dug_on_the_other_agents_and_follows_its_agents_death_and_return(
+def test_service_resolves_on_other_agents_and_tracks_its_agents_crash_and_restart(
     cluster: Cluster,
 ) -> None:
     n1, n2, n3 = cluster.agents
@@ -124,7 +124,7 @@ def test_a_service_is_dug_on_the_other_agents_and_follows_its_agents_death_and_r
     cluster.wait_for([n1, n2, n3], "web.service.svcmesh", ["127.0.20.3"])
 
 
-def test_a_restart_without_leaving_is_not_noticed(cluster: Cluster) -> None:
+def test_restart_without_leaving_keeps_services_in_dns(cluster: Cluster) -> None:
     n1, _, observer = cluster.agents
     n1.register(Name="web", Port=80)
     cluster.wait_for([observer], "web.service.svcmesh", [n1.address])
@@ -139,7 +139,7 @@ def test_a_restart_without_leaving_is_not_noticed(cluster: Cluster) -> None:
     assert "member failed" not in observer.output() or took_s > AWAY_S - 3
 
 
-def test_a_leaving_agent_takes_its_services_with_it(cluster: Cluster) -> None:
+def test_leaving_removes_the_agents_services(cluster: Cluster) -> None:
     n1, n2, n3 = cluster.agents
     n3.register(Name="cache", Port=6379)
     cluster.wait_for([n1, n2], "cache.service.svcmesh", ["127.0.20.4"])
@@ -161,14 +161,14 @@ def test_deregistering_removes_a_service_everywhere(cluster: Cluster) -> None:
     cluster.wait_for([n1, n2, n3], "web.service.svcmesh", ["127.0.20.3"])
 
 
-def test_discovery_goes_on_without_any_server(cluster: Cluster) -> None:
+def test_discovery_works_without_any_server(cluster: Cluster) -> None:
     n1, n2, n3 = cluster.agents
     n1.kill()
     n2.register(Name="late", Port=1)
     cluster.wait_for([n2, n3], "late.service.svcmesh", ["127.0.20.3"])
 
 
-def test_a_dev_agent_forgets_its_services_and_no_copy_of_them_remains(tmp_path: Path) -> None:
+def test_restarted_dev_agent_loses_its_services_on_all_agents(tmp_path: Path) -> None:
     n1 = Svcmesh("n1", "127.0.21.2", tmp_path)
     with contextlib.ExitStack() as ended:
         ended.enter_context(ended_afterwards(n1))
@@ -190,7 +190,7 @@ def test_a_dev_agent_forgets_its_services_and_no_copy_of_them_remains(tmp_path: 
         assert again.http("/v1/agent/services") == {}
 
 
-def test_a_server_that_is_terminated_does_not_leave_and_a_client_does(tmp_path: Path) -> None:
+def test_sigterm_makes_a_client_leave_but_not_a_server(tmp_path: Path) -> None:
     server = Svcmesh("n1", "127.0.22.2", tmp_path, "-server", "-bootstrap-expect=1")
     with contextlib.ExitStack() as ended:
         ended.enter_context(ended_afterwards(server))
@@ -204,7 +204,7 @@ def test_a_server_that_is_terminated_does_not_leave_and_a_client_does(tmp_path: 
         assert server.terminate() == 1
 
 
-def test_a_hangup_reloads_the_service_definitions(tmp_path: Path) -> None:
+def test_sighup_reloads_the_service_definitions(tmp_path: Path) -> None:
     services = tmp_path / "services.json"
     services.write_text('{"services": [{"name": "one", "port": 1}, {"name": "two", "port": 2}]}')
     agent = Svcmesh("n1", "127.0.23.2", tmp_path, "-config-file", str(services))

@@ -44,15 +44,15 @@ def svcmesh(agent: Svcmesh, *arguments: str) -> subprocess.CompletedProcess[str]
     )  # fmt: skip
 
 
-def test_agents_that_have_the_same_say_so(agents: tuple[Svcmesh, Svcmesh]) -> None:
+def test_consistency_reports_agents_that_are_in_sync(agents: tuple[Svcmesh, Svcmesh]) -> None:
     agents[1].register(Name="web", ID="web-1", Port=80)
 
     def agree() -> bool:
         return all(svcmesh(agent, "consistency").returncode == 0 for agent in agents)
 
     def found() -> list[dict[str, Any]]:
-        said = [svcmesh(agent, "consistency", "-format=json").stdout for agent in agents]
-        return [json.loads(one) for one in said]
+        outputs = [svcmesh(agent, "consistency", "-format=json").stdout for agent in agents]
+        return [json.loads(one) for one in outputs]
 
     def is_same() -> bool:
         one, other = found()
@@ -65,27 +65,27 @@ def test_agents_that_have_the_same_say_so(agents: tuple[Svcmesh, Svcmesh]) -> No
     wait_until(lambda: agree() and is_same(), what=lambda: f"agreement: {found()}")
 
 
-def test_why_a_service_is_missing(agents: tuple[Svcmesh, Svcmesh]) -> None:
+def test_why_explains_a_service_missing_from_dns(agents: tuple[Svcmesh, Svcmesh]) -> None:
     first, second = agents
     second.register(Name="why", ID="why-1", Port=80, Check={"TTL": "1h"})
 
-    def told() -> str:
+    def why_output() -> str:
         return svcmesh(first, "why", "why-1").stdout
 
-    wait_until(lambda: "why-1 (why) on n2" in told(), what="it is known")
-    assert "at 127.0.49.3:80: excluded from DNS" in told()
-    assert "service:why-1" in told()
+    wait_until(lambda: "why-1 (why) on n2" in why_output(), what="it is known")
+    assert "at 127.0.49.3:80: excluded from DNS" in why_output()
+    assert "service:why-1" in why_output()
     second.http("/v1/agent/check/pass/service:why-1", method="PUT")
-    wait_until(lambda: "included in DNS" in told(), what="it passes")
+    wait_until(lambda: "included in DNS" in why_output(), what="it passes")
     assert svcmesh(second, "maint", "-enable", "-reason=disk swap").returncode == 0
-    wait_until(lambda: "disk swap" in told(), what="maintenance is known")
-    assert "because its node is in maintenance, since " in told()
+    wait_until(lambda: "disk swap" in why_output(), what="maintenance is known")
+    assert "because its node is in maintenance, since " in why_output()
     assert svcmesh(second, "maint").stdout == "Node:\n  Name:   n2\n  Reason: disk swap\n\n"
     svcmesh(second, "maint", "-disable")
     assert svcmesh(second, "maint").stdout == ""
 
 
-def test_a_watch_runs_its_child_for_every_change(
+def test_watch_runs_its_handler_for_every_change(
     agents: tuple[Svcmesh, Svcmesh], tmp_path: Path
 ) -> None:
     first, second = agents
@@ -115,7 +115,7 @@ def test_a_watch_runs_its_child_for_every_change(
 
 
 @pytest.mark.slow
-def test_debug_makes_an_archive_of_what_the_agent_says(
+def test_debug_writes_an_archive_of_agent_state(
     agents: tuple[Svcmesh, Svcmesh], tmp_path: Path
 ) -> None:
     out = tmp_path / "debug"

@@ -11,7 +11,7 @@ import pytest
 from svcmesh.catalog.replica.config import ReplicaConfig
 from tests.interop.processes import PATIENCE_S, Svcmesh, require_program, wait_until
 
-HERE, THERE = "127.0.51", "127.0.52"
+DC1_NET, DC2_NET = "127.0.51", "127.0.52"
 
 
 class World:
@@ -20,25 +20,25 @@ class World:
     def __init__(self, folder_of: pytest.TempPathFactory) -> None:
         folder = folder_of.mktemp("datacenters")
         one = ("-server", "-bootstrap-expect=1", "-datacenter=dc1")
-        self.server = Svcmesh("a1", f"{HERE}.1", folder, *one)
+        self.server = Svcmesh("a1", f"{DC1_NET}.1", folder, *one)
         # All agents start together, so the first join attempts can fail.
         again = ("-retry-interval=1s", "-retry-interval-wan=1s")
-        self.client = Svcmesh("a2", f"{HERE}.2", folder, f"-retry-join={HERE}.1", *again)
-        self._two = ("-server", "-datacenter=dc2", f"-retry-join-wan={HERE}.1", *again)
+        self.client = Svcmesh("a2", f"{DC1_NET}.2", folder, f"-retry-join={DC1_NET}.1", *again)
+        self._two = ("-server", "-datacenter=dc2", f"-retry-join-wan={DC1_NET}.1", *again)
         self._folder = folder
-        self.there = Svcmesh("b1", f"{THERE}.1", folder, *self._two, "-bootstrap-expect=1")
+        self.there = Svcmesh("b1", f"{DC2_NET}.1", folder, *self._two, "-bootstrap-expect=1")
         self.second = self.start_second()
 
     def start_second(self) -> Svcmesh:
-        flags = (*self._two, f"-retry-join={THERE}.1")
-        return Svcmesh("b2", f"{THERE}.2", self._folder, *flags)
+        flags = (*self._two, f"-retry-join={DC2_NET}.1")
+        return Svcmesh("b2", f"{DC2_NET}.2", self._folder, *flags)
 
     @property
     def agents(self) -> tuple[Svcmesh, ...]:
         return self.server, self.client, self.there, self.second
 
 
-def is_whole(world: World) -> bool:
+def has_converged(world: World) -> bool:
     """Return True if dc1 has a leader, dc2 has two Raft peers, and all agents list their nodes.
 
     Raft peers and catalog nodes propagate independently, so each is checked.
@@ -58,7 +58,7 @@ def world(tmp_path_factory: pytest.TempPathFactory) -> Iterator[World]:
     try:
         for agent in found.agents:
             agent.wait_until_up()
-        wait_until(lambda: is_whole(found), what="two datacenters")
+        wait_until(lambda: has_converged(found), what="two datacenters")
         yield found
     finally:
         # Read the list again, because a test replaces the second server.
@@ -67,13 +67,13 @@ def world(tmp_path_factory: pytest.TempPathFactory) -> Iterator[World]:
 
 
 def dig(name: str, *flags: str) -> list[str]:
-    command = [require_program("dig"), f"@{HERE}.2", "-p", "8600", "+short", *flags, name]
+    command = [require_program("dig"), f"@{DC1_NET}.2", "-p", "8600", "+short", *flags, name]
     done = subprocess.run(command, capture_output=True, text=True, timeout=PATIENCE_S)
     return sorted(done.stdout.splitlines())
 
 
 @pytest.mark.interop
-def test_a_client_reads_and_writes_in_the_other_data_center(world: World) -> None:
+def test_client_agent_reads_and_writes_in_the_remote_datacenter(world: World) -> None:
     assert world.client.http("/v1/kv/a?dc=dc2", method="PUT", body={"x": 1}) is True
     assert world.there.http("/v1/kv/?keys") == ["a"]
     assert world.client.http("/v1/kv/a?dc=dc2")[0]["Key"] == "a"
@@ -84,14 +84,14 @@ def test_a_client_reads_and_writes_in_the_other_data_center(world: World) -> Non
 
 
 @pytest.mark.interop
-def test_dns_of_the_other_data_center_follows_its_changes(world: World) -> None:
+def test_dns_tracks_changes_in_the_remote_datacenter(world: World) -> None:
     def answers(wanted: list[str], name: str, *flags: str) -> None:
         wait_until(
             lambda: dig(name, *flags) == wanted,
             what=lambda: f"{name} is {wanted}, not {dig(name, *flags)}",
         )
 
-    first, second = f"{THERE}.1", f"{THERE}.2"
+    first, second = f"{DC2_NET}.1", f"{DC2_NET}.2"
     world.there.register(Name="web", Port=80, Tags=["v1"])
     answers([first], "web.service.dc2.svcmesh")
     answers(["1 1 80 b1.node.dc2.consul."], "v1.web.service.dc2.dc.consul", "SRV")
@@ -101,7 +101,7 @@ def test_dns_of_the_other_data_center_follows_its_changes(world: World) -> None:
 
 
 @pytest.mark.interop
-def test_a_server_that_is_killed_loses_no_read(world: World) -> None:
+def test_no_read_fails_when_a_remote_server_is_killed(world: World) -> None:
     world.there.register(Name="steady", Port=80)
     wait_until(
         lambda: all(
@@ -124,7 +124,7 @@ def test_a_server_that_is_killed_loses_no_read(world: World) -> None:
                 errors.append(str(error))
             counted[0] += 1
 
-    def reads_go_on() -> None:
+    def wait_for_reads() -> None:
         before = counted[0]
         wait_until(lambda: counted[0] > before + 50, what="reads")
 
@@ -135,13 +135,13 @@ def test_a_server_that_is_killed_loses_no_read(world: World) -> None:
     try:
         for _ in range(3):
             world.second.kill()
-            reads_go_on()
+            wait_for_reads()
             began_at = time.monotonic()
             world.second = world.start_second()
             world.second.wait_until_up()
             wait_until(lambda: world.second.http("/v1/health/service/steady"), what="it is back")
             slowest_s = max(slowest_s, time.monotonic() - began_at)
-            reads_go_on()
+            wait_for_reads()
     finally:
         done.set()
         for reader in readers:

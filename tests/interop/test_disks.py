@@ -61,7 +61,7 @@ def start_and_wait(address: str, data_dir: Path, *, as_user: str = "") -> tuple[
     return done.returncode, done.stderr.strip()
 
 
-def refusal(agent: Svcmesh, name: str) -> tuple[int, str]:
+def failed_registration(agent: Svcmesh, name: str) -> tuple[int, str]:
     with pytest.raises(urllib.error.HTTPError) as caught:
         # Larger than the free space in the journal's last page.
         agent.register(Name=name, Meta={f"k{number}": "x" * 500 for number in range(20)})
@@ -73,14 +73,14 @@ def services(agent: Svcmesh) -> set[str]:
     return set(agent.http("/v1/agent/services"))
 
 
-def test_an_agent_goes_on_with_a_full_disk_and_recovers(tmp_path: Path) -> None:
+def test_agent_keeps_running_with_a_full_disk_and_recovers(tmp_path: Path) -> None:
     with small_disk(tmp_path / "disk") as disk:
         data_dir = ("-data-dir", str(disk / "n1"))
         agent = Svcmesh("n1", "127.0.0.31", tmp_path, *data_dir)
         with running(agent):
             agent.register(Name="before")
             filler = fill(disk)
-            status, text = refusal(agent, "refused")
+            status, text = failed_registration(agent, "refused")
             assert status == 500
             assert f"{disk / 'n1'}: No space left on device" in text
             assert services(agent) == {"before"}, "the failed registration was applied"
@@ -94,7 +94,7 @@ def test_an_agent_goes_on_with_a_full_disk_and_recovers(tmp_path: Path) -> None:
                 assert services(again) == {"before", "after"}
 
 
-def test_a_read_only_folder_is_refused_by_name(tmp_path: Path) -> None:
+def test_error_identifies_a_read_only_data_dir(tmp_path: Path) -> None:
     with small_disk(tmp_path / "disk") as disk:
         subprocess.run(["mount", "-o", "remount,ro", str(disk)], check=True)
         status, text = start_and_wait("127.0.0.31", disk / "n1")
@@ -103,7 +103,7 @@ def test_a_read_only_folder_is_refused_by_name(tmp_path: Path) -> None:
         )  # fmt: skip
 
 
-def test_a_folder_of_somebody_else_is_refused_by_name(tmp_path: Path) -> None:
+def test_error_identifies_a_data_dir_without_write_permission(tmp_path: Path) -> None:
     if os.geteuid() != 0:
         pytest.skip("needs root to switch users")
     nobody = [require_program("setpriv"), "--reuid=65534", "--clear-groups"]
@@ -121,7 +121,7 @@ def test_a_folder_of_somebody_else_is_refused_by_name(tmp_path: Path) -> None:
     assert f"data_dir {folder / 'n1'}: Permission denied" in text
 
 
-def test_a_second_agent_is_told_who_has_the_folder(tmp_path: Path) -> None:
+def test_error_identifies_the_process_that_locks_the_data_dir(tmp_path: Path) -> None:
     agent = Svcmesh("n1", "127.0.0.31", tmp_path)
     with running(agent):
         status, text = start_and_wait("127.0.0.32", tmp_path / "n1")
@@ -129,7 +129,7 @@ def test_a_second_agent_is_told_who_has_the_folder(tmp_path: Path) -> None:
         assert f"in use by another agent (process {agent.process.pid})" in text
 
 
-def test_what_was_acknowledged_survives_kills_at_any_instant(tmp_path: Path) -> None:
+def test_acknowledged_changes_survive_kills_at_random_times(tmp_path: Path) -> None:
     rng = Random(1)
     acknowledged: dict[str, int] = {}
     doubtful: set[str] = set()

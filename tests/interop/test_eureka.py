@@ -104,7 +104,7 @@ def python_client() -> Iterator[Callable[..., set[int]]]:
             client.kill()
 
 
-def test_instances_of_eureka_and_services_of_consul_are_one(tmp_path: Path) -> None:
+def test_eureka_instances_and_catalog_services_are_visible_to_each_other(tmp_path: Path) -> None:
     agent = Svcmesh("n1", ADDRESS, tmp_path, "-eureka-port=8761")
 
     def passing() -> list[int]:
@@ -127,7 +127,7 @@ def test_instances_of_eureka_and_services_of_consul_are_one(tmp_path: Path) -> N
         wait_until(lambda: passing() == [], what="the instance is gone")
 
 
-def test_its_client_knows_every_instance_and_feels_no_restart(tmp_path: Path) -> None:
+def test_python_client_tracks_all_instances_across_an_agent_restart(tmp_path: Path) -> None:
     agent = Svcmesh("n1", ADDRESS, tmp_path, "-eureka-port=8761")
     # No servers are needed: the test checks only the client's instance list.
     instances = [Instance(ADDRESS, port, port) for port in range(9000, 9000 + MANY)]
@@ -136,7 +136,7 @@ def test_its_client_knows_every_instance_and_feels_no_restart(tmp_path: Path) ->
         found("end")
 
 
-def test_the_client_for_node_registers_and_reads_changes(tmp_path: Path) -> None:
+def test_node_client_registers_and_fetches_deltas(tmp_path: Path) -> None:
     node = require_program("node")
     if not (NODE_MODULES / "eureka-js-client").exists():
         pytest.skip("eureka-js-client is not installed")

@@ -104,26 +104,24 @@ def change(path: str, body: object = None) -> None:
     http(HOST, f"/v1/agent/{path}", method="PUT", body=body)
 
 
-def test_a_host_goes_over_with_what_was_registered_and_back_with_what_was_since(
-    host: Host, tmp_path: Path
-) -> None:
+def test_host_migration_and_rollback_preserve_registrations(host: Host, tmp_path: Path) -> None:
     change("service/register", {"Name": "worker", "Port": 81, "Check": {"TTL": "600s"}})
     change("check/pass/service:worker")
     before = node_id()
     command = [sys.executable, "-m", "cli", "agent", "-config-file", str(host.ours)]
-    ours = Child(command, tmp_path / "svcmesh.log")
-    with ended_afterwards(ours):
-        wait_until(lambda: " ready: " in ours.output(), what=ours.output)
-        over = host.migrate()
-        assert over.returncode == 0, over.stderr + ours.output()
+    agent = Child(command, tmp_path / "svcmesh.log")
+    with ended_afterwards(agent):
+        wait_until(lambda: " ready: " in agent.output(), what=agent.output)
+        migration = host.migrate()
+        assert migration.returncode == 0, migration.stderr + agent.output()
         assert "svcmesh" in http(HOST, "/v1/agent/self")["Member"]["Tags"]
         assert is_passing("worker")
         assert node_id() == before
 
         change("service/register", {"Name": "late", "Port": 82})
         change("service/deregister/worker")
-        back = host.migrate("-back")
-        assert back.returncode == 0, back.stderr + ours.output()
+        rollback = host.migrate("-back")
+        assert rollback.returncode == 0, rollback.stderr + agent.output()
     assert "svcmesh" not in http(HOST, "/v1/agent/self")["Member"]["Tags"]
     assert [*http(HOST, "/v1/agent/services")] == ["late"]
     wait_until(lambda: is_passing("late") and not is_passing("worker"), what="the catalog agrees")
@@ -141,9 +139,9 @@ def test_script_check_that_fails_only_under_svcmesh_rolls_the_host_back(
     subprocess.run(["/bin/sh", "-c", f"sleep 0.5; {host.start}"], check=True)
     wait_until(lambda: is_passing("shop"), what="the check passes under Consul")
     command = [sys.executable, "-m", "cli", "agent", "-config-file", str(host.ours)]
-    ours = Child(["env", "SVCMESH_SANDBOX=/drop-in.conf", *command], tmp_path / "svcmesh.log")
-    with ended_afterwards(ours):
-        wait_until(lambda: " ready: " in ours.output(), what=ours.output)
+    agent = Child(["env", "SVCMESH_SANDBOX=/drop-in.conf", *command], tmp_path / "svcmesh.log")
+    with ended_afterwards(agent):
+        wait_until(lambda: " ready: " in agent.output(), what=agent.output)
         monkeypatch.setattr("cli.migrate.migrate_host.COMPLETE_S", 5.0)
         flags = [f"-config-file={host.ours}", f"-stop={host.stop}", f"-start={host.start}"]
         with pytest.raises(CommandError, match='check "service:shop" is critical, and was passing'):

@@ -104,43 +104,43 @@ def channel(
 def test_calls_go_to_the_instances_of_a_service(
     agent: Svcmesh, channel: grpc.Channel, backends: list[Backend]
 ) -> None:
-    ask = channel.unary_unary("/test/Port")
+    rpc = channel.unary_unary("/test/Port")
 
     def reached() -> set[int]:
         try:
-            return {int(ask(b"", timeout=5)) for _ in range(9)}
+            return {int(rpc(b"", timeout=5)) for _ in range(9)}
         except grpc.RpcError:
             return set()
 
-    def follows(wanted: set[int], what: str) -> None:
+    def wait_for_instances(wanted: set[int], what: str) -> None:
         wait_until(lambda: reached() == wanted, what=lambda: f"{what}\n{agent.output()}")
 
     ports = [backend.port for backend in backends]
-    follows(set(), "no instances")
+    wait_for_instances(set(), "no instances")
     for number, port in enumerate(ports):
         agent.register(Name="web", ID=f"web-{number}", Address=ADDRESS, Port=port)
-        follows(set(ports[: number + 1]), "an instance was added")
+        wait_for_instances(set(ports[: number + 1]), "an instance was added")
     agent.http("/v1/agent/service/deregister/web-0", method="PUT")
-    follows(set(ports[1:]), "an instance was removed")
+    wait_for_instances(set(ports[1:]), "an instance was removed")
     agent.http("/v1/agent/service/maintenance/web-1?enable=true", method="PUT")
-    follows({ports[2]}, "an instance is in maintenance")
+    wait_for_instances({ports[2]}, "an instance is in maintenance")
 
 
-def test_the_client_for_python_feels_no_restart(
+def test_python_client_tracks_instances_across_an_agent_restart(
     agent: Svcmesh, channel: grpc.Channel, instances: list[Instance]
 ) -> None:
-    ask = channel.unary_unary("/test/Port")
+    rpc = channel.unary_unary("/test/Port")
 
     def call(count: int) -> set[int]:
         try:
-            return {int(ask(b"", timeout=60)) for _ in range(count)}
+            return {int(rpc(b"", timeout=60)) for _ in range(count)}
         except grpc.RpcError:
             return {-1}
 
     follow(agent, instances, call, str)
 
 
-def test_the_client_for_node_feels_no_restart(
+def test_node_client_tracks_instances_across_an_agent_restart(
     agent: Svcmesh, instances: list[Instance], tmp_path: Path
 ) -> None:
     node = require_program("node")
@@ -167,7 +167,7 @@ def test_the_client_for_node_feels_no_restart(
         client.stdin.close()
 
 
-def test_envoy_passes_requests_on_to_the_instances_of_a_service(
+def test_envoy_forwards_requests_to_the_instances_of_a_service(
     agent: Svcmesh, tmp_path: Path
 ) -> None:
     program = require_program("envoy")

@@ -107,13 +107,13 @@ def reached(count: int = 12) -> set[int]:
     return ports
 
 
-def test_servers_follow_the_instances_of_a_service(
+def test_haproxy_servers_track_the_instances_of_a_service(
     agent: Svcmesh, haproxy: Child, backends: list[Backend]
 ) -> None:
     wait_until(lambda: reached(1) == {0}, what="HAProxy without any server")
     ports = [backend.port for backend in backends]
 
-    def follows(wanted: set[int], what: str) -> None:
+    def wait_for_instances(wanted: set[int], what: str) -> None:
         wait_until(
             lambda: reached() == wanted,
             what=lambda: f"{what}: {reached()} is not {wanted}\n{haproxy.output()}",
@@ -121,13 +121,13 @@ def test_servers_follow_the_instances_of_a_service(
 
     for number, port in enumerate(ports):
         agent.register(Name="web", ID=f"web-{number}", Address=ADDRESS, Port=port)
-        follows(set(ports[: number + 1]), "an instance was added")
+        wait_for_instances(set(ports[: number + 1]), "an instance was added")
     agent.http("/v1/agent/service/deregister/web-0", method="PUT")
-    follows(set(ports[1:]), "an instance was removed")
+    wait_for_instances(set(ports[1:]), "an instance was removed")
     agent.http("/v1/agent/service/maintenance/web-1?enable=true", method="PUT")
-    follows({ports[2]}, "an instance is in maintenance")
+    wait_for_instances({ports[2]}, "an instance is in maintenance")
     agent.http("/v1/agent/service/maintenance/web-1?enable=false", method="PUT")
-    follows(set(ports[1:]), "maintenance ended")
+    wait_for_instances(set(ports[1:]), "maintenance ended")
     agent.http("/v1/agent/service/deregister/web-1", method="PUT")
     agent.http("/v1/agent/service/deregister/web-2", method="PUT")
-    follows({0}, "no instances")
+    wait_for_instances({0}, "no instances")

@@ -55,7 +55,7 @@ def is_answered() -> bool:
         return False
 
 
-def test_a_sidecar_leads_to_a_service_until_an_intention_denies_it(
+def test_sidecar_reaches_an_upstream_until_an_intention_denies_it(
     tmp_path: Path, echo: int
 ) -> None:
     require_program("envoy")
@@ -79,7 +79,7 @@ def test_a_sidecar_leads_to_a_service_until_an_intention_denies_it(
             sidecars.enter_context(ended_afterwards(Child(command, tmp_path / f"{name}.log")))
         wait_until(is_answered, what=lambda: f"web reaches db\n{agent.output()}")
         denial = {"SourceName": "web", "DestinationName": "db", "Action": "deny"}
-        made = agent.http("/v1/connect/intentions", method="POST", body=denial)
+        intention = agent.http("/v1/connect/intentions", method="POST", body=denial)
         wait_until(lambda: not is_answered(), what=lambda: f"web is denied\n{agent.output()}")
-        agent.http(f"/v1/connect/intentions/{made['ID']}", method="DELETE")
+        agent.http(f"/v1/connect/intentions/{intention['ID']}", method="DELETE")
         wait_until(is_answered, what=lambda: f"web is allowed again\n{agent.output()}")

@@ -16,7 +16,7 @@ MONITORING = Path(__file__).parents[2] / "examples/monitoring"
 ADDRESS = "127.0.45.2"
 SERVERS = 3
 
-AILING = {
+SERIES = {
     'up{job="svcmesh-dc1",instance="a"}': ("0x90", "1x90"),
     'consul_serf_members{job="svcmesh-dc1",status="failed"}': ("1x90", "0x90"),
     'consul_autopilot_healthy{job="svcmesh-dc1"}': ("0x90", "1x90"),
@@ -39,12 +39,12 @@ AILING = {
 
 
 def series(*, is_ill: bool) -> list[dict[str, str]]:
-    led = [0, 0, 0] if is_ill else [1, 0, 0]
+    is_leader = [0, 0, 0] if is_ill else [1, 0, 0]
     leaders = {
         f'consul_server_isLeader{{job="svcmesh-dc1",instance="{number}"}}': f"{value}x90"
-        for number, value in enumerate(led)
+        for number, value in enumerate(is_leader)
     }
-    others = {name: values[not is_ill] for name, values in AILING.items()}
+    others = {name: values[not is_ill] for name, values in SERIES.items()}
     return [{"series": name, "values": values} for name, values in (leaders | others).items()]
 
 
@@ -59,7 +59,7 @@ def scenario(given: list[dict[str, str]], firing: Iterable[str]) -> dict[str, ob
     return {"interval": "1m", "input_series": given, "promql_expr_test": [expected]}
 
 
-def test_each_alert_fires_for_what_is_wrong_and_none_for_what_is_well(tmp_path: Path) -> None:
+def test_alerts_fire_for_an_unhealthy_cluster_and_not_for_a_healthy_one(tmp_path: Path) -> None:
     promtool = require_program("promtool")
     names = set(re.findall(r"- alert: (\w+)", (MONITORING / "alerts.yml").read_text()))
     unwatched = {"SvcmeshUnwatched"}

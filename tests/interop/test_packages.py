@@ -22,7 +22,7 @@ def run(*command: str | Path) -> str:
     return done.stdout + done.stderr
 
 
-def test_packages_have_a_known_version_of_each_dependency() -> None:
+def test_every_dependency_is_pinned() -> None:
     project = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]
     pinned = re.findall(r"^([\w-]+)==", (ROOT / "packaging/requirements.txt").read_text(), re.M)
     wanted = {re.split(r"[>\[]", one)[0] for one in project["dependencies"]}
@@ -31,7 +31,7 @@ def test_packages_have_a_known_version_of_each_dependency() -> None:
 
 
 @pytest.mark.parametrize("unit", UNITS, ids=lambda unit: unit.name)
-def test_units_are_right_and_confined(tmp_path: Path, unit: Path) -> None:
+def test_units_are_valid_and_sandboxed(tmp_path: Path, unit: Path) -> None:
     analyze = require_program("systemd-analyze")
     security = run(analyze, "security", "--offline=yes", "--threshold=30", unit)
     assert "Overall exposure level" in security

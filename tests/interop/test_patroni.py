@@ -52,7 +52,7 @@ def leader(subject: Any) -> str | None:
 
 
 @pytest.mark.usefixtures("agent")
-def test_one_candidate_leads_and_hands_over() -> None:
+def test_leader_lock_is_exclusive_and_can_be_handed_over() -> None:
     first, second = candidate("first"), candidate("second")
     assert first.initialize(True, "1") is True
     assert second.initialize(True, "2") is False
@@ -68,7 +68,7 @@ def test_one_candidate_leads_and_hands_over() -> None:
 
 
 @pytest.mark.usefixtures("agent")
-def test_a_leader_that_renews_stays_and_one_that_does_not_is_succeeded() -> None:
+def test_leader_is_replaced_only_when_it_stops_renewing() -> None:
     logging.getLogger("patroni").setLevel(logging.ERROR)
     first, second = candidate("first"), candidate("second")
     assert first.attempt_to_acquire_leader() is True

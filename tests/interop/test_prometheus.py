@@ -33,7 +33,7 @@ PROMETHEUS = f"{ADDRESS}:9090"
 
 GLOBAL = "global: {scrape_interval: 2s, scrape_timeout: 2s}\n"
 BY_API, BY_DNS = (GLOBAL + text for text in snippets("Prometheus", ADDRESS))
-ASK_AGENT = ("-dns-port=53", "-hcl=dns_config { enable_truncate = true }")
+RESOLVER_FLAGS = ("-dns-port=53", "-hcl=dns_config { enable_truncate = true }")
 """Flags that let the agent act as the host's DNS resolver."""
 
 
@@ -85,27 +85,29 @@ def prometheus(configuration: str, folder: Path, *wrapper: str) -> Child:
     return Child([*wrapper, *command], folder / "prometheus.log")
 
 
-def ask(path: str) -> Any:  # JSON
+def query_prometheus(path: str) -> Any:  # JSON
     return json.loads(fetch(f"http://{PROMETHEUS}{path}"))["data"]
 
 
 def up() -> set[str]:
     """Return the addresses of the targets whose last scrape succeeded."""
     try:
-        active = ask("/api/v1/targets?state=active")["activeTargets"]
+        active = query_prometheus("/api/v1/targets?state=active")["activeTargets"]
     except OSError:
         return set()
     return {one["discoveredLabels"]["__address__"] for one in active if one["health"] == "up"}
 
 
-def test_targets_follow_a_service_by_the_api(agent: Svcmesh, target: int, tmp_path: Path) -> None:
+def test_targets_are_discovered_through_the_http_api(
+    agent: Svcmesh, target: int, tmp_path: Path
+) -> None:
     running = prometheus(BY_API, tmp_path)
     with ended_afterwards(running):
         follow_targets(agent, running, target)
 
 
-@pytest.mark.parametrize("agent", [ASK_AGENT], indirect=True)
-def test_targets_follow_a_service_by_dns(agent: Svcmesh, target: int, tmp_path: Path) -> None:
+@pytest.mark.parametrize("agent", [RESOLVER_FLAGS], indirect=True)
+def test_targets_are_discovered_through_dns(agent: Svcmesh, target: int, tmp_path: Path) -> None:
     if os.geteuid() != 0 or shutil.which("unshare") is None:
         pytest.skip("a private resolv.conf needs root and unshare")
     # Prometheus uses the system resolver, on port 53.
@@ -127,7 +129,7 @@ def follow_targets(agent: Svcmesh, running: Child, port: int) -> None:
     follow(agent, instances, lambda _: {numbers.get(one, -1) for one in up()}, running.output)
 
 
-def test_what_prometheus_asks_by_the_api_is_answered_with_what_it_reads(
+def test_api_responses_contain_the_fields_that_prometheus_reads(
     agent: Svcmesh, target: int
 ) -> None:
     agent.register(

@@ -43,7 +43,7 @@ def test_agent_self_and_members(client: Any) -> None:  # py-consul has no types
     assert client.agent.join(ADDRESS) is True
 
 
-def test_a_service_of_the_agent_with_all_that_can_be_said_of_it(client: Any) -> None:
+def test_service_is_registered_with_all_fields(client: Any) -> None:
     assert client.agent.service.register(
         "web", service_id="web-1", address="10.0.0.5", port=8080, tags=["a", "b"],
         meta={"k": "v"}, weights={"Passing": 10, "Warning": 1}, enable_tag_override=True,
@@ -57,7 +57,7 @@ def test_a_service_of_the_agent_with_all_that_can_be_said_of_it(client: Any) -> 
     assert client.agent.services() == {}
 
 
-def test_a_ttl_check_is_fed_and_seen_in_health(client: Any) -> None:
+def test_ttl_check_updates_appear_in_health(client: Any) -> None:
     client.agent.service.register("web", check=consul.Check.ttl("1h"))
     (check,) = client.agent.checks().values()
     check_id = check["CheckID"]
@@ -74,7 +74,7 @@ def test_a_ttl_check_is_fed_and_seen_in_health(client: Any) -> None:
     assert entries == []
 
 
-def test_checks_of_their_own_are_registered_and_run(client: Any) -> None:
+def test_node_checks_are_registered_and_run(client: Any) -> None:
     url = f"http://{ADDRESS}:8500/v1/status/leader"
     assert client.agent.check.register("api", check=consul.Check.http(url, "100ms"), check_id="api")
     assert client.agent.check.register("dns", check=consul.Check.tcp(ADDRESS, 8600, "100ms"))
@@ -118,7 +118,7 @@ def test_the_catalog_lists_nodes_and_services(client: Any) -> None:
     assert len(consistent) == 2
 
 
-def test_a_node_without_an_agent_is_registered_and_taken_away(client: Any) -> None:
+def test_external_node_is_registered_and_deregistered(client: Any) -> None:
     service = {"Service": "ext", "ID": "ext-1", "Port": 5}
     check = {"Node": "out", "CheckID": "c", "Name": "c", "Status": "passing", "ServiceID": "ext-1"}
     assert client.catalog.register("out", "10.9.9.9", service=service, check=check) is True
@@ -153,7 +153,7 @@ def test_a_blocking_query_returns_with_the_change(client: Any, agent: Svcmesh) -
     assert took_s < PATIENCE_S
 
 
-def test_a_blocking_query_returns_without_a_change_when_the_wait_is_over(client: Any) -> None:
+def test_blocking_query_returns_unchanged_on_timeout(client: Any) -> None:
     def took_s() -> float | None:
         index, _ = client.catalog.services()
         started_at = time.monotonic()
@@ -165,7 +165,7 @@ def test_a_blocking_query_returns_without_a_change_when_the_wait_is_over(client:
     assert 0.25 < next(quiet) < PATIENCE_S
 
 
-def test_errors_are_the_ones_it_knows(client: Any) -> None:
+def test_errors_raise_consul_exception(client: Any) -> None:
     with pytest.raises(consul.ConsulException):
         client.agent.check.ttl_pass("no-such-check")
     with pytest.raises(consul.ConsulException, match="No path to datacenter"):

@@ -55,7 +55,7 @@ def test_a_key_is_written_read_listed_and_deleted(client: Any) -> None:
     assert client.kv.get("a/1")[1] is None
 
 
-def test_a_compared_write_needs_the_index(client: Any) -> None:
+def test_check_and_set_requires_the_current_index(client: Any) -> None:
     assert client.kv.put("k", "1", cas=0) is True
     assert client.kv.put("k", "2", cas=0) is False
     _, entry = client.kv.get("k", consistency="consistent")
@@ -78,7 +78,7 @@ def test_a_blocking_query_returns_with_the_change_of_the_key(client: Any) -> Non
     assert took_s < PATIENCE_S
 
 
-def test_a_session_is_made_renewed_shown_and_ended(client: Any) -> None:
+def test_session_is_created_renewed_listed_and_destroyed(client: Any) -> None:
     session = client.session.create(name="s", ttl=30, lock_delay=0, behavior="delete")
     _, shown = client.session.info(session)
     assert (shown["Name"], shown["TTL"], shown["Behavior"]) == ("s", "30s", "delete")
@@ -90,7 +90,7 @@ def test_a_session_is_made_renewed_shown_and_ended(client: Any) -> None:
         client.session.renew(session)
 
 
-def test_a_lock_is_for_one_session_until_it_is_let_go(client: Any) -> None:
+def test_lock_is_exclusive_until_released(client: Any) -> None:
     first, second = (client.session.create(lock_delay=0) for _ in range(2))
     assert client.kv.put("lock", "1", acquire=first) is True
     assert client.kv.put("lock", "2", acquire=second) is False
@@ -102,7 +102,7 @@ def test_a_lock_is_for_one_session_until_it_is_let_go(client: Any) -> None:
     assert "Session" not in client.kv.get("lock")[1]
 
 
-def test_a_transaction_is_whole_or_not_at_all(client: Any) -> None:
+def test_transaction_is_atomic(client: Any) -> None:
     def set_(key: str) -> dict[str, Any]:
         return {"KV": {"Verb": "set", "Key": key, "Value": base64.b64encode(b"v").decode()}}
 
@@ -115,27 +115,27 @@ def test_a_transaction_is_whole_or_not_at_all(client: Any) -> None:
 
 def test_prepared_queries(client: Any) -> None:
     client.agent.service.register("web", service_id="web-1", port=80, tags=["v1"])
-    made = client.query.create(
+    created = client.query.create(
         "web", name="pq", nearestn=1, onlypassing=True, tags=["v1"], ttl="9s"
     )
     (listed,) = client.query.list()
-    assert (listed["ID"], listed["Name"], listed["DNS"]) == (made["ID"], "pq", {"TTL": "9s"})
-    assert client.query.get(made["ID"]) == [listed]
-    answer = client.query.execute("pq", limit=1, near="_agent")
-    assert [one["Service"]["ID"] for one in answer["Nodes"]] == ["web-1"]
-    assert answer["Failovers"] == 0
+    assert (listed["ID"], listed["Name"], listed["DNS"]) == (created["ID"], "pq", {"TTL": "9s"})
+    assert client.query.get(created["ID"]) == [listed]
+    result = client.query.execute("pq", limit=1, near="_agent")
+    assert [one["Service"]["ID"] for one in result["Nodes"]] == ["web-1"]
+    assert result["Failovers"] == 0
     assert client.query.explain("pq")["Query"]["Service"]["Tags"] == ["v1"]
-    assert client.query.update(made["ID"], service="db", name="pq2", regexp="^pq2-(.*)$") is True
+    assert client.query.update(created["ID"], service="db", name="pq2", regexp="^pq2-(.*)$") is True
     assert client.query.explain("pq2-x")["Query"]["Service"]["Service"] == "db"
     assert client.query.execute("pq2-x")["Nodes"] == []
-    assert client.query.delete(made["ID"]) is True
+    assert client.query.delete(created["ID"]) is True
     assert client.query.list() == []
     # py-consul returns None for a 404.
     assert client.query.execute("pq2") is None
     client.agent.service.deregister("web-1")
 
 
-def test_a_query_goes_with_its_session(client: Any) -> None:
+def test_query_is_deleted_with_its_session(client: Any) -> None:
     session = client.session.create(lock_delay=0)
     client.query.create("web", name="bound", session=session)
     assert len(client.query.list()) == 1

@@ -31,7 +31,7 @@ def found(agent: Svcmesh) -> tuple[str, list[int]]:
     return answer["Datacenter"], [one["Service"]["Port"] for one in answer["Nodes"]]
 
 
-def test_queries_and_nodes_without_an_agent_outlive_a_data_center_that_is_killed(
+def test_queries_and_external_nodes_survive_killing_all_agents(
     tmp_path: Path,
 ) -> None:
     def start() -> tuple[Svcmesh, Svcmesh]:
@@ -79,29 +79,29 @@ def test_queries_and_nodes_without_an_agent_outlive_a_data_center_that_is_killed
 def datacenters(tmp_path_factory: pytest.TempPathFactory) -> Iterator[tuple[Svcmesh, ...]]:
     """Yield a server and a client agent in dc1 and a server in dc2, once they are federated."""
     folder = tmp_path_factory.mktemp("queries")
-    here = Svcmesh("a1", "127.0.45.1", folder, *SERVER)
+    local = Svcmesh("a1", "127.0.45.1", folder, *SERVER)
     join = ("-retry-join=127.0.45.1", "-retry-interval=1s")
     client = Svcmesh("a2", "127.0.45.2", folder, *join)
     wan = ("-datacenter=dc2", "-retry-join-wan=127.0.45.1", "-retry-interval-wan=1s")
-    there = Svcmesh("b1", "127.0.46.1", folder, *SERVER, *wan)
-    with running(here, client, there):
+    remote = Svcmesh("b1", "127.0.46.1", folder, *SERVER, *wan)
+    with running(local, client, remote):
         wait_until(
             lambda: client.http("/v1/catalog/datacenters") == ["dc1", "dc2"],
             what="two datacenters",
         )
-        yield here, client, there
+        yield local, client, remote
 
 
-def test_a_query_fails_over_and_comes_back(
+def test_query_fails_over_and_fails_back(
     datacenters: tuple[Svcmesh, ...],
 ) -> None:
-    here, client, there = datacenters
+    local, client, remote = datacenters
     dig = require_program("dig")
 
     def answers(datacenter: str, port: int, address: str) -> None:
         wait_until(
-            lambda: all(found(agent) == (datacenter, [port]) for agent in (here, client)),
-            what=lambda: f"{datacenter} answers: {found(here)}, {found(client)}",
+            lambda: all(found(agent) == (datacenter, [port]) for agent in (local, client)),
+            what=lambda: f"{datacenter} answers: {found(local)}, {found(client)}",
         )
         wait_until(
             lambda: addresses() == [address], what=lambda: f"{address} in DNS: {addresses()}"
@@ -114,25 +114,25 @@ def test_a_query_fails_over_and_comes_back(
         ).stdout.split()
 
     check = {"CheckID": "web", "TTL": "1h", "Status": "passing"}
-    here.register(Name="web", Port=81, Check=check)
-    there.register(Name="web", Port=82)
+    local.register(Name="web", Port=81, Check=check)
+    remote.register(Name="web", Port=82)
     body = {"Name": "web", "Service": {"Service": "web", "Failover": {"NearestN": 1}}}
     client.http("/v1/query", method="POST", body=body)
     answers("dc1", 81, "127.0.45.1")
-    here.http("/v1/agent/check/fail/web", method="PUT")
+    local.http("/v1/agent/check/fail/web", method="PUT")
     answers("dc2", 82, "127.0.46.1")
-    here.http("/v1/agent/check/pass/web", method="PUT")
+    local.http("/v1/agent/check/pass/web", method="PUT")
     answers("dc1", 81, "127.0.45.1")
 
 
-def test_a_query_of_the_other_data_center_is_asked_for_by_name(
+def test_remote_query_is_resolved_by_its_dns_name(
     datacenters: tuple[Svcmesh, ...],
 ) -> None:
-    there = datacenters[2]
+    remote = datacenters[2]
     dig = require_program("dig")
-    there.register(Name="only-there", Port=83)
+    remote.register(Name="only-there", Port=83)
     body = {"Name": "theirs", "Service": {"Service": "only-there"}, "DNS": {"TTL": "7s"}}
-    there.http("/v1/query", method="POST", body=body)
+    remote.http("/v1/query", method="POST", body=body)
     command = [dig, "@127.0.45.2", "-p", "8600", "+noall", "+answer"]
 
     def answer() -> str:

@@ -76,7 +76,7 @@ async def dig(address: tuple[str, int], *words: str) -> str:
     return await run(require_program("dig"), f"@{host}", "-p", str(port), *words)
 
 
-async def until_dug(pattern: str, address: tuple[str, int], *words: str) -> str:
+async def wait_for_dig(pattern: str, address: tuple[str, int], *words: str) -> str:
     """Repeat dig until its output matches `pattern`, and return the output."""
     output = ""
     try:
@@ -89,7 +89,7 @@ async def until_dug(pattern: str, address: tuple[str, int], *words: str) -> str:
     return output
 
 
-def test_dig_understands_what_it_asks_for() -> None:
+def test_dig_parses_all_responses() -> None:
     async def main() -> None:
         async with running() as address:
             # By default, dig sends a cookie and uses EDNS0.
@@ -177,9 +177,9 @@ def test_unbound_forwards_the_zone(unbound: Callable[[int], tuple[str, ...]]) ->
         # Without the TC flag, a resolver would treat a truncated response as complete.
         agent = running(enable_truncate=True)
         async with agent as (_, agent_port), program(*unbound(agent_port)):
-            await until_dug(r"10\.0\.0\.1", RESOLVER, "web.service.svcmesh")
-            await until_dug("ANSWER: 120", RESOLVER, "many.service.svcmesh", "SRV", "+tcp")
-            await until_dug("status: NXDOMAIN", RESOLVER, "no.service.svcmesh")
+            await wait_for_dig(r"10\.0\.0\.1", RESOLVER, "web.service.svcmesh")
+            await wait_for_dig("ANSWER: 120", RESOLVER, "many.service.svcmesh", "SRV", "+tcp")
+            await wait_for_dig("status: NXDOMAIN", RESOLVER, "no.service.svcmesh")
 
     asyncio.run(main())
 
@@ -211,10 +211,10 @@ zone "service.svcmesh" {{
 """
             )
             async with program(path, "-g", "-c", str(config)):
-                await until_dug(r"10\.0\.0\.1", resolver, "web.service.svcmesh")
-                await until_dug("ANSWER: 120", resolver, "many.service.svcmesh")
-                await until_dug("status: NOERROR", resolver, "web.service.svcmesh", "MX")
-                await until_dug("status: NXDOMAIN", resolver, "no.service.svcmesh")
+                await wait_for_dig(r"10\.0\.0\.1", resolver, "web.service.svcmesh")
+                await wait_for_dig("ANSWER: 120", resolver, "many.service.svcmesh")
+                await wait_for_dig("status: NOERROR", resolver, "web.service.svcmesh", "MX")
+                await wait_for_dig("status: NXDOMAIN", resolver, "no.service.svcmesh")
 
     asyncio.run(main())
 
@@ -231,13 +231,13 @@ def test_dnsmasq_forwards_the_zone() -> None:
             )  # fmt: skip
             async with program(*command):
                 pattern = r"SRV\s+1 7 80 n1\.node"
-                await until_dug(pattern, RESOLVER, "web.service.svcmesh", "SRV")
-                await until_dug("ANSWER: 120", RESOLVER, "many.service.svcmesh")
+                await wait_for_dig(pattern, RESOLVER, "web.service.svcmesh", "SRV")
+                await wait_for_dig("ANSWER: 120", RESOLVER, "many.service.svcmesh")
 
     asyncio.run(main())
 
 
-def test_names_of_others_come_from_a_real_recursor(tmp_path: Path) -> None:
+def test_external_names_are_resolved_by_a_real_recursor(tmp_path: Path) -> None:
     path = require_program("unbound")
     config = tmp_path / "unbound.conf"
     config.write_text(
@@ -259,9 +259,9 @@ server:
     async def main() -> None:
         async with program(path, "-d", "-c", str(config)), running(RESOLVER) as address:
             pattern = r"www\.example\.com\.\s+60\s+IN\s+A\s+192\.0\.2\.1"
-            output = await until_dug(pattern, address, "www.example.com")
+            output = await wait_for_dig(pattern, address, "www.example.com")
             assert "flags: qr aa rd ra" in output
-            await until_dug("status: NXDOMAIN", address, "no.example.com")
-            await until_dug(r"192\.0\.2\.1", address, "+tcp", "www.example.com")
+            await wait_for_dig("status: NXDOMAIN", address, "no.example.com")
+            await wait_for_dig(r"192\.0\.2\.1", address, "+tcp", "www.example.com")
 
     asyncio.run(main())

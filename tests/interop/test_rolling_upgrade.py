@@ -34,21 +34,21 @@ def entries(of: Svcmesh) -> bytes:
     return fetch(f"http://{of.address}:8500/v1/kv/?recurse&stale")
 
 
-def test_servers_of_both_releases_are_one_group_until_the_last_one_is_upgraded(
+def test_rolling_server_upgrade_preserves_writes_and_locks(
     tmp_path: Path,
 ) -> None:
     tree = earlier_release(RELEASE_0_1_0, tmp_path)
     servers = {name: server(name, tmp_path, tree) for name in ADDRESSES}
     client = Svcmesh("c1", "127.0.7.9", tmp_path, *JOIN, "-retry-interval", "2s")
-    with ended_afterwards(client), ended_in_the_end(servers):
+    with ended_afterwards(client), current_agents_killed_on_exit(servers):
         for agent in (*servers.values(), client):
             agent.wait_until_up()
 
-        def is_whole() -> bool:
+        def has_three_voters() -> bool:
             found = client.http("/v1/operator/raft/configuration")["Servers"]
             return sum(one["Voter"] for one in found) == 3 and bool(leader_of(servers["s1"]))
 
-        wait_until(is_whole, what="three voters")
+        wait_until(has_three_voters, what="three voters")
         session = client.http("/v1/session/create", method="PUT", body={"NodeChecks": []})["ID"]
         assert client.http(f"/v1/kv/lock?acquire={session}", method="PUT", body="held")
         with Writers(client) as writers:
@@ -65,10 +65,10 @@ def test_servers_of_both_releases_are_one_group_until_the_last_one_is_upgraded(
                 time.sleep(0.5)
                 servers[name] = server(name, tmp_path, None)
                 servers[name].wait_until_up()
-                wait_until(is_whole, what=f"three voters after the upgrade of {name}")
+                wait_until(has_three_voters, what=f"three voters after the upgrade of {name}")
                 time.sleep(1)
             wait_until(
-                lambda: len({group_of(client, name) for name in ADDRESSES} - {"-", ""}) == 1,
+                lambda: len({cluster_id_of(client, name) for name in ADDRESSES} - {"-", ""}) == 1,
                 what="a cluster ID",
             )
             time.sleep(1)
@@ -77,14 +77,14 @@ def test_servers_of_both_releases_are_one_group_until_the_last_one_is_upgraded(
             lambda: len({entries(one) for one in servers.values()}) == 1,
             what="all servers have the same entries",
         )
-        kept = {one["Key"]: one for one in client.http("/v1/kv/?recurse")}
-        assert kept["lock"]["Session"] == session
+        stored = {one["Key"]: one for one in client.http("/v1/kv/?recurse")}
+        assert stored["lock"]["Session"] == session
         for key, value in writers.confirmed.items():
             assert int(client.http(f"/v1/kv/{key}?raw")) >= value
 
 
 @contextlib.contextmanager
-def ended_in_the_end(servers: dict[str, Svcmesh]) -> Iterator[None]:
+def current_agents_killed_on_exit(servers: dict[str, Svcmesh]) -> Iterator[None]:
     """Kill the agents that are in `servers` when the block exits."""
     try:
         yield
@@ -103,14 +103,14 @@ def is_led_without(name: str, client: Svcmesh, servers: dict[str, Svcmesh]) -> b
     return leads not in ("", name)
 
 
-def group_of(asked: Svcmesh, name: str) -> str:
+def cluster_id_of(asked: Svcmesh, name: str) -> str:
     """Return the cluster ID that the server `name` advertises in its gossip tags."""
     members = asked.http("/v1/agent/members")
     tags = next(one["Tags"] for one in members if one["Name"] == name)
     return str(tags.get("store", "").partition(":")[2])
 
 
-def test_agents_of_both_releases_know_the_same_services(tmp_path: Path) -> None:
+def test_agents_of_both_releases_have_the_same_catalog(tmp_path: Path) -> None:
     tree = earlier_release(RELEASE_0_1_0, tmp_path)
     names = list(ADDRESSES)
 
@@ -132,7 +132,7 @@ def test_agents_of_both_releases_know_the_same_services(tmp_path: Path) -> None:
                 what=f"{agent.name} knows {expected}",
             )
 
-    with ended_in_the_end(agents):
+    with current_agents_killed_on_exit(agents):
         for name, agent in agents.items():
             agent.wait_until_up()
             agent.register(Name="web", ID=f"web-{name}", Port=80, Tags=["v1"], Meta={"of": name})

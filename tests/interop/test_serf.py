@@ -25,7 +25,7 @@ WATCHED_S = 35
 
 
 @dataclass
-class Story:
+class PoolResult:
     """Observations of a pool with two svcmesh agents (m1, m2) and two Serf agents (s1, s2)."""
 
     not_alive: list[str] = field(default_factory=list)
@@ -37,26 +37,26 @@ class Story:
     """The final status of each member, as seen by each surviving agent."""
 
 
-def watch_pool(number: int, kind: str, joiner: str, folder: Path) -> Story:
+def watch_pool(number: int, kind: str, joiner: str, folder: Path) -> PoolResult:
     folder.mkdir()
     key = KEYS[kind]
     flags = [] if key is None else [f"-encrypt={base64.b64encode(key).decode()}"]
     at = [f"127.0.{10 + number}.{host}" for host in range(1, 5)]
-    ours = [Svcmesh(f"m{n + 1}", at[n], folder, *flags) for n in range(2)]
-    theirs = [Serf(f"s{n + 1}", at[2 + n], folder, *flags) for n in range(2)]
-    everyone: list[Svcmesh | Serf] = [*ours, *theirs]
-    story = Story()
+    agents = [Svcmesh(f"m{n + 1}", at[n], folder, *flags) for n in range(2)]
+    serfs = [Serf(f"s{n + 1}", at[2 + n], folder, *flags) for n in range(2)]
+    everyone: list[Svcmesh | Serf] = [*agents, *serfs]
+    result = PoolResult()
     with running(*everyone):
-        ours[1].http(f"/v1/agent/join/{at[0]}", method="PUT")
+        agents[1].http(f"/v1/agent/join/{at[0]}", method="PUT")
         if joiner == "serf-joins-us":
-            for serf in theirs:
+            for serf in serfs:
                 serf.command("join", f"{at[0]}:8301")
-            killed: Svcmesh | Serf = theirs[1]
-            leaving: Svcmesh | Serf = ours[1]
+            killed: Svcmesh | Serf = serfs[1]
+            leaving: Svcmesh | Serf = agents[1]
         else:
-            theirs[1].command("join", f"{at[2]}:8301")
-            ours[0].http(f"/v1/agent/join/{at[2]}:8301", method="PUT")
-            killed, leaving = ours[1], theirs[1]
+            serfs[1].command("join", f"{at[2]}:8301")
+            agents[0].http(f"/v1/agent/join/{at[2]}:8301", method="PUT")
+            killed, leaving = agents[1], serfs[1]
         everybody_alive = {agent.name: "alive" for agent in everyone}
         wait_until(
             lambda: all(agent.statuses() == everybody_alive for agent in everyone),
@@ -67,11 +67,11 @@ def watch_pool(number: int, kind: str, joiner: str, folder: Path) -> Story:
         )
         end_at = time.monotonic() + WATCHED_S
         while time.monotonic() < end_at:
-            story.rounds += 1
+            result.rounds += 1
             for agent in everyone:
                 statuses = agent.statuses()
                 if statuses != everybody_alive:
-                    story.not_alive.append(f"{agent.name}: {statuses}")
+                    result.not_alive.append(f"{agent.name}: {statuses}")
             time.sleep(2)
         killed.kill()
         rest = [agent for agent in everyone if agent is not killed]
@@ -80,7 +80,7 @@ def watch_pool(number: int, kind: str, joiner: str, folder: Path) -> Story:
             what=lambda: f"{kind}: {killed.name} failed: {[agent.statuses() for agent in rest]}",
             every_s=0.2,
         )
-        story.was_told = f"Marking {killed.name} as failed" not in theirs[0].output()
+        result.was_told = f"Marking {killed.name} as failed" not in serfs[0].output()
         leaving.interrupt()
         rest.remove(leaving)
         wait_until(
@@ -88,12 +88,14 @@ def watch_pool(number: int, kind: str, joiner: str, folder: Path) -> Story:
             what=lambda: f"{kind}: {leaving.name} left: {[agent.statuses() for agent in rest]}",
             every_s=0.5,
         )
-        story.statuses = {agent.name: agent.statuses() for agent in rest}
-    return story
+        result.statuses = {agent.name: agent.statuses() for agent in rest}
+    return result
 
 
 @pytest.fixture(scope="module")
-def stories(tmp_path_factory: pytest.TempPathFactory) -> Iterator[dict[tuple[str, str], Story]]:
+def stories(
+    tmp_path_factory: pytest.TempPathFactory,
+) -> Iterator[dict[tuple[str, str], PoolResult]]:
     require_program("serf")
     root = tmp_path_factory.mktemp("serf")
     with ThreadPoolExecutor(len(POOLS)) as threads:
@@ -105,16 +107,16 @@ def stories(tmp_path_factory: pytest.TempPathFactory) -> Iterator[dict[tuple[str
 
 
 @pytest.mark.parametrize("pool", POOLS, ids="/".join)
-def test_both_sides_go_on_listing_the_other_alive(
-    stories: dict[tuple[str, str], Story], pool: tuple[str, str]
+def test_all_members_stay_alive_on_both_sides(
+    stories: dict[tuple[str, str], PoolResult], pool: tuple[str, str]
 ) -> None:
     assert stories[pool].rounds > 1
     assert stories[pool].not_alive == []
 
 
 @pytest.mark.parametrize("pool", POOLS, ids="/".join)
-def test_a_killed_member_is_failed_and_a_leaving_one_left_on_both_sides(
-    stories: dict[tuple[str, str], Story], pool: tuple[str, str]
+def test_failure_and_leave_are_seen_on_both_sides(
+    stories: dict[tuple[str, str], PoolResult], pool: tuple[str, str]
 ) -> None:
     if pool[1] == "serf-joins-us":
         expected = {"m1": "alive", "s1": "alive", "s2": "failed", "m2": "left"}
@@ -123,8 +125,8 @@ def test_a_killed_member_is_failed_and_a_leaving_one_left_on_both_sides(
     assert stories[pool].statuses == {"m1": expected, "s1": expected}
 
 
-def test_evidence_of_two_of_ours_spreads_a_death_among_serfs_too(
-    stories: dict[tuple[str, str], Story],
+def test_serf_learns_of_a_failure_that_svcmesh_detects_first(
+    stories: dict[tuple[str, str], PoolResult],
 ) -> None:
     # Two svcmesh agents and one Serf agent remain. Serf forwards suspicions without svcmesh's crash
     # evidence, but accepts its dead message. Alone, Serf would wait four seconds after its own

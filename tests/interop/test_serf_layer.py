@@ -60,7 +60,7 @@ async def until(condition: Callable[[], object], what: str) -> None:
     await until_done(holds, what)
 
 
-async def until_they(condition: Callable[[], object], what: str) -> None:
+async def until_in_thread(condition: Callable[[], object], what: str) -> None:
     """Like `until`, but run `condition` in a thread so that it does not block the local member."""
 
     async def holds() -> bool:
@@ -85,27 +85,27 @@ async def pool(
 ) -> AsyncIterator[Pool]:
     """Run a two-member pool. Pools with different values of `number` can run concurrently."""
     require_program("serf")
-    ours, theirs = f"127.0.{60 + number}.1", f"127.0.{60 + number}.2"
+    local_host, serf_host = f"127.0.{60 + number}.1", f"127.0.{60 + number}.2"
     flags = [*serf_flags, "-tag=role=serf"]
     if key is not None:
         flags.append(f"-encrypt={key_text(key)}")
-    serf = Serf("them", theirs, folder, *flags)
+    serf = Serf("them", serf_host, folder, *flags)
     with ended_afterwards(serf):
         await asyncio.to_thread(serf.wait_until_up)
         both = Pool(serf)
         both.gossip = await Gossip.create(
             GossipConfig(),
             name=MemberName("us"),
-            bind=Address(ours, 8301),
+            bind=Address(local_host, 8301),
             tags={"role": "ours"},
             incarnation=Incarnation(1),
             keyring=None if key is None else Keyring([key]),
             on_event=both.take,
         )
         try:
-            result = await both.gossip.join([f"{theirs}:8301"])
+            result = await both.gossip.join([f"{serf_host}:8301"])
             assert result.contacted == 1, result.errors
-            await until_they(lambda: len(serf.statuses()) == 2, "serf knows us")
+            await until_in_thread(lambda: len(serf.statuses()) == 2, "serf knows us")
             yield both
         finally:
             await both.gossip.close()
@@ -141,12 +141,12 @@ def test_queries_both_ways(tmp_path: Path) -> None:
             both.answer = b"0.2"
             options = QueryOptions(wants_acks=True, tags={"role": "^serf$"}, relay_factor=1)
 
-            async def ours() -> bool:
+            async def serf_responds() -> bool:
                 call = both.gossip.query("load", options=options)
                 answers = {answer.member: answer.payload async for answer in call}
                 return answers == {"them": b"0.7\n"} and call.acked == ["them"]
 
-            async def theirs() -> bool:
+            async def library_responds() -> bool:
                 printed = await both.command("query", "-format=json", "-timeout=3s", "load")
                 told = json.loads(printed)
                 return sorted(told["Acks"]) == ["them", "us"] and told["Responses"] == {
@@ -160,8 +160,8 @@ def test_queries_both_ways(tmp_path: Path) -> None:
                 )
                 return bool(json.loads(printed)["Acks"] == ["us"])
 
-            await until_done(ours, "Serf responds")
-            await until_done(theirs, "the library responds")
+            await until_done(serf_responds, "Serf responds")
+            await until_done(library_responds, "the library responds")
             await until_done(filtered, "the tag filter applies")
 
     asyncio.run(scenario())
@@ -192,12 +192,13 @@ def test_tags_change_on_both_sides(tmp_path: Path) -> None:
             )
             both.gossip.set_tags({"role": "ours", "zone": "us"})
 
-            def ours() -> dict[str, str]:
+            def tags_seen_by_serf() -> dict[str, str]:
                 members = json.loads(both.serf.command("members", "-format=json"))["members"]
                 return next(member["tags"] for member in members if member["name"] == "us")
 
-            await until_they(
-                lambda: ours() == {"role": "ours", "zone": "us"}, "our tag is seen there"
+            await until_in_thread(
+                lambda: tags_seen_by_serf() == {"role": "ours", "zone": "us"},
+                "our tag is seen there",
             )
 
     asyncio.run(scenario())
@@ -207,10 +208,10 @@ def test_a_key_is_rotated_by_either_side(tmp_path: Path) -> None:
     async def scenario() -> None:
         async with pool(5, tmp_path, key=OLD) as both:
 
-            async def ours(operation: KeyOperation, key: bytes) -> bool:
+            async def by_library(operation: KeyOperation, key: bytes) -> bool:
                 return (await both.gossip.change_keys(operation, key)).is_complete
 
-            async def theirs(*arguments: str, says: str) -> bool:
+            async def by_serf(*arguments: str, says: str) -> bool:
                 return says in await both.command("keys", *arguments)
 
             async def is_known_to_both() -> bool:
@@ -226,13 +227,13 @@ def test_a_key_is_rotated_by_either_side(tmp_path: Path) -> None:
                 (KeyOperation.USE, NEW),
                 (KeyOperation.REMOVE, OLD),
             ):
-                await until_done(partial(ours, operation, key), f"{operation} by us")
+                await until_done(partial(by_library, operation, key), f"{operation} by us")
             await until_done(is_known_to_both, "both have the new key")
             # Rotate back to the old key through Serf.
             for flag, key in (("-install", OLD), ("-use", OLD), ("-remove", NEW)):
-                await until_done(partial(theirs, flag, key_text(key), says="Success"), flag)
+                await until_done(partial(by_serf, flag, key_text(key), says="Success"), flag)
             await until_done(is_listed, "both have the old key")
-            await until_done(partial(theirs, "-remove", key_text(OLD), says="us"), "rejection")
+            await until_done(partial(by_serf, "-remove", key_text(OLD), says="us"), "rejection")
 
     asyncio.run(scenario())
 
@@ -244,14 +245,14 @@ def test_round_trips_are_estimated_on_both_sides(tmp_path: Path) -> None:
                 lambda: both.gossip.cached_coordinate(MemberName("them")),
                 "Serf's coordinate is known",
             )
-            await until_they(
+            await until_in_thread(
                 lambda: "rtt:" in both.serf.command("rtt", "us"), "Serf has a coordinate"
             )
 
     asyncio.run(scenario())
 
 
-def test_a_killed_serf_is_made_left_by_force(tmp_path: Path) -> None:
+def test_force_leave_removes_a_killed_serf_agent(tmp_path: Path) -> None:
     async def scenario() -> None:
         async with pool(7, tmp_path) as both:
             other = Serf("third", "127.0.67.3", tmp_path)
@@ -261,13 +262,17 @@ def test_a_killed_serf_is_made_left_by_force(tmp_path: Path) -> None:
                 await until(lambda: len(both.gossip.members()) == 3, "three members")
                 other.kill()
                 third = MemberName("third")
-                await until_they(
+                await until_in_thread(
                     lambda: both.serf.statuses().get("third") == "failed",
                     "it has failed",
                 )
                 both.gossip.force_leave(third)
-                await until_they(lambda: both.serf.statuses().get("third") == "left", "it has left")
+                await until_in_thread(
+                    lambda: both.serf.statuses().get("third") == "left", "it has left"
+                )
                 both.gossip.force_leave(third, prune=True)
-                await until_they(lambda: "third" not in both.serf.statuses(), "it is forgotten")
+                await until_in_thread(
+                    lambda: "third" not in both.serf.statuses(), "it is forgotten"
+                )
 
     asyncio.run(scenario())

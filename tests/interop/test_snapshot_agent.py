@@ -15,7 +15,7 @@ COMMAND = [sys.executable, "-m", "cli", "snapshot"]
 WHERE = f"-http-addr={ADDRESS}:8500"
 
 
-def test_one_agent_saves_again_and_again_what_can_be_restored(tmp_path: Path) -> None:
+def test_only_one_snapshot_agent_saves_and_its_snapshots_restore(tmp_path: Path) -> None:
     backups, elsewhere = tmp_path / "backups", tmp_path / "elsewhere"
     backups.mkdir()
     elsewhere.mkdir()

@@ -13,7 +13,7 @@ pytestmark = pytest.mark.interop
 ROOT = Path(__file__).parents[2]
 
 
-def test_the_death_of_the_leader_breaks_no_promise_and_holds_writes_up_for_a_while(
+def test_killing_the_leader_keeps_all_guarantees_and_only_delays_writes(
     tmp_path: Path,
 ) -> None:
     program = f"{shlex.quote(sys.executable)} -m cli"

@@ -17,14 +17,17 @@ from tests.interop.writers import Writers
 
 pytestmark = pytest.mark.interop
 
-THEIRS, GUEST = "127.0.58.1", "127.0.58.9"
-OURS = {f"s{n}": f"127.0.58.{n + 1}" for n in (1, 2, 3)}
+CONSUL_ADDRESS, CLIENT_ADDRESS = "127.0.58.1", "127.0.58.9"
+SERVERS = {f"s{n}": f"127.0.58.{n + 1}" for n in (1, 2, 3)}
 KILLED = 4
 
 
 def agent(name: str, address: str, folder: Path, **settings: object) -> Svcmesh:
     """Start a svcmesh agent in coexistence mode."""
-    config = {"retry_join": [THEIRS, *OURS.values()], "consul": {"servers": [f"{THEIRS}:8500"]}}
+    config = {
+        "retry_join": [CONSUL_ADDRESS, *SERVERS.values()],
+        "consul": {"servers": [f"{CONSUL_ADDRESS}:8500"]},
+    }
     file = folder / f"{name}.json"
     file.write_text(json.dumps(config | settings))
     return Svcmesh(name, address, folder, "-config-file", str(file))
@@ -36,25 +39,34 @@ def move(asked: Svcmesh) -> subprocess.CompletedProcess[str]:
     return subprocess.run([*command, address], capture_output=True, text=True)
 
 
-def test_servers_that_die_while_the_store_moves_cost_no_write(tmp_path: Path) -> None:
+def test_no_write_is_lost_when_servers_are_killed_during_the_cutover(tmp_path: Path) -> None:
     if CONSUL is None:
         pytest.skip("no Consul binary: put one into PATH, or its path into CONSUL_BINARY")
     rng = Random(3)
-    command = [CONSUL, "agent", "-dev", "-node=theirs", f"-bind={THEIRS}", f"-client={THEIRS}"]
+    command = [
+        CONSUL,
+        "agent",
+        "-dev",
+        "-node=theirs",
+        f"-bind={CONSUL_ADDRESS}",
+        f"-client={CONSUL_ADDRESS}",
+    ]
     consul = Child(command, tmp_path / "consul.log")
     servers = [
         agent(name, address, tmp_path, server=True, bootstrap_expect=3)
-        for name, address in OURS.items()
+        for name, address in SERVERS.items()
     ]
-    guest = agent("guest", GUEST, tmp_path)
-    with ended_afterwards(consul, guest, *servers):
+    client = agent("guest", CLIENT_ADDRESS, tmp_path)
+    with ended_afterwards(consul, client, *servers):
         wait_until(
-            lambda: len(guest.statuses()) == 5 and guest.http("/v1/kv/first", method="PUT", body=1),
-            what=lambda: f"the client agent in Consul's pool\n{guest.output()}",
+            lambda: (
+                len(client.statuses()) == 5 and client.http("/v1/kv/first", method="PUT", body=1)
+            ),
+            what=lambda: f"the client agent in Consul's pool\n{client.output()}",
         )
-        with Writers(guest) as writers:
+        with Writers(client) as writers:
             for _ in range(KILLED):
-                moving = threading.Thread(target=move, args=(guest,))
+                moving = threading.Thread(target=move, args=(client,))
                 moving.start()
                 time.sleep(rng.uniform(0.5, 3.0))
                 victim = rng.choice(servers)
@@ -62,8 +74,8 @@ def test_servers_that_die_while_the_store_moves_cost_no_write(tmp_path: Path) ->
                 moving.join()
                 victim.begin()
             wait_until(
-                lambda: "has moved" in move(guest).stdout,
-                what=lambda: f"the store has moved\n{move(guest)}",
+                lambda: "has moved" in move(client).stdout,
+                what=lambda: f"the store has moved\n{move(client)}",
                 every_s=1.0,
             )
             before = dict(writers.confirmed)
@@ -71,11 +83,11 @@ def test_servers_that_die_while_the_store_moves_cost_no_write(tmp_path: Path) ->
                 lambda: all(writers.confirmed[key] > value for key, value in before.items()),
                 what=lambda: f"clients write to the new store: {writers.failures[-3:]}",
             )
-        there = {one["Key"]: b64decode(one["Value"]) for one in guest.http("/v1/kv/?recurse")}
-        assert all(int(there[key]) >= value for key, value in writers.confirmed.items())
+        stored = {one["Key"]: b64decode(one["Value"]) for one in client.http("/v1/kv/?recurse")}
+        assert all(int(stored[key]) >= value for key, value in writers.confirmed.items())
 
 
-def test_dry_run_names_a_missing_verify_incoming_and_an_unwritable_disk(
+def test_dry_run_reports_missing_verify_incoming_and_an_unwritable_disk(
     tmp_path: Path,
 ) -> None:
     if CONSUL is None:
@@ -90,16 +102,23 @@ def test_dry_run_names_a_missing_verify_incoming_and_an_unwritable_disk(
         "verify_outgoing": True,
     }
     (tmp_path / "consul.json").write_text(json.dumps(tls | {"verify_incoming_rpc": True}))
-    command = [CONSUL, "agent", "-dev", "-node=theirs", f"-bind={THEIRS}", f"-client={THEIRS}"]
+    command = [
+        CONSUL,
+        "agent",
+        "-dev",
+        "-node=theirs",
+        f"-bind={CONSUL_ADDRESS}",
+        f"-client={CONSUL_ADDRESS}",
+    ]
     consul = Child([*command, f"-config-file={tmp_path}/consul.json"], tmp_path / "consul.log")
-    server = agent("s1", OURS["s1"], tmp_path, server=True, bootstrap_expect=1, **tls)
-    guest = agent("guest", GUEST, tmp_path, **tls)
+    server = agent("s1", SERVERS["s1"], tmp_path, server=True, bootstrap_expect=1, **tls)
+    client = agent("guest", CLIENT_ADDRESS, tmp_path, **tls)
 
     def run(*words: str) -> str:
         done = subprocess.run([*cli, *words], capture_output=True, text=True)
         return done.stdout + done.stderr
 
-    with ended_afterwards(consul, server, guest):
+    with ended_afterwards(consul, server, client):
         wait_until(lambda: len(server.statuses()) == 3, what=server.output)
         address = f"-http-addr={server.address}:8500"
         dry_run = "migrate", "store", "-dry-run", address

@@ -107,7 +107,7 @@ def trio(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Trio]:
             agent.kill()
 
 
-def test_what_is_saved_is_what_every_server_has_after_it_is_restored(trio: Trio) -> None:
+def test_snapshot_restore_resets_every_server_to_the_saved_state(trio: Trio) -> None:
     file = str(trio.folder / "s.snap")
     trio.do("kv", "delete", "-recurse", "/")
     for number in range(20):
@@ -124,7 +124,7 @@ def test_what_is_saved_is_what_every_server_has_after_it_is_restored(trio: Trio)
     )
 
 
-def test_leadership_is_handed_over(trio: Trio) -> None:
+def test_leadership_is_transferred(trio: Trio) -> None:
     former = trio.leader()
 
     def is_handed_over() -> bool:
@@ -137,7 +137,7 @@ def test_leadership_is_handed_over(trio: Trio) -> None:
     wait_until(trio.is_healthy, what="a healthy cluster")
 
 
-def test_no_write_fails_when_servers_are_told_to_stop_one_after_the_other(trio: Trio) -> None:
+def test_no_write_fails_during_a_rolling_restart(trio: Trio) -> None:
     with Writers(trio.client) as writers:
         # Always restart the current leader, which is the worst case.
         for _ in range(3):
@@ -153,19 +153,19 @@ def test_no_write_fails_when_servers_are_told_to_stop_one_after_the_other(trio: 
     assert min(writers.confirmed.values()) > 10
 
 
-def test_a_question_that_waits_outlives_the_leader(trio: Trio) -> None:
+def test_blocking_query_survives_a_leader_failure(trio: Trio) -> None:
     trio.do("kv", "put", "waited", "one")
     url = f"http://{trio.client.address}:8500/v1/kv/waited"
     with urllib.request.urlopen(url, timeout=PATIENCE_S) as answer:
         index = answer.headers["X-Consul-Index"]
     found: list[object] = []
 
-    def ask() -> None:
+    def block() -> None:
         question = f"{url}?index={index}&wait={WAIT_S}s&raw"
         with urllib.request.urlopen(question, timeout=2 * WAIT_S) as answer:
             found.append(answer.read())
 
-    waiting = threading.Thread(target=ask)
+    waiting = threading.Thread(target=block)
     waiting.start()
     time.sleep(1.0)  # let the query start blocking
     leader = trio.leader()

@@ -25,7 +25,7 @@ def voters(asked: Svcmesh) -> int:
 
 
 @pytest.mark.parametrize("way", ["command", "peers.json"])
-def test_clients_follow_the_server_that_goes_on_alone(tmp_path: Path, way: str) -> None:
+def test_client_agents_use_the_recovered_server(tmp_path: Path, way: str) -> None:
     servers = [server(number, tmp_path) for number in (1, 2, 3)]
     client = Svcmesh("c", f"{NET}.9", tmp_path, *JOIN, "-retry-interval=1s")
     started = [*servers, client]

@@ -52,7 +52,7 @@ umount -l mnt
 exec env -i container=test PATH=/usr/sbin:/usr/bin:/sbin:/bin {systemd} --unit=basic.target
 """
 
-CONSULS_UNIT = """\
+CONSUL_UNIT = """\
 [Unit]
 Description="HashiCorp Consul - A service mesh solution"
 Requires=network-online.target
@@ -80,14 +80,14 @@ data_dir = "/opt/consul"
 retry_join = ["127.0.0.2"]
 service { name = "web", port = 80 }
 """
-OURS = """\
+SVCMESH_SETTINGS = """\
 data_dir = "/var/lib/svcmesh"
 consul {
   servers = ["127.0.0.2:8500"]
   data_dir = "/opt/consul"
 }
 """
-IN_REACH = """\
+CHECKOUT_DROP_IN = """\
 [Service]
 PrivateTmp=no
 ProtectHome=no
@@ -99,7 +99,7 @@ GROUPS = "consul:x:991:\nsvcmesh:x:992:\n"
 
 def write_files(folder: Path) -> None:
     """Write the files that the packages would install and an operator would configure."""
-    units = {"consul.service": CONSULS_UNIT}
+    units = {"consul.service": CONSUL_UNIT}
     units["svcmesh.service"] = (ROOT / "packaging/debian/svcmesh.service").read_text()
     run = shlex.join([sys.executable, "-m", "cli"])
     files = {
@@ -110,8 +110,8 @@ def write_files(folder: Path) -> None:
         "opt/consul/.keep": "",
         "etc/consul.d/consul.hcl": SETTINGS,
         "etc/svcmesh.d/consul.hcl": SETTINGS,
-        "etc/svcmesh.d/zz-guest.hcl": OURS,
-        "etc/systemd/system/svcmesh.service.d/checkout.conf": IN_REACH,
+        "etc/svcmesh.d/zz-guest.hcl": SVCMESH_SETTINGS,
+        "etc/systemd/system/svcmesh.service.d/checkout.conf": CHECKOUT_DROP_IN,
         **{f"etc/systemd/system/{name}": text for name, text in units.items()},
     }
     for name, text in files.items():
@@ -199,7 +199,7 @@ def remove(group: Path) -> list[Path]:
     return []
 
 
-def test_a_host_goes_over_stays_so_and_goes_back(machine: Machine) -> None:
+def test_host_migrates_survives_a_consul_start_and_rolls_back(machine: Machine) -> None:
     server = "consul agent -dev -node=server -bind=127.0.0.2 -client=127.0.0.2"
     assert machine.run("systemd-run", "--unit=server", *server.split()).returncode == 0
     assert machine.run("systemctl", "enable", "--now", "consul").returncode == 0
@@ -210,12 +210,14 @@ def test_a_host_goes_over_stays_so_and_goes_back(machine: Machine) -> None:
         return "web-1" in machine.run(sys.executable, "-c", read).stdout
 
     def unknown() -> str:
-        said = machine.run("journalctl", "-u", "consul").stdout
-        return f"Consul's catalog has the service\n{said[-5000:]}"
+        journal = machine.run("journalctl", "-u", "consul").stdout
+        return f"Consul's catalog has the service\n{journal[-5000:]}"
 
     wait_until(is_known, what=unknown)
-    over = machine.run("svcmesh", "migrate", "host")
-    assert over.returncode == 0, over.stderr + machine.run("journalctl", "-u", "svcmesh").stdout
+    migration = machine.run("svcmesh", "migrate", "host")
+    assert migration.returncode == 0, (
+        migration.stderr + machine.run("journalctl", "-u", "svcmesh").stdout
+    )
     assert (machine.state("svcmesh"), machine.state("consul")) == ("active", "inactive")
     assert machine.run("systemctl", "is-enabled", "svcmesh").stdout == "enabled\n"
     assert is_known()
@@ -225,8 +227,8 @@ def test_a_host_goes_over_stays_so_and_goes_back(machine: Machine) -> None:
     machine.run("systemctl", "start", "consul")
     assert (machine.state("svcmesh"), machine.state("consul")) == ("active", "inactive")
 
-    back = machine.run("svcmesh", "migrate", "host", "-back")
-    assert back.returncode == 0, back.stderr
+    rollback = machine.run("svcmesh", "migrate", "host", "-back")
+    assert rollback.returncode == 0, rollback.stderr
     assert (machine.state("svcmesh"), machine.state("consul")) == ("inactive", "active")
     assert machine.run("systemctl", "is-enabled", "svcmesh").stdout == "disabled\n"
     wait_until(is_known, what=unknown)

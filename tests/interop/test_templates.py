@@ -57,7 +57,7 @@ def reached(port: int) -> set[int]:
         return set()
 
 
-def test_haproxy_follows_without_a_reload(
+def test_haproxy_tracks_instances_without_a_reload(
     agent: Svcmesh, backends: list[Backend], tmp_path: Path
 ) -> None:
     program = require_program("haproxy")
@@ -67,26 +67,26 @@ def test_haproxy_follows_without_a_reload(
     subprocess.run(template(flag, "-once", f"-check={program} -c -f %s"), check=True)
     haproxy = Child([program, "-db", "-f", str(file)], tmp_path / "haproxy.log")
     socket = tmp_path / "haproxy.sock"
-    keeper = Child(template(flag, f"-haproxy={socket}"), tmp_path / "template.log")
+    renderer = Child(template(flag, f"-haproxy={socket}"), tmp_path / "template.log")
     ports = [backend.port for backend in backends]
 
-    def follows(wanted: set[int]) -> None:
+    def wait_for_instances(wanted: set[int]) -> None:
         wait_until(
             lambda: reached(8080) == wanted,
-            what=lambda: f"{wanted} answer\n{keeper.output()}\n{haproxy.output()}",
+            what=lambda: f"{wanted} answer\n{renderer.output()}\n{haproxy.output()}",
         )
 
-    with ended_afterwards(haproxy, keeper):
+    with ended_afterwards(haproxy, renderer):
         # Without the admin socket, a change would trigger a reload.
         wait_until(socket.exists, what=lambda: f"HAProxy has started\n{haproxy.output()}")
         agent.register(Name="web", ID="web-0", Address=ADDRESS, Port=ports[0])
-        follows({ports[0]})
+        wait_for_instances({ports[0]})
         agent.register(Name="web", ID="a b; c", Address=ADDRESS, Port=ports[1])
-        follows({*ports})
+        wait_for_instances({*ports})
         agent.http("/v1/agent/service/deregister/web-0", method="PUT")
-        follows({ports[1]})
+        wait_for_instances({ports[1]})
         agent.register(Name="web", ID="a b; c", Address=ADDRESS, Port=ports[0])
-        follows({ports[0]})
+        wait_for_instances({ports[0]})
         agent.kill()
         assert reached(8080) == {ports[0]}
         assert str(ports[0]) in file.read_text()
@@ -94,25 +94,25 @@ def test_haproxy_follows_without_a_reload(
     assert reloads.read_text() == "\n"
 
 
-def test_haproxy_takes_many_without_a_reload(agent: Svcmesh, tmp_path: Path) -> None:
+def test_haproxy_tracks_many_instances_without_a_reload(agent: Svcmesh, tmp_path: Path) -> None:
     program = require_program("haproxy")
     source, file = example("haproxy.cfg.j2", tmp_path), tmp_path / "haproxy.cfg"
     flag = f"-template={source}:{file}:echo >>'{tmp_path}/reloads'"
     subprocess.run(template(flag, "-once"), check=True)
     haproxy = Child([program, "-db", "-f", str(file)], tmp_path / "haproxy.log")
     socket = tmp_path / "haproxy.sock"
-    keeper = Child(template(flag, f"-haproxy={socket}"), tmp_path / "template.log")
+    renderer = Child(template(flag, f"-haproxy={socket}"), tmp_path / "template.log")
 
     def call(count: int) -> set[int]:
         return call_web(ADDRESS, count)
 
-    with ended_afterwards(haproxy, keeper), web_servers(ADDRESS) as instances:
+    with ended_afterwards(haproxy, renderer), web_servers(ADDRESS) as instances:
         wait_until(socket.exists, what=haproxy.output)
-        follow(agent, instances, call, lambda: haproxy.output() + keeper.output())
+        follow(agent, instances, call, lambda: haproxy.output() + renderer.output())
     assert (tmp_path / "reloads").read_text() == "\n"
 
 
-def test_nginx_is_reloaded_with_what_it_accepts(
+def test_nginx_is_reloaded_with_the_validated_configuration(
     agent: Svcmesh, backends: list[Backend], tmp_path: Path
 ) -> None:
     program = require_program("nginx")
@@ -120,11 +120,11 @@ def test_nginx_is_reloaded_with_what_it_accepts(
     subprocess.run(template(f"-template={source}:{file}", "-once"), check=True)
     nginx = Child([program, "-c", str(file), "-g", "daemon off;"], tmp_path / "nginx.log")
     reload = f"{program} -c {file} -s reload"
-    keeper = Child(
+    renderer = Child(
         template(f"-template={source}:{file}:{reload}", f"-check={program} -t -q -c %s"),
         tmp_path / "template.log",
     )
-    with ended_afterwards(keeper, nginx):
+    with ended_afterwards(renderer, nginx):
         # nginx cannot be reloaded until it has written its PID file.
         wait_until(
             (tmp_path / "nginx.pid").exists, what=lambda: f"nginx has started\n{nginx.output()}"
@@ -133,6 +133,6 @@ def test_nginx_is_reloaded_with_what_it_accepts(
         agent.register(Name="web", Address=ADDRESS, Port=port)
         wait_until(
             lambda: reached(8081) == {port},
-            what=lambda: f"nginx forwards requests\n{keeper.output()}\n{nginx.output()}",
+            what=lambda: f"nginx forwards requests\n{renderer.output()}\n{nginx.output()}",
         )
         nginx.terminate()

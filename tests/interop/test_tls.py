@@ -18,7 +18,7 @@ pytestmark = pytest.mark.interop
 
 SERVERS = ("127.0.70.2", "127.0.70.3", "127.0.70.4")
 CLIENT = "127.0.70.5"
-STRANGER = "127.0.70.6"
+UNTRUSTED = "127.0.70.6"
 CONSUL = os.environ.get("CONSUL_BINARY") or shutil.which("consul")
 OURS = [sys.executable, "-m", "cli"]
 
@@ -42,14 +42,14 @@ def make(program: list[str], folder: Path, *arguments: str) -> None:
     )
 
 
-def make_all(program: list[str], folder: Path) -> None:
+def create_certificates(program: list[str], folder: Path) -> None:
     make(program, folder, "ca", "create")
     for kind in ("-server", "-client", "-cli"):
         make(program, folder, "cert", "create", kind)
 
 
 @pytest.mark.parametrize("authority", ["consul", "svcmesh"])
-def test_authorities_of_consul_and_ours_sign_for_each_other(tmp_path: Path, authority: str) -> None:
+def test_consul_and_svcmesh_can_sign_with_each_others_ca(tmp_path: Path, authority: str) -> None:
     openssl = require_program("openssl")
     if CONSUL is None:
         pytest.skip("consul is not installed")
@@ -109,14 +109,14 @@ class Agents:
 
 @pytest.fixture
 def agents(tmp_path: Path) -> Iterator[Agents]:
-    make_all(OURS, tmp_path)
+    create_certificates(OURS, tmp_path)
     started = Agents(tmp_path)
     with running(*started.all):
         started.wait_until_store_works()
         yield started
 
 
-def refused_by_anyone(agents: Agents, reason: str) -> int:
+def rejected_connections(agents: Agents, reason: str) -> int:
     """Return how many connections all servers have rejected for `reason`."""
     counts = []
     for server in agents.servers:
@@ -133,7 +133,7 @@ def status(agent: Svcmesh, path: str) -> int:
     return 200
 
 
-def test_a_cluster_changes_over_to_mutual_tls_without_losing_a_write(agents: Agents) -> None:
+def test_cluster_enables_mutual_tls_without_losing_a_write(agents: Agents) -> None:
     is_over = threading.Event()
     failures: list[str] = []
     written = 0
@@ -172,11 +172,11 @@ def test_a_cluster_changes_over_to_mutual_tls_without_losing_a_write(agents: Age
         writer.join()
     assert not failures
     assert len(agents.client.http("/v1/kv/k/?keys")) == written
-    assert refused_by_anyone(agents, "not-encrypted") == 0
+    assert rejected_connections(agents, "not-encrypted") == 0
 
     # An agent without a certificate from the cluster's CA cannot read keys, and logs say why.
     others = agents.folder / "others"
-    make_all(OURS, others)
+    create_certificates(OURS, others)
     for number, (text, reason) in enumerate(
         (
             ("", "not-encrypted"),
@@ -187,16 +187,16 @@ def test_a_cluster_changes_over_to_mutual_tls_without_losing_a_write(agents: Age
              "unknown-authority"),
         )
     ):  # fmt: skip
-        stranger = Svcmesh(
-            *(f"x{number}", STRANGER, agents.folder, "-retry-join", SERVERS[0], "-hcl", text)
+        untrusted = Svcmesh(
+            *(f"x{number}", UNTRUSTED, agents.folder, "-retry-join", SERVERS[0], "-hcl", text)
         )
-        with running(stranger):
-            wait_until(lambda: len(stranger.statuses()) > 4, what="joined")  # noqa: B023  # called before the loop goes on
+        with running(untrusted):
+            wait_until(lambda: len(untrusted.statuses()) > 4, what="joined")  # noqa: B023  # called before the loop goes on
 
-            def is_refused(stranger: Svcmesh = stranger, reason: str = reason) -> bool:
+            def is_refused(stranger: Svcmesh = untrusted, reason: str = reason) -> bool:
                 code = status(stranger, "/v1/kv/ready")
                 assert code != 200, "an untrusted agent was accepted"
-                return code == 500 and refused_by_anyone(agents, reason) > 0
+                return code == 500 and rejected_connections(agents, reason) > 0
 
             wait_until(is_refused, what="rejection")
             wait_until(
@@ -207,7 +207,7 @@ def test_a_cluster_changes_over_to_mutual_tls_without_losing_a_write(agents: Age
                 what="a server logs the rejection",
             )
             wait_until(
-                lambda: "no connection to 127.0.70." in stranger.output(),  # noqa: B023  # called before the loop goes on
+                lambda: "no connection to 127.0.70." in untrusted.output(),  # noqa: B023  # called before the loop goes on
                 what="the untrusted agent logs the failure",
             )
 
@@ -256,7 +256,7 @@ def test_the_command_line_reaches_https_with_a_certificate(agents: Agents) -> No
     assert "-client-cert" in members(f"-ca-file={ca}", named).stderr, "no client certificate"
 
 
-def test_data_centers_call_each_other_and_check_whom_they_call(tmp_path: Path) -> None:
+def test_cross_datacenter_rpc_verifies_the_server_name(tmp_path: Path) -> None:
     make(OURS, tmp_path, "ca", "create")
     for dc in ("dc1", "dc2"):
         for kind in ("-server", "-client"):

@@ -28,7 +28,7 @@ pytestmark = pytest.mark.interop
 CONSUL = os.environ.get("CONSUL_BINARY") or shutil.which("consul")
 KEY = "lQEVY0ceVlwDJFTV+UylEQu4ar2wtKp0MXoYlpxxvw8="
 ALIVE_S = 20.0
-SOON = {"probe_interval": "1s", "probe_timeout": "500ms", "suspicion_mult": 3}
+FAST_WAN_GOSSIP = {"probe_interval": "1s", "probe_timeout": "500ms", "suspicion_mult": 3}
 """Shortens failure detection in the WAN pool, whose default suspicion lasts half a minute."""
 
 
@@ -65,7 +65,7 @@ class TwoDatacenters:
         self.folder = folder
         self.agents: dict[str, Svcmesh] = {}
         self._settings = folder / "settings.json"
-        self._settings.write_text(json.dumps({"gossip_wan": SOON}))
+        self._settings.write_text(json.dumps({"gossip_wan": FAST_WAN_GOSSIP}))
         for number in (1, 2, 3):
             self.start(f"a{number}", "dc1", "-server", "-bootstrap-expect=3")
         self.start("ac", "dc1")
@@ -114,7 +114,7 @@ def both(tmp_path_factory: pytest.TempPathFactory) -> Iterator[TwoDatacenters]:
 ALL = dict.fromkeys(("a1.dc1", "a2.dc1", "a3.dc1", "b1.dc2", "b2.dc2"), "alive")
 
 
-def test_one_join_brings_all_servers_of_both_together(both: TwoDatacenters) -> None:
+def test_one_join_federates_all_servers(both: TwoDatacenters) -> None:
     def seen() -> list[dict[str, str]]:
         return [wan_statuses(both.agents[name]) for name in ("a1", "a2", "a3", "b1", "b2")]
 
@@ -123,7 +123,7 @@ def test_one_join_brings_all_servers_of_both_together(both: TwoDatacenters) -> N
     assert wan_statuses(both.agents["ac"]) == {}
 
 
-def test_a_client_agent_knows_the_data_centers_its_own_first(both: TwoDatacenters) -> None:
+def test_client_agent_lists_datacenters_with_the_local_one_first(both: TwoDatacenters) -> None:
     assert both.agents["ac"].http("/v1/catalog/datacenters") == ["dc1", "dc2"]
     assert both.agents["b1"].http("/v1/catalog/datacenters") == ["dc2", "dc1"]
     places = both.agents["ac"].http("/v1/coordinate/datacenters")
@@ -155,7 +155,7 @@ def test_keys_are_rotated_in_both_pools(both: TwoDatacenters) -> None:
     )
 
 
-def test_a_server_that_was_killed_finds_the_wan_again_without_being_told(
+def test_killed_server_rejoins_the_wan_without_a_join_address(
     both: TwoDatacenters,
 ) -> None:
     both.agents["b2"].kill()
@@ -171,7 +171,7 @@ def test_a_server_that_was_killed_finds_the_wan_again_without_being_told(
     )
 
 
-def test_who_leaves_leaves_both_pools(both: TwoDatacenters) -> None:
+def test_leaving_server_leaves_both_pools(both: TwoDatacenters) -> None:
     command(both.agents["a3"], "leave")
     wait_until(
         lambda: (
@@ -183,7 +183,7 @@ def test_who_leaves_leaves_both_pools(both: TwoDatacenters) -> None:
     assert both.agents["ac"].http("/v1/catalog/datacenters") == ["dc1", "dc2"]
 
 
-def test_the_last_server_of_a_data_center_that_is_forced_out_takes_it_along(
+def test_force_leaving_the_last_server_removes_its_datacenter(
     both: TwoDatacenters,
 ) -> None:
     for name in ("b1", "b2"):
@@ -204,7 +204,7 @@ def test_the_last_server_of_a_data_center_that_is_forced_out_takes_it_along(
     )
 
 
-def test_the_wan_can_have_a_key_of_its_own(tmp_path: Path) -> None:
+def test_wan_pool_can_use_a_separate_encryption_key(tmp_path: Path) -> None:
     agents = []
     for number, datacenter in enumerate(("dc1", "dc2", "dc3"), 1):
         path = tmp_path / f"{datacenter}.json"
@@ -224,7 +224,7 @@ def test_the_wan_can_have_a_key_of_its_own(tmp_path: Path) -> None:
         assert wan_statuses(agents[2]) == {"n3.dc3": "alive"}
 
 
-def test_a_renamed_data_center_shows_everywhere_without_a_restart_of_others(
+def test_renamed_datacenter_propagates_without_restarting_other_servers(
     tmp_path: Path,
 ) -> None:
     flags = ["-bootstrap-expect=1", "-retry-interval-wan=1s"]
@@ -282,11 +282,11 @@ class ConsulServer(Child):
         return {member["Name"]: SERF_STATUS[member["Status"]] for member in found}
 
 
-def test_a_server_of_consul_and_one_of_ours_are_peers(tmp_path: Path) -> None:
+def test_consul_and_svcmesh_servers_share_a_wan_pool(tmp_path: Path) -> None:
     if CONSUL is None:
         pytest.skip("no Consul binary: put one into PATH, or its path into CONSUL_BINARY")
-    theirs = ConsulServer("127.0.64.1", tmp_path)
-    ours = server(
+    consul = ConsulServer("127.0.64.1", tmp_path)
+    svcmesh = server(
         "ours",
         "127.0.64.2",
         tmp_path,
@@ -295,20 +295,20 @@ def test_a_server_of_consul_and_one_of_ours_are_peers(tmp_path: Path) -> None:
         *("-retry-join-wan=127.0.64.1", "-retry-interval-wan=1s"),
     )
     expected = {"theirs.dc1": "alive", "ours.dc2": "alive"}
-    with ended_afterwards(theirs, ours):
-        ours.wait_until_up()
+    with ended_afterwards(consul, svcmesh):
+        svcmesh.wait_until_up()
         wait_until(
-            lambda: theirs.wan_statuses() == expected == wan_statuses(ours),
-            what=lambda: f"each lists the other\n{theirs.output()}\n{ours.output()}",
+            lambda: consul.wan_statuses() == expected == wan_statuses(svcmesh),
+            what=lambda: f"each lists the other\n{consul.output()}\n{svcmesh.output()}",
         )
         until = time.monotonic() + ALIVE_S
         while time.monotonic() < until:
-            assert theirs.wan_statuses() == expected == wan_statuses(ours)
+            assert consul.wan_statuses() == expected == wan_statuses(svcmesh)
             time.sleep(0.5)
-        assert theirs.get("/v1/catalog/datacenters") == ["dc1", "dc2"]
-        assert ours.http("/v1/catalog/datacenters") == ["dc2", "dc1"]
-        command(ours, "leave")
+        assert consul.get("/v1/catalog/datacenters") == ["dc1", "dc2"]
+        assert svcmesh.http("/v1/catalog/datacenters") == ["dc2", "dc1"]
+        command(svcmesh, "leave")
         wait_until(
-            lambda: theirs.wan_statuses().get("ours.dc2") == "left",
+            lambda: consul.wan_statuses().get("ours.dc2") == "left",
             what="Consul lists svcmesh as left",
         )
