@@ -33,7 +33,7 @@ class Program:
     command: str = ".venv/bin/svcmesh"
     servers: int = 1
     domain: str = "consul"
-    more: tuple[str, ...] = ()
+    extra_flags: tuple[str, ...] = ()
     """Flags to pass to every agent in addition to the standard ones."""
     first: int = 0
     """Offset of the agents' numbers and addresses, so that several clusters can run together."""
@@ -60,7 +60,7 @@ class Agent:
             command += ["-server", f"-bootstrap-expect={program.servers}"]
         if number:
             command += ["-retry-join", f"127.0.0.{program.first + 2}", "-retry-interval", "1s"]
-        command += program.more
+        command += program.extra_flags
         self.log = folder / f"{self.name}.log"
         with self.log.open("wb") as log:
             self.started_at = time.monotonic()

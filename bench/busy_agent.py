@@ -39,11 +39,11 @@ def watch_services(
         for fd, _ in poll.poll():
             follower = followers[fd]
             follower.data += follower.socket.recv(65536)
-            if follower.has_whole_answer:
+            if follower.has_complete_response:
                 told.value += 1
                 index = follower.data.partition(b"X-Consul-Index: ")[2].split(b"\r\n")[0]
                 follower.data = b""
-                follower.ask(index.decode())
+                follower.send_query(index.decode())
 
 
 def change(agent: Agent, names: list[str], per_s: int, done: object) -> None:

@@ -14,7 +14,7 @@ import threading
 import time
 from pathlib import Path
 
-from agents import Agent, Program, Times, running, spread, until, wait_for_each_other
+from agents import Agent, Program, Times, running, summarize_times, until, wait_for_each_other
 
 
 def loopback_bytes() -> int:
@@ -24,7 +24,7 @@ def loopback_bytes() -> int:
 def measure(agents: list[Agent], options: argparse.Namespace) -> dict[str, object]:
     result: dict[str, object] = {}
     count, domain = options.agents, options.domain
-    result["converged"] = spread([wait_for_each_other(agents)])
+    result["converged"] = summarize_times([wait_for_each_other(agents)])
     time.sleep(5)
     visible, gone = [], []
     for run in range(options.registrations):
@@ -37,7 +37,10 @@ def measure(agents: list[Agent], options: argparse.Namespace) -> dict[str, objec
         start = time.monotonic()
         agent.http(f"/v1/agent/service/deregister/{name}", "PUT")
         gone.append(until(lambda a, q=question: a.answers(q) == 0, agents, start, 30))
-    result["registration_visible"], result["deregistration_gone"] = spread(visible), spread(gone)
+    result["registration_visible"], result["deregistration_gone"] = (
+        summarize_times(visible),
+        summarize_times(gone),
+    )
     cpu, traffic = sum(agent.cpu_s() for agent in agents), loopback_bytes()
     time.sleep(options.idle)
     result["idle"] = {
@@ -71,7 +74,10 @@ def measure(agents: list[Agent], options: argparse.Namespace) -> dict[str, objec
         failed.append(until(lambda a, n=name: a.members().get(n) == 4, rest, start, 60, 0.05))
         thread.join()
         out_of_dns += dns
-    result["killed_is_failed"], result["killed_out_of_dns"] = spread(failed), spread(out_of_dns)
+    result["killed_is_failed"], result["killed_out_of_dns"] = (
+        summarize_times(failed),
+        summarize_times(out_of_dns),
+    )
     return result
 
 

@@ -156,7 +156,7 @@ def measure_cut(dcs: TwoDataCenters, seconds: float) -> Result:
     during, failed = dns_times(client, "local.service.svcmesh", seconds)
     stopped.set()
     across.join()
-    dcs.mend()
+    dcs.restore_link()
     healed_s = until(
         lambda: client.dig("later.service.dc2.svcmesh", 1.0).addresses == ("10.9.2.3",),
         120.0, "an uncached dc2 name resolves", every_s=0.1,

@@ -22,7 +22,7 @@ from tempfile import TemporaryDirectory
 
 sys.path.insert(0, str(Path(__file__).parents[1]))
 
-from agents import Agent, Program, running, spread, until, wait_for_each_other
+from agents import Agent, Program, running, summarize_times, until, wait_for_each_other
 
 from cli.envoy import bootstrap_of
 from cli.envoy_process import envoy_arguments
@@ -40,7 +40,7 @@ MESH = ("-grpc-port=8502", "-hcl", "connect { enabled = true }")
 
 def intentions(options: argparse.Namespace) -> dict[str, object]:
     """Measure the time from writing an intention until every agent enforces it."""
-    program = Program(servers=min(3, options.agents), more=MESH)
+    program = Program(servers=min(3, options.agents), extra_flags=MESH)
     with running(options.agents, program) as agents:
         wait_for_each_other(agents)
         uri = agents[0].http("/v1/agent/connect/ca/leaf/web")["ServiceURI"]
@@ -60,7 +60,7 @@ def intentions(options: argparse.Namespace) -> dict[str, object]:
             began = time.monotonic()
             agents[0].http("/v1/connect/intentions/exact?source=web&destination=db", "PUT", entry)
             runs.append(until(lambda one, a=allows: decides(one, allows=a), agents, began, 30))
-    return {"in_force": spread(runs)}
+    return {"in_force": summarize_times(runs)}
 
 
 def processor_s(agent: Agent) -> float:
@@ -117,7 +117,7 @@ def is_listening(agent: Agent, port: int) -> bool:
 def sidecars(options: argparse.Namespace) -> dict[str, object]:
     """Measure an agent's CPU time to configure all sidecars, and to update one of them."""
     count = options.count
-    with running(2, Program(more=MESH)) as (server, agent):
+    with running(2, Program(extra_flags=MESH)) as (server, agent):
         wait_for_each_other([server, agent])
         until(has_certificate, [agent], time.monotonic(), 30, 0.5)
         for number in range(count):
@@ -172,9 +172,9 @@ class Answer(BaseHTTPRequestHandler):
 def two_datacenters() -> Iterator[list[Agent]]:
     """Run two datacenters with one server each. dc1 is the primary datacenter."""
     second = (*MESH, "-datacenter=dc2", "-retry-join-wan=127.0.0.2", "-hcl", SECONDARY_CONFIG)
-    with running(1, Program(more=MESH)) as (one,):
+    with running(1, Program(extra_flags=MESH)) as (one,):
         until(lambda it: bool(it.http("/v1/status/leader")), [one], time.monotonic(), 30)
-        with running(1, Program(more=second, first=1)) as (other,):
+        with running(1, Program(extra_flags=second, first=1)) as (other,):
             agents = [one, other]
             until(lambda it: bool(it.http("/v1/status/leader")), agents, time.monotonic(), 30)
             until(has_certificate, agents, time.monotonic(), 60, 0.5)
@@ -224,7 +224,7 @@ def roots(options: argparse.Namespace) -> dict[str, object]:
 
 def certificates(options: argparse.Namespace) -> dict[str, object]:
     """Measure the time and server CPU usage to reissue leaf certificates after a CA rotation."""
-    program, hosts = Program(servers=3, more=MESH), options.agents
+    program, hosts = Program(servers=3, extra_flags=MESH), options.agents
     with running(3 + hosts, program) as agents:
         wait_for_each_other(agents)
         servers, clients = agents[:3], agents[3:]

@@ -156,7 +156,7 @@ class TwoDataCenters:
         """
         if self._tls:
             self._make_certificates()
-        self.mend()
+        self.restore_link()
         for agent in self.agents:
             agent.start()
         until(self._is_federated, 120.0, "the datacenters are joined and have leaders")
@@ -225,7 +225,7 @@ class TwoDataCenters:
             self._link.kill()
             self._link.wait()
 
-    def mend(self) -> None:
+    def restore_link(self) -> None:
         """Start forwarding traffic between the datacenters."""
         script = Path(__file__).with_name("slow_link.py")
         delay_ms = self.rtt_s * 1000 / 2

@@ -60,7 +60,7 @@ def measure(dcs: TwoDataCenters, program: str, cut_s: float) -> dict[str, object
         if failed_s is None and sees(local, remote, FAILED):
             failed_s = round(time.monotonic() - began_at, 1)
         time.sleep(1.0)
-    dcs.mend()
+    dcs.restore_link()
     restored_at = time.monotonic()
     propagated_s = until(
         lambda: all(knows(agent, "made-meanwhile") for agent in local.agents),

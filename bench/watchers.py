@@ -28,18 +28,18 @@ class Watcher:
     def __init__(self, agent: Agent, name: str, index: str) -> None:
         self.name, self.socket = name, socket.create_connection((agent.address, 8500))
         self._host = agent.address
-        self.ask(index)
+        self.send_query(index)
         self.socket.setblocking(False)
         self.data = b""
         self.answered_at = 0.0
 
-    def ask(self, index: str) -> None:
+    def send_query(self, index: str) -> None:
         """Send a blocking query for the next change after `index`."""
         path = f"/v1/health/service/{self.name}?index={index}&wait=5m"
         self.socket.sendall(f"GET {path} HTTP/1.1\r\nHost: {self._host}\r\n\r\n".encode())
 
     @property
-    def has_whole_answer(self) -> bool:
+    def has_complete_response(self) -> bool:
         head, _, body = self.data.partition(b"\r\n\r\n")
         lengths = [
             int(line.split(b":")[1])
@@ -85,7 +85,7 @@ def change(
     delays_s = [watcher.answered_at - changed_at for watcher in woken]
     return {
         "asked_for_it": len(affected),
-        "answered_of_them": len([w for w in woken if w.name == name and w.has_whole_answer]),
+        "answered_of_them": len([w for w in woken if w.name == name and w.has_complete_response]),
         "answered_of_others": len([w for w in woken if w.name != name]),
         "median_ms": round(1e3 * statistics.median(delays_s), 1) if woken else None,
         "last_ms": round(1e3 * max(delays_s), 1) if woken else None,

@@ -166,7 +166,7 @@ def test_cluster_enables_mutual_tls_without_losing_a_write(agents: Agents) -> No
                 agents.configure(agent.name, kind, more)
                 agent.http("/v1/agent/reload", method="PUT")
             before = written
-            wait_until(lambda: written > before + 50, what="writes go on")  # noqa: B023  # called before the loop goes on
+            wait_until(lambda: written > before + 50, what="more writes")  # noqa: B023  # called within this iteration
     finally:
         is_over.set()
         writer.join()
@@ -191,7 +191,7 @@ def test_cluster_enables_mutual_tls_without_losing_a_write(agents: Agents) -> No
             *(f"x{number}", UNTRUSTED, agents.folder, "-retry-join", SERVERS[0], "-hcl", text)
         )
         with running(untrusted):
-            wait_until(lambda: len(untrusted.statuses()) > 4, what="joined")  # noqa: B023  # called before the loop goes on
+            wait_until(lambda: len(untrusted.statuses()) > 4, what="joined")  # noqa: B023  # called within this iteration
 
             def is_refused(stranger: Svcmesh = untrusted, reason: str = reason) -> bool:
                 code = status(stranger, "/v1/kv/ready")
@@ -207,7 +207,7 @@ def test_cluster_enables_mutual_tls_without_losing_a_write(agents: Agents) -> No
                 what="a server logs the rejection",
             )
             wait_until(
-                lambda: "no connection to 127.0.70." in untrusted.output(),  # noqa: B023  # called before the loop goes on
+                lambda: "no connection to 127.0.70." in untrusted.output(),  # noqa: B023  # called within this iteration
                 what="the untrusted agent logs the failure",
             )
 
