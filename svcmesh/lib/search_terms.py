@@ -1,4 +1,4 @@
-"""What somebody looks for, as alerts and logs write it, and whether a text has it."""
+"""Parsing and matching of search queries, which may be pasted from alerts or logs."""
 
 import re
 from collections.abc import Iterable, Sequence
@@ -11,7 +11,7 @@ LETTERS_MAX: Final = 256
 WORDS_MAX: Final = 8
 
 WHOLE, BEGINS, WITHIN = 0, 1, 2
-"""How well a text has a word, the best first."""
+"""Ranks of a match between a string and a search term. Lower is better."""
 
 _URL: Final = re.compile(r"[a-z][a-z0-9+.-]*://(?:[^/@]*@)?([^/?#]+)")
 _PORT: Final = re.compile(r"(.+):([0-9]{1,5})")
@@ -21,27 +21,27 @@ _PROTOCOLS: Final = frozenset({"tcp", "udp"})
 
 
 class SearchTerm(Struct, frozen=True):
-    """One word; something has to have all of them."""
+    """One term of a search query. A result must match every term."""
 
     text: str
-    """In lower case."""
+    """The term in lowercase."""
     port: str = ""
-    """The word, if it may be a port."""
+    """The term if it could be a port number, otherwise empty."""
     address: str = ""
-    """The word, if it may be an address or what one begins with; as addresses are written."""
+    """The normalized IP address or address prefix if the term could be one, otherwise empty."""
 
 
 class SearchQuery(Struct, frozen=True):
-    """All that somebody has typed."""
+    """A parsed search query."""
 
     words: tuple[SearchTerm, ...]
-    """With what is around and between names taken apart: `http://10.0.0.5:80/x` is two words."""
+    """The terms, with URLs and DNS names split up: `http://10.0.0.5:80/x` is a host and a port."""
     texts: tuple[str, ...]
-    """The same as they were written, in lower case: keys and ids may look like anything."""
+    """The lowercase words before that splitting, because KV keys and IDs can have any form."""
 
 
 def read_wanted(text: str, domains: Iterable[str] = ()) -> SearchQuery:
-    """Read what is looked for. `domains` are those of the agent's own DNS names."""
+    """Parse a search query. `domains` are the DNS domains that the agent serves."""
     texts = text.lower()[:LETTERS_MAX].split()[:WORDS_MAX]
     texts = [one.strip(_AROUND) or one for one in texts]
     endings = tuple(f".{domain.lower().strip('.')}" for domain in domains)
@@ -50,7 +50,7 @@ def read_wanted(text: str, domains: Iterable[str] = ()) -> SearchQuery:
 
 
 def _parts(text: str, endings: tuple[str, ...]) -> Sequence[str]:
-    """What a word names: a host, a port, a service, a tag."""
+    """Split a URL, `host:port` or Consul DNS name into its host, port, service name or tag."""
     if (url := _URL.match(text)) is not None:
         text = url[1]
     if (place := _PORT.fullmatch(text)) is not None and (
@@ -80,7 +80,10 @@ def _word(text: str) -> SearchTerm:
 
 
 def place_in(text: str, word: str) -> int | None:
-    """How well a text has a word that is in lower case; None: not at all."""
+    """Return how well the lowercase `word` matches `text`, or None if it does not occur.
+
+    The result is `EXACT_MATCH`, `PREFIX_MATCH` or `SUBSTRING_MATCH`. Case is ignored in `text`.
+    """
     folded = text.lower()
     at = folded.find(word)
     if at < 0:

@@ -1,15 +1,16 @@
-"""Text out of files, however editors and shells have saved it."""
+"""Decoding of text files in the encodings that editors and shells produce."""
 
 from codecs import BOM_UTF16_BE, BOM_UTF16_LE
 
 
 def decoded(content: bytes, errors: str = "strict") -> str:
-    """The text of a file without a mark before it; `errors` as for `bytes.decode`.
+    """Decode UTF-8 or UTF-16 file content and strip its byte order mark (BOM).
 
-    Windows marks UTF-16, in which its shells redirect output, and often UTF-8 as well.
+    Windows shells redirect output as UTF-16 with a BOM, and Windows editors often add a BOM to
+    UTF-8. `errors` is passed to `bytes.decode`.
 
     Raises:
-        UnicodeDecodeError: It is in neither.
+        UnicodeDecodeError: The content is neither UTF-8 nor UTF-16 with a BOM.
     """
     is_utf16 = content.startswith((BOM_UTF16_LE, BOM_UTF16_BE))
     return content.decode("utf-16" if is_utf16 else "utf-8-sig", errors)
@@ -21,7 +22,7 @@ def with_line_feeds(text: str) -> str:
 
 
 def decode_strictly(content: bytes) -> str:
-    """Decode a file like `decoded`, with an error message that is meant for its author.
+    """Decode a file like `decode_text`, with an error message for the file's author.
 
     Raises:
         ValueError: The file is in another encoding. The message names the first such line.

@@ -1,8 +1,8 @@
-"""How to reach an agent's HTTP API: address, token and TLS, as flags and environment give them.
+"""Resolves the address, token and TLS settings for connecting to an agent's HTTP API.
 
-Shared by the command line and by `svcmesh.client`, with the names and the order of precedence of
-Consul's tools: what is given, then the `SVCMESH_` variables, then the `CONSUL_` ones, then the
-default. Nothing is connected here, and nothing slow imported.
+The CLI and `svcmesh.client` share this module. Names and precedence follow Consul's tools: explicit
+arguments, then `SVCMESH_` variables, then `CONSUL_` variables, then defaults. This module opens no
+connections and avoids slow imports.
 """
 
 import os
@@ -24,30 +24,31 @@ if TYPE_CHECKING:
 DEFAULT_ADDRESS: Final = "127.0.0.1:8500"
 DEFAULT_PORTS: Final = {"http": 80, "https": 443}
 PREFIXES: Final = ("SVCMESH_", "CONSUL_")
-"""Of environment variables, the first that is set wins."""
+"""Environment variable prefixes, in order of precedence."""
 
 
 class AccessError(ConfigError):
-    """An address, token file or certificate cannot be used; the text is Go's for the same."""
+    """The agent address, token or TLS files for an API connection are invalid or unreadable."""
 
 
 @dataclass(frozen=True, kw_only=True, slots=True)
 class TlsFiles:
-    """What an HTTPS connection is made and checked with. Empty: the system's certificates."""
+    """TLS settings of an HTTP API client. By default, the system's CA certificates are trusted."""
 
     ca_file: str = ""
     ca_path: str = ""
     client_cert: str = ""
     client_key: str = ""
     server_name: str = ""
-    """Name that the agent's certificate must have; by default the host of the address."""
+    """The name to verify in the agent's certificate. Defaults to the host of the address."""
     is_verified: bool = True
 
     def check(self) -> None:
-        """Look whether the files are there, without loading TLS.
+        """Check that the configured files exist, without importing `ssl`.
 
         Raises:
-            AccessError: One is not.
+            AccessError: A file is missing or too large, or only one of `client_cert` and
+                `client_key` is set.
         """
         if bool(self.client_cert) != bool(self.client_key):
             raise AccessError("both client cert and client key must be provided")
@@ -62,7 +63,7 @@ class TlsFiles:
             _check_readable(self.ca_path, "lstat")
 
     def stamp(self) -> tuple[object, ...]:
-        """Another one as soon as a file has been replaced."""
+        """Return a value that changes whenever one of the files is modified or replaced."""
         found = []
         for path in (self.ca_file, self.ca_path, self.client_cert, self.client_key):
             with suppress(OSError):
@@ -71,10 +72,10 @@ class TlsFiles:
         return tuple(found)
 
     def context(self) -> "ssl.SSLContext":
-        """Load them.
+        """Load the files into a client SSL context.
 
         Raises:
-            AccessError: A file is missing or is no certificate.
+            AccessError: A file is missing or is not a valid certificate or key.
         """
         import ssl
 
@@ -88,7 +89,8 @@ class TlsFiles:
                 context.load_cert_chain(self.client_cert, self.client_key)
         except (OSError, ssl.SSLError) as error:
             raise AccessError(f"TLS files are not usable: {error}") from error
-        # As in Go: since Python 3.13 authorities of many companies would not be strict enough.
+        # Match Go. The strict mode that is the default since Python 3.13 rejects many corporate
+        # CAs.
         context.verify_flags &= ~ssl.VERIFY_X509_STRICT
         if not self.is_verified:
             context.check_hostname = False
@@ -97,18 +99,18 @@ class TlsFiles:
 
 
 class TokenFile:
-    """A token that is in a file, where it may be replaced at any time."""
+    """An ACL token stored in a file, which may be replaced at any time."""
 
     def __init__(self, path: str) -> None:
-        """Read it.
+        """Read the initial token from `path`.
 
         Raises:
-            AccessError: It cannot be read.
+            AccessError: The file cannot be read.
         """
         self._path, self._token = path, _read_token(path)
 
     def read(self) -> str:
-        """What is in it now; while that is nothing, or cannot be read, what was before."""
+        """Reread the token. If the file is empty or unreadable, return the previous token."""
         with suppress(AccessError):
             self._token = _read_token(self._path) or self._token
         return self._token
@@ -116,19 +118,19 @@ class TokenFile:
 
 @dataclass(frozen=True, kw_only=True, slots=True)
 class ApiConnection:
-    """Where one agent's HTTP API is. Either `host` and `port` say so, or `socket_path`."""
+    """Settings for connecting to an agent's HTTP API, at `host` and `port` or at `socket_path`."""
 
     scheme: str = "http"
     host: str = ""
     port: int = 0
     netloc: str = ""
-    """Host and port as they were written."""
+    """The host and port, exactly as written in the address."""
     path: str = ""
-    """Below it is the API, where a proxy has it in a folder: `/consul`."""
+    """A path prefix such as `/consul`, if a reverse proxy serves the API under one."""
     socket_path: str = ""
     token: str = field(default="", repr=False)
     token_file: TokenFile | None = field(default=None, compare=False)
-    """Where the token is, if it is in a file; `token` is what that had at first."""
+    """The file to read the token from, if any. `token` is then the file's initial content."""
     basic_auth: str = field(default="", repr=False)
     """`user:password`, for a proxy in front of the agent."""
     tls: TlsFiles = TlsFiles()
@@ -137,13 +139,13 @@ class ApiConnection:
 
     @property
     def base_url(self) -> str:
-        """What stands before the path, as Consul's tools print it."""
+        """The URL prefix of every request, formatted as Consul's tools print it."""
         if self.socket_path:
             return f"http://{quote(self.socket_path, safe='')}"
         return f"{self.scheme}://{self.netloc}{self.path}"
 
     def headers(self) -> dict[str, str]:
-        """Headers of the next request."""
+        """Return the authentication and user agent headers, rereading the token file if any."""
         token = self.token if self.token_file is None else self.token_file.read()
         headers = {"X-Consul-Token": token} if token else {}
         if self.user_agent:
@@ -164,13 +166,13 @@ def agent_access(
     tls: TlsFiles = TlsFiles(),
     environ: Mapping[str, str] | None = None,
 ) -> ApiConnection:
-    """Put together what is given and what the environment says.
+    """Build API connection settings from the arguments, falling back to environment variables.
 
-    `address` is `host:port`, `http://host:port`, `https://host:port` or `unix:///path`. Before the
-    host there may be `user:password@`, and after the port a folder in which a proxy has the API.
+    `address` is `host:port`, `http://host:port`, `https://host:port` or `unix:///path`. It may have
+    `user:password@` before the host, and a reverse proxy's path prefix after the port.
 
     Raises:
-        AccessError: The address has no meaning, or a file that is named cannot be read.
+        AccessError: The address is invalid, or a configured file cannot be read.
     """
     variables = Variables(os.environ if environ is None else environ)
     access = parse_address(
@@ -197,21 +199,21 @@ def agent_access(
 
 
 def parse_address(text: str, *, is_https: bool = False) -> ApiConnection:
-    """Read an address; `is_https` is for one without a scheme.
+    """Parse an agent's HTTP address. `is_https` applies only if the address has no scheme.
 
     Raises:
-        AccessError: It has no meaning.
+        AccessError: The address is invalid.
     """
     if text.startswith("unix://"):
         path = text.removeprefix("unix://")
         if not path:
-            raise AccessError(f"no path of a socket: {text}")
+            raise AccessError(f"missing socket path in agent address: {text}")
         return ApiConnection(socket_path=path)
     if "://" not in text:
         text = f"{'https' if is_https else 'http'}://{text}"
     shown = redact_url(text)
     if not text.isprintable() or " " in text:
-        raise AccessError(f"no address of an agent: {shown!r}")
+        raise AccessError(f"invalid agent address: {shown!r}")
     try:
         parts = urlsplit(text)
         host, port = parts.hostname, parts.port
@@ -223,10 +225,10 @@ def parse_address(text: str, *, is_https: bool = False) -> ApiConnection:
     if parts.scheme not in DEFAULT_PORTS:
         raise AccessError(f"Unknown protocol scheme: {parts.scheme}")
     if not host and port is None:
-        raise AccessError(f"no host: {shown}")
+        raise AccessError(f"missing host in agent address: {shown}")
     return ApiConnection(
         scheme=parts.scheme,
-        # As in Go, a port alone is this host's.
+        # As in Go, an address with only a port refers to the local host.
         host=host or "127.0.0.1",
         port=DEFAULT_PORTS[parts.scheme] if port is None else port,
         netloc=parts.netloc.rpartition("@")[2],
@@ -236,13 +238,13 @@ def parse_address(text: str, *, is_https: bool = False) -> ApiConnection:
 
 
 class Variables:
-    """Environment variables by what comes after their prefix."""
+    """Looks up environment variables under the `SVCMESH_` prefix, then under `CONSUL_`."""
 
     def __init__(self, environ: Mapping[str, str]) -> None:
         self._environ = environ
 
     def text(self, name: str) -> str:
-        """What one says; empty: nothing."""
+        """Return the first nonempty value of `name` under either prefix, or ""."""
         found = (self._environ.get(prefix + name) for prefix in PREFIXES)
         return next(filter(None, found), "")
 
@@ -253,16 +255,18 @@ class Variables:
         try:
             return parse_bool(text)
         except ValueError as error:
-            # Differs from Consul, which goes on without: in plain text, or unverified.
+            # Differs from Consul, which ignores the value and may connect without TLS or
+            # verification.
             raise AccessError(f"could not parse {PREFIXES[-1]}{name}: {error}") from None
 
 
 def _token(
     token: str | None, token_file: str | None, variables: Variables
 ) -> tuple[str, TokenFile | None]:
-    """A token, and the file that has it.
+    """Resolve the ACL token. Return it with the file to reread it from, if any.
 
-    A file wins over a token, and what is given over the environment.
+    Arguments take precedence over the environment. Within each, a file takes precedence over a
+    literal token.
     """
     file = TokenFile(token_file) if token_file else None
     if found := _sendable(token or "") if file is None else file.read():
@@ -271,7 +275,7 @@ def _token(
         file = TokenFile(named)
         return file.read(), file
     found = _sendable(variables.text("HTTP_TOKEN"))
-    # An empty file may get one later.
+    # Keep watching an empty file, because a token may be written to it later.
     return found, None if found else file
 
 
@@ -286,7 +290,7 @@ def _read_token(path: str) -> str:
 
 def _sendable(token: str) -> str:
     if any(ord(one) < 32 for one in token):
-        raise AccessError("a token has no line breaks or other control characters")
+        raise AccessError("an ACL token must not contain line breaks or other control characters")
     return token
 
 

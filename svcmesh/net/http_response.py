@@ -1,7 +1,7 @@
-"""Answers of HTTP/1.1 as they come, whole or in pieces. httptools parses; what is left is small.
+"""An incremental parser for HTTP/1.1 responses, built on httptools.
 
-For who asks others by a connection of his own: aiohttp's client would cost every agent 11 MB and
-half a second at its start.
+It serves code that makes requests over its own connections. Importing aiohttp's client would cost
+every agent 11 MB of memory and half a second at startup.
 """
 
 import httptools
@@ -10,19 +10,19 @@ from svcmesh.errors import SvcmeshError
 
 
 class NoAnswerError(SvcmeshError):
-    """What comes is no HTTP; the text says why."""
+    """The received data is not a valid HTTP response."""
 
 
 class ResponseReader:
-    """Reads one answer. How much may come is for its owner to say."""
+    """Parses one HTTP response incrementally. The caller must enforce any size limit."""
 
     def __init__(self, *, is_head: bool, is_lenient: bool = False) -> None:
-        """Begin.
+        """Create a parser for one response.
 
         Args:
-            is_head: There is no body, whatever the header says of it.
-            is_lenient: Take what shell scripts and old devices send, as Go does, such as lines that
-                end in a line feed only. Not for a connection that others use, too.
+            is_head: The request was HEAD, so the response has no body, whatever its headers say.
+            is_lenient: Like Go, accept malformed output of shell scripts and old devices, such as
+                lines that end in a bare LF. Unsafe on a shared connection.
         """
         self._parser = httptools.HttpResponseParser(self)
         if is_lenient:
@@ -33,20 +33,20 @@ class ResponseReader:
             )
         self._is_head = is_head
         self._is_framed = False
-        """Whether the header says where the body ends."""
+        """Whether a Content-Length or Transfer-Encoding header delimits the body."""
         self.read_bytes = 0
-        """So much has come, framing included."""
+        """The number of bytes received, including headers and framing."""
         self.status, self.reason = 0, b""
         self.fields: list[tuple[bytes, bytes]] = []
-        """Of the header, as they were written."""
+        """The header fields, with their original case and order."""
         self.has_header = self.is_whole = self.keeps_alive = False
         self.body = bytearray()
 
     def feed(self, data: bytes) -> None:
-        """Take what has come.
+        """Parse the next chunk of received data.
 
         Raises:
-            NoAnswerError: It is something else. Nothing more can be read.
+            InvalidResponseError: The data is not valid HTTP. The reader is unusable afterwards.
         """
         self.read_bytes += len(data)
         try:
@@ -59,31 +59,29 @@ class ResponseReader:
             self.keeps_alive = False
 
     def end(self) -> None:
-        """Nothing more comes: a body without a length is whole then."""
+        """Handle the end of the stream, which completes a body that has no declared length."""
         self.is_whole = self.is_whole or (self.has_header and not self._is_framed)
 
-    # -- what the parser calls --------------------------------------------------------------
+    # -- httptools callbacks -----------------------------------------------------------------
 
     def on_message_begin(self) -> None:
-        """Let nothing that comes after an answer change it."""
+        """Reject a second response, so that it cannot modify the completed one."""
         if self.is_whole:
-            raise NoAnswerError("nobody has asked for more")
+            raise NoAnswerError("unexpected data after the HTTP response")
 
     def on_status(self, reason: bytes) -> None:
-        """Take some of the words after the status."""
         self.reason += reason
 
     def on_header(self, name: bytes, value: bytes) -> None:
-        """Take a field."""
         self.fields.append((name, value))
         if name.lower() in (b"content-length", b"transfer-encoding"):
             self._is_framed = True
 
     def on_headers_complete(self) -> None:
-        """Know what the answer is."""
+        """Record the status code, and discard the headers of an interim (1xx) response."""
         self.status = self._parser.get_status_code()
         if 100 <= self.status < 200:
-            # An interim answer: the one that counts follows.
+            # The final response follows this interim one.
             self.reason, self.fields, self._is_framed = b"", [], False
             return
         self.has_header = True
@@ -91,10 +89,9 @@ class ResponseReader:
             self.on_message_complete()
 
     def on_body(self, data: bytes) -> None:
-        """Take some of the body."""
         self.body += data
 
     def on_message_complete(self) -> None:
-        """There is no more, unless that was an interim answer."""
+        """Mark the response as complete, unless it was an interim (1xx) response."""
         if self.has_header and not self.is_whole:
             self.is_whole, self.keeps_alive = True, self._parser.should_keep_alive()

@@ -140,7 +140,7 @@ def test_constrained_ca_signs_only_for_its_domains(run: Run) -> None:
         (("-cli", "-days", "0"), "-days must be at least 1, not 0\n"),
         (("-cli", "-additional-ipaddress", "bogus"), "not an IP address: bogus\n"),
         (("-cli", "-domain", "ü"), "Error reading CA: open ü-agent-ca.pem: "),
-        (("-cli", "-dc", "ü"), "not a name for a certificate: cli.ü.consul: "),
+        (("-cli", "-dc", "ü"), "invalid certificate name: cli.ü.consul: "),
         (("-cli", "-dc", "a/b"), "a/b-cli-consul-0.pem: No such file or directory\n"),
         (("-cli", "-days", "abc"), 'invalid value "abc" for flag -days: parse error, '),
         (("-nope",), "flag provided but not defined: -nope"),

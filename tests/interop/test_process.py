@@ -77,4 +77,4 @@ def test_a_service_survives_kill_and_an_unfinished_line_behind_it(tmp_path: Path
     again = Svcmesh("n1", "127.0.28.2", tmp_path)
     with running(again):
         assert list(again.http("/v1/agent/services")) == ["web"]
-        assert "an unfinished last line was cut off" in again.output()
+        assert "discarded an incomplete last line" in again.output()

@@ -1,1 +1,1 @@
-"""The data directory: files replaced whole, a journal, and group commit. It knows no format."""
+"""Storage in the data directory: atomic file replacement, a journal and group commit."""

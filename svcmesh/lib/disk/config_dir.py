@@ -1,4 +1,4 @@
-"""Which files of a folder count: not what editors and package managers leave beside them."""
+"""Lists a configuration directory, skipping backup files of editors and package managers."""
 
 import re
 from pathlib import Path
@@ -15,15 +15,17 @@ _LEFTOVER: Final = re.compile(
 
 
 def files_of(folder: Path) -> list[Path]:
-    """The files in a folder by name, with links whose target is gone, so that somebody complains.
+    """Return the files in a directory, sorted by name, without backup and lock files.
+
+    Dangling symlinks are included, so that the caller reports them when it reads them.
 
     Raises:
-        OSError: The folder cannot be read.
+        OSError: The directory cannot be read.
     """
     return sorted(
         path
         for path in folder.iterdir()
         if not _LEFTOVER.fullmatch(path.name)
-        # A file that has gone since is none: somebody replaces it right now.
+        # Skip a file that has disappeared since the listing: it is being replaced.
         and (path.is_file() or (path.is_symlink() and not path.exists()))
     )

@@ -1,13 +1,13 @@
-"""The agent's data directory: files that are replaced whole, and a journal for what comes in bulk.
+"""The agent's data directory: atomically replaced files, and a journal for bulk data.
 
-A file is written beside the old one, fsynced, renamed, and its folder fsynced: a crash at any
-instant leaves the old or the new content. What is kept by the thousand is lines of one journal
-(`journal.py`). What stands in all of them is known to whoever writes it; what its reader cannot
-take is set aside as `NAME.corrupt`, and the rest loads. If somebody deletes everything while the
-agent runs, the next write brings all of it back: the agent would return as another node otherwise.
+Each file is written under a temporary name, fsynced and renamed, and then its directory is fsynced,
+so a crash leaves either the old or the new content. Entries that can number in the thousands share
+one journal (`journal.py`). Callers define the content format. An entry that its parser rejects is
+moved to `NAME.corrupt`, and the rest still loads. If the directory is deleted while the agent runs,
+the next write restores all of it. Otherwise the agent would restart as a different node.
 
-With no folder (`-dev`) everything stays in memory. Blocking: the asyncio side is in
-`group_commit.py`.
+Without a directory (`-dev`), everything stays in memory. All calls block; the asyncio interface is
+in `group_commit.py`.
 """
 
 import fcntl
@@ -28,30 +28,33 @@ logger = logging.getLogger("agent")
 T = TypeVar("T")
 
 Plan = dict[str, bytes | None]
-"""What is to be on disk: content by name; None removes it."""
+"""The new content of each file, by name. None deletes the file."""
 
 
 class DataDir:
-    """One agent's data directory, held under a lock from opening to closing."""
+    """An agent's data directory, locked exclusively from construction until `close`."""
 
     def __init__(self, root: Path | None, *, journaled: Sequence[str] = ()) -> None:
-        """Open, creating what is missing. Names that begin as in `journaled` are in the journal.
+        """Open and lock the directory, creating it if necessary.
+
+        Entries whose names start with a prefix in `journaled` are stored in the journal. If `root`
+        is None, everything is stored in memory.
 
         Raises:
-            StorageError: Not writable, or in use by another agent.
+            StorageError: The directory is not writable, or another agent is using it.
         """
         self.root = root
         self._journaled = tuple(journaled)
         self.warnings: list[str] = []
-        """What was found while loading, for the log."""
+        """Problems found while loading, for the caller to log."""
         self.losses: list[str] = []
-        """What of it has cost something that was kept."""
+        """The subset of `warnings` that report a loss of stored data."""
         self._memory: dict[str, bytes] = {}
-        """What the journal has; without a folder, everything."""
+        """The journal's entries, or all entries if there is no directory."""
         self._files: dict[str, bytes] = {}
-        """What the files have that were read or written."""
+        """The content of every file that was read or written, for restoring it after deletion."""
         self._deleted: Plan = {}
-        """What is to be written again, as somebody has deleted it."""
+        """Files that were deleted externally and must be written again."""
         self._lock_fd: int | None = None
         self.is_new = True
         """Whether no agent has run with this directory before."""
@@ -90,12 +93,12 @@ class DataDir:
             self._lock_fd = None
 
     def load(self, name: str, parse: Callable[[bytes], T]) -> T | None:
-        """Read what is kept under a name; None when there is nothing, or nothing readable.
+        """Read and parse an entry. Return None if it is missing or corrupt.
 
-        `parse` raises ValueError for what it cannot read: that is set aside.
+        If `parse` raises ValueError, the entry is moved to `NAME.corrupt`.
 
         Raises:
-            StorageError: The disk refuses.
+            StorageError: A disk operation failed.
         """
         raw = self._read(name)
         if raw is None:
@@ -110,7 +113,10 @@ class DataDir:
         return found
 
     def load_all(self, folder: str, parse: Callable[[bytes, str], T]) -> list[T]:
-        """Read everything in a folder of the journal, by name; `parse` is told the name too."""
+        """Parse all journal entries under a directory, in name order, skipping corrupt ones.
+
+        `parse` receives each entry's content and name.
+        """
         found = []
         for name in sorted(name for name in self._memory if name.startswith(f"{folder}/")):
             one = self.load(name, lambda raw, name=name: parse(raw, name))  # type: ignore[misc]  # mypy cannot type a lambda's default
@@ -119,29 +125,29 @@ class DataDir:
         return found
 
     def names(self, beginnings: Sequence[str]) -> list[str]:
-        """What the journal has whose name begins with one of these."""
+        """Return the names of the journal entries that start with any of the prefixes."""
         return [name for name in self._memory if name.startswith(tuple(beginnings))]
 
     def holds(self, name: str) -> bool:
-        """Whether the journal has something under a name."""
+        """Return whether the journal has an entry with this name."""
         return name in self._memory
 
     def protect(self, name: str) -> None:
-        """Take away what a copy or an editor has given to other users."""
+        """Reset a file's mode to 0600 if its group or other users have any access to it."""
         if self.root is None or not (path := self.root / name).exists():
             return
         try:
             if path.stat().st_mode & 0o077:
                 path.chmod(0o600)
-                self.warnings.append(f"{name} could be read by others; it is 0600 now")
+                self.warnings.append(f"{name} was accessible to other users; changed mode to 0600")
         except OSError as error:
-            raise StorageError(f"cannot protect {path}: {error.strerror}") from error
+            raise StorageError(f"cannot restrict access to {path}: {error.strerror}") from error
 
     def commit(self, plan: Mapping[str, bytes | None]) -> None:
-        """Make every file of `plan` durable: bytes replace it, None removes it.
+        """Durably apply changes to files: bytes replace a file's content, and None deletes it.
 
         Raises:
-            StorageError: The disk refused. Each file has its old or its new content.
+            StorageError: A write failed. Each file has either its old or its new content.
         """
         if self.root is None:
             change(self._memory, plan)
@@ -149,7 +155,7 @@ class DataDir:
         registrations = {k: v for k, v in plan.items() if k.startswith(self._journaled)}
         files = {k: v for k, v in plan.items() if k not in registrations}
         if self._lock_fd is not None and not os.fstat(self._lock_fd).st_nlink:
-            logger.warning("data_dir: all below %s was deleted; it is written anew", self.root)
+            logger.warning("data_dir: the contents of %s were deleted; rewriting them", self.root)
             self._lock(self.root)
             self._deleted = dict(self._files)
         files = self._deleted | files
@@ -163,7 +169,8 @@ class DataDir:
                 replace_file(target, content)
             for folder in sorted(folders):
                 fsync_folder(folder)
-            # Last: what is refused with a file that cannot be written is not to be kept.
+            # Write the journal last, so that a registration is not persisted if one of its files
+            # could not be written.
             if registrations or self._deleted:
                 self._journal.commit(registrations)
         except OSError as error:
@@ -183,7 +190,7 @@ class DataDir:
 
     def _set_aside(self, name: str, why: ValueError) -> None:
         aside = f"{name.replace('/', '-') if name.startswith(self._journaled) else name}.corrupt"
-        self.losses.append(f"{name} is not readable ({why}); set aside as {aside}")
+        self.losses.append(f"{name} is not readable ({why}); moved to {aside}")
         self.warnings.append(self.losses[-1])
         if self.root is None:
             self._memory.pop(name, None)
@@ -195,14 +202,18 @@ class DataDir:
             else:
                 (self.root / name).replace(self.root / aside)
         except OSError as error:
-            raise StorageError(f"cannot set aside {self.root / name}: {error.strerror}") from error
+            raise StorageError(
+                f"cannot move corrupt {self.root / name}: {error.strerror}"
+            ) from error
 
 
 def lock_holder(root: Path) -> int | None:
-    """The process that has a data directory open; None: nobody has.
+    """Return the PID of the process that has locked a data directory, or None if it is unlocked.
+
+    Return 0 if the directory is locked but no PID was recorded.
 
     Raises:
-        StorageError: That is not for us to know.
+        StorageError: The lock file cannot be read, or its content is not a PID.
     """
     path = root / "lock"
     try:
@@ -216,7 +227,7 @@ def lock_holder(root: Path) -> int | None:
     except OSError as error:
         raise StorageError(f"cannot read {path}: {error.strerror}") from error
     except ValueError as error:
-        raise StorageError(f"{path}: expected the number of a process") from error
+        raise StorageError(f"{path}: expected a process ID") from error
     return None
 
 
@@ -232,10 +243,10 @@ def _failure(error: OSError, root: Path) -> str:
 
 
 def _locked(path: Path) -> int:
-    """Take the lock of a data directory and write our process id into it.
+    """Lock the file at `path`, write this process's ID into it, and return its descriptor.
 
     Raises:
-        BlockingIOError: Another process holds it.
+        BlockingIOError: Another process holds the lock.
         OSError: The file cannot be written.
     """
     fd = os.open(path, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
@@ -244,7 +255,7 @@ def _locked(path: Path) -> int:
         os.ftruncate(fd, 0)
         write_all(fd, b"%d\n" % os.getpid())
     except OSError as error:
-        # The lock holds without the number.
+        # A full disk is not fatal: the lock works without the PID.
         if not is_for_want_of_room(error):
             os.close(fd)
             raise

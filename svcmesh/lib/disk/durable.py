@@ -1,4 +1,4 @@
-"""Writing files so that a crash at any instant leaves the old content or the new. Blocking."""
+"""Crash-safe file writes that leave either the old or the new content. All calls block."""
 
 import os
 import stat
@@ -9,12 +9,12 @@ from pathlib import Path
 
 
 def replace_file(path: Path, content: bytes) -> None:
-    """Give a file new content: written beside it, fsynced, renamed. For its owner only.
+    """Atomically replace a file's content, by writing and renaming a temporary file.
 
-    The name is durable after `fsync_folder`.
+    The file gets mode 0600. Call `fsync_directory` afterwards to make the rename durable.
 
     Raises:
-        OSError: The disk refused; the file is as it was.
+        OSError: The write failed. The file is unchanged.
     """
     beside = path.with_name(path.name + ".tmp")
     fd = os.open(beside, os.O_WRONLY | os.O_CREAT | os.O_TRUNC | os.O_CLOEXEC, 0o600)
@@ -22,7 +22,7 @@ def replace_file(path: Path, content: bytes) -> None:
         write_all(fd, content)
         os.fsync(fd)
     except OSError:
-        # A full disk needs the room.
+        # Free the space, in case the disk is full.
         beside.unlink(missing_ok=True)
         raise
     finally:
@@ -74,10 +74,10 @@ def copy_permissions(source: Path, fd: int) -> None:
 
 
 def fsync_folder(folder: Path) -> None:
-    """Make the names in a folder durable.
+    """Make file creations, renames and deletions in a directory durable.
 
     Raises:
-        OSError: The disk refused.
+        OSError: The directory cannot be opened or synced.
     """
     fd = os.open(folder, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
     try:
@@ -87,15 +87,15 @@ def fsync_folder(folder: Path) -> None:
 
 
 def is_for_want_of_room(error: BaseException | None) -> bool:
-    """Whether the disk was full, or what this user may have of it."""
+    """Return whether `error` reports a full disk or an exceeded disk quota."""
     return isinstance(error, OSError) and error.errno in (ENOSPC, EDQUOT)
 
 
 def write_all(fd: int, data: bytes) -> None:
-    """Write everything, also where the system takes it in parts.
+    """Write all of `data` to a file descriptor, continuing after short writes.
 
     Raises:
-        OSError: The disk refused; a part may have been written.
+        OSError: A write failed. Part of the data may have been written.
     """
     left = memoryview(data)
     while left:

@@ -1,4 +1,4 @@
-"""Group commit: many writers wait for one pass of fsyncs, made off the event loop."""
+"""Group commit: concurrent writes share one round of fsyncs, which runs in a worker thread."""
 
 import asyncio
 from collections.abc import Iterable, Mapping
@@ -11,16 +11,16 @@ from svcmesh.lib.loop.threads import in_thread
 
 
 def answer(waiting: Iterable[asyncio.Future[None]], problem: StorageError | None) -> None:
-    """Tell all who wait for a write what came of it."""
+    """Complete the futures that wait for a disk write, failing them if `error` is not None."""
     for done in waiting:
         settle(done, None if problem is None else StorageError(str(problem)))
 
 
 class GroupCommitter:
-    """Commits plans to the data directory in batches.
+    """Commits file changes to the data directory in batches.
 
-    What arrives while a batch is being written forms the next one; of two plans for one file the
-    later wins. A caller's plan is durable when its call returns.
+    Changes submitted while a batch is being written form the next batch. If a batch has two changes
+    to one file, the later one wins.
     """
 
     def __init__(self, data_dir: DataDir) -> None:
@@ -30,17 +30,21 @@ class GroupCommitter:
         self._task: asyncio.Task[None] | None = None
 
     async def commit(self, plan: Mapping[str, bytes | None]) -> None:
-        """Make `plan` durable.
+        """Write `changes` and return when they are durable.
 
         Raises:
-            StorageError: The disk refused it.
+            StorageError: The write failed.
         """
         await self.submit(plan)
 
     def submit(self, plan: Mapping[str, bytes | None]) -> "asyncio.Future[None]":
-        """Have `plan` made durable, before any that comes later; done when it is, or cannot be."""
+        """Queue `changes` and return a future that completes when they are durable.
+
+        Changes are committed in submission order. The future fails with `StorageError` if the write
+        fails.
+        """
         done: asyncio.Future[None] = asyncio.get_running_loop().create_future()
-        # Re-inserted, so that the order of the files is the order of the latest plans.
+        # Re-insert each name, so that files are written in the order of their latest changes.
         for name, content in plan.items():
             self._plan.pop(name, None)
             self._plan[name] = content

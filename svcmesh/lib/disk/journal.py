@@ -1,14 +1,16 @@
-"""An append-only file of named values: one write and one fsync for any number of changes.
+"""An append-only file of named values, with one write and one fsync per batch of changes.
 
-Registrations come by the thousand; a file each would cost an fsync each. A line is a change:
+An agent can have thousands of registrations, and a file for each would cost an fsync for each.
+Every line of the journal is one change:
 
-    crc32 name value        the name now has this value (8 hex digits, no space in the name)
-    crc32 name -            the name is forgotten
+    crc32 name value        set the value (the CRC is 8 hex digits; the name has no spaces)
+    crc32 name -            delete the name
 
-The later line of a name wins. The file is written anew when most of its lines are superseded. A
-line cut short by a crash is cut off at the next start: nobody was told that it was kept. A damaged
-line in the middle is skipped, and the file as it was found set aside. One that somebody else has
-deleted or changed meanwhile is written anew, with all that was kept. Blocking.
+The last line for a name wins. The file is compacted when most of its lines are superseded. A line
+left incomplete by a crash is discarded at the next start, which is safe because it was never
+acknowledged. A damaged line in the middle is skipped, and the original file is copied to
+`NAME.corrupt`. If another program deletes the file or changes its size, the next commit rewrites it
+from memory. All calls block.
 """
 
 import logging
@@ -28,15 +30,17 @@ _FORGOTTEN: Final = b"-"
 _CRC_DIGITS: Final = 8
 
 SUPERSEDED_MIN: Final = 1000
-"""So many superseded lines may stand in a small file before it is written anew."""
+"""The number of superseded lines tolerated before even a small file is compacted."""
 
 
 class Journal:
-    """The values of one file, by name.
+    """A durable mapping from names to values, stored in one append-only file.
 
-    Names are without spaces, values without line ends and other than `-`. Not for two writers.
-    Invariant: the file has `_size_bytes`, all of them whole lines that were fsynced, and they say
-    `values`; or `_is_sound` is False, and it is written anew before the next change.
+    Names must not contain spaces. Values must not contain newlines or be `-`. Only one writer is
+    supported.
+
+    Invariant: if `_is_intact`, the file consists of `_size_bytes` bytes of complete, fsynced lines
+    that replay to `values`. Otherwise, it is rewritten before the next change.
     """
 
     def __init__(self, path: Path, *, contents: str = "values") -> None:
@@ -44,22 +48,23 @@ class Journal:
         self._path = path
         self._all_lost = f"any {contents} that it held are lost"
         self.warnings: list[str] = []
-        """What was wrong with the file when it was read."""
+        """Problems found in the file by `load`."""
         self.has_lost_data = False
         """Whether committed changes were lost. An unfinished last line was never committed."""
         self.values: dict[str, bytes] = {}
-        """What is kept now."""
+        """The committed values, by name."""
         self._lines = 0
         self._size_bytes = 0
         self._is_sound = False
 
     def load(self, *, is_expected: bool = False) -> dict[str, bytes]:
-        """Read the file, or make it; call it once, first. Gives `values`.
+        """Read the file, creating it if necessary, and return `values`.
 
-        `is_expected` means that an earlier run created the file, so its absence is a loss.
+        Call this once, before any other method. `is_expected` means that an earlier run created the
+        file, so its absence is reported as data loss.
 
         Raises:
-            OSError: It cannot be read or made, or a damaged one cannot be set aside.
+            OSError: The file cannot be read or created, or a damaged file cannot be copied.
         """
         try:
             content = read_limited(self._path, STATE_FILE)
@@ -67,7 +72,7 @@ class Journal:
             if is_expected:
                 self.has_lost_data = True
                 self.warnings.append(f"{self._path.name} is missing: {self._all_lost}")
-            # Now, and not with the first change, which would wait for three fsyncs instead of one.
+            # Create the file now. Otherwise the first change would wait for three fsyncs, not one.
             self._rewrite()
             return self.values
         self.values, damaged = _parse(content)
@@ -77,26 +82,26 @@ class Journal:
             aside = self._path.with_name(self._path.name + ".corrupt")
             aside.write_bytes(content)
             self.warnings.append(
-                f"{self._path.name}: {damaged} damaged lines skipped; set aside as {aside.name}"
+                f"{self._path.name}: {damaged} damaged lines skipped; copied to {aside.name}"
             )
         elif self.has_lost_data:
             # A new journal gets its header before it gets its name, so this is not a first start.
             self.warnings.append(f"{self._path.name} is empty or truncated: {self._all_lost}")
         elif torn_bytes:
-            self.warnings.append(f"{self._path.name}: an unfinished last line was cut off")
+            self.warnings.append(f"{self._path.name}: discarded an incomplete last line")
         self._lines = content.count(b"\n")
         self._size_bytes = len(content)
         self._is_sound = content.startswith(HEADER) and not damaged and not torn_bytes
         return self.values
 
     def commit(self, changes: Mapping[str, bytes | None]) -> None:
-        """Make all changes durable: a value replaces, None forgets.
+        """Durably apply changes: a value replaces the entry, and None deletes it.
 
         Raises:
-            OSError: The disk refused; a part of the changes may have been kept.
+            OSError: The write failed. Some of the changes may have been stored.
         """
         if self._is_sound and not self._is_as_written():
-            logger.warning("data_dir: %s was deleted or changed; it is written anew", self._path)
+            logger.warning("data_dir: %s was deleted or changed; rewriting it", self._path)
             self._is_sound = False
         if not self._is_sound or self._lines > 2 * len(self.values) + SUPERSEDED_MIN:
             self._rewrite()
@@ -107,7 +112,7 @@ class Journal:
             write_all(fd, data)
             os.fdatasync(fd)
         except OSError:
-            # What a failed write or fsync has left is unknown.
+            # After a failed write or fsync, the content of the file's tail is unknown.
             os.ftruncate(fd, self._size_bytes)
             raise
         finally:
@@ -118,10 +123,10 @@ class Journal:
         change(self.values, changes)
 
     def forget_past(self) -> None:
-        """Leave nothing in the file but what holds now.
+        """Remove superseded and deleted values from the file.
 
         Raises:
-            OSError: The disk refused. What holds is kept.
+            OSError: The write failed. The current values are still stored.
         """
         if self._lines > len(self.values) + 1:
             self._rewrite()
@@ -133,7 +138,7 @@ class Journal:
             return False
 
     def _rewrite(self) -> None:
-        """Write what holds to a new file and put it in the old one's place."""
+        """Atomically replace the file with one that has only the current values."""
         content = HEADER + b"".join(_line(name, value) for name, value in self.values.items())
         replace_file(self._path, content)
         fsync_folder(self._path.parent)
@@ -141,7 +146,7 @@ class Journal:
 
 
 def change(values: dict[str, bytes], changes: Mapping[str, bytes | None]) -> None:
-    """Replace values by name; None forgets one."""
+    """Update `values` in place from `changes`, in which None deletes an entry."""
     for name, value in changes.items():
         if value is None:
             values.pop(name, None)
@@ -155,12 +160,12 @@ def _line(name: str, value: bytes | None) -> bytes:
 
 
 def _parse(content: bytes) -> tuple[dict[str, bytes], int]:
-    """The values, and how many lines with an end are damaged."""
+    """Replay a journal. Return its values and the number of complete but damaged lines."""
     lines: Iterable[bytes] = content.split(b"\n")[:-1]
     values: dict[str, bytes] = {}
     damaged = 0
     if content and not content.startswith(HEADER):
-        # Cut before its first line was whole, or no journal at all.
+        # The header is truncated, or the file is not a journal.
         damaged += b"\n" in content
     for line in lines:
         if line == HEADER[:-1]:

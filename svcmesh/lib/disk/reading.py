@@ -1,4 +1,4 @@
-"""Reading a file that several readers share, and that may be closed meanwhile."""
+"""Asynchronous reads from a shared file that may be closed during the read."""
 
 import os
 from functools import partial
@@ -8,13 +8,15 @@ from svcmesh.lib.loop.threads import in_thread
 
 
 async def read_at(file: BinaryIO, offset: int, size_bytes: int) -> bytes:
-    """A piece of a file, empty at its end; its position counts for nothing, and stays.
+    """Read up to `size_bytes` at `offset` in a worker thread. Return b"" at the end of the file.
+
+    The file position is neither used nor changed.
 
     Raises:
-        OSError: The disk refuses.
-        ValueError: It is closed already.
+        OSError: The read failed.
+        ValueError: The file is already closed.
     """
-    # Of its own: once the file is closed, another one may get its number.
+    # Duplicate the descriptor: if the file is closed, its number may be reused for another file.
     return await in_thread(partial(_read_once, os.dup(file.fileno()), offset, size_bytes))
 
 

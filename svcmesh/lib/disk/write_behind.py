@@ -1,4 +1,4 @@
-"""A file of the data directory that follows what its owner knows, and for which nobody waits."""
+"""Best-effort persistence of a file in the data directory, with retries in the background."""
 
 import asyncio
 import logging
@@ -10,21 +10,24 @@ from svcmesh.lib.disk.group_commit import GroupCommitter
 logger = logging.getLogger("agent")
 
 AGAIN_S: Final = 60.0
-"""After the disk has refused."""
+"""The delay before a failed write is retried."""
 
 
 class WriteBehindFile:
-    """Written until the disk takes it, or there is something later to write."""
+    """A file whose failed writes are retried until they succeed or newer content replaces them."""
 
     def __init__(self, disk: GroupCommitter, name: str) -> None:
-        """`name` is below the data directory."""
+        """`name` is the file's path relative to the data directory."""
         self._disk, self._name = disk, name
         self._count = 0
-        """How often something was given to `keep`: the latest counts."""
+        """The number of calls to `save`. Only the latest content is retried."""
         self._trying_again: asyncio.Task[None] | None = None
 
     async def keep(self, content: bytes | None) -> None:
-        """Have this in the file, or with None no file; done when it is, or was refused once."""
+        """Write `content` to the file, or delete the file if `content` is None.
+
+        Return after the first attempt. A failure is logged and retried in the background.
+        """
         self._count += 1
         await self._write(content, self._count)
 
@@ -33,7 +36,7 @@ class WriteBehindFile:
             await self._disk.commit({self._name: content})
         except StorageError as error:
             if number == self._count:
-                logger.warning("%s is not kept yet: %s", self._name, error)
+                logger.warning("failed to save %s, will retry: %s", self._name, error)
                 self._trying_again = asyncio.create_task(self._write_later(content, number))
 
     async def _write_later(self, content: bytes | None, number: int) -> None:

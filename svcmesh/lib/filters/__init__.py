@@ -1,5 +1,6 @@
-"""Filter expressions: Consul's `?filter=` language, from its text to a test of one row. No I/O.
+"""Consul's `?filter=` expression language, compiled to predicates over rows. No I/O.
 
-`parser.py` reads the text, `schema.py` says what can be selected in a row, `compiler.py` checks the
-one against the other and makes the test. What rows there are is their owner's business.
+`parser.py` parses an expression, `schema.py` describes the selectable fields of a row, and
+`compiler.py` validates the expression against a schema and builds the predicate. Callers define the
+schemas.
 """

@@ -1,4 +1,4 @@
-"""From a filter expression and a schema to a test of one row."""
+"""Compiles a filter expression against a schema into a predicate over rows."""
 
 from collections.abc import Callable, Iterable, Mapping
 from typing import Any, Final, TypeVar, assert_never
@@ -23,7 +23,7 @@ from svcmesh.lib.golang.regex import GoRegexError, compile_go_regex
 from svcmesh.lib.golang.strings import parse_int, quote
 
 REGEXES_MAX: Final = 16
-"""In one expression; a row's test must not stall the event loop."""
+"""Maximum regular expressions per filter, so that testing a row cannot stall the event loop."""
 
 # Any: rows of whatever type the schema is for.
 Test = Callable[[Any], bool]
@@ -38,15 +38,15 @@ _NEGATED: Final = {
 }
 
 _FALSE_WITHOUT_KEY: Final = frozenset((Operator.EQUAL, Operator.IN, Operator.IS_NOT_EMPTY))
-"""What a match says of a key that a map lacks is false for these and true for the others."""
+"""Operators that evaluate to false if the selected map key is missing. All others are true."""
 
 
 def compile_filter(expression: str, schema: Schema) -> Test:
-    """Make the test of one row that an expression stands for.
+    """Compile a filter expression into a function that tests whether a row matches.
 
     Raises:
-        FilterSyntaxError: It is no expression.
-        FilterError: It selects what the rows lack, or compares it with what it cannot be.
+        FilterSyntaxError: The expression is malformed or exceeds a limit.
+        FilterError: A selector is not in `schema`, or an operator or value does not suit its field.
     """
     tree = parse(expression)
     if _regex_count(tree) > REGEXES_MAX:
@@ -84,7 +84,7 @@ def _compile(tree: Expression, schema: Schema) -> Test:
 
 
 def _match_test(match: Match, depth: int, schema: Schema) -> Test:
-    """The test of a row, or of what a selector's first `depth` names have selected in it."""
+    """Build the predicate for the value that the selector's first `depth` names select."""
     field = schema.get(match.selector[depth])
     if field is None:
         raise _invalid_selector(match, depth)
@@ -178,7 +178,7 @@ def _text_test(read: Callable[[Any], str], operator: Operator, value: str) -> Te
 
 
 def _compile_regex(pattern: str) -> Callable[[str], bool]:
-    """A test whether a text has a match of `pattern` anywhere."""
+    """Return a function that tests whether `pattern` matches anywhere in a string."""
     try:
         return compile_go_regex(pattern)
     except GoRegexError as error:

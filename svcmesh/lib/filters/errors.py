@@ -1,15 +1,15 @@
-"""What can be wrong with a filter expression, in the words of Consul's errors."""
+"""Errors in filter expressions. The messages match Consul's."""
 
 from svcmesh.errors import SvcmeshError
 
 
 class FilterError(SvcmeshError):
-    """The expression cannot be used with these rows."""
+    """The filter expression is invalid, or does not fit the schema of the rows."""
 
 
 class FilterSyntaxError(FilterError):
-    """The expression is not one of the language, whatever the rows."""
+    """The filter expression cannot be parsed."""
 
 
 class FilterTooLargeError(FilterSyntaxError):
-    """The expression is beyond one of the limits, which the text names."""
+    """The filter expression exceeds a size or nesting limit, which the message names."""

@@ -1,4 +1,4 @@
-"""The grammar of filter expressions, as a recursive descent that never reads anything twice.
+"""A recursive descent parser for filter expressions.
 
     or       = and { _ "or" _ and }
     and      = not { _ "and" _ not }
@@ -11,9 +11,9 @@
     value    = selector | number | string
     _        = white space
 
-Consul's parser takes the first alternative that fits and goes back where none does; so does this
-one, which matters because no word is reserved: `not in Tags` looks for the tag "not". An error says
-what was expected at the farthest place that any alternative reached.
+Like Consul's parser, this one uses the first alternative that matches, and backtracks on failure.
+That matters because no word is reserved: `not in Tags` looks for the tag "not". An error reports
+what was expected at the farthest position that any alternative reached.
 """
 
 import re
@@ -28,10 +28,10 @@ from svcmesh.lib.golang.strings import unquote
 EXPRESSION_CHARS_MAX: Final = 16_384
 
 KEPT_CHARS_MAX: Final = 256
-"""A longer expression is read anew each time."""
+"""The length of the longest expression whose syntax tree is cached."""
 
 DEPTH_MAX: Final = 64
-"""Parentheses inside parentheses, and `not` before `not`."""
+"""Maximum nesting of parentheses, and maximum number of consecutive `not` operators."""
 
 _SPACE: Final = re.compile(r"[ \t\r\n]+")
 _NAME: Final = re.compile(r"[a-zA-Z][a-zA-Z0-9_]*")
@@ -62,10 +62,10 @@ _Operand = Callable[[], Expression | None]
 
 
 def parse(text: str) -> Expression:
-    """Read a filter expression.
+    """Parse a filter expression into a syntax tree.
 
     Raises:
-        FilterSyntaxError: It is none, or goes beyond our bounds.
+        FilterSyntaxError: The expression is malformed or exceeds a limit.
     """
     if len(text) > EXPRESSION_CHARS_MAX:
         raise FilterTooLargeError(
@@ -76,16 +76,16 @@ def parse(text: str) -> Expression:
 
 @lru_cache(maxsize=256)
 def _parse_short(text: str) -> Expression:
-    # Programs ask for many services with one filter, and to read it takes longer than all else.
+    # Clients reuse one filter for many services, and parsing dominates the cost of such a query.
     return _Parser(text).whole()
 
 
 class _Parser:
-    """One reading of one text.
+    """Parses one filter expression.
 
-    A method named for a part of the grammar moves `_at` behind that part, or returns None and
-    leaves it where it was. `_farthest` is where the reading has failed at the latest, and
-    `_expected` what would have let it go on there.
+    A method named after a grammar rule either advances `_at` past its match, or returns None and
+    leaves `_at` unchanged. `_farthest` is the farthest position at which a match failed, and
+    `_expected` lists the tokens that would have matched there.
     """
 
     def __init__(self, text: str) -> None:
@@ -139,7 +139,7 @@ class _Parser:
             if not (self._word("not") and self._space()):
                 break
             if len(starts) > DEPTH_MAX:
-                raise FilterTooLargeError(f"more than {DEPTH_MAX} times not, one after the other")
+                raise FilterTooLargeError(f"more than {DEPTH_MAX} consecutive 'not' operators")
         while starts:
             self._at = starts.pop()
             expression = self._group()
@@ -153,7 +153,7 @@ class _Parser:
             return self._match()
         self._depth += 1
         if self._depth > DEPTH_MAX:
-            raise FilterTooLargeError(f"more than {DEPTH_MAX} parentheses inside each other")
+            raise FilterTooLargeError(f"more than {DEPTH_MAX} levels of nested parentheses")
         self._space()
         expression = self._or()
         if expression is not None:

@@ -1,7 +1,7 @@
-"""What can be selected in a row of some kind, and how it is read there.
+"""Schemas that describe which fields of a row a filter can select, and how to read them.
 
-A schema gives each selectable name a field. A field reads its value from the row, or from the value
-of the field that it is inside of; fields of a kind accept the operators of that kind:
+A schema maps each selectable name to a field. A field reads its value from the row, or from the
+value of its parent field. Each field type supports these operators:
 
 | field | operators | selects inside |
 | --- | --- | --- |
@@ -18,13 +18,13 @@ from typing import Any
 
 from msgspec import Struct
 
-# Any: what a field reads from depends on where in which schema it stands. Whoever writes a schema
-# pairs the two; the rows of one schema are all of one type.
+# Any: the input type depends on the field's position in its schema, and the schema's author must
+# match the two. All rows of one schema have the same type.
 Read = Callable[[Any], Any]
 
 
 def itself(value: Any) -> Any:  # noqa: ANN401 - as above
-    """The value of a map's entry, which is read from nothing but itself."""
+    """Return `value` unchanged. This is the default reader, used for map values."""
     return value
 
 
@@ -47,9 +47,9 @@ class TextList(Struct, frozen=True):
 class ValueMap(Struct, frozen=True):
     read: Callable[[Any], Mapping[str, Any]]
     of: "Field"
-    """What the map has under every key; it reads from the entry's value."""
+    """The field type of the map's values. Its reader receives the entry's value."""
     keys: Callable[[Any], Iterable[str]] | None = None
-    """Those that the map is said to have; None: all."""
+    """Returns the keys that `in` and `is empty` operate on. None uses all keys of the map."""
 
 
 class Group(Struct, frozen=True):

@@ -1,4 +1,4 @@
-"""What a filter expression is made of, once it has been read."""
+"""The syntax tree of a filter expression."""
 
 from enum import StrEnum
 
@@ -6,12 +6,12 @@ from msgspec import Struct
 
 
 class Operator(StrEnum):
-    """Operators of a match, by the names that error texts give them."""
+    """Match operators. The values are the names used in error messages."""
 
     EQUAL = "Equal"
     NOT_EQUAL = "Not Equal"
     IN = "In"
-    """Also `contains`, whose operands stand the other way round."""
+    """Also represents `contains`, which has its operands in the opposite order."""
     NOT_IN = "Not In"
     IS_EMPTY = "Is Empty"
     IS_NOT_EMPTY = "Is Not Empty"
@@ -20,12 +20,12 @@ class Operator(StrEnum):
 
 
 class Match(Struct, frozen=True):
-    """One comparison of what is selected with a value."""
+    """A comparison of a selected field with a value."""
 
     selector: tuple[str, ...]
     operator: Operator
     value: str | None
-    """As it was written, unquoted; None exactly for the two operators about emptiness."""
+    """The unquoted literal. None only for `is empty` and `is not empty`."""
 
 
 class Not(Struct, frozen=True):

@@ -1,1 +1,1 @@
-"""Numbers, durations, strings, patterns, JSON and HCL as Go programs read and write them."""
+"""Go-compatible handling of numbers, durations, strings, regular expressions, JSON and HCL."""

@@ -1,6 +1,6 @@
-"""Booleans, durations, instants, base64, addresses and errors as Go programs write them.
+"""Go's text formats for booleans, durations, timestamps, base64, addresses and errors.
 
-Flags, files and the API have them so, because Consul's have.
+Flags, configuration files and the HTTP API use these formats for compatibility with Consul.
 """
 
 import os
@@ -22,7 +22,7 @@ _UNIT_S: Final = {
 _DURATION_PART: Final = re.compile(r"(\d+\.?\d*|\.\d+)(ns|us|µs|μs|ms|s|m|h)")
 _DURATION: Final = re.compile(rf"[+-]?(?:{_DURATION_PART.pattern})+")
 _NANOSECONDS_MAX: Final = 2**63
-"""What a Go duration has no room for."""
+"""The smallest duration that overflows Go's `time.Duration`."""
 _NUMBER_AND_UNIT: Final = re.compile(r"(\d+\.?\d*|\.\d+)([^\d.]*)")
 _INSTANT: Final = re.compile(
     r"(?P<whole>\d{4}-\d\d-\d\dT\d\d:\d\d:\d\d)(?:\.(?P<digits>\d+))?(?P<zone>Z|[+-]\d\d:\d\d)",
@@ -32,10 +32,10 @@ _NO_BASE64: Final = re.compile(r"[^A-Za-z0-9+/=\r\n]")
 
 
 def parse_bool(text: str) -> bool:
-    """Read a boolean as Go's flags do.
+    """Parse a boolean like Go's `strconv.ParseBool`.
 
     Raises:
-        ValueError: It is none; the text says so in Go's words.
+        ValueError: `text` is not a boolean. The message matches Go's.
     """
     if text in _TRUE:
         return True
@@ -45,12 +45,12 @@ def parse_bool(text: str) -> bool:
 
 
 def parse_uint(text: str) -> int:
-    """Read an unsigned number of 64 bits.
+    """Parse a decimal unsigned 64-bit integer.
 
     Raises:
-        ValueError: It is none; the text says so in Go's words.
+        ValueError: `text` is invalid or out of range. The message matches Go's.
     """
-    # `isdigit` alone lets "²" pass, and `int` refuses thousands of digits.
+    # `isdigit` alone accepts "²", and `int` rejects strings with thousands of digits.
     if not (text.isascii() and text.isdigit()):
         raise ValueError(f'strconv.ParseUint: parsing "{text}": invalid syntax')
     digits = text.lstrip("0") or "0"
@@ -60,10 +60,10 @@ def parse_uint(text: str) -> int:
 
 
 def decode_base64(text: str) -> bytes:
-    """Read base64, passing over line ends as Go does.
+    """Decode base64, ignoring line breaks as Go does.
 
     Raises:
-        ValueError: It is none; the text says so in Go's words.
+        ValueError: `text` is not valid base64. The message matches Go's.
     """
     try:
         return b64decode(text.replace("\n", "").replace("\r", ""), validate=True)
@@ -74,10 +74,10 @@ def decode_base64(text: str) -> bytes:
 
 
 def parse_duration(text: str) -> float:
-    """Read a Go-style duration such as `1h30m`, `1.5s` or `100ms` as seconds.
+    """Parse a Go duration such as `1h30m`, `1.5s` or `100ms` into seconds.
 
     Raises:
-        ValueError: It is none; the text says so in Go's words.
+        ValueError: `text` is not a valid duration. The message matches Go's.
     """
     if text in {"0", "+0", "-0"}:
         return 0.0
@@ -95,7 +95,7 @@ def join_host_port(host: str, port: int) -> str:
 
 
 def os_reason(error: OSError) -> str:
-    """Why the system refuses something, as Go words it: `permission denied`."""
+    """Describe an OS error in Go's wording, such as `permission denied`."""
     if isinstance(error, TimeoutError):
         return "i/o timeout"
     if error.errno is None:
@@ -104,7 +104,7 @@ def os_reason(error: OSError) -> str:
 
 
 def error_list(problems: Sequence[str]) -> str:
-    """List problems as hashicorp/go-multierror does, without the two line ends after them."""
+    """Format errors like hashicorp/go-multierror, without its two trailing newlines."""
     count = f"{len(problems)} error{'s' if len(problems) > 1 else ''} occurred:"
     return "\n".join([count, *(f"\t* {problem}" for problem in problems)])
 
@@ -122,7 +122,7 @@ def _duration_problem(text: str) -> str:
 
 
 def format_duration(seconds: float) -> str:
-    """Write seconds as the shortest duration that `parse_duration` reads again."""
+    """Format seconds as a duration with a single unit, such as `90s`, `5m` or `100ms`."""
     if seconds < 0:
         return "-" + format_duration(-seconds)
     if 0 < seconds < 1:
@@ -151,20 +151,20 @@ def duration_string(seconds: float) -> str:
 
 
 def _decimal(number: float, *, digits: int) -> str:
-    """A number without exponent, to at most so many digits after the point."""
+    """Format a number without an exponent, with at most `digits` decimal places."""
     return f"{number:.{digits}f}".rstrip("0").rstrip(".")
 
 
 def instant_string(at_utc: float) -> str:
-    """Write Unix time as RFC 3339 in UTC, with milliseconds."""
+    """Format Unix time as an RFC 3339 timestamp in UTC, with milliseconds."""
     at = datetime.fromtimestamp(at_utc, UTC)
     return at.isoformat(timespec="milliseconds").replace("+00:00", "Z")
 
 
 def instant_ns_string(at_ns_utc: int) -> str:
-    """Write nanoseconds of Unix time as Go prints a time in UTC: with all digits that count.
+    """Format Unix nanoseconds as an RFC 3339 timestamp in UTC, without trailing zeros.
 
-    0 is Go's zero time: never.
+    0 is formatted as Go's zero time, which means "never".
     """
     if not at_ns_utc:
         return "0001-01-01T00:00:00Z"
@@ -175,10 +175,12 @@ def instant_ns_string(at_ns_utc: int) -> str:
 
 
 def parse_instant_ns(text: str) -> int:
-    """Read an RFC 3339 time as nanoseconds of Unix time; Go's zero time is 0.
+    """Parse an RFC 3339 timestamp into Unix nanoseconds.
+
+    Times before 1970, including Go's zero time, return 0.
 
     Raises:
-        ValueError: It is none.
+        ValueError: `text` is not an RFC 3339 timestamp.
     """
     found = _INSTANT.fullmatch(text)
     if found is None:

@@ -1,10 +1,10 @@
-"""HCL, version 1, as Consul reads it: text to the values that a JSON file would give.
+"""A parser for HCL version 1, as Consul uses it, that produces JSON-like values.
 
-Written here because no kept library reads it: python-hcl2 is another language (it refuses quoted
-keys, JSON, and two blocks after an attribute of the same name), and pyhcl mixes up the fields of
-repeated blocks. Imported only when an HCL file is read.
+No maintained library handles this syntax. python-hcl2 parses a different language (it rejects
+quoted keys, JSON, and two blocks after an attribute of the same name), and pyhcl mixes up the
+fields of repeated blocks. This module is imported only when an HCL file is read.
 
-An object under a key comes as a list of objects, since a block may be repeated.
+An object under a key is returned as a list of objects, because a block may be repeated.
 """
 
 import re
@@ -20,11 +20,11 @@ DEPTH_MAX: Final = 64
 
 
 class HclError(ValueError):
-    """The text is no HCL; the message begins with line and column."""
+    """The text is not valid HCL. The message starts with the line and column."""
 
 
 class TokenType(StrEnum):
-    """Kinds of tokens, by the names that errors call them."""
+    """HCL token types. The values are the names used in error messages."""
 
     IDENT = "IDENT"
     STRING = "STRING"
@@ -52,23 +52,23 @@ _IDENT: Final = re.compile(r"[^\W\d][\w.-]*")
 _NUMBER: Final = re.compile(r"-?(?:0[xX][0-9a-fA-F]+|\d+(?:\.\d*)?(?:[eE][+-]?\d+)?|\.\d+)")
 _HEREDOC: Final = re.compile(r"<<(?P<indented>-?)(?P<word>[\w-]+)\r?\n")
 _PUNCTUATION: Final = {
-    "{": TokenType.LBRACE, "}": TokenType.RBRACE, "[": TokenType.LBRACK, "]": TokenType.RBRACK, ",": TokenType.COMMA,
-    "=": TokenType.ASSIGN,
+    "{": TokenType.LBRACE, "}": TokenType.RBRACE, "[": TokenType.LBRACK, "]": TokenType.RBRACK,
+    ",": TokenType.COMMA, "=": TokenType.ASSIGN,
 }  # fmt: skip
 
 
 def parse_hcl(text: str) -> dict[str, object]:
-    """Read an HCL text.
+    """Parse an HCL document into a dictionary.
 
     Raises:
-        HclError: It is none.
+        HclError: `text` is not valid HCL.
     """
-    # In a heredoc they would be part of the text.
+    # Normalize line endings, or carriage returns would become part of heredoc values.
     return _Parser(text.replace("\r\n", "\n")).file()
 
 
 class Scanner:
-    """Cuts a text into tokens."""
+    """Splits HCL text into tokens."""
 
     def __init__(self, text: str) -> None:
         self._text, self.pos = text, 0
@@ -85,7 +85,7 @@ class Scanner:
             self.pos = space.end()
         at = self.pos
         if at >= len(text):
-            # HCL takes the end for a character of its own.
+            # HCL counts the end of the file as one more character.
             return Token(TokenType.EOF, "", None, len(text) + 1)
         char = text[at]
         if kind := _PUNCTUATION.get(char):
@@ -121,7 +121,7 @@ class Scanner:
             raise self.error(at, f"illegal number {text}") from None
 
     def _string(self, at: int) -> Token:
-        """Read to the closing quote; inside `${...}` quotes are text, as HCL has it."""
+        """Scan a string up to its closing quote. Quotes inside `${...}` do not end it."""
         text, pos, parts = self._text, at + 1, list[str]()
         braces = 0
         while True:
@@ -130,7 +130,7 @@ class Scanner:
                 raise self.error(pos, "literal not terminated")
             if not braces and char == '"':
                 self.pos = pos + 1
-                # Escapes of bytes may spell one character together.
+                # Several byte escapes may form one UTF-8 character.
                 raw = "".join(parts).encode(errors="surrogateescape")
                 value = raw.decode(errors="surrogateescape")
                 return Token(TokenType.STRING, text[at : self.pos], value, at)
@@ -189,7 +189,7 @@ class _Parser:
         return self._scanner.error(token.at, problem)
 
     def _items(self, *, until: TokenType) -> dict[str, object]:
-        """Items up to `until`, which is taken."""
+        """Parse items up to and including the `until` token."""
         found: dict[str, object] = {}
         while not self._is_at(until):
             if self._is_at(TokenType.EOF):
@@ -206,7 +206,7 @@ class _Parser:
         return found
 
     def _keys(self) -> list[str]:
-        """One or more keys, and the `=` after them; the next token begins the value."""
+        """Parse one or more keys and an optional `=`, stopping at the start of the value."""
         keys: list[str] = []
         while self._is_at(TokenType.IDENT, TokenType.STRING):
             keys.append(str(self._take().value))
@@ -226,11 +226,11 @@ class _Parser:
 
     @staticmethod
     def _add(found: dict[str, object], key: str, value: object) -> None:
-        """Objects and lists under one key add up, of anything else the last one counts."""
+        """Add an item. Objects and lists under one key accumulate; otherwise the last one wins."""
         more = [value] if isinstance(value, dict) else value
         before = found.get(key)
         if isinstance(before, list) and isinstance(more, list):
-            # In place: there may be thousands of blocks.
+            # Extend in place, because there may be thousands of blocks.
             before += more
         else:
             found[key] = more

@@ -1,4 +1,4 @@
-"""HCL in the layout of HashiCorp's own tools, with its comments."""
+"""Formats HCL in the style of HashiCorp's tools, preserving comments."""
 
 import re
 from collections.abc import Mapping
@@ -11,14 +11,14 @@ from svcmesh.lib.golang.hcl import Scanner, Token, TokenType, parse_hcl
 _COMMENT: Final = re.compile(r"#[^\n]*|//[^\n]*|/\*.*?\*/", re.DOTALL)
 _INDENT: Final = "  "
 _KEPT: Final = "\0"
-"""Stands for the end of a line after which nothing is indented: that would be in the text."""
+"""A placeholder for newlines inside values, where indentation would change the value."""
 
 
 def lay_out(text: str, names: Mapping[str, str]) -> str:
-    """The text laid out anew, with other names for what stands at its top.
+    """Reformat an HCL document, renaming top-level keys according to `names`.
 
     Raises:
-        HclError: It is no HCL.
+        HclError: `text` is not valid HCL.
     """
     parse_hcl(text)
     items = _Reader(text, names).items(TokenType.EOF)
@@ -26,29 +26,29 @@ def lay_out(text: str, names: Mapping[str, str]) -> str:
 
 
 class _Item(Struct):
-    """Some keys with their value, or comments that nothing follows."""
+    """One or more keys with their value, or comments at the end of a block."""
 
     line: int
     comments: str = ""
-    """Lines before it."""
+    """The comment lines that precede the item."""
     keys: str = ""
     value: str = ""
-    """With the equals sign, if there is one."""
+    """The formatted value, including the equals sign if there is one."""
     remark: str = ""
-    """The comment behind it, on the same line."""
+    """The trailing comment on the same line."""
 
     def text(self, width: int = 0) -> str:
-        """All of it, with room for keys of this width."""
+        """Format the item, padding its keys to `width` characters."""
         return f"{self.comments}{self.keys.ljust(width)} {self.value}{self.remark}".strip()
 
     def is_line_after(self, other: "_Item") -> bool:
-        """Whether both are fields on lines that follow each other, which are aligned."""
+        """Return whether this item and `other` are single-line assignments on adjacent lines."""
         is_field = all("\n" not in one.value and one.value[:1] == "=" for one in (self, other))
         return is_field and self.line == other.line + 1
 
 
 class _Reader:
-    """Reads a text that is known to be HCL."""
+    """Reads items and comments from HCL text that has already been validated."""
 
     def __init__(self, text: str, names: Mapping[str, str]) -> None:
         self._text, self._names = text, names
@@ -59,7 +59,7 @@ class _Reader:
         self._token = self._next()
 
     def items(self, end: TokenType) -> list[_Item]:
-        """Items up to a token of the kind `end`, which is taken."""
+        """Read items up to and including a token of type `end`."""
         found: list[_Item] = []
         is_top = end is TokenType.EOF
         while self._token.kind is not end:
@@ -85,7 +85,7 @@ class _Reader:
         return found
 
     def _next(self) -> Token:
-        """The token that follows; comments before it are kept for the item that begins there."""
+        """Scan the next token, saving the comments before it for the item that they belong to."""
         begin = self._scanner.pos
         token = self._scanner.next()
         between = self._text[begin : token.at]

@@ -1,8 +1,8 @@
-"""Reading decoded JSON objects as Go's programs decode them into structs.
+"""Reads the fields of parsed JSON objects with the semantics of Go's struct decoding.
 
-Names are matched without regard to letter case, null is the zero value, of two spellings of a field
-the last one counts, and a field that nobody reads is an error. Errors are worded like those of
-Consul's API or, for a file, name the whole path of the field.
+Names are case-insensitive, null means the zero value, the last of two spellings of a field wins,
+and an unread field is an error. Errors in request bodies use Consul's wording. Errors in files give
+the field's full path.
 """
 
 import json
@@ -31,58 +31,61 @@ _GO_TYPES: Final = {
     "number": "float64",
     "object": "struct",
 }
-"""What Consul's API calls that which a file's author knows by another name."""
+"""Go type names for API errors, keyed by the type names used in configuration file errors."""
 
 KEY_CHARS_MAX: Final = 64
-"""No field has a longer name; such ones, of any size, are not to be remembered."""
+"""Longer keys cannot name a field, so they are not normalized or cached."""
 
 T = TypeVar("T", str, bool, int, float, list[object], dict[str, object])
 
 
 def json_kind(value: object) -> str:
-    """Name the type of a decoded value as JSON calls it."""
+    """Return the JSON name of a parsed value's type."""
     return _KINDS.get(type(value), type(value).__name__)
 
 
 def is_empty(value: object) -> bool:
-    """Whether a value asks for nothing: null, false, zero, or an object of nothing but such."""
+    """Return whether a value is null, false, zero, empty, or an object of only such values."""
     if isinstance(value, dict):
         return all(is_empty(inner) for inner in value.values())
     return not value
 
 
 def with_marks(value: object) -> object:
-    """The value with a mark for each half of a surrogate pair, as in Go: UTF-8 cannot spell it."""
+    """Replace unpaired surrogates in a JSON value with U+FFFD, as Go does."""
     return json.loads(valid_utf8(json.dumps(value, ensure_ascii=False)))
 
 
 class FieldError(ConfigError):
-    """A field is unknown, of the wrong type or makes no sense; the text names it."""
+    """A JSON field is unknown, has the wrong type or has an invalid value."""
 
 
 class DecodeOptions(Struct, frozen=True):
-    """Where an object comes from, which decides what it may look like."""
+    """Options that control how `JsonFields` matches names and words its errors."""
 
     where: str = ""
     """Path of an object in a file, such as `services[2]`; empty for the body of a request."""
     takes_snake_case: bool = False
-    """Whether `tagged_addresses` is `TaggedAddresses`."""
+    """Whether `tagged_addresses` is accepted for `TaggedAddresses`."""
     failed: str = "Request decode failed"
-    """What errors about a request begin with."""
+    """The prefix of error messages about a request body."""
     is_strict: bool = True
-    """Whether unknown fields are refused; what a later release has kept on disk may have some."""
+    """Whether to reject unknown fields. Files written by a newer version may contain some."""
 
 
 class JsonFields:
-    """The fields of one object. Read those that are known, then `finish`."""
+    """Typed access to the fields of a JSON object.
+
+    Reading a field consumes it. Read all known fields, then call `finish` to reject the rest.
+    """
 
     def __init__(
         self, value: object, form: DecodeOptions = DecodeOptions(), *, at: str = ""
     ) -> None:
-        """Begin; `at` is the path of the object below that which the form is of.
+        """Wrap a parsed JSON object. `at` is its path within the top-level object.
 
         Raises:
-            FieldError: It is no object.
+            FieldError: `value` is neither an object nor null.
         """
         self.form, self._at, self._snake = form, at, form.takes_snake_case
         self._left: dict[str, tuple[str, object]] = {
@@ -91,7 +94,7 @@ class JsonFields:
         }
 
     def finish(self) -> None:
-        """Refuse the fields that nobody has read."""
+        """Raise `FieldError` if any field is still unread, unless decoding is not strict."""
         for key, _ in self._left.values():
             if not self.form.is_strict:
                 return
@@ -101,82 +104,87 @@ class JsonFields:
             raise FieldError(f'{self.form.failed}: json: unknown field "{key}"')
 
     def refuse(self, features: Mapping[str, tuple[str, ...]]) -> None:
-        """Read fields that must be empty, given by the features that are not built; best last.
+        """Consume the fields of unsupported features, and check that they are empty.
+
+        `features` maps each feature's name to its fields. Call this after reading the other fields.
 
         Raises:
-            FieldError: One asks for something.
+            FieldError: One of the fields is not empty.
         """
         for feature, keys in features.items() if self._left else ():
             if asking := self.asking(*keys):
-                advice = ": take it out" if self.form.where else ""
-                raise self.error(f"{asking}: {feature} are not built yet{advice}")
+                advice = ": remove this field" if self.form.where else ""
+                raise self.error(f"{asking}: {feature} are not supported{advice}")
 
     def asking(self, *keys: str) -> str:
-        """Read fields, and give the name of one that asks for something; empty when none does."""
+        """Consume the given fields. Return the name of the first nonempty one, or ""."""
         found = [self._left.pop(_folded(key, self._snake), ("", None)) for key in keys]
         return next((key for key, value in found if not is_empty(value)), "")
 
     def error(self, problem: str) -> FieldError:
-        """Make the error for an object that can be read and makes no sense."""
+        """Return a `FieldError` for `problem`, prefixed with the object's path in its file."""
         return FieldError(f"{self.form.where}: {problem}" if self.form.where else problem)
 
     def skip(self, *keys: str) -> None:
-        """Read fields that may be there without effect."""
+        """Consume the given fields and ignore their values."""
         self.asking(*keys)
 
     def has(self, key: str) -> bool:
-        """Whether a field is there, be it null; it is left to be read."""
+        """Return whether an unread field is present, even if it is null, without consuming it."""
         return _folded(key, self._snake) in self._left
 
     def is_text(self, key: str) -> bool:
-        """Whether a field is there as a string; it is left to be read."""
+        """Return whether an unread field is a string, without consuming it."""
         return isinstance(self._left.get(_folded(key, self._snake), ("", None))[1], str)
 
     def has_empty_object(self, key: str) -> bool:
-        """Whether a field is there as an object without fields; it is left to be read."""
+        """Return whether an unread field is `{}`, without consuming it."""
         return self._left.get(_folded(key, self._snake), ("", None))[1] == {}
 
     def raw(self, key: str) -> object:
-        """A value of any type; None when absent."""
+        """Read a field of any type. Return None if it is absent."""
         return self._left.pop(_folded(key, self._snake), ("", None))[1]
 
     def string(self, key: str) -> str:
-        """A string, empty when absent."""
+        """Read a string field. Return "" if it is absent."""
         return self._checked(self.raw(key), str, "string", key)
 
     def mapping(self, key: str) -> dict[str, object]:
-        """An object with whatever is in it, empty when absent."""
+        """Read an object field without validating its content. Return {} if it is absent."""
         return self._checked(self.raw(key), dict, "object", key)
 
     def boolean(self, key: str) -> bool:
-        """A boolean, false when absent."""
+        """Read a boolean field. Return False if it is absent."""
         return self._checked(self.raw(key), bool, "bool", key)
 
     def integer(self, key: str, *, absent: int = 0) -> int:
-        """An integer; `absent` when it is not there."""
+        """Read an integer field. Return `absent` if it is missing, and 0 if it is null."""
         if not self.has(key):
             return absent
         return self._checked(self.raw(key), int, "int", key)
 
     def unsigned(self, key: str) -> int:
-        """A number that has room in 64 bits without a sign, zero when absent."""
+        """Read an unsigned 64-bit integer field. Return 0 if it is absent."""
         value = self.integer(key)
         if not 0 <= value <= UINT_MAX:
             raise self._wrong(f"number {value}", "uint64", key)
         return value
 
     def number(self, key: str) -> float:
-        """A number, zero when absent."""
+        """Read a numeric field. Return 0 if it is absent."""
         return self._checked(self.raw(key), float, "number", key)
 
     def numbers(self, key: str) -> tuple[float, ...]:
-        """A list of numbers."""
+        """Read a field that is an array of numbers."""
         return tuple(
             self._checked(one, float, "number", key) for one in self._items(key, "numbers")
         )
 
     def duration_s(self, key: str) -> float:
-        """A duration, zero when absent: a text such as `10s`, in a request also nanoseconds."""
+        """Read a duration field, in seconds. Return 0 if it is absent.
+
+        The value is a string such as `10s`. Request bodies may also give a number of nanoseconds.
+        """
         value = self.raw(key)
         if value is None:
             return 0.0
@@ -191,39 +199,39 @@ class JsonFields:
             raise FieldError(f"{place}: {error}") from None
 
     def strings(self, key: str) -> tuple[str, ...]:
-        """A list of strings."""
+        """Read a field that is an array of strings."""
         return self._strings(self.raw(key), key)
 
     def given_strings(self, key: str) -> tuple[str, ...] | None:
-        """A list of strings; None when absent, which the API tells from an empty one."""
+        """Read an array of strings. Return None if the field is absent or null."""
         return self.strings(key) if self._is_given(key) else None
 
     def given_string(self, key: str) -> str | None:
-        """A string; None when absent, which the API tells from an empty one."""
+        """Read a string field. Return None if it is absent or null."""
         return self.string(key) if self._is_given(key) else None
 
     def given_strings_map(self, key: str) -> dict[str, str] | None:
-        """An object whose values are strings; None when absent."""
+        """Read an object with string values. Return None if the field is absent or null."""
         return self.strings_map(key) if self._is_given(key) else None
 
     def strings_map(self, key: str) -> dict[str, str]:
-        """An object whose values are strings."""
+        """Read a field that is an object with string values."""
         return {
             name: self._checked(value, str, "string", inner)
             for name, inner, value in self._entries(key)
         }
 
     def string_lists_map(self, key: str) -> dict[str, tuple[str, ...]]:
-        """An object whose values are lists of strings."""
+        """Read a field that is an object whose values are arrays of strings."""
         return {name: self._strings(value, inner) for name, inner, value in self._entries(key)}
 
     def nested(self, key: str) -> "JsonFields | None":
-        """A nested object; None when absent."""
+        """Read a nested object. Return None if the field is absent or null."""
         value = self.raw(key)
         return None if value is None else JsonFields(value, self.form, at=self._path(key))
 
     def nested_list(self, key: str) -> list["JsonFields | None"]:
-        """A list of nested objects."""
+        """Read a field that is an array of objects. Null elements are returned as None."""
         path = self._path(key)
         return [
             None if item is None else JsonFields(item, self.form, at=path)
@@ -231,14 +239,14 @@ class JsonFields:
         ]
 
     def nested_map(self, key: str) -> "dict[str, JsonFields]":
-        """An object whose values are objects."""
+        """Read a field that is an object whose values are objects."""
         return {
             name: JsonFields(value, self.form, at=self._path(inner))
             for name, inner, value in self._entries(key)
         }
 
     def _is_given(self, key: str) -> bool:
-        """Whether a field is there and not null; null is taken to be read."""
+        """Return whether a field is present and not null. A null field is consumed."""
         if self._left.get(_folded(key, self._snake), ("", None))[1] is not None:
             return True
         self.skip(key)
@@ -248,7 +256,10 @@ class JsonFields:
         return f"{self._at}.{key}" if self._at else key
 
     def _entries(self, key: str) -> list[tuple[str, str, object]]:
-        """Name, path and value of what an object holds. Go names the field that the object is."""
+        """Read an object field. Return the name, error path and value of each entry.
+
+        For request bodies, the error path is only `key`, as in Go's messages.
+        """
         given = self.mapping(key)
         is_named = bool(self.form.where)
         return [(name, f"{key}.{name}" if is_named else key, one) for name, one in given.items()]
@@ -261,10 +272,12 @@ class JsonFields:
         return tuple(self._checked(item, str, "string", path) for item in items)
 
     def _checked(self, value: object, wanted: type[T], expected: str, path: str) -> T:
-        """The value, or the zero value in place of null; `path` begins in this object.
+        """Check the type of `value` and return it, or the zero value if it is null.
+
+        `path` is relative to this object, and `expected` names the type in error messages.
 
         Raises:
-            FieldError: It is of another type than the wanted one; `expected` is its name.
+            FieldError: The value has the wrong type.
         """
         if type(value) is wanted:
             return value
@@ -274,7 +287,7 @@ class JsonFields:
             return wanted(value)
         got = json_kind(value)
         if isinstance(value, float) and wanted is int:
-            # As in Consul's files, not in its requests.
+            # Consul accepts 1.0 as an integer in configuration files, but not in requests.
             if self.form.where and value.is_integer():
                 return wanted(value)
             got = f"number {value}"

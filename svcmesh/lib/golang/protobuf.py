@@ -1,6 +1,7 @@
-"""Protocol Buffers in bytes: the two kinds of fields that xDS and health checks have.
+"""A minimal Protocol Buffers codec for the varint and length-delimited wire types. No I/O.
 
-The messages are few and small; generated classes for them would be some 500 files. No I/O.
+xDS and gRPC health checks need only a few small messages, for which generated classes would add
+about 500 files.
 """
 
 from collections.abc import Iterator
@@ -11,36 +12,36 @@ from svcmesh.errors import SvcmeshError
 NUMBER: Final = 0
 BYTES: Final = 2
 _FIXED_BYTES: Final = {1: 8, 5: 4}
-"""Sizes by wire type of what is passed over."""
+"""Sizes of the fixed-width wire types, which the decoder skips."""
 
 VARINT_BYTES_MAX: Final = 10
 
 
 class MessageError(SvcmeshError):
-    """Bytes that are no message."""
+    """The bytes are not a valid Protocol Buffers message."""
 
 
 def number(field: int, value: int) -> bytes:
-    """Write a field with a number; zero too, where it is to be there."""
+    """Encode a varint field. Zero is encoded too, not omitted."""
     return _varint(field << 3 | NUMBER) + _varint(value)
 
 
 def message(field: int, *parts: bytes) -> bytes:
-    """Write a field that holds a message, given by its fields."""
+    """Encode a length-delimited field whose content is the concatenation of `parts`."""
     content = b"".join(parts)
     return _varint(field << 3 | BYTES) + _varint(len(content)) + content
 
 
 def text(field: int, value: str) -> bytes:
-    """Write a field with a text; the empty one too, where it is to be there."""
+    """Encode a string field. An empty string is encoded too, not omitted."""
     return message(field, value.encode())
 
 
 def fields_untrusted(data: bytes) -> Iterator[tuple[int, int | bytes]]:
-    """Yield number and value of each field; messages and texts are bytes.
+    """Yield the number and value of each field. Strings and nested messages are yielded as bytes.
 
     Raises:
-        MessageError: It is no message. What came before the fault has been yielded.
+        MessageError: The data is malformed. Fields before the error have already been yielded.
     """
     at = 0
     while at < len(data):
@@ -57,17 +58,17 @@ def fields_untrusted(data: bytes) -> Iterator[tuple[int, int | bytes]]:
         else:
             raise MessageError(f"field {field} has the unknown wire type {kind}")
         if size > len(data) - at:
-            raise MessageError(f"field {field} is cut off")
+            raise MessageError(f"field {field} is truncated")
         if kind == BYTES:
             yield field, data[at : at + size]
         at += size
 
 
 def inside_untrusted(data: bytes, *path: int) -> Iterator[bytes]:
-    """Yield the fields at the end of a path of fields.
+    """Yield the length-delimited values found by following a path of field numbers.
 
     Raises:
-        MessageError: There is no message on the way.
+        MessageError: A message along the path is malformed.
     """
     first, *rest = path
     for field, value in fields_untrusted(data):
@@ -79,10 +80,10 @@ def inside_untrusted(data: bytes, *path: int) -> Iterator[bytes]:
 
 
 def text_untrusted(data: bytes, *path: int) -> str:
-    """The first text at the end of a path of fields; empty: there is none.
+    """Return the first string found by following a path of field numbers, or "".
 
     Raises:
-        MessageError: There is no message on the way.
+        MessageError: A message along the path is malformed.
     """
     return next(inside_untrusted(data, *path), b"").decode("utf-8", "replace")
 
@@ -104,4 +105,4 @@ def _read_varint(data: bytes, at: int) -> tuple[int, int]:
         value |= (byte & 0x7F) << 7 * place
         if byte < 0x80:
             return value, at + place + 1
-    raise MessageError("a number is cut off")
+    raise MessageError("a varint is truncated or too long")

@@ -1,7 +1,7 @@
-"""Go's regular expressions, in time that grows with the text and no faster.
+"""Go-compatible regular expressions that match in linear time.
 
-RE2 is the engine that Go's was written after. Python's own would let one expression stall the
-event loop for ever.
+This module uses RE2, on which Go's engine is based. With Python's backtracking engine, one
+expression could stall the event loop indefinitely.
 """
 
 from collections.abc import Callable
@@ -10,12 +10,15 @@ from typing import Any, Final
 from svcmesh.errors import SvcmeshError
 
 PROGRAM_SIZE_MAX: Final = 1000
-"""Instructions of a compiled expression: with these, 4 KiB of text take a few milliseconds."""
+"""Maximum instructions in a compiled expression. At this size, 4 KiB of text takes a few ms."""
 
 _MEMORY_BYTES_MAX: Final = 1024 * 1024
 _SIEVE_BYTES_MAX: Final = 64 * 1024
-"""Enough for twice `PROGRAM_SIZE_MAX`. What does not fit is refused in two milliseconds; with all
-the memory, `a{1,900}` ten times over is compiled for a fifth of a second first."""
+"""The memory limit of a trial compilation, enough for twice `PROGRAM_SIZE_MAX`.
+
+It rejects oversized patterns in 2 ms. With the full limit, ten repetitions of `a{1,900}` would
+compile for 200 ms before being rejected.
+"""
 
 _GO_WORDS: Final = {
     "missing ]": "missing closing ]",
@@ -30,24 +33,26 @@ _GO_WORDS: Final = {
 
 
 class GoRegexError(SvcmeshError, ValueError):
-    """An expression is wrong or too large; the text is Go's."""
+    """A regular expression is invalid or too large. The message matches Go's."""
 
 
 def compile_go_regex(pattern: str) -> Callable[[str], bool]:
-    """A test whether a text has a match of `pattern` anywhere.
+    """Return a function that tests whether `pattern` matches anywhere in a string.
 
     Raises:
-        GoRegexError: The pattern is wrong or too large.
+        GoRegexError: The pattern is invalid or too large.
     """
     search = _compile(pattern).search
     return lambda text: search(_encode(text)) is not None
 
 
 def compile_go_groups(pattern: str) -> Callable[[str], tuple[str, ...]]:
-    """What the first match of `pattern` in a text is, and its groups after it; empty without one.
+    """Return a function that finds the first match of `pattern` in a string.
+
+    That function returns the match followed by its groups, or an empty tuple if there is no match.
 
     Raises:
-        GoRegexError: The pattern is wrong or too large.
+        GoRegexError: The pattern is invalid or too large.
     """
     search = _compile(pattern).search
 
@@ -61,11 +66,11 @@ def compile_go_groups(pattern: str) -> Callable[[str], tuple[str, ...]]:
 
 
 def _compile(pattern: str) -> Any:  # noqa: ANN401 -- re2 has no types
-    # Not at the top: most agents never see an expression.
+    # Imported lazily, because most agents never evaluate a regular expression.
     try:
         import re2
     except ImportError:
-        # Alpine has no build of it.
+        # There is no google-re2 build for Alpine.
         raise GoRegexError("regular expressions need google-re2, which is not installed") from None
 
     options = re2.Options()
@@ -89,7 +94,7 @@ def _problem(said: str) -> str:
 
 
 def _encode(text: str) -> bytes:
-    # Tags of other agents may hold bytes that are no UTF-8.
+    # Tags from other agents may contain bytes that are not valid UTF-8.
     return text.encode("utf-8", "surrogateescape")
 
 

@@ -1,4 +1,4 @@
-"""Quoted strings and numbers as Go writes and reads them."""
+"""Go-compatible string quoting and integer parsing."""
 
 import re
 import sys
@@ -17,14 +17,14 @@ _INTEGER: Final = re.compile(
 _INT64_MIN: Final = -(2**63)
 _INT64_MAX: Final = 2**63 - 1
 _INT_DIGITS_MAX: Final = 70
-"""As many as 64 bits in base 2, and some."""
+"""Enough for a 64-bit integer in base 2, with a sign and a prefix."""
 
 
 def unquote(literal: str) -> str:
-    """The text of a string literal in double quotes or backticks, quotes included.
+    """Return the value of a Go string literal, given with its double quotes or backticks.
 
     Raises:
-        ValueError: An escape is wrong, or a line ends inside double quotes.
+        ValueError: An escape sequence is invalid, or a double-quoted string contains a newline.
     """
     text = literal[1:-1]
     if literal[0] == "`":
@@ -33,7 +33,7 @@ def unquote(literal: str) -> str:
         raise ValueError(literal)
     if "\\" not in text:
         return text
-    # Escapes of bytes may spell one character together.
+    # Several byte escapes may form one UTF-8 character.
     raw = bytearray()
     at = 0
     for found in ESCAPE.finditer(text):
@@ -45,10 +45,10 @@ def unquote(literal: str) -> str:
 
 
 def unescaped(found: re.Match[str]) -> bytes:
-    """What an escape stands for, as `ESCAPE` matches it.
+    """Return the bytes for an escape sequence matched by `ESCAPE`.
 
     Raises:
-        ValueError: Nothing.
+        ValueError: The escape sequence is invalid.
     """
     simple, hexadecimal, octal, *code_points = found.groups()
     if simple is not None:
@@ -68,7 +68,7 @@ def _encode(text: str) -> bytes:
 
 
 def valid_utf8(text: str) -> str:
-    """`text` with a mark for each byte, or half of a surrogate pair, that is no UTF-8."""
+    """Replace unpaired surrogates, including escaped non-UTF-8 bytes, with U+FFFD."""
     try:
         text.encode()
     except UnicodeEncodeError:
@@ -77,7 +77,7 @@ def valid_utf8(text: str) -> str:
 
 
 def quote(text: str) -> str:
-    """`text` in double quotes, as `%q` prints it."""
+    """Quote and escape `text` like Go's `%q` format."""
     shown = []
     for char in text:
         if char in '"\\':
@@ -95,16 +95,16 @@ _NAMED: Final = {char: "\\" + name for name, char in _SIMPLE.items()}
 def _numbered(code: int) -> str:
     if code < 0x80:
         return f"\\x{code:02x}"
-    if 0xDC80 <= code <= 0xDCFF:  # a byte that is no UTF-8
+    if 0xDC80 <= code <= 0xDCFF:  # an escaped byte that is not valid UTF-8
         return f"\\x{code - 0xDC00:02x}"
     return f"\\u{code:04x}" if code < 0x10000 else f"\\U{code:08x}"
 
 
 def parse_int(text: str) -> int:
-    """A 64-bit integer, with a base prefix and underscores if it has some.
+    """Parse a signed 64-bit integer, which may have a base prefix and underscores.
 
     Raises:
-        ValueError: In Go's words.
+        ValueError: `text` is invalid or out of range. The message matches Go's.
     """
     if _INTEGER.fullmatch(text) is None:
         raise ValueError(f"strconv.ParseInt: parsing {quote(text)}: invalid syntax")

@@ -1,4 +1,4 @@
-"""URLs as Go's programs send them (net/url): written as people do, with spaces and umlauts."""
+"""URL escaping compatible with Go's net/url, which accepts spaces and non-ASCII characters."""
 
 import re
 from typing import Final
@@ -6,29 +6,29 @@ from urllib.parse import quote, unquote_to_bytes
 
 _BAD_ESCAPE: Final = re.compile(r"%(?![0-9A-Fa-f]{2}).{0,2}", re.DOTALL)
 _SOUND_PATH: Final = re.compile(r"[A-Za-z0-9\-_.~!$&'()*+,;=:@\[\]/%]*")
-"""One that is sent as it stands."""
+"""Matches a path that can be sent without further escaping."""
 _CONTROL: Final = re.compile(r"[\x00-\x1f\x7f]")
 _PRINTABLE: Final = "".join(map(chr, range(0x21, 0x7F)))
 
 
 def check_url(url: str) -> None:
-    """Look at a URL before it is taken apart.
+    """Check that a URL contains no control characters.
 
     Raises:
-        ValueError: It has what no URL may have, in Go's words.
+        ValueError: It contains one. The message matches Go's.
     """
     if _CONTROL.search(url):
         raise ValueError("net/url: invalid control character in URL")
 
 
 def escaped_path(path: str) -> str:
-    """The path of a request.
+    """Percent-encode a URL path for use in a request line.
 
-    As in Go, one with a character that has to be escaped is escaped anew as a whole: `%2F` in it
-    becomes a slash.
+    As in Go, a path with any character that needs escaping is decoded and re-encoded entirely, so
+    `%2F` in such a path becomes a slash.
 
     Raises:
-        ValueError: An escape in it is none, in Go's words.
+        ValueError: The path contains an invalid escape. The message matches Go's.
     """
     if bad := _BAD_ESCAPE.search(path):
         raise ValueError(f'invalid URL escape "{bad[0]}"')
@@ -38,30 +38,33 @@ def escaped_path(path: str) -> str:
 
 
 def path_segment(name: str) -> str:
-    """A name as one segment of a path, also one that would lead to another folder.
+    """Percent-encode `name` as a single path segment, even if it is `..` or contains a slash.
 
-    Bytes that are no UTF-8 are halves of surrogate pairs, as in Python's names of files.
+    Bytes that are not valid UTF-8 are passed as surrogate escapes, as in Python's file names.
     """
     escaped = quote(name, safe="", errors="surrogateescape")
     return escaped.replace(".", "%2E") if name in (".", "..") else escaped
 
 
 def key_path(key: str) -> str:
-    """Where the API has a key, or all that begin so; bytes as in `path_segment`."""
+    """Return the HTTP API path of a KV key or key prefix, percent-encoded."""
     escaped = f"/{quote(key, safe='/', errors='surrogateescape')}"
-    # `//` and `/.` as they are would be tidied up on the way.
+    # Escape `//` and `/.`, which path normalization would otherwise remove.
     return "/v1/kv" + escaped.replace("//", "/%2F").replace("/.", "/%2E")
 
 
 def escaped_query(query: str) -> str:
-    """The query of a request. Go sends it as it stands, which servers refuse if it has a space."""
+    """Percent-encode spaces, control characters and non-ASCII characters in a query string.
+
+    Go sends them unescaped, but servers reject a query that contains a space.
+    """
     return quote(query, safe=_PRINTABLE, errors="surrogateescape")
 
 
 def ascii_host(host: str) -> str:
-    """A host name as DNS and the Host header have it.
+    """Return the ASCII (IDNA) form of a host name, for DNS and the Host header.
 
     Raises:
-        ValueError: It cannot be one.
+        ValueError: The name cannot be encoded.
     """
     return host if host.isascii() else host.encode("idna").decode("ascii")

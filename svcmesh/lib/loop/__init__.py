@@ -1,5 +1,5 @@
-"""What everything on the event loop uses: tasks with an owner, watches by topic, short pauses.
+"""Event loop utilities: background tasks, watches, timers, threads and time slicing.
 
-An agent is one process with one event loop. Whoever stalls it has the other members take this one
-for dead, so what can be large is done in slices, and what blocks on a thread.
+An agent is one process with one event loop. If the loop stalls, other members declare the agent
+dead. Long computations therefore run in time slices, and blocking calls run in threads.
 """

@@ -1,4 +1,4 @@
-"""Takes connections in turns with all else, and loses none at the end."""
+"""Accepting connections without starving the event loop or leaking any at shutdown."""
 
 import asyncio
 import socket
@@ -7,10 +7,10 @@ from collections.abc import Callable, Sequence
 from typing import Final
 
 ACCEPTS_MAX: Final = 32
-"""Connections taken in one turn of the event loop: thousands may come at one moment."""
+"""Maximum connections accepted per event loop iteration. Thousands may arrive together."""
 
 ACCEPTING_TURNS: Final = 3
-"""Of the loop, until a connection that was just accepted is made."""
+"""Event loop iterations that asyncio needs to set up a newly accepted connection."""
 
 
 async def take_connections(
@@ -21,11 +21,14 @@ async def take_connections(
     tls: ssl.SSLContext | None = None,
     handshake_timeout_s: float | None = None,
 ) -> asyncio.Server:
-    """Have `accept` called for each client of a socket; up to `backlog` wait in the kernel."""
+    """Start a server on a listening socket, calling `protocol_factory` for each connection.
+
+    Up to `backlog` connections can queue in the kernel.
+    """
     server = await asyncio.get_running_loop().create_server(
         accept,
         sock=listening,
-        # For asyncio that is also how many it takes in a turn.
+        # asyncio also uses `backlog` as the number of connections to accept per iteration.
         backlog=ACCEPTS_MAX,
         ssl=tls,
         ssl_handshake_timeout=None if tls is None else handshake_timeout_s,
@@ -35,9 +38,9 @@ async def take_connections(
 
 
 async def stop_accepting(listeners: Sequence[asyncio.Server]) -> None:
-    """Close listeners. All connections that came in by them are made then.
+    """Close listeners after the connections that they have already accepted are set up.
 
-    asyncio loses whom it has accepted but not attached when a server is closed.
+    Closing an asyncio server directly leaks connections that are accepted but not yet attached.
     """
     loop = asyncio.get_running_loop()
     for listener in listeners:

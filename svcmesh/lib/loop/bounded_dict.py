@@ -1,4 +1,4 @@
-"""Memory with a bound, for what is learned while the agent runs."""
+"""A size-limited dictionary, and rate limiting of repeated messages."""
 
 from collections import OrderedDict
 from collections.abc import Hashable
@@ -12,10 +12,9 @@ KEYS_MAX: Final = 256
 
 
 class BoundedDict(OrderedDict[K, V]):
-    """The latest entries. What is set counts as new, and the oldest makes room."""
+    """A dictionary that evicts the least recently set entry when it exceeds its size limit."""
 
     def __init__(self, most: int) -> None:
-        """Keep no more than `most`."""
         super().__init__()
         self._most = most
 
@@ -27,20 +26,19 @@ class BoundedDict(OrderedDict[K, V]):
 
 
 class RepeatSuppressor:
-    """What was said lately, so that the same is said again only after a while."""
+    """Limits each message, identified by a key, to one report every `repeat_s` seconds."""
 
     def __init__(self, repeat_s: float) -> None:
-        """Forget what was said after `repeat_s`."""
         self._repeat_s = repeat_s
         self._said_at: BoundedDict[Hashable, float] = BoundedDict(KEYS_MAX)
 
     def is_due(self, what: Hashable = None, *, now: float) -> bool:
-        """Whether to say it now; it counts as said then."""
+        """Return whether the message for `key` may be reported now. If so, record the report."""
         if now - self._said_at.get(what, -inf) < self._repeat_s:
             return False
         self._said_at[what] = now
         return True
 
     def take_back(self, what: Hashable = None) -> bool:
-        """Forget that it was said, as it holds no more; whether it was."""
+        """Stop suppressing the message for `key`. Return whether it had been reported."""
         return self._said_at.pop(what, None) is not None

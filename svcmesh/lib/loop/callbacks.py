@@ -1,4 +1,4 @@
-"""What comes of something that has no task: told to whoever began it, or awaited after all."""
+"""Completion callbacks for operations that run without a task, and adapters to futures."""
 
 import asyncio
 import logging
@@ -8,20 +8,20 @@ from typing import Any
 logger = logging.getLogger("loop")
 
 Done = Callable[[Any], None]
-"""Takes what has come of something, once: its answer, or the `SvcmeshError` that was met."""
+"""A callback that is called once, with an operation's result or its `SvcmeshError`."""
 
 
 def tell(done: Done, outcome: object) -> None:
-    """Call it in the midst of work for others, which has to go on; if it fails, that is logged."""
+    """Call `done(outcome)`, logging any exception so that the caller's other work continues."""
     try:
         done(outcome)
     except Exception:
-        # Whatever it is, it is the fault of who wanted to know.
-        logger.exception("what came of something could not be delivered")
+        # A bug in one callback must not affect other operations.
+        logger.exception("unexpected error in a completion callback")
 
 
 def settle(waiting: "asyncio.Future[Any]", outcome: object) -> None:
-    """Give an outcome to whoever awaits it, if somebody still does."""
+    """Complete a future with a result or an exception, unless the future is already done."""
     if waiting.done():
         return
     if isinstance(outcome, BaseException):
@@ -31,13 +31,13 @@ def settle(waiting: "asyncio.Future[Any]", outcome: object) -> None:
 
 
 def seen(over: "asyncio.Future[Any]") -> None:
-    """Look at what has failed, perhaps, as nobody else may be left to do so."""
+    """Mark a finished future's exception as retrieved, so that asyncio does not log it."""
     if not over.cancelled():
         over.exception()
 
 
 def awaited(begin: Callable[[Done], None]) -> "asyncio.Future[Any]":
-    """Begin something that is told to a `Done`, for somebody who awaits it."""
+    """Start a callback-based operation and return a future for its outcome."""
     waiting: asyncio.Future[Any] = asyncio.get_running_loop().create_future()
     begin(lambda outcome: settle(waiting, outcome))
     return waiting

@@ -1,7 +1,7 @@
-"""Programs that end with this process, however that ends.
+"""Terminates child processes when this process exits, even if it is killed.
 
-Whoever is killed cannot end what it has started. So a shell of a session of its own is told which
-programs run for us, by a pipe that the kernel closes with our process.
+A killed process cannot stop its children. A helper shell in its own session therefore receives
+their PIDs through a pipe, and terminates them when the kernel closes that pipe.
 """
 
 import os
@@ -29,14 +29,14 @@ for _ in 1 2 3 4 5; do
 done
 send KILL
 """
-"""What is left gets five seconds to end in order."""
+"""The helper's script. Remaining children get SIGTERM, and SIGKILL five seconds later."""
 
 _pipe: int | None = None
-"""To the shell, once there is one; -1: it cannot be started."""
+"""The pipe to the helper shell: None before it is started, and -1 if it failed to start."""
 
 
 def guard(target: int) -> None:
-    """Have a program ended when this process is gone. As for kill(2), a group is negative."""
+    """Terminate `target` when this process exits. As in kill(2), a negative ID is a group."""
     global _pipe
     if _pipe is None:
         _pipe = _start()
@@ -44,13 +44,13 @@ def guard(target: int) -> None:
 
 
 def release(target: int) -> None:
-    """The program has ended, or may go on alone."""
+    """Cancel `register_child` for a process that has exited or may outlive this one."""
     _tell(f"{target} over\n")
 
 
 def _tell(line: str) -> None:
     if _pipe is not None:
-        # Without a shell, as in the smallest containers, everything else works.
+        # Minimal containers have no shell. The agent still works there, without this cleanup.
         with suppress(OSError):
             os.write(_pipe, line.encode())
 

@@ -1,7 +1,8 @@
-"""Programs that are run for us: they end with us, and have the limits that we were given.
+"""Child processes that exit with the agent and get its original file descriptor limit.
 
-An agent may open as many files as the system allows. The soft limit is kept low for programs that
-use select(), or close every descriptor up to it. We do neither, and each waiting client costs one.
+The agent raises its soft descriptor limit to the hard limit, because each connected client needs a
+descriptor. Children get the original soft limit, because some programs use select() or close every
+descriptor up to the limit.
 """
 
 import asyncio
@@ -18,18 +19,21 @@ from svcmesh.lib.loop.child_reaper import SHELL, guard, release
 from svcmesh.lib.loop.threads import in_thread
 
 WITH_LIMIT: Final = 'ulimit -Sn "$0" && exec "$@"'
-"""Setting it between fork and exec would take a copy of our memory's tables, with all threads
-stopped. Besides, the program is looked for by the shell: on a disk that hangs, only that hangs."""
+"""A shell command that restores the descriptor limit and then runs the program.
+
+Setting the limit between fork and exec would copy the agent's page tables with all threads stopped.
+The shell also does the PATH lookup, so a hung disk blocks only the child.
+"""
 
 KILLED_S: Final = 1.0
-"""How long a killed program is waited for."""
+"""How long to wait for a process to exit after SIGKILL."""
 
 _given: int | None = None
-"""The soft limit at our start, once it is raised."""
+"""The soft descriptor limit at startup. None until the limit has been raised."""
 
 
 def raise_descriptor_limit() -> None:
-    """Use as many file descriptors as the system lets us."""
+    """Raise this process's soft limit on open file descriptors to the hard limit."""
     global _given
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
     resource.setrlimit(resource.RLIMIT_NOFILE, (hard, hard))
@@ -37,12 +41,14 @@ def raise_descriptor_limit() -> None:
 
 
 async def start_child(command: Sequence[str], **options: Any) -> Process:  # noqa: ANN401 -- passed on
-    """Start a program, with the options of `asyncio.create_subprocess_exec`.
+    """Start a child process with the agent's original file descriptor limit.
+
+    `options` are passed to `asyncio.create_subprocess_exec`.
 
     Raises:
-        OSError, ValueError: It cannot be started.
+        OSError, ValueError: The process cannot be started.
     """
-    # What is not there is started all the same, to learn why not.
+    # A missing program is started without the shell, so that the caller gets the real error.
     if _given is not None and await in_thread(partial(_are_there, SHELL, command[0])):
         command = [SHELL, "-c", WITH_LIMIT, str(_given), *command]
     return await asyncio.create_subprocess_exec(*command, **options)
@@ -55,12 +61,13 @@ async def running(
     grace_s: float = 0.0,
     **options: Any,  # noqa: ANN401 -- passed on
 ) -> AsyncIterator[Process]:
-    """Run a program that goes with the block, or with this process, and what it has started too.
+    """Run a child process, and kill its process group if it is still running when the block exits.
 
-    With `grace_s` it is asked to end first, and killed after that time.
+    The group is also killed if the block raises or this process exits. If `grace_s` is not 0,
+    SIGTERM is sent first, and SIGKILL after at most that many seconds.
 
     Raises:
-        OSError, ValueError: It cannot be started.
+        OSError, ValueError: The process cannot be started.
     """
     process = await start_child(command, start_new_session=True, **options)
     guard(-process.pid)
@@ -80,6 +87,6 @@ async def running(
 
 
 def _are_there(*programs: str) -> bool:
-    from shutil import which  # it brings three ways to compress
+    from shutil import which  # Imported lazily: it loads three compression modules.
 
     return all(which(program) for program in programs)

@@ -1,4 +1,4 @@
-"""Waiting for something to happen, but not for ever."""
+"""Waiting for an event or a condition, with a timeout."""
 
 import asyncio
 from collections.abc import Callable
@@ -6,7 +6,7 @@ from contextlib import suppress
 
 
 async def is_set_within(event: asyncio.Event, wait_s: float | None) -> bool:
-    """Return when it is set, or the time is over; whether it is set. None: there is time."""
+    """Wait up to `wait_s` seconds (None: no limit) for `event`. Return whether it is set."""
     with suppress(TimeoutError):
         async with asyncio.timeout(wait_s):
             await event.wait()
@@ -18,9 +18,9 @@ async def holds_within(
     wait_s: float | None,
     watch: Callable[[Callable[[], None]], Callable[[], object]],
 ) -> bool:
-    """Return when `is_so` says that it is, or the time is over; whether it is.
+    """Wait up to `wait_s` seconds (None: no limit) for `condition()`. Return its final value.
 
-    `watch` has a function called after the next change, and returns what has it forgotten.
+    `watch` registers a callback for the next change, and returns a function that cancels it.
     """
     with suppress(TimeoutError):
         async with asyncio.timeout(wait_s):

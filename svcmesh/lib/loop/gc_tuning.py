@@ -1,13 +1,13 @@
-"""Keeps the garbage collector's full passes short.
+"""Keeps the garbage collector's full collections short.
 
-A full pass goes over every object that it has not been told to leave alone: 70 ms and more over
-what thousands of waiting queries hold, in which the event loop stands. Left to itself Python makes
-one whenever the number of objects has grown by a quarter. Here there is one as soon as enough has
-come to keep it busy for some milliseconds, and what it leaves is frozen: later passes leave it out.
+A full collection visits every object that is not frozen. With thousands of blocking queries, it
+stalls the event loop for 70 ms or more. By default, Python runs one when the number of objects has
+grown by a quarter. This module runs one as soon as there are a few milliseconds' worth of new
+objects, and freezes the survivors of a slow one so that later collections skip them.
 
-Frozen objects free themselves when nobody refers to them, but those in a cycle stay until the end.
-What is made often and lives for long must therefore leave no cycle when it ends: connections,
-waiting queries, kept answers and rows of the catalog do not.
+Reference counting still frees frozen objects, but frozen cycles are never collected. Objects that
+are created often and live long must therefore leave no cycle behind. This applies to connections,
+blocking queries, cached responses and catalog rows.
 """
 
 import gc
@@ -18,22 +18,28 @@ from math import inf
 from typing import Final
 
 PASS_S_MAX: Final = 0.005
-"""A full pass that took longer was over too much; it is due when passes over what is new have taken
-as long since the last one."""
+"""The time budget of a full collection. Survivors of a slower one are frozen.
+
+A full collection is triggered when generation 1 collections have used this much time since the last
+full one.
+"""
 
 THRESHOLDS: Final = (400, 2, 10)
-"""Of Python's collector; below its own, for more passes that are shorter. Thousands of waiting
-queries renew as many objects as they free, which makes passes rare, and each goes over a lot."""
+"""Collector thresholds, lower than Python's defaults, for shorter, more frequent collections.
+
+Blocking queries allocate as many objects as they free, which otherwise makes collections rare and
+long.
+"""
 
 _MIDDLE, _FULL = 1, 2
-"""Generations of objects: what has lived through a pass over the first, and the oldest."""
+"""The collector's middle and oldest generations."""
 
 
 @contextmanager
 def paused() -> Iterator[None]:
-    """Keep the collector still while a great many objects are made that are there to stay.
+    """Disable garbage collection while many long-lived objects are created, then freeze them.
 
-    It would go over all of them again and again; afterwards they are frozen.
+    The collector would otherwise traverse these objects repeatedly.
     """
     was_enabled = gc.isenabled()
     with HeldBack():
@@ -45,9 +51,10 @@ def paused() -> Iterator[None]:
 
 
 class HeldBack:
-    """Keeps the collector still for a moment in which many objects are made, and most go again."""
+    """A context manager that disables garbage collection during a burst of allocations."""
 
-    # No generator: that takes longer than it takes to hear a rumor again.
+    # Not a `contextmanager` generator, which would cost more than handling a duplicate gossip
+    # message.
 
     def __enter__(self) -> None:
         self._was_enabled = gc.isenabled()
@@ -59,7 +66,7 @@ class HeldBack:
 
 
 class CollectorWatch:
-    """Freezes what is there to stay, from `start` to `stop`; one of it runs in a process."""
+    """Triggers early full collections and freezes long-lived objects. Use one per process."""
 
     def __init__(
         self,
@@ -67,26 +74,29 @@ class CollectorWatch:
         *,
         clock: Callable[[], float] = time.thread_time,
     ) -> None:
-        """`soon` calls something in a turn of its own, also when it is called from other threads.
+        """Create the tuner without starting it.
 
-        `clock` gives processor time: on a busy machine a short pass may end late.
+        Args:
+            call_soon: Schedules a function on the event loop. Must be thread-safe.
+            clock: Returns CPU time, because elapsed time is misleading on a busy host.
         """
         self.full_passes = self.freezes = 0
         self.longest_pass_s = 0.0
         self._soon, self._clock = soon, clock
         self._began_at = 0.0
         self._since_full_s = 0.0
-        """What passes over new objects have taken; infinite when a full one is on its way."""
+        """Time in generation 1 collections since the last full one; infinite if one is scheduled.
+        """
         self._thresholds = gc.get_threshold()
 
     def start(self) -> None:
-        """Freeze what is there, and watch the collector from now on."""
+        """Freeze all existing objects and start monitoring collections."""
         gc.freeze()
         gc.set_threshold(*THRESHOLDS)
         gc.callbacks.append(self._on_pass)
 
     def stop(self) -> None:
-        """Leave the collector as it was before `start`."""
+        """Restore the collector's thresholds and unfreeze all objects."""
         if self._on_pass in gc.callbacks:
             gc.callbacks.remove(self._on_pass)
             gc.set_threshold(*self._thresholds)

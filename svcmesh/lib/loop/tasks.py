@@ -1,4 +1,4 @@
-"""Tasks in the background, and tasks that several wait for."""
+"""Management of background tasks and of tasks shared by concurrent callers."""
 
 import asyncio
 import logging
@@ -14,7 +14,7 @@ logger = logging.getLogger("agent")
 
 
 async def end_all(tasks: Iterable[asyncio.Task[Any]]) -> None:
-    """Cancel tasks, and wait for their end, whatever it is."""
+    """Cancel tasks and wait for them to finish, ignoring their results and exceptions."""
     tasks = list(tasks)
     for task in tasks:
         task.cancel()
@@ -22,10 +22,14 @@ async def end_all(tasks: Iterable[asyncio.Task[Any]]) -> None:
 
 
 class SharedTasks(dict[K, "asyncio.Task[T]"]):
-    """Work under way by what it is for: who wants the same meanwhile shares it."""
+    """Running tasks by key, so that concurrent callers with the same key share one task."""
 
     def begin(self, key: K, work: Callable[[], Coroutine[Any, Any, T]]) -> "asyncio.Task[T]":
-        """The task that does it. Await it shielded: the others still want it when one is gone."""
+        """Return the running task for `key`, or start one that runs `work`.
+
+        Await the task with `asyncio.shield`, so that one canceled caller does not cancel it for
+        all.
+        """
         if (task := self.get(key)) is None:
             task = self[key] = asyncio.get_running_loop().create_task(work())
             task.add_done_callback(lambda _: self.pop(key, None))
@@ -34,7 +38,7 @@ class SharedTasks(dict[K, "asyncio.Task[T]"]):
 
 
 class BackgroundTasks:
-    """Tasks of one owner, which end with it. One that fails is in the log."""
+    """A set of background tasks that are canceled together. Task failures are logged."""
 
     def __init__(self) -> None:
         self._tasks: set[asyncio.Task[Any]] = set()
@@ -47,7 +51,7 @@ class BackgroundTasks:
         return task
 
     async def end(self) -> None:
-        """Cancel what still runs, and wait for it."""
+        """Cancel the running tasks and wait for them to finish."""
         await end_all(self._tasks)
 
     def _note_end(self, task: asyncio.Task[Any]) -> None:

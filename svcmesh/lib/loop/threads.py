@@ -1,8 +1,8 @@
-"""Blocking calls on threads of their own: for what may hang, as disks and resolvers do.
+"""Dedicated threads for blocking calls that may hang, such as disk I/O and DNS lookups.
 
-The loop's pool has a handful of threads for everybody, and no process ends before they do: one call
-that hangs there keeps others from working, and the agent from ending. That pool is for work that
-takes processor time only.
+The event loop's default executor has only a few threads, and the process cannot exit until they
+finish. A call that hangs there delays other work and blocks shutdown. Use the default executor only
+for CPU-bound work.
 """
 
 import asyncio
@@ -18,17 +18,17 @@ T = TypeVar("T")
 
 
 async def in_thread(call: Callable[[], T]) -> T:
-    """Make a call on a thread that nobody else needs; what it returns or raises.
+    """Run `call` in a new daemon thread, and return its result or raise its exception.
 
-    When cancelled, the call goes on, and nobody waits for it.
+    If the caller is canceled, the thread keeps running and its result is discarded.
     """
     return await asyncio.wrap_future(_begin(call))
 
 
 def ahead(values: Iterator[T]) -> Iterator[T]:
-    """The same values, none of them None: while the caller is at one, a thread gets the next.
+    """Yield `values`, computing each next value in a thread while the caller uses the current one.
 
-    For what leaves the interpreter to others for long, as the unpacking of megabytes does.
+    No value may be None. This helps with work that releases the GIL, such as decompression.
     """
     following = _begin(partial(next, values, None))
     while (value := following.result()) is not None:
@@ -43,7 +43,7 @@ def _begin(call: Callable[[], T]) -> Future[T]:
     def work() -> None:
         try:
             result = call()
-        # Whoever asked is told, whatever it is.
+        # Propagate every exception to the caller.
         except BaseException as error:
             outcome.set_exception(error)
         else:
@@ -54,11 +54,11 @@ def _begin(call: Callable[[], T]) -> Future[T]:
 
 
 _importing: Final[set[str]] = set()
-"""Modules that a thread is at."""
+"""Names of the modules that a thread is currently importing."""
 
 
 async def imported(name: str) -> Any:  # noqa: ANN401 -- a module
-    """A module that few agents need, imported beside the event loop: that takes up to a second."""
+    """Import a module in a worker thread, because an import can block for up to a second."""
     if name in sys.modules and name not in _importing:
         return sys.modules[name]
     _importing.add(name)

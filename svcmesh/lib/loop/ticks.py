@@ -1,22 +1,22 @@
-"""When an agent looks whether anything has changed: all who do so now and then look together.
+"""Aligns periodic polling to common ticks, so that an idle agent wakes up less often.
 
-An idle one has a dozen such looks, every second or every few. Each at a moment of its own would
-wake the process as often.
+An idle agent runs about a dozen polls, every second or every few seconds. Without alignment, each
+would wake the process separately.
 """
 
 import asyncio
 from typing import Final
 
 EARLY: Final = 0.1
-"""Of a period: a timer may run a moment before its time, and that one is not to come again."""
+"""The fraction of a period by which a timer may fire early without repeating the same tick."""
 
 
 def next_tick_at(every_s: float, *, now: float) -> float:
-    """The next instant on the loop's clock that is a multiple of the period."""
+    """Return the next multiple of `every_s` after `now`, skipping one that is nearly due."""
     return (now / every_s + EARLY) // 1 * every_s + every_s
 
 
 async def next_tick(every_s: float) -> None:
-    """Return at the next tick."""
+    """Sleep until the event loop's clock reaches the next multiple of `every_s`."""
     now = asyncio.get_running_loop().time()
     await asyncio.sleep(next_tick_at(every_s, now=now) - now)

@@ -1,7 +1,7 @@
-"""Turns on the event loop for long work: all of it together has one slice in each pass of the loop.
+"""Cooperative time slicing: all long computations share one slice per event loop iteration.
 
-Work that pauses every few milliseconds is short only if it is alone: of a hundred long answers each
-would take its few milliseconds, one after the other, before the loop looks at its sockets again.
+Yielding every few milliseconds is not enough. A hundred large responses would each use their few
+milliseconds before the loop polled its sockets again.
 """
 
 import asyncio
@@ -14,14 +14,14 @@ from weakref import WeakKeyDictionary
 T = TypeVar("T")
 
 SLICE_S: Final = 0.004
-"""How long work goes on before the event loop looks at its sockets."""
+"""How long a computation may run before the event loop polls its sockets."""
 
 SHORT_S: Final = 0.00025
-"""What takes no longer waits for nobody."""
+"""A computation that finishes within this time does not need to wait for a slice."""
 
 
 class _Turns:
-    """Who works in this pass of a loop, and who waits for another one."""
+    """Grants one time slice per event loop iteration, in FIFO order."""
 
     def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
         self._loop = loop
@@ -29,14 +29,14 @@ class _Turns:
         self._waiting: deque[asyncio.Future[None]] = deque()
 
     def take(self) -> bool:
-        """Take the slice of this pass; False when somebody has it, or others come first."""
+        """Claim this iteration's slice. Return False if it is taken or others are waiting."""
         if self._is_taken or self._waiting:
             return False
         self._end_with_pass()
         return True
 
     def wait(self) -> "asyncio.Future[None]":
-        """Done when it is the caller's turn."""
+        """Return a future that completes when the caller is granted a slice."""
         turn = self._loop.create_future()
         self._waiting.append(turn)
         if not self._is_taken:
@@ -61,7 +61,7 @@ _turns: WeakKeyDictionary[asyncio.AbstractEventLoop, _Turns] = WeakKeyDictionary
 
 
 def _turns_here() -> _Turns:
-    """Those of the running loop."""
+    """Return the scheduler of the running event loop."""
     loop = asyncio.get_running_loop()
     turns = _turns.get(loop)
     if turns is None:
@@ -70,7 +70,7 @@ def _turns_here() -> _Turns:
 
 
 class TimeSlicer:
-    """One piece of long work. It asks after every short step whether it `is_over`, and pauses."""
+    """Paces one long computation, which checks `should_pause` after each step and calls `pause`."""
 
     def __init__(self) -> None:
         self._is_new = True
@@ -78,7 +78,7 @@ class TimeSlicer:
 
     @property
     def is_over(self) -> bool:
-        """Whether it is time to `pause`. Cheap enough to ask after every row."""
+        """Whether the time slice is used up. Cheap enough to check after every row."""
         if perf_counter() < self._ends_at:
             return False
         if self._is_new and _turns_here().take():
@@ -88,14 +88,17 @@ class TimeSlicer:
         return True
 
     async def pause(self) -> None:
-        """Let the event loop, and other long work, do what waits; then start another slice."""
+        """Yield to the event loop and to other long computations, then start a new time slice."""
         self._is_new = False
         await _turns_here().wait()
         self._ends_at = perf_counter() + SLICE_S
 
 
 def if_short(steps: Generator[None, None, T]) -> T | None:
-    """What steps return if they are few; None: the rest of them is for `in_turns`."""
+    """Run a generator for at most one time slice, and return its result if it finishes.
+
+    Return None if it has not finished. The caller can then continue it with `run_sliced`.
+    """
     slices = TimeSlicer()
     while True:
         try:
@@ -110,7 +113,10 @@ def if_short(steps: Generator[None, None, T]) -> T | None:
 async def in_turns(
     steps: Generator[None, None, T], *, before: Callable[[], Awaitable[None]] | None = None
 ) -> T:
-    """Take short steps to their end; what they return. `before` is awaited before each slice."""
+    """Run a generator to completion in time slices, and return its result.
+
+    `before` is awaited before each slice.
+    """
     if before is not None:
         await before()
     slices = TimeSlicer()
@@ -127,7 +133,7 @@ async def in_turns(
 
 
 async def collect(values: Iterable[T], keep: Callable[[T], bool] | None = None) -> list[T]:
-    """Many values, or those of them that are to be kept, each of which takes its moment."""
+    """Build a list from `values` in time slices, including only those that `keep` accepts."""
     found, slices = list[T](), TimeSlicer()
     for value in values:
         if keep is None or keep(value):

@@ -1,4 +1,4 @@
-"""The timer of a state machine, which has another next deadline after each event."""
+"""A resettable timer for state machines, whose next deadline changes after each event."""
 
 import asyncio
 from collections.abc import Callable
@@ -6,7 +6,7 @@ from math import inf
 
 
 class DeadlineTimer:
-    """Calls `ring` at the time that it was last set to, until `end`."""
+    """Calls `callback` at the deadline most recently passed to `set`, until it is closed."""
 
     def __init__(self, ring: Callable[[], None]) -> None:
         self._ring = ring
@@ -15,7 +15,7 @@ class DeadlineTimer:
         self._has_ended = False
 
     def set(self, at: float) -> None:
-        """Ring then, by the loop's clock, and not before. Infinite: not at all."""
+        """Set the deadline, on the event loop's clock. Infinity disarms the timer."""
         if self._timer is not None:
             if self._timer.when() == at:
                 return
@@ -25,7 +25,7 @@ class DeadlineTimer:
             self._timer = self._loop.call_at(at, self._on_timer)
 
     def end(self) -> None:
-        """Never ring again, whatever is set."""
+        """Cancel the timer permanently. Later calls to `set` have no effect."""
         self._has_ended = True
         self.set(inf)
 

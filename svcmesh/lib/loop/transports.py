@@ -1,15 +1,16 @@
-"""What asyncio keeps of a connection that has ended.
+"""Breaks a reference cycle that asyncio leaves in closed transports.
 
-Connections live for long, so a ring that one leaves may stay for good (`gc_tuning.py`).
+Connections are long-lived, so their objects may be frozen, and a frozen cycle is never collected
+(see `gc_tuning.py`).
 """
 
 import asyncio
 
 
 def receiving(transport: asyncio.Transport) -> asyncio.Transport:
-    """The one that reads the socket: `transport`, or with TLS the one below.
+    """Return the transport that reads the socket: `transport`, or its underlying one with TLS.
 
-    To be asked for while it is connected.
+    Call this while the connection is open.
     """
     tls = getattr(transport, "_ssl_protocol", None)
     below: asyncio.Transport = transport if tls is None else tls._transport
@@ -17,5 +18,5 @@ def receiving(transport: asyncio.Transport) -> asyncio.Transport:
 
 
 def release(received: asyncio.Transport) -> None:
-    """Break the ring that Python 3.11 leaves, when what was `receiving` is lost."""
-    received._read_ready_cb = None  # type: ignore[attr-defined] # of its own transports
+    """Break the reference cycle that Python 3.11 leaves in a closed socket transport."""
+    received._read_ready_cb = None  # type: ignore[attr-defined]  # private to asyncio

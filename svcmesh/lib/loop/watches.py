@@ -1,4 +1,4 @@
-"""Who waits for what: callbacks by topic. No I/O."""
+"""One-shot change callbacks, registered by topic. No I/O."""
 
 from collections.abc import Callable, Hashable, Iterable
 from functools import partial
@@ -17,7 +17,7 @@ class Watch(Generic[Topic]):
 
 
 class WatchRegistry(Generic[Topic]):
-    """Watches by topic. A watch that has fired or was cancelled is forgotten."""
+    """One-shot watches, indexed by topic. A watch is removed when it fires or is canceled."""
 
     __slots__ = ("_by_topic", "_waiting")
 
@@ -26,7 +26,7 @@ class WatchRegistry(Generic[Topic]):
         self._waiting: set[Watch[Topic]] = set()
 
     def __len__(self) -> int:
-        """The number of watches that wait."""
+        """Return the number of pending watches."""
         return len(self._waiting)
 
     def add(self, topics: Iterable[Topic], on_change: Callable[[], None]) -> Watch[Topic]:
@@ -38,11 +38,11 @@ class WatchRegistry(Generic[Topic]):
         return watch
 
     def watch(self, topics: Iterable[Topic], on_change: Callable[[], None]) -> Callable[[], None]:
-        """`add`; what is returned cancels it."""
+        """Register a watch like `add`, and return a function that cancels it."""
         return partial(self.cancel, self.add(topics, on_change))
 
     def cancel(self, watch: Watch[Topic]) -> None:
-        """Forget a watch; one that has fired already is fine."""
+        """Remove a watch. This has no effect if the watch has already fired."""
         self._waiting.discard(watch)
         for topic in watch.topics:
             waiting = self._by_topic.get(topic)
@@ -53,11 +53,11 @@ class WatchRegistry(Generic[Topic]):
                 del self._by_topic[topic]
 
     def waits_for_more_than(self, topic: Topic) -> bool:
-        """Whether anybody waits for anything else."""
+        """Return whether any topic other than `topic` is being watched."""
         return len(self._by_topic) > (topic in self._by_topic)
 
     def topics(self) -> list[Topic]:
-        """Everything that somebody waits for."""
+        """Return all topics that have a pending watch."""
         return list(self._by_topic)
 
     def fire(self, topics: Iterable[Topic]) -> None:

@@ -1,1 +1,1 @@
-"""An HTTP server for whoever needs one: connections, routing, bodies, waiting queries."""
+"""A general-purpose HTTP server: connections, routing, request bodies and blocking queries."""

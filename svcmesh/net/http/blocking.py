@@ -1,9 +1,8 @@
-"""Queries that wait for a change: thousands of them, most for the same answer.
+"""Efficient handling of thousands of blocking queries, most of which await the same response.
 
-Those with one question wait together, on one watch, and none has a task. When it fires, the first
-of them goes on to build the answer, which is then written to all others, directly to their
-connections. All of it is done in slices, with turns for the event loop between: gossip does not
-wait for it.
+Identical queries form a group that shares one watch, and none of them needs a task. When the watch
+fires, one query resumes and builds the response, which is then written directly to the connections
+of the others. The work is time-sliced so that it does not delay gossip.
 """
 
 import asyncio
@@ -20,21 +19,22 @@ from svcmesh.net.http.cache import CachedResponse, Question, Source, Topics
 from svcmesh.net.http.messages import Pending, Request
 
 WAKE_BATCH: Final = 50
-"""Queries that go on by themselves in one turn of the event loop: a few milliseconds' work."""
+"""Maximum queries resumed individually per event loop iteration: a few milliseconds of work."""
 
 SLICE_S: Final = 0.004
-"""How long answers are written before the event loop gets its turn."""
+"""How long to write responses before yielding to the event loop."""
 
 ReadyFor = Callable[[Question], CachedResponse | None]
 
 _TIMERS: Final = Context()
-"""For all timers: else each would have one of its own."""
+"""A context shared by all timers, so that asyncio does not copy one for each."""
 
 
 class Waiter(Pending):
-    """The answer to a query that waits for a change.
+    """The pending response to a blocking query.
 
-    It is settled with None when the client has been answered already. Else it goes on.
+    It resolves to None if a shared response was written directly to the client. Otherwise, `resume`
+    is called to produce the response.
     """
 
     __slots__ = ("deadline_at", "group", "index", "question", "request", "timer", "topics")
@@ -42,29 +42,29 @@ class Waiter(Pending):
     def __init__(
         self, request: Request, question: Question, topics: Topics, index: int, deadline_at: float
     ) -> None:
-        """Wait for a change of `topics`, after which an answer to `question` is above `index`."""
+        """Create a waiter for a change to `topics` that raises the query's index above `index`."""
         super().__init__()
         self.request, self.question, self.topics = request, question, topics
         self.index, self.deadline_at = index, deadline_at
         self.group: _Group | None = None
-        """Of those who wait for the same, as long as it does."""
+        """The group of identical queries, or None while this query is not waiting."""
         self.timer: asyncio.TimerHandle
 
     def is_let_in(self) -> bool:
-        """Whether the client may still see what the others of the group may."""
+        """Return whether the client is still allowed to read the group's shared response."""
         return True
 
     def go_on(self) -> None:
-        """There is news, or its time is over, or the server closes."""
+        """Continue the query after a change, a timeout or server shutdown."""
         raise NotImplementedError
 
     def cancel(self) -> None:
-        """Nobody wants the answer any more."""
+        """Abandon the query and stop waiting."""
         super().cancel()
         self.leave()
 
     def leave(self) -> bool:
-        """Wait no more; False if it did not."""
+        """Leave the group and cancel the timeout. Return False if the query was not waiting."""
         group, self.group = self.group, None
         if group is None:
             return False
@@ -74,43 +74,42 @@ class Waiter(Pending):
 
 
 class _Group(Struct, eq=False):
-    """Waiters who wait for the same."""
+    """Identical blocking queries that share one watch."""
 
     question: Question
     topics: Topics
     forget: Callable[["_Group"], None]
-    """Called when the last of them has gone before there was a change."""
+    """Called if the last waiter leaves before the watch fires."""
     waiters: dict[Waiter, None] = field(default_factory=dict)
     cancel: Callable[[], object] | None = None
     """Cancels the watch; None when it has fired."""
     in_turn: deque[Waiter] = field(default_factory=deque)
-    """After a change: who has not been seen to."""
+    """Waiters that have not been handled since the watch fired."""
     has_sent_one: bool = False
-    """Whether a waiter is on its way to build the answer."""
+    """Whether one waiter has been resumed to build the shared response."""
 
     def remove(self, waiter: Waiter) -> None:
-        """One of them waits no more."""
         del self.waiters[waiter]
         if not self.waiters and self.cancel is not None:
             self.forget(self)
 
 
 class BlockingQueries:
-    """All that wait for a change of one source."""
+    """Tracks all blocking queries that wait for changes to one data source."""
 
     def __init__(self, source: Source, ready_for: ReadyFor) -> None:
-        """`ready_for` gives the answer to a question as it is now, if it has been built."""
+        """`lookup_cached` returns the up-to-date cached response for a query, or None."""
         self._source, self._ready_for = source, ready_for
         self._groups: dict[tuple[Question, Topics], _Group] = {}
         self._fired: deque[_Group] = deque()
         self._due: deque[Callable[[], object]] = deque()
-        """Who is to go on, in this turn of the event loop or a later one."""
+        """Callbacks that resume queries, to be run in this or a later event loop iteration."""
         self._calls: set[asyncio.Future[bool]] = set()
         self._is_working = False
         self._is_closed = False
 
     def close(self) -> None:
-        """Let everybody go, now and from now on."""
+        """Resume all waiting queries, and stop new ones from blocking."""
         self._is_closed = True
         for group in [*self._groups.values(), *self._fired]:
             for waiter in [*group.waiters]:
@@ -120,21 +119,24 @@ class BlockingQueries:
 
     @property
     def is_closed(self) -> bool:
-        """Whether nobody may wait any more."""
+        """Whether `close` has been called, after which queries no longer block."""
         return self._is_closed
 
     def is_known(self, topics: Topics, index: int) -> bool:
-        """Whether who has seen `index` knows all there is of `topics`, and may wait for more."""
-        # One above ours is of another run or another agent: it says nothing.
+        """Return whether a query at `index` should block because `topics` are unchanged since.
+
+        Always False if `index` is 0 or ahead of the source's index, or after `close`.
+        """
+        # A higher index than the source's comes from an earlier run or a different agent.
         source = self._source
         is_known: bool = 0 < index <= source.index and source.topic_index(topics) <= index
         return is_known and not self._is_closed
 
     def add(self, waiter: Waiter) -> None:
-        """Have it wait, from now on.
+        """Register a blocking query and start its timeout.
 
-        It is answered with what is ready for its question, if that is news to it and it says at
-        that moment that the client may see it.
+        After a change, the query receives the cached response if that has a higher index and the
+        client is still authorized. Otherwise it is resumed, unless it can keep waiting.
         """
         key = (waiter.question, waiter.topics)
         group = self._groups.get(key)
@@ -148,7 +150,7 @@ class BlockingQueries:
         waiter.timer = loop.call_at(waiter.deadline_at, self._send_on, waiter, context=_TIMERS)
 
     async def next_change(self, topics: Topics, deadline_at: float) -> bool:
-        """Wait for a change of `topics`; False when time is over, or on closing."""
+        """Wait for a change to `topics`. Return False on timeout or shutdown."""
 
         def watch(on_change: Callable[[], None]) -> Callable[[], object]:
             return partial(self._source.cancel_watch, self._source.watch(topics, on_change))
@@ -158,9 +160,9 @@ class BlockingQueries:
     async def next_call(
         self, watch: Callable[[Callable[[], None]], Callable[[], object]], deadline_at: float
     ) -> bool:
-        """Wait until what is given to `watch` is called; False when time is over, or on closing.
+        """Wait for the callback passed to `watch`. Return False on timeout or shutdown.
 
-        What `watch` returns is called at the end, to cancel it.
+        `watch` returns a cancel function, which is called when the wait ends.
         """
         if self._is_closed:
             return False
@@ -179,7 +181,7 @@ class BlockingQueries:
     # -- after a change ---------------------------------------------------------------------
 
     def _fire(self, group: _Group) -> None:
-        # Who comes from now on waits for the next change.
+        # Queries that arrive from now on form a new group and wait for the next change.
         self._forget(group)
         group.in_turn.extend(group.waiters)
         self._fired.append(group)
@@ -189,7 +191,7 @@ class BlockingQueries:
         del self._groups[group.question, group.topics]
         cancel = group.cancel
         assert cancel is not None
-        # The watch knows the group: each would keep the other until the collector comes.
+        # Break the reference cycle between the watch and the group.
         group.cancel = None
         cancel()
 
@@ -218,12 +220,13 @@ class BlockingQueries:
             self._work_soon()
 
     def _serve(self, group: _Group, ends_at: float) -> bool:
-        """Answer waiters of a group, or send them on; whether some are left."""
+        """Respond to or resume a group's waiters until `ends_at`. Return whether any remain."""
         in_turn = group.in_turn
         ready = None if self._is_closed else self._ready_for(group.question)
         if ready is None:
             if group.has_sent_one:
-                # It takes longer, or there will be none. They share what is being built.
+                # The response is slow to build or not cacheable. Resume the other waiters, which
+                # share any build that is in progress.
                 self._due.extend(partial(self._send_on, waiter) for waiter in in_turn)
                 return False
             while in_turn and not group.has_sent_one:
@@ -245,7 +248,7 @@ class BlockingQueries:
         return bool(in_turn)
 
     def _send_on(self, waiter: Waiter) -> bool:
-        """Let a waiter go on by itself; False if it waits no more, or still."""
+        """Resume a waiter. Return False if it had already left or can continue to wait."""
         if not waiter.leave():
             return False
         is_over = asyncio.get_running_loop().time() >= waiter.deadline_at

@@ -1,4 +1,4 @@
-"""Bodies of requests: bounded, and decoded with the words of Consul's errors."""
+"""Decoding of JSON request bodies, with Consul's error messages."""
 
 import json
 import math
@@ -13,10 +13,10 @@ DECODE_FAILED: Final = "Request decode failed"
 
 
 async def read_json(request: Request, *, failed: str = DECODE_FAILED) -> object:
-    """The body as a JSON value; `failed` begins the text of the error when it is none.
+    """Read the request body as JSON. `failed` is the prefix of decoding error messages.
 
     Raises:
-        ApiError: Larger than it may be (413), or no JSON (400).
+        ApiError: The body is too large (413) or is not valid JSON (400).
     """
     body = await request.read()
     if not body.strip():
@@ -29,18 +29,19 @@ async def read_json(request: Request, *, failed: str = DECODE_FAILED) -> object:
 
 
 async def read_fields(request: Request, *, failed: str = DECODE_FAILED) -> JsonFields:
-    """The fields of the object that the body is; `failed` begins the text of what is wrong.
+    """Read the request body as a JSON object. `failed` is the prefix of error messages.
 
     Raises:
-        ApiError, FieldError: It is none.
+        ApiError: The body is too large or is not valid JSON.
+        FieldError: The body is not an object.
     """
     return JsonFields(await read_json(request, failed=failed), DecodeOptions(failed=failed))
 
 
 def _first_value(body: bytes, words: str, problem: str) -> object:
-    """The value that the body begins with, as Consul's decoder takes it.
+    """Decode the first JSON value in `body`, as Consul's decoder does.
 
-    What follows the value is never looked at, and what is no text in it becomes replacement marks.
+    Data after the value is ignored, and invalid UTF-8 is replaced with U+FFFD.
     """
     text = body.decode("utf-8", "replace").lstrip(" \t\r\n")
     try:

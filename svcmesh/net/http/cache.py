@@ -1,8 +1,7 @@
-"""Answers that are sent again as long as what they were made from stays the same.
+"""A cache of HTTP responses, each valid until the data that it was built from changes.
 
-An answer depends on the path, the query, whether the client takes gzip and what it may see, and on
-nothing else that a request says; what it was made from is named by topics, whose index rises with
-every change.
+A response depends only on the path, the query string, gzip support and the client's ACL visibility.
+Its data is identified by topics, whose index increases with every change.
 """
 
 from collections import OrderedDict
@@ -19,53 +18,54 @@ OVERHEAD_BYTES: Final = 1400
 
 Topics = tuple[Hashable, ...]
 Question = tuple[str, bool] | tuple[str, bool, Hashable]
-"""What a client asked for, but for what it waits; whether it takes gzip; and what it may see, if
-not everybody may see all."""
+"""A cache key: the request target without `index`, `wait` and `token`, whether the client accepts
+gzip, and its ACL visibility if results are filtered.
+"""
 _NOT_ASKED: Final = ("index=", "wait=", "token=")
-"""Beginnings of parameters that say nothing of what is asked for."""
+"""Query parameters that are not part of the cache key."""
 
 
 class Source(Protocol):
-    """What answers are made from, and who tells of its changes."""
+    """The data that responses are built from, with change indexes and watches by topic."""
 
     @property
     def index(self) -> int:
-        """Rises with every change."""
+        """The index of the latest change to any topic."""
 
-    # Any: a source has topics and watches of its own.
+    # Any: each source defines its own topic and watch types.
     def topic_index(self, topics: Any) -> int:  # noqa: ANN401
-        """The index of the last change of any of `topics`."""
+        """Return the index of the latest change to any of `topics`."""
 
     def watch(self, topics: Any, on_change: Callable[[], None]) -> Any:  # noqa: ANN401
         """Call `on_change` once, after the next change of any of `topics`."""
 
     def cancel_watch(self, watch: Any) -> None:  # noqa: ANN401
-        """Forget a watch; one that has fired already is fine."""
+        """Cancel a watch. This has no effect if the watch has already fired."""
 
 
 class CachedResponse(Struct):
-    """An answer and what it was made from."""
+    """A cached HTTP response and the topics that it depends on."""
 
     topics: Topics
     index: int
-    """Of the topics, when it was made."""
+    """The index of `topics` when the response was built."""
     response: Response
     seen_at: int = -1
-    """The index of the whole source when the answer was known to hold."""
+    """The source's overall index when the response was last confirmed to be current."""
 
 
 class ResponseCache:
-    """Answers by question, `KEPT_BYTES_MAX` at most; the least recently used go first."""
+    """An LRU cache of HTTP responses by query, limited to `CACHE_BYTES_MAX`."""
 
     def __init__(self, source: Source) -> None:
         self.recalled = 0
-        """How often."""
+        """The number of cache hits in `get_fast`."""
         self._source = source
         self._answers: OrderedDict[Question, CachedResponse] = OrderedDict()
         self._size_bytes = 0
 
     def get(self, question: Question) -> CachedResponse | None:
-        """The answer, if what it was made from has not changed."""
+        """Return the cached entry for `key`, or None if it is missing or out of date."""
         kept = self._answers.get(question)
         if kept is None:
             return None
@@ -79,7 +79,10 @@ class ResponseCache:
         return kept
 
     def recall(self, question: Question) -> Response | None:
-        """The answer, for most of all requests: as `get`, in the least time."""
+        """Return the cached response for `key`, or None if it is missing or out of date.
+
+        This is the hot path. Unlike `get`, it skips the LRU update while the source is unchanged.
+        """
         kept = self._answers.get(question)
         if kept is None:
             return None
@@ -89,7 +92,7 @@ class ResponseCache:
         return kept.response
 
     def put(self, question: Question, answer: CachedResponse) -> None:
-        """Keep an answer, unless it is too large."""
+        """Cache a response, unless its body exceeds `BODY_BYTES_MAX`."""
         size_bytes = len(answer.response.body)
         if size_bytes > BODY_BYTES_MAX:
             return
@@ -107,7 +110,7 @@ class ResponseCache:
 
 
 def question_of(request: Request) -> Question:
-    """What a request asks for."""
+    """Return the response cache key for a request."""
     target, mark, query = request.target.partition("?")
     if query:
         asked = [part for part in query.split("&") if not part.startswith(_NOT_ASKED)]

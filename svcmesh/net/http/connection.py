@@ -1,7 +1,7 @@
-"""One client's connection: requests in, answers out, in the order in which they were asked.
+"""The server side of one HTTP connection, which responds to requests in order.
 
-An answer that is there at once is written at once; any other has a task, which ends with the
-connection. How much a client may send, and how long it may take: `limits.py`.
+A response that is available immediately is written without a task. Work on any other response is
+canceled when the connection closes. Size limits and timeouts are in `limits.py`.
 """
 
 import asyncio
@@ -44,21 +44,21 @@ logger = logging.getLogger("http")
 
 BUFFER_BYTES: Final = 64 * 1024
 PIECE_BYTES: Final = 512 * 1024
-"""Of a body, written at once: about a millisecond's copying."""
+"""The most body bytes written in one call: about a millisecond of copying."""
 TURN: Final = 16
-"""Pipelined requests that are begun before other connections get their turn."""
+"""The number of pipelined requests started before yielding to other connections."""
 
 READY, DROPPED = ResponseState.READY, ReceiveState.DROPPED
-"""Looked at with every request: a member of an enumeration takes longer to find."""
+"""Aliases for the hot path, because looking up an enum member is slower."""
 _CONTINUE: Final = b"HTTP/1.1 100 Continue\r\n\r\n"
 
 
 Recall = Callable[[Asked], Response | None]
-"""The answer to a GET, if it is as the last time."""
+"""Returns the cached response to a GET request, or None if there is no current one."""
 
 
 class ServerContext:
-    """What the connections of a server have in common."""
+    """Settings and state shared by all connections of an HTTP server."""
 
     def __init__(
         self,
@@ -74,17 +74,22 @@ class ServerContext:
         self.handle, self.recall, self.bounds = handle, recall, bounds
         self.minded, self.hosts, self.has_tokens = minded, hosts, has_tokens
         self.headers = dict(headers)
-        """For every answer."""
+        """Headers added to every response."""
         self.now = 0.0
         self.date = b""
         self.is_logged = False
-        """The event loop's time, the header field Date, and whether every request is a line in the
-        log: as they were when `HttpServer.look` looked last."""
+        """The event loop time, the Date header line, and whether every request is logged.
+
+        `HttpServer.check_timeouts` refreshes all three periodically.
+        """
         self.connections: set[Connection] = set()
 
 
 class Connection(asyncio.Protocol):
-    """One connection. Requests wait in line while one is being answered or the client reads."""
+    """The server side of one HTTP/1.1 connection.
+
+    Pipelined requests are queued while a response is in progress or the write buffer is full.
+    """
 
     __slots__ = (
         "_client", "_current", "_drained", "_is_unread", "_line", "_loop",
@@ -96,38 +101,38 @@ class Connection(asyncio.Protocol):
         self._shared, self._loop = shared, asyncio.get_running_loop()
         self._transport: asyncio.Transport
         self._receiver: asyncio.Transport
-        """The same, or with TLS the one below: see `loop/transports.py`."""
+        """`_transport`, or its underlying transport with TLS. See `lib/loop/transports.py`."""
         self._reader: RequestReader
         self._client: str | None = None
-        """Counts against the bounds; None: not, or no more."""
+        """The address counted by the connection limiter. None if rejected or already released."""
         self._quiet_since = shared.now
-        """When the client sent or read something, or began the head that it is sending."""
+        """When the client last sent or read data, or started the headers that it is sending."""
         self.receiving = ReceiveState.READ
         self.answering = ResponseState.READY
         self._line: deque[Request] = deque()
         self._turn = TURN
         self._current: Request | None = None
-        """The request that is being answered: there is one while `BUSY` or `LAST`."""
+        """The request being handled. Set while the state is `BUSY` or `LAST`."""
         self._task: asyncio.Task[None] | Pending | None = None
-        """Who is on the way to its answer."""
+        """The task or pending result that will produce the current response."""
         self._is_unread = False
-        """The client has to read what was written before more is."""
+        """Whether the write buffer is full, so that writing must wait for the client to read."""
         self._drained: asyncio.Future[None] | None = None
         self._unsent_bytes = 0
 
     # -- the socket -------------------------------------------------------------------------
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        """Take the connection, or refuse it and hang up."""
+        """Set up the connection, or respond with 429 and close it if a limit is reached."""
         assert isinstance(transport, asyncio.Transport)
         self._transport = transport
         self._receiver = receiving(transport)
         # asyncio allocates 256 KiB for every read otherwise: that takes longer than a small answer.
-        transport.max_size = BUFFER_BYTES  # type: ignore[attr-defined] # of its own transports
+        transport.max_size = BUFFER_BYTES  # type: ignore[attr-defined]  # private to asyncio
         peer = transport.get_extra_info("peername")
         # A Unix socket's peer has no address.
         client = str(peer[0]).partition("%")[0] if isinstance(peer, tuple) else ""
-        client = client.removeprefix("::ffff:")  # by IPv4 to an IPv6 socket
+        client = client.removeprefix("::ffff:")  # an IPv4 client on a dual-stack socket
         self._reader = RequestReader(
             self,
             client,
@@ -145,7 +150,7 @@ class Connection(asyncio.Protocol):
             transport.close()
 
     def connection_lost(self, exc: Exception | None) -> None:
-        """End what is being answered: nobody waits for it any more."""
+        """Cancel the response in progress and release the connection's resources."""
         if self._task is not None:
             self._task.cancel()
         if self._client is not None:
@@ -153,14 +158,14 @@ class Connection(asyncio.Protocol):
             self._shared.connections.discard(self)
             self._client = None
         self._note(Event.CUT)
-        # Nothing that is left may keep itself: the garbage collector does not look after what has
-        # been there for long (`lib/loop/gc_tuning.py`).
+        # Break reference cycles, because the garbage collector skips long-lived objects
+        # (`lib/loop/gc_tuning.py`).
         self._current = self._task = None
         self._reader.end()
         release(self._receiver)
 
     def data_received(self, data: bytes) -> None:
-        """Read what was received, and begin what it asks for."""
+        """Parse received bytes and start handling the requests in them."""
         if self.receiving is DROPPED:
             return
         reader = self._reader
@@ -171,7 +176,9 @@ class Connection(asyncio.Protocol):
             reader.feed(data)
         except NoRequestError as error:
             if self.answering is not ResponseState.OVER:
-                logger.debug("no HTTP request: from=%s error=%s", self._client, error.__cause__)
+                logger.debug(
+                    "invalid HTTP request: from=%s error=%s", self._client, error.__cause__
+                )
                 if error.status is HTTPStatus.REQUEST_HEADER_FIELDS_TOO_LARGE:
                     self._shared.bounds.refused["refused.head"] += 1
                 self._refuse(error.status)
@@ -179,33 +186,33 @@ class Connection(asyncio.Protocol):
             self._receive(ReceiveState.HELD)
 
     def pause_writing(self) -> None:
-        """The client is slow: nothing more is written."""
+        """Stop writing until the client has read the buffered data."""
         self._is_unread = True
 
     def resume_writing(self) -> None:
-        """It has read."""
+        """Resume writing and handling queued requests after the write buffer has drained."""
         self._is_unread = False
         if self._drained is not None and not self._drained.done():
             self._drained.set_result(None)
         self._go_on()
 
     def end(self) -> None:
-        """End the connection with the answer to what is being asked, or now if that is nothing."""
+        """Close the connection after the current response, or immediately if it is idle."""
         self._note(Event.ENDED)
         if self._current is None and not self._reader.holds_back:
             self._transport.close()
 
     def abort(self) -> None:
-        """Hang up at once, whatever is being written."""
+        """Close the connection immediately, discarding unsent data."""
         self._transport.abort()
 
     @property
     def current(self) -> Request | None:
-        """The request that is being answered."""
+        """The request being handled, or None."""
         return self._current
 
     def look(self, now: float) -> None:
-        """Hang up on a client that has kept us waiting for too long."""
+        """Close the connection if the client has been idle or stalled for too long."""
         reason = ""
         unsent_bytes = self._transport.get_write_buffer_size()
         if unsent_bytes != self._unsent_bytes:
@@ -219,14 +226,14 @@ class Connection(asyncio.Protocol):
         elif self._current is None:
             most_s = KEEP_ALIVE_S
         else:
-            # It is we who keep the client waiting.
+            # The client is waiting for the server, so no timeout applies.
             self._quiet_since = now
             return
         if now - self._quiet_since > most_s:
             self._give_up(reason)
 
     def _give_up(self, reason: str) -> None:
-        """Hang up, and count why; nobody is to blame for an idle connection."""
+        """Abort the connection and count it under `reason`. An empty reason is not counted."""
         if reason:
             self._shared.bounds.refused[f"refused.{reason}"] += 1
         self._transport.abort()
@@ -234,7 +241,7 @@ class Connection(asyncio.Protocol):
     # -- requests ---------------------------------------------------------------------------
 
     def want_body(self) -> None:
-        """Have the client send the body of the request that is being answered."""
+        """Resume reading the current request's body, sending `100 Continue` if it is expected."""
         assert self._current is not None
         if self._current.expects_invitation:
             self._current.expects_invitation = False
@@ -248,7 +255,7 @@ class Connection(asyncio.Protocol):
         self.answering = ANSWERING[self.answering, event]
 
     def _receive(self, wanted: ReceiveState) -> None:
-        """Do something else with what is received, if that can still be."""
+        """Change how incoming data is handled, if the state transition is allowed."""
         if wanted in RECEIVING[self.receiving]:
             if wanted is ReceiveState.HELD:
                 self._transport.pause_reading()
@@ -256,10 +263,10 @@ class Connection(asyncio.Protocol):
                 self._transport.resume_reading()
             self.receiving = wanted
 
-    # -- answering --------------------------------------------------------------------------
+    # -- responses --------------------------------------------------------------------------
 
     def _recall(self, question: Asked) -> bool:
-        """Answer a GET as before, if nothing has changed and nobody waits in line."""
+        """Write a cached response to a GET if the connection is idle. Return True if written."""
         shared = self._shared
         if self.answering is not READY or self._line or self._is_unread or shared.is_logged:
             return False
@@ -282,7 +289,7 @@ class Connection(asyncio.Protocol):
         self._go_on()
 
     def _go_on(self) -> None:
-        """Begin requests in line, as far as their turn has come."""
+        """Start queued requests until one is in progress, writing pauses or the batch ends."""
         while self._line and self._current is None and not self._is_unread:
             if not self._turn:
                 self._loop.call_soon(self._next_turn)
@@ -308,8 +315,8 @@ class Connection(asyncio.Protocol):
             self._give(request, answer)
 
     def _take(self, request: Request, answer: Answer | Exception) -> None:
-        """Give an answer that has come later, if the client still wants it."""
-        assert not isinstance(answer, Exception), "whoever handles requests turns them into answers"
+        """Send a deferred response, if the client is still waiting for it."""
+        assert not isinstance(answer, Exception), "the handler must convert errors to responses"
         if self._current is request and not self._transport.is_closing():
             self._give(request, answer)
             self._go_on()
@@ -335,15 +342,21 @@ class Connection(asyncio.Protocol):
                 case None:
                     pass
         except Exception:
-            # Too late for another answer.
-            logger.exception("answering failed: %s %s", request.method, for_log(request.target))
+            # It is too late to send an error response.
+            logger.exception(
+                "failed to send the response: %s %s", request.method, for_log(request.target)
+            )
             self._transport.abort()
         if self._current is request:
             self._finish(request)
             self._go_on()
 
     def answer(self, request: Request, response: Response) -> bool:
-        """Write a response from elsewhere; False when that is not possible now."""
+        """Write a response from outside the request's handler. Return True if it was written.
+
+        Nothing is written if `request` is no longer current, earlier data is still unsent, or the
+        body exceeds `BUFFER_BYTES`.
+        """
         transport = self._transport
         if self._current is not request or transport.is_closing():
             return False
@@ -391,7 +404,7 @@ class Connection(asyncio.Protocol):
             self._drained = self._loop.create_future()
             await self._drained
         else:
-            # Others get their turn in any case.
+            # Yield to other connections even if the client keeps up.
             await asyncio.sleep(0)
 
     def _make_head(self, response: Response) -> bytes:
@@ -402,7 +415,7 @@ class Connection(asyncio.Protocol):
         return response.head
 
     def _dated(self, request: Request, head: bytes) -> bytes:
-        """The head with what is of this moment and this connection."""
+        """Append the Date header and, if needed, the Connection header to `head`."""
         if request.is_open and not _may_be_skipped(request):
             request.keeps_alive = False
         if self.answering is ResponseState.LAST or not request.keeps_alive:
@@ -412,7 +425,7 @@ class Connection(asyncio.Protocol):
         return head + self._shared.date
 
     def _finish(self, request: Request) -> None:
-        """The request has its answer; hang up if it was the last one."""
+        """Mark the request as completed, and close the connection if it was the last one."""
         self._current = self._task = None
         if request.is_open:
             request.skip()
@@ -423,9 +436,9 @@ class Connection(asyncio.Protocol):
             self._hang_up(is_sending=request.is_open)
 
     def _refuse(self, status: HTTPStatus, text: str = "") -> None:
-        """Answer what is no request, without repeating it, and hang up."""
+        """Send an error response that does not echo the input, and close the connection."""
         if self._current is not None and self._current is not self._reader.incoming:
-            # Not before the answer that is under way.
+            # Let the response in progress finish, and then close without an error response.
             self._note(Event.ENDED)
             self._receive(ReceiveState.DROPPED)
             return
@@ -439,7 +452,10 @@ class Connection(asyncio.Protocol):
         self._hang_up(is_sending=True)
 
     def _hang_up(self, *, is_sending: bool) -> None:
-        """Close; a client that is still sending would lose the answer if that came at once."""
+        """Close the connection, lingering if the client is still sending.
+
+        An immediate close would reset the connection, and the client could lose the response.
+        """
         self._receive(ReceiveState.DROPPED)
         self._line.clear()
         if is_sending and self._transport.can_write_eof():
@@ -450,6 +466,6 @@ class Connection(asyncio.Protocol):
 
 
 def _may_be_skipped(request: Request) -> bool:
-    """Whether what is missing of a body is sure to come, and soon."""
+    """Return whether the rest of the body is small and sure to arrive, so it can be discarded."""
     size_bytes = int(request.headers.get("content-length", BODY_BYTES_MAX + 1))
     return size_bytes <= BODY_BYTES_MAX and not request.expects_invitation

@@ -1,7 +1,7 @@
-"""From a request to its answer: one that is kept, or else what its route's handler gives.
+"""Dispatches HTTP requests to their route handlers, and converts errors to responses.
 
-A request that fails by our fault is logged and answered with 500. No cross-origin header is sent
-of our own accord: a web page of another origin cannot read answers, nor write (`guard.py`).
+An unexpected exception is logged and results in status 500. No CORS headers are sent by default, so
+a web page from another origin can neither read responses nor write (`guard.py`).
 """
 
 import logging
@@ -37,26 +37,29 @@ logger = logging.getLogger("http")
 ERROR_STATUS_MIN: Final = 400
 
 ENDED: Final = (*AT_ONCE, Exception)
-"""What a handler may have come to at once."""
+"""The types of handler outcomes that do not need to be awaited."""
 
 
 class Meter(Protocol):
-    """Takes down what is measured."""
+    """A sink for request metrics."""
 
     def count(self, name: str, labels: tuple[tuple[str, str], ...] = ()) -> None:
-        """Something has happened."""
+        """Increment a counter."""
 
     def sample(self, name: str, value: float) -> None:
-        """A value was measured; durations are in milliseconds."""
+        """Record a sample. Durations are in milliseconds."""
 
 
 Elsewhere = Callable[[Request, str, Mapping[str, list[str]], Handle], Awaitable[Answer] | None]
-"""Who answers a request in our place, by its path and parameters; None: it is ours. If it is ours
-after all, `Handle` has it answered here."""
+"""A hook that may forward a request, given its path and query parameters.
+
+It returns None to have the request handled locally. It can also fall back to local handling later,
+by calling the handler that it is passed.
+"""
 
 
 class Dispatcher(Generic[Parts]):
-    """Answers requests by a router's routes."""
+    """Checks each HTTP request against the guard, runs its route's handler and records metrics."""
 
     def __init__(
         self,
@@ -71,7 +74,7 @@ class Dispatcher(Generic[Parts]):
 
     @property
     def handle(self) -> Handle:
-        """Gives the answer to a request, or who will have it. Nothing is raised."""
+        """The request handler to pass to `HttpServer`. It returns errors as responses."""
         elsewhere = self._elsewhere
         return self._answer if elsewhere is None else partial(self._answer_elsewhere, elsewhere)
 
@@ -111,7 +114,7 @@ class Dispatcher(Generic[Parts]):
         return answer.then(finish) if isinstance(answer, Pending) else _finished(answer, finish)
 
     async def _answer_then(self, request: Request, add: Callable[[], Awaitable[None]]) -> Answer:
-        """Answer by a route that is added first."""
+        """Load lazily registered routes, then dispatch the request again."""
         began_at = perf_counter()
         try:
             await add()
@@ -126,7 +129,7 @@ class Dispatcher(Generic[Parts]):
         began_at: float,
         outcome: Answer | Exception,
     ) -> Answer:
-        """Take down how a request has ended; its answer."""
+        """Record a request's duration, log it, and return its response."""
         answer = self._failure(request, outcome) if isinstance(outcome, Exception) else outcome
         if route is not None:
             self._meter.sample(route.metric, (perf_counter() - began_at) * 1000)
@@ -143,7 +146,7 @@ class Dispatcher(Generic[Parts]):
             if bound := error.bound or getattr(error.__cause__, "bound", ""):
                 self._meter.count("http.refused", (("reason", bound),))
         else:
-            # The last line of defence: one bad request must not take the API down.
+            # Last line of defense: one bad request must not take the API down.
             target = for_log(request.target)
             logger.error("request failed: %s %s", request.method, target, exc_info=error)
             response = Response(b"Internal error", TEXT_HEADERS, 500)

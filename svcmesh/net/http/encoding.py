@@ -1,4 +1,4 @@
-"""How answers are written: JSON as Consul's, errors as lines of plain text."""
+"""Encoding of response bodies: Consul-compatible JSON, plain text errors and gzip."""
 
 import json
 import re
@@ -15,7 +15,7 @@ COMPRESS_BYTES_MIN: Final = 1024
 """Smaller bodies gain nothing from compression."""
 COPY_BYTES_MAX: Final = 64 * 1024
 GZIP: Final = zlib.MAX_WBITS | 16
-"""For zlib: with gzip's head and checksum. The module `gzip` brings other ways to compress."""
+"""zlib's `wbits` for the gzip format. This avoids the slow import of the `gzip` module."""
 
 BASE_HEADERS: Final = {"Server": "svcmesh", "Vary": "Accept-Encoding"}
 JSON_HEADERS: Final = {**BASE_HEADERS, "Content-Type": "application/json"}
@@ -24,25 +24,26 @@ TEXT_HEADERS: Final = {**BASE_HEADERS, "Content-Type": "text/plain; charset=utf-
 
 MARK: Final = "\ufffd"
 _RAW: Final = re.compile("[\ud800-\udfff]")
-"""What stands for a byte that is no UTF-8."""
+"""Matches surrogates, which represent bytes that are not valid UTF-8."""
 
 
 def json_bytes(value: object, *, is_exact: bool = False) -> bytes:
-    r"""Encode a value. As in Go, a byte of a text that is no UTF-8 gets a replacement mark.
+    r"""Encode a value as JSON. As in Go, bytes that are not valid UTF-8 become U+FFFD.
 
-    With `is_exact` it is `\udcXX`, as Python has it: nobody takes two names for one then.
+    With `is_exact`, such bytes in values are written as `\udcXX` escapes instead, so that distinct
+    names stay distinct.
     """
     try:
         body = orjson.dumps(value)
     except TypeError:
         body = orjson.dumps(_encodable(value, _escaped if is_exact else marked))
-    # orjson's result may hold on to all of the buffer it was written to, 4 kB at the least, and
-    # bodies are kept by the ten thousand: a copy takes what it needs.
+    # orjson's result may retain its whole output buffer, which is at least 4 kB. Tens of thousands
+    # of bodies are cached, so make an exact-size copy.
     return bytes(memoryview(body)) if len(body) <= COPY_BYTES_MAX else body
 
 
 def prettify(body: bytes) -> bytes:
-    """Indent JSON as `?pretty` wants it: by four spaces, with a final newline."""
+    """Indent JSON for `?pretty`: four spaces, with a final newline."""
     try:
         return json.dumps(orjson.loads(body), indent=4, ensure_ascii=False).encode() + b"\n"
     except orjson.JSONDecodeError:
@@ -50,7 +51,7 @@ def prettify(body: bytes) -> bytes:
 
 
 def error_response(error: SvcmeshError) -> Response:
-    """A refusal as plain text; one that says nothing has no type either."""
+    """Convert an error to a plain text response. An empty body gets no Content-Type."""
     body = marked(str(error)).encode()
     headers = TEXT_HEADERS if body else BASE_HEADERS
     more = error.headers if isinstance(error, ApiError) else {}
@@ -58,12 +59,12 @@ def error_response(error: SvcmeshError) -> Response:
 
 
 def compress(body: bytes) -> bytes:
-    """Gzip, fast rather than small; the same input gives the same output."""
+    """Compress with gzip at the fastest level. The output is deterministic."""
     return zlib.compress(body, level=1, wbits=GZIP)
 
 
 def marked(text: str) -> str:
-    """A text for people, with `MARK` for each byte that is no UTF-8."""
+    """Replace each escaped non-UTF-8 byte in `text` with U+FFFD, for display."""
     return _RAW.sub(MARK, text)
 
 

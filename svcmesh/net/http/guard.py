@@ -1,7 +1,7 @@
-"""What is closed of the HTTP API: endpoints, writes from strange networks and strange web pages.
+"""HTTP API restrictions: blocked endpoints, allowed write networks and browser protections.
 
-Consul's `http_config`, with its statuses and texts, and two rules of our own (`check_origin`,
-`check_host`).
+This implements Consul's `http_config` with the same statuses and messages, and adds CSRF and DNS
+rebinding protection (`check_origin` and `check_host`).
 """
 
 import platform
@@ -20,7 +20,7 @@ JSON: Final = "application/json"
 ALLOW_ORIGIN: Final = "access-control-allow-origin"
 LOCALHOST: Final = "localhost"
 LOOPBACK: Final = ("127.", "::1")
-"""How addresses of clients on this machine begin."""
+"""Prefixes of loopback client addresses."""
 ANY: Final = "*"
 HOST_SHOWN_MAX: Final = 100
 HOSTS_FILE: Final = Path("/etc/hosts")
@@ -28,31 +28,31 @@ KNOWN_HOSTS_MAX: Final = 1024
 
 
 class RequestGuard:
-    """Judges requests by a configuration that does not change."""
+    """Rejects HTTP requests that violate the `http_config` restrictions or browser checks."""
 
     def __init__(self, settings: GuardSettings, *, hosts: Collection[str] = ()) -> None:
-        """`hosts` are the names of this machine, as `names_of_host` returns them."""
+        """`hosts` are this machine's host names, as returned by `local_host_names`."""
         self._hosts = frozenset(one.lower() for one in (LOCALHOST, *hosts, *settings.allowed_hosts))
         self._endings = tuple(
             f".{one.strip('.').lower()}" for one in settings.allowed_domains if one
         )
         self.known_hosts: set[bytes] = set()
-        """Values of `Host` that were let in."""
+        """`Host` header values that have already passed `check_host`."""
         self._blocked = settings.blocked_prefixes
         self._writers = settings.write_networks
         self.is_open = not self._blocked and not self._writers
-        """Whether everybody may do everything."""
+        """Whether no endpoints are blocked and writes are allowed from any network."""
         self.headers: Mapping[str, str] = settings.response_headers
-        """For every answer."""
+        """Headers added to every response."""
         self._is_shared = any(name.lower() == ALLOW_ORIGIN for name in self.headers)
 
     def check_request(
         self, method: str, path: str, client: str, headers: Mapping[str, str]
     ) -> None:
-        """Let a request pass if all rules do: `check`, `check_host` and `check_origin`.
+        """Apply the endpoint, write network, Host and Origin checks to a request.
 
         Raises:
-            ApiError: One does not.
+            ApiError: 403 if any check fails.
         """
         if not self.is_open:
             self.check(method, path, client)
@@ -64,10 +64,12 @@ class RequestGuard:
             self.check_origin(method, headers)
 
     def check(self, method: str, path: str, client: str | None) -> None:
-        """Let a request to an existing endpoint pass; `path` is decoded, `client` an IP address.
+        """Check a request against the blocked endpoints and the allowed write networks.
+
+        `path` is the decoded path, and `client` is the client's IP address.
 
         Raises:
-            ApiError: It is closed to this client.
+            ApiError: 403 if the endpoint is blocked or the client is not allowed to write.
         """
         if self._blocked and path.startswith(self._blocked):
             raise ApiError(403, "Endpoint is blocked by agent configuration")
@@ -75,37 +77,37 @@ class RequestGuard:
             raise ApiError(403, "Access is restricted")
 
     def check_origin(self, method: str, headers: Mapping[str, str]) -> None:
-        """Refuse what a web page of another origin has a browser send without asking us first.
+        """Reject cross-origin POST requests that browsers send without a CORS preflight.
 
-        That is a POST with a body of a type that forms have; for all else that writes a browser
-        asks by OPTIONS, and is not answered what it needs. Differs from Consul, which lets any
-        page that somebody on the agent's host looks at store queries and install gossip keys.
+        Those are POSTs with a form content type. All other writes need a preflight, which fails.
+        Differs from Consul, where any page opened on the agent's host can create prepared queries
+        and install gossip keys. The check is off if `response_headers` enables CORS.
 
         Raises:
-            ApiError: It is one. With a `response_headers` that opens the API to others, none is.
+            ApiError: 403 for a cross-origin POST whose content type is not JSON.
         """
         if method != "POST" or self._is_shared or "origin" not in headers:
             return
         is_asked_for = headers.get("content-type", "").partition(";")[0].strip().lower() == JSON
         is_own = headers["origin"].partition("://")[2].lower() == headers.get("host", "").lower()
         if not (is_own or is_asked_for):
-            raise ApiError(403, "Requests of web pages of another origin are refused")
+            raise ApiError(403, "Cross-origin requests from web pages are not allowed")
 
     def check_host(self, host: str) -> None:
-        """Refuse what a browser on this machine sends to the agent by a name of somebody's page.
+        """Check the Host header of a loopback request, to prevent DNS rebinding attacks.
 
-        Such a name is made to lead to 127.0.0.1 after the page was loaded, and what it reads is
-        then of its own origin (DNS rebinding).
+        In such an attack, a web page's domain is repointed to 127.0.0.1 after the page has loaded,
+        so the browser treats the agent's API as the page's own origin.
 
         Raises:
-            ApiError: 403: `host` is no name by which we are called over loopback.
+            ApiError: 403 if `host` is not an IP address, a local name or an allowed name.
         """
         if not self._is_own_name(host):
             shown = "".join(char if char.isprintable() else "?" for char in host[:HOST_SHOWN_MAX])
             raise ApiError(
                 403,
-                f'The agent is not called "{shown}": over loopback it takes addresses, localhost '
-                "and names of this host. Put others into http_config.allowed_hosts",
+                f'Host "{shown}" is not allowed: over loopback, the agent accepts IP addresses, '
+                "localhost and this host's names. Add other names to http_config.allowed_hosts",
             )
         if len(self.known_hosts) < KNOWN_HOSTS_MAX:
             self.known_hosts.add(host.encode())
@@ -120,7 +122,7 @@ class RequestGuard:
         return name in self._hosts or name.endswith(self._endings) or _is_address(name)
 
     def _may_write(self, client: str | None) -> bool:
-        # Who comes by a Unix socket has no address, and is in no network.
+        # A Unix socket client has no address, so it is not in any allowed network.
         if not client:
             return False
         address = ip_address(client.partition("%")[0])
@@ -130,7 +132,7 @@ class RequestGuard:
 
 
 def names_of_host(hosts_file: Path = HOSTS_FILE) -> set[str]:
-    """What this machine is called, by itself and by its table of hosts."""
+    """Return this machine's host name, plus its aliases and loopback names in the hosts file."""
     own = platform.node()
     names = {own}
     try:

@@ -1,7 +1,7 @@
-"""Every bound of the HTTP server: what a client may send, how long it may take, how many may come.
+"""Size limits, timeouts and connection limits of the HTTP server.
 
-Times are looked at every `LOOK_S`, so they may last that much longer; and longer still with more
-connections than `LOOKED_AT_MAX`, which are looked at in turn.
+Timeouts are checked every `TIMEOUT_CHECK_S`, so they can fire that much later. With more than
+`TIMEOUT_CHECK_BATCH` connections, the checks go round-robin and the delay grows.
 """
 
 import resource
@@ -11,39 +11,38 @@ from ipaddress import ip_address
 from typing import Final
 
 HEAD_BYTES_MAX: Final = 1024 * 1024
-"""Request line and header fields together, as Go's server takes them."""
+"""Maximum size of the request line and headers together, the same as in Go's server."""
 BODY_BYTES_MAX: Final = 512 * 1024
-"""Of a body that is taken whole, unless its endpoint has another bound. One that is taken piece by
-piece is bounded by who takes it."""
+"""Default maximum size of a buffered request body. Handlers limit streamed bodies themselves."""
 BODY_AHEAD_BYTES_MAX: Final = 256 * 1024
-"""Of a body that nobody has asked for yet; the client waits then."""
+"""Maximum body bytes buffered before the handler reads them. Beyond this, reading pauses."""
 PIPELINED_MAX: Final = 1000
-"""Requests of one connection that wait for the one before them; at one more it is closed."""
+"""Maximum queued requests per connection. Exceeding it closes the connection."""
 
 KEEP_ALIVE_S: Final = 120.0
-"""Between two requests."""
+"""Maximum idle time between two requests."""
 HEAD_S: Final = 60.0
-"""From the first byte of a request to the end of its head."""
+"""Maximum time from the first byte of a request to the end of its headers."""
 STALL_S: Final = 60.0
-"""Without a byte of a body that is waited for, or without one that the client reads."""
+"""Maximum time without progress in receiving a request body or sending a response."""
 LINGER_S: Final = 1.0
-"""For the rest of a request that has its answer already: to hang up sooner would lose that."""
+"""Delay before closing while the client is still sending, so that it receives the response."""
 SHUTDOWN_S: Final = 1.0
-"""For the answers that are under way when the server closes."""
+"""How long responses in progress may take to finish when the server closes."""
 LOOK_S: Final = 1.0
 LOOKED_AT_MAX: Final = 500
-"""Connections at a time: ten thousand that wait would take an agent a fiftieth of a core."""
+"""Connections checked per round. Checking 10,000 every round would use 2% of a core."""
 
 CONNECTIONS_MAX: Final = 16_384
-"""At most, and at most half of the process's file descriptors: gossip and DNS need some too."""
+"""Maximum open connections. Also capped at half the descriptor limit, for gossip and DNS."""
 CONNECTIONS_PER_CLIENT_MAX: Final = 200
-"""Consul's default. Differs from Consul: processes of this host are bounded together only."""
+"""Consul's default. Differs from Consul: only the total limit applies to local clients."""
 BACKLOG: Final = 512
-"""Connections that the kernel has made and we have not taken."""
+"""Maximum established connections that wait in the kernel to be accepted."""
 
 
 class ConnectionBounds:
-    """Counts open connections, in all and by client."""
+    """Limits the number of open HTTP connections, in total and per client address."""
 
     def __init__(
         self,
@@ -51,18 +50,18 @@ class ConnectionBounds:
         total_max: int | None = None,
         per_client_max: Callable[[], int] = lambda: CONNECTIONS_PER_CLIENT_MAX,
     ) -> None:
-        """`per_client_max` is asked at every connection; 0 is no bound."""
+        """`per_client_max` is called for each new connection. 0 means no per-client limit."""
         if total_max is None:
             descriptors, _ = resource.getrlimit(resource.RLIMIT_NOFILE)
             total_max = min(CONNECTIONS_MAX, max(descriptors // 2, 1))
         self._total_max, self._per_client_max = total_max, per_client_max
         self.refused: Counter[str] = Counter()
-        """What was no request yet when it was refused, by what there was too much of."""
+        """Counts of connection-level rejections, by the limit that was exceeded."""
         self._total = 0
         self._by_client: dict[str, int] = {}
 
     def take(self, client: str) -> bool:
-        """Count a new connection; False when there are too many already."""
+        """Count a new connection from `client`. Return False if that would exceed a limit."""
         count = self._by_client.get(client, 0)
         is_local = client == "" or ip_address(client).is_loopback
         most = self._per_client_max() or self._total_max
@@ -74,7 +73,7 @@ class ConnectionBounds:
         return True
 
     def give_back(self, client: str) -> None:
-        """A connection that was taken has ended."""
+        """Stop counting a closed connection that `try_acquire` had admitted."""
         self._total -= 1
         if self._by_client[client] == 1:
             del self._by_client[client]

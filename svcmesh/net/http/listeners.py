@@ -1,4 +1,4 @@
-"""Where the HTTP API listens: TCP, TLS, and Unix sockets with owner and mode."""
+"""Listening sockets for the HTTP API: TCP, TLS, and Unix sockets with an owner and mode."""
 
 import grp
 import os
@@ -19,37 +19,37 @@ from svcmesh.net.http.settings import UnixSocketSettings
 
 
 class TcpAddress(Struct, frozen=True):
-    """An IP address and a port, with TLS or without."""
+    """A TCP listen address, and whether it serves TLS."""
 
     host: str
     port: int
     is_tls: bool = False
 
     def __str__(self) -> str:
-        """Write it as Go does."""
+        """Format the address as `host:port`, with an IPv6 host in brackets."""
         return join_host_port(self.host, self.port)
 
 
 class UnixAddress(Struct, frozen=True):
-    """A path in the file system."""
+    """The path of a Unix socket to listen on."""
 
     path: Path
 
     def __str__(self) -> str:
-        """Write it as configuration files do."""
+        """Format the address as `unix://PATH`, as in configuration files."""
         return f"unix://{self.path}"
 
 
 Listen = TcpAddress | UnixAddress
 
 _early: Final[dict[TcpAddress, socket.socket]] = {}
-"""Where this process listens already, until its server starts."""
+"""Sockets bound by `listen_early` that the server has not yet taken over."""
 
 
 def listen_early(addresses: Sequence[Listen]) -> None:
-    """Have clients wait from now on, rather than refuse them until the server starts.
+    """Bind the TCP addresses before the server starts, so that clients wait instead of failing.
 
-    Where that fails it is tried again then, and whoever starts the server learns why.
+    Errors are ignored here. The server retries the bind when it starts, and reports them then.
     """
     for address in addresses:
         if isinstance(address, TcpAddress):
@@ -58,10 +58,12 @@ def listen_early(addresses: Sequence[Listen]) -> None:
 
 
 def listening_tcp_socket(address: TcpAddress, others: Sequence[Listen]) -> socket.socket:
-    """Make a socket for an address; `::` serves both families, unless one of `others` is IPv4.
+    """Return a listening socket for `address`, reusing one from `listen_early` if possible.
+
+    `::` serves both IPv4 and IPv6, unless `others` has an IPv4 address with the same port.
 
     Raises:
-        OSError: It cannot be bound.
+        OSError: The address cannot be bound.
     """
     if (early := _early.pop(address, None)) is not None:
         return early
@@ -77,18 +79,18 @@ def listening_tcp_socket(address: TcpAddress, others: Sequence[Listen]) -> socke
 
 
 def listening_unix_socket(address: UnixAddress, config: UnixSocketSettings) -> socket.socket:
-    """Make a socket in the file system, in place of one that an earlier run left.
+    """Bind a Unix socket with the configured owner and mode, replacing an existing socket file.
 
     Raises:
-        OSError: It cannot be made, or the path holds something else.
-        ConfigError: Its owner or mode cannot be set.
+        OSError: The socket cannot be bound, or the path exists and is not a socket.
+        ConfigError: The owner or mode cannot be set.
     """
     path = address.path
     if path.exists() and stat.S_ISSOCK(path.stat().st_mode):
         path.unlink()
     made = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM)
     try:
-        # Nobody else may connect before owner and mode are what they should be.
+        # Keep other users from connecting until the owner and mode are set.
         mask = os.umask(0o177)
         try:
             made.bind(str(path))
@@ -113,7 +115,7 @@ def _give(path: Path, config: UnixSocketSettings) -> None:
 
 
 def _id(name: str, what: str, find: Callable[[str], int]) -> int:
-    """The number of a user or group, itself a number or a name; -1 for none."""
+    """Resolve a user or group name, or a numeric string, to an ID. Return -1 if it is empty."""
     if not name:
         return -1
     if name.isdecimal():

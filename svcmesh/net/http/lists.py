@@ -1,6 +1,6 @@
-"""Long lists as JSON, in short steps: the event loop has its turns between (`lib/loop/time_slicing.py`).
+"""Incremental JSON encoding of long lists, so that the event loop can run between steps.
 
-The JSON of a row of the catalog can be kept between answers: see `Fragments`.
+See `lib/loop/time_slicing.py`. `RowJsonCache` caches the JSON of catalog rows across responses.
 """
 
 from collections.abc import Callable, Generator, Iterable, Mapping, Sequence
@@ -19,11 +19,11 @@ FRAGMENT_OVERHEAD_BYTES: Final = 200
 ROWS_PER_STEP: Final = 4
 
 PART_BYTES: Final = 256 * 1024
-"""To put together many megabytes at once would take too long."""
+"""Bytes joined per step. Joining many megabytes at once would stall the event loop."""
 
 _INDENT: Final = b"    "
 
-# Any: rows of whatever kind the functions beside them take.
+# Any: the row type depends on the endpoint.
 Render = Callable[[Any], object]
 RowTest = Callable[[Any], bool]
 ToJson = Callable[[Any], bytes]
@@ -31,36 +31,37 @@ Steps = Generator[None, None, bytes]
 
 
 class Rows(Struct, frozen=True):
-    """A list to send: rows, and how one of them looks as JSON."""
+    """A list response: the rows, and how to filter, sort and render them as JSON."""
 
     rows: Sequence[Any]
     render: Render
     is_of_row: bool = False
-    """Whether that depends on nothing but a row whose changes `Fragments` are told of."""
+    """Whether a row's JSON depends only on the row, and `RowJsonCache` sees its changes."""
     expand: Callable[[Any], Iterable[Any]] | None = None
-    """With it each of `rows` stands for these rows, which everything below is about."""
+    """If set, expands each of `rows` into the rows to which all other options apply."""
     keep: RowTest | None = None
-    """Which rows are in the answer; None: all of them."""
+    """Selects the rows to include. None includes all."""
     distance: Callable[[Any], float] | None = None
-    """Rows are sorted by this, and stay in place where it is equal; None: as they come."""
+    """The key of a stable sort. None keeps the original order."""
     key: Callable[[Any], str] | None = None
-    """With it the answer is an object: a row under each key."""
+    """If set, the rows are encoded as a JSON object with these keys, instead of an array."""
     head: Mapping[str, object] = field(default_factory=dict)
     name: str = ""
-    """With it the answer is an object: `head`, and the rows under this name."""
+    """If set, the response is an object with the fields of `head`, plus the rows under this name.
+    """
 
 
 class IncrementalJson(Struct, frozen=True):
-    """Another value to send that is long in the making."""
+    """A JSON response value that is expensive to build, and is therefore built in steps."""
 
     make: Callable[[], Generator[None, None, object]]
-    """Makes a JSON value or `Rows`, in short steps."""
+    """Returns a generator that builds a JSON value or `Rows` in short steps."""
 
 
 class Fragments:
-    """The JSON of rows, made when it is first asked for and kept until the row changes.
+    """Caches the encoded JSON of each row until the row changes.
 
-    Bounded by `bytes_max`: when there is no room for one more, all are forgotten.
+    The whole cache is cleared when it would exceed `bytes_max`.
     """
 
     def __init__(self, bytes_max: int = FRAGMENTS_BYTES_MAX) -> None:
@@ -69,13 +70,13 @@ class Fragments:
         self._rendered: dict[Render, _Rendered] = {}
 
     def of(self, render: Render) -> Callable[[Any], bytes]:
-        """Gives the JSON of a row as `render` has it."""
+        """Return a caching function that encodes a row as JSON using `render`."""
         if render not in self._rendered:
             self._rendered[render] = _Rendered(render, self._make_room)
         return self._rendered[render].__getitem__
 
     def forget(self, rows: Iterable[Any]) -> None:
-        """These rows have changed, or gone."""
+        """Evict the cached JSON of rows that have changed or been deleted."""
         if self._size_bytes:
             for rendered in self._rendered.values():
                 for row in rows:
@@ -92,7 +93,7 @@ class Fragments:
 
 
 class _Rendered(dict[Any, bytes]):
-    """The fragments of one way to render."""
+    """The cached JSON of rows for one render function, computed on first access."""
 
     def __init__(self, render: Render, make_room: Callable[[bytes], None]) -> None:
         super().__init__()
@@ -112,7 +113,10 @@ def encode(
     is_exact: bool = False,
     fragments: Fragments | None = None,
 ) -> Steps:
-    """The steps to the JSON of an answer; `is_exact` as `json_bytes` has it."""
+    """Return a generator that encodes a response value as JSON in short steps.
+
+    `is_exact` has the same meaning as for `json_bytes`.
+    """
     if isinstance(value, IncrementalJson):
         value = yield from value.make()
     if isinstance(value, Rows):
@@ -122,7 +126,7 @@ def encode(
 
 
 def encode_short(value: object, *, pretty: bool = False, is_exact: bool = False) -> bytes:
-    """The JSON of a value that is neither `Rows` nor `IncrementalJson`."""
+    """Encode a plain value as JSON in one step. It must not be `Rows` or `IncrementalJson`."""
     body = json_bytes(value, is_exact=is_exact)
     return prettify(body) if pretty else body
 
@@ -144,7 +148,7 @@ def _encode_rows(
             distances += map(distance, rows)
         yield
     if distance is not None:
-        # By plain numbers, which is several times faster than by tuples. Stable: see `Rows`.
+        # Sorting indexes by plain numbers is stable, and several times faster than sorting tuples.
         items = [items[place] for place in sorted(range(len(items)), key=distances.__getitem__)]
         yield
     between = b",\n" if pretty else b","
@@ -170,7 +174,7 @@ def _item_encoder(
     render, key = value.render, value.key
     rendered: ToJson
     if fragments is None or not value.is_of_row:
-        rendered = lambda row: to_json(render(row))  # noqa: E731 -- as short as the other
+        rendered = lambda row: to_json(render(row))  # noqa: E731 -- shorter than a def
     else:
         rendered = fragments.of(render)
     if key is None and not pretty:
@@ -188,7 +192,7 @@ def _item_encoder(
 
 
 def _frame(value: Rows, *, pretty: bool, is_empty: bool) -> tuple[bytes, bytes]:
-    """What stands around the items."""
+    """Return the JSON text that goes before and after the items."""
     before, after = (b"[", b"]") if value.key is None else (b"{", b"}")
     if not (pretty or value.name):
         return before, after
@@ -197,7 +201,7 @@ def _frame(value: Rows, *, pretty: bool, is_empty: bool) -> tuple[bytes, bytes]:
         before, after = before + b"\n", b"\n" + (outer if value.name else b"") + after
     if value.name:
         head = prettify(json_bytes(value.head)) if pretty else json_bytes(value.head)
-        # Its closing brace goes, and the rows follow as one more field.
+        # Drop the closing brace, so that the rows can follow as one more field.
         head = head.rstrip()[:-1].rstrip() + (b"," if value.head else b"") + end
         before = b"".join([head, outer, json_bytes(value.name), colon, before])
         after = after + end + b"}"

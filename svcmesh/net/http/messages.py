@@ -1,4 +1,4 @@
-"""What a handler gets and gives: a request, and an answer whole or in pieces."""
+"""The request and response types that HTTP handlers receive and return."""
 
 import asyncio
 import re
@@ -23,9 +23,9 @@ from svcmesh.net.http.limits import BODY_BYTES_MAX
 
 
 class ApiError(SvcmeshError):
-    """A request that is refused: the status, and one or more lines of text as the body.
+    """An error that is sent to the HTTP client with the given status and plain text body.
 
-    `bound` is the limit that it is beyond, if that is why; such refusals are counted by it.
+    If the request exceeded a limit, `bound` names that limit for the `http.refused` metric.
     """
 
     def __init__(
@@ -37,41 +37,41 @@ class ApiError(SvcmeshError):
 
 
 class Response(Struct):
-    """A whole answer. Length, date and what is about the connection are added to its headers."""
+    """A complete HTTP response. The server adds Content-Length, Date and Connection headers."""
 
     body: bytes = b""
     headers: dict[str, str] = field(default_factory=dict)
     status: int = 200
     head: bytes = b""
-    """For the connection: what it made of status and headers, for when it is sent again."""
+    """The serialized status line and headers, cached by the connection for reuse."""
 
 
 class Stream(Struct, frozen=True):
-    """An answer with status 200 that is made as fast as the client reads it."""
+    """A streamed response with status 200, generated as fast as the client reads it."""
 
     pieces: AsyncGenerator[bytes, None]
-    """Closed at the end, however that comes."""
+    """The body. The generator is closed when the response ends, even after an error."""
     headers: dict[str, str]
     size_bytes: int | None = None
-    """Of all pieces; None: nobody knows yet."""
+    """The total body size, or None if it is not known in advance."""
 
 
 class ClientConnection(Protocol):
-    """The client's connection, as its request sees it."""
+    """The operations that a `Request` needs from its connection."""
 
     def want_body(self) -> None:
-        """Have the client send, if it waits for that."""
+        """Resume reading the request body, sending `100 Continue` if the client expects it."""
 
     def answer(self, request: "Request", response: Response) -> bool:
-        """Answer the request from elsewhere; False when that is not possible now."""
+        """Write a response from outside the request's handler. Return True if it was written."""
 
     def abort(self) -> None:
-        """Hang up at once."""
+        """Close the connection immediately."""
 
 
 @lru_cache(maxsize=256)
 def accepts_gzip(accept_encoding: str) -> bool:
-    """Whether the value of Accept-Encoding allows gzip."""
+    """Return whether an Accept-Encoding header value allows gzip."""
     for offer in accept_encoding.split(","):
         coding, _, weight = offer.partition(";")
         if coding.strip().lower() in ("gzip", "*"):
@@ -80,55 +80,55 @@ def accepts_gzip(accept_encoding: str) -> bool:
 
 
 class Request(Struct, eq=False):
-    """One request. Its handler may begin before all of the body is there."""
+    """An HTTP request. Its handler may start before the whole body has arrived."""
 
     method: str
     target: str
-    """Path and query, as they were sent."""
+    """The path and query string, exactly as sent."""
     headers: Mapping[str, str]
-    """By name in lower case; the first of several with one name."""
+    """Headers by lowercase name. If a header is repeated, the first value is used."""
     remote: str = ""
-    """The address of who has connected; empty: nobody has by TCP."""
+    """The client's IP address. Empty if the request did not arrive over TCP."""
     line: ClientConnection | None = None
     body: bytes | None = None
-    """All of it, once it was asked for."""
+    """The complete body, once it has been read."""
     is_ordinary: bool = False
-    """Whether no header field asks for anything that `minded` ones do (`RequestReader`)."""
+    """Whether the request has none of the headers that rule out `RequestReader`'s fast path."""
     sight: Hashable = None
-    """Equal for clients that may see the same of an answer; None: everybody may see all."""
+    """A key that is equal for clients whose ACLs filter results alike. None means unfiltered."""
     body_bytes_max: int = BODY_BYTES_MAX
-    """Of what `read` gives."""
-    # -- for the connection
+    """The maximum body size that `read` accepts."""
+    # -- used by the connection
     is_open: bool = True
-    """Whether more of the body may come."""
+    """Whether more of the body may still arrive."""
     _ahead: list[bytes] = []
-    """What has come of the body and nobody has asked for."""
+    """Body chunks that have arrived but have not been read."""
     ahead_bytes: int = 0
     keeps_alive: bool = True
     is_old: bool = False
-    """Of HTTP/1.0."""
+    """Whether the request uses HTTP/1.0."""
     is_plain: bool = False
-    """The answer is whole, and needs no word about the connection."""
+    """Whether the response includes its body (not HEAD) and needs no Connection header."""
     expects_invitation: bool = False
-    """The client does not send the body before it is told to."""
+    """Whether the client waits for `100 Continue` before sending the body."""
     _is_skipped: bool = False
-    """It has its answer: what comes of the body counts no more."""
+    """Whether the response has been sent, so that the rest of the body is discarded."""
     _news: asyncio.Future[None] | None = None
-    """Done when more of the body has come, for who waits for that."""
+    """A future that wakes the reader when more of the body arrives."""
 
     def __post_init__(self) -> None:
         self.is_open = self.body is None
 
     @property
     def takes_gzip(self) -> bool:
-        """Whether the answer may be compressed."""
+        """Whether the client accepts a gzip-compressed response."""
         return accepts_gzip(self.headers.get("accept-encoding", ""))
 
     async def read(self) -> bytes:
-        """The body, however often it is asked for.
+        """Read and return the whole request body. Repeated calls return the same bytes.
 
         Raises:
-            ApiError: 413, larger than `body_bytes_max`.
+            ApiError: 413 if the body exceeds `body_bytes_max`.
         """
         body, parts = self.whole_body, list[bytes]()
         said = self.headers.get("content-length", "")
@@ -149,7 +149,7 @@ class Request(Struct, eq=False):
         return body
 
     async def pieces(self) -> AsyncIterator[bytes]:
-        """The body as it comes, once."""
+        """Yield the request body in chunks as they arrive. The body can be streamed only once."""
         while True:
             while self._ahead:
                 piece = self._ahead.pop(0)
@@ -163,14 +163,15 @@ class Request(Struct, eq=False):
             await self._news
 
     def answer(self, response: Response) -> bool:
-        """Answer from elsewhere than the handler, which then gives None.
+        """Write a response from outside the handler, which must then return None.
 
-        False, and nothing is written, unless the client waits for it and reads.
+        Return False, without writing, if the client is gone, has unread data, or the response is
+        too large to write at once.
         """
         return self.line is not None and self.line.answer(self, response)
 
     def abort(self) -> None:
-        """Hang up at once, whatever is being written."""
+        """Close the client's connection immediately, discarding unsent data."""
         if self.line is not None:
             self.line.abort()
 
@@ -178,13 +179,13 @@ class Request(Struct, eq=False):
 
     @property
     def whole_body(self) -> bytes | None:
-        """The body if all of it is here."""
+        """The body if it has arrived completely, otherwise None."""
         if self.body is None and not self.is_open:
             self.body = b"".join(self._ahead)
         return self.body
 
     def take_in(self, piece: bytes) -> None:
-        """More of the body has come."""
+        """Buffer a received chunk of the body and wake the reader."""
         if self._is_skipped:
             return
         self._ahead.append(piece)
@@ -193,13 +194,13 @@ class Request(Struct, eq=False):
             self._tell()
 
     def skip(self) -> None:
-        """The request has its answer: what comes of the body counts no more."""
+        """Discard the buffered and remaining body, because the response has been sent."""
         self._is_skipped = True
         self._ahead.clear()
         self.ahead_bytes = 0
 
     def end(self) -> None:
-        """All of it has come."""
+        """Mark the body as completely received and wake the reader."""
         self.is_open = False
         if self._news is not None:
             self._tell()
@@ -211,13 +212,13 @@ class Request(Struct, eq=False):
 
 
 Answer = Response | Stream | None
-"""None: it has been answered already."""
+"""The result of a handler. None means that the response has already been written."""
 AT_ONCE: Final = (Response, Stream, type(None))
-"""What an answer may be; anything else has to be waited for."""
+"""The types of `HandlerResult`. Anything else that a handler returns must be awaited."""
 
 
 async def awaited(answer: Answer | Awaitable[Answer]) -> Answer:
-    """An answer that may be there at once."""
+    """Return a handler's result, awaiting it first if it is awaitable."""
     return await answer if isinstance(answer, Awaitable) else answer
 
 
@@ -225,25 +226,28 @@ NOT_YET: Final = object()
 
 
 class Pending:
-    """An answer that somebody will have: to be awaited, or taken without a task for it."""
+    """A future-like handler result that can be awaited, or consumed with `then` without a task."""
 
     __slots__ = ("_asked_in", "_outcome", "_steps", "_task")
 
     def __init__(self) -> None:
         self._asked_in = copy_context()
-        """Which says for whom (`net/rpc/token_context.py`). Whoever settles it may be at work for others."""
+        """The request's context variables, including its ACL token (`net/rpc/token_context.py`).
+
+        The code that resolves this object may be running on behalf of a different request.
+        """
         self._steps: list[Callable[[Any], Any]] = []
         self._outcome: object = NOT_YET
         self._task: asyncio.Future[None] | None = None
 
     def settle(self, outcome: Answer | Exception) -> None:
-        """Here it is, or why there is none."""
+        """Set the response or exception, and run the callbacks registered with `then`."""
         self._outcome = outcome
         for step in self._steps:
             self._outcome = step(self._outcome)
 
     def then(self, step: Callable[[Any], Any]) -> "Pending":
-        """Give the outcome to `step`, now or when it is there; the next gets what that returns."""
+        """Call `step` with the outcome, now or once resolved. Its result replaces the outcome."""
         if self._outcome is NOT_YET:
             self._steps.append(step)
         else:
@@ -251,7 +255,7 @@ class Pending:
         return self
 
     def settle_by(self, work: Callable[[], Awaitable[Answer]]) -> None:
-        """It takes a task after all, which calls `work` unless it is cancelled before."""
+        """Run `work` in a new task, in the request's context, and resolve with its outcome."""
         loop = asyncio.get_running_loop()
         self._task = loop.create_task(self._settle_by(work), context=self._asked_in)
 
@@ -259,13 +263,13 @@ class Pending:
         try:
             answer = await work()
         except Exception as error:
-            # Whoever takes it looks at failures of all kinds.
+            # The consumer handles every type of exception.
             self.settle(error)
         else:
             self.settle(answer)
 
     def cancel(self) -> None:
-        """Nobody wants it any more."""
+        """Cancel the task that is producing the response, if there is one."""
         if self._task is not None:
             self._task.cancel()
 
@@ -286,8 +290,8 @@ class Pending:
             try:
                 raise outcome
             finally:
-                # It knows by its traceback what is in here, and would stay with the connection
-                # that has waited (`lib/loop/gc_tuning.py`).
+                # The traceback references this frame. Break the cycle, which would otherwise keep
+                # the connection alive (`lib/loop/gc_tuning.py`).
                 del outcome, settled
         return outcome
 
@@ -296,7 +300,7 @@ Handle = Callable[[Request], Answer | Awaitable[Answer]]
 
 
 def without_token(target: str) -> str:
-    """Path and query for other agents: a secret in them stays one."""
+    """Remove the `token` query parameter from a request target, so that it does not leak."""
     path, mark, query = target.partition("?")
     if not query:
         return target
@@ -305,15 +309,15 @@ def without_token(target: str) -> str:
 
 
 def for_log(target: str) -> str:
-    """Path and query for logs: as `without_token`, and what names a token is cut short.
+    """Return a request target for logging, without `?token=` and with token IDs truncated.
 
-    It should be the accessor, and is the secret when somebody mixes them up.
+    An ID in an ACL path should be an accessor ID, but a user may pass the secret ID by mistake.
     """
     return _TOKEN_PATH.sub(r"\1...", without_token(target))
 
 
 def described(request: Request, *, origin: str = "") -> str:
-    """A request for logs: `origin` is the agent that has passed it on, if one has."""
+    """Describe a request for the log. `origin` is the agent that forwarded it, if any."""
     where = origin or request.remote or "a socket"
     return f"{request.method} {for_log(request.target)[:TARGET_SHOWN_MAX]} from {where}"
 

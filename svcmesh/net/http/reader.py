@@ -1,7 +1,8 @@
-"""From the bytes of a connection to its requests, by httptools; and what Go's server takes besides.
+"""Parses a connection's bytes into requests with httptools, as leniently as Go's server does.
 
-A request is given to `begin` when it is whole, or else when all that has come of it is read. Before
-that a plain GET is offered to `recall`: most of them have been answered before.
+A request is passed to `on_request` when it is complete, or earlier if its body is large, chunked or
+awaits `100 Continue`. A simple GET is first offered to `fast_path`, because most have a cached
+response.
 """
 
 import re
@@ -24,18 +25,18 @@ from svcmesh.net.http.limits import BODY_AHEAD_BYTES_MAX, HEAD_BYTES_MAX
 from svcmesh.net.http.messages import ClientConnection, Request, accepts_gzip
 
 KNOWN: Final = ("accept-encoding", "host", "x-consul-token")
-"""Fields that `recall` and whoever asks it look at."""
+"""The only headers that the fast path inspects."""
 _NEED_MORE: Final = frozenset({"connection", "expect", "upgrade"})
-"""Fields with which a GET is more than its target, whoever answers it."""
+"""Headers that affect the connection, and therefore always rule out the fast path."""
 _NO_ASCII: Final = re.compile(rb"[^\x00-\x7f]")
 
 
 Asked = tuple[str, bool] | tuple[str, bool, str]
-"""A target, whether gzip is taken, and where there are tokens the one that was given."""
+"""The request target, whether gzip is accepted and, if ACLs are enabled, the request's token."""
 
 
 class NoRequestError(SvcmeshError):
-    """What has come is no HTTP request; nothing after it can be read."""
+    """The received data is not a valid HTTP request. The connection cannot be read further."""
 
     def __init__(self, status: HTTPStatus) -> None:
         super().__init__(status.phrase)
@@ -43,7 +44,7 @@ class NoRequestError(SvcmeshError):
 
 
 class RequestReader:
-    """Reads one connection."""
+    """Parses the stream of HTTP requests on one connection."""
 
     __slots__ = (
         "_begin", "_fields", "_has_begun", "_has_head", "_has_tokens", "_head_bytes", "_hosts",
@@ -63,48 +64,50 @@ class RequestReader:
         hosts: Collection[bytes] | None = None,
         has_tokens: bool = False,
     ) -> None:
-        """Begin with the first byte of a connection.
+        """Create a parser for a new connection.
 
         Args:
-            line: The connection, for its requests.
-            remote: The client's address.
-            begin: Takes a request; more of its body may come.
-            recall: Answers a GET by its target and whether gzip is taken, if that is known.
-            minded: Fields, in lower case, with which a GET has to be looked at as a whole.
-            hosts: Values of `Host` that the client may use without a look; None: any.
-            has_tokens: Whether the token in a GET is a part of what is asked.
+            connection: The connection that the requests belong to.
+            remote: The client's IP address.
+            on_request: Called with each request, possibly before its body is complete.
+            fast_path: Tries to respond to a GET from the cache, and returns True if it did.
+            slow_path_headers: Lowercase names of headers that rule out the fast path.
+            hosts: The `Host` values that are allowed on the fast path. None allows any.
+            has_tokens: Whether the ACL token is part of the fast path key.
         """
         self._line, self._remote = line, remote
         self._begin, self._recall, self._minded = begin, recall, minded
         self._hosts, self._has_tokens = hosts, has_tokens
         self.url: list[bytes] = []
-        """The target in parts, from the first byte of a head until its request is made."""
+        """Fragments of the request target. Nonempty until the `Request` has been created."""
         self._fields: dict[bytes, bytes] = {}
         self._has_head = False
-        """Whether both are complete."""
+        """Whether the request line and headers are complete."""
         self._head_bytes = 0
         self.incoming: Request | None = None
         """The request whose body is being received."""
         self._has_begun = False
         self._skipped_body = b""
-        """A head for the body that httptools does not read of a request to upgrade."""
-        # What httptools calls: with a part of the target, and with a field. Of several with one
-        # name the first counts, as in Go.
+        """A synthetic request head, used to parse the body that httptools skips on an upgrade."""
+        # httptools callbacks for target fragments and headers. As in Go, the first value of a
+        # repeated header is used.
         self.on_url, self.on_header = self.url.append, self._fields.setdefault
         self._parser = HttpRequestParser(self)
         self._requests = self._recalled = 0
-        """How many have ended in what is being read, and how many of them `recall` has answered."""
+        """Requests completed in the current `feed` call, and how many the fast path served."""
         self._question: Asked = ("", False)
-        """The last one that it has."""
+        """The key of the last request that the fast path served."""
         self._last = b""
-        """What was read last, if it was that question alone. Most clients go on to ask the same, in
-        the same words: that takes no parser."""
+        """The previous input, if it was exactly one request served by the fast path.
+
+        Most clients repeat the same bytes, which then need no parsing.
+        """
 
     def feed(self, data: bytes) -> None:
-        """Read more.
+        """Parse received bytes and dispatch the requests in them.
 
         Raises:
-            NoRequestError: It is none.
+            InvalidRequestError: The data is not valid HTTP, or the headers are too large.
         """
         if data == self._last and self._recall(self._question):
             return
@@ -117,11 +120,11 @@ class RequestReader:
 
     @property
     def holds_back(self) -> bool:
-        """Whether there is a request that begins when the rest of its body has come."""
+        """Whether a request is waiting for the rest of its body before it is dispatched."""
         return self.incoming is not None and not self._has_begun
 
     def end(self) -> None:
-        """Read nothing more, and forget the connection and the parser, which know the reader."""
+        """Release the connection and the parser to break reference cycles. Do not feed again."""
         del self._line, self._begin, self._recall, self._parser
 
     def _parse(self, data: bytes) -> None:
@@ -131,14 +134,14 @@ class RequestReader:
         except HttpParserUpgrade as upgrade:
             self._go_on_without_upgrade(data[upgrade.args[0] :])
         except HttpParserInvalidURLError:
-            # Some clients send the text of a URL as it is.
+            # Some clients send non-ASCII characters in the URL without escaping them.
             escaped = escape_line(data) if is_first else data
             if escaped == data:
                 raise NoRequestError(HTTPStatus.BAD_REQUEST) from None
             self._parser = HttpRequestParser(self)
             self._parse(escaped)
         except HttpParserCallbackError:
-            raise  # a mistake of ours
+            raise  # a bug in one of the callbacks
         except HttpParserError as error:
             is_method = isinstance(error, HttpParserInvalidMethodError)
             status = HTTPStatus.METHOD_NOT_ALLOWED if is_method else HTTPStatus.BAD_REQUEST
@@ -158,7 +161,7 @@ class RequestReader:
             raise NoRequestError(HTTPStatus.REQUEST_HEADER_FIELDS_TOO_LARGE)
 
     def _go_on_without_upgrade(self, rest: bytes) -> None:
-        """To no other protocol: what follows is the body of the request, or the next one."""
+        """Ignore a protocol upgrade, and parse `rest` as the body or as the next request."""
         self._parser = HttpRequestParser(self)
         if self._skipped_body:
             self._parser.feed_data(self._skipped_body)
@@ -192,7 +195,7 @@ class RequestReader:
         return request
 
     def _heed(self, fields: Mapping[str, str], request: Request) -> None:
-        """Do what a head may ask for besides its answer."""
+        """Apply the HTTP version and the Expect and Upgrade headers."""
         parser = self._parser
         request.is_old = parser.get_http_version() != "1.1"
         if "expect" in fields:
@@ -206,16 +209,14 @@ class RequestReader:
     # -- for httptools ----------------------------------------------------------------------
 
     def on_headers_complete(self) -> None:
-        """The head has ended."""
         self._has_head = True
 
     def on_body(self, piece: bytes) -> None:
-        """More of a body."""
         request = self.incoming or self._make_request()
         request.take_in(piece)
 
     def on_message_complete(self) -> None:
-        """The request has ended."""
+        """Serve a completed request on the fast path, dispatch it, or mark its body as complete."""
         self._requests += 1
         request = self.incoming
         if request is None:
@@ -240,7 +241,7 @@ class RequestReader:
         if self._skipped_body:
             return
         self.incoming = None
-        self._fields.clear()  # of trailers
+        self._fields.clear()  # discard trailers
         if self._has_begun:
             request.end()
         else:
@@ -249,16 +250,16 @@ class RequestReader:
 
 
 def _is_short(request: Request) -> bool:
-    """Whether the rest of a request is on its way, and its handler may as well have it whole.
+    """Return whether a request's body is small and on its way, so dispatch can wait for it.
 
-    Many clients send a head and its body one after the other.
+    Many clients send the headers and the body in separate writes.
     """
     size_bytes = int(request.headers.get("content-length", BODY_AHEAD_BYTES_MAX))
     return size_bytes < BODY_AHEAD_BYTES_MAX and not request.expects_invitation
 
 
 def escape_line(data: bytes) -> bytes:
-    """`data`, which begins a request, with what is no ASCII in its first line escaped."""
+    """Percent-encode the non-ASCII bytes in the first line of `data`, the request line."""
     line, end, rest = data.partition(b"\r\n")
     return _NO_ASCII.sub(lambda found: b"%%%02X" % found[0][0], line) + end + rest
 
@@ -267,9 +268,10 @@ def escape_line(data: bytes) -> bytes:
 def _names_of(
     fields: tuple[bytes, ...], minded: frozenset[str]
 ) -> tuple[tuple[str, ...], tuple[bytes, bytes, bytes] | None]:
-    """Their names in lower case, and as what those of `KNOWN` were sent, empty if not.
+    """Return the lowercase header names, and how each of `FAST_PATH_HEADERS` was spelled.
 
-    None instead of these: a field says what has to be heeded.
+    A missing header's spelling is empty. The second item is None if any header rules out the fast
+    path.
     """
     names = tuple([field.decode("ascii").lower() for field in fields])
     if not (_NEED_MORE | minded).isdisjoint(names):

@@ -1,4 +1,4 @@
-"""From a value to a response, indented or compressed as the client asks."""
+"""Builds JSON responses, indented or compressed as the client requests."""
 
 import asyncio
 from collections.abc import Mapping
@@ -26,20 +26,20 @@ async def json_response(
     headers: Mapping[str, str] | None = None,
     status: int = 200,
 ) -> Response:
-    """A value as JSON; `headers` are sent besides those of every such answer."""
+    """Build a JSON response for `value`, adding `headers` to the standard ones."""
     body, dressed = await dress(call, value, {**JSON_HEADERS, **(headers or {})})
     return Response(body, dressed, status)
 
 
 def empty_response() -> Response:
-    """Status 200 and nothing else."""
+    """Return a response with status 200 and no body."""
     return Response(headers=BASE_HEADERS)
 
 
 async def dress(
     call: RequestContext[Any], value: object, headers: dict[str, str]
 ) -> tuple[bytes, dict[str, str]]:
-    """The body for a JSON value or `Rows`, as the client wants it, and the headers with it."""
+    """Encode `value` as JSON, honoring `?pretty`, `?exact` and gzip. Return body and headers."""
     pretty, is_exact = "pretty" in call.params, "exact" in call.params
     if isinstance(value, Rows | IncrementalJson):
         body = await in_turns(encode(value, pretty=pretty, is_exact=is_exact))
@@ -50,14 +50,14 @@ async def dress(
 
 
 def packed(call: RequestContext[Any], body: bytes) -> tuple[bytes, Mapping[str, str]]:
-    """A body compressed, if the client takes that and it pays, and the headers that say so."""
+    """Gzip a body if it is large enough and the client accepts it. Return it and extra headers."""
     if len(body) < COMPRESS_BYTES_MIN or not call.request.takes_gzip:
         return body, {}
     return compress(body), _GZIP
 
 
 async def packed_long(call: RequestContext[Any], body: bytes) -> tuple[bytes, Mapping[str, str]]:
-    """The same for a body that may be long."""
+    """Gzip a body like `maybe_compress`, using a worker thread if the body is large."""
     if len(body) <= COMPRESS_INLINE_BYTES_MAX or not call.request.takes_gzip:
         return packed(call, body)
     return await asyncio.to_thread(packed, call, body)

@@ -1,8 +1,8 @@
-"""From a path and a method to a handler, by the rules of the Go server that Consul is built on.
+"""Routes a method and path to a handler, following the rules of Go's HTTP server in Consul.
 
-A route is a whole path, or a prefix that ends in a slash; the rest of the path is then the
-handler's argument, slashes included. Paths are cleaned by redirect, methods checked, OPTIONS
-answered.
+A route is an exact path, or a prefix that ends in a slash. For a prefix, the rest of the path,
+including slashes, is the handler's argument. The router also redirects to normalized paths, rejects
+unsupported methods and responds to OPTIONS.
 """
 
 import posixpath
@@ -28,25 +28,25 @@ _BAD_ESCAPE: Final = re.compile(r"%(?![0-9A-Fa-f]{2})")
 
 
 Parts = TypeVar("Parts")
-"""What handlers work with; nothing is known of it here."""
+"""The application components that are passed to handlers. The router treats them as opaque."""
 
 
 class RequestContext(Struct, Generic[Parts], eq=False):
-    """One request on its way to a handler."""
+    """Everything that a route handler receives: the request, its route and its parameters."""
 
     parts: Parts
     request: Request
     route: "Route[Parts]"
     rest: str
-    """What follows the prefix of the route, decoded."""
+    """The decoded part of the path after the route's prefix."""
     params: Mapping[str, list[str]]
     origin: str | None = None
-    """The node of the agent of another data center that was asked; None: we were."""
+    """The node in another datacenter that forwarded the request. None for a direct request."""
     asker: Any = None
-    """Who asks, as whoever stands before the handlers knows them."""
+    """The caller's identity, as resolved by the authorization layer in front of the handlers."""
 
     def param(self, name: str) -> str | None:
-        """The first value of a query parameter; empty when it has none, None when not given."""
+        """Return a query parameter's first value: "" if it has no value, None if it is absent."""
         values = self.params.get(name)
         return values[0] if values else None
 
@@ -55,22 +55,22 @@ Handler = Callable[[RequestContext[Parts]], Answer | Awaitable[Answer]]
 
 
 class Route(Struct, Generic[Parts], frozen=True):
-    """Who answers one method of a path."""
+    """The handler and settings for one HTTP method on one path."""
 
     handler: Handler[Parts]
     plain_handler: Handler[Parts]
-    """The same for an ordinary request without parameters."""
+    """The handler for requests without query parameters or special headers."""
     path: str
     metric: str
-    """What its requests are measured as, by Consul's names: `http.GET.v1.health.service._`."""
+    """The name of the request duration metric, as in Consul: `http.GET.v1.health.service._`."""
     body_max: Callable[[Parts], int]
-    """Bytes that a request may have in its body."""
+    """Returns the maximum request body size in bytes."""
     argument: str = ""
-    """What has to follow the path, if it is a prefix and something has to."""
+    """The name of the argument that must follow a prefix, for errors. Empty if optional."""
 
 
 class NotAddedError(SvcmeshError):
-    """The routes of this path are yet to be added, which `add` does."""
+    """The routes for a path are loaded lazily and are not loaded yet. Await `add`, then retry."""
 
     def __init__(self, add: Callable[[], Awaitable[None]]) -> None:
         super().__init__()
@@ -78,15 +78,15 @@ class NotAddedError(SvcmeshError):
 
 
 class Router(Generic[Parts]):
-    """Routes by path. Filled at the start, but for those that are seldom asked for."""
+    """Maps HTTP methods and paths to routes. Rarely used routes can be loaded on first use."""
 
     def __init__(self) -> None:
         self._exact: dict[str, dict[str, Route[Parts]]] = {}
         self._prefixes: dict[str, dict[str, Route[Parts]]] = {}
         self._refusals: dict[str, Callable[[str, str], ApiError]] = {}
-        """By prefix: what to say to methods without a route, given the rest of the path."""
+        """By prefix: builds the error for a method without a route, from the method and subpath."""
         self._later: dict[tuple[str, ...], tuple[str, Callable[[], object]]] = {}
-        """By how paths begin: the module of such routes, and who adds them."""
+        """By path prefixes: the module to import, and the function that adds its routes."""
 
     def add(
         self,
@@ -98,9 +98,10 @@ class Router(Generic[Parts]):
         body_max: Callable[[Parts], int] = lambda _: BODY_BYTES_MAX,
         argument: str = "",
     ) -> None:
-        """Route one method of a path; one that ends in a slash is a prefix.
+        """Register a handler for a method and path. A path that ends in a slash is a prefix.
 
-        `plain` is for ordinary requests without parameters, if they can have a shorter way.
+        `plain` is an optional faster handler for requests without query parameters or special
+        headers.
         """
         table = self._prefixes if path.endswith("/") else self._exact
         metric = ".".join(["http", method, *path.removeprefix("/").split("/")])
@@ -110,37 +111,37 @@ class Router(Generic[Parts]):
         routes[method] = Route(handler, plain or handler, path, metric, body_max, argument)
 
     def refuse_others(self, prefix: str, refusal: Callable[[str, str], ApiError]) -> None:
-        """Have methods refused that a prefix has no route for, by method and rest of the path."""
+        """Use `make_error(method, subpath)` for methods that have no route under `prefix`."""
         self._refusals[prefix] = refusal
 
     def add_later(
         self, beginnings: tuple[str, ...], module: str, add: Callable[[], object]
     ) -> None:
-        """Have `add` add routes when a path is asked for that begins so, and has none yet.
+        """Register routes that are loaded on the first unmatched request under one of `prefixes`.
 
-        It needs a module, which is imported beside the event loop.
+        At that point, `module` is imported in a worker thread, and `add` is called to add them.
         """
         self._later[beginnings] = module, add
 
     def add_all(self) -> None:
-        """Add now what was to be added later."""
+        """Load all lazily registered routes now."""
         while self._later:
             self._later.popitem()[1][1]()
 
     async def _add(self, beginnings: tuple[str, ...]) -> None:
         if beginnings in self._later:
-            with suppress(ImportError):  # `add` meets it too, and says what that means.
+            with suppress(ImportError):  # `add` will fail too, with a clearer error.
                 await imported(self._later[beginnings][0])
-        # Somebody else may have been first.
+        # A concurrent request may have loaded the routes during the import.
         if beginnings in self._later:
             self._later[beginnings][1]()
             del self._later[beginnings]
 
     async def find(self, method: str, path: str, query: str = "") -> tuple[Route[Parts], str]:
-        """`resolve`, with whatever is to be added first.
+        """Resolve a route like `resolve`, loading lazily registered routes if necessary.
 
         Raises:
-            ApiError: As that.
+            ApiError: No route matches, or a required argument is missing.
         """
         try:
             return self.resolve(method, path, query)
@@ -149,11 +150,12 @@ class Router(Generic[Parts]):
             return self.resolve(method, path, query)
 
     def resolve(self, method: str, path: str, query: str = "") -> tuple[Route[Parts], str]:
-        """The route of a decoded path, and the rest of the path behind its prefix.
+        """Return the route for a method and decoded path, and the rest of the path after it.
 
         Raises:
-            ApiError: There is none: 301, 404 or 405, or 200 for OPTIONS. Its argument misses: 400.
-            NotAddedError: It is not known yet.
+            ApiError: No route matches (301, 404, 405, or 200 for OPTIONS), or a required argument
+                is missing (400).
+            RoutesNotLoadedError: The path's routes have not been loaded yet.
         """
         if path == "/":
             raise moved("/ui/", query)
@@ -180,8 +182,11 @@ class Router(Generic[Parts]):
 
 
 def moved(path: str, query: str = "", *, is_escaped: bool = False) -> ApiError:
-    """Send the client to another path, given decoded or not, with the query that it came with."""
-    # Not for an agent's start: it brings the names of all characters.
+    """Return an `ApiError` that redirects (301) to `path`, preserving the query string.
+
+    `is_escaped` means that `path` is already percent-encoded.
+    """
+    # Imported lazily to keep startup fast: it loads the table of all HTML entities.
     import html
 
     safe = "/:@!$&'()*+,;=~" + ("%" if is_escaped else "")
@@ -192,27 +197,27 @@ def moved(path: str, query: str = "", *, is_escaped: bool = False) -> ApiError:
 
 
 def split_target(target: str) -> tuple[str, str, dict[str, list[str]]]:
-    """The decoded path of a request target, its query, and the parameters in the query.
+    """Split a request target into its decoded path, raw query string and query parameters.
 
-    Bytes that are no UTF-8 are halves of surrogate pairs, as in Python's names of files.
+    Bytes that are not valid UTF-8 become surrogate escapes, as in Python's file names.
 
     Raises:
-        ApiError: A broken escape (400), or a path that has a cleaner
-            form (301).
+        ApiError: The path needs normalizing (301), the path has an invalid escape or there are too
+            many parameters (400), or the query has an invalid escape (500, as in Consul).
     """
     if not target.startswith("/"):
-        # The absolute form, which clients of a proxy send.
+        # The absolute form, which clients send to proxies.
         target = _ORIGIN.sub("", target, count=1) or "/"
     path, _, query = target.partition("?")
     decoded = path
     if "%" in path:
         if _BAD_ESCAPE.search(path):
             raise ApiError(400, "400 Bad Request")
-        # Differs from Consul, which refuses what cannot be printed: an id with an invisible
-        # character that came by pasting could never be removed.
+        # Differs from Consul, which rejects unprintable characters. An ID that was pasted with an
+        # invisible character could then never be deregistered.
         decoded = unquote(path, errors="surrogateescape")
-    # Not what is decoded, unlike in Go: an escaped slash is a part of some id or key, and whatever
-    # id was registered can be removed.
+    # Unlike Go, normalize the path before decoding it. An escaped slash is part of an ID or key,
+    # and every ID that can be registered must be removable.
     if "//" in path or "/." in path:
         cleaned = posixpath.normpath(path).replace("//", "/")
         cleaned += "/" if path.endswith("/") and cleaned != "/" else ""
@@ -221,8 +226,8 @@ def split_target(target: str) -> tuple[str, str, dict[str, list[str]]]:
     if not query:
         return decoded, "", {}
     if "%" in query and _BAD_ESCAPE.search(query):
-        raise ApiError(500, "invalid URL escape")  # a client's mistake, but so says Consul
-    # A semicolon separates too, as it did when Consul's server was written.
+        raise ApiError(500, "invalid URL escape")  # a client error, but Consul returns 500
+    # A semicolon is also a separator, as in the Go version that Consul was built with.
     parts = query.replace(";", "&").split("&")
     if len(parts) > PARAMETERS_MAX:
         raise ApiError(400, f"More than {PARAMETERS_MAX} query parameters", bound="parameters")

@@ -1,4 +1,4 @@
-"""The HTTP server: where it listens, whom it lets in, and how it ends."""
+"""The HTTP server's listeners, periodic timeout checks and graceful shutdown."""
 
 import asyncio
 import logging
@@ -31,7 +31,7 @@ ENDING_PAUSE_S: Final = 0.01
 
 
 class HttpServer:
-    """Takes connections and has `handle` answer their requests."""
+    """An HTTP/1.1 server that accepts connections and passes their requests to `handle`."""
 
     def __init__(
         self,
@@ -47,19 +47,20 @@ class HttpServer:
         tls: ssl.SSLContext | None = None,
         handshake_timeout_s: float | None = None,
     ) -> None:
-        """Make it ready to start.
+        """Create the server without listening yet.
 
         Args:
-            handle: Answers a request.
-            recall: Answers a GET as before, if it can, without a look at its header fields.
-            minded: Those fields, in lower case, with which `recall` is not asked.
-            hosts: Values of `Host` with which it is, for clients on this machine; None: any.
-            has_tokens: Whether it is told the token of a request.
-            bounds: For connections.
-            headers: Sent with every answer.
-            unix_sockets: Owner and mode of sockets in the file system.
-            tls: For addresses that have it.
-            handshake_timeout_s: Of TLS.
+            handle: Produces the response to a request.
+            fast_path: Returns the cached response to a simple GET, or None.
+            slow_path_headers: Lowercase names of headers that rule out the fast path.
+            hosts: The `Host` values that loopback clients may use on the fast path. None allows
+                any.
+            has_tokens: Whether the request's ACL token is part of the fast path key.
+            limiter: Limits the number of connections.
+            headers: Added to every response.
+            unix_sockets: The owner and mode of Unix sockets.
+            tls: The context for addresses that serve TLS.
+            handshake_timeout_s: The timeout of TLS handshakes.
         """
         self._shared = ServerContext(
             handle, recall, minded, hosts, bounds, headers, has_tokens=has_tokens
@@ -71,14 +72,16 @@ class HttpServer:
         self._unix_paths: list[Path] = []
         self._looking: asyncio.TimerHandle | None = None
         self._ahead: list[Connection] = []
-        """Those to look at next."""
+        """Connections whose timeouts have not yet been checked in this round."""
 
     async def start(self, addresses: Sequence[Listen]) -> list[tuple[str, int]]:
-        """Listen on all addresses; returns those of TCP with the ports that were bound.
+        """Listen on all addresses, and return the bound host and port of each TCP listener.
+
+        After an error, the server is not listening on any address.
 
         Raises:
-            OSError: An address cannot be bound; nothing listens then.
-            ConfigError: Unix sockets are not as configured; likewise.
+            OSError: An address cannot be bound.
+            ConfigError: The owner or mode of a Unix socket cannot be set.
         """
         self._look_on()
         bound: list[tuple[str, int]] = []
@@ -108,9 +111,9 @@ class HttpServer:
         )
 
     async def close(self) -> None:
-        """Stop listening, let answers under way be finished, and close all connections.
+        """Stop listening, let responses in progress finish, and close all connections.
 
-        That takes `SHUTDOWN_S` at most. Who waits for a change should have been let go before.
+        Connections are aborted after `SHUTDOWN_S`. Release blocking queries before calling this.
         """
         await stop_accepting(self._listeners)
         self._listeners.clear()
@@ -130,12 +133,15 @@ class HttpServer:
             await asyncio.sleep(ENDING_PAUSE_S)
 
     def under_way(self) -> list[Request]:
-        """What is being answered, one request of a connection."""
+        """Return the requests that are being handled, at most one per connection."""
         found = [connection.current for connection in self._shared.connections]
         return [request for request in found if request is not None]
 
     def look(self, now: float) -> None:
-        """Hang up on clients that have kept us waiting for too long. `now` is the loop's time."""
+        """Refresh the cached time and check the next batch of connections for timeouts.
+
+        `now` is the event loop's time.
+        """
         self._shared.now, self._shared.date = now, date_line(time.time())
         self._shared.is_logged = logger.isEnabledFor(logging.DEBUG)
         connections = self._shared.connections

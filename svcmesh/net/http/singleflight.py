@@ -1,7 +1,7 @@
-"""What takes long to make and many clients want at one moment, each made once.
+"""Deduplicates expensive work that many clients request at the same time.
 
-Who followed one thing gets the same value after a change: the answer is made for the first of them,
-and the others take it as it is, also for a moment after it is done.
+After a change, all clients that watch the same data need the same response. It is built for the
+first client and shared with the others, including those that arrive shortly after it is done.
 """
 
 import asyncio
@@ -12,31 +12,31 @@ from typing import Any, Final, Generic, TypeVar
 
 KEPT_S: Final = 1.0
 KEPT_MAX: Final = 16
-"""Results kept after they are done. Each may be of megabytes that nobody else wants."""
+"""Maximum finished results retained. Each may be megabytes in size and never used again."""
 
 T = TypeVar("T")
 
 
 class SingleFlight(Generic[T]):
-    """Results by question, as long as they are made from the same source."""
+    """Shares one computation among callers with the same key and an equal source value."""
 
     def __init__(self) -> None:
         self._made: dict[Hashable, tuple[object, asyncio.Task[T]]] = {}
         self._kept: deque[tuple[Hashable, asyncio.Task[T], asyncio.TimerHandle]] = deque()
-        """Those that are done, the oldest first."""
+        """Finished tasks, oldest first."""
 
     def find(self, question: Hashable, source: object = None) -> Awaitable[T] | None:
-        """What is made of an equal source in answer to a question, or was a moment ago."""
+        """Return the running or recent result for `key` and an equal `source`, or None."""
         known = self._made.get(question)
         if known is None or not (known[0] is source or known[0] == source):
             return None
-        # The others still want it when this client hangs up.
+        # Shield the task, because other clients still need it if this one disconnects.
         return asyncio.shield(known[1])
 
     def get(
         self, question: Hashable, source: object, make: Callable[[], Coroutine[Any, Any, T]]
     ) -> Awaitable[T]:
-        """What `make` makes of `source`, or has made of an equal one, in answer to a question."""
+        """Return the shared result for `key` and `source`, starting `make` if there is none."""
         if (found := self.find(question, source)) is not None:
             return found
         making = asyncio.create_task(make())
@@ -46,7 +46,7 @@ class SingleFlight(Generic[T]):
 
     def _keep(self, question: Hashable, made: "asyncio.Task[T]") -> None:
         if made.cancelled() or made.exception() is not None:
-            # It is told to who waits, and the next one tries again.
+            # Current waiters receive the error. The next caller starts a new attempt.
             self._drop(question, made)
             return
         timer = asyncio.get_running_loop().call_later(KEPT_S, self._drop_oldest)

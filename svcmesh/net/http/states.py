@@ -1,6 +1,6 @@
-"""The two sides of a connection: what becomes of what the client sends, and of its requests.
+"""The two state machines of an HTTP connection: sending responses and receiving data.
 
-What has no entry in the tables cannot happen.
+Transitions that are not in the tables cannot occur.
 """
 
 from collections.abc import Mapping
@@ -9,31 +9,31 @@ from typing import Final
 
 
 class ResponseState(StrEnum):
-    """How far the server is with the requests."""
+    """The state of request handling on an HTTP connection."""
 
     READY = "ready"
-    """For the next one."""
+    """Waiting for the next request."""
     BUSY = "busy"
-    """One is being answered."""
+    """A request is being handled."""
     ENDING = "ending"
-    """No more are taken, but for one whose body is still coming."""
+    """Closing. Only a request whose body is still arriving will be handled."""
     LAST = "last"
-    """The last one is being answered."""
+    """The final request is being handled."""
     OVER = "over"
-    """Nothing more is answered."""
+    """No more responses will be sent."""
 
 
 class Event(StrEnum):
-    """What happens to the requests."""
+    """Events that change a connection's `ResponseState`."""
 
     BEGUN = "begun"
-    """One is given to its handler."""
+    """A request was passed to its handler."""
     ANSWERED = "answered"
-    """Its answer is written."""
+    """The response was written."""
     ENDED = "ended"
-    """Somebody wants no more of them: the server, the client, or what came is none."""
+    """No more requests are accepted: the server or client is closing, or the input is invalid."""
     CUT = "cut"
-    """There is nobody to answer, or nothing more to say."""
+    """The connection was lost or rejected, so nothing more can be sent."""
 
 
 ANSWERING: Final[Mapping[tuple[ResponseState, Event], ResponseState]] = {
@@ -51,13 +51,13 @@ ANSWERING: Final[Mapping[tuple[ResponseState, Event], ResponseState]] = {
 
 
 class ReceiveState(StrEnum):
-    """What becomes of what the client sends."""
+    """How an HTTP connection handles incoming data."""
 
     READ = "read"
     HELD = "held"
-    """It stays in the socket: there is enough to do."""
+    """Reading is paused for backpressure, so data stays in the socket."""
     DROPPED = "dropped"
-    """It is read, so that the client can go on to its answer, and thrown away."""
+    """Data is read and discarded, so that the client can finish sending and read the response."""
 
 
 RECEIVING: Final[Mapping[ReceiveState, frozenset[ReceiveState]]] = {
@@ -65,4 +65,4 @@ RECEIVING: Final[Mapping[ReceiveState, frozenset[ReceiveState]]] = {
     ReceiveState.HELD: frozenset({ReceiveState.READ, ReceiveState.DROPPED}),
     ReceiveState.DROPPED: frozenset(),
 }
-"""What may follow."""
+"""The allowed next states of each state."""

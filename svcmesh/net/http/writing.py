@@ -1,27 +1,31 @@
-"""From an answer to the bytes on the wire."""
+"""Serialization of HTTP response status lines and headers."""
 
 import time
 from collections.abc import Mapping
 from http import HTTPStatus
 from typing import Final
 
-_STATUS_LINES: Final = {one.value: f"HTTP/1.1 {one.value} {one.phrase}\r\n" for one in HTTPStatus}
+_STATUS_LINES: Final = {
+    status.value: f"HTTP/1.1 {status.value} {status.phrase}\r\n" for status in HTTPStatus
+}
 
 
 def date_line(now_utc: float) -> bytes:
-    """The header field Date."""
-    # An agent never leaves the C locale: the names of days and months are English.
+    """Format the Date header line for a Unix time."""
+    # The agent always uses the C locale for times, so day and month names are English.
     return time.strftime("Date: %a, %d %b %Y %H:%M:%S GMT\r\n", time.gmtime(now_utc)).encode()
 
 
 def head_of(status: int, headers: Mapping[str, str], size_bytes: int | None) -> bytes:
-    """The head of an answer but for its date, what is about the connection, and its end.
+    """Serialize the status line and headers, except Date, Connection and the final blank line.
+
+    Content-Length is omitted if `size_bytes` is None.
 
     Raises:
-        ValueError: A header field is more than one line.
+        ValueError: A header contains a line break.
     """
     fields = "".join(map("%s: %s\r\n".__mod__, headers.items()))
     if fields.count("\n") != len(headers) or fields.count("\r") != len(headers):
-        raise ValueError("a header field is more than one line")
+        raise ValueError("a response header contains a line break")
     length = "" if size_bytes is None else f"Content-Length: {size_bytes}\r\n"
     return f"{_STATUS_LINES[status]}{fields}{length}".encode("utf-8", "replace")

@@ -1,26 +1,29 @@
-"""Agent-to-agent calls: framed msgpack over TCP or TLS, many at once on one connection.
+"""Agent-to-agent RPC: msgpack frames over TCP or TLS, multiplexed on one connection.
 
-A frame is a length (u32, big-endian) and a msgpack array:
+A frame is a length (u32, big-endian) followed by a msgpack array:
 
-| first | rest | what |
+| type | other elements | meaning |
 | --- | --- | --- |
-| 0 | id, method, body, milliseconds left | a call; the deadline travels with it |
-| 1 | id, body | its answer |
-| 2 | id, code, text | its error |
-| 3 | method, body | a note that nobody answers and that may be lost |
-| 4 | word, text | about the connection itself, below |
+| 0 | id, method, body, milliseconds left | a call, with its deadline |
+| 1 | id, body | a successful response |
+| 2 | id, code, text | an error response |
+| 3 | method, body | a notification, which has no response and may be lost |
+| 4 | name, text | a control message |
 
-Who was dialled says `ready` when it has taken the connection, or `refused` and why; before that no
-call is sent, so a call that meets a refusal, by TLS too, has certainly not been done. `leaving`: no
-new calls, please, on this connection; those under way are answered. `token`: whom the calls after
-it are made for. `server` answers the text of `ready` as only who has the gossip key can, or a
-server's certificate in its place: without, what is for servers is refused, if access control asks
-for it. Words that are not known are passed over. Who dials without TLS opens
-with `hello`: that first byte (a frame's length is below 2^25) tells it from TLS, whose records
-begin with 22, so one port serves both while a cluster changes over.
+Control messages manage the connection. Unknown ones are ignored.
 
-Either side could call the other; among agents it is who dialled. Bodies are what msgpack carries;
-methods check them.
+- `hello`: sent first by a client without TLS. A frame's length is below 2^25, so its first byte
+  differs from that of a TLS handshake (22). One port can thus serve both while TLS is rolled out.
+- `ready` or `refused`: the server accepts the connection, or rejects it with a reason. No call is
+  sent before `ready`, so a call that fails on a rejection, even by TLS, was certainly not executed.
+- `leaving`: send no new calls on this connection. Calls in progress still get responses.
+- `token`: the ACL token on whose behalf the following calls are made.
+- `server`: the response to the challenge in `ready`, which proves that the peer has the gossip
+  key. A server certificate can be used instead. If ACLs require it, peers without either proof
+  cannot call server-only methods.
+
+The protocol is symmetric, but among agents only the side that dialed makes calls. A body is any
+msgpack value, and each method validates its own.
 """
 
 from svcmesh.net.rpc.connection import Bounds, Connection

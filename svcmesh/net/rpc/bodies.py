@@ -1,4 +1,4 @@
-"""What other agents send, read as a type says: one place for all that is wrong with a value."""
+"""Validation of untrusted RPC bodies against Python types."""
 
 from collections.abc import Callable
 from functools import cache
@@ -14,33 +14,33 @@ T = TypeVar("T")
 
 @cache
 def _holder(form: Any) -> Any:  # noqa: ANN401 -- a class with one field of that type
-    # msgspec remembers how to read a class; of all else, unions above all, it finds out each time,
-    # which takes several times as long as the reading.
+    # msgspec caches type information for classes. For other types, especially unions, it recomputes
+    # it on every call, which takes several times longer than the conversion.
     return msgspec.defstruct("Holder", [("value", form)], array_like=True)
 
 
 def read_untrusted(body: object, form: Any, reason: str) -> Any:  # noqa: ANN401 -- as `form` says
-    """Check what msgpack has carried, and make of it a value of the type `form`.
+    """Validate an unpacked msgpack value and convert it to the type `form`.
 
-    Named tuples are lists on their way, and whole numbers will do for real ones.
+    Lists are accepted for named tuples, and integers for floats.
 
     Raises:
-        DecodeError: It is of another form. `reason` names the metric.
+        DecodeError: The value does not match `form`. `reason` is the error's metric name.
     """
     try:
-        # With `builtin_types` a text will not do for bytes.
+        # `builtin_types` prevents a string from being accepted for bytes.
         return msgspec.convert([body], _holder(form), builtin_types=(bytes,)).value
-    # Text that is no valid Unicode, as msgpack may carry it, is not always taken for a value.
+    # Strings from msgpack may contain surrogates, on which msgspec sometimes fails.
     except (msgspec.ValidationError, UnicodeEncodeError) as error:
-        # Without the list around it, where the text says which part is wrong.
+        # Remove the wrapper list from the path in the error message.
         raise DecodeError(reason, str(error).replace("`$[0]", "`$")) from error
 
 
 def decoded_untrusted(decode: Callable[[Any], T], data: object, reason: str) -> T:
-    """Have bytes read by `decode`, of one of msgspec's decoders.
+    """Decode `data` with the `decode` method of a msgspec decoder.
 
     Raises:
-        DecodeError: They are something else. `reason` names the metric.
+        DecodeError: The data is malformed. `reason` is the error's metric name.
     """
     try:
         return decode(data)
@@ -48,11 +48,11 @@ def decoded_untrusted(decode: Callable[[Any], T], data: object, reason: str) -> 
         raise DecodeError(reason, str(error)) from error
 
 
-def read_call_untrusted(body: object, form: Any, method: str) -> Any:  # noqa: ANN401 -- likewise
-    """`read_untrusted`, for what a method was called with.
+def read_call_untrusted(body: object, form: Any, method: str) -> Any:  # noqa: ANN401 -- as `form` says
+    """Validate the body of an incoming RPC call and convert it to the type `form`.
 
     Raises:
-        RpcError: It is of another form; the caller is told.
+        RpcError: The body does not match `form`. This error is returned to the caller.
     """
     try:
         return read_untrusted(body, form, method)

@@ -1,19 +1,20 @@
-"""One connection: what is written and read, its bounds, and how it ends.
+"""One RPC connection: reading, writing, flow control and shutdown.
 
-Frames are `frames.py`'s, our calls `outgoing.py`'s, the peer's `serving.py`'s.
+`frames.py` has the wire format, `outgoing.py` tracks outgoing calls, and `serving.py` runs incoming
+calls.
 
-Nothing that a peer sends raises: a frame that is none, larger than the bound or never finished
-costs the connection. A peer that does not read costs bounded memory: we stop reading its calls,
-refuse ours, drop notes, and hang up when it takes nothing for a while.
+No input from the peer raises an exception: a malformed, oversized or unfinished frame closes the
+connection. A peer that stops reading uses bounded memory: this side stops reading its calls,
+rejects new outgoing calls, drops notifications, and eventually disconnects.
 
-| state | what goes on | becomes | when |
+| state | activity | next state | trigger |
 | --- | --- | --- | --- |
-| new | nothing: there is no transport | greeting; open | connected, as who dialled; as who was |
-| greeting | the peer has yet to take us | open; ending | it says `ready`; `refused` |
-| open | calls, both ways | leaving; ending | it is to end, as who was dialled; as who dialled |
-| leaving | no calls of ours, but still the peer's | ending | `LEAVING_S` are over |
-| ending | what is under way, then it is closed | | |
-| any but new | | lost | the transport has ended |
+| new | no transport yet | greeting (dialer); open (acceptor) | connected |
+| greeting | waiting for the peer to accept | open; ending | `ready`; `refused` |
+| open | calls in both directions | leaving (acceptor); ending (dialer) | `leave` |
+| leaving | only the peer's calls | ending | `LEAVING_S` has elapsed |
+| ending | calls in progress finish, then it closes | | |
+| any but new | | lost | the transport has closed |
 """
 
 import asyncio
@@ -54,17 +55,17 @@ from svcmesh.net.rpc.sockets import is_unheard
 from svcmesh.net.rpc.token_context import TOKEN
 
 LEAVING_S: Final = 15.0
-"""From asking the peer to use another connection to reading no more of it."""
+"""How long to keep reading calls after telling the peer to use a different connection."""
 LEAVING_S_MAX: Final = DEADLINE_S_MAX
-"""For what is under way then."""
+"""How long calls in progress may take to finish after that."""
 LARGE_BYTES: Final = 256 * 1024
-"""Who holds less than this of our memory is not looked at twice."""
+"""The buffer size above which a connection is checked against the server's memory limit."""
 REASON_SHOWN_MAX: Final = 200
-"""Characters of a peer's reason for refusing us that are passed on."""
+"""Maximum characters of a peer's rejection reason that are included in errors."""
 
 
 class State(Enum):
-    """Of a connection, as the table above has it."""
+    """The state of an RPC connection. The module docstring lists the transitions."""
 
     NEW = auto()
     GREETING = auto()
@@ -82,32 +83,32 @@ STEPS: Final = {
     State.ENDING: {State.LOST},
     State.LOST: set[State](),
 }
-"""What each may become."""
+"""The allowed next states of each state."""
 
 
 class Bounds(Struct, frozen=True, kw_only=True):
-    """Of one connection."""
+    """Size limits, concurrency limits and the stall timeout of one RPC connection."""
 
     frame_bytes_max: int = 16 * 1024 * 1024
-    """Of a frame from who was dialled: an answer."""
+    """Maximum size of a frame from the accepting side, normally a response."""
     call_bytes_max: int = 4 * 1024 * 1024
-    """Of a frame from who dialled, a call. Far below 22 * 2^24, which would look like TLS."""
+    """Maximum size of a frame from the dialer. Far below 22 * 2^24, which would look like TLS."""
     call_containers_max: int = 20_000
-    """Lists and maps in such a frame: a byte each, but a hundred when they are unpacked."""
+    """Maximum lists and maps in such a frame. Each takes one byte packed, but 100 unpacked."""
     calls_max: int = 4096
-    """Calls of the peer that are being worked on; more are refused."""
+    """Maximum concurrent incoming calls. Further calls are rejected."""
     waiting_max: int = 16_384
-    """Our calls without an answer."""
+    """Maximum outgoing calls that are waiting for a response."""
     unsent_bytes_max: int = 32 * 1024 * 1024
-    """Written but not taken by the network; beyond it nothing more is written."""
+    """Maximum size of the write buffer. Frames that do not fit are not sent."""
     paused_bytes: int = 1024 * 1024
-    """Likewise; beyond it we read no more from whoever dialled us, until a quarter is left."""
+    """The write buffer size at which the acceptor pauses reading, until a quarter remains."""
     stall_s: float = 30.0
-    """Who takes nothing for this long, or begins a frame and sends no more of it, is lost."""
+    """The peer is disconnected if it reads nothing, or stalls within a frame, for this long."""
 
 
 class Connection(asyncio.Protocol):
-    """One end of a connection. `on_lost` is called once, when it has ended."""
+    """One end of a multiplexed RPC connection between two agents."""
 
     def __init__(
         self,
@@ -120,17 +121,18 @@ class Connection(asyncio.Protocol):
         on_lost: Callable[["Connection"], None] = lambda _: None,
         on_large: Callable[["Connection"], None] = lambda _: None,
     ) -> None:
-        """Make one that has no transport yet.
+        """Create a connection that has no transport yet.
 
         Args:
-            methods: What the peer may call.
-            bounds: Of memory and patience.
-            counters: Where to count.
-            dialled: Whether it is ours: then nothing is sent before the peer is ready. Only who was
-                dialled stops reading when its answers are not taken, so never both.
-            on_made: Told before anything is read.
-            on_lost: Told once, if `on_made` was.
-            on_large: Told when this connection holds much of our memory (`held_bytes`).
+            methods: The methods that the peer may call.
+            limits: Memory limits and timeouts.
+            counters: Receives counts of errors and dropped frames.
+            is_dialer: Whether this side opened the connection. The dialer sends no calls until the
+                peer is ready. Only the acceptor pauses reading when its responses are not read,
+                which avoids a deadlock.
+            on_made: Called when connected, before any data is read.
+            on_lost: Called once when the connection closes, if `on_made` was called.
+            on_large: Called when the connection buffers a lot of data (see `held_bytes`).
         """
         self._bounds = bounds = bounds or Bounds()
         self._counters: Counter[str] = Counter() if counters is None else counters
@@ -138,12 +140,12 @@ class Connection(asyncio.Protocol):
         self._loop = asyncio.get_running_loop()
         self._transport: asyncio.Transport | None = None
         self._receiving: asyncio.Transport
-        """The same, or with TLS the one below: see `loop/transports.py`."""
+        """`_transport`, or its underlying transport with TLS. See `lib/loop/transports.py`."""
         self._dialled = dialled
         sizes = bounds.call_bytes_max, bounds.frame_bytes_max
         self._bytes_out_max, bytes_in_max = sizes if dialled else reversed(sizes)
         self._incoming = FrameBuffer(bytes_in_max)
-        # Who was dialled is trusted with the shape of its answers, which are large.
+        # The dialer does not limit the containers in responses, which can be large.
         self._containers_max = None if dialled else bounds.call_containers_max
         self._unwritten: list[bytes] = []
         self._unwritten_bytes = self._written_bytes = 0
@@ -159,20 +161,20 @@ class Connection(asyncio.Protocol):
         )
         self._tells_tokens = True
         self._told_token = ""
-        """For whom the peer believes our calls to be made."""
+        """The ACL token last sent to the peer, which applies it to all following calls."""
         self._challenge = ""
-        """What was asked, of us or by us."""
+        """The authentication challenge that this side sent or received."""
         self._proofs: Callable[[str], Collection[str]] = lambda _: ()
-        """Gives the answers that we take."""
+        """Returns the valid responses to a challenge."""
         self._greeted: asyncio.Future[None] = self._loop.create_future()
-        """For who waits for the end of `State.GREETING`."""
+        """Completes when the peer accepts or rejects the connection."""
         self._tasks = BackgroundTasks()
         self._long_answers = 0
-        """Those that are being packed or unpacked."""
+        """The number of large responses that are being packed or unpacked incrementally."""
         self.state = State.NEW
-        """Changed here alone."""
+        """Read-only outside this class."""
         self._timers: dict[str, asyncio.TimerHandle] = {}
-        """By what has lasted too long when they end."""
+        """Running timeouts, by name."""
 
     @property
     def is_open(self) -> bool:
@@ -182,7 +184,7 @@ class Connection(asyncio.Protocol):
 
     @property
     def is_unheard(self) -> bool:
-        """Whether the peer's host takes nothing of what we send."""
+        """Whether the peer's host has stopped acknowledging TCP retransmissions."""
         transport = self._transport
         if transport is None or not self.is_open:
             return False
@@ -190,52 +192,52 @@ class Connection(asyncio.Protocol):
 
     @property
     def peer_certificate(self) -> Mapping[str, Any] | None:
-        """What the other side has shown, as `SSLSocket.getpeercert` gives it; None without TLS."""
+        """The peer's certificate, in the format of `SSLSocket.getpeercert`. None without TLS."""
         transport = self._transport
         return None if transport is None else transport.get_extra_info("peercert")
 
     @property
     def held_bytes(self) -> int:
-        """Memory that this peer costs us: what it has not finished, and what it does not take."""
+        """Bytes buffered for this peer: an incomplete incoming frame plus unsent output."""
         transport = self._transport
         unsent = 0 if transport is None else transport.get_write_buffer_size()
         return len(self._incoming.unfinished) + self._unwritten_bytes + unsent
 
     def name_caller(self, address: str) -> None:
-        """Say where the peer is, for those who refuse its calls."""
+        """Record the peer's address, which method handlers can read from `CALLER`."""
         self._served.caller = address
 
     def distrust(self) -> None:
-        """Let the peer call only what anybody may, not what servers call."""
+        """Treat the peer as a client agent, which cannot call server-only methods."""
         self._served.is_server = False
 
     def challenge(self, question: str, proofs: Callable[[str], Collection[str]]) -> None:
-        """Distrust the peer until it gives one of the answers to this question.
+        """Deny server-only methods until the peer sends one of `proofs(nonce)`.
 
-        As soon as there are none, nobody has to answer.
+        The requirement is waived as soon as `proofs` returns no values.
         """
         self.distrust()
         self._challenge, self._proofs = question, proofs
         self._served.is_excused = lambda: not proofs(question)
 
     def keep_secrets(self) -> None:
-        """Name no tokens to the peer: others could listen."""
+        """Never send ACL tokens on this connection, because it could be intercepted."""
         self._tells_tokens = False
 
     def prove(self, answer: Callable[[str], str]) -> None:
-        """Answer the peer's challenge, if there was one, once it is ready."""
+        """Send the response to the peer's challenge, if it sent one. Call this after `ready`."""
         if self._challenge:
             self._say(ControlMessage.SERVER, answer(self._challenge))
 
     # -- calling ----------------------------------------------------------------------------------
 
     async def call(self, method: str, body: Body, *, timeout_s: float) -> Body:
-        """Call the peer and return its answer.
+        """Call a method on the peer and return its response.
 
         Raises:
-            RpcError: The peer answered with one.
-            RpcRefusedError: It was not sent.
-            RpcClosedError, RpcTimeoutError: What became of it is unknown.
+            RpcError: The peer responded with an error.
+            RpcRefusedError: The call was not sent.
+            RpcClosedError, RpcTimeoutError: The outcome of the call is unknown.
         """
         answer: asyncio.Future[Body] = self._loop.create_future()
         call_id = self.begin_call(method, body, partial(settle, answer), timeout_s=timeout_s)
@@ -243,18 +245,19 @@ class Connection(asyncio.Protocol):
             return await answer
         finally:
             self._waiting.forget(call_id)
-            # What it raises knows it by the traceback: a ring, and we would stay with it.
+            # Break the cycle through the exception's traceback, which would keep `self` alive.
             del answer
 
     def begin_call(
         self, method: str, body: Body, done: Done, *, timeout_s: float, at_once: bool = False
     ) -> int:
-        """Call the peer without a task: `done` gets the answer, or what `call` raises.
+        """Start a call without a task and return its ID. `done` receives the response or error.
 
-        With `at_once` it does not wait for what else is said in this turn of the loop.
+        With `flush`, the frame is written immediately instead of being batched with others from
+        this event loop iteration.
 
         Raises:
-            RpcRefusedError: It was not sent, and `done` will not be called.
+            RpcRefusedError: The call was not sent, and `done` will not be called.
         """
         call_id = self._waiting.add(done, method, timeout_s)
         token = TOKEN.get() or ""
@@ -271,9 +274,9 @@ class Connection(asyncio.Protocol):
         return call_id
 
     def note(self, method: str, body: Body, *, at_once: bool = False) -> bool:
-        """Tell the peer; False when it was dropped.
+        """Send a one-way notification to the peer. Return False if it was dropped.
 
-        With `at_once` it does not wait for what else is said in this turn of the loop.
+        With `flush`, the frame is written immediately instead of being batched.
         """
         try:
             self._send([Kind.NOTE, method, body])
@@ -284,17 +287,17 @@ class Connection(asyncio.Protocol):
         return True
 
     async def ready(self) -> None:
-        """Wait until the peer has taken the connection that we dialled.
+        """Wait until the peer has accepted this outgoing connection.
 
         Raises:
-            RpcRefusedError: It has not.
+            RpcRefusedError: The peer rejected or closed the connection.
         """
         await asyncio.shield(self._greeted)
 
     def leave(self) -> None:
-        """End the connection without ending a call: no new ones, please.
+        """Close the connection gracefully, after the calls in progress have finished.
 
-        Our own calls are waited for; of the peer's, those that come within `LEAVING_S`.
+        The accepting side tells the peer to stop calling, and serves calls for another `LEAVING_S`.
         """
         if self._dialled:
             self._become(State.ENDING)
@@ -315,14 +318,14 @@ class Connection(asyncio.Protocol):
             self.close()
 
     def _become(self, state: State) -> bool:
-        """Take a step if `STEPS` has it; else nothing changes."""
+        """Change to `state` if `TRANSITIONS` allows it. Return whether the state changed."""
         has_step = state in STEPS[self.state]
         if has_step:
             self.state = state
         return has_step
 
     def _bound(self, what: str, seconds: float, end: Callable[[], None]) -> None:
-        """Call `end` if that lasts longer."""
+        """Call `on_timeout` after `seconds`, unless the timeout `name` is canceled first."""
         self._timers[what] = self._loop.call_later(seconds, end)
 
     def _end_bound(self, what: str) -> None:
@@ -342,18 +345,18 @@ class Connection(asyncio.Protocol):
             self._waiting.close()
 
     def close(self) -> None:
-        """End the connection; calls that wait end with it."""
+        """Flush buffered frames and close the connection. Pending calls fail."""
         if self._transport is not None:
             self._flush()
             self._transport.close()
 
     def abort(self) -> None:
-        """End it at once, whatever the peer has not taken yet."""
+        """Close the connection immediately, discarding unsent data."""
         if self._transport is not None:
             self._transport.abort()
 
     def drop(self, reason: str) -> None:
-        """End it at once, and count why."""
+        """Abort the connection and increment the `dropped.REASON` counter."""
         self._counters[f"dropped.{reason}"] += 1
         self._incoming.clear()
         self.abort()
@@ -365,19 +368,19 @@ class Connection(asyncio.Protocol):
         return self._transport is None or self._transport.is_closing()
 
     def _send(self, frame: list[Body]) -> None:
-        """Write a frame of ours, or refuse."""
+        """Queue a call or notification frame, or raise `RpcRefusedError` if it cannot be sent."""
         if not self.is_open:
             raise RpcRefusedError("not connected")
         packed = pack(frame)
         if len(packed) > self._bytes_out_max:
-            raise RpcRefusedError(f"too large for a call: {len(packed)} bytes")
+            raise RpcRefusedError(f"RPC request is too large: {len(packed)} bytes")
         if not self._has_room(len(packed)):
             self._counters["dropped.unsent"] += 1
-            raise RpcRefusedError("the peer does not read")
+            raise RpcRefusedError("RPC send buffer is full: the peer is not reading")
         self._write(packed)
 
     def _answer(self, frame: list[Body], *, at_once: bool = False) -> None:
-        """Write an answer, or end the connection: its caller would wait for it in vain."""
+        """Send a response. Drop the connection if the buffer is full, so the caller fails fast."""
         if self._is_closing:
             return
         if is_long(frame):
@@ -396,7 +399,7 @@ class Connection(asyncio.Protocol):
         if len(packed) > self._bytes_out_max:
             self._counters["dropped.answer-too-large"] += 1
             most = self._bytes_out_max
-            text = f"the answer has {len(packed)} bytes, and agents send each other at most {most}"
+            text = f"the response has {len(packed)} bytes, which exceeds the RPC limit of {most}"
             packed = pack([Kind.ERROR, frame[1], "too-large", text])
         if not self._has_room(len(packed)):
             self.drop("unsent")
@@ -415,7 +418,7 @@ class Connection(asyncio.Protocol):
         return unsent + size <= self._bounds.unsent_bytes_max
 
     def _write(self, packed: bytes) -> None:
-        # All frames of one turn of the loop go out together: one system call, one TLS record.
+        # Batch all frames of one event loop iteration into one system call and one TLS record.
         if not self._unwritten:
             self._loop.call_soon(self._flush)
         self._unwritten.append(LENGTH.pack(len(packed)))
@@ -433,7 +436,7 @@ class Connection(asyncio.Protocol):
     # -- asyncio.Protocol -------------------------------------------------------------------------
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        """Connected, with TLS its handshake included."""
+        """Send the opening control message, once connected and after any TLS handshake."""
         assert isinstance(transport, asyncio.Transport)
         self._transport, self._receiving = transport, receiving(transport)
         self._become(State.GREETING if self._dialled else State.OPEN)
@@ -446,7 +449,7 @@ class Connection(asyncio.Protocol):
             self._say(ControlMessage.HELLO)
 
     def connection_lost(self, exc: Exception | None) -> None:
-        """Over: whoever waits for an answer is told."""
+        """Fail the pending outgoing calls and cancel the incoming ones."""
         self._transport = None
         self._become(State.LOST)
         for what in list(self._timers):
@@ -459,13 +462,13 @@ class Connection(asyncio.Protocol):
         self._on_lost(self)
 
     def pause_writing(self) -> None:
-        """The peer does not take what we write."""
+        """Start the stall timeout and, on the accepting side, stop reading calls."""
         if not self._dialled and self._transport is not None:
             self._transport.pause_reading()
         self._watch_stall(self._taken_bytes())
 
     def resume_writing(self) -> None:
-        """The peer takes again what we write."""
+        """Cancel the stall timeout and resume reading after the write buffer has drained."""
         self._end_bound("stalled")
         if not self._dialled and not self._is_closing and self.state is not State.ENDING:
             assert self._transport is not None
@@ -488,7 +491,7 @@ class Connection(asyncio.Protocol):
     # -- reading ----------------------------------------------------------------------------------
 
     def data_received(self, data: bytes) -> None:
-        """Take in bytes, and act on every whole frame."""
+        """Buffer received bytes and handle every complete frame."""
         if self._incoming.unfinished:
             self._end_bound("frame-unfinished")
         try:
@@ -542,20 +545,20 @@ class Connection(asyncio.Protocol):
             ):
                 self._served.is_server = True
             case ControlMessage.REFUSED:
-                # It ends up in logs.
+                # Sanitize the reason, because it is logged.
                 said = "".join(one if one.isprintable() else "?" for one in text[:REASON_SHOWN_MAX])
-                self._refuse(RpcRefusedError(f'it refused us: "{said}"'))
+                self._refuse(RpcRefusedError(f'the peer refused the connection: "{said}"'))
                 self._become(State.ENDING)
                 self.close()
             case ControlMessage.LEAVING:
                 self.leave()
             case _:
-                # A hello, and what later releases may say.
+                # Ignore `hello`, and control messages from newer versions.
                 return
 
     def _refuse(self, why: Exception | None) -> None:
-        """Whoever waits for the peer to be ready need not any more."""
+        """Make `ready` raise, unless the peer has already accepted the connection."""
         if not self._greeted.done():
             error = why or RpcRefusedError(HUNG_UP)
             self._greeted.set_exception(error)
-            self._greeted.exception()  # Nobody may be waiting.
+            self._greeted.exception()  # Mark it as retrieved, in case there is no waiter.

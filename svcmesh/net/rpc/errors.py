@@ -1,12 +1,13 @@
-"""What a call can end with instead of an answer."""
+"""Errors with which an RPC call can fail."""
 
 from svcmesh.errors import SvcmeshError
 
 
 class RpcError(SvcmeshError):
-    """The callee answered with an error; it says whether anything was done.
+    """The remote method returned an error. The code determines whether it had any effect.
 
-    `code` is a stable word of the method's, or `unknown-method`, `overloaded`, `internal`.
+    `code` is a stable identifier that the method defines, or a generic one such as
+    `unknown-method`, `overloaded` or `internal`.
     """
 
     def __init__(self, code: str, text: str) -> None:
@@ -15,28 +16,31 @@ class RpcError(SvcmeshError):
 
 
 class RpcRefusedError(SvcmeshError):
-    """The call was not sent: nobody answers at the address, or too much waits. Nothing was done."""
+    """The RPC call was not sent, so it had no effect.
+
+    Typically the peer is unreachable, the connection was rejected, or too many calls are pending.
+    """
 
     def __init__(self, text: str, *, listens: bool | None = None, reason: str = "") -> None:
         super().__init__(text)
         self.listens = listens
-        """Whether somebody takes connections at the address; None: nobody knows."""
+        """Whether a process accepts connections at the address. None if that is unknown."""
         self.reason = reason
-        """A word for why the two do not trust each other (`security.py`)."""
+        """The reason code if the connection was rejected (see `security.py`), otherwise empty."""
 
 
 class RpcClosedError(SvcmeshError):
-    """The connection ended before the answer: whether it was done is unknown."""
+    """The connection closed before the response arrived. The call may have been executed."""
 
 
 class RpcTimeoutError(SvcmeshError):
-    """No answer within the deadline: whether it was done is unknown."""
+    """No response arrived before the deadline. The call may have been executed."""
 
 
 class OutcomeUnknownError(SvcmeshError):
-    """Whoever was to do a write was lost, or time ran out, before it was confirmed.
+    """A write was not confirmed, because its server was lost or the request timed out.
 
-    It may have happened.
+    The write may or may not have been applied.
     """
 
     http_status = 500

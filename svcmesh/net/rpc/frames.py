@@ -1,7 +1,6 @@
-"""The wire: what is said in frames, and frames cut out of the bytes that come.
+"""The RPC wire format: packing, unpacking and splitting a byte stream into frames.
 
-The package's docstring has the table of frames. Who holds a connection, and what becomes of one
-whose peer sends something else, is `connection.py`'s.
+The package docstring lists the frame types. `connection.py` handles connections and their errors.
 """
 
 import struct
@@ -15,22 +14,22 @@ from svcmesh.errors import SvcmeshError
 from svcmesh.net.rpc.packing import pack, read_extension
 
 Body = Any
-"""What msgpack carries; methods check what they get."""
+"""Any msgpack value. Each method validates the bodies that it receives."""
 
 LENGTH: Final = struct.Struct(">I")
 
 SMALL_BYTES: Final = 8 * 1024
-"""Frames up to this size are unpacked without a look at what is in them."""
+"""Frames up to this size are unpacked without counting their lists and maps."""
 
 LONG_BYTES: Final = 256 * 1024
-"""Larger answers are unpacked in steps ..."""
+"""Responses larger than this are unpacked incrementally."""
 LONG_ITEMS: Final = 5000
-"""... and those with a longer list are packed so."""
+"""Responses that contain a longer list than this are packed incrementally."""
 ITEMS_PER_STEP: Final = 200
 
 
 class Kind:
-    """First element of a frame."""
+    """The type of an RPC frame, which is the first element of its array."""
 
     CALL: Final = 0
     ANSWER: Final = 1
@@ -40,25 +39,24 @@ class Kind:
 
 
 class ControlMessage:
-    """What is said about the connection itself."""
+    """Names of the control messages that manage an RPC connection."""
 
     HELLO: Final = "hello"
     READY: Final = "ready"
     REFUSED: Final = "refused"
     LEAVING: Final = "leaving"
-    TOKEN: Final = "token"  # noqa: S105 -- a word
+    TOKEN: Final = "token"  # noqa: S105 -- not a secret
     SERVER: Final = "server"
 
 
 _FEW: Final = 16
 _SHORT_LIST, _LONGER_LISTS = 0x90, (0xDC, 0xDD)
-"""How lists begin in msgpack: those of few values with their number added, or with three bytes and
-more."""
+"""msgpack array markers: fixarray, to which the length is added, and array 16 and array 32."""
 _ANSWER_HEAD: Final = bytes((_SHORT_LIST + 3, Kind.ANSWER))
 
 
 class FrameError(SvcmeshError):
-    """What the peer sent is no frame; nothing after it can be made sense of. `reason` is a word."""
+    """The peer sent an invalid frame, so the stream is unusable. `reason` is a metric name."""
 
     def __init__(self, reason: str) -> None:
         super().__init__(reason)
@@ -66,14 +64,14 @@ class FrameError(SvcmeshError):
 
 
 def is_long(said: Body) -> bool:
-    """Whether there is a long list in it, or in a list of few values there."""
+    """Return whether `value` is a long list, or has one nested inside short lists."""
     if not isinstance(said, list | tuple):
         return False
     return len(said) > LONG_ITEMS or (len(said) < _FEW and any(map(is_long, said)))
 
 
 def pack_in_steps(parts: list[Body]) -> Generator[None, None, bytes]:
-    """`pack`; what is in a long list may come and go meanwhile."""
+    """Pack a frame in short steps. Long lists are copied, so they may change between steps."""
     packed: list[bytes] = []
     yield from _pack_next(parts, packed)
     return b"".join(packed)
@@ -90,27 +88,29 @@ def _pack_next(value: Body, packed: list[bytes]) -> Generator[None, None, None]:
         return
     ahead = iter(tuple(value))
     while items := list(islice(ahead, ITEMS_PER_STEP)):
-        # Without the head of this short list.
+        # Strip this batch's own array header.
         packed.append(pack(items)[1 if len(items) < _FEW else 3 :])
         yield
 
 
 def pack_about(word: str, text: str = "") -> bytes:
-    """Pack a word about the connection, without its length."""
+    """Pack a control message, without the length prefix."""
     return pack([Kind.ABOUT, word, text])
 
 
 def refusal_frame(text: str) -> bytes:
-    """Give the bytes that tell somebody who is not let in why."""
+    """Return a complete `refused` frame that tells a peer why its connection is rejected."""
     packed = pack_about(ControlMessage.REFUSED, text)
     return LENGTH.pack(len(packed)) + packed
 
 
 def unpack_untrusted(frame: bytes | bytearray, *, containers_max: int | None) -> Body:
-    """Unpack a frame; with `containers_max`, one that has as many lists and maps at the most.
+    """Unpack a frame, limiting its number of lists and maps to `containers_max`.
+
+    The limit does not apply if it is None, or to frames of at most `SMALL_BYTES`.
 
     Raises:
-        FrameError: It is not msgpack, or has more.
+        FrameError: The frame is not valid msgpack, or exceeds the limit.
     """
     try:
         if containers_max is None or len(frame) <= SMALL_BYTES:
@@ -137,15 +137,15 @@ def unpack_untrusted(frame: bytes | bytearray, *, containers_max: int | None) ->
 
 
 def is_answer(frame: bytes | bytearray) -> bool:
-    """Whether a frame that is not unpacked yet is an answer."""
+    """Return whether a packed frame is a successful response, without unpacking it."""
     return frame.startswith(_ANSWER_HEAD)
 
 
 def unpack_in_steps(frame: bytes | bytearray) -> Generator[None, None, Body]:
-    """Unpack a frame of somebody who may say as much as that.
+    """Unpack a large frame from a trusted peer in short steps, without a container limit.
 
     Raises:
-        FrameError: It is not msgpack.
+        FrameError: The frame is not valid msgpack.
     """
     unpacker = msgpack.Unpacker(
         strict_map_key=False, ext_hook=read_extension, max_buffer_size=len(frame)
@@ -160,7 +160,7 @@ def unpack_in_steps(frame: bytes | bytearray) -> Generator[None, None, Body]:
 def _unpack_next(
     unpacker: msgpack.Unpacker, frame: bytes | bytearray
 ) -> Generator[None, None, Body]:
-    """The next value, in steps if it has a long list, or a short one that has."""
+    """Unpack the next value, yielding periodically within long lists."""
     first = frame[unpacker.tell()]
     if not (_SHORT_LIST <= first < _SHORT_LIST + _FEW or first in _LONGER_LISTS):
         return unpacker.unpack()
@@ -176,22 +176,22 @@ def _unpack_next(
 
 
 class FrameBuffer:
-    """Cuts frames of at most `bytes_max` out of what comes, and keeps what is left of it."""
+    """Splits a byte stream into length-prefixed frames of at most `bytes_max` bytes."""
 
     def __init__(self, bytes_max: int) -> None:
         self._bytes_max = bytes_max
         self.unfinished = bytearray()
-        """What there is of a frame that is not whole yet."""
+        """The bytes received so far of an incomplete frame."""
 
     def clear(self) -> None:
-        """Forget what is not whole."""
+        """Discard any incomplete frame."""
         self.unfinished = bytearray()
 
     def feed_untrusted(self, data: bytes) -> Iterator[bytes | bytearray]:
-        """Give the frames that `data` completes, to be exhausted before the next call.
+        """Yield the frames that `data` completes. Exhaust the iterator before the next call.
 
         Raises:
-            FrameError: A frame is larger than may be; the buffer is of no use any more.
+            FrameError: A frame exceeds the size limit. The buffer is unusable afterwards.
         """
         unfinished = self.unfinished
         source: bytes | bytearray = data

@@ -1,6 +1,6 @@
-"""Our calls on one connection: those without an answer, and what becomes of them.
+"""Tracks the outgoing RPC calls on one connection until they complete or time out.
 
-How a call is sent is `connection.py`'s.
+`connection.py` sends the calls.
 """
 
 import asyncio
@@ -14,11 +14,11 @@ from svcmesh.net.rpc.errors import RpcClosedError, RpcRefusedError, RpcTimeoutEr
 from svcmesh.net.rpc.frames import Body
 
 OVERDUE_S_MIN: Final = 0.01
-"""Between two looks at whose deadline has passed; a call may be told so much later."""
+"""The minimum interval between deadline checks. A timeout can be reported this much late."""
 
 
 class _Waiting(NamedTuple):
-    """A call without an answer yet."""
+    """An outgoing call that is waiting for its response."""
 
     done: Done
     ends_at: float
@@ -26,31 +26,33 @@ class _Waiting(NamedTuple):
 
 
 class PendingCalls:
-    """At most `count_max` calls that wait; each is answered, fails or passes its deadline."""
+    """The outgoing calls on one connection that await a response, at most `count_max`."""
 
     def __init__(
         self, count_max: int, counters: Counter[str], on_ended: Callable[[], None]
     ) -> None:
-        """`on_ended` is called after each."""
+        """`on_ended` is called whenever a call completes or is abandoned."""
         self._count_max, self._counters, self._on_ended = count_max, counters, on_ended
         self._loop = asyncio.get_running_loop()
         self._last_id = 0
         self._waiting: dict[int, _Waiting] = {}
         self._overdue: asyncio.TimerHandle | None = None
-        """At the earliest deadline, or before it. One timer for all: nearly all are answered in
-        time, and a timer each would cost a fifth of a call."""
+        """A timer set at or before the earliest deadline.
+
+        All calls share it, because a timer per call would add a fifth to the cost of a call.
+        """
 
     def __len__(self) -> int:
         return len(self._waiting)
 
     def add(self, done: Done, method: str, timeout_s: float) -> int:
-        """Number the next call, and wait for its answer.
+        """Register a pending call and return its ID.
 
         Raises:
-            RpcRefusedError: Too many wait already.
+            RpcRefusedError: Too many calls are already pending.
         """
         if len(self._waiting) >= self._count_max:
-            raise RpcRefusedError("too many calls wait for answers")
+            raise RpcRefusedError("too many pending RPC calls")
         self._last_id += 1
         ends_at = self._loop.time() + timeout_s
         self._waiting[self._last_id] = _Waiting(done, ends_at, method)
@@ -59,12 +61,12 @@ class PendingCalls:
         return self._last_id
 
     def forget(self, call_id: int) -> None:
-        """Whoever made the call wants no answer any more, or has it."""
+        """Remove a call without invoking its callback. Unknown IDs are ignored."""
         if self._waiting.pop(call_id, None) is not None:
             self._on_ended()
 
     def resolve(self, call_id: int, outcome: Body) -> None:
-        """Tell whoever made the call, if it is not too late."""
+        """Pass a response or error to a call's callback, or count it as a late response."""
         waiting = self._waiting.pop(call_id, None)
         if waiting is None:
             self._counters["late_answers"] += 1
@@ -73,13 +75,13 @@ class PendingCalls:
             self._on_ended()
 
     def close(self) -> None:
-        """Tell everybody who still waits that the connection has ended."""
+        """Fail all pending calls with `RpcClosedError`."""
         if self._overdue is not None:
             self._overdue.cancel()
             self._overdue = None
         for call_id in list(self._waiting):
-            self.resolve(call_id, RpcClosedError("the connection ended before the answer"))
-        # It is the connection's, which must not keep itself (`lib/loop/gc_tuning.py`).
+            self.resolve(call_id, RpcClosedError("connection closed before the response"))
+        # Break the reference cycle with the connection (`lib/loop/gc_tuning.py`).
         self._on_ended = _nobody_minds
 
     def _look_for_overdue_at(self, at: float) -> None:
@@ -92,7 +94,7 @@ class PendingCalls:
         now, next_at = self._loop.time(), inf
         for call_id, waiting in list(self._waiting.items()):
             if waiting.ends_at <= now:
-                self.resolve(call_id, RpcTimeoutError(f"{waiting.method}: no answer in time"))
+                self.resolve(call_id, RpcTimeoutError(f"{waiting.method}: no response in time"))
             else:
                 next_at = min(next_at, waiting.ends_at)
         if next_at < inf:
@@ -100,4 +102,4 @@ class PendingCalls:
 
 
 def _nobody_minds() -> None:
-    """Take the news that a call has ended."""
+    """Do nothing. This replaces the callback after the connection has closed."""

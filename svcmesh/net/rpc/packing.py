@@ -1,8 +1,8 @@
-"""Msgpack for texts that may have bytes which are no UTF-8, as keys of the store may.
+"""msgpack encoding that supports strings with non-UTF-8 bytes, which KV keys may contain.
 
-Inside the program such a byte is half of a surrogate pair, as in Python's names of files. On its
-way the text is an extension with its bytes: a release that does not know it refuses it, as a value
-of another type, and reads all the rest.
+In memory, such bytes are surrogate escapes, as in Python's file names. On the wire, the string is a
+msgpack extension that holds the raw bytes. An older version rejects that value as having the wrong
+type, but can read everything else.
 """
 
 from collections.abc import Callable
@@ -12,7 +12,7 @@ import msgpack
 import msgspec
 
 RAW_TEXT: Final = 1
-"""The type of the extension."""
+"""The msgpack extension type of strings that are not valid UTF-8."""
 
 Packed = bytes | bytearray | memoryview | msgspec.Raw
 
@@ -20,7 +20,7 @@ _encode: Final = msgspec.msgpack.Encoder().encode
 
 
 def pack(value: object) -> bytes:
-    """Pack whatever msgspec packs."""
+    """Encode any value that msgspec supports as msgpack, including non-UTF-8 strings."""
     try:
         return _encode(value)
     except UnicodeEncodeError:
@@ -29,7 +29,7 @@ def pack(value: object) -> bytes:
 
 
 def has_raw_text(value: object) -> bool:
-    """Whether there is a text in it that is no UTF-8."""
+    """Return whether `value` contains a string that is not valid UTF-8."""
     try:
         _encode(value)
     except UnicodeEncodeError:
@@ -38,7 +38,7 @@ def has_raw_text(value: object) -> bool:
 
 
 def read_extension(type_: int, data: bytes | memoryview) -> Any:  # noqa: ANN401 -- as msgpack's
-    """Read an extension: the `ext_hook` of whoever unpacks."""
+    """Decode a msgpack extension, restoring non-UTF-8 strings. Use this as the `ext_hook`."""
     if type_ == RAW_TEXT:
         return str(data, "utf-8", "surrogateescape")
     return msgpack.ExtType(type_, bytes(data))
@@ -47,18 +47,18 @@ def read_extension(type_: int, data: bytes | memoryview) -> Any:  # noqa: ANN401
 unpack_untrusted: Final[Callable[[Packed], Any]] = msgspec.msgpack.Decoder(
     ext_hook=read_extension
 ).decode
-"""Unpacks any value; raises ValueError for what is no msgpack."""
+"""Decodes any msgpack value. Raises ValueError if the data is not valid msgpack."""
 
 
 def reader_of(form: Any) -> Callable[[Packed], Any]:  # noqa: ANN401 -- a type
-    """Give a function that unpacks a value of this type; it raises ValueError for all else."""
+    """Return a function that decodes msgpack into the type `form`, or raises ValueError."""
     read = msgspec.msgpack.Decoder(form).decode
 
     def read_any(packed: Packed) -> Any:  # noqa: ANN401 -- as `form` says
         try:
             return read(packed)
         except msgspec.ValidationError:
-            # It takes no extension for a text.
+            # The typed decoder does not accept the extension in place of a string.
             return msgspec.convert(unpack_untrusted(packed), form, builtin_types=(bytes,))
 
     return read_any

@@ -1,4 +1,4 @@
-"""Connections to other agents, by address: dialled when needed, kept, dialled again when lost."""
+"""A pool of RPC connections to other agents, which are dialed on demand and then reused."""
 
 import asyncio
 import ssl
@@ -17,21 +17,24 @@ from svcmesh.net.rpc.throttled_log import ThrottledLog
 
 DIAL_TIMEOUT_S: Final = 1.0
 REDIAL_S: Final = 0.25
-"""From an attempt to dial an address that fails to the next one for notes; calls dial at once."""
+"""Minimum interval between dial attempts triggered by notifications. Calls dial immediately."""
 AGAIN_S: Final = 0.02
-"""Before an address is dialled again that ended the connection as soon as it was made."""
+"""The delay before redialing after a new connection turned out to be unusable."""
 NOTES_MAX: Final = 64
-"""Kept for one address while it is dialled; more are dropped."""
+"""Maximum notifications queued for a peer while it is being dialed. More are dropped."""
 
 Address = tuple[str, int]
 """Host and port."""
 Peer = tuple[str, int, str]
-"""Address and data center. Both, because a certificate was checked for the data center: a server of
-another one must not be taken for one of ours, whatever gossip says of its address."""
+"""Host, port and datacenter.
+
+The datacenter is part of the key because the peer's certificate was verified for it. A remote
+server must never be mistaken for a local one, whatever address gossip reports.
+"""
 
 
 class RpcPool:
-    """One connection for each server."""
+    """An RPC client that keeps one connection to each server."""
 
     def __init__(
         self, *, bounds: Bounds | None = None, rules: OutgoingTlsPolicy | None = None
@@ -41,26 +44,28 @@ class RpcPool:
         self._rules = rules or OutgoingTlsPolicy()
         self._remarks = ThrottledLog(asyncio.get_running_loop().time)
         self._open: dict[Peer, Connection] = {}
-        """Those that calls go to."""
+        """The connections used for new calls."""
         self._made: dict[Connection, Peer] = {}
-        """All, also those whose last calls are waited for."""
+        """All connections, including those that are draining."""
         self._dialling: dict[Peer, asyncio.Task[Connection]] = {}
         self._dialled_at: dict[Peer, float] = {}
         self._loss = asyncio.Event()
         """Set when the next connection is lost."""
         self._notes: dict[Peer, list[tuple[str, Body]]] = {}
-        """For servers that are being dialled."""
+        """Notifications for peers that are being dialed."""
 
     async def call(
         self, to: Address, method: str, body: Body, *, timeout_s: float, datacenter: str = ""
     ) -> Body:
-        """Call a method of the agent at an address, which is in `datacenter` if not in ours.
+        """Call a method on the agent at `to`, connecting if necessary, and return its response.
+
+        An empty `datacenter` means the local one.
 
         Raises:
-            RpcError: It answered with one.
-            RpcRefusedError: Not sent: nobody answers there, too much waits, or one of us does not
-                trust the other.
-            RpcClosedError, RpcTimeoutError: What became of it is unknown.
+            RpcError: The agent responded with an error.
+            RpcRefusedError: The call was not sent, because the agent is unreachable, too many calls
+                are pending, or either side rejected the connection.
+            RpcClosedError, RpcTimeoutError: The outcome of the call is unknown.
         """
         loop = asyncio.get_running_loop()
         ends_at = loop.time() + timeout_s
@@ -69,7 +74,7 @@ class RpcPool:
         if connection is None or not connection.is_open:
             try:
                 async with asyncio.timeout(min(timeout_s, DIAL_TIMEOUT_S)):
-                    # One that was made by former rules, ours or the peer's, may end at once.
+                    # A new connection may close immediately if either side's TLS policy changed.
                     while connection is None or not connection.is_open:
                         connection = await asyncio.shield(self._dial(peer))
             except (OSError, TimeoutError) as error:
@@ -84,9 +89,9 @@ class RpcPool:
     def begin_call(
         self, to: Address, method: str, body: Body, done: Done, *, timeout_s: float
     ) -> bool:
-        """Call without a task, if there is a connection: `done` gets what `call` gives or raises.
+        """Start a call on an existing connection, without a task. Return True if it was sent.
 
-        False: nothing was sent; `call` may find a way.
+        `done` receives the response or error. After False, the caller can fall back to `call`.
         """
         connection = self._open.get(self._peer(to, ""))
         if connection is None:
@@ -106,10 +111,10 @@ class RpcPool:
         datacenter: str = "",
         at_once: bool = False,
     ) -> None:
-        """Tell the agent at an address, now (`Connection.note`) or when connected; or drop it.
+        """Send a one-way notification to the agent at `to`. Delivery is not guaranteed.
 
-        Two servers that never had anything to say to each other do when they vote: that their first
-        words wait for the connection saves a round of the election.
+        If there is no connection, the notification is queued while one is dialed. This saves an
+        election round, because two followers first talk to each other when they vote.
         """
         peer = self._peer(to, datacenter)
         connection = self._open.get(peer)
@@ -128,21 +133,21 @@ class RpcPool:
             self.counters["dropped.notes"] += 1
 
     def is_unheard(self, to: Address) -> bool:
-        """Whether the host at an address, which is in our data center, seems to be cut off."""
+        """Return whether a connected host in this datacenter has stopped acknowledging TCP data."""
         connection = self._open.get(self._peer(to, ""))
         return connection is not None and connection.is_unheard
 
     def drop(self, to: Address) -> None:
-        """End the connections to an address; who waits for an answer from there is told."""
+        """Abort all connections to an address. Their pending calls fail."""
         for connection in [one for one, peer in self._made.items() if peer[:2] == to]:
             connection.abort()
 
     async def loss(self) -> None:
-        """Return when a connection has ended."""
+        """Wait until the next time that any connection in the pool closes."""
         await self._loss.wait()
 
     def reconfigure(self, rules: OutgoingTlsPolicy) -> None:
-        """Dial by other rules from now on; connections by the former ones end with their calls."""
+        """Use a new TLS policy. If it differs, existing connections drain and close."""
         if rules == self._rules:
             return
         self._rules = rules
@@ -150,7 +155,7 @@ class RpcPool:
             connection.leave()
 
     def certificate_ends(self) -> dict[Address, float]:
-        """When the certificates end that others have shown us, by their addresses, in UTC."""
+        """Return the expiry of each connected peer's certificate as Unix time, by address."""
         shown = {peer[:2]: one.peer_certificate for one, peer in self._made.items()}
         return {
             address: ssl.cert_time_to_seconds(certificate["notAfter"])
@@ -159,7 +164,7 @@ class RpcPool:
         }
 
     async def close(self) -> None:
-        """End all connections."""
+        """Cancel dials in progress and close all connections."""
         for task in self._dialling.values():
             task.cancel()
         for connection in list(self._made):
@@ -186,7 +191,7 @@ class RpcPool:
                     connection = await self._connected(peer, rules)
                     if rules == self._rules and connection.is_open:
                         break
-                    # Ours changed meanwhile, or the peer's.
+                    # The local or the peer's TLS policy changed during the handshake.
                     connection.leave()
                     await asyncio.sleep(AGAIN_S)
             self._open[peer] = connection
@@ -199,11 +204,11 @@ class RpcPool:
             self.counters["dropped.notes"] += len(self._notes.pop(peer, ()))
 
     async def _connected(self, peer: Peer, rules: OutgoingTlsPolicy) -> Connection:
-        """Connect, and wait until both sides are content.
+        """Connect to a peer, verify its certificate name, and wait until it accepts.
 
         Raises:
-            OSError: Nobody answers, or TLS failed.
-            RpcRefusedError: They are not.
+            OSError: The peer is unreachable.
+            RpcRefusedError: The TLS handshake failed, or either side rejected the other.
         """
         host, port, datacenter = peer
         to = (host, port)
@@ -220,7 +225,7 @@ class RpcPool:
                 ),
                 *to,
                 ssl=tls,
-                # Without names to choose by, any will do; an empty one sends none.
+                # Without expected names, any certificate name is accepted. "" disables SNI.
                 server_hostname=None if tls is None else (names[0] if names else ""),
             )
         except OSError as error:
@@ -263,5 +268,5 @@ class RpcPool:
 
 
 def _why_silent(error: Exception) -> str:
-    # Of one that took too long there is nothing to say.
+    # A timeout has no message of its own.
     return str(error) or "no answer"

@@ -1,7 +1,6 @@
-"""Who may connect, and whom we connect to: the rules, and words for why TLS was refused.
+"""TLS and authentication policies for RPC connections, and reasons for rejected handshakes.
 
-Contexts and names come from whoever reads the configuration (`tls/contexts.py`); nothing here reads
-files.
+`tls/contexts.py` supplies the SSL contexts and names. This module reads no files.
 """
 
 import ssl
@@ -15,27 +14,32 @@ from svcmesh.net.rpc.errors import RpcRefusedError
 
 TLS_RECORD: Final = 0x16
 """First byte of a TLS handshake."""
-HUNG_UP: Final = "it hung up before it was ready"
+HUNG_UP: Final = "the peer closed the connection before accepting it"
 
 
 class IncomingTlsPolicy(Struct, frozen=True, kw_only=True):
-    """What is asked of whoever connects to us."""
+    """TLS, authentication and limit settings for incoming RPC connections."""
 
     tls: ssl.SSLContext | None = None
-    """None: we have no certificate, and TLS cannot be spoken."""
+    """None if this agent has no certificate and therefore cannot accept TLS."""
     requires_tls: bool = False
     server_names: tuple[str, ...] = ()
-    """What the certificate of a server has; only then its peer may call what servers call.
-    Empty: anybody may."""
+    """A peer's certificate must have one of these names for it to call server-only methods.
+
+    If empty, certificate names are not checked.
+    """
     proofs: Callable[[str], Collection[str]] | None = None
-    """Without such names: how a server can answer a challenge. None: it need not."""
+    """Returns the valid responses to a challenge. Used only without `server_names`.
+
+    None disables the challenge.
+    """
     handshake_timeout_s: float = 5.0
-    """From connecting to the end of the handshake, or to the first bytes without TLS."""
+    """Time allowed for the TLS handshake, or for the first bytes of a plaintext connection."""
     per_address_max: int = 100
-    """Connections from one IP address."""
+    """Maximum connections from one IP address."""
 
     def has_tls_of(self, other: "IncomingTlsPolicy") -> bool:
-        """Whether who was let in by the other rules need not come in anew."""
+        """Return whether `other` has the same TLS settings, so its connections can stay open."""
         return (self.tls, self.requires_tls, self.server_names) == (
             other.tls,
             other.requires_tls,
@@ -44,30 +48,32 @@ class IncomingTlsPolicy(Struct, frozen=True, kw_only=True):
 
 
 class OutgoingTlsPolicy(Struct, frozen=True, kw_only=True):
-    """How we connect to others."""
+    """TLS and authentication settings for outgoing RPC connections."""
 
     tls: ssl.SSLContext | None = None
-    """None: without TLS."""
+    """None means plaintext."""
     shared_tls: ssl.SSLContext | None = None
-    """The same, for a connection that is to have many requests at once (HTTP/2)."""
+    """Like `tls`, but for multiplexed HTTP/2 connections."""
     datacenter: str = ""
-    """Ours: where addresses are that nobody says otherwise of."""
+    """The local datacenter, assumed for any address whose datacenter is not given."""
     domains: tuple[str, ...] = ()
-    """With TLS the certificate must be for `server.DATACENTER.DOMAIN`, with one of these; none:
-    it may have any name."""
+    """With TLS, the peer's certificate must be for `server.DATACENTER.DOMAIN` in one of these.
+
+    If empty, any name is accepted.
+    """
     prove: Callable[[str], str] | None = None
-    """How we answer a challenge as a server; None: we are none."""
+    """Computes this server's response to a challenge. None on client agents."""
     expires_utc: float = inf
-    """When our certificate does."""
+    """The Unix time at which this agent's certificate expires."""
 
     def server_names(self, datacenter: str = "") -> tuple[str, ...]:
-        """Names of which a server of a data center must have one; empty: any will do."""
+        """Return the certificate names accepted for a datacenter's servers. Empty means any."""
         return server_names(datacenter or self.datacenter, self.domains)
 
     def refusal(self, error: Exception, *, now_utc: float) -> "ConnectionRejection":
-        """Why a peer that had answered did not take us, or we not it.
+        """Explain why an outgoing connection failed after the peer was reached.
 
-        Of a certificate that it does not accept it mostly says nothing, but hangs up.
+        A peer that rejects this agent's certificate usually disconnects without giving a reason.
         """
         if isinstance(error, RpcRefusedError):
             found = ConnectionRejection("refused-by-peer", str(error))
@@ -78,28 +84,29 @@ class OutgoingTlsPolicy(Struct, frozen=True, kw_only=True):
         if self.tls is None or (found.reason != "hung-up" and found.text != HUNG_UP):
             return found
         if now_utc >= self.expires_utc:
-            return ConnectionRejection("own-expired", "our certificate has expired")
+            return ConnectionRejection("own-expired", "this agent's certificate has expired")
         return ConnectionRejection(
-            found.reason, f"{found.text}: does it not accept our certificate?"
+            found.reason, f"{found.text}: it may not accept this agent's certificate"
         )
 
 
 def server_names(datacenter: str, domains: tuple[str, ...]) -> tuple[str, ...]:
-    """Names that certificates of a data center's servers have."""
+    """Return the certificate name `server.DATACENTER.DOMAIN` for each domain."""
     return tuple(f"server.{datacenter}.{domain.rstrip('.')}".lower() for domain in domains)
 
 
 def dns_names(certificate: Mapping[str, Any] | None) -> tuple[str, ...]:
-    """DNS names of a peer's certificate, as `SSLSocket.getpeercert` gives it; it is verified.
+    """Return the lowercase DNS SANs of a certificate from `SSLSocket.getpeercert`.
 
-    The common name does not count, and `*` stands for nothing: who may be a server is exact.
+    The common name is ignored and wildcards are not expanded, because a server's identity must
+    match exactly.
     """
     found = () if certificate is None else certificate.get("subjectAltName", ())
     return tuple(value.lower() for kind, value in found if kind == "DNS")
 
 
 class ConnectionRejection(Struct, frozen=True):
-    """Why a connection did not come about: a word for counters, a sentence for people."""
+    """Why an RPC connection was rejected: a reason code for metrics, and a message for logs."""
 
     reason: str
     text: str
@@ -110,38 +117,41 @@ _VERIFY_REASONS: Final = {
     10: ("expired", "its certificate has expired"),
     26: ("wrong-purpose", "its certificate is not for this purpose"),
     **dict.fromkeys(
-        (2, 18, 19, 20, 21), ("unknown-authority", "its certificate is of another authority")
+        (2, 18, 19, 20, 21), ("unknown-authority", "its certificate is signed by an unknown CA")
     ),
 }
-"""By OpenSSL's X509_V_ERR_ codes."""
+"""Reason codes and messages, by OpenSSL `X509_V_ERR_` code."""
 
 _REASONS: Final = {
     "PEER_DID_NOT_RETURN_A_CERTIFICATE": ("no-certificate", "it has no certificate"),
-    "NO_SHARED_CIPHER": ("no-common-cipher", "it has no cipher in common with us"),
-    "UNSUPPORTED_PROTOCOL": ("old-tls", "its TLS is older than tls_min_version"),
-    "TLSV1_ALERT_PROTOCOL_VERSION": ("old-tls", "our TLS is older than it accepts"),
+    "NO_SHARED_CIPHER": ("no-common-cipher", "it shares no cipher suite with this agent"),
+    "UNSUPPORTED_PROTOCOL": ("old-tls", "its TLS version is older than tls_min_version"),
+    "TLSV1_ALERT_PROTOCOL_VERSION": ("old-tls", "it requires a newer TLS version"),
     "WRONG_VERSION_NUMBER": ("not-tls", "it does not speak TLS"),
-    "TLSV13_ALERT_CERTIFICATE_REQUIRED": ("refused-by-peer", "it wants a certificate of ours"),
-    "SSLV3_ALERT_CERTIFICATE_EXPIRED": ("refused-by-peer", "it says that ours has expired"),
+    "TLSV13_ALERT_CERTIFICATE_REQUIRED": ("refused-by-peer", "it requires a client certificate"),
+    "SSLV3_ALERT_CERTIFICATE_EXPIRED": (
+        "refused-by-peer",
+        "it reports that this agent's certificate has expired",
+    ),
     **dict.fromkeys(
         ("TLSV1_ALERT_UNKNOWN_CA", "SSLV3_ALERT_BAD_CERTIFICATE"),
-        ("refused-by-peer", "it does not accept our certificate"),
+        ("refused-by-peer", "it does not accept this agent's certificate"),
     ),
-    # What OpenSSL answers with when its peer has none, before TLS 1.3.
+    # Before TLS 1.3, OpenSSL sends this alert when its peer has no certificate.
     "SSLV3_ALERT_HANDSHAKE_FAILURE": (
         "refused-by-peer",
-        "it ended the handshake (does it want a certificate of ours?)",
+        "it aborted the handshake (it may require a client certificate)",
     ),
 }
-"""By OpenSSL's reasons."""
+"""Reason codes and messages, by OpenSSL error reason."""
 
 
 def refusal_of(error: Exception) -> ConnectionRejection:
-    """Say why a handshake failed, about the peer (`it`)."""
+    """Convert a TLS handshake error to a reason code and a message. "It" there is the peer."""
     match error:
         case ssl.SSLCertVerificationError():
             reason, text = _VERIFY_REASONS.get(
-                error.verify_code, ("bad-certificate", "its certificate is not good")
+                error.verify_code, ("bad-certificate", "its certificate is invalid")
             )
             return ConnectionRejection(reason, f"{text} ({error.verify_message})")
         case ssl.SSLError():
@@ -154,6 +164,6 @@ def refusal_of(error: Exception) -> ConnectionRejection:
                 "handshake-timeout", "it did not finish the handshake in time"
             )
         case ConnectionError():
-            return ConnectionRejection("hung-up", "it hung up during the handshake")
+            return ConnectionRejection("hung-up", "it closed the connection during the handshake")
         case _:
             return ConnectionRejection("tls-error", str(error) or type(error).__name__)

@@ -1,7 +1,7 @@
-"""Listens for connections of other agents, with TLS or without as the rules say, bounded in number.
+"""The RPC listener, which accepts a limited number of TLS and plaintext connections.
 
-The first byte tells which of both a peer speaks. Whoever is not let in is counted and, once a
-minute, logged with the reason.
+The first byte shows which of the two a peer uses. Rejected connections are counted, and logged with
+the reason at most once a minute per address and reason.
 """
 
 import asyncio
@@ -30,24 +30,24 @@ from svcmesh.net.rpc.throttled_log import ThrottledLog
 
 CONNECTIONS_MAX: Final = 8192
 HELD_BYTES_MAX: Final = 256 * 1024 * 1024
-"""Of half frames and answers that nobody takes, over all connections; who holds most is dropped."""
+"""Maximum bytes buffered across all connections. Above it, the largest consumer is dropped."""
 BACKLOG: Final = 512
 DRAIN_LOOK_S: Final = 0.01
 CHALLENGE_BYTES: Final = 16
 ACCEPT_PAUSE_S: Final = 0.5
-"""When the process has no file descriptors left."""
+"""The delay after a failed accept, typically because no file descriptors are left."""
 
 
 class Callers(Struct, frozen=True):
-    """Who is connected to a server."""
+    """A summary of the connections to an RPC server."""
 
     connections: int = 0
     plain_hosts: tuple[str, ...] = ()
-    """Addresses of those that do not encrypt, each as often as it is connected."""
+    """The address of each plaintext connection, repeated if a host has several."""
 
 
 class RpcServer:
-    """One listener. Every connection may call `methods`."""
+    """Accepts RPC connections on one address and serves `methods` on them."""
 
     def __init__(
         self,
@@ -64,20 +64,20 @@ class RpcServer:
         self._remarks = ThrottledLog(asyncio.get_running_loop().time)
         self._listener: socket.socket | None = None
         self._by_address: Counter[str] = Counter()
-        """Connections, those in their handshake included."""
+        """Connection counts by address, including handshakes in progress."""
         self.connections: set[Connection] = set()
-        """Those that were let in."""
+        """The established connections."""
         self._plain: dict[Connection, str] = {}
-        """Addresses of those that do not encrypt."""
+        """The peer address of each plaintext connection."""
         self._tasks = BackgroundTasks()
         self._arriving: set[socket.socket] = set()
-        """Those whose task has not begun: ended before, it would not close them."""
+        """Accepted sockets whose task has not started. Canceling the task would not close them."""
 
     async def start(self, host: str, port: int) -> tuple[str, int]:
-        """Listen, at `::` for both families; returns the address with the port that was bound.
+        """Start listening and return the bound host and port. `::` serves IPv4 and IPv6.
 
         Raises:
-            OSError: It cannot be bound.
+            OSError: The address cannot be bound.
         """
         family = socket.AF_INET6 if ":" in host else socket.AF_INET
         listener = socket.create_server(
@@ -93,10 +93,9 @@ class RpcServer:
         return name
 
     def reconfigure(self, rules: IncomingTlsPolicy) -> None:
-        """Go by other rules, and ask everybody who came in by the former ones to come in anew.
+        """Use a new policy. If its TLS settings differ, tell all connected peers to reconnect.
 
-        Peers without encryption are asked too where that is refused from now on; what they have
-        under way is finished.
+        Calls in progress finish first, even on plaintext connections that the new policy forbids.
         """
         former, self._rules = self._rules, rules
         if not rules.has_tls_of(former):
@@ -104,13 +103,13 @@ class RpcServer:
                 connection.leave()
 
     async def drain(self, *, within_s: float) -> None:
-        """Let in nobody else, and let those who are connected finish what they have under way."""
+        """Stop listening, and wait up to `within_s` for peers to finish and disconnect."""
         await self._stop_listening()
         for connection in list(self.connections):
             connection.leave()
         with suppress(TimeoutError):
             async with asyncio.timeout(within_s):
-                while self.connections:  # noqa: ASYNC110  # it is no matter of milliseconds
+                while self.connections:  # noqa: ASYNC110  # polling is precise enough
                     await asyncio.sleep(DRAIN_LOOK_S)
 
     async def _stop_listening(self) -> None:
@@ -120,21 +119,21 @@ class RpcServer:
             self._listener = None
 
     async def close(self) -> None:
-        """Stop listening and end all connections."""
+        """Stop listening and close all connections."""
         await self._stop_listening()
         for sock in self._arriving:
             sock.close()
         self._arriving.clear()
         for connection in list(self.connections):
             connection.close()
-        # The transports close in the loop's next turn.
+        # The transports close in the next event loop iteration.
         await asyncio.sleep(0)
 
     def callers(self) -> Callers:
-        """Who is connected now."""
+        """Return a summary of the current connections."""
         return Callers(len(self.connections), tuple(sorted(self._plain.values())))
 
-    # -- letting in -------------------------------------------------------------------------------
+    # -- accepting --------------------------------------------------------------------------------
 
     async def _accept(self, listener: socket.socket) -> None:
         while True:
@@ -142,17 +141,17 @@ class RpcServer:
             try:
                 sock, address = listener.accept()
             except BlockingIOError:
-                # Whoever it was has gone.
+                # The peer has already disconnected.
                 continue
             except OSError as error:
-                # Too many open files, mostly: the others must go on.
+                # Usually too many open files. Keep serving the existing connections.
                 self._remarks.warn("", "accept", f"cannot accept connections: {error.strerror}")
                 await asyncio.sleep(ACCEPT_PAUSE_S)
                 continue
             sock.setblocking(False)
             host = str(address[0])
             if "." in host:
-                host = host.removeprefix("::ffff:")  # by IPv4 to an IPv6 socket
+                host = host.removeprefix("::ffff:")  # an IPv4 client on a dual-stack socket
             self.counters["accepted"] += 1
             full = self._full(host)
             if full is not None:
@@ -176,7 +175,7 @@ class RpcServer:
         return None
 
     async def _let_in(self, sock: socket.socket, host: str) -> None:
-        """Find out what the peer speaks, and make it a connection or turn it away."""
+        """Detect whether the peer uses TLS, then set up the connection or reject it."""
         self._arriving.discard(sock)
         rules = self._rules
         is_made = False
@@ -197,7 +196,7 @@ class RpcServer:
             if not is_encrypted:
                 self._plain[connection] = host
             if not self._rules.has_tls_of(rules):
-                # They changed during the handshake. Not before it has been told to be ready.
+                # The policy changed during the handshake. Leave after `ready` has been sent.
                 asyncio.get_running_loop().call_soon(connection.leave)
 
         def lost(connection: Connection) -> None:
@@ -227,7 +226,7 @@ class RpcServer:
                 ssl_handshake_timeout=rules.handshake_timeout_s if is_encrypted else None,
             )
         except OSError as error:
-            # Of the handshake; TLS errors and timeouts are OSErrors too.
+            # The handshake failed. TLS errors and timeouts are OSErrors too.
             self._refused(host, refusal_of(error))
         finally:
             if not is_made:
@@ -236,7 +235,7 @@ class RpcServer:
     async def _first_byte(
         self, sock: socket.socket, host: str, rules: IncomingTlsPolicy
     ) -> int | None:
-        """The peer's first byte, left where it is; None when the peer was turned away."""
+        """Peek at the peer's first byte. Return None if the peer left or was rejected."""
         try:
             async with asyncio.timeout(rules.handshake_timeout_s):
                 first = await _peek(sock)
@@ -247,14 +246,14 @@ class RpcServer:
             sock.close()
             raise
         if first is None:
-            # Gone without a word, as who only looks whether a port is open.
+            # The peer closed without sending anything, as a port check does.
             self.counters["silent"] += 1
         elif first == TLS_RECORD and rules.tls is None:
             self._turn_away(
                 sock,
                 host,
                 ConnectionRejection(
-                    "tls-unknown", "it speaks TLS, and we have no cert_file and key_file"
+                    "tls-unknown", "it uses TLS, but the server has no cert_file and key_file"
                 ),
             )
         elif first != TLS_RECORD and rules.requires_tls:
@@ -268,10 +267,10 @@ class RpcServer:
         return None
 
     def _turn_away(self, sock: socket.socket, host: str, why: ConnectionRejection) -> None:
-        """Say why, in the clear, and hang up."""
+        """Send the rejection reason in plaintext and close the socket."""
         self._refused(host, why)
         with suppress(OSError):
-            # What is left unread would reset the connection, and our word be lost.
+            # Unread data would make the close reset the connection and lose the reason.
             sock.setblocking(False)
             with suppress(BlockingIOError):
                 sock.recv(65_536)
@@ -296,14 +295,14 @@ class RpcServer:
 
 
 async def _peek(sock: socket.socket) -> int | None:
-    """Wait for a peer's first byte and leave it where it is; None when it hung up."""
+    """Wait for a peer's first byte and return it unconsumed, or None if the peer has closed."""
     await _until_readable(sock)
     first = sock.recv(1, socket.MSG_PEEK)
     return first[0] if first else None
 
 
 async def _until_readable(sock: socket.socket) -> None:
-    """Wait, for at least a turn of the loop."""
+    """Wait until `sock` is readable, yielding to the event loop at least once."""
     loop = asyncio.get_running_loop()
     readable = asyncio.Event()
     loop.add_reader(sock, readable.set)

@@ -1,4 +1,4 @@
-"""What a peer may call, and its calls on one connection while they are worked on."""
+"""RPC method tables, and the execution of incoming calls on one connection."""
 
 import asyncio
 import logging
@@ -15,42 +15,51 @@ from svcmesh.net.rpc.token_context import ANONYMOUS, CALLER, TOKEN
 logger = logging.getLogger("rpc")
 
 DEADLINE_S_MAX: Final = 3600.0
-"""Longest that a call may take, whatever its caller says."""
+"""The upper limit on the timeout that a caller can request."""
 METHOD_SHOWN_MAX: Final = 100
-"""Characters of an unknown method's name that its caller is told."""
+"""Maximum characters of an unknown method's name that are echoed in the error."""
 
 Reply = Callable[[Body], None]
-"""Sends an answer, or an `RpcError` as one."""
+"""Sends a response body, or an error response if given an `RpcError`."""
 
 
 def seconds_untrusted(seconds: float, *, most_s: float) -> float:
-    """Bound a duration that a peer sent. Not a number is none: it would upset the loop's timers."""
+    """Clamp a duration from a peer to between 0 and `max_s`. NaN, which breaks timers, is 0."""
     return min(float(seconds), most_s) if seconds > 0 else 0.0
 
 
 class Methods(Struct, frozen=True):
-    """What a peer may call. A call gets the body and the seconds left, and returns the answer."""
+    """The RPC methods that a peer may call, by name.
+
+    A call handler receives the body and the seconds until the deadline, and returns the response.
+    """
 
     calls: Mapping[str, Callable[[Body, float], Awaitable[Body]]] = field(default_factory=dict)
     notes: Mapping[str, Callable[[Body], None]] = field(default_factory=dict)
     servers_only: frozenset[str] = frozenset()
-    """Those of both that only servers may call."""
+    """The names of calls and notifications that only servers may send."""
     direct: Mapping[str, Callable[[Body, Reply], bool]] = field(default_factory=dict)
-    """For methods in `calls` too: one that can do without a task replies, once, now or later, and
-    returns True; it may return False, having done nothing."""
+    """Optional fast paths, which need no task, for methods in `calls`.
+
+    A fast path either returns True and replies exactly once, now or later, or returns False without
+    any effect.
+    """
 
 
 NO_METHODS: Final = Methods()
 
 
 class Answer(Protocol):
-    """Sends an answer; `at_once`: without waiting for what else is said in this turn."""
+    """Sends a response frame. With `flush`, it is written immediately instead of batched."""
 
     def __call__(self, frame: list[Body], /, *, at_once: bool = False) -> None: ...
 
 
 class ServedCalls:
-    """Calls of one peer, at most `count_max` at a time; `on_ended` is called after each."""
+    """Runs the incoming RPC calls of one peer, at most `count_max` at a time.
+
+    `on_ended` is called after each call finishes.
+    """
 
     def __init__(
         self,
@@ -64,23 +73,25 @@ class ServedCalls:
         self._methods, self._count_max = methods, count_max
         self._counters, self._answer, self._on_ended = counters, answer, on_ended
         self.is_server = True
-        """Whether the peer may call what servers call."""
+        """Whether the peer may call server-only methods."""
         self.is_excused: Callable[[], bool] = lambda: False
-        """Whether it may although it has not shown that it is one."""
+        """Returns whether the peer may call them without proving that it is a server."""
         self.caller = ""
         """The peer's address."""
         self.token = ""
-        """For whom the peer makes its calls; empty: for itself."""
+        """The ACL token that the peer's calls are made for. Empty means the peer's own behalf."""
         self._working: set[asyncio.Task[None]] = set()
         self._replying: set[object] = set()
-        """Calls that a direct method has taken. Not by their ids: those are the peer's to choose,
-        and the same again would be one."""
+        """Markers for the calls in progress on a fast path.
+
+        Call IDs are not used, because a peer could repeat an ID to evade the limit.
+        """
 
     def __len__(self) -> int:
         return len(self._working) + len(self._replying)
 
     def serve(self, call_id: int, method: str, body: Body, timeout_s: float) -> None:
-        """Work on a call, or answer why not."""
+        """Start handling an incoming call, or respond with an error if it cannot be accepted."""
         call = self._methods.calls.get(method)
         if call is None:
             self._answer_error(call_id, "unknown-method", method[:METHOD_SHOWN_MAX])
@@ -90,7 +101,7 @@ class ServedCalls:
             return
         if len(self) >= self._count_max:
             self._counters["dropped.overloaded"] += 1
-            self._answer_error(call_id, "overloaded", "too many calls at once")
+            self._answer_error(call_id, "overloaded", "too many concurrent RPC calls")
             return
         TOKEN.set(self.token or (None if self.is_server else ANONYMOUS))
         CALLER.set(self.caller)
@@ -102,7 +113,7 @@ class ServedCalls:
             task.add_done_callback(self._end_work)
 
     def take_note(self, method: str, body: Body) -> None:
-        """Do what a note says; nobody waits for it."""
+        """Run the handler for a one-way notification. Errors are logged, not sent to the peer."""
         note = self._methods.notes.get(method)
         if note is None:
             self._counters["dropped.unknown-note"] += 1
@@ -110,21 +121,21 @@ class ServedCalls:
             try:
                 note(body)
             except Exception:
-                # As in `_work`; and a stranger must not be able to end a connection by a note.
+                # A failing handler must not let an untrusted peer break the connection.
                 self._note_failure("note")
 
     def cancel(self) -> None:
-        """The connection has ended: nobody hears the answers."""
+        """Cancel all calls in progress, because the connection has closed."""
         for task in self._working:
             task.cancel()
-        # They are the connection's, which must not keep itself (`lib/loop/gc_tuning.py`).
+        # Break the reference cycle with the connection (`lib/loop/gc_tuning.py`).
         self._answer = self._on_ended = _nobody_hears
 
     def _serve_directly(self, call_id: int, method: str, body: Body) -> bool:
         direct = self._methods.direct.get(method)
         if direct is None:
             return False
-        # Not `reply`, which would know itself: a ring for the garbage collector with every call.
+        # A separate marker: using `reply` itself would create a reference cycle for every call.
         call = object()
 
         def reply(answer: Body) -> None:
@@ -154,14 +165,14 @@ class ServedCalls:
         except RpcError as error:
             self._answer_error(call_id, error.code, error.text)
         except Exception:
-            # One method's fault must not take the others down; the caller learns that it failed.
+            # A bug in one method must not affect other calls. The caller gets a generic error.
             self._note_failure("call")
             self._answer_error(call_id, "internal", "internal error")
 
     def _note_failure(self, what: str) -> None:
         """Log the exception that is being handled, and count it."""
         self._counters[f"failed.{what}"] += 1
-        logger.exception("a %s failed", what)
+        logger.exception("unexpected error in an RPC %s handler", what)
 
     def _end_work(self, task: "asyncio.Task[None]") -> None:
         self._working.discard(task)
@@ -171,12 +182,12 @@ class ServedCalls:
         self._answer([Kind.ERROR, call_id, code, text])
 
     def _may_call(self, method: str) -> bool:
-        """Whether a peer that has not shown that it is a server may call a method."""
+        """Return whether a peer that has not authenticated as a server may call `method`."""
         if method not in self._methods.servers_only:
             return True
         if self.is_excused():
-            # A server that has just started learns only now that there are older ones, and its
-            # leader may be one of them.
+            # A server that has just started may only now have learned of older servers, which
+            # cannot send a proof. Its leader may be one of them.
             self.is_server = True
             return True
         self._counters["dropped.not-a-server"] += 1
@@ -184,4 +195,4 @@ class ServedCalls:
 
 
 def _nobody_hears(_: object = None, *, at_once: bool = False) -> None:
-    """Take an answer, or the news that a call has ended."""
+    """Do nothing. This replaces the callbacks after the connection has closed."""

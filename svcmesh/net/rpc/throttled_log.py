@@ -1,4 +1,4 @@
-"""Log lines that strangers can provoke: each once in a while, a bounded number of them."""
+"""Rate-limited logging of warnings that untrusted peers can trigger."""
 
 import logging
 from collections.abc import Callable
@@ -8,17 +8,17 @@ logger = logging.getLogger("rpc")
 
 REPEAT_S: Final = 60.0
 KEYS_MAX: Final = 256
-"""Remembered; beyond it all are forgotten, so a line may come early, and never memory late."""
+"""Maximum tracked warnings. When it is reached, all are cleared, so one may repeat early."""
 
 
 LINES_MAX: Final = 60
-"""In `REPEAT_S`, whatever they are about: addresses are cheap. The others are counted."""
+"""Maximum lines per `REPEAT_S` in total, because an attacker can use many addresses."""
 
 
 class ThrottledLog:
-    """Warnings by what they are about; one is written again after a minute, with a count.
+    """Logs each warning at most once a minute per source and reason, and counts the repeats.
 
-    `clock` gives monotonic seconds.
+    `clock` returns monotonic seconds.
     """
 
     def __init__(self, clock: Callable[[], float]) -> None:
@@ -27,17 +27,17 @@ class ThrottledLog:
         self._unsaid: dict[tuple[str, str], int] = {}
         self._began_at = -REPEAT_S
         self._lines = self._left_out = 0
-        """Since then, what was logged and what was not."""
+        """The numbers of lines logged and suppressed in the current window."""
 
     def warn(self, who: str, reason: str, text: str) -> None:
-        """Say `text`, unless that was said about `who` for the same reason just now."""
+        """Log `text`, unless this `source` and `reason` were logged recently or too much was."""
         now, key = self._clock(), (who, reason)
         if now - self._said.get(key, -REPEAT_S) < REPEAT_S:
             self._unsaid[key] = self._unsaid.get(key, 0) + 1
             return
         if now - self._began_at >= REPEAT_S:
             if self._left_out:
-                logger.warning("%d more warnings like these were left out", self._left_out)
+                logger.warning("suppressed %d more RPC connection warnings", self._left_out)
             self._began_at, self._lines, self._left_out = now, 0, 0
         if self._lines >= LINES_MAX:
             self._left_out += 1

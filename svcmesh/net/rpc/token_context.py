@@ -1,17 +1,17 @@
-"""On whose behalf something is done: the token of the request or call that is being worked on.
+"""Context variables that hold the ACL token and caller of the current request.
 
-It goes along by itself. A task has that of whoever began it, and each call to another agent is made
-for it; the callee judges it again (`svcmesh/agent/rpc_authorization.py`).
+The token propagates automatically: a task inherits it from its creator, and each RPC call sends it
+to the other agent, which authorizes it again (`svcmesh/agent/rpc_authorization.py`).
 """
 
 from contextvars import ContextVar
 from typing import Final
 
 ANONYMOUS: Final = "anonymous"
-"""The secret of the token that counts for who shows none. Everybody may know it."""
+"""The secret ID of the anonymous token, used for requests without a token. It is public."""
 
 TOKEN: Final[ContextVar[str | None]] = ContextVar("token", default=None)
-"""A secret. None: an agent does it of its own accord, which only servers are trusted with."""
+"""The token's secret ID. None if an agent acts on its own behalf, which only servers may do."""
 
 CALLER: Final[ContextVar[str]] = ContextVar("caller", default="")
-"""The address of the agent whose call is being worked on."""
+"""The address of the agent whose RPC call is being handled."""

@@ -1,1 +1,1 @@
-"""Certificates, and the TLS contexts made from them."""
+"""Certificate generation and the agent's TLS contexts."""

@@ -1,16 +1,16 @@
-"""How much memory a TLS connection takes: an agent may have thousands that only wait."""
+"""Reduces the memory per TLS connection, because an agent may have thousands of idle ones."""
 
 from asyncio import sslproto
 from typing import Final
 
 READ_BYTES: Final = 16 * 1024
-"""Of a connection that are read at once: a TLS record."""
+"""The read buffer size of a connection: one TLS record."""
 
 
 def use_small_buffers() -> None:
-    """Make all TLS connections of this process small from now on.
+    """Shrink the read buffer of all future asyncio TLS connections in this process.
 
-    asyncio keeps a buffer for each as long as it lasts, of 256 KiB, and lets no single connection
-    choose another size. That many bytes at once save little: each record is decrypted by itself.
+    asyncio allocates 256 KiB for the lifetime of each connection, and has no per-connection
+    setting. A large buffer gains little, because each record is decrypted separately.
     """
     sslproto.SSLProtocol.max_size = READ_BYTES

@@ -1,4 +1,4 @@
-"""What is known of a certificate in use."""
+"""Summary information about a TLS certificate in use."""
 
 from datetime import datetime
 
@@ -6,14 +6,14 @@ from msgspec import Struct
 
 
 class Certificate(Struct, frozen=True):
-    """One that we show to others, or the authority that has signed it."""
+    """The path, expiry and names of one of this agent's certificates, or of its CA."""
 
     path: str
     expires_utc: datetime
     is_authority: bool = False
     names: tuple[str, ...] = ()
-    """Of hosts that it is for; of our own only."""
+    """The certificate's DNS names. Empty for a CA."""
 
     def __str__(self) -> str:
-        """Write it for logs and reports."""
+        """Describe the certificate's path and expiry date, for logs and reports."""
         return f"{self.path} ends on {self.expires_utc:%Y-%m-%d}"

@@ -1,7 +1,7 @@
-"""Certificate authorities and certificates, as `svcmesh tls` makes them and `consul tls` does.
+"""Generation of CAs and agent certificates for `svcmesh tls`, compatible with `consul tls`.
 
-ECDSA on P-256, with the names and usages of Consul's, so that those of both can be mixed. A
-certificate is checked against its authority before anybody gets it. No files are touched here.
+Keys are ECDSA on P-256, and names and key usages match Consul's, so certificates from both tools
+can be mixed. Each certificate is checked against its CA before it is issued. No file I/O.
 """
 
 import secrets
@@ -21,17 +21,17 @@ from svcmesh.errors import SvcmeshError
 from svcmesh.net.tls.signing import SIGNS, common_name, key_pem, sign
 
 SERIAL_BITS: Final = 127
-"""As many random ones as keep the number positive in 16 bytes."""
+"""The most random bits that fit in a positive 16-byte serial number."""
 LOCALHOST: Final = "localhost"
 LOOPBACK: Final = IPv4Address("127.0.0.1")
 
 
 class CertificateError(SvcmeshError):
-    """A certificate cannot be made; nothing was."""
+    """A certificate cannot be created from the given CA, names or addresses."""
 
 
 class Purpose(Enum):
-    """Who gets a certificate; the value is how its name begins."""
+    """The role of a certificate's holder. The value is the first label of its common name."""
 
     SERVER = "server"
     CLIENT = "client"
@@ -46,35 +46,35 @@ class Pair(Struct, frozen=True):
 
 
 class Subject(Struct, frozen=True, kw_only=True):
-    """Whom a certificate is for."""
+    """The identity that a certificate is issued for: its role, datacenter and names."""
 
     purpose: Purpose
     datacenter: str
     domain: str
     node: str = ""
-    """A server's name, if the certificate should have it."""
+    """A server's node name, to include as an additional DNS name. May be empty."""
     dns_names: tuple[str, ...] = ()
     addresses: tuple[IPv4Address | IPv6Address, ...] = ()
 
     @property
     def name(self) -> str:
-        """Its common name, the one that agents check."""
+        """The certificate's common name, which is also the DNS name that agents verify."""
         return f"{self.purpose.value}.{self.datacenter}.{self.domain}"
 
     def all_names(self) -> list[str]:
-        """DNS names in Consul's order."""
+        """Return all DNS names for the certificate, in the order that Consul uses."""
         node = [f"{self.node}.{self.name}"] if self.node else []
         return [*self.dns_names, *node, self.name, LOCALHOST]
 
     def all_addresses(self) -> list[IPv4Address | IPv6Address]:
-        """IP addresses; the command line's needs none."""
+        """Return the certificate's IP addresses, adding 127.0.0.1 unless it is for the CLI."""
         return [*self.addresses, *([] if self.purpose is Purpose.CLI else [LOOPBACK])]
 
 
 def make_authority(
     *, days: int, permitted: Sequence[str] = (), now_utc: datetime | None = None
 ) -> Pair:
-    """Make a certificate authority. With `permitted`, it can only sign for these domains."""
+    """Create a self-signed CA. If `permitted` is given, it can sign only for those domains."""
     key = ec.generate_private_key(ec.SECP256R1())
     serial = secrets.randbits(SERIAL_BITS)
     now = now_utc or datetime.now(UTC)
@@ -95,10 +95,11 @@ def make_authority(
 def make_certificate(
     authority: Pair, subject: Subject, *, days: int, now_utc: datetime | None = None
 ) -> Pair:
-    """Make a certificate and sign it.
+    """Generate a key and issue a certificate for `subject`, signed by the given CA.
 
     Raises:
-        CertificateError: The authority is none, or may not sign this.
+        CertificateError: The CA is invalid, expired or not permitted to sign for these names, or a
+            name is invalid.
     """
     now = now_utc or datetime.now(UTC)
     try:
@@ -117,10 +118,10 @@ def make_certificate(
             *map(x509.IPAddress, subject.all_addresses()),
         ]
     except ValueError as error:
-        raise CertificateError(f"not a name for a certificate: {subject.name}: {error}") from error
+        raise CertificateError(f"invalid certificate name: {subject.name}: {error}") from error
     also: list[x509.ExtensionType] = [x509.SubjectAlternativeName(alternatives)]
     if subject.purpose is not Purpose.CLI:
-        # Agents call and are called.
+        # Agents act as both TLS servers and TLS clients.
         usages = [ExtendedKeyUsageOID.SERVER_AUTH, ExtendedKeyUsageOID.CLIENT_AUTH]
         also.append(x509.ExtendedKeyUsage(usages))
     key = ec.generate_private_key(ec.SECP256R1())
@@ -139,10 +140,10 @@ def make_certificate(
 
 
 def parse_address(text: str) -> IPv4Address | IPv6Address:
-    """Read an IP address.
+    """Parse an IP address for a certificate.
 
     Raises:
-        CertificateError: It is none.
+        CertificateError: `text` is not an IP address.
     """
     try:
         return ip_address(text)
@@ -157,7 +158,7 @@ def _check_may_sign(
     now: datetime,
     ends: datetime,
 ) -> None:
-    """Refuse what nobody could use: the texts are Go's, where it has them."""
+    """Check the CA's key, expiry and name constraints. Errors use Go's wording if it has one."""
     if key.public_key() != issuer.public_key():
         raise CertificateError(
             "x509: certificate signed by unknown authority (the key is not the CA certificate's)"

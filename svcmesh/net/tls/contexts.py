@@ -1,8 +1,8 @@
-"""What the agent speaks TLS with: contexts made of settings and files, made again by a reload.
+"""Builds the agent's SSL contexts from its settings and files, and rebuilds them on reload.
 
-HTTPS, xDS and the calls between agents share certificate, key and authorities, unless told
-otherwise; they differ in whom they want a certificate from. A reload makes everything anew before
-anything is put in place of what was there, so files that do not fit together change nothing.
+By default, HTTPS, xDS and RPC share one certificate, key and set of CAs, and differ only in whether
+they require client certificates. A reload builds all new contexts before it replaces any, so
+invalid files leave the previous contexts in effect.
 """
 
 import hashlib
@@ -39,54 +39,54 @@ MINIMUM_VERSIONS: Final = {
 
 
 class Contexts(Struct, frozen=True):
-    """What one reading of the files made."""
+    """The SSL contexts built from one reading of the certificate, key and CA files."""
 
     https: ssl.SSLContext | None
     grpc: ssl.SSLContext | None
     incoming: ssl.SSLContext | None
-    """Of calls between agents; None without a certificate."""
+    """For incoming RPC connections. None if the agent has no certificate."""
     outgoing: ssl.SSLContext | None
-    """None: we do not encrypt what we send."""
+    """For outgoing RPC connections. None if they are plaintext."""
     consul: ssl.SSLContext | None
-    """For servers of Consul's that are asked by HTTPS ..."""
+    """For HTTPS requests to Consul servers."""
     consul_shared: ssl.SSLContext | None
-    """... and many things at once."""
+    """Like `consul`, but also offers HTTP/2."""
     fingerprint: bytes
-    """Of all that went in: equal ones make contexts that do the same."""
+    """A hash of the settings and files. Equal fingerprints mean equivalent contexts."""
     expires_utc: datetime | None
-    """When the first of our certificates does."""
+    """The earliest expiry among this agent's certificates. None if it has none."""
     certificates: tuple[Certificate, ...]
-    """Those and their authorities."""
+    """This agent's certificates and their CAs."""
 
 
 class TlsMaterial:
-    """The contexts in use. Making it reads files: blocking."""
+    """The agent's current SSL contexts, which can be reloaded. The constructor blocks on I/O."""
 
     def __init__(self, settings: TlsSettings) -> None:
-        """Load.
+        """Load the certificate, key and CA files.
 
         Raises:
-            ConfigError: A file is missing or is not what it should be; the text names the setting.
+            ConfigError: A file is missing or invalid. The message names the setting.
         """
         self._settings = settings
         self._contexts = _load(settings)
         self.https = _front(lambda: self._contexts.https) if settings.serves_https else None
-        """For the listener; stays the same object."""
+        """The context for the HTTPS listener. It stays the same object across reloads."""
         self.grpc = _front(lambda: self._contexts.grpc) if settings.serves_grpc else None
-        """Likewise."""
+        """The context for the gRPC listener. It stays the same object across reloads."""
         self._set_up_fronts()
         self._warn()
 
     def prepare(self, settings: TlsSettings) -> Contexts:
-        """Load what a new configuration and the files of now make; nothing changes yet.
+        """Reread the files and build contexts for `settings`, without putting them into effect.
 
         Raises:
-            ConfigError: As when made.
+            ConfigError: A file is missing or invalid.
         """
         return _load(settings)
 
     def take_up(self, settings: TlsSettings, prepared: Contexts) -> bool:
-        """Use what was prepared; whether anything differs from before."""
+        """Switch to the contexts from `prepare`. Return False if nothing has changed."""
         if prepared.fingerprint == self._contexts.fingerprint:
             return False
         self._settings, self._contexts = settings, prepared
@@ -95,7 +95,7 @@ class TlsMaterial:
         return True
 
     def accept_rules(self) -> IncomingTlsPolicy:
-        """How servers let in other agents."""
+        """Return the TLS policy for incoming RPC connections."""
         settings = self._settings
         is_checked = settings.internal_rpc.verify_incoming and settings.verify_server_hostname
         return IncomingTlsPolicy(
@@ -107,7 +107,7 @@ class TlsMaterial:
         )
 
     def dial_rules(self) -> OutgoingTlsPolicy:
-        """How this agent connects to servers."""
+        """Return the TLS policy for outgoing RPC connections to servers."""
         settings = self._settings
         return OutgoingTlsPolicy(
             tls=self._contexts.outgoing,
@@ -124,23 +124,23 @@ class TlsMaterial:
         )
 
     def consul_rules(self) -> OutgoingTlsPolicy:
-        """How servers of Consul's are asked by HTTPS."""
+        """Return the TLS policy for HTTPS requests to Consul servers."""
         contexts = self._contexts
         return replace(self.dial_rules(), tls=contexts.consul, shared_tls=contexts.consul_shared)
 
     @property
     def expires_utc(self) -> datetime | None:
-        """When our certificate expires; None without one."""
+        """The earliest expiry among this agent's certificates. None if it has none."""
         return self._contexts.expires_utc
 
     @property
     def certificates(self) -> tuple[Certificate, ...]:
-        """All that we show to others, and their authorities."""
+        """This agent's certificates and the CAs that signed them."""
         return self._contexts.certificates
 
     @property
     def _misnomer(self) -> str:
-        """Why other agents will not take this one for a server; empty: they will, or it is none."""
+        """An error message if this server's certificate lacks the server name, otherwise empty."""
         settings, file = self._settings, self._settings.internal_rpc.cert_file
         ours = (one for one in self.certificates if one.path == file and not one.is_authority)
         own = next((one.names for one in ours), None)
@@ -151,12 +151,13 @@ class TlsMaterial:
             return ""
         return (
             f"cert_file: {file} is for {', '.join(own) or 'no host'}, not for "
-            f"{' or '.join(wanted)}: other agents take this one for no server"
+            f"{' or '.join(wanted)}: other agents will not accept this agent as a server"
         )
 
     def _set_up_fronts(self) -> None:
-        # What a context says of versions and verification counts from the first byte of a
-        # handshake; certificates and authorities come from the one that takes over (`_front`).
+        # The minimum version and verify mode come from the listener's context, which starts the
+        # handshake. Certificates and CAs come from the context it switches to
+        # (`_listener_context`).
         current = self._contexts
         for front, behind in ((self.https, current.https), (self.grpc, current.grpc)):
             if front is not None and behind is not None:
@@ -171,15 +172,17 @@ class TlsMaterial:
             return
         left = expires - datetime.now(UTC)
         if left <= timedelta(0):
-            logger.error("cert_file: our certificate has expired on %s", expires.date())
+            logger.error("cert_file: this agent's certificate expired on %s", expires.date())
         elif left < EXPIRY_WARNING:
             logger.warning(
-                "cert_file: our certificate expires on %s, in %d days", expires.date(), left.days
+                "cert_file: this agent's certificate expires on %s, in %d days",
+                expires.date(),
+                left.days,
             )
 
 
 class CallInsight:
-    """What the API shows of calls between agents."""
+    """The RPC connection summary and certificate expiry that the HTTP API reports."""
 
     def __init__(self, tls: TlsMaterial, callers: Callable[[], Callers]) -> None:
         self._tls = tls
@@ -187,12 +190,12 @@ class CallInsight:
 
     @property
     def certificate_expires_utc(self) -> datetime | None:
-        """When our certificate expires; None without one."""
+        """The earliest expiry among this agent's certificates. None if it has none."""
         return self._tls.expires_utc
 
 
 def _front(current: Callable[[], ssl.SSLContext | None]) -> ssl.SSLContext:
-    """A context for a listener that stays, which hands every handshake to the current one."""
+    """Return a permanent listener context that delegates each handshake to `current()`."""
     front = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
 
     def take_over(connection: ssl.SSLSocket | ssl.SSLObject, _: str, __: ssl.SSLContext) -> None:
@@ -200,7 +203,7 @@ def _front(current: Callable[[], ssl.SSLContext | None]) -> ssl.SSLContext:
         assert behind is not None
         connection.context = behind
 
-    # Called for every handshake, also when the client names no host.
+    # This is called for every handshake, even if the client sends no SNI.
     front.sni_callback = take_over
     return front
 
@@ -244,7 +247,7 @@ def _load(settings: TlsSettings) -> Contexts:
 
 
 class _Files:
-    """Certificate, key and authorities, read once for all contexts."""
+    """The certificate, key and CAs of one TLS profile, from which contexts are built."""
 
     def __init__(self, tls: TlsProfile) -> None:
         self._tls = tls
@@ -257,7 +260,7 @@ class _Files:
         self.certificates = _certificates(tls, certificate, self._authorities)
 
     def consul_context(self) -> ssl.SSLContext:
-        """Make the one for Consul's HTTPS: without authorities of ours, those of the host count."""
+        """Build a client context for Consul's HTTPS API. Without CAs, trust the system's."""
         context = self.context(ssl.PROTOCOL_TLS_CLIENT, verifies=True)
         if not self._authorities:
             context.load_default_certs()
@@ -265,14 +268,14 @@ class _Files:
         return context
 
     def context(self, protocol: int, *, verifies: bool) -> ssl.SSLContext:
-        """Make one for a side; `verifies`: the other side must have a certificate."""
+        """Build a client or server context. With `verifies`, the peer needs a valid certificate."""
         tls = self._tls
         context = ssl.SSLContext(protocol)
         context.minimum_version = MINIMUM_VERSIONS[tls.min_version]
-        # Names are looked at by who knows them (`OutgoingTlsPolicy`).
+        # Server names are checked after the handshake, using `OutgoingTlsPolicy`.
         context.check_hostname = False
         context.verify_mode = ssl.CERT_REQUIRED if verifies else ssl.CERT_NONE
-        # As in Go, whatever stands in ca_file is trusted, also what is not signed by itself.
+        # As in Go, trust every certificate in ca_file, even if it is not self-signed.
         context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN
         # A resumed session would skip the check of its certificate.
         context.options |= ssl.OP_NO_TICKET
@@ -284,23 +287,23 @@ class _Files:
             try:
                 context.load_cert_chain(tls.cert_file, tls.key_file)
             except OSError as error:
-                # What OpenSSL says of a file that is no PEM helps nobody alone.
+                # OpenSSL's message for a non-PEM file is not helpful on its own.
                 raise ConfigError(
                     f"cert_file {tls.cert_file}, key_file {tls.key_file}: "
-                    f"no certificate with its key in PEM: {_why(error)}"
+                    f"not a matching PEM certificate and key: {_why(error)}"
                 ) from error
         for authority in self._authorities:
             try:
-                # Bundles have names of authorities between the certificates, in any language.
+                # CA bundles can have non-ASCII comments between the certificates.
                 context.load_verify_locations(cadata=authority.decode("ascii", "ignore"))
             except (ValueError, ssl.SSLError) as error:
                 where = f"ca_file: {tls.ca_file}" if tls.ca_file else f"ca_path: {tls.ca_path}"
-                raise ConfigError(f"{where}: no certificates in PEM: {_why(error)}") from error
+                raise ConfigError(f"{where}: no PEM certificates found: {_why(error)}") from error
         return context
 
 
 def _authorities(tls: TlsProfile) -> list[bytes]:
-    """What `ca_file` has, or else every file in `ca_path`, as Consul reads them."""
+    """Read `ca_file` or, if it is not set, every file in `ca_path`, as Consul does."""
     if tls.ca_file:
         return [_read(tls.ca_file, "ca_file")]
     if not tls.ca_path:
@@ -310,7 +313,7 @@ def _authorities(tls: TlsProfile) -> list[bytes]:
     except OSError as error:
         raise ConfigError(f"ca_path: {tls.ca_path}: {_why(error)}") from error
     if not paths:
-        raise ConfigError(f"ca_path: {tls.ca_path}: there are no files")
+        raise ConfigError(f"ca_path: {tls.ca_path}: the directory has no files")
     return [_read(str(path), "ca_path") for path in paths]
 
 
@@ -326,9 +329,10 @@ def _why(error: Exception) -> str:
 
 
 def _certificates(tls: TlsProfile, own: bytes, authorities: Sequence[bytes]) -> list[Certificate]:
-    """When our certificate ends, with those between it and its authority, and when that one does.
+    """Summarize the agent's certificate chain and its CA, with their expiry times.
 
-    An authority is often there twice, old and new: the later end counts. Others are not ours.
+    The chain expires with its earliest certificate. If several CAs match, as during a rotation, the
+    latest expiry is used. Unrelated CAs are ignored.
     """
     if not own:
         return []
@@ -339,13 +343,13 @@ def _certificates(tls: TlsProfile, own: bytes, authorities: Sequence[bytes]) -> 
         try:
             return x509.load_pem_x509_certificates(authority)
         except ValueError:
-            # Whether OpenSSL takes them is what counts, and is told elsewhere.
+            # OpenSSL decides whether the CA file is valid, and `context` reports its errors.
             return []
 
     try:
         chain = x509.load_pem_x509_certificates(own)
     except ValueError as error:
-        raise ConfigError(f"cert_file: no certificate in PEM: {error}") from error
+        raise ConfigError(f"cert_file: no PEM certificate found: {error}") from error
     try:
         san = chain[0].extensions.get_extension_for_class(x509.SubjectAlternativeName).value
         names = tuple(name.lower() for name in san.get_values_for_type(x509.DNSName))

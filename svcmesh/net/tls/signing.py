@@ -1,4 +1,4 @@
-"""How a certificate is put together and signed, whoever it is for. No files are touched here."""
+"""Builds and signs X.509 certificates. No file I/O."""
 
 from collections.abc import Collection, Iterable
 from datetime import datetime
@@ -13,7 +13,7 @@ PrivateKey = ec.EllipticCurvePrivateKey | rsa.RSAPrivateKey
 PublicKey = ec.EllipticCurvePublicKey | rsa.RSAPublicKey
 
 SIGNS: Final = ("key_cert_sign", "crl_sign")
-"""What an authority does with its key."""
+"""The key usages that make a certificate a CA."""
 _USES: Final = (
     *("digital_signature", "content_commitment", "key_encipherment", "data_encipherment"),
     *("key_agreement", *SIGNS, "encipher_only", "decipher_only"),
@@ -35,20 +35,20 @@ def sign(
     path_length: int | None = None,
     key_id: bytes = b"",
 ) -> x509.Certificate:
-    """Make the certificate of a public key.
+    """Build a certificate for a public key and sign it.
 
     Args:
-        public: The key.
-        by: The issuer's own.
-        issuer: Its certificate; None: this one signs itself.
-        name: Whose it is.
-        serial: Its number.
-        begins: From when on it counts.
-        ends: Until when.
-        uses: What the key is for, as `x509.KeyUsage` calls it. Who `SIGNS` is an authority.
-        also: What else it says.
-        path_length: Of an authority: how many others may follow it.
-        key_id: What the key is called elsewhere already.
+        public_key: The key to certify.
+        issuer_key: The private key to sign with.
+        issuer: The issuer's certificate. None creates a self-signed certificate.
+        name: The subject name.
+        serial: The serial number.
+        not_before: The start of the validity period.
+        not_after: The end of the validity period.
+        key_usages: Argument names of `x509.KeyUsage`. Including `CA_KEY_USAGES` makes it a CA.
+        extensions: Additional X.509 extensions.
+        path_length: For a CA, the maximum number of intermediate CAs below it.
+        key_id: The subject key identifier. Defaults to the SHA-256 hash of the key.
     """
     key_id = key_id or _id_of(public)
     builder = (
@@ -72,7 +72,10 @@ def sign(
 
 
 def key_id_of(certificate: x509.Certificate) -> bytes:
-    """What a certificate calls its key: OpenSSL and Envoy find an issuer by that."""
+    """Return a certificate's subject key identifier, or the hash of its key if it has none.
+
+    OpenSSL and Envoy use this identifier to find a certificate's issuer.
+    """
     try:
         found = certificate.extensions.get_extension_for_class(x509.SubjectKeyIdentifier)
         return found.value.digest
@@ -89,14 +92,14 @@ def _id_of(key: PublicKey) -> bytes:
 
 
 def public_der(key: PublicKey) -> bytes:
-    """A public key as others get it."""
+    """Encode a public key as a DER SubjectPublicKeyInfo."""
     return key.public_bytes(
         serialization.Encoding.DER, serialization.PublicFormat.SubjectPublicKeyInfo
     )
 
 
 def key_pem(key: PrivateKey) -> bytes:
-    """A private key in PEM, of the kind that Consul writes ("EC PRIVATE KEY")."""
+    """Encode a private key as unencrypted PEM in Consul's format (such as "EC PRIVATE KEY")."""
     return key.private_bytes(
         serialization.Encoding.PEM,
         serialization.PrivateFormat.TraditionalOpenSSL,
@@ -105,9 +108,9 @@ def key_pem(key: PrivateKey) -> bytes:
 
 
 def common_name(text: str) -> x509.Name:
-    """The name of somebody who has no other.
+    """Return an X.509 name that consists only of a common name.
 
     Raises:
-        ValueError: It is longer than 64 characters, or empty.
+        ValueError: `text` is empty or longer than 64 characters.
     """
     return x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, text)])

@@ -423,7 +423,7 @@ def test_replicated_tokens_work_after_a_restart_without_servers(tmp_path: Path) 
         (tmp_path / FILE).write_bytes(saved.replace(b"k", b"x"))
         assert new_replica(disk).known(SECRET) is None
         assert data_dir.warnings == [
-            "acl-book is not readable (checksum mismatch); set aside as acl-book.corrupt"
+            "acl-book is not readable (checksum mismatch); moved to acl-book.corrupt"
         ]
         data_dir.close()
 

@@ -184,7 +184,7 @@ DECODE = "Request decode failed: "
         ({"script_args": ["/bin/true"], "Interval": "5s"}, 500, SCRIPTS),
         ({"DockerContainerID": "x", "Args": ["y"], "Interval": "5s"}, 500, SCRIPTS),
         ({"OSService": "x", "Interval": "5s"}, 400,
-         "OSService: checks of operating system services are not built yet"),
+         "OSService: checks of operating system services are not supported"),
     ],
 )  # fmt: skip
 async def test_invalid_check_is_rejected_standalone_and_embedded(

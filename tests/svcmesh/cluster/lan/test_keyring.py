@@ -49,4 +49,4 @@ def test_a_keyring_that_others_can_read_is_closed_to_them_with_a_warning(tmp_pat
     keys, warnings = loaded(tmp_path)
     assert keys == KEYS[:1]
     assert path.stat().st_mode & 0o777 == 0o600
-    assert warnings == ["serf/local.keyring could be read by others; it is 0600 now"]
+    assert warnings == ["serf/local.keyring was accessible to other users; changed mode to 0600"]

@@ -117,7 +117,7 @@ def test_two_agents_cannot_share_a_data_directory(tmp_path: Path) -> None:
 def test_a_lock_that_names_no_process_is_said(tmp_path: Path) -> None:
     with closing(opened(tmp_path)):
         (tmp_path / "lock").write_text("agent")
-        with pytest.raises(StorageError, match="lock: expected the number of a process"):
+        with pytest.raises(StorageError, match="lock: expected a process ID"):
             lock_holder(tmp_path)
 
 

@@ -230,7 +230,7 @@ def test_a_post_that_no_browser_asks_for_first_is_not_taken_from_a_strange_page(
     shared = 'http_config { response_headers { "Access-Control-Allow-Origin" = "*" } }'
     given = load_config({"dev": True, "hcl": (shared,) if opened else ()}, [])
     rules = RequestGuard(guard_settings(given))
-    with nullcontext() if may else pytest.raises(ApiError, match="another origin"):
+    with nullcontext() if may else pytest.raises(ApiError, match="Cross-origin"):
         rules.check_origin(method, {"host": "127.0.0.1:8500"} | headers)
 
 

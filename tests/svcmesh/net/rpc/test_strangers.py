@@ -215,7 +215,7 @@ def test_frames_too_large_for_the_other_side_are_refused_before_they_are_sent() 
     async def scenario(_: RpcServer, to: Address) -> None:
         bounds = Bounds(call_bytes_max=1000, frame_bytes_max=1000)
         pool = RpcPool(bounds=bounds)
-        with pytest.raises(RpcRefusedError, match="too large for a call"):
+        with pytest.raises(RpcRefusedError, match="RPC request is too large"):
             await pool.call(to, "echo", b"x" * 1000, timeout_s=5)
         with pytest.raises(RpcError) as raised:
             await pool.call(to, "repeat", 1000, timeout_s=5)
@@ -326,9 +326,9 @@ def test_a_server_that_never_reads_costs_bounded_memory_and_then_its_connection(
     ("answer", "text"),
     [
         (b"", "cannot reach"),
-        (b"HTTP/1.1 400 Bad Request\r\n", "hung up before it was ready"),
-        (frame(4, "refused", "not you\n\x1b[2J"), r'it refused us: "not you\?\?\[2J"$'),
-        (frame(4, "leaving", ""), "hung up before it was ready"),
+        (b"HTTP/1.1 400 Bad Request\r\n", "closed the connection before accepting it"),
+        (frame(4, "refused", "not you\n\x1b[2J"), r'refused the connection: "not you\?\?\[2J"$'),
+        (frame(4, "leaving", ""), "closed the connection before accepting it"),
     ],
 )
 def test_who_never_gets_ready_was_certainly_not_called(answer: bytes, text: str) -> None:

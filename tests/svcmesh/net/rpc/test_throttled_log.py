@@ -33,6 +33,6 @@ def test_who_comes_from_ever_new_addresses_does_not_fill_the_log(
     remarks.warn("fd00::1:1", "not-encrypted", "refused")
     assert caplog.messages == [
         *["refused"] * 60,
-        "940 more warnings like these were left out",
+        "suppressed 940 more RPC connection warnings",
         "refused",
     ]

@@ -87,7 +87,7 @@ async def test_agents_of_one_authority_call_each_other_encrypted(folder: Path) -
     ("name", "reason", "text"),
     [
         ("", "no-certificate", "it has no certificate"),
-        ("stranger", "unknown-authority", "its certificate is of another authority"),
+        ("stranger", "unknown-authority", "its certificate is signed by an unknown CA"),
         ("expired", "expired", "its certificate has expired"),
         ("early", "not-yet-valid", "its certificate is not valid yet"),
     ],
@@ -106,7 +106,9 @@ def test_a_client_without_a_good_certificate_is_refused_and_the_log_says_why(
             # Refused, not unknown: whoever writes may try another server.
             with pytest.raises(RpcRefusedError) as refused:
                 await ask(pool, to)
-            assert ("our certificate has expired" in str(refused.value)) is (name == "expired")
+            assert ("this agent's certificate has expired" in str(refused.value)) is (
+                name == "expired"
+            )
             assert server.counters[f"refused.{reason}"] == 1
 
     asyncio.run(main())
@@ -137,7 +139,7 @@ def test_who_encrypts_calls_no_server_that_cannot(
             assert "accepted" in s.counters
 
     asyncio.run(main())
-    assert "it speaks TLS, and we have no cert_file and key_file" in caplog.text
+    assert "it uses TLS, but the server has no cert_file and key_file" in caplog.text
 
 
 @pytest.mark.parametrize(
@@ -146,7 +148,7 @@ def test_who_encrypts_calls_no_server_that_cannot(
         ("client", "", "for client.dc1.consul, not for server.dc1.svcmesh or server.dc1.consul"),
         ("dc2", "", "its certificate is for server.dc2.consul"),
         ("server", "dc2", "not for server.dc2.svcmesh or server.dc2.consul"),
-        ("stranger", "", "its certificate is of another authority"),
+        ("stranger", "", "its certificate is signed by an unknown CA"),
         ("expired", "", "its certificate has expired"),
     ],
 )
@@ -250,10 +252,10 @@ def test_a_reload_with_a_broken_file_is_refused_and_changes_nothing(folder: Path
         ('cert_file = "/nonexistent" key_file = "/nonexistent"', "cert_file: /nonexistent: No suc"),
         ('ca_file = "/nonexistent"', "ca_file: /nonexistent: No such file"),
         ('ca_file = "" ca_path = "/nonexistent"', "ca_path: /nonexistent: No such file"),
-        ('ca_file = "FOLDER/ca.key"', "ca_file: FOLDER/ca.key: no certificates in PEM"),
+        ('ca_file = "FOLDER/ca.key"', "ca_file: FOLDER/ca.key: no PEM certificates found"),
         (
             'key_file = "FOLDER/ca.key"',
-            "cert_file FOLDER/server.pem, key_file FOLDER/ca.key: no certificate with its key",
+            "cert_file FOLDER/server.pem, key_file FOLDER/ca.key: not a matching PEM certificate",
         ),
     ],
 )
