@@ -7,7 +7,7 @@ from typing import Final
 
 from msgspec import Struct
 
-LETTERS_MAX: Final = 256
+QUERY_CHARS_MAX: Final = 256
 WORDS_MAX: Final = 8
 
 WHOLE, BEGINS, WITHIN = 0, 1, 2
@@ -15,7 +15,7 @@ WHOLE, BEGINS, WITHIN = 0, 1, 2
 
 _URL: Final = re.compile(r"[a-z][a-z0-9+.-]*://(?:[^/@]*@)?([^/?#]+)")
 _PORT: Final = re.compile(r"(.+):([0-9]{1,5})")
-_AROUND: Final = "\"'`,;()<>{}"
+_PUNCTUATION: Final = "\"'`,;()<>{}"
 _KINDS: Final = frozenset({"service", "node", "query", "addr"})
 _PROTOCOLS: Final = frozenset({"tcp", "udp"})
 
@@ -42,41 +42,41 @@ class SearchQuery(Struct, frozen=True):
 
 def read_wanted(text: str, domains: Iterable[str] = ()) -> SearchQuery:
     """Parse a search query. `domains` are the DNS domains that the agent serves."""
-    texts = text.lower()[:LETTERS_MAX].split()[:WORDS_MAX]
-    texts = [one.strip(_AROUND) or one for one in texts]
-    endings = tuple(f".{domain.lower().strip('.')}" for domain in domains)
-    parts = [part for one in texts for part in _parts(one, endings)]
-    return SearchQuery(tuple(map(_word, parts)), tuple(texts))
+    texts = text.lower()[:QUERY_CHARS_MAX].split()[:WORDS_MAX]
+    texts = [word.strip(_PUNCTUATION) or word for word in texts]
+    suffixes = tuple(f".{domain.lower().strip('.')}" for domain in domains)
+    parts = [part for word in texts for part in _split_word(word, suffixes)]
+    return SearchQuery(tuple(map(_parse_term, parts)), tuple(texts))
 
 
-def _parts(text: str, endings: tuple[str, ...]) -> Sequence[str]:
+def _split_word(text: str, suffixes: tuple[str, ...]) -> Sequence[str]:
     """Split a URL, `host:port` or Consul DNS name into its host, port, service name or tag."""
     if (url := _URL.match(text)) is not None:
         text = url[1]
     if (place := _PORT.fullmatch(text)) is not None and (
         ":" not in place[1] or place[1].startswith("[")
     ):
-        return [*_parts(place[1], endings), place[2]]
+        return [*_split_word(place[1], suffixes), place[2]]
     text = text.removeprefix("[").removesuffix("]") if text.startswith("[") else text
     name = text.removesuffix(".")
-    for ending in endings:
-        if name.endswith(ending):
-            labels = name.removesuffix(ending).split(".")
+    for suffix in suffixes:
+        if name.endswith(suffix):
+            labels = name.removesuffix(suffix).split(".")
             kinds = [place for place, label in enumerate(labels) if place and label in _KINDS]
             if kinds:
                 named = [label.removeprefix("_") for label in labels[: kinds[0]]]
-                return [one for one in named if one not in _PROTOCOLS] or [text]
+                return [label for label in named if label not in _PROTOCOLS] or [text]
     return [text]
 
 
-def _word(text: str) -> SearchTerm:
+def _parse_term(text: str) -> SearchTerm:
     if text.isdecimal():
         return SearchTerm(text, port=text)
     try:
         return SearchTerm(text, address=str(ip_address(text)))
     except ValueError:
-        is_begun = bool(re.fullmatch(r"[0-9.]+|[0-9a-f:]*:[0-9a-f:]*", text))
-        return SearchTerm(text, address=text if is_begun else "")
+        is_address_prefix = bool(re.fullmatch(r"[0-9.]+|[0-9a-f:]*:[0-9a-f:]*", text))
+        return SearchTerm(text, address=text if is_address_prefix else "")
 
 
 def place_in(text: str, word: str) -> int | None:

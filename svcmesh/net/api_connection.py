@@ -175,7 +175,7 @@ def agent_access(
         AccessError: The address is invalid, or a configured file cannot be read.
     """
     variables = Variables(os.environ if environ is None else environ)
-    access = parse_address(
+    connection = parse_address(
         address or variables.text("HTTP_ADDR") or DEFAULT_ADDRESS,
         is_https=variables.flag("HTTP_SSL", default=False),
     )
@@ -190,10 +190,10 @@ def agent_access(
     tls.check()
     token, file = _token(token, token_file, variables)
     return replace(
-        access,
+        connection,
         token=token,
         token_file=file,
-        basic_auth=variables.text("HTTP_AUTH") or access.basic_auth,
+        basic_auth=variables.text("HTTP_AUTH") or connection.basic_auth,
         tls=tls,
     )
 
@@ -269,27 +269,27 @@ def _token(
     literal token.
     """
     file = TokenFile(token_file) if token_file else None
-    if found := _sendable(token or "") if file is None else file.read():
+    if found := _validate_token(token or "") if file is None else file.read():
         return found, file
     if named := variables.text("HTTP_TOKEN_FILE"):
         file = TokenFile(named)
         return file.read(), file
-    found = _sendable(variables.text("HTTP_TOKEN"))
+    found = _validate_token(variables.text("HTTP_TOKEN"))
     # Keep watching an empty file, because a token may be written to it later.
     return found, None if found else file
 
 
 def _read_token(path: str) -> str:
     try:
-        return _sendable(decoded(read_limited(path, CREDENTIAL_FILE)).strip())
+        return _validate_token(decoded(read_limited(path, CREDENTIAL_FILE)).strip())
     except OSError as error:
         raise AccessError(f"Error loading token file: open {path}: {os_reason(error)}") from error
     except UnicodeDecodeError as error:
         raise AccessError(f"Error loading token file: {path} is not text: {error}") from error
 
 
-def _sendable(token: str) -> str:
-    if any(ord(one) < 32 for one in token):
+def _validate_token(token: str) -> str:
+    if any(ord(char) < 32 for char in token):
         raise AccessError("an ACL token must not contain line breaks or other control characters")
     return token
 

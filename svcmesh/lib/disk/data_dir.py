@@ -67,22 +67,24 @@ class DataDir:
             self.is_new = not (root / "epoch").exists()
             self._memory = self._journal.load(is_expected=not self.is_new)
         except OSError as error:
-            raise StorageError(f"cannot open the registrations: {_failure(error, root)}") from error
+            raise StorageError(
+                f"cannot open the registrations: {_describe_error(error, root)}"
+            ) from error
         self.warnings += self._journal.warnings
         if self._journal.has_lost_data:
             self.losses += self._journal.warnings
 
     def _lock(self, root: Path) -> None:
         try:
-            for folder in (root, root / "serf"):
-                folder.mkdir(mode=0o700, parents=True, exist_ok=True)
-            fd = _locked(root / "lock")
+            for directory in (root, root / "serf"):
+                directory.mkdir(mode=0o700, parents=True, exist_ok=True)
+            fd = _acquire_lock(root / "lock")
         except BlockingIOError as error:
             holder = read_limited(root / "lock", STATE_FILE).decode(errors="replace").strip()
             by = f" (process {holder})" if holder else ""
             raise StorageError(f"data_dir {root}: in use by another agent{by}") from error
         except OSError as error:
-            raise StorageError(f"data_dir {_failure(error, root)}") from error
+            raise StorageError(f"data_dir {_describe_error(error, root)}") from error
         self.close()
         self._lock_fd = fd
 
@@ -104,29 +106,29 @@ class DataDir:
         if raw is None:
             return None
         try:
-            found = parse(raw)
+            value = parse(raw)
         except ValueError as error:
-            self._set_aside(name, error)
+            self._quarantine(name, error)
             return None
         if name not in self._memory:
             self._files[name] = raw
-        return found
+        return value
 
     def load_all(self, folder: str, parse: Callable[[bytes, str], T]) -> list[T]:
         """Parse all journal entries under a directory, in name order, skipping corrupt ones.
 
         `parse` receives each entry's content and name.
         """
-        found = []
+        values = []
         for name in sorted(name for name in self._memory if name.startswith(f"{folder}/")):
-            one = self.load(name, lambda raw, name=name: parse(raw, name))  # type: ignore[misc]  # mypy cannot type a lambda's default
-            if one is not None:
-                found.append(one)
-        return found
+            value = self.load(name, lambda raw, name=name: parse(raw, name))  # type: ignore[misc]  # mypy cannot type a lambda's default
+            if value is not None:
+                values.append(value)
+        return values
 
-    def names(self, beginnings: Sequence[str]) -> list[str]:
+    def names(self, prefixes: Sequence[str]) -> list[str]:
         """Return the names of the journal entries that start with any of the prefixes."""
-        return [name for name in self._memory if name.startswith(tuple(beginnings))]
+        return [name for name in self._memory if name.startswith(tuple(prefixes))]
 
     def holds(self, name: str) -> bool:
         """Return whether the journal has an entry with this name."""
@@ -143,23 +145,23 @@ class DataDir:
         except OSError as error:
             raise StorageError(f"cannot restrict access to {path}: {error.strerror}") from error
 
-    def commit(self, plan: Mapping[str, bytes | None]) -> None:
+    def commit(self, changes: Mapping[str, bytes | None]) -> None:
         """Durably apply changes to files: bytes replace a file's content, and None deletes it.
 
         Raises:
             StorageError: A write failed. Each file has either its old or its new content.
         """
         if self.root is None:
-            change(self._memory, plan)
+            change(self._memory, changes)
             return
-        registrations = {k: v for k, v in plan.items() if k.startswith(self._journaled)}
-        files = {k: v for k, v in plan.items() if k not in registrations}
+        registrations = {k: v for k, v in changes.items() if k.startswith(self._journaled)}
+        files = {k: v for k, v in changes.items() if k not in registrations}
         if self._lock_fd is not None and not os.fstat(self._lock_fd).st_nlink:
             logger.warning("data_dir: the contents of %s were deleted; rewriting them", self.root)
             self._lock(self.root)
             self._deleted = dict(self._files)
         files = self._deleted | files
-        folders = {(self.root / name).parent for name in files}
+        directories = {(self.root / name).parent for name in files}
         try:
             for name, content in files.items():
                 target = self.root / name
@@ -167,14 +169,14 @@ class DataDir:
                     target.unlink(missing_ok=True)
                     continue
                 replace_file(target, content)
-            for folder in sorted(folders):
-                fsync_folder(folder)
+            for directory in sorted(directories):
+                fsync_folder(directory)
             # Write the journal last, so that a registration is not persisted if one of its files
             # could not be written.
             if registrations or self._deleted:
                 self._journal.commit(registrations)
         except OSError as error:
-            raise StorageError(f"cannot write {_failure(error, self.root)}") from error
+            raise StorageError(f"cannot write {_describe_error(error, self.root)}") from error
         self._deleted = {}
         change(self._files, files)
 
@@ -188,19 +190,21 @@ class DataDir:
         except OSError as error:
             raise StorageError(f"cannot read {self.root / name}: {error.strerror}") from error
 
-    def _set_aside(self, name: str, why: ValueError) -> None:
-        aside = f"{name.replace('/', '-') if name.startswith(self._journaled) else name}.corrupt"
-        self.losses.append(f"{name} is not readable ({why}); moved to {aside}")
+    def _quarantine(self, name: str, why: ValueError) -> None:
+        corrupt_name = (
+            f"{name.replace('/', '-') if name.startswith(self._journaled) else name}.corrupt"
+        )
+        self.losses.append(f"{name} is not readable ({why}); moved to {corrupt_name}")
         self.warnings.append(self.losses[-1])
         if self.root is None:
             self._memory.pop(name, None)
             return
         try:
             if name.startswith(self._journaled):
-                replace_file(self.root / aside, self._memory[name])
+                replace_file(self.root / corrupt_name, self._memory[name])
                 self.commit({name: None})
             else:
-                (self.root / name).replace(self.root / aside)
+                (self.root / name).replace(self.root / corrupt_name)
         except OSError as error:
             raise StorageError(
                 f"cannot move corrupt {self.root / name}: {error.strerror}"
@@ -231,7 +235,7 @@ def lock_holder(root: Path) -> int | None:
     return None
 
 
-def _failure(error: OSError, root: Path) -> str:
+def _describe_error(error: OSError, root: Path) -> str:
     """Describe an error with the file that caused it, and that file's owner if access is denied."""
     path = error.filename or root
     text = f"{path}: {error.strerror}"
@@ -242,7 +246,7 @@ def _failure(error: OSError, root: Path) -> str:
     return text
 
 
-def _locked(path: Path) -> int:
+def _acquire_lock(path: Path) -> int:
     """Lock the file at `path`, write this process's ID into it, and return its descriptor.
 
     Raises:

@@ -16,18 +16,18 @@ def replace_file(path: Path, content: bytes) -> None:
     Raises:
         OSError: The write failed. The file is unchanged.
     """
-    beside = path.with_name(path.name + ".tmp")
-    fd = os.open(beside, os.O_WRONLY | os.O_CREAT | os.O_TRUNC | os.O_CLOEXEC, 0o600)
+    temporary = path.with_name(path.name + ".tmp")
+    fd = os.open(temporary, os.O_WRONLY | os.O_CREAT | os.O_TRUNC | os.O_CLOEXEC, 0o600)
     try:
         write_all(fd, content)
         os.fsync(fd)
     except OSError:
         # Free the space, in case the disk is full.
-        beside.unlink(missing_ok=True)
+        temporary.unlink(missing_ok=True)
         raise
     finally:
         os.close(fd)
-    os.replace(beside, path)
+    os.replace(temporary, path)
 
 
 def publish_file(path: Path, content: bytes, *, new_mode: int) -> None:
@@ -97,6 +97,6 @@ def write_all(fd: int, data: bytes) -> None:
     Raises:
         OSError: A write failed. Part of the data may have been written.
     """
-    left = memoryview(data)
-    while left:
-        left = left[os.write(fd, left) :]
+    remaining = memoryview(data)
+    while remaining:
+        remaining = remaining[os.write(fd, remaining) :]

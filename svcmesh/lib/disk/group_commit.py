@@ -12,8 +12,8 @@ from svcmesh.lib.loop.threads import in_thread
 
 def answer(waiting: Iterable[asyncio.Future[None]], problem: StorageError | None) -> None:
     """Complete the futures that wait for a disk write, failing them if `error` is not None."""
-    for done in waiting:
-        settle(done, None if problem is None else StorageError(str(problem)))
+    for future in waiting:
+        settle(future, None if problem is None else StorageError(str(problem)))
 
 
 class GroupCommitter:
@@ -25,19 +25,19 @@ class GroupCommitter:
 
     def __init__(self, data_dir: DataDir) -> None:
         self.data_dir = data_dir
-        self._plan: dict[str, bytes | None] = {}
+        self._batch: dict[str, bytes | None] = {}
         self._waiting: list[asyncio.Future[None]] = []
         self._task: asyncio.Task[None] | None = None
 
-    async def commit(self, plan: Mapping[str, bytes | None]) -> None:
+    async def commit(self, changes: Mapping[str, bytes | None]) -> None:
         """Write `changes` and return when they are durable.
 
         Raises:
             StorageError: The write failed.
         """
-        await self.submit(plan)
+        await self.submit(changes)
 
-    def submit(self, plan: Mapping[str, bytes | None]) -> "asyncio.Future[None]":
+    def submit(self, changes: Mapping[str, bytes | None]) -> "asyncio.Future[None]":
         """Queue `changes` and return a future that completes when they are durable.
 
         Changes are committed in submission order. The future fails with `StorageError` if the write
@@ -45,9 +45,9 @@ class GroupCommitter:
         """
         done: asyncio.Future[None] = asyncio.get_running_loop().create_future()
         # Re-insert each name, so that files are written in the order of their latest changes.
-        for name, content in plan.items():
-            self._plan.pop(name, None)
-            self._plan[name] = content
+        for name, content in changes.items():
+            self._batch.pop(name, None)
+            self._batch[name] = content
         self._waiting.append(done)
         if self._task is None:
             self._task = asyncio.create_task(self._drain())
@@ -56,11 +56,11 @@ class GroupCommitter:
     async def _drain(self) -> None:
         try:
             while self._waiting:
-                plan, self._plan = self._plan, {}
+                batch, self._batch = self._batch, {}
                 waiting, self._waiting = self._waiting, []
                 error: StorageError | None = None
                 try:
-                    await in_thread(partial(self.data_dir.commit, plan))
+                    await in_thread(partial(self.data_dir.commit, batch))
                 except StorageError as caught:
                     error = caught
                 answer(waiting, error)

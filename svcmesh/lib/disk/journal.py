@@ -26,7 +26,7 @@ from svcmesh.lib.files import STATE_FILE, read_limited
 logger = logging.getLogger("agent")
 
 HEADER: Final = b"svcmesh journal 1\n"
-_FORGOTTEN: Final = b"-"
+_TOMBSTONE: Final = b"-"
 _CRC_DIGITS: Final = 8
 
 SUPERSEDED_MIN: Final = 1000
@@ -55,7 +55,7 @@ class Journal:
         """The committed values, by name."""
         self._lines = 0
         self._size_bytes = 0
-        self._is_sound = False
+        self._is_intact = False
 
     def load(self, *, is_expected: bool = False) -> dict[str, bytes]:
         """Read the file, creating it if necessary, and return `values`.
@@ -79,10 +79,10 @@ class Journal:
         torn_bytes = len(content) - content.rfind(b"\n") - 1
         self.has_lost_data = damaged > 0 or not content.startswith(HEADER)
         if damaged:
-            aside = self._path.with_name(self._path.name + ".corrupt")
-            aside.write_bytes(content)
+            corrupt_path = self._path.with_name(self._path.name + ".corrupt")
+            corrupt_path.write_bytes(content)
             self.warnings.append(
-                f"{self._path.name}: {damaged} damaged lines skipped; copied to {aside.name}"
+                f"{self._path.name}: {damaged} damaged lines skipped; copied to {corrupt_path.name}"
             )
         elif self.has_lost_data:
             # A new journal gets its header before it gets its name, so this is not a first start.
@@ -91,7 +91,7 @@ class Journal:
             self.warnings.append(f"{self._path.name}: discarded an incomplete last line")
         self._lines = content.count(b"\n")
         self._size_bytes = len(content)
-        self._is_sound = content.startswith(HEADER) and not damaged and not torn_bytes
+        self._is_intact = content.startswith(HEADER) and not damaged and not torn_bytes
         return self.values
 
     def commit(self, changes: Mapping[str, bytes | None]) -> None:
@@ -100,13 +100,13 @@ class Journal:
         Raises:
             OSError: The write failed. Some of the changes may have been stored.
         """
-        if self._is_sound and not self._is_as_written():
+        if self._is_intact and not self._has_expected_size():
             logger.warning("data_dir: %s was deleted or changed; rewriting it", self._path)
-            self._is_sound = False
-        if not self._is_sound or self._lines > 2 * len(self.values) + SUPERSEDED_MIN:
+            self._is_intact = False
+        if not self._is_intact or self._lines > 2 * len(self.values) + SUPERSEDED_MIN:
             self._rewrite()
         data = b"".join(_line(name, value) for name, value in changes.items())
-        self._is_sound = False
+        self._is_intact = False
         fd = os.open(self._path, os.O_WRONLY | os.O_APPEND | os.O_CLOEXEC)
         try:
             write_all(fd, data)
@@ -117,7 +117,7 @@ class Journal:
             raise
         finally:
             os.close(fd)
-        self._is_sound = True
+        self._is_intact = True
         self._size_bytes += len(data)
         self._lines += len(changes)
         change(self.values, changes)
@@ -131,7 +131,7 @@ class Journal:
         if self._lines > len(self.values) + 1:
             self._rewrite()
 
-    def _is_as_written(self) -> bool:
+    def _has_expected_size(self) -> bool:
         try:
             return self._path.stat().st_size == self._size_bytes
         except FileNotFoundError:
@@ -142,7 +142,7 @@ class Journal:
         content = HEADER + b"".join(_line(name, value) for name, value in self.values.items())
         replace_file(self._path, content)
         fsync_folder(self._path.parent)
-        self._lines, self._size_bytes, self._is_sound = len(self.values) + 1, len(content), True
+        self._lines, self._size_bytes, self._is_intact = len(self.values) + 1, len(content), True
 
 
 def change(values: dict[str, bytes], changes: Mapping[str, bytes | None]) -> None:
@@ -155,7 +155,7 @@ def change(values: dict[str, bytes], changes: Mapping[str, bytes | None]) -> Non
 
 
 def _line(name: str, value: bytes | None) -> bytes:
-    text = b"%s %s" % (name.encode(), _FORGOTTEN if value is None else value)
+    text = b"%s %s" % (name.encode(), _TOMBSTONE if value is None else value)
     return b"%08x %s\n" % (crc32(text), text)
 
 
@@ -174,7 +174,7 @@ def _parse(content: bytes) -> tuple[dict[str, bytes], int]:
         name, space, value = text.partition(b" ")
         if not space or line != b"%08x %s" % (crc32(text), text):
             damaged += 1
-        elif value == _FORGOTTEN:
+        elif value == _TOMBSTONE:
             values.pop(name.decode(errors="replace"), None)
         else:
             values[name.decode(errors="replace")] = value

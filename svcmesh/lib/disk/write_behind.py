@@ -19,27 +19,27 @@ class WriteBehindFile:
     def __init__(self, disk: GroupCommitter, name: str) -> None:
         """`name` is the file's path relative to the data directory."""
         self._disk, self._name = disk, name
-        self._count = 0
+        self._version = 0
         """The number of calls to `save`. Only the latest content is retried."""
-        self._trying_again: asyncio.Task[None] | None = None
+        self._retry_task: asyncio.Task[None] | None = None
 
     async def keep(self, content: bytes | None) -> None:
         """Write `content` to the file, or delete the file if `content` is None.
 
         Return after the first attempt. A failure is logged and retried in the background.
         """
-        self._count += 1
-        await self._write(content, self._count)
+        self._version += 1
+        await self._write(content, self._version)
 
     async def _write(self, content: bytes | None, number: int) -> None:
         try:
             await self._disk.commit({self._name: content})
         except StorageError as error:
-            if number == self._count:
+            if number == self._version:
                 logger.warning("failed to save %s, will retry: %s", self._name, error)
-                self._trying_again = asyncio.create_task(self._write_later(content, number))
+                self._retry_task = asyncio.create_task(self._write_later(content, number))
 
     async def _write_later(self, content: bytes | None, number: int) -> None:
         await asyncio.sleep(AGAIN_S)
-        if number == self._count:
+        if number == self._version:
             await self._write(content, number)

@@ -26,7 +26,7 @@ REGEXES_MAX: Final = 16
 """Maximum regular expressions per filter, so that testing a row cannot stall the event loop."""
 
 # Any: rows of whatever type the schema is for.
-Test = Callable[[Any], bool]
+RowPredicate = Callable[[Any], bool]
 
 _Value = TypeVar("_Value", int, bool)
 
@@ -41,7 +41,7 @@ _FALSE_WITHOUT_KEY: Final = frozenset((Operator.EQUAL, Operator.IN, Operator.IS_
 """Operators that evaluate to false if the selected map key is missing. All others are true."""
 
 
-def compile_filter(expression: str, schema: Schema) -> Test:
+def compile_filter(expression: str, schema: Schema) -> RowPredicate:
     """Compile a filter expression into a function that tests whether a row matches.
 
     Raises:
@@ -66,7 +66,7 @@ def _regex_count(tree: Expression) -> int:
             assert_never(tree)
 
 
-def _compile(tree: Expression, schema: Schema) -> Test:
+def _compile(tree: Expression, schema: Schema) -> RowPredicate:
     match tree:
         case Match():
             return _match_test(tree, 0, schema)
@@ -83,7 +83,7 @@ def _compile(tree: Expression, schema: Schema) -> Test:
             assert_never(tree)
 
 
-def _match_test(match: Match, depth: int, schema: Schema) -> Test:
+def _match_test(match: Match, depth: int, schema: Schema) -> RowPredicate:
     """Build the predicate for the value that the selector's first `depth` names select."""
     field = schema.get(match.selector[depth])
     if field is None:
@@ -91,7 +91,7 @@ def _match_test(match: Match, depth: int, schema: Schema) -> Test:
     return _field_test(match, depth + 1, field)
 
 
-def _field_test(match: Match, depth: int, field: Field) -> Test:
+def _field_test(match: Match, depth: int, field: Field) -> RowPredicate:
     if depth == len(match.selector):
         return _leaf_test(match, field)
     match field:
@@ -109,25 +109,25 @@ def _field_test(match: Match, depth: int, field: Field) -> Test:
             assert_never(field)
 
 
-def _group_test(read: Read, inner: Test) -> Test:
+def _group_test(read: Read, inner: RowPredicate) -> RowPredicate:
     return lambda row: inner(read(row))
 
 
-def _element_test(read: Callable[[Any], Iterable[Any]], of_element: Test) -> Test:
+def _element_test(read: Callable[[Any], Iterable[Any]], of_element: RowPredicate) -> RowPredicate:
     return lambda row: any(of_element(element) for element in read(row))
 
 
 def _entry_test(
-    read: Callable[[Any], Mapping[str, Any]], key: str, of_value: Test, without_key: bool
-) -> Test:
-    def test(row: Any) -> bool:  # noqa: ANN401 - as `Test`
+    read: Callable[[Any], Mapping[str, Any]], key: str, of_value: RowPredicate, without_key: bool
+) -> RowPredicate:
+    def test(row: Any) -> bool:  # noqa: ANN401 - as `RowPredicate`
         values = read(row)
         return of_value(values[key]) if key in values else without_key
 
     return test
 
 
-def _leaf_test(match: Match, field: Field) -> Test:
+def _leaf_test(match: Match, field: Field) -> RowPredicate:
     operator = _NEGATED.get(match.operator, match.operator)
     test = _positive_test(match, operator, field)
     if operator is match.operator:
@@ -135,8 +135,8 @@ def _leaf_test(match: Match, field: Field) -> Test:
     return lambda row: not test(row)
 
 
-def _positive_test(match: Match, operator: Operator, field: Field) -> Test:
-    test: Test | None
+def _positive_test(match: Match, operator: Operator, field: Field) -> RowPredicate:
+    test: RowPredicate | None
     match field:
         case Text():
             test = _text_test(field.read, operator, match.value or "")
@@ -160,11 +160,11 @@ def _positive_test(match: Match, operator: Operator, field: Field) -> Test:
     return test
 
 
-def _equality_test(read: Callable[[Any], object], value: object) -> Test:
+def _equality_test(read: Callable[[Any], object], value: object) -> RowPredicate:
     return lambda row: read(row) == value
 
 
-def _text_test(read: Callable[[Any], str], operator: Operator, value: str) -> Test | None:
+def _text_test(read: Callable[[Any], str], operator: Operator, value: str) -> RowPredicate | None:
     match operator:
         case Operator.EQUAL:
             return lambda row: read(row) == value
@@ -186,7 +186,9 @@ def _compile_regex(pattern: str) -> Callable[[str], bool]:
         raise FilterError(text) from None
 
 
-def _container_test(read: Callable[[Any], Any], operator: Operator, value: str) -> Test | None:
+def _container_test(
+    read: Callable[[Any], Any], operator: Operator, value: str
+) -> RowPredicate | None:
     match operator:
         case Operator.IN:
             return lambda row: value in read(row)

@@ -27,7 +27,7 @@ from svcmesh.lib.golang.strings import unquote
 
 EXPRESSION_CHARS_MAX: Final = 16_384
 
-KEPT_CHARS_MAX: Final = 256
+CACHED_CHARS_MAX: Final = 256
 """The length of the longest expression whose syntax tree is cached."""
 
 DEPTH_MAX: Final = 64
@@ -71,7 +71,7 @@ def parse(text: str) -> Expression:
         raise FilterTooLargeError(
             f"expression of {len(text)} characters exceeds the limit ({EXPRESSION_CHARS_MAX})"
         )
-    return _parse_short(text) if len(text) <= KEPT_CHARS_MAX else _Parser(text).whole()
+    return _parse_short(text) if len(text) <= CACHED_CHARS_MAX else _Parser(text).whole()
 
 
 @lru_cache(maxsize=256)
@@ -102,7 +102,7 @@ class _Parser:
             self._space()
             if self._at == len(self._text):
                 return expression
-            self._miss(_END_EXPECTED)
+            self._record_expected(_END_EXPECTED)
         raise self._no_match()
 
     # -- operators --------------------------------------------------------------------------
@@ -240,10 +240,10 @@ class _Parser:
     def _name(self) -> str | None:
         found = _NAME.match(self._text, self._at)
         if found is None:
-            self._miss("[a-zA-Z]")
+            self._record_expected("[a-zA-Z]")
             return None
         self._at = found.end()
-        self._miss("[a-zA-Z0-9_]")
+        self._record_expected("[a-zA-Z0-9_]")
         return found.group()
 
     def _value(self) -> str | None:
@@ -257,11 +257,11 @@ class _Parser:
         found = _NUMBER.match(self._text, self._at)
         if found is None:
             for expected in ('"-"', '"0"', "[1-9]"):
-                self._miss(expected)
+                self._record_expected(expected)
             return None
         self._at = found.end()
         for expected in ('"."', "[0-9]", _SPACE_EXPECTED, _END_EXPECTED):
-            self._miss(expected)
+            self._record_expected(expected)
         if self._at < len(self._text) and self._text[self._at] not in _AFTER_NUMBER:
             raise self._error("number", "Invalid number literal")
         return found.group()
@@ -270,8 +270,8 @@ class _Parser:
         start = self._at
         quote = self._text[start : start + 1]
         if quote not in ("`", '"'):
-            self._miss('"`"')
-            self._miss('"\\""')
+            self._record_expected('"`"')
+            self._record_expected('"\\""')
             return None
         end = self._text.find(quote, start + 1)
         if end < 0:
@@ -288,17 +288,17 @@ class _Parser:
         found = _SPACE.match(self._text, self._at)
         if found is not None:
             self._at = found.end()
-        self._miss(_SPACE_EXPECTED)
+        self._record_expected(_SPACE_EXPECTED)
         return found is not None
 
     def _word(self, word: str) -> bool:
         if self._text.startswith(word, self._at):
             self._at += len(word)
             return True
-        self._miss(f'"{word}"')
+        self._record_expected(f'"{word}"')
         return False
 
-    def _miss(self, expected: str) -> None:
+    def _record_expected(self, expected: str) -> None:
         if self._at > self._farthest:
             self._farthest = self._at
             self._expected.clear()
@@ -306,7 +306,7 @@ class _Parser:
             self._expected.add(expected)
 
     def _error(self, rule: str, problem: str, *, at: int | None = None) -> FilterError:
-        place = self._place(self._at if at is None else at)
+        place = self._format_position(self._at if at is None else at)
         return FilterSyntaxError(f'{place}: rule "{rule}": {problem}')
 
     def _no_match(self) -> FilterError:
@@ -316,10 +316,10 @@ class _Parser:
         *most, last = expected
         listed = f"{', '.join(most)} or {last}" if most else last
         return FilterSyntaxError(
-            f"{self._place(self._farthest)}: no match found, expected: {listed}"
+            f"{self._format_position(self._farthest)}: no match found, expected: {listed}"
         )
 
-    def _place(self, at: int) -> str:
+    def _format_position(self, at: int) -> str:
         before = self._text[:at]
         line = before.count("\n") + 1
         column = at - (before.rfind("\n") + 1) + 1

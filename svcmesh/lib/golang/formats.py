@@ -24,7 +24,7 @@ _DURATION: Final = re.compile(rf"[+-]?(?:{_DURATION_PART.pattern})+")
 _NANOSECONDS_MAX: Final = 2**63
 """The smallest duration that overflows Go's `time.Duration`."""
 _NUMBER_AND_UNIT: Final = re.compile(r"(\d+\.?\d*|\.\d+)([^\d.]*)")
-_INSTANT: Final = re.compile(
+_TIMESTAMP: Final = re.compile(
     r"(?P<whole>\d{4}-\d\d-\d\dT\d\d:\d\d:\d\d)(?:\.(?P<digits>\d+))?(?P<zone>Z|[+-]\d\d:\d\d)",
     re.ASCII,
 )
@@ -110,14 +110,14 @@ def error_list(problems: Sequence[str]) -> str:
 
 
 def _duration_problem(text: str) -> str:
-    left = text.lstrip("+-") if len(text) > 1 else text
-    while part := _NUMBER_AND_UNIT.match(left):
+    remaining = text.lstrip("+-") if len(text) > 1 else text
+    while part := _NUMBER_AND_UNIT.match(remaining):
         unit = part[2]
         if not unit:
             return "missing unit in"
         if unit not in _UNIT_S:
             return f'unknown unit "{unit}" in'
-        left = left[part.end() :]
+        remaining = remaining[part.end() :]
     return "invalid"
 
 
@@ -182,8 +182,8 @@ def parse_instant_ns(text: str) -> int:
     Raises:
         ValueError: `text` is not an RFC 3339 timestamp.
     """
-    found = _INSTANT.fullmatch(text)
-    if found is None:
+    match = _TIMESTAMP.fullmatch(text)
+    if match is None:
         raise ValueError(f'expected a time such as "2030-01-31T00:00:00Z", got "{text}"')
-    seconds = int(datetime.fromisoformat(found["whole"] + found["zone"]).timestamp())
-    return max(0, seconds * 10**9 + int((found["digits"] or "0")[:9].ljust(9, "0")))
+    seconds = int(datetime.fromisoformat(match["whole"] + match["zone"]).timestamp())
+    return max(0, seconds * 10**9 + int((match["digits"] or "0")[:9].ljust(9, "0")))

@@ -162,7 +162,7 @@ class Scanner:
         lines = self._text[start.end() : end.start()].splitlines(keepends=True)
         if start["indented"]:
             filled = [line for line in lines if line.strip()]
-            indent = min((len(one) - len(one.lstrip(" \t")) for one in filled), default=0)
+            indent = min((len(line) - len(line.lstrip(" \t")) for line in filled), default=0)
             lines = [line[indent:] if line.strip() else line.lstrip(" \t") for line in lines]
         return Token(TokenType.HEREDOC, start["word"], "".join(lines), at)
 
@@ -181,7 +181,7 @@ class _Parser:
     def _is_at(self, *kinds: TokenType) -> bool:
         return self._token.kind in kinds
 
-    def _take(self) -> Token:
+    def _advance(self) -> Token:
         token, self._token = self._token, self._scanner.next()
         return token
 
@@ -190,7 +190,7 @@ class _Parser:
 
     def _items(self, *, until: TokenType) -> dict[str, object]:
         """Parse items up to and including the `until` token."""
-        found: dict[str, object] = {}
+        items: dict[str, object] = {}
         while not self._is_at(until):
             if self._is_at(TokenType.EOF):
                 raise self._error(self._token, "object expected closing RBRACE got: EOF")
@@ -199,24 +199,24 @@ class _Parser:
             for key in reversed(keys[1:]):
                 # `service "web" { }` is `service { web { } }`.
                 value = {key: [value] if isinstance(value, dict) else value}
-            self._add(found, keys[0], value)
+            self._add(items, keys[0], value)
             if self._is_at(TokenType.COMMA):
-                self._take()
-        self._take()
-        return found
+                self._advance()
+        self._advance()
+        return items
 
     def _keys(self) -> list[str]:
         """Parse one or more keys and an optional `=`, stopping at the start of the value."""
         keys: list[str] = []
         while self._is_at(TokenType.IDENT, TokenType.STRING):
-            keys.append(str(self._take().value))
+            keys.append(str(self._advance().value))
         token = self._token
         if not keys:
             raise self._error(token, f"expected: IDENT | STRING got: {token.kind}")
         if token.kind is TokenType.ASSIGN:
             if len(keys) > 1:
                 raise self._error(token, "nested object expected: LBRACE got: ASSIGN")
-            self._take()
+            self._advance()
         elif token.kind is not TokenType.LBRACE:
             raise self._error(
                 token,
@@ -236,7 +236,7 @@ class _Parser:
             found[key] = more
 
     def _value(self) -> object:
-        token = self._take()
+        token = self._advance()
         match token.kind:
             case TokenType.STRING | TokenType.HEREDOC | TokenType.NUMBER | TokenType.BOOL:
                 return token.value
@@ -265,11 +265,11 @@ class _Parser:
         while not self._is_at(TokenType.RBRACK):
             items.append(self._value())
             if self._is_at(TokenType.COMMA):
-                self._take()
+                self._advance()
             elif not self._is_at(TokenType.RBRACK):
                 raise self._error(
                     self._token,
                     f"error parsing list, expected comma or list end, got: {self._token.kind}",
                 )
-        self._take()
+        self._advance()
         return items

@@ -10,7 +10,7 @@ from svcmesh.lib.golang.hcl import Scanner, Token, TokenType, parse_hcl
 
 _COMMENT: Final = re.compile(r"#[^\n]*|//[^\n]*|/\*.*?\*/", re.DOTALL)
 _INDENT: Final = "  "
-_KEPT: Final = "\0"
+_LITERAL_NEWLINE: Final = "\0"
 """A placeholder for newlines inside values, where indentation would change the value."""
 
 
@@ -22,7 +22,7 @@ def lay_out(text: str, names: Mapping[str, str]) -> str:
     """
     parse_hcl(text)
     items = _Reader(text, names).items(TokenType.EOF)
-    return "\n\n".join(item.text() for item in items).replace(_KEPT, "\n")
+    return "\n\n".join(item.text() for item in items).replace(_LITERAL_NEWLINE, "\n")
 
 
 class _Item(Struct):
@@ -43,7 +43,7 @@ class _Item(Struct):
 
     def is_line_after(self, other: "_Item") -> bool:
         """Return whether this item and `other` are single-line assignments on adjacent lines."""
-        is_field = all("\n" not in one.value and one.value[:1] == "=" for one in (self, other))
+        is_field = all("\n" not in item.value and item.value[:1] == "=" for item in (self, other))
         return is_field and self.line == other.line + 1
 
 
@@ -63,25 +63,25 @@ class _Reader:
         found: list[_Item] = []
         is_top = end is TokenType.EOF
         while self._token.kind is not end:
-            item = _Item(self._line, self._taken_comments())
+            item = _Item(self._line, self._pop_comments())
             keys = list[str]()
             while self._token.kind in (TokenType.IDENT, TokenType.STRING):
-                token = self._take()
+                token = self._advance()
                 name = self._names.get(str(token.value).lower()) if is_top and not keys else None
                 keys.append(name or token.text)
             item.keys = " ".join(keys)
             if self._token.kind is TokenType.ASSIGN:
-                self._take()
+                self._advance()
                 item.value = "= "
             item.value += self._value()
             if self._token.kind is TokenType.COMMA:
-                self._take()
+                self._advance()
             item.remark, self._remark = self._remark, ""
             found.append(item)
         if self._comments:
-            found.append(_Item(self._line, self._taken_comments()))
+            found.append(_Item(self._line, self._pop_comments()))
         if not is_top:
-            self._take()
+            self._advance()
         return found
 
     def _next(self) -> Token:
@@ -101,29 +101,29 @@ class _Reader:
         self._line += between.count("\n")
         return token
 
-    def _take(self) -> Token:
+    def _advance(self) -> Token:
         token = self._token
         self._line += self._text.count("\n", token.at, self._scanner.pos)
         self._token = self._next()
         return token
 
-    def _taken_comments(self) -> str:
+    def _pop_comments(self) -> str:
         comments, self._comments = self._comments, []
         return "".join(comments)
 
     def _value(self) -> str:
         begin, end = self._token.at, self._scanner.pos
-        kind = self._take().kind
+        kind = self._advance().kind
         if kind is TokenType.LBRACE:
             return _block(self.items(TokenType.RBRACE))
         if kind is not TokenType.LBRACK:
-            return self._text[begin:end].replace("\n", _KEPT)
+            return self._text[begin:end].replace("\n", _LITERAL_NEWLINE)
         values = []
         while self._token.kind is not TokenType.RBRACK:
             values.append(self._value())
             if self._token.kind is TokenType.COMMA:
-                self._take()
-        self._take()
+                self._advance()
+        self._advance()
         return f"[{', '.join(values)}]"
 
 

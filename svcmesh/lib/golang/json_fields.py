@@ -88,14 +88,14 @@ class JsonFields:
             FieldError: `value` is neither an object nor null.
         """
         self.form, self._at, self._snake = form, at, form.takes_snake_case
-        self._left: dict[str, tuple[str, object]] = {
-            _folded(key, self._snake) if len(key) <= KEY_CHARS_MAX else key: (key, inner)
+        self._unread: dict[str, tuple[str, object]] = {
+            _normalize_key(key, self._snake) if len(key) <= KEY_CHARS_MAX else key: (key, inner)
             for key, inner in self._checked(value, dict, "object", "").items()
         }
 
     def finish(self) -> None:
         """Raise `FieldError` if any field is still unread, unless decoding is not strict."""
-        for key, _ in self._left.values():
+        for key, _ in self._unread.values():
             if not self.form.is_strict:
                 return
             if self.form.where:
@@ -111,14 +111,14 @@ class JsonFields:
         Raises:
             FieldError: One of the fields is not empty.
         """
-        for feature, keys in features.items() if self._left else ():
-            if asking := self.asking(*keys):
+        for feature, keys in features.items() if self._unread else ():
+            if field_name := self.asking(*keys):
                 advice = ": remove this field" if self.form.where else ""
-                raise self.error(f"{asking}: {feature} are not supported{advice}")
+                raise self.error(f"{field_name}: {feature} are not supported{advice}")
 
     def asking(self, *keys: str) -> str:
         """Consume the given fields. Return the name of the first nonempty one, or ""."""
-        found = [self._left.pop(_folded(key, self._snake), ("", None)) for key in keys]
+        found = [self._unread.pop(_normalize_key(key, self._snake), ("", None)) for key in keys]
         return next((key for key, value in found if not is_empty(value)), "")
 
     def error(self, problem: str) -> FieldError:
@@ -131,19 +131,19 @@ class JsonFields:
 
     def has(self, key: str) -> bool:
         """Return whether an unread field is present, even if it is null, without consuming it."""
-        return _folded(key, self._snake) in self._left
+        return _normalize_key(key, self._snake) in self._unread
 
     def is_text(self, key: str) -> bool:
         """Return whether an unread field is a string, without consuming it."""
-        return isinstance(self._left.get(_folded(key, self._snake), ("", None))[1], str)
+        return isinstance(self._unread.get(_normalize_key(key, self._snake), ("", None))[1], str)
 
     def has_empty_object(self, key: str) -> bool:
         """Return whether an unread field is `{}`, without consuming it."""
-        return self._left.get(_folded(key, self._snake), ("", None))[1] == {}
+        return self._unread.get(_normalize_key(key, self._snake), ("", None))[1] == {}
 
     def raw(self, key: str) -> object:
         """Read a field of any type. Return None if it is absent."""
-        return self._left.pop(_folded(key, self._snake), ("", None))[1]
+        return self._unread.pop(_normalize_key(key, self._snake), ("", None))[1]
 
     def string(self, key: str) -> str:
         """Read a string field. Return "" if it is absent."""
@@ -167,7 +167,7 @@ class JsonFields:
         """Read an unsigned 64-bit integer field. Return 0 if it is absent."""
         value = self.integer(key)
         if not 0 <= value <= UINT_MAX:
-            raise self._wrong(f"number {value}", "uint64", key)
+            raise self._type_error(f"number {value}", "uint64", key)
         return value
 
     def number(self, key: str) -> float:
@@ -177,7 +177,7 @@ class JsonFields:
     def numbers(self, key: str) -> tuple[float, ...]:
         """Read a field that is an array of numbers."""
         return tuple(
-            self._checked(one, float, "number", key) for one in self._items(key, "numbers")
+            self._checked(item, float, "number", key) for item in self._items(key, "numbers")
         )
 
     def duration_s(self, key: str) -> float:
@@ -247,7 +247,7 @@ class JsonFields:
 
     def _is_given(self, key: str) -> bool:
         """Return whether a field is present and not null. A null field is consumed."""
-        if self._left.get(_folded(key, self._snake), ("", None))[1] is not None:
+        if self._unread.get(_normalize_key(key, self._snake), ("", None))[1] is not None:
             return True
         self.skip(key)
         return False
@@ -262,7 +262,9 @@ class JsonFields:
         """
         given = self.mapping(key)
         is_named = bool(self.form.where)
-        return [(name, f"{key}.{name}" if is_named else key, one) for name, one in given.items()]
+        return [
+            (name, f"{key}.{name}" if is_named else key, value) for name, value in given.items()
+        ]
 
     def _items(self, key: str, of: str) -> list[object]:
         return self._checked(self.raw(key), list, f"array of {of}", key)
@@ -291,9 +293,9 @@ class JsonFields:
             if self.form.where and value.is_integer():
                 return wanted(value)
             got = f"number {value}"
-        raise self._wrong(got, expected, path)
+        raise self._type_error(got, expected, path)
 
-    def _wrong(self, got: str, expected: str, path: str) -> FieldError:
+    def _type_error(self, got: str, expected: str, path: str) -> FieldError:
         full = self._path(path) if path else self._at
         if self.form.where:
             place = f"{self.form.where}.{full}" if full else self.form.where
@@ -306,5 +308,5 @@ class JsonFields:
 
 
 @lru_cache(maxsize=4096)
-def _folded(key: str, takes_snake_case: bool) -> str:
+def _normalize_key(key: str, takes_snake_case: bool) -> str:
     return key.lower().replace("_", "") if takes_snake_case else key.lower()

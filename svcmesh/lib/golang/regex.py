@@ -13,14 +13,14 @@ PROGRAM_SIZE_MAX: Final = 1000
 """Maximum instructions in a compiled expression. At this size, 4 KiB of text takes a few ms."""
 
 _MEMORY_BYTES_MAX: Final = 1024 * 1024
-_SIEVE_BYTES_MAX: Final = 64 * 1024
+_PRECHECK_BYTES_MAX: Final = 64 * 1024
 """The memory limit of a trial compilation, enough for twice `PROGRAM_SIZE_MAX`.
 
 It rejects oversized patterns in 2 ms. With the full limit, ten repetitions of `a{1,900}` would
 compile for 200 ms before being rejected.
 """
 
-_GO_WORDS: Final = {
+_GO_MESSAGES: Final = {
     "missing ]": "missing closing ]",
     "missing )": "missing closing )",
     "trailing \\": "trailing backslash at end of expression: ``",
@@ -75,21 +75,25 @@ def _compile(pattern: str) -> Any:  # noqa: ANN401 -- re2 has no types
 
     options = re2.Options()
     options.log_errors = False
-    options.max_mem = _SIEVE_BYTES_MAX
+    options.max_mem = _PRECHECK_BYTES_MAX
     try:
         re2.compile(_encode(pattern), options=options)
         options.max_mem = _MEMORY_BYTES_MAX
         compiled = re2.compile(_encode(pattern), options=options)
     except re2.error as error:
-        raise GoRegexError(_problem(error.args[0].decode("utf-8", "replace"))) from None
+        raise GoRegexError(_go_error_message(error.args[0].decode("utf-8", "replace"))) from None
     if compiled.programsize > PROGRAM_SIZE_MAX:
-        raise GoRegexError(_problem("expression too large"))
+        raise GoRegexError(_go_error_message("expression too large"))
     return compiled
 
 
-def _problem(said: str) -> str:
-    words, colon, where = said.partition(": ")
-    shown = f"{_GO_WORDS.get(words, words)}: `{where}`" if colon else _GO_WORDS.get(words, words)
+def _go_error_message(said: str) -> str:
+    reason, colon, where = said.partition(": ")
+    shown = (
+        f"{_GO_MESSAGES.get(reason, reason)}: `{where}`"
+        if colon
+        else _GO_MESSAGES.get(reason, reason)
+    )
     return f"error parsing regexp: {shown}"
 
 

@@ -5,7 +5,7 @@ from typing import Final
 from urllib.parse import quote, unquote_to_bytes
 
 _BAD_ESCAPE: Final = re.compile(r"%(?![0-9A-Fa-f]{2}).{0,2}", re.DOTALL)
-_SOUND_PATH: Final = re.compile(r"[A-Za-z0-9\-_.~!$&'()*+,;=:@\[\]/%]*")
+_SAFE_PATH: Final = re.compile(r"[A-Za-z0-9\-_.~!$&'()*+,;=:@\[\]/%]*")
 """Matches a path that can be sent without further escaping."""
 _CONTROL: Final = re.compile(r"[\x00-\x1f\x7f]")
 _PRINTABLE: Final = "".join(map(chr, range(0x21, 0x7F)))
@@ -32,7 +32,7 @@ def escaped_path(path: str) -> str:
     """
     if bad := _BAD_ESCAPE.search(path):
         raise ValueError(f'invalid URL escape "{bad[0]}"')
-    if _SOUND_PATH.fullmatch(path):
+    if _SAFE_PATH.fullmatch(path):
         return path
     return quote(unquote_to_bytes(path), safe="$&+,/:;=@")
 

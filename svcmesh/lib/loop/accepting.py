@@ -9,7 +9,7 @@ from typing import Final
 ACCEPTS_MAX: Final = 32
 """Maximum connections accepted per event loop iteration. Thousands may arrive together."""
 
-ACCEPTING_TURNS: Final = 3
+ACCEPT_ITERATIONS: Final = 3
 """Event loop iterations that asyncio needs to set up a newly accepted connection."""
 
 
@@ -46,7 +46,7 @@ async def stop_accepting(listeners: Sequence[asyncio.Server]) -> None:
     for listener in listeners:
         for sock in listener.sockets:
             loop.remove_reader(sock)
-    for _ in range(ACCEPTING_TURNS):
+    for _ in range(ACCEPT_ITERATIONS):
         await asyncio.sleep(0)
     for listener in listeners:
         listener.close()

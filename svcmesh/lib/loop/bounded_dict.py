@@ -16,12 +16,12 @@ class BoundedDict(OrderedDict[K, V]):
 
     def __init__(self, most: int) -> None:
         super().__init__()
-        self._most = most
+        self._size_max = most
 
     def __setitem__(self, key: K, value: V) -> None:
         super().__setitem__(key, value)
         self.move_to_end(key)
-        if len(self) > self._most:
+        if len(self) > self._size_max:
             del self[next(iter(self))]
 
 
@@ -30,15 +30,15 @@ class RepeatSuppressor:
 
     def __init__(self, repeat_s: float) -> None:
         self._repeat_s = repeat_s
-        self._said_at: BoundedDict[Hashable, float] = BoundedDict(KEYS_MAX)
+        self._reported_at: BoundedDict[Hashable, float] = BoundedDict(KEYS_MAX)
 
     def is_due(self, what: Hashable = None, *, now: float) -> bool:
         """Return whether the message for `key` may be reported now. If so, record the report."""
-        if now - self._said_at.get(what, -inf) < self._repeat_s:
+        if now - self._reported_at.get(what, -inf) < self._repeat_s:
             return False
-        self._said_at[what] = now
+        self._reported_at[what] = now
         return True
 
     def take_back(self, what: Hashable = None) -> bool:
         """Stop suppressing the message for `key`. Return whether it had been reported."""
-        return self._said_at.pop(what, None) is not None
+        return self._reported_at.pop(what, None) is not None

@@ -20,24 +20,24 @@ def tell(done: Done, outcome: object) -> None:
         logger.exception("unexpected error in a completion callback")
 
 
-def settle(waiting: "asyncio.Future[Any]", outcome: object) -> None:
+def settle(future: "asyncio.Future[Any]", outcome: object) -> None:
     """Complete a future with a result or an exception, unless the future is already done."""
-    if waiting.done():
+    if future.done():
         return
     if isinstance(outcome, BaseException):
-        waiting.set_exception(outcome)
+        future.set_exception(outcome)
     else:
-        waiting.set_result(outcome)
+        future.set_result(outcome)
 
 
-def seen(over: "asyncio.Future[Any]") -> None:
+def seen(future: "asyncio.Future[Any]") -> None:
     """Mark a finished future's exception as retrieved, so that asyncio does not log it."""
-    if not over.cancelled():
-        over.exception()
+    if not future.cancelled():
+        future.exception()
 
 
 def awaited(begin: Callable[[Done], None]) -> "asyncio.Future[Any]":
     """Start a callback-based operation and return a future for its outcome."""
-    waiting: asyncio.Future[Any] = asyncio.get_running_loop().create_future()
-    begin(lambda outcome: settle(waiting, outcome))
-    return waiting
+    future: asyncio.Future[Any] = asyncio.get_running_loop().create_future()
+    begin(lambda outcome: settle(future, outcome))
+    return future

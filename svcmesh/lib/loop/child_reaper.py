@@ -40,15 +40,15 @@ def guard(target: int) -> None:
     global _pipe
     if _pipe is None:
         _pipe = _start()
-    _tell(f"{target}\n")
+    _send_line(f"{target}\n")
 
 
 def release(target: int) -> None:
     """Cancel `register_child` for a process that has exited or may outlive this one."""
-    _tell(f"{target} over\n")
+    _send_line(f"{target} over\n")
 
 
-def _tell(line: str) -> None:
+def _send_line(line: str) -> None:
     if _pipe is not None:
         # Minimal containers have no shell. The agent still works there, without this cleanup.
         with suppress(OSError):

@@ -25,7 +25,7 @@ Setting the limit between fork and exec would copy the agent's page tables with 
 The shell also does the PATH lookup, so a hung disk blocks only the child.
 """
 
-KILLED_S: Final = 1.0
+KILL_WAIT_S: Final = 1.0
 """How long to wait for a process to exit after SIGKILL."""
 
 _given: int | None = None
@@ -49,7 +49,7 @@ async def start_child(command: Sequence[str], **options: Any) -> Process:  # noq
         OSError, ValueError: The process cannot be started.
     """
     # A missing program is started without the shell, so that the caller gets the real error.
-    if _given is not None and await in_thread(partial(_are_there, SHELL, command[0])):
+    if _given is not None and await in_thread(partial(_are_executable, SHELL, command[0])):
         command = [SHELL, "-c", WITH_LIMIT, str(_given), *command]
     return await asyncio.create_subprocess_exec(*command, **options)
 
@@ -71,22 +71,22 @@ async def running(
     """
     process = await start_child(command, start_new_session=True, **options)
     guard(-process.pid)
-    is_over = False
+    has_exited = False
     try:
         yield process
-        is_over = process.returncode is not None
+        has_exited = process.returncode is not None
     finally:
-        if not is_over:
-            steps = ((signal.SIGTERM, grace_s), (signal.SIGKILL, KILLED_S))
-            for number, wait_s in steps if grace_s else steps[1:]:
+        if not has_exited:
+            steps = ((signal.SIGTERM, grace_s), (signal.SIGKILL, KILL_WAIT_S))
+            for signal_number, wait_s in steps if grace_s else steps[1:]:
                 with suppress(ProcessLookupError):
-                    os.killpg(process.pid, number)
+                    os.killpg(process.pid, signal_number)
                 with suppress(TimeoutError):
                     await asyncio.wait_for(process.wait(), wait_s)
         release(-process.pid)
 
 
-def _are_there(*programs: str) -> bool:
+def _are_executable(*programs: str) -> bool:
     from shutil import which  # Imported lazily: it loads three compression modules.
 
     return all(which(program) for program in programs)

@@ -14,7 +14,7 @@ async def is_set_within(event: asyncio.Event, wait_s: float | None) -> bool:
 
 
 async def holds_within(
-    is_so: Callable[[], bool],
+    condition: Callable[[], bool],
     wait_s: float | None,
     watch: Callable[[Callable[[], None]], Callable[[], object]],
 ) -> bool:
@@ -24,11 +24,11 @@ async def holds_within(
     """
     with suppress(TimeoutError):
         async with asyncio.timeout(wait_s):
-            while not is_so():
+            while not condition():
                 changed = asyncio.Event()
-                forget = watch(changed.set)
+                cancel_watch = watch(changed.set)
                 try:
                     await changed.wait()
                 finally:
-                    forget()
-    return is_so()
+                    cancel_watch()
+    return condition()

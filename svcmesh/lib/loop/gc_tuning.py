@@ -70,7 +70,7 @@ class CollectorWatch:
 
     def __init__(
         self,
-        soon: Callable[[Callable[[], object]], object],
+        call_soon: Callable[[Callable[[], object]], object],
         *,
         clock: Callable[[], float] = time.thread_time,
     ) -> None:
@@ -82,8 +82,8 @@ class CollectorWatch:
         """
         self.full_passes = self.freezes = 0
         self.longest_pass_s = 0.0
-        self._soon, self._clock = soon, clock
-        self._began_at = 0.0
+        self._call_soon, self._clock = call_soon, clock
+        self._started_at = 0.0
         self._since_full_s = 0.0
         """Time in generation 1 collections since the last full one; infinite if one is scheduled.
         """
@@ -108,21 +108,21 @@ class CollectorWatch:
             return
         now = self._clock()
         if phase == "start":
-            self._began_at = now
+            self._started_at = now
             return
-        took_s = now - self._began_at
+        duration_s = now - self._started_at
         if generation == _FULL:
             self._since_full_s = 0.0
             self.full_passes += 1
-            self.longest_pass_s = max(self.longest_pass_s, took_s)
-            if took_s > PASS_S_MAX:
+            self.longest_pass_s = max(self.longest_pass_s, duration_s)
+            if duration_s > PASS_S_MAX:
                 gc.freeze()
                 self.freezes += 1
             return
-        self._since_full_s += took_s
+        self._since_full_s += duration_s
         if PASS_S_MAX < self._since_full_s < inf:
             self._since_full_s = inf
-            self._soon(self._collect)
+            self._call_soon(self._collect)
 
     def _collect(self) -> None:
         self._since_full_s = 0.0

@@ -47,14 +47,14 @@ class BackgroundTasks:
         """Run `work` in the background."""
         task = asyncio.get_running_loop().create_task(work)
         self._tasks.add(task)
-        task.add_done_callback(self._note_end)
+        task.add_done_callback(self._on_task_done)
         return task
 
     async def end(self) -> None:
         """Cancel the running tasks and wait for them to finish."""
         await end_all(self._tasks)
 
-    def _note_end(self, task: asyncio.Task[Any]) -> None:
+    def _on_task_done(self, task: asyncio.Task[Any]) -> None:
         self._tasks.discard(task)
         if not task.cancelled() and (error := task.exception()) is not None:
             logger.error("a background task has failed", exc_info=error)

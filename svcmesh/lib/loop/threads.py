@@ -22,7 +22,7 @@ async def in_thread(call: Callable[[], T]) -> T:
 
     If the caller is canceled, the thread keeps running and its result is discarded.
     """
-    return await asyncio.wrap_future(_begin(call))
+    return await asyncio.wrap_future(_start_thread(call))
 
 
 def ahead(values: Iterator[T]) -> Iterator[T]:
@@ -30,13 +30,13 @@ def ahead(values: Iterator[T]) -> Iterator[T]:
 
     No value may be None. This helps with work that releases the GIL, such as decompression.
     """
-    following = _begin(partial(next, values, None))
-    while (value := following.result()) is not None:
-        following = _begin(partial(next, values, None))
+    next_value = _start_thread(partial(next, values, None))
+    while (value := next_value.result()) is not None:
+        next_value = _start_thread(partial(next, values, None))
         yield value
 
 
-def _begin(call: Callable[[], T]) -> Future[T]:
+def _start_thread(call: Callable[[], T]) -> Future[T]:
     outcome: Future[T] = Future()
     outcome.set_running_or_notify_cancel()
 

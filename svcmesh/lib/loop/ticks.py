@@ -7,13 +7,13 @@ would wake the process separately.
 import asyncio
 from typing import Final
 
-EARLY: Final = 0.1
+EARLY_FRACTION: Final = 0.1
 """The fraction of a period by which a timer may fire early without repeating the same tick."""
 
 
 def next_tick_at(every_s: float, *, now: float) -> float:
     """Return the next multiple of `every_s` after `now`, skipping one that is nearly due."""
-    return (now / every_s + EARLY) // 1 * every_s + every_s
+    return (now / every_s + EARLY_FRACTION) // 1 * every_s + every_s
 
 
 async def next_tick(every_s: float) -> None:

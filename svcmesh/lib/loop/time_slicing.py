@@ -20,7 +20,7 @@ SHORT_S: Final = 0.00025
 """A computation that finishes within this time does not need to wait for a slice."""
 
 
-class _Turns:
+class _SliceScheduler:
     """Grants one time slice per event loop iteration, in FIFO order."""
 
     def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
@@ -32,7 +32,7 @@ class _Turns:
         """Claim this iteration's slice. Return False if it is taken or others are waiting."""
         if self._is_taken or self._waiting:
             return False
-        self._end_with_pass()
+        self._hold_for_iteration()
         return True
 
     def wait(self) -> "asyncio.Future[None]":
@@ -40,10 +40,10 @@ class _Turns:
         turn = self._loop.create_future()
         self._waiting.append(turn)
         if not self._is_taken:
-            self._end_with_pass()
+            self._hold_for_iteration()
         return turn
 
-    def _end_with_pass(self) -> None:
+    def _hold_for_iteration(self) -> None:
         self._is_taken = True
         self._loop.call_soon(self._next)
 
@@ -53,20 +53,20 @@ class _Turns:
             turn = self._waiting.popleft()
             if not turn.done():
                 turn.set_result(None)
-                self._end_with_pass()
+                self._hold_for_iteration()
                 break
 
 
-_turns: WeakKeyDictionary[asyncio.AbstractEventLoop, _Turns] = WeakKeyDictionary()
+_schedulers: WeakKeyDictionary[asyncio.AbstractEventLoop, _SliceScheduler] = WeakKeyDictionary()
 
 
-def _turns_here() -> _Turns:
+def _current_scheduler() -> _SliceScheduler:
     """Return the scheduler of the running event loop."""
     loop = asyncio.get_running_loop()
-    turns = _turns.get(loop)
-    if turns is None:
-        turns = _turns[loop] = _Turns(loop)
-    return turns
+    scheduler = _schedulers.get(loop)
+    if scheduler is None:
+        scheduler = _schedulers[loop] = _SliceScheduler(loop)
+    return scheduler
 
 
 class TimeSlicer:
@@ -81,7 +81,7 @@ class TimeSlicer:
         """Whether the time slice is used up. Cheap enough to check after every row."""
         if perf_counter() < self._ends_at:
             return False
-        if self._is_new and _turns_here().take():
+        if self._is_new and _current_scheduler().take():
             self._ends_at += SLICE_S
             self._is_new = False
             return False
@@ -90,7 +90,7 @@ class TimeSlicer:
     async def pause(self) -> None:
         """Yield to the event loop and to other long computations, then start a new time slice."""
         self._is_new = False
-        await _turns_here().wait()
+        await _current_scheduler().wait()
         self._ends_at = perf_counter() + SLICE_S
 
 
@@ -99,14 +99,14 @@ def if_short(steps: Generator[None, None, T]) -> T | None:
 
     Return None if it has not finished. The caller can then continue it with `run_sliced`.
     """
-    slices = TimeSlicer()
+    slicer = TimeSlicer()
     while True:
         try:
             next(steps)
         except StopIteration as end:
-            found: T = end.value
-            return found
-        if slices.is_over:
+            result: T = end.value
+            return result
+        if slicer.is_over:
             return None
 
 
@@ -119,25 +119,25 @@ async def in_turns(
     """
     if before is not None:
         await before()
-    slices = TimeSlicer()
+    slicer = TimeSlicer()
     while True:
         try:
             next(steps)
         except StopIteration as end:
-            found: T = end.value
-            return found
-        if slices.is_over:
-            await slices.pause()
+            result: T = end.value
+            return result
+        if slicer.is_over:
+            await slicer.pause()
             if before is not None:
                 await before()
 
 
 async def collect(values: Iterable[T], keep: Callable[[T], bool] | None = None) -> list[T]:
     """Build a list from `values` in time slices, including only those that `keep` accepts."""
-    found, slices = list[T](), TimeSlicer()
+    collected, slicer = list[T](), TimeSlicer()
     for value in values:
         if keep is None or keep(value):
-            found.append(value)
-        if slices.is_over:
-            await slices.pause()
-    return found
+            collected.append(value)
+        if slicer.is_over:
+            await slicer.pause()
+    return collected

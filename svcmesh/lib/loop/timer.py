@@ -8,11 +8,11 @@ from math import inf
 class DeadlineTimer:
     """Calls `callback` at the deadline most recently passed to `set`, until it is closed."""
 
-    def __init__(self, ring: Callable[[], None]) -> None:
-        self._ring = ring
+    def __init__(self, callback: Callable[[], None]) -> None:
+        self._callback = callback
         self._loop = asyncio.get_running_loop()
         self._timer: asyncio.TimerHandle | None = None
-        self._has_ended = False
+        self._is_closed = False
 
     def set(self, at: float) -> None:
         """Set the deadline, on the event loop's clock. Infinity disarms the timer."""
@@ -21,14 +21,14 @@ class DeadlineTimer:
                 return
             self._timer.cancel()
             self._timer = None
-        if at < inf and not self._has_ended:
+        if at < inf and not self._is_closed:
             self._timer = self._loop.call_at(at, self._on_timer)
 
     def end(self) -> None:
         """Cancel the timer permanently. Later calls to `set` have no effect."""
-        self._has_ended = True
+        self._is_closed = True
         self.set(inf)
 
     def _on_timer(self) -> None:
         self._timer = None
-        self._ring()
+        self._callback()

@@ -13,10 +13,10 @@ def receiving(transport: asyncio.Transport) -> asyncio.Transport:
     Call this while the connection is open.
     """
     tls = getattr(transport, "_ssl_protocol", None)
-    below: asyncio.Transport = transport if tls is None else tls._transport
-    return below
+    underlying: asyncio.Transport = transport if tls is None else tls._transport
+    return underlying
 
 
-def release(received: asyncio.Transport) -> None:
+def release(transport: asyncio.Transport) -> None:
     """Break the reference cycle that Python 3.11 leaves in a closed socket transport."""
-    received._read_ready_cb = None  # type: ignore[attr-defined]  # private to asyncio
+    transport._read_ready_cb = None  # type: ignore[attr-defined]  # private to asyncio

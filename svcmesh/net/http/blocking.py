@@ -24,7 +24,7 @@ WAKE_BATCH: Final = 50
 SLICE_S: Final = 0.004
 """How long to write responses before yielding to the event loop."""
 
-ReadyFor = Callable[[Question], CachedResponse | None]
+CacheLookup = Callable[[Question], CachedResponse | None]
 
 _TIMERS: Final = Context()
 """A context shared by all timers, so that asyncio does not copy one for each."""
@@ -97,9 +97,9 @@ class _Group(Struct, eq=False):
 class BlockingQueries:
     """Tracks all blocking queries that wait for changes to one data source."""
 
-    def __init__(self, source: Source, ready_for: ReadyFor) -> None:
+    def __init__(self, source: Source, lookup_cached: CacheLookup) -> None:
         """`lookup_cached` returns the up-to-date cached response for a query, or None."""
-        self._source, self._ready_for = source, ready_for
+        self._source, self._lookup_cached = source, lookup_cached
         self._groups: dict[tuple[Question, Topics], _Group] = {}
         self._fired: deque[_Group] = deque()
         self._due: deque[Callable[[], object]] = deque()
@@ -113,7 +113,7 @@ class BlockingQueries:
         self._is_closed = True
         for group in [*self._groups.values(), *self._fired]:
             for waiter in [*group.waiters]:
-                self._send_on(waiter)
+                self._resume(waiter)
         for called in self._calls:
             _settle(called, is_called=False)
 
@@ -129,8 +129,8 @@ class BlockingQueries:
         """
         # A higher index than the source's comes from an earlier run or a different agent.
         source = self._source
-        is_known: bool = 0 < index <= source.index and source.topic_index(topics) <= index
-        return is_known and not self._is_closed
+        is_current: bool = 0 < index <= source.index and source.topic_index(topics) <= index
+        return is_current and not self._is_closed
 
     def add(self, waiter: Waiter) -> None:
         """Register a blocking query and start its timeout.
@@ -141,13 +141,13 @@ class BlockingQueries:
         key = (waiter.question, waiter.topics)
         group = self._groups.get(key)
         if group is None:
-            group = self._groups[key] = _Group(waiter.question, waiter.topics, self._forget)
+            group = self._groups[key] = _Group(waiter.question, waiter.topics, self._remove_group)
             watch = self._source.watch(waiter.topics, partial(self._fire, group))
             group.cancel = partial(self._source.cancel_watch, watch)
         group.waiters[waiter] = None
         waiter.group = group
         loop = asyncio.get_running_loop()
-        waiter.timer = loop.call_at(waiter.deadline_at, self._send_on, waiter, context=_TIMERS)
+        waiter.timer = loop.call_at(waiter.deadline_at, self._resume, waiter, context=_TIMERS)
 
     async def next_change(self, topics: Topics, deadline_at: float) -> bool:
         """Wait for a change to `topics`. Return False on timeout or shutdown."""
@@ -168,7 +168,7 @@ class BlockingQueries:
             return False
         loop = asyncio.get_running_loop()
         called: asyncio.Future[bool] = loop.create_future()
-        cancel = watch(partial(self._later, partial(_settle, called, is_called=True)))
+        cancel = watch(partial(self._enqueue, partial(_settle, called, is_called=True)))
         timer = loop.call_at(deadline_at, partial(_settle, called, is_called=False))
         self._calls.add(called)
         try:
@@ -182,12 +182,12 @@ class BlockingQueries:
 
     def _fire(self, group: _Group) -> None:
         # Queries that arrive from now on form a new group and wait for the next change.
-        self._forget(group)
+        self._remove_group(group)
         group.in_turn.extend(group.waiters)
         self._fired.append(group)
         self._work_soon()
 
-    def _forget(self, group: _Group) -> None:
+    def _remove_group(self, group: _Group) -> None:
         del self._groups[group.question, group.topics]
         cancel = group.cancel
         assert cancel is not None
@@ -195,8 +195,8 @@ class BlockingQueries:
         group.cancel = None
         cancel()
 
-    def _later(self, go_on: Callable[[], object]) -> None:
-        self._due.append(go_on)
+    def _enqueue(self, resume: Callable[[], object]) -> None:
+        self._due.append(resume)
         self._work_soon()
 
     def _work_soon(self) -> None:
@@ -221,38 +221,38 @@ class BlockingQueries:
 
     def _serve(self, group: _Group, ends_at: float) -> bool:
         """Respond to or resume a group's waiters until `ends_at`. Return whether any remain."""
-        in_turn = group.in_turn
-        ready = None if self._is_closed else self._ready_for(group.question)
-        if ready is None:
+        unserved = group.in_turn
+        cached = None if self._is_closed else self._lookup_cached(group.question)
+        if cached is None:
             if group.has_sent_one:
                 # The response is slow to build or not cacheable. Resume the other waiters, which
                 # share any build that is in progress.
-                self._due.extend(partial(self._send_on, waiter) for waiter in in_turn)
+                self._due.extend(partial(self._resume, waiter) for waiter in unserved)
                 return False
-            while in_turn and not group.has_sent_one:
-                group.has_sent_one = self._send_on(in_turn.popleft())
-            return bool(in_turn)
+            while unserved and not group.has_sent_one:
+                group.has_sent_one = self._resume(unserved.popleft())
+            return bool(unserved)
         group.has_sent_one = False
-        while in_turn:
-            waiter = in_turn.popleft()
+        while unserved:
+            waiter = unserved.popleft()
             if waiter.group is not group:
                 continue
-            is_news = waiter.index < ready.index and waiter.is_let_in()
-            if is_news and waiter.request.answer(ready.response):
+            can_respond = waiter.index < cached.index and waiter.is_let_in()
+            if can_respond and waiter.request.answer(cached.response):
                 waiter.leave()
                 waiter.settle(None)
                 if perf_counter() >= ends_at:
                     break
             else:
-                self._due.append(partial(self._send_on, waiter))
-        return bool(in_turn)
+                self._due.append(partial(self._resume, waiter))
+        return bool(unserved)
 
-    def _send_on(self, waiter: Waiter) -> bool:
+    def _resume(self, waiter: Waiter) -> bool:
         """Resume a waiter. Return False if it had already left or can continue to wait."""
         if not waiter.leave():
             return False
-        is_over = asyncio.get_running_loop().time() >= waiter.deadline_at
-        if not is_over and self.is_known(waiter.topics, waiter.index):
+        has_timed_out = asyncio.get_running_loop().time() >= waiter.deadline_at
+        if not has_timed_out and self.is_known(waiter.topics, waiter.index):
             self.add(waiter)
             return False
         waiter.go_on()

@@ -38,7 +38,7 @@ async def read_fields(request: Request, *, failed: str = DECODE_FAILED) -> JsonF
     return JsonFields(await read_json(request, failed=failed), DecodeOptions(failed=failed))
 
 
-def _first_value(body: bytes, words: str, problem: str) -> object:
+def _first_value(body: bytes, template: str, problem: str) -> object:
     """Decode the first JSON value in `body`, as Consul's decoder does.
 
     Data after the value is ignored, and invalid UTF-8 is replaced with U+FFFD.
@@ -49,10 +49,10 @@ def _first_value(body: bytes, words: str, problem: str) -> object:
         return with_marks(value)
     except (ValueError, RecursionError) as error:
         at_end = isinstance(error, json.JSONDecodeError) and error.pos >= len(text.rstrip())
-        raise ApiError(400, words.format("unexpected EOF" if at_end else problem)) from None
+        raise ApiError(400, template.format("unexpected EOF" if at_end else problem)) from None
 
 
-def _no_number(text: str) -> object:
+def _reject_constant(text: str) -> object:
     raise ValueError(text)
 
 
@@ -63,4 +63,4 @@ def _finite(text: str) -> float:
     return number
 
 
-_DECODER: Final = json.JSONDecoder(parse_constant=_no_number, parse_float=_finite)
+_DECODER: Final = json.JSONDecoder(parse_constant=_reject_constant, parse_float=_finite)

@@ -21,7 +21,7 @@ Question = tuple[str, bool] | tuple[str, bool, Hashable]
 """A cache key: the request target without `index`, `wait` and `token`, whether the client accepts
 gzip, and its ACL visibility if results are filtered.
 """
-_NOT_ASKED: Final = ("index=", "wait=", "token=")
+_IGNORED_PARAMETERS: Final = ("index=", "wait=", "token=")
 """Query parameters that are not part of the cache key."""
 
 
@@ -61,60 +61,60 @@ class ResponseCache:
         self.recalled = 0
         """The number of cache hits in `get_fast`."""
         self._source = source
-        self._answers: OrderedDict[Question, CachedResponse] = OrderedDict()
+        self._entries: OrderedDict[Question, CachedResponse] = OrderedDict()
         self._size_bytes = 0
 
     def get(self, question: Question) -> CachedResponse | None:
         """Return the cached entry for `key`, or None if it is missing or out of date."""
-        kept = self._answers.get(question)
-        if kept is None:
+        entry = self._entries.get(question)
+        if entry is None:
             return None
         index = self._source.index
-        if kept.seen_at != index:
-            if self._source.topic_index(kept.topics) != kept.index:
+        if entry.seen_at != index:
+            if self._source.topic_index(entry.topics) != entry.index:
                 self._drop(question)
                 return None
-            kept.seen_at = index
-        self._answers.move_to_end(question)
-        return kept
+            entry.seen_at = index
+        self._entries.move_to_end(question)
+        return entry
 
     def recall(self, question: Question) -> Response | None:
         """Return the cached response for `key`, or None if it is missing or out of date.
 
         This is the hot path. Unlike `get`, it skips the LRU update while the source is unchanged.
         """
-        kept = self._answers.get(question)
-        if kept is None:
+        entry = self._entries.get(question)
+        if entry is None:
             return None
-        if kept.seen_at != self._source.index and self.get(question) is None:
+        if entry.seen_at != self._source.index and self.get(question) is None:
             return None
         self.recalled += 1
-        return kept.response
+        return entry.response
 
     def put(self, question: Question, answer: CachedResponse) -> None:
         """Cache a response, unless its body exceeds `BODY_BYTES_MAX`."""
         size_bytes = len(answer.response.body)
         if size_bytes > BODY_BYTES_MAX:
             return
-        if question in self._answers:
+        if question in self._entries:
             self._drop(question)
-        self._answers[question] = answer
+        self._entries[question] = answer
         self._size_bytes += size_bytes + OVERHEAD_BYTES
         while self._size_bytes > KEPT_BYTES_MAX:
-            self._drop(next(iter(self._answers)))
+            self._drop(next(iter(self._entries)))
 
     def _drop(self, question: Question) -> None:
-        kept = self._answers.pop(question, None)
-        if kept is not None:
-            self._size_bytes -= len(kept.response.body) + OVERHEAD_BYTES
+        entry = self._entries.pop(question, None)
+        if entry is not None:
+            self._size_bytes -= len(entry.response.body) + OVERHEAD_BYTES
 
 
 def question_of(request: Request) -> Question:
     """Return the response cache key for a request."""
     target, mark, query = request.target.partition("?")
     if query:
-        asked = [part for part in query.split("&") if not part.startswith(_NOT_ASKED)]
-        target += mark + "&".join(asked) if asked else ""
+        parameters = [part for part in query.split("&") if not part.startswith(_IGNORED_PARAMETERS)]
+        target += mark + "&".join(parameters) if parameters else ""
     if request.sight is None:
         return target, request.takes_gzip
     return target, request.takes_gzip, request.sight

@@ -43,9 +43,9 @@ from svcmesh.net.http.writing import head_of
 logger = logging.getLogger("http")
 
 BUFFER_BYTES: Final = 64 * 1024
-PIECE_BYTES: Final = 512 * 1024
+CHUNK_BYTES: Final = 512 * 1024
 """The most body bytes written in one call: about a millisecond of copying."""
-TURN: Final = 16
+PIPELINE_BATCH: Final = 16
 """The number of pipelined requests started before yielding to other connections."""
 
 READY, DROPPED = ResponseState.READY, ReceiveState.DROPPED
@@ -110,7 +110,7 @@ class Connection(asyncio.Protocol):
         self.receiving = ReceiveState.READ
         self.answering = ResponseState.READY
         self._line: deque[Request] = deque()
-        self._turn = TURN
+        self._turn = PIPELINE_BATCH
         self._current: Request | None = None
         """The request being handled. Set while the state is `BUSY` or `LAST`."""
         self._task: asyncio.Task[None] | Pending | None = None
@@ -136,7 +136,7 @@ class Connection(asyncio.Protocol):
         self._reader = RequestReader(
             self,
             client,
-            begin=self._put_in_line,
+            begin=self._enqueue,
             recall=self._recall,
             minded=self._shared.minded,
             hosts=self._shared.hosts if client.startswith(LOOPBACK) else None,
@@ -146,7 +146,7 @@ class Connection(asyncio.Protocol):
             self._client = client
             self._shared.connections.add(self)
         else:
-            self._refuse(HTTPStatus.TOO_MANY_REQUESTS, "Too many connections\n")
+            self._reject(HTTPStatus.TOO_MANY_REQUESTS, "Too many connections\n")
             transport.close()
 
     def connection_lost(self, exc: Exception | None) -> None:
@@ -157,7 +157,7 @@ class Connection(asyncio.Protocol):
             self._shared.bounds.give_back(self._client)
             self._shared.connections.discard(self)
             self._client = None
-        self._note(Event.CUT)
+        self._transition(Event.CUT)
         # Break reference cycles, because the garbage collector skips long-lived objects
         # (`lib/loop/gc_tuning.py`).
         self._current = self._task = None
@@ -171,7 +171,7 @@ class Connection(asyncio.Protocol):
         reader = self._reader
         if not reader.url:
             self._quiet_since = self._shared.now
-        self._turn = TURN
+        self._turn = PIPELINE_BATCH
         try:
             reader.feed(data)
         except NoRequestError as error:
@@ -181,9 +181,9 @@ class Connection(asyncio.Protocol):
                 )
                 if error.status is HTTPStatus.REQUEST_HEADER_FIELDS_TOO_LARGE:
                     self._shared.bounds.refused["refused.head"] += 1
-                self._refuse(error.status)
+                self._reject(error.status)
         if reader.incoming is not None and reader.incoming.ahead_bytes > BODY_AHEAD_BYTES_MAX:
-            self._receive(ReceiveState.HELD)
+            self._set_receive_state(ReceiveState.HELD)
 
     def pause_writing(self) -> None:
         """Stop writing until the client has read the buffered data."""
@@ -194,11 +194,11 @@ class Connection(asyncio.Protocol):
         self._is_unread = False
         if self._drained is not None and not self._drained.done():
             self._drained.set_result(None)
-        self._go_on()
+        self._process_queue()
 
     def end(self) -> None:
         """Close the connection after the current response, or immediately if it is idle."""
-        self._note(Event.ENDED)
+        self._transition(Event.ENDED)
         if self._current is None and not self._reader.holds_back:
             self._transport.close()
 
@@ -220,19 +220,19 @@ class Connection(asyncio.Protocol):
         if unsent_bytes or (
             self._reader.incoming is not None and self.receiving is not ReceiveState.HELD
         ):
-            most_s, reason = STALL_S, "stalled"
+            timeout_s, reason = STALL_S, "stalled"
         elif self._reader.url:
-            most_s, reason = HEAD_S, "slow-head"
+            timeout_s, reason = HEAD_S, "slow-head"
         elif self._current is None:
-            most_s = KEEP_ALIVE_S
+            timeout_s = KEEP_ALIVE_S
         else:
             # The client is waiting for the server, so no timeout applies.
             self._quiet_since = now
             return
-        if now - self._quiet_since > most_s:
-            self._give_up(reason)
+        if now - self._quiet_since > timeout_s:
+            self._drop(reason)
 
-    def _give_up(self, reason: str) -> None:
+    def _drop(self, reason: str) -> None:
         """Abort the connection and count it under `reason`. An empty reason is not counted."""
         if reason:
             self._shared.bounds.refused[f"refused.{reason}"] += 1
@@ -247,14 +247,14 @@ class Connection(asyncio.Protocol):
             self._current.expects_invitation = False
             self._transport.write(_CONTINUE)
         if not self._line:
-            self._receive(ReceiveState.READ)
+            self._set_receive_state(ReceiveState.READ)
 
     # -- states -----------------------------------------------------------------------------
 
-    def _note(self, event: Event) -> None:
+    def _transition(self, event: Event) -> None:
         self.answering = ANSWERING[self.answering, event]
 
-    def _receive(self, wanted: ReceiveState) -> None:
+    def _set_receive_state(self, wanted: ReceiveState) -> None:
         """Change how incoming data is handled, if the state transition is allowed."""
         if wanted in RECEIVING[self.receiving]:
             if wanted is ReceiveState.HELD:
@@ -276,7 +276,7 @@ class Connection(asyncio.Protocol):
         self._transport.write(b"%s%s\r\n%s" % (response.head, shared.date, response.body))
         return True
 
-    def _put_in_line(self, request: Request) -> None:
+    def _enqueue(self, request: Request) -> None:
         if self.answering is ResponseState.OVER:
             return
         if self._current is None and not self._line and not self._is_unread and self._turn:
@@ -285,24 +285,24 @@ class Connection(asyncio.Protocol):
             return
         self._line.append(request)
         if len(self._line) > PIPELINED_MAX:
-            self._give_up("pipelined")
-        self._go_on()
+            self._drop("pipelined")
+        self._process_queue()
 
-    def _go_on(self) -> None:
+    def _process_queue(self) -> None:
         """Start queued requests until one is in progress, writing pauses or the batch ends."""
         while self._line and self._current is None and not self._is_unread:
             if not self._turn:
-                self._loop.call_soon(self._next_turn)
+                self._loop.call_soon(self._next_batch)
                 break
             self._turn -= 1
             self._begin(self._line.popleft())
         wanted = ReceiveState.HELD if self._line else ReceiveState.READ
         if wanted is not self.receiving:
-            self._receive(wanted)
+            self._set_receive_state(wanted)
 
-    def _next_turn(self) -> None:
-        self._turn = TURN
-        self._go_on()
+    def _next_batch(self) -> None:
+        self._turn = PIPELINE_BATCH
+        self._process_queue()
 
     def _begin(self, request: Request) -> None:
         self._current = request
@@ -310,30 +310,30 @@ class Connection(asyncio.Protocol):
         answer = self._shared.handle(request)
         if isinstance(answer, Pending):
             self._task = answer
-            answer.then(partial(self._take, request))
+            answer.then(partial(self._on_resolved, request))
         else:
-            self._give(request, answer)
+            self._respond(request, answer)
 
-    def _take(self, request: Request, answer: Answer | Exception) -> None:
+    def _on_resolved(self, request: Request, answer: Answer | Exception) -> None:
         """Send a deferred response, if the client is still waiting for it."""
         assert not isinstance(answer, Exception), "the handler must convert errors to responses"
         if self._current is request and not self._transport.is_closing():
-            self._give(request, answer)
-            self._go_on()
+            self._respond(request, answer)
+            self._process_queue()
 
-    def _give(self, request: Request, answer: Answer | Awaitable[Answer]) -> None:
-        if isinstance(answer, Response) and len(answer.body) <= PIECE_BYTES:
+    def _respond(self, request: Request, answer: Answer | Awaitable[Answer]) -> None:
+        if isinstance(answer, Response) and len(answer.body) <= CHUNK_BYTES:
             self._write(request, answer)
             self._finish(request)
         else:
-            self._task = self._loop.create_task(self._see_through(request, answer))
+            self._task = self._loop.create_task(self._respond_async(request, answer))
 
-    async def _see_through(self, request: Request, answer: Answer | Awaitable[Answer]) -> None:
+    async def _respond_async(self, request: Request, answer: Answer | Awaitable[Answer]) -> None:
         try:
             if not isinstance(answer, AT_ONCE):
                 answer = await answer
             match answer:
-                case Response(body=body) if len(body) > PIECE_BYTES:
+                case Response(body=body) if len(body) > CHUNK_BYTES:
                     await self._write_long(request, answer)
                 case Response():
                     self._write(request, answer)
@@ -349,7 +349,7 @@ class Connection(asyncio.Protocol):
             self._transport.abort()
         if self._current is request:
             self._finish(request)
-            self._go_on()
+            self._process_queue()
 
     def answer(self, request: Request, response: Response) -> bool:
         """Write a response from outside the request's handler. Return True if it was written.
@@ -364,23 +364,23 @@ class Connection(asyncio.Protocol):
             return False
         self._write(request, response)
         self._finish(request)
-        self._go_on()
+        self._process_queue()
         return True
 
     def _write(self, request: Request, response: Response) -> None:
         head = response.head or self._make_head(response)
         if self.answering is ResponseState.LAST or request.is_open or not request.is_plain:
             body = response.body if request.method != "HEAD" else b""
-            self._transport.write(b"%s\r\n%s" % (self._dated(request, head), body))
+            self._transport.write(b"%s\r\n%s" % (self._complete_head(request, head), body))
         else:
             self._transport.write(b"%s%s\r\n%s" % (head, self._shared.date, response.body))
 
     async def _write_long(self, request: Request, response: Response) -> None:
         head = response.head or self._make_head(response)
-        self._transport.write(self._dated(request, head) + b"\r\n")
-        whole = memoryview(response.body if request.method != "HEAD" else b"")
-        for start in range(0, len(whole), PIECE_BYTES):
-            await self._write_piece(whole[start : start + PIECE_BYTES])
+        self._transport.write(self._complete_head(request, head) + b"\r\n")
+        body = memoryview(response.body if request.method != "HEAD" else b"")
+        for start in range(0, len(body), CHUNK_BYTES):
+            await self._write_chunk(body[start : start + CHUNK_BYTES])
 
     async def _write_stream(self, request: Request, stream: Stream) -> None:
         size_bytes = stream.size_bytes
@@ -388,18 +388,18 @@ class Connection(asyncio.Protocol):
         request.keeps_alive &= is_chunked or size_bytes is not None
         headers = stream.headers | ({"Transfer-Encoding": "chunked"} if is_chunked else {})
         head = head_of(200, headers | self._shared.headers, size_bytes)
-        self._transport.write(self._dated(request, head) + b"\r\n")
+        self._transport.write(self._complete_head(request, head) + b"\r\n")
         async with aclosing(stream.pieces) as pieces:
             async for piece in pieces:
                 if piece:
-                    await self._write_piece(
+                    await self._write_chunk(
                         b"%x\r\n%s\r\n" % (len(piece), piece) if is_chunked else piece
                     )
         if is_chunked:
             self._transport.write(b"0\r\n\r\n")
 
-    async def _write_piece(self, piece: bytes | memoryview) -> None:
-        self._transport.write(piece)
+    async def _write_chunk(self, chunk: bytes | memoryview) -> None:
+        self._transport.write(chunk)
         if self._is_unread:
             self._drained = self._loop.create_future()
             await self._drained
@@ -414,9 +414,9 @@ class Connection(asyncio.Protocol):
         response.head = head_of(response.status, headers, len(response.body))
         return response.head
 
-    def _dated(self, request: Request, head: bytes) -> bytes:
+    def _complete_head(self, request: Request, head: bytes) -> bytes:
         """Append the Date header and, if needed, the Connection header to `head`."""
-        if request.is_open and not _may_be_skipped(request):
+        if request.is_open and not _can_drain_body(request):
             request.keeps_alive = False
         if self.answering is ResponseState.LAST or not request.keeps_alive:
             return b"%s%sConnection: close\r\n" % (head, self._shared.date)
@@ -430,33 +430,33 @@ class Connection(asyncio.Protocol):
         if request.is_open:
             request.skip()
         if not request.keeps_alive:
-            self._note(Event.ENDED)
+            self._transition(Event.ENDED)
         self.answering = ANSWERING[self.answering, Event.ANSWERED]
         if self.answering is ResponseState.OVER:
-            self._hang_up(is_sending=request.is_open)
+            self._close(is_sending=request.is_open)
 
-    def _refuse(self, status: HTTPStatus, text: str = "") -> None:
+    def _reject(self, status: HTTPStatus, text: str = "") -> None:
         """Send an error response that does not echo the input, and close the connection."""
         if self._current is not None and self._current is not self._reader.incoming:
             # Let the response in progress finish, and then close without an error response.
-            self._note(Event.ENDED)
-            self._receive(ReceiveState.DROPPED)
+            self._transition(Event.ENDED)
+            self._set_receive_state(ReceiveState.DROPPED)
             return
-        self._note(Event.CUT)
+        self._transition(Event.CUT)
         if self._task is not None:
             self._task.cancel()
             self._current = self._task = None
         body = text or f"{status} {status.phrase}"
         head = head_of(status, TEXT_HEADERS, len(body))
         self._transport.write(b"%sConnection: close\r\n\r\n%s" % (head, body.encode()))
-        self._hang_up(is_sending=True)
+        self._close(is_sending=True)
 
-    def _hang_up(self, *, is_sending: bool) -> None:
+    def _close(self, *, is_sending: bool) -> None:
         """Close the connection, lingering if the client is still sending.
 
         An immediate close would reset the connection, and the client could lose the response.
         """
-        self._receive(ReceiveState.DROPPED)
+        self._set_receive_state(ReceiveState.DROPPED)
         self._line.clear()
         if is_sending and self._transport.can_write_eof():
             self._transport.write_eof()
@@ -465,7 +465,7 @@ class Connection(asyncio.Protocol):
             self._transport.close()
 
 
-def _may_be_skipped(request: Request) -> bool:
+def _can_drain_body(request: Request) -> bool:
     """Return whether the rest of the body is small and sure to arrive, so it can be discarded."""
     size_bytes = int(request.headers.get("content-length", BODY_BYTES_MAX + 1))
     return size_bytes <= BODY_BYTES_MAX and not request.expects_invitation

@@ -36,7 +36,7 @@ logger = logging.getLogger("http")
 
 ERROR_STATUS_MIN: Final = 400
 
-ENDED: Final = (*AT_ONCE, Exception)
+IMMEDIATE_OUTCOMES: Final = (*AT_ONCE, Exception)
 """The types of handler outcomes that do not need to be awaited."""
 
 
@@ -50,7 +50,7 @@ class Meter(Protocol):
         """Record a sample. Durations are in milliseconds."""
 
 
-Elsewhere = Callable[[Request, str, Mapping[str, list[str]], Handle], Awaitable[Answer] | None]
+ForwardHook = Callable[[Request, str, Mapping[str, list[str]], Handle], Awaitable[Answer] | None]
 """A hook that may forward a request, given its path and query parameters.
 
 It returns None to have the request handled locally. It can also fall back to local handling later,
@@ -67,31 +67,31 @@ class Dispatcher(Generic[Parts]):
         router: Router[Parts],
         guard: RequestGuard,
         meter: Meter,
-        elsewhere: Elsewhere | None = None,
+        forward: ForwardHook | None = None,
     ) -> None:
         self._parts, self._router, self._guard, self._meter = parts, router, guard, meter
-        self._elsewhere = elsewhere
+        self._forward = forward
 
     @property
     def handle(self) -> Handle:
         """The request handler to pass to `HttpServer`. It returns errors as responses."""
-        elsewhere = self._elsewhere
-        return self._answer if elsewhere is None else partial(self._answer_elsewhere, elsewhere)
+        forward = self._forward
+        return self._dispatch if forward is None else partial(self._forward_or_dispatch, forward)
 
-    def _answer_elsewhere(
-        self, elsewhere: Elsewhere, request: Request
+    def _forward_or_dispatch(
+        self, forward: ForwardHook, request: Request
     ) -> Answer | Awaitable[Answer]:
         finish = partial(self._finish, request, None, perf_counter())
         try:
             path, _, params = split_target(request.target)
             self._guard.check_request(request.method, path, request.remote, request.headers)
-            answer = elsewhere(request, path, params, self._answer)
+            answer = forward(request, path, params, self._dispatch)
         except Exception as error:
             return finish(error)
-        return self._answer(request) if answer is None else _finished(answer, finish)
+        return self._dispatch(request) if answer is None else _await_and_finish(answer, finish)
 
-    def _answer(self, request: Request) -> Answer | Awaitable[Answer]:
-        began_at = perf_counter()
+    def _dispatch(self, request: Request) -> Answer | Awaitable[Answer]:
+        started_at = perf_counter()
         route: Route[Parts] | None = None
         method = request.method
         answer: Answer | Awaitable[Answer] | Exception
@@ -105,34 +105,40 @@ class Dispatcher(Generic[Parts]):
             handler = route.handler if params or not request.is_ordinary else route.plain_handler
             answer = handler(RequestContext(self._parts, request, route, rest, params))
         except NotAddedError as error:
-            return self._answer_then(request, error.add)
+            return self._load_and_dispatch(request, error.add)
         except Exception as error:
             answer = error
-        if isinstance(answer, ENDED):
-            return self._finish(request, route, began_at, answer)
-        finish = partial(self._finish, request, route, began_at)
-        return answer.then(finish) if isinstance(answer, Pending) else _finished(answer, finish)
+        if isinstance(answer, IMMEDIATE_OUTCOMES):
+            return self._finish(request, route, started_at, answer)
+        finish = partial(self._finish, request, route, started_at)
+        return (
+            answer.then(finish)
+            if isinstance(answer, Pending)
+            else _await_and_finish(answer, finish)
+        )
 
-    async def _answer_then(self, request: Request, add: Callable[[], Awaitable[None]]) -> Answer:
+    async def _load_and_dispatch(
+        self, request: Request, add: Callable[[], Awaitable[None]]
+    ) -> Answer:
         """Load lazily registered routes, then dispatch the request again."""
-        began_at = perf_counter()
+        started_at = perf_counter()
         try:
             await add()
         except Exception as error:
-            return self._finish(request, None, began_at, error)
-        return await awaited(self._answer(request))
+            return self._finish(request, None, started_at, error)
+        return await awaited(self._dispatch(request))
 
     def _finish(
         self,
         request: Request,
         route: Route[Parts] | None,
-        began_at: float,
+        started_at: float,
         outcome: Answer | Exception,
     ) -> Answer:
         """Record a request's duration, log it, and return its response."""
         answer = self._failure(request, outcome) if isinstance(outcome, Exception) else outcome
         if route is not None:
-            self._meter.sample(route.metric, (perf_counter() - began_at) * 1000)
+            self._meter.sample(route.metric, (perf_counter() - started_at) * 1000)
         if logger.isEnabledFor(logging.DEBUG):
             status = answer.status if isinstance(answer, Response) else 200
             line = "%s %s from=%s status=%d"
@@ -155,11 +161,11 @@ class Dispatcher(Generic[Parts]):
         return response
 
 
-async def _finished(
-    answering: Awaitable[Answer], finish: Callable[[Answer | Exception], Answer]
+async def _await_and_finish(
+    pending: Awaitable[Answer], finish: Callable[[Answer | Exception], Answer]
 ) -> Answer:
     try:
-        answer = await answering
+        answer = await pending
     except Exception as error:
         return finish(error)
     return finish(answer)

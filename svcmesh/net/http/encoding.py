@@ -23,7 +23,7 @@ TEXT_HEADERS: Final = {**BASE_HEADERS, "Content-Type": "text/plain; charset=utf-
 
 
 MARK: Final = "\ufffd"
-_RAW: Final = re.compile("[\ud800-\udfff]")
+_SURROGATE: Final = re.compile("[\ud800-\udfff]")
 """Matches surrogates, which represent bytes that are not valid UTF-8."""
 
 
@@ -65,20 +65,20 @@ def compress(body: bytes) -> bytes:
 
 def marked(text: str) -> str:
     """Replace each escaped non-UTF-8 byte in `text` with U+FFFD, for display."""
-    return _RAW.sub(MARK, text)
+    return _SURROGATE.sub(MARK, text)
 
 
 def _escaped(text: str) -> object:
-    return orjson.Fragment(json.dumps(text)) if _RAW.search(text) else text
+    return orjson.Fragment(json.dumps(text)) if _SURROGATE.search(text) else text
 
 
-def _encodable(value: object, spell: Callable[[str], object]) -> object:
+def _encodable(value: object, convert: Callable[[str], object]) -> object:
     match value:
         case str():
-            return spell(value)
+            return convert(value)
         case dict():
-            return {marked(key): _encodable(inner, spell) for key, inner in value.items()}
+            return {marked(key): _encodable(inner, convert) for key, inner in value.items()}
         case list() | tuple():
-            return [_encodable(inner, spell) for inner in value]
+            return [_encodable(inner, convert) for inner in value]
         case _:
             return value

@@ -32,9 +32,11 @@ class RequestGuard:
 
     def __init__(self, settings: GuardSettings, *, hosts: Collection[str] = ()) -> None:
         """`hosts` are this machine's host names, as returned by `local_host_names`."""
-        self._hosts = frozenset(one.lower() for one in (LOCALHOST, *hosts, *settings.allowed_hosts))
-        self._endings = tuple(
-            f".{one.strip('.').lower()}" for one in settings.allowed_domains if one
+        self._hosts = frozenset(
+            name.lower() for name in (LOCALHOST, *hosts, *settings.allowed_hosts)
+        )
+        self._domain_suffixes = tuple(
+            f".{domain.strip('.').lower()}" for domain in settings.allowed_domains if domain
         )
         self.known_hosts: set[bytes] = set()
         """`Host` header values that have already passed `check_host`."""
@@ -88,9 +90,11 @@ class RequestGuard:
         """
         if method != "POST" or self._is_shared or "origin" not in headers:
             return
-        is_asked_for = headers.get("content-type", "").partition(";")[0].strip().lower() == JSON
-        is_own = headers["origin"].partition("://")[2].lower() == headers.get("host", "").lower()
-        if not (is_own or is_asked_for):
+        needs_preflight = headers.get("content-type", "").partition(";")[0].strip().lower() == JSON
+        is_same_origin = (
+            headers["origin"].partition("://")[2].lower() == headers.get("host", "").lower()
+        )
+        if not (is_same_origin or needs_preflight):
             raise ApiError(403, "Cross-origin requests from web pages are not allowed")
 
     def check_host(self, host: str) -> None:
@@ -119,7 +123,7 @@ class RequestGuard:
             name = (urlsplit(f"//{host}").hostname or "").rstrip(".")
         except ValueError:
             return False
-        return name in self._hosts or name.endswith(self._endings) or _is_address(name)
+        return name in self._hosts or name.endswith(self._domain_suffixes) or _is_address(name)
 
     def _may_write(self, client: str | None) -> bool:
         # A Unix socket client has no address, so it is not in any allowed network.
@@ -128,21 +132,23 @@ class RequestGuard:
         address = ip_address(client.partition("%")[0])
         if isinstance(address, IPv6Address) and address.ipv4_mapped:
             address = address.ipv4_mapped
-        return any(address in one for one in self._writers if one.version == address.version)
+        return any(
+            address in network for network in self._writers if network.version == address.version
+        )
 
 
 def names_of_host(hosts_file: Path = HOSTS_FILE) -> set[str]:
     """Return this machine's host name, plus its aliases and loopback names in the hosts file."""
-    own = platform.node()
-    names = {own}
+    hostname = platform.node()
+    names = {hostname}
     try:
         lines = read_limited(hosts_file, SYSTEM_FILE).decode(errors="replace").splitlines()
     except OSError:
         return names
     for line in lines:
-        address, *of_address = line.partition("#")[0].split() or [""]
-        if address.startswith(LOOPBACK) or own in of_address:
-            names.update(of_address)
+        address, *aliases = line.partition("#")[0].split() or [""]
+        if address.startswith(LOOPBACK) or hostname in aliases:
+            names.update(aliases)
     return names
 
 

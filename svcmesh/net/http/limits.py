@@ -64,8 +64,8 @@ class ConnectionBounds:
         """Count a new connection from `client`. Return False if that would exceed a limit."""
         count = self._by_client.get(client, 0)
         is_local = client == "" or ip_address(client).is_loopback
-        most = self._per_client_max() or self._total_max
-        if self._total >= self._total_max or (count >= most and not is_local):
+        client_max = self._per_client_max() or self._total_max
+        if self._total >= self._total_max or (count >= client_max and not is_local):
             self.refused["refused.connections"] += 1
             return False
         self._total += 1

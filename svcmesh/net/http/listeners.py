@@ -70,12 +70,12 @@ def listening_tcp_socket(address: TcpAddress, others: Sequence[Listen]) -> socke
     found = socket.getaddrinfo(
         address.host, address.port, type=socket.SOCK_STREAM, flags=socket.AI_PASSIVE
     )
-    family, *_, place = found[0]
+    family, *_, sockaddr = found[0]
     is_dual = address.host == "::" and not any(
         isinstance(other, TcpAddress) and other.port == address.port and ":" not in other.host
         for other in others
     )
-    return socket.create_server(place, family=family, backlog=BACKLOG, dualstack_ipv6=is_dual)
+    return socket.create_server(sockaddr, family=family, backlog=BACKLOG, dualstack_ipv6=is_dual)
 
 
 def listening_unix_socket(address: UnixAddress, config: UnixSocketSettings) -> socket.socket:
@@ -88,24 +88,24 @@ def listening_unix_socket(address: UnixAddress, config: UnixSocketSettings) -> s
     path = address.path
     if path.exists() and stat.S_ISSOCK(path.stat().st_mode):
         path.unlink()
-    made = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM)
+    sock = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM)
     try:
         # Keep other users from connecting until the owner and mode are set.
         mask = os.umask(0o177)
         try:
-            made.bind(str(path))
+            sock.bind(str(path))
         finally:
             os.umask(mask)
-        _give(path, config)
+        _set_owner_and_mode(path, config)
     except (OSError, ConfigError):
-        made.close()
+        sock.close()
         raise
-    return made
+    return sock
 
 
-def _give(path: Path, config: UnixSocketSettings) -> None:
-    user = _id(config.user, "user", lambda name: pwd.getpwnam(name).pw_uid)
-    group = _id(config.group, "group", lambda name: grp.getgrnam(name).gr_gid)
+def _set_owner_and_mode(path: Path, config: UnixSocketSettings) -> None:
+    user = _resolve_id(config.user, "user", lambda name: pwd.getpwnam(name).pw_uid)
+    group = _resolve_id(config.group, "group", lambda name: grp.getgrnam(name).gr_gid)
     try:
         if user >= 0 or group >= 0:
             os.chown(path, user, group)
@@ -114,7 +114,7 @@ def _give(path: Path, config: UnixSocketSettings) -> None:
         raise ConfigError(f"unix_sockets: {path}: {error.strerror}") from error
 
 
-def _id(name: str, what: str, find: Callable[[str], int]) -> int:
+def _resolve_id(name: str, what: str, find: Callable[[str], int]) -> int:
     """Resolve a user or group name, or a numeric string, to an ID. Return -1 if it is empty."""
     if not name:
         return -1

@@ -149,23 +149,25 @@ def _encode_rows(
         yield
     if distance is not None:
         # Sorting indexes by plain numbers is stable, and several times faster than sorting tuples.
-        items = [items[place] for place in sorted(range(len(items)), key=distances.__getitem__)]
+        items = [
+            items[position] for position in sorted(range(len(items)), key=distances.__getitem__)
+        ]
         yield
-    between = b",\n" if pretty else b","
+    separator = b",\n" if pretty else b","
     before, after = _frame(value, pretty=pretty, is_empty=not items)
     size_bytes = sum(map(len, items))
     if size_bytes <= PART_BYTES:
-        return b"%s%s%s" % (before, between.join(items), after)
-    whole = BytesIO()
-    whole.write(before)
+        return b"%s%s%s" % (before, separator.join(items), after)
+    buffer = BytesIO()
+    buffer.write(before)
     count = max(1, PART_BYTES * len(items) // size_bytes)
     for start in range(0, len(items), count):
         if start:
-            whole.write(between)
-        whole.write(between.join(items[start : start + count]))
+            buffer.write(separator)
+        buffer.write(separator.join(items[start : start + count]))
         yield
-    whole.write(after)
-    return whole.getvalue()
+    buffer.write(after)
+    return buffer.getvalue()
 
 
 def _item_encoder(

@@ -101,7 +101,7 @@ class Request(Struct, eq=False):
     # -- used by the connection
     is_open: bool = True
     """Whether more of the body may still arrive."""
-    _ahead: list[bytes] = []
+    _buffered: list[bytes] = []
     """Body chunks that have arrived but have not been read."""
     ahead_bytes: int = 0
     keeps_alive: bool = True
@@ -111,9 +111,9 @@ class Request(Struct, eq=False):
     """Whether the response includes its body (not HEAD) and needs no Connection header."""
     expects_invitation: bool = False
     """Whether the client waits for `100 Continue` before sending the body."""
-    _is_skipped: bool = False
+    _is_discarding: bool = False
     """Whether the response has been sent, so that the rest of the body is discarded."""
-    _news: asyncio.Future[None] | None = None
+    _body_waiter: asyncio.Future[None] | None = None
     """A future that wakes the reader when more of the body arrives."""
 
     def __post_init__(self) -> None:
@@ -131,17 +131,17 @@ class Request(Struct, eq=False):
             ApiError: 413 if the body exceeds `body_bytes_max`.
         """
         body, parts = self.whole_body, list[bytes]()
-        said = self.headers.get("content-length", "")
-        size_bytes = int(said or 0) if body is None else len(body)
+        declared_length = self.headers.get("content-length", "")
+        size_bytes = int(declared_length or 0) if body is None else len(body)
         if body is None and size_bytes <= self.body_bytes_max:
             size_bytes = 0
-            async for piece in self.pieces():
-                parts.append(piece)
-                size_bytes += len(piece)
+            async for chunk in self.pieces():
+                parts.append(chunk)
+                size_bytes += len(chunk)
                 if size_bytes > self.body_bytes_max:
                     break
         if size_bytes > self.body_bytes_max:
-            size = f"({said} bytes)" if said else ""
+            size = f"({declared_length} bytes)" if declared_length else ""
             text = f"Request body{size} too large, max size: {self.body_bytes_max} bytes"
             raise ApiError(413, text, bound="body")
         if body is None:
@@ -151,16 +151,16 @@ class Request(Struct, eq=False):
     async def pieces(self) -> AsyncIterator[bytes]:
         """Yield the request body in chunks as they arrive. The body can be streamed only once."""
         while True:
-            while self._ahead:
-                piece = self._ahead.pop(0)
-                self.ahead_bytes -= len(piece)
-                yield piece
+            while self._buffered:
+                chunk = self._buffered.pop(0)
+                self.ahead_bytes -= len(chunk)
+                yield chunk
             if not self.is_open:
                 return
-            self._news = asyncio.get_running_loop().create_future()
+            self._body_waiter = asyncio.get_running_loop().create_future()
             assert self.line is not None
             self.line.want_body()
-            await self._news
+            await self._body_waiter
 
     def answer(self, response: Response) -> bool:
         """Write a response from outside the handler, which must then return None.
@@ -181,34 +181,34 @@ class Request(Struct, eq=False):
     def whole_body(self) -> bytes | None:
         """The body if it has arrived completely, otherwise None."""
         if self.body is None and not self.is_open:
-            self.body = b"".join(self._ahead)
+            self.body = b"".join(self._buffered)
         return self.body
 
-    def take_in(self, piece: bytes) -> None:
+    def take_in(self, chunk: bytes) -> None:
         """Buffer a received chunk of the body and wake the reader."""
-        if self._is_skipped:
+        if self._is_discarding:
             return
-        self._ahead.append(piece)
-        self.ahead_bytes += len(piece)
-        if self._news is not None:
-            self._tell()
+        self._buffered.append(chunk)
+        self.ahead_bytes += len(chunk)
+        if self._body_waiter is not None:
+            self._wake_reader()
 
     def skip(self) -> None:
         """Discard the buffered and remaining body, because the response has been sent."""
-        self._is_skipped = True
-        self._ahead.clear()
+        self._is_discarding = True
+        self._buffered.clear()
         self.ahead_bytes = 0
 
     def end(self) -> None:
         """Mark the body as completely received and wake the reader."""
         self.is_open = False
-        if self._news is not None:
-            self._tell()
+        if self._body_waiter is not None:
+            self._wake_reader()
 
-    def _tell(self) -> None:
-        news, self._news = self._news, None
-        if news is not None and not news.done():
-            news.set_result(None)
+    def _wake_reader(self) -> None:
+        waiter, self._body_waiter = self._body_waiter, None
+        if waiter is not None and not waiter.done():
+            waiter.set_result(None)
 
 
 Answer = Response | Stream | None
@@ -222,7 +222,7 @@ async def awaited(answer: Answer | Awaitable[Answer]) -> Answer:
     return await answer if isinstance(answer, Awaitable) else answer
 
 
-NOT_YET: Final = object()
+UNRESOLVED: Final = object()
 
 
 class Pending:
@@ -237,7 +237,7 @@ class Pending:
         The code that resolves this object may be running on behalf of a different request.
         """
         self._steps: list[Callable[[Any], Any]] = []
-        self._outcome: object = NOT_YET
+        self._outcome: object = UNRESOLVED
         self._task: asyncio.Future[None] | None = None
 
     def settle(self, outcome: Answer | Exception) -> None:
@@ -248,7 +248,7 @@ class Pending:
 
     def then(self, step: Callable[[Any], Any]) -> "Pending":
         """Call `step` with the outcome, now or once resolved. Its result replaces the outcome."""
-        if self._outcome is NOT_YET:
+        if self._outcome is UNRESOLVED:
             self._steps.append(step)
         else:
             self._outcome = step(self._outcome)
@@ -257,9 +257,9 @@ class Pending:
     def settle_by(self, work: Callable[[], Awaitable[Answer]]) -> None:
         """Run `work` in a new task, in the request's context, and resolve with its outcome."""
         loop = asyncio.get_running_loop()
-        self._task = loop.create_task(self._settle_by(work), context=self._asked_in)
+        self._task = loop.create_task(self._run_and_resolve(work), context=self._asked_in)
 
-    async def _settle_by(self, work: Callable[[], Awaitable[Answer]]) -> None:
+    async def _run_and_resolve(self, work: Callable[[], Awaitable[Answer]]) -> None:
         try:
             answer = await work()
         except Exception as error:
@@ -274,15 +274,15 @@ class Pending:
             self._task.cancel()
 
     def __await__(self) -> Generator[Any, None, Answer]:
-        settled: asyncio.Future[Answer | Exception] = asyncio.get_running_loop().create_future()
+        future: asyncio.Future[Answer | Exception] = asyncio.get_running_loop().create_future()
 
-        def take(outcome: Answer | Exception) -> None:
-            if not settled.done():
-                settled.set_result(outcome)
+        def on_resolved(outcome: Answer | Exception) -> None:
+            if not future.done():
+                future.set_result(outcome)
 
-        self.then(take)
+        self.then(on_resolved)
         try:
-            outcome = yield from settled
+            outcome = yield from future
         except asyncio.CancelledError:
             self.cancel()
             raise
@@ -292,7 +292,7 @@ class Pending:
             finally:
                 # The traceback references this frame. Break the cycle, which would otherwise keep
                 # the connection alive (`lib/loop/gc_tuning.py`).
-                del outcome, settled
+                del outcome, future
         return outcome
 
 

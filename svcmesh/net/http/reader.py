@@ -24,9 +24,9 @@ from svcmesh.errors import SvcmeshError
 from svcmesh.net.http.limits import BODY_AHEAD_BYTES_MAX, HEAD_BYTES_MAX
 from svcmesh.net.http.messages import ClientConnection, Request, accepts_gzip
 
-KNOWN: Final = ("accept-encoding", "host", "x-consul-token")
+FAST_PATH_HEADERS: Final = ("accept-encoding", "host", "x-consul-token")
 """The only headers that the fast path inspects."""
-_NEED_MORE: Final = frozenset({"connection", "expect", "upgrade"})
+_CONNECTION_HEADERS: Final = frozenset({"connection", "expect", "upgrade"})
 """Headers that affect the connection, and therefore always rule out the fast path."""
 _NO_ASCII: Final = re.compile(rb"[^\x00-\x7f]")
 
@@ -132,7 +132,7 @@ class RequestReader:
         try:
             self._parser.feed_data(data)
         except HttpParserUpgrade as upgrade:
-            self._go_on_without_upgrade(data[upgrade.args[0] :])
+            self._ignore_upgrade(data[upgrade.args[0] :])
         except HttpParserInvalidURLError:
             # Some clients send non-ASCII characters in the URL without escaping them.
             escaped = escape_line(data) if is_first else data
@@ -160,7 +160,7 @@ class RequestReader:
         if self._head_bytes > HEAD_BYTES_MAX:
             raise NoRequestError(HTTPStatus.REQUEST_HEADER_FIELDS_TOO_LARGE)
 
-    def _go_on_without_upgrade(self, rest: bytes) -> None:
+    def _ignore_upgrade(self, rest: bytes) -> None:
         """Ignore a protocol upgrade, and parse `rest` as the body or as the next request."""
         self._parser = HttpRequestParser(self)
         if self._skipped_body:
@@ -190,11 +190,11 @@ class RequestReader:
         self._has_head = self._has_begun = False
         self._head_bytes = 0
         if not (request.is_ordinary and request.keeps_alive):
-            self._heed(fields, request)
+            self._apply_connection_headers(fields, request)
         request.is_plain = request.keeps_alive and not request.is_old and request.method != "HEAD"
         return request
 
-    def _heed(self, fields: Mapping[str, str], request: Request) -> None:
+    def _apply_connection_headers(self, fields: Mapping[str, str], request: Request) -> None:
         """Apply the HTTP version and the Expect and Upgrade headers."""
         parser = self._parser
         request.is_old = parser.get_http_version() != "1.1"
@@ -211,9 +211,9 @@ class RequestReader:
     def on_headers_complete(self) -> None:
         self._has_head = True
 
-    def on_body(self, piece: bytes) -> None:
+    def on_body(self, chunk: bytes) -> None:
         request = self.incoming or self._make_request()
-        request.take_in(piece)
+        request.take_in(chunk)
 
     def on_message_complete(self) -> None:
         """Serve a completed request on the fast path, dispatch it, or mark its body as complete."""
@@ -225,13 +225,13 @@ class RequestReader:
             if known is not None and parser.get_method() == b"GET" and parser.should_keep_alive():
                 coding, host, token = known
                 target = (url[0] if len(url) == 1 else b"".join(url)).decode()
-                gzip = coding != b"" and _takes_gzip(fields[coding])
-                question: Asked = target, gzip
+                gzip = coding != b"" and _accepts_gzip(fields[coding])
+                key: Asked = target, gzip
                 if self._has_tokens:
-                    question = target, gzip, fields.get(token, b"").decode("utf-8", "replace")
-                is_let_in = self._hosts is None or fields.get(host) in self._hosts
-                if is_let_in and self._recall(question):
-                    self._question = question
+                    key = target, gzip, fields.get(token, b"").decode("utf-8", "replace")
+                is_host_allowed = self._hosts is None or fields.get(host) in self._hosts
+                if is_host_allowed and self._recall(key):
+                    self._question = key
                     self._recalled += 1
                     url.clear()
                     fields.clear()
@@ -274,13 +274,13 @@ def _names_of(
     path.
     """
     names = tuple([field.decode("ascii").lower() for field in fields])
-    if not (_NEED_MORE | minded).isdisjoint(names):
+    if not (_CONNECTION_HEADERS | minded).isdisjoint(names):
         return names, None
     sent = dict(zip(names, fields, strict=True))
-    coding, host, token = (sent.get(name, b"") for name in KNOWN)
+    coding, host, token = (sent.get(name, b"") for name in FAST_PATH_HEADERS)
     return names, (coding, host, token)
 
 
 @lru_cache(maxsize=1024)
-def _takes_gzip(accept_encoding: bytes) -> bool:
+def _accepts_gzip(accept_encoding: bytes) -> bool:
     return accepts_gzip(accept_encoding.decode("utf-8", "replace"))

@@ -27,8 +27,8 @@ async def json_response(
     status: int = 200,
 ) -> Response:
     """Build a JSON response for `value`, adding `headers` to the standard ones."""
-    body, dressed = await dress(call, value, {**JSON_HEADERS, **(headers or {})})
-    return Response(body, dressed, status)
+    body, all_headers = await dress(call, value, {**JSON_HEADERS, **(headers or {})})
+    return Response(body, all_headers, status)
 
 
 def empty_response() -> Response:

@@ -83,9 +83,9 @@ class Router(Generic[Parts]):
     def __init__(self) -> None:
         self._exact: dict[str, dict[str, Route[Parts]]] = {}
         self._prefixes: dict[str, dict[str, Route[Parts]]] = {}
-        self._refusals: dict[str, Callable[[str, str], ApiError]] = {}
+        self._method_errors: dict[str, Callable[[str, str], ApiError]] = {}
         """By prefix: builds the error for a method without a route, from the method and subpath."""
-        self._later: dict[tuple[str, ...], tuple[str, Callable[[], object]]] = {}
+        self._lazy: dict[tuple[str, ...], tuple[str, Callable[[], object]]] = {}
         """By path prefixes: the module to import, and the function that adds its routes."""
 
     def add(
@@ -110,32 +110,30 @@ class Router(Generic[Parts]):
         assert method not in routes, f"{method} {path} has a handler already"
         routes[method] = Route(handler, plain or handler, path, metric, body_max, argument)
 
-    def refuse_others(self, prefix: str, refusal: Callable[[str, str], ApiError]) -> None:
+    def refuse_others(self, prefix: str, make_error: Callable[[str, str], ApiError]) -> None:
         """Use `make_error(method, subpath)` for methods that have no route under `prefix`."""
-        self._refusals[prefix] = refusal
+        self._method_errors[prefix] = make_error
 
-    def add_later(
-        self, beginnings: tuple[str, ...], module: str, add: Callable[[], object]
-    ) -> None:
+    def add_later(self, prefixes: tuple[str, ...], module: str, add: Callable[[], object]) -> None:
         """Register routes that are loaded on the first unmatched request under one of `prefixes`.
 
         At that point, `module` is imported in a worker thread, and `add` is called to add them.
         """
-        self._later[beginnings] = module, add
+        self._lazy[prefixes] = module, add
 
     def add_all(self) -> None:
         """Load all lazily registered routes now."""
-        while self._later:
-            self._later.popitem()[1][1]()
+        while self._lazy:
+            self._lazy.popitem()[1][1]()
 
-    async def _add(self, beginnings: tuple[str, ...]) -> None:
-        if beginnings in self._later:
+    async def _load(self, prefixes: tuple[str, ...]) -> None:
+        if prefixes in self._lazy:
             with suppress(ImportError):  # `add` will fail too, with a clearer error.
-                await imported(self._later[beginnings][0])
+                await imported(self._lazy[prefixes][0])
         # A concurrent request may have loaded the routes during the import.
-        if beginnings in self._later:
-            self._later[beginnings][1]()
-            del self._later[beginnings]
+        if prefixes in self._lazy:
+            self._lazy[prefixes][1]()
+            del self._lazy[prefixes]
 
     async def find(self, method: str, path: str, query: str = "") -> tuple[Route[Parts], str]:
         """Resolve a route like `resolve`, loading lazily registered routes if necessary.
@@ -158,30 +156,30 @@ class Router(Generic[Parts]):
             RoutesNotLoadedError: The path's routes have not been loaded yet.
         """
         if path == "/":
-            raise moved("/ui/", query)
+            raise redirect_error("/ui/", query)
         if (routes := self._exact.get(path)) is not None:
-            return routes.get(method) or _refused(routes, method), ""
+            return routes.get(method) or _reject_method(routes, method), ""
         if path + "/" in self._prefixes:
-            raise moved(path + "/", query)
+            raise redirect_error(path + "/", query)
         end = path.rfind("/")
         while end >= 0:
             prefix = path[: end + 1]
             if (routes := self._prefixes.get(prefix)) is not None:
                 rest = path[end + 1 :]
-                if method not in routes and prefix in self._refusals:
-                    raise self._refusals[prefix](method, rest)
-                route = routes.get(method) or _refused(routes, method)
+                if method not in routes and prefix in self._method_errors:
+                    raise self._method_errors[prefix](method, rest)
+                route = routes.get(method) or _reject_method(routes, method)
                 if route.argument and not rest:
                     raise ApiError(400, f"Missing {route.argument}")
                 return route, rest
             end = path.rfind("/", 0, end)
-        for beginnings in self._later:
-            if path.startswith(beginnings):
-                raise NotAddedError(partial(self._add, beginnings))
+        for prefixes in self._lazy:
+            if path.startswith(prefixes):
+                raise NotAddedError(partial(self._load, prefixes))
         raise ApiError(404, "")
 
 
-def moved(path: str, query: str = "", *, is_escaped: bool = False) -> ApiError:
+def redirect_error(path: str, query: str = "", *, is_escaped: bool = False) -> ApiError:
     """Return an `ApiError` that redirects (301) to `path`, preserving the query string.
 
     `is_escaped` means that `path` is already percent-encoded.
@@ -222,7 +220,7 @@ def split_target(target: str) -> tuple[str, str, dict[str, list[str]]]:
         cleaned = posixpath.normpath(path).replace("//", "/")
         cleaned += "/" if path.endswith("/") and cleaned != "/" else ""
         if cleaned != path:
-            raise moved(cleaned, query, is_escaped="%" in path)
+            raise redirect_error(cleaned, query, is_escaped="%" in path)
     if not query:
         return decoded, "", {}
     if "%" in query and _BAD_ESCAPE.search(query):
@@ -235,12 +233,12 @@ def split_target(target: str) -> tuple[str, str, dict[str, list[str]]]:
     for part in filter(None, parts):
         name, _, value = part.partition("=")
         if "%" in part or "+" in part:
-            name, value = (unquote_plus(one, errors="surrogateescape") for one in (name, value))
+            name, value = (unquote_plus(text, errors="surrogateescape") for text in (name, value))
         params.setdefault(name, []).append(value)
     return decoded, query, params
 
 
-def _refused(routes: Mapping[str, Route[Parts]], method: str) -> NoReturn:
+def _reject_method(routes: Mapping[str, Route[Parts]], method: str) -> NoReturn:
     allow = {**BASE_HEADERS, "Allow": ",".join(["OPTIONS", *routes])}
     if method == "OPTIONS":
         raise ApiError(200, "", allow)

@@ -27,7 +27,7 @@ from svcmesh.net.http.writing import date_line
 
 logger = logging.getLogger("http")
 
-ENDING_PAUSE_S: Final = 0.01
+SHUTDOWN_POLL_S: Final = 0.01
 
 
 class HttpServer:
@@ -70,8 +70,8 @@ class HttpServer:
         self._tls, self._handshake_timeout_s = tls, handshake_timeout_s
         self._listeners: list[asyncio.Server] = []
         self._unix_paths: list[Path] = []
-        self._looking: asyncio.TimerHandle | None = None
-        self._ahead: list[Connection] = []
+        self._check_timer: asyncio.TimerHandle | None = None
+        self._unchecked: list[Connection] = []
         """Connections whose timeouts have not yet been checked in this round."""
 
     async def start(self, addresses: Sequence[Listen]) -> list[tuple[str, int]]:
@@ -83,7 +83,7 @@ class HttpServer:
             OSError: An address cannot be bound.
             ConfigError: The owner or mode of a Unix socket cannot be set.
         """
-        self._look_on()
+        self._check_periodically()
         bound: list[tuple[str, int]] = []
         try:
             for address in addresses:
@@ -98,9 +98,9 @@ class HttpServer:
 
     async def _listen(self, address: Listen, others: Sequence[Listen]) -> asyncio.Server:
         if isinstance(address, UnixAddress):
-            made = listening_unix_socket(address, self._unix_sockets)
+            sock = listening_unix_socket(address, self._unix_sockets)
             self._unix_paths.append(address.path)
-            return await take_connections(self._connect, made, backlog=BACKLOG)
+            return await take_connections(self._connect, sock, backlog=BACKLOG)
         assert self._tls is not None or not address.is_tls
         return await take_connections(
             self._connect,
@@ -120,8 +120,8 @@ class HttpServer:
         for path in self._unix_paths:
             path.unlink(missing_ok=True)
         self._unix_paths.clear()
-        if self._looking is not None:
-            self._looking.cancel()
+        if self._check_timer is not None:
+            self._check_timer.cancel()
         loop, connections = asyncio.get_running_loop(), self._shared.connections
         for connection in [*connections]:
             connection.end()
@@ -130,12 +130,12 @@ class HttpServer:
             if loop.time() >= ends_at:
                 for connection in connections:
                     connection.abort()
-            await asyncio.sleep(ENDING_PAUSE_S)
+            await asyncio.sleep(SHUTDOWN_POLL_S)
 
     def under_way(self) -> list[Request]:
         """Return the requests that are being handled, at most one per connection."""
-        found = [connection.current for connection in self._shared.connections]
-        return [request for request in found if request is not None]
+        requests = [connection.current for connection in self._shared.connections]
+        return [request for request in requests if request is not None]
 
     def look(self, now: float) -> None:
         """Refresh the cached time and check the next batch of connections for timeouts.
@@ -145,15 +145,15 @@ class HttpServer:
         self._shared.now, self._shared.date = now, date_line(time.time())
         self._shared.is_logged = logger.isEnabledFor(logging.DEBUG)
         connections = self._shared.connections
-        if not self._ahead:
-            self._ahead = [*connections]
-        some, self._ahead = self._ahead[:LOOKED_AT_MAX], self._ahead[LOOKED_AT_MAX:]
-        for connection in some:
+        if not self._unchecked:
+            self._unchecked = [*connections]
+        batch, self._unchecked = self._unchecked[:LOOKED_AT_MAX], self._unchecked[LOOKED_AT_MAX:]
+        for connection in batch:
             if connection in connections:
                 connection.look(now)
 
-    def _look_on(self) -> None:
+    def _check_periodically(self) -> None:
         loop = asyncio.get_running_loop()
         now = loop.time()
         self.look(now)
-        self._looking = loop.call_at(next_tick_at(LOOK_S, now=now), self._look_on)
+        self._check_timer = loop.call_at(next_tick_at(LOOK_S, now=now), self._check_periodically)

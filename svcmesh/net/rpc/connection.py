@@ -134,14 +134,14 @@ class Connection(asyncio.Protocol):
             on_lost: Called once when the connection closes, if `on_made` was called.
             on_large: Called when the connection buffers a lot of data (see `held_bytes`).
         """
-        self._bounds = bounds = bounds or Bounds()
+        self._limits = bounds = bounds or Bounds()
         self._counters: Counter[str] = Counter() if counters is None else counters
         self._on_made, self._on_lost, self._on_large = on_made, on_lost, on_large
         self._loop = asyncio.get_running_loop()
         self._transport: asyncio.Transport | None = None
-        self._receiving: asyncio.Transport
+        self._socket_transport: asyncio.Transport
         """`_transport`, or its underlying transport with TLS. See `lib/loop/transports.py`."""
-        self._dialled = dialled
+        self._is_dialer = dialled
         sizes = bounds.call_bytes_max, bounds.frame_bytes_max
         self._bytes_out_max, bytes_in_max = sizes if dialled else reversed(sizes)
         self._incoming = FrameBuffer(bytes_in_max)
@@ -156,11 +156,11 @@ class Connection(asyncio.Protocol):
             methods,
             bounds.calls_max,
             counters=self._counters,
-            answer=self._answer,
+            answer=self._respond,
             on_ended=self._close_when_idle,
         )
-        self._tells_tokens = True
-        self._told_token = ""
+        self._sends_tokens = True
+        self._sent_token = ""
         """The ACL token last sent to the peer, which applies it to all following calls."""
         self._challenge = ""
         """The authentication challenge that this side sent or received."""
@@ -169,7 +169,7 @@ class Connection(asyncio.Protocol):
         self._greeted: asyncio.Future[None] = self._loop.create_future()
         """Completes when the peer accepts or rejects the connection."""
         self._tasks = BackgroundTasks()
-        self._long_answers = 0
+        self._large_responses = 0
         """The number of large responses that are being packed or unpacked incrementally."""
         self.state = State.NEW
         """Read-only outside this class."""
@@ -222,12 +222,12 @@ class Connection(asyncio.Protocol):
 
     def keep_secrets(self) -> None:
         """Never send ACL tokens on this connection, because it could be intercepted."""
-        self._tells_tokens = False
+        self._sends_tokens = False
 
     def prove(self, answer: Callable[[str], str]) -> None:
         """Send the response to the peer's challenge, if it sent one. Call this after `ready`."""
         if self._challenge:
-            self._say(ControlMessage.SERVER, answer(self._challenge))
+            self._send_control(ControlMessage.SERVER, answer(self._challenge))
 
     # -- calling ----------------------------------------------------------------------------------
 
@@ -239,14 +239,14 @@ class Connection(asyncio.Protocol):
             RpcRefusedError: The call was not sent.
             RpcClosedError, RpcTimeoutError: The outcome of the call is unknown.
         """
-        answer: asyncio.Future[Body] = self._loop.create_future()
-        call_id = self.begin_call(method, body, partial(settle, answer), timeout_s=timeout_s)
+        response: asyncio.Future[Body] = self._loop.create_future()
+        call_id = self.begin_call(method, body, partial(settle, response), timeout_s=timeout_s)
         try:
-            return await answer
+            return await response
         finally:
             self._waiting.forget(call_id)
             # Break the cycle through the exception's traceback, which would keep `self` alive.
-            del answer
+            del response
 
     def begin_call(
         self, method: str, body: Body, done: Done, *, timeout_s: float, at_once: bool = False
@@ -261,9 +261,9 @@ class Connection(asyncio.Protocol):
         """
         call_id = self._waiting.add(done, method, timeout_s)
         token = TOKEN.get() or ""
-        if token != self._told_token and self._tells_tokens:
-            self._say(ControlMessage.TOKEN, token)
-            self._told_token = token
+        if token != self._sent_token and self._sends_tokens:
+            self._send_control(ControlMessage.TOKEN, token)
+            self._sent_token = token
         try:
             self._send([Kind.CALL, call_id, method, body, int(timeout_s * 1000)])
         except RpcRefusedError:
@@ -299,49 +299,51 @@ class Connection(asyncio.Protocol):
 
         The accepting side tells the peer to stop calling, and serves calls for another `LEAVING_S`.
         """
-        if self._dialled:
-            self._become(State.ENDING)
+        if self._is_dialer:
+            self._transition(State.ENDING)
             self._close_when_idle()
-        elif self._become(State.LEAVING):
-            self._say(ControlMessage.LEAVING)
-            self._bound("leaving", LEAVING_S, self._stop_reading)
+        elif self._transition(State.LEAVING):
+            self._send_control(ControlMessage.LEAVING)
+            self._start_timeout("leaving", LEAVING_S, self._stop_reading)
 
     def _stop_reading(self) -> None:
-        self._become(State.ENDING)
+        self._transition(State.ENDING)
         if self._transport is not None:
             self._transport.pause_reading()
-        self._bound("leaving", LEAVING_S_MAX, self.close)
+        self._start_timeout("leaving", LEAVING_S_MAX, self.close)
         self._close_when_idle()
 
     def _close_when_idle(self) -> None:
-        if self.state is State.ENDING and not (self._waiting or self._served or self._long_answers):
+        if self.state is State.ENDING and not (
+            self._waiting or self._served or self._large_responses
+        ):
             self.close()
 
-    def _become(self, state: State) -> bool:
+    def _transition(self, state: State) -> bool:
         """Change to `state` if `TRANSITIONS` allows it. Return whether the state changed."""
-        has_step = state in STEPS[self.state]
-        if has_step:
+        is_allowed = state in STEPS[self.state]
+        if is_allowed:
             self.state = state
-        return has_step
+        return is_allowed
 
-    def _bound(self, what: str, seconds: float, end: Callable[[], None]) -> None:
+    def _start_timeout(self, what: str, seconds: float, end: Callable[[], None]) -> None:
         """Call `on_timeout` after `seconds`, unless the timeout `name` is canceled first."""
         self._timers[what] = self._loop.call_later(seconds, end)
 
-    def _end_bound(self, what: str) -> None:
+    def _cancel_timeout(self, what: str) -> None:
         timer = self._timers.pop(what, None)
         if timer is not None:
             timer.cancel()
 
-    def _spawn(self, long_answer: Coroutine[Any, Any, None]) -> None:
-        self._long_answers += 1
-        self._tasks.spawn(long_answer).add_done_callback(self._end_long_answer)
+    def _spawn(self, work: Coroutine[Any, Any, None]) -> None:
+        self._large_responses += 1
+        self._tasks.spawn(work).add_done_callback(self._on_large_response_done)
 
-    def _end_long_answer(self, _: object) -> None:
-        self._long_answers -= 1
+    def _on_large_response_done(self, _: object) -> None:
+        self._large_responses -= 1
         if self._transport is not None:
             self._close_when_idle()
-        elif not self._long_answers:
+        elif not self._large_responses:
             self._waiting.close()
 
     def close(self) -> None:
@@ -379,43 +381,43 @@ class Connection(asyncio.Protocol):
             raise RpcRefusedError("RPC send buffer is full: the peer is not reading")
         self._write(packed)
 
-    def _answer(self, frame: list[Body], *, at_once: bool = False) -> None:
+    def _respond(self, frame: list[Body], *, at_once: bool = False) -> None:
         """Send a response. Drop the connection if the buffer is full, so the caller fails fast."""
         if self._is_closing:
             return
         if is_long(frame):
-            self._spawn(self._answer_at_length(frame))
+            self._spawn(self._respond_incrementally(frame))
             return
-        self._write_answer(frame, pack(frame))
+        self._write_response(frame, pack(frame))
         if at_once:
             self._flush()
 
-    async def _answer_at_length(self, frame: list[Body]) -> None:
+    async def _respond_incrementally(self, frame: list[Body]) -> None:
         packed = await in_turns(pack_in_steps(frame))
         if not self._is_closing:
-            self._write_answer(frame, packed)
+            self._write_response(frame, packed)
 
-    def _write_answer(self, frame: list[Body], packed: bytes) -> None:
+    def _write_response(self, frame: list[Body], packed: bytes) -> None:
         if len(packed) > self._bytes_out_max:
             self._counters["dropped.answer-too-large"] += 1
-            most = self._bytes_out_max
-            text = f"the response has {len(packed)} bytes, which exceeds the RPC limit of {most}"
+            limit = self._bytes_out_max
+            text = f"the response has {len(packed)} bytes, which exceeds the RPC limit of {limit}"
             packed = pack([Kind.ERROR, frame[1], "too-large", text])
         if not self._has_room(len(packed)):
             self.drop("unsent")
             return
         self._write(packed)
 
-    def _say(self, word: str, text: str = "") -> None:
+    def _send_control(self, name: str, text: str = "") -> None:
         if not self._is_closing:
-            self._write(pack_about(word, text))
+            self._write(pack_about(name, text))
 
     def _has_room(self, size: int) -> bool:
         assert self._transport is not None
         unsent = self._transport.get_write_buffer_size() + self._unwritten_bytes
         if unsent > LARGE_BYTES:
             self._on_large(self)
-        return unsent + size <= self._bounds.unsent_bytes_max
+        return unsent + size <= self._limits.unsent_bytes_max
 
     def _write(self, packed: bytes) -> None:
         # Batch all frames of one event loop iteration into one system call and one TLS record.
@@ -438,85 +440,85 @@ class Connection(asyncio.Protocol):
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         """Send the opening control message, once connected and after any TLS handshake."""
         assert isinstance(transport, asyncio.Transport)
-        self._transport, self._receiving = transport, receiving(transport)
-        self._become(State.GREETING if self._dialled else State.OPEN)
-        bounds = self._bounds
+        self._transport, self._socket_transport = transport, receiving(transport)
+        self._transition(State.GREETING if self._is_dialer else State.OPEN)
+        bounds = self._limits
         self._on_made(self, transport)
         transport.set_write_buffer_limits(high=bounds.paused_bytes, low=bounds.paused_bytes // 4)
-        if not self._dialled:
-            self._say(ControlMessage.READY, self._challenge)
+        if not self._is_dialer:
+            self._send_control(ControlMessage.READY, self._challenge)
         elif transport.get_extra_info("sslcontext") is None:
-            self._say(ControlMessage.HELLO)
+            self._send_control(ControlMessage.HELLO)
 
     def connection_lost(self, exc: Exception | None) -> None:
         """Fail the pending outgoing calls and cancel the incoming ones."""
         self._transport = None
-        self._become(State.LOST)
-        for what in list(self._timers):
-            self._end_bound(what)
-        self._refuse(exc)
-        if not self._long_answers:
+        self._transition(State.LOST)
+        for name in list(self._timers):
+            self._cancel_timeout(name)
+        self._fail_greeting(exc)
+        if not self._large_responses:
             self._waiting.close()
         self._served.cancel()
-        release(self._receiving)
+        release(self._socket_transport)
         self._on_lost(self)
 
     def pause_writing(self) -> None:
         """Start the stall timeout and, on the accepting side, stop reading calls."""
-        if not self._dialled and self._transport is not None:
+        if not self._is_dialer and self._transport is not None:
             self._transport.pause_reading()
-        self._watch_stall(self._taken_bytes())
+        self._watch_stall(self._sent_bytes())
 
     def resume_writing(self) -> None:
         """Cancel the stall timeout and resume reading after the write buffer has drained."""
-        self._end_bound("stalled")
-        if not self._dialled and not self._is_closing and self.state is not State.ENDING:
+        self._cancel_timeout("stalled")
+        if not self._is_dialer and not self._is_closing and self.state is not State.ENDING:
             assert self._transport is not None
             self._transport.resume_reading()
 
-    def _taken_bytes(self) -> int:
+    def _sent_bytes(self) -> int:
         assert self._transport is not None
         return self._written_bytes - self._transport.get_write_buffer_size()
 
-    def _watch_stall(self, taken_before: int) -> None:
-        def look() -> None:
+    def _watch_stall(self, sent_before: int) -> None:
+        def check_progress() -> None:
             if self._transport is not None:
-                if self._taken_bytes() <= taken_before:
+                if self._sent_bytes() <= sent_before:
                     self.drop("stalled")
                 else:
-                    self._watch_stall(self._taken_bytes())
+                    self._watch_stall(self._sent_bytes())
 
-        self._bound("stalled", self._bounds.stall_s, look)
+        self._start_timeout("stalled", self._limits.stall_s, check_progress)
 
     # -- reading ----------------------------------------------------------------------------------
 
     def data_received(self, data: bytes) -> None:
         """Buffer received bytes and handle every complete frame."""
         if self._incoming.unfinished:
-            self._end_bound("frame-unfinished")
+            self._cancel_timeout("frame-unfinished")
         try:
             for frame in self._incoming.feed_untrusted(data):
-                if len(frame) > LONG_BYTES and self._dialled and is_answer(frame):
-                    self._spawn(self._take_long_answer(frame))
+                if len(frame) > LONG_BYTES and self._is_dialer and is_answer(frame):
+                    self._spawn(self._receive_large_response(frame))
                 else:
-                    self._act_on(unpack_untrusted(frame, containers_max=self._containers_max))
+                    self._handle_frame(unpack_untrusted(frame, containers_max=self._containers_max))
         except FrameError as error:
             self.drop(error.reason)
             return
         unfinished_bytes = len(self._incoming.unfinished)
         if unfinished_bytes:
-            what = "frame-unfinished"
-            self._bound(what, self._bounds.stall_s, partial(self.drop, what))
+            reason = "frame-unfinished"
+            self._start_timeout(reason, self._limits.stall_s, partial(self.drop, reason))
             if unfinished_bytes > LARGE_BYTES:
                 self._on_large(self)
 
-    async def _take_long_answer(self, frame: bytes | bytearray) -> None:
+    async def _receive_large_response(self, frame: bytes | bytearray) -> None:
         try:
-            self._act_on(await in_turns(unpack_in_steps(frame)))
+            self._handle_frame(await in_turns(unpack_in_steps(frame)))
         except FrameError as error:
             self.drop(error.reason)
 
-    def _act_on(self, said: Body) -> None:
+    def _handle_frame(self, said: Body) -> None:
         match said:
             case [Kind.CALL, int() as call_id, str() as method, body, int() as milliseconds]:
                 self._served.serve(call_id, method, body, milliseconds / 1000)
@@ -527,14 +529,14 @@ class Connection(asyncio.Protocol):
             case [Kind.NOTE, str() as method, body]:
                 self._served.take_note(method, body)
             case [Kind.ABOUT, str() as word, str() as text]:
-                self._hear(word, text)
+                self._handle_control(word, text)
             case _:
                 raise FrameError("frame-unreadable")
 
-    def _hear(self, word: str, text: str) -> None:
-        match word:
+    def _handle_control(self, name: str, text: str) -> None:
+        match name:
             case ControlMessage.READY if self.state is State.GREETING:
-                self._become(State.OPEN)
+                self._transition(State.OPEN)
                 self._challenge = text
                 self._greeted.set_result(None)
             case ControlMessage.TOKEN:
@@ -546,9 +548,11 @@ class Connection(asyncio.Protocol):
                 self._served.is_server = True
             case ControlMessage.REFUSED:
                 # Sanitize the reason, because it is logged.
-                said = "".join(one if one.isprintable() else "?" for one in text[:REASON_SHOWN_MAX])
-                self._refuse(RpcRefusedError(f'the peer refused the connection: "{said}"'))
-                self._become(State.ENDING)
+                reason = "".join(
+                    char if char.isprintable() else "?" for char in text[:REASON_SHOWN_MAX]
+                )
+                self._fail_greeting(RpcRefusedError(f'the peer refused the connection: "{reason}"'))
+                self._transition(State.ENDING)
                 self.close()
             case ControlMessage.LEAVING:
                 self.leave()
@@ -556,7 +560,7 @@ class Connection(asyncio.Protocol):
                 # Ignore `hello`, and control messages from newer versions.
                 return
 
-    def _refuse(self, why: Exception | None) -> None:
+    def _fail_greeting(self, why: Exception | None) -> None:
         """Make `ready` raise, unless the peer has already accepted the connection."""
         if not self._greeted.done():
             error = why or RpcRefusedError(HUNG_UP)

@@ -49,10 +49,10 @@ class ControlMessage:
     SERVER: Final = "server"
 
 
-_FEW: Final = 16
-_SHORT_LIST, _LONGER_LISTS = 0x90, (0xDC, 0xDD)
+_FIXARRAY_SIZES: Final = 16
+_FIXARRAY, _LONG_ARRAYS = 0x90, (0xDC, 0xDD)
 """msgpack array markers: fixarray, to which the length is added, and array 16 and array 32."""
-_ANSWER_HEAD: Final = bytes((_SHORT_LIST + 3, Kind.ANSWER))
+_RESPONSE_PREFIX: Final = bytes((_FIXARRAY + 3, Kind.ANSWER))
 
 
 class FrameError(SvcmeshError):
@@ -67,7 +67,7 @@ def is_long(said: Body) -> bool:
     """Return whether `value` is a long list, or has one nested inside short lists."""
     if not isinstance(said, list | tuple):
         return False
-    return len(said) > LONG_ITEMS or (len(said) < _FEW and any(map(is_long, said)))
+    return len(said) > LONG_ITEMS or (len(said) < _FIXARRAY_SIZES and any(map(is_long, said)))
 
 
 def pack_in_steps(parts: list[Body]) -> Generator[None, None, bytes]:
@@ -82,20 +82,20 @@ def _pack_next(value: Body, packed: list[bytes]) -> Generator[None, None, None]:
         packed.append(pack(value))
         return
     packed.append(msgpack.Packer().pack_array_header(len(value)))
-    if len(value) < _FEW:
-        for each in value:
-            yield from _pack_next(each, packed)
+    if len(value) < _FIXARRAY_SIZES:
+        for item in value:
+            yield from _pack_next(item, packed)
         return
-    ahead = iter(tuple(value))
-    while items := list(islice(ahead, ITEMS_PER_STEP)):
+    remaining = iter(tuple(value))
+    while items := list(islice(remaining, ITEMS_PER_STEP)):
         # Strip this batch's own array header.
-        packed.append(pack(items)[1 if len(items) < _FEW else 3 :])
+        packed.append(pack(items)[1 if len(items) < _FIXARRAY_SIZES else 3 :])
         yield
 
 
-def pack_about(word: str, text: str = "") -> bytes:
+def pack_about(name: str, text: str = "") -> bytes:
     """Pack a control message, without the length prefix."""
-    return pack([Kind.ABOUT, word, text])
+    return pack([Kind.ABOUT, name, text])
 
 
 def refusal_frame(text: str) -> bytes:
@@ -117,7 +117,7 @@ def unpack_untrusted(frame: bytes | bytearray, *, containers_max: int | None) ->
             return msgpack.unpackb(frame, strict_map_key=False, ext_hook=read_extension)
         count = containers_max
 
-        def counted(container: Body) -> Body:
+        def count_container(container: Body) -> Body:
             nonlocal count
             count -= 1
             if count < 0:
@@ -128,8 +128,8 @@ def unpack_untrusted(frame: bytes | bytearray, *, containers_max: int | None) ->
             frame,
             strict_map_key=False,
             ext_hook=read_extension,
-            list_hook=counted,
-            object_hook=counted,
+            list_hook=count_container,
+            object_hook=count_container,
         )
     except (ValueError, TypeError, msgpack.UnpackException):
         # TypeError: a list as the key of a map.
@@ -138,7 +138,7 @@ def unpack_untrusted(frame: bytes | bytearray, *, containers_max: int | None) ->
 
 def is_answer(frame: bytes | bytearray) -> bool:
     """Return whether a packed frame is a successful response, without unpacking it."""
-    return frame.startswith(_ANSWER_HEAD)
+    return frame.startswith(_RESPONSE_PREFIX)
 
 
 def unpack_in_steps(frame: bytes | bytearray) -> Generator[None, None, Body]:
@@ -162,7 +162,7 @@ def _unpack_next(
 ) -> Generator[None, None, Body]:
     """Unpack the next value, yielding periodically within long lists."""
     first = frame[unpacker.tell()]
-    if not (_SHORT_LIST <= first < _SHORT_LIST + _FEW or first in _LONGER_LISTS):
+    if not (_FIXARRAY <= first < _FIXARRAY + _FIXARRAY_SIZES or first in _LONG_ARRAYS):
         return unpacker.unpack()
     count, items = unpacker.read_array_header(), list[Body]()
     while len(items) < count:

@@ -17,7 +17,7 @@ OVERDUE_S_MIN: Final = 0.01
 """The minimum interval between deadline checks. A timeout can be reported this much late."""
 
 
-class _Waiting(NamedTuple):
+class _PendingCall(NamedTuple):
     """An outgoing call that is waiting for its response."""
 
     done: Done
@@ -35,7 +35,7 @@ class PendingCalls:
         self._count_max, self._counters, self._on_ended = count_max, counters, on_ended
         self._loop = asyncio.get_running_loop()
         self._last_id = 0
-        self._waiting: dict[int, _Waiting] = {}
+        self._waiting: dict[int, _PendingCall] = {}
         self._overdue: asyncio.TimerHandle | None = None
         """A timer set at or before the earliest deadline.
 
@@ -55,9 +55,9 @@ class PendingCalls:
             raise RpcRefusedError("too many pending RPC calls")
         self._last_id += 1
         ends_at = self._loop.time() + timeout_s
-        self._waiting[self._last_id] = _Waiting(done, ends_at, method)
+        self._waiting[self._last_id] = _PendingCall(done, ends_at, method)
         if self._overdue is None or ends_at < self._overdue.when():
-            self._look_for_overdue_at(ends_at)
+            self._schedule_expiry(ends_at)
         return self._last_id
 
     def forget(self, call_id: int) -> None:
@@ -82,14 +82,14 @@ class PendingCalls:
         for call_id in list(self._waiting):
             self.resolve(call_id, RpcClosedError("connection closed before the response"))
         # Break the reference cycle with the connection (`lib/loop/gc_tuning.py`).
-        self._on_ended = _nobody_minds
+        self._on_ended = _ignore
 
-    def _look_for_overdue_at(self, at: float) -> None:
+    def _schedule_expiry(self, at: float) -> None:
         if self._overdue is not None:
             self._overdue.cancel()
-        self._overdue = self._loop.call_at(at, self._give_up_overdue)
+        self._overdue = self._loop.call_at(at, self._expire_overdue)
 
-    def _give_up_overdue(self) -> None:
+    def _expire_overdue(self) -> None:
         self._overdue = None
         now, next_at = self._loop.time(), inf
         for call_id, waiting in list(self._waiting.items()):
@@ -98,8 +98,8 @@ class PendingCalls:
             else:
                 next_at = min(next_at, waiting.ends_at)
         if next_at < inf:
-            self._look_for_overdue_at(max(next_at, now + OVERDUE_S_MIN))
+            self._schedule_expiry(max(next_at, now + OVERDUE_S_MIN))
 
 
-def _nobody_minds() -> None:
+def _ignore() -> None:
     """Do nothing. This replaces the callback after the connection has closed."""

@@ -25,7 +25,7 @@ def pack(value: object) -> bytes:
         return _encode(value)
     except UnicodeEncodeError:
         plain = msgspec.to_builtins(value, builtin_types=(bytes,))
-        return bytes(msgpack.packb(_spelt_out(plain)))
+        return bytes(msgpack.packb(_wrap_raw_strings(plain)))
 
 
 def has_raw_text(value: object) -> bool:
@@ -64,13 +64,15 @@ def reader_of(form: Any) -> Callable[[Packed], Any]:  # noqa: ANN401 -- a type
     return read_any
 
 
-def _spelt_out(value: Any) -> Any:  # noqa: ANN401 -- what msgpack carries
+def _wrap_raw_strings(value: Any) -> Any:  # noqa: ANN401 -- what msgpack carries
     match value:
         case str() if has_raw_text(value):
             return msgpack.ExtType(RAW_TEXT, value.encode("utf-8", "surrogateescape"))
         case dict():
-            return {_spelt_out(key): _spelt_out(inner) for key, inner in value.items()}
+            return {
+                _wrap_raw_strings(key): _wrap_raw_strings(inner) for key, inner in value.items()
+            }
         case list() | tuple():
-            return [_spelt_out(inner) for inner in value]
+            return [_wrap_raw_strings(inner) for inner in value]
         case _:
             return value

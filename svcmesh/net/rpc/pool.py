@@ -40,18 +40,18 @@ class RpcPool:
         self, *, bounds: Bounds | None = None, rules: OutgoingTlsPolicy | None = None
     ) -> None:
         self.counters: Counter[str] = Counter()
-        self._bounds = bounds
-        self._rules = rules or OutgoingTlsPolicy()
-        self._remarks = ThrottledLog(asyncio.get_running_loop().time)
+        self._limits = bounds
+        self._policy = rules or OutgoingTlsPolicy()
+        self._warnings = ThrottledLog(asyncio.get_running_loop().time)
         self._open: dict[Peer, Connection] = {}
         """The connections used for new calls."""
-        self._made: dict[Connection, Peer] = {}
+        self._connections: dict[Connection, Peer] = {}
         """All connections, including those that are draining."""
-        self._dialling: dict[Peer, asyncio.Task[Connection]] = {}
-        self._dialled_at: dict[Peer, float] = {}
+        self._dialing: dict[Peer, asyncio.Task[Connection]] = {}
+        self._dialed_at: dict[Peer, float] = {}
         self._loss = asyncio.Event()
         """Set when the next connection is lost."""
-        self._notes: dict[Peer, list[tuple[str, Body]]] = {}
+        self._queued_notifications: dict[Peer, list[tuple[str, Body]]] = {}
         """Notifications for peers that are being dialed."""
 
     async def call(
@@ -79,7 +79,7 @@ class RpcPool:
                         connection = await asyncio.shield(self._dial(peer))
             except (OSError, TimeoutError) as error:
                 is_closed = isinstance(error, ConnectionRefusedError)
-                why = "nothing listens there" if is_closed else _why_silent(error)
+                why = "nothing listens there" if is_closed else _describe_dial_error(error)
                 raise RpcRefusedError(
                     f"cannot reach {join_host_port(*to)}: {why}",
                     listens=False if is_closed else None,
@@ -123,10 +123,10 @@ class RpcPool:
                 self.counters["dropped.notes"] += 1
             return
         now = asyncio.get_running_loop().time()
-        if now - self._dialled_at.get(peer, -REDIAL_S) >= REDIAL_S:
-            self._dialled_at[peer] = now
+        if now - self._dialed_at.get(peer, -REDIAL_S) >= REDIAL_S:
+            self._dialed_at[peer] = now
             self._dial(peer)
-        waiting = self._notes.get(peer)
+        waiting = self._queued_notifications.get(peer)
         if waiting is not None and len(waiting) < NOTES_MAX:
             waiting.append((method, body))
         else:
@@ -139,7 +139,9 @@ class RpcPool:
 
     def drop(self, to: Address) -> None:
         """Abort all connections to an address. Their pending calls fail."""
-        for connection in [one for one, peer in self._made.items() if peer[:2] == to]:
+        for connection in [
+            candidate for candidate, peer in self._connections.items() if peer[:2] == to
+        ]:
             connection.abort()
 
     async def loss(self) -> None:
@@ -148,62 +150,64 @@ class RpcPool:
 
     def reconfigure(self, rules: OutgoingTlsPolicy) -> None:
         """Use a new TLS policy. If it differs, existing connections drain and close."""
-        if rules == self._rules:
+        if rules == self._policy:
             return
-        self._rules = rules
+        self._policy = rules
         for connection in list(self._open.values()):
             connection.leave()
 
     def certificate_ends(self) -> dict[Address, float]:
         """Return the expiry of each connected peer's certificate as Unix time, by address."""
-        shown = {peer[:2]: one.peer_certificate for one, peer in self._made.items()}
+        certificates = {
+            peer[:2]: connection.peer_certificate for connection, peer in self._connections.items()
+        }
         return {
             address: ssl.cert_time_to_seconds(certificate["notAfter"])
-            for address, certificate in shown.items()
+            for address, certificate in certificates.items()
             if certificate
         }
 
     async def close(self) -> None:
         """Cancel dials in progress and close all connections."""
-        for task in self._dialling.values():
+        for task in self._dialing.values():
             task.cancel()
-        for connection in list(self._made):
+        for connection in list(self._connections):
             connection.close()
-        await asyncio.gather(*self._dialling.values(), return_exceptions=True)
+        await asyncio.gather(*self._dialing.values(), return_exceptions=True)
 
     def _peer(self, to: Address, datacenter: str) -> Peer:
-        return (to[0], to[1], (datacenter or self._rules.datacenter).lower())
+        return (to[0], to[1], (datacenter or self._policy.datacenter).lower())
 
     def _dial(self, peer: Peer) -> "asyncio.Task[Connection]":
-        task = self._dialling.get(peer)
+        task = self._dialing.get(peer)
         if task is None:
-            self._notes[peer] = []
+            self._queued_notifications[peer] = []
             task = asyncio.get_running_loop().create_task(self._connect(peer))
             task.add_done_callback(seen)
-            self._dialling[peer] = task
+            self._dialing[peer] = task
         return task
 
     async def _connect(self, peer: Peer) -> Connection:
         try:
             async with asyncio.timeout(DIAL_TIMEOUT_S):
                 while True:
-                    rules = self._rules
-                    connection = await self._connected(peer, rules)
-                    if rules == self._rules and connection.is_open:
+                    policy = self._policy
+                    connection = await self._open_connection(peer, policy)
+                    if policy == self._policy and connection.is_open:
                         break
                     # The local or the peer's TLS policy changed during the handshake.
                     connection.leave()
                     await asyncio.sleep(AGAIN_S)
             self._open[peer] = connection
-            self._dialled_at.pop(peer, None)
-            for method, body in self._notes.pop(peer):
+            self._dialed_at.pop(peer, None)
+            for method, body in self._queued_notifications.pop(peer):
                 connection.note(method, body)
             return connection
         finally:
-            self._dialling.pop(peer, None)
-            self.counters["dropped.notes"] += len(self._notes.pop(peer, ()))
+            self._dialing.pop(peer, None)
+            self.counters["dropped.notes"] += len(self._queued_notifications.pop(peer, ()))
 
-    async def _connected(self, peer: Peer, rules: OutgoingTlsPolicy) -> Connection:
+    async def _open_connection(self, peer: Peer, rules: OutgoingTlsPolicy) -> Connection:
         """Connect to a peer, verify its certificate name, and wait until it accepts.
 
         Raises:
@@ -218,10 +222,10 @@ class RpcPool:
         try:
             transport, connection = await loop.create_connection(
                 lambda: Connection(
-                    bounds=self._bounds,
+                    bounds=self._limits,
                     counters=self.counters,
-                    on_made=lambda made, _: self._made.update({made: peer}),
-                    on_lost=self._forget,
+                    on_made=lambda made, _: self._connections.update({made: peer}),
+                    on_lost=self._on_lost,
                 ),
                 *to,
                 ssl=tls,
@@ -230,18 +234,22 @@ class RpcPool:
             )
         except OSError as error:
             if tls is not None and not isinstance(error, ConnectionRefusedError):
-                raise self._not_trusted(to, rules.refusal(error, now_utc=time.time())) from error
+                raise self._rejection_error(
+                    to, rules.refusal(error, now_utc=time.time())
+                ) from error
             raise
         try:
             keep_alive(transport.get_extra_info("socket"))
             found = dns_names(transport.get_extra_info("peercert"))
             if names and set(names).isdisjoint(found):
                 text = f"its certificate is for {', '.join(found)}, not for {' or '.join(names)}"
-                raise self._not_trusted(to, ConnectionRejection("wrong-name", text))
+                raise self._rejection_error(to, ConnectionRejection("wrong-name", text))
             try:
                 await connection.ready()
             except (RpcRefusedError, OSError) as error:
-                raise self._not_trusted(to, rules.refusal(error, now_utc=time.time())) from error
+                raise self._rejection_error(
+                    to, rules.refusal(error, now_utc=time.time())
+                ) from error
             if tls is None and datacenter != rules.datacenter.lower():
                 connection.keep_secrets()
             if rules.prove is not None:
@@ -251,22 +259,22 @@ class RpcPool:
             raise
         return connection
 
-    def _not_trusted(self, to: Address, why: ConnectionRejection) -> RpcRefusedError:
+    def _rejection_error(self, to: Address, why: ConnectionRejection) -> RpcRefusedError:
         self.counters[f"not_connected.{why.reason}"] += 1
         where = join_host_port(*to)
-        self._remarks.warn(where, why.reason, f"no connection to {where}: {why.text}")
+        self._warnings.warn(where, why.reason, f"no connection to {where}: {why.text}")
         return RpcRefusedError(
             f"no connection to {where}: {why.text}", listens=True, reason=why.reason
         )
 
-    def _forget(self, lost: Connection) -> None:
-        peer = self._made.pop(lost)
+    def _on_lost(self, lost: Connection) -> None:
+        peer = self._connections.pop(lost)
         if self._open.get(peer) is lost:
             del self._open[peer]
         self._loss.set()
         self._loss = asyncio.Event()
 
 
-def _why_silent(error: Exception) -> str:
+def _describe_dial_error(error: Exception) -> str:
     # A timeout has no message of its own.
     return str(error) or "no answer"

@@ -76,17 +76,17 @@ class OutgoingTlsPolicy(Struct, frozen=True, kw_only=True):
         A peer that rejects this agent's certificate usually disconnects without giving a reason.
         """
         if isinstance(error, RpcRefusedError):
-            found = ConnectionRejection("refused-by-peer", str(error))
+            rejection = ConnectionRejection("refused-by-peer", str(error))
         elif self.tls is None:
-            found = ConnectionRejection("refused-by-peer", HUNG_UP)
+            rejection = ConnectionRejection("refused-by-peer", HUNG_UP)
         else:
-            found = refusal_of(error)
-        if self.tls is None or (found.reason != "hung-up" and found.text != HUNG_UP):
-            return found
+            rejection = refusal_of(error)
+        if self.tls is None or (rejection.reason != "hung-up" and rejection.text != HUNG_UP):
+            return rejection
         if now_utc >= self.expires_utc:
             return ConnectionRejection("own-expired", "this agent's certificate has expired")
         return ConnectionRejection(
-            found.reason, f"{found.text}: it may not accept this agent's certificate"
+            rejection.reason, f"{rejection.text}: it may not accept this agent's certificate"
         )
 
 

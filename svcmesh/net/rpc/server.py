@@ -32,7 +32,7 @@ CONNECTIONS_MAX: Final = 8192
 HELD_BYTES_MAX: Final = 256 * 1024 * 1024
 """Maximum bytes buffered across all connections. Above it, the largest consumer is dropped."""
 BACKLOG: Final = 512
-DRAIN_LOOK_S: Final = 0.01
+DRAIN_POLL_S: Final = 0.01
 CHALLENGE_BYTES: Final = 16
 ACCEPT_PAUSE_S: Final = 0.5
 """The delay after a failed accept, typically because no file descriptors are left."""
@@ -58,10 +58,10 @@ class RpcServer:
         held_bytes_max: int = HELD_BYTES_MAX,
     ) -> None:
         self.counters: Counter[str] = Counter()
-        self._methods, self._bounds = methods, bounds or Bounds()
-        self._rules = rules or IncomingTlsPolicy()
+        self._methods, self._limits = methods, bounds or Bounds()
+        self._policy = rules or IncomingTlsPolicy()
         self._held_bytes_max = held_bytes_max
-        self._remarks = ThrottledLog(asyncio.get_running_loop().time)
+        self._warnings = ThrottledLog(asyncio.get_running_loop().time)
         self._listener: socket.socket | None = None
         self._by_address: Counter[str] = Counter()
         """Connection counts by address, including handshakes in progress."""
@@ -97,8 +97,8 @@ class RpcServer:
 
         Calls in progress finish first, even on plaintext connections that the new policy forbids.
         """
-        former, self._rules = self._rules, rules
-        if not rules.has_tls_of(former):
+        previous, self._policy = self._policy, rules
+        if not rules.has_tls_of(previous):
             for connection in list(self.connections):
                 connection.leave()
 
@@ -110,7 +110,7 @@ class RpcServer:
         with suppress(TimeoutError):
             async with asyncio.timeout(within_s):
                 while self.connections:  # noqa: ASYNC110  # polling is precise enough
-                    await asyncio.sleep(DRAIN_LOOK_S)
+                    await asyncio.sleep(DRAIN_POLL_S)
 
     async def _stop_listening(self) -> None:
         await self._tasks.end()
@@ -145,7 +145,7 @@ class RpcServer:
                 continue
             except OSError as error:
                 # Usually too many open files. Keep serving the existing connections.
-                self._remarks.warn("", "accept", f"cannot accept connections: {error.strerror}")
+                self._warnings.warn("", "accept", f"cannot accept connections: {error.strerror}")
                 await asyncio.sleep(ACCEPT_PAUSE_S)
                 continue
             sock.setblocking(False)
@@ -153,59 +153,59 @@ class RpcServer:
             if "." in host:
                 host = host.removeprefix("::ffff:")  # an IPv4 client on a dual-stack socket
             self.counters["accepted"] += 1
-            full = self._full(host)
-            if full is not None:
-                self._turn_away(sock, host, full)
+            rejection = self._check_limits(host)
+            if rejection is not None:
+                self._reject(sock, host, rejection)
                 continue
             self._by_address[host] += 1
             self._arriving.add(sock)
-            self._tasks.spawn(self._let_in(sock, host))
+            self._tasks.spawn(self._establish(sock, host))
 
-    def _full(self, host: str) -> ConnectionRejection | None:
+    def _check_limits(self, host: str) -> ConnectionRejection | None:
         if self._by_address.total() >= CONNECTIONS_MAX:
             return ConnectionRejection(
                 "connections", f"there are {CONNECTIONS_MAX} connections already"
             )
-        most = self._rules.per_address_max
-        if self._by_address[host] >= most:
+        limit = self._policy.per_address_max
+        if self._by_address[host] >= limit:
             return ConnectionRejection(
                 "connections-of-address",
-                f"it has {most} connections already (limits.rpc_max_conns_per_client)",
+                f"it has {limit} connections already (limits.rpc_max_conns_per_client)",
             )
         return None
 
-    async def _let_in(self, sock: socket.socket, host: str) -> None:
+    async def _establish(self, sock: socket.socket, host: str) -> None:
         """Detect whether the peer uses TLS, then set up the connection or reject it."""
         self._arriving.discard(sock)
-        rules = self._rules
+        policy = self._policy
         is_made = False
 
-        def made(connection: Connection, transport: asyncio.Transport) -> None:
+        def on_made(connection: Connection, transport: asyncio.Transport) -> None:
             nonlocal is_made
             is_made = True
             certificate = transport.get_extra_info("peercert")
-            if rules.server_names:
-                if set(dns_names(certificate)).isdisjoint(rules.server_names):
+            if policy.server_names:
+                if set(dns_names(certificate)).isdisjoint(policy.server_names):
                     connection.distrust()
-            elif rules.proofs is not None:
-                question = secrets.token_hex(CHALLENGE_BYTES)
-                if rules.proofs(question):
-                    connection.challenge(question, rules.proofs)
+            elif policy.proofs is not None:
+                nonce = secrets.token_hex(CHALLENGE_BYTES)
+                if policy.proofs(nonce):
+                    connection.challenge(nonce, policy.proofs)
             connection.name_caller(host)
             self.connections.add(connection)
             if not is_encrypted:
                 self._plain[connection] = host
-            if not self._rules.has_tls_of(rules):
+            if not self._policy.has_tls_of(policy):
                 # The policy changed during the handshake. Leave after `ready` has been sent.
                 asyncio.get_running_loop().call_soon(connection.leave)
 
-        def lost(connection: Connection) -> None:
+        def on_lost(connection: Connection) -> None:
             self.connections.discard(connection)
             self._plain.pop(connection, None)
             self._forget_address(host)
 
         try:
-            first = await self._first_byte(sock, host, rules)
+            first = await self._first_byte(sock, host, policy)
             if first is None:
                 sock.close()
                 return
@@ -214,20 +214,20 @@ class RpcServer:
             await asyncio.get_running_loop().connect_accepted_socket(
                 lambda: Connection(
                     self._methods,
-                    bounds=self._bounds,
+                    bounds=self._limits,
                     counters=self.counters,
                     dialled=False,
-                    on_made=made,
-                    on_lost=lost,
-                    on_large=lambda _: self._make_room(),
+                    on_made=on_made,
+                    on_lost=on_lost,
+                    on_large=lambda _: self._enforce_memory_limit(),
                 ),
                 sock,
-                ssl=rules.tls if is_encrypted else None,
-                ssl_handshake_timeout=rules.handshake_timeout_s if is_encrypted else None,
+                ssl=policy.tls if is_encrypted else None,
+                ssl_handshake_timeout=policy.handshake_timeout_s if is_encrypted else None,
             )
         except OSError as error:
             # The handshake failed. TLS errors and timeouts are OSErrors too.
-            self._refused(host, refusal_of(error))
+            self._record_rejection(host, refusal_of(error))
         finally:
             if not is_made:
                 self._forget_address(host)
@@ -240,7 +240,7 @@ class RpcServer:
             async with asyncio.timeout(rules.handshake_timeout_s):
                 first = await _peek(sock)
         except OSError as error:
-            self._turn_away(sock, host, refusal_of(error))
+            self._reject(sock, host, refusal_of(error))
             return None
         except asyncio.CancelledError:
             sock.close()
@@ -249,7 +249,7 @@ class RpcServer:
             # The peer closed without sending anything, as a port check does.
             self.counters["silent"] += 1
         elif first == TLS_RECORD and rules.tls is None:
-            self._turn_away(
+            self._reject(
                 sock,
                 host,
                 ConnectionRejection(
@@ -257,7 +257,7 @@ class RpcServer:
                 ),
             )
         elif first != TLS_RECORD and rules.requires_tls:
-            self._turn_away(
+            self._reject(
                 sock,
                 host,
                 ConnectionRejection("not-encrypted", "it does not speak TLS (verify_incoming)"),
@@ -266,9 +266,9 @@ class RpcServer:
             return first
         return None
 
-    def _turn_away(self, sock: socket.socket, host: str, why: ConnectionRejection) -> None:
+    def _reject(self, sock: socket.socket, host: str, why: ConnectionRejection) -> None:
         """Send the rejection reason in plaintext and close the socket."""
-        self._refused(host, why)
+        self._record_rejection(host, why)
         with suppress(OSError):
             # Unread data would make the close reset the connection and lose the reason.
             sock.setblocking(False)
@@ -277,9 +277,9 @@ class RpcServer:
             sock.send(refusal_frame(why.text))
         sock.close()
 
-    def _refused(self, host: str, why: ConnectionRejection) -> None:
+    def _record_rejection(self, host: str, why: ConnectionRejection) -> None:
         self.counters[f"refused.{why.reason}"] += 1
-        self._remarks.warn(host, why.reason, f"refused a connection from {host}: {why.text}")
+        self._warnings.warn(host, why.reason, f"refused a connection from {host}: {why.text}")
 
     # -- bookkeeping ------------------------------------------------------------------------------
 
@@ -288,7 +288,7 @@ class RpcServer:
         if self._by_address[host] <= 0:
             del self._by_address[host]
 
-    def _make_room(self) -> None:
+    def _enforce_memory_limit(self) -> None:
         held = {connection: connection.held_bytes for connection in self.connections}
         if sum(held.values()) > self._held_bytes_max:
             max(held, key=held.__getitem__).drop("memory")

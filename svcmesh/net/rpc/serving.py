@@ -49,7 +49,7 @@ class Methods(Struct, frozen=True):
 NO_METHODS: Final = Methods()
 
 
-class Answer(Protocol):
+class SendResponse(Protocol):
     """Sends a response frame. With `flush`, it is written immediately instead of batched."""
 
     def __call__(self, frame: list[Body], /, *, at_once: bool = False) -> None: ...
@@ -67,11 +67,11 @@ class ServedCalls:
         count_max: int,
         *,
         counters: Counter[str],
-        answer: Answer,
+        answer: SendResponse,
         on_ended: Callable[[], None],
     ) -> None:
         self._methods, self._count_max = methods, count_max
-        self._counters, self._answer, self._on_ended = counters, answer, on_ended
+        self._counters, self._respond, self._on_ended = counters, answer, on_ended
         self.is_server = True
         """Whether the peer may call server-only methods."""
         self.is_excused: Callable[[], bool] = lambda: False
@@ -94,14 +94,14 @@ class ServedCalls:
         """Start handling an incoming call, or respond with an error if it cannot be accepted."""
         call = self._methods.calls.get(method)
         if call is None:
-            self._answer_error(call_id, "unknown-method", method[:METHOD_SHOWN_MAX])
+            self._respond_error(call_id, "unknown-method", method[:METHOD_SHOWN_MAX])
             return
         if not (self.is_server or self._may_call(method)):
-            self._answer_error(call_id, "not-a-server", f"{method} is for servers only")
+            self._respond_error(call_id, "not-a-server", f"{method} is for servers only")
             return
         if len(self) >= self._count_max:
             self._counters["dropped.overloaded"] += 1
-            self._answer_error(call_id, "overloaded", "too many concurrent RPC calls")
+            self._respond_error(call_id, "overloaded", "too many concurrent RPC calls")
             return
         TOKEN.set(self.token or (None if self.is_server else ANONYMOUS))
         CALLER.set(self.caller)
@@ -110,26 +110,26 @@ class ServedCalls:
             loop = asyncio.get_running_loop()
             task = loop.create_task(self._work(call_id, call(body, seconds_left)))
             self._working.add(task)
-            task.add_done_callback(self._end_work)
+            task.add_done_callback(self._on_task_done)
 
     def take_note(self, method: str, body: Body) -> None:
         """Run the handler for a one-way notification. Errors are logged, not sent to the peer."""
-        note = self._methods.notes.get(method)
-        if note is None:
+        handler = self._methods.notes.get(method)
+        if handler is None:
             self._counters["dropped.unknown-note"] += 1
         elif self.is_server or self._may_call(method):
             try:
-                note(body)
+                handler(body)
             except Exception:
                 # A failing handler must not let an untrusted peer break the connection.
-                self._note_failure("note")
+                self._log_failure("note")
 
     def cancel(self) -> None:
         """Cancel all calls in progress, because the connection has closed."""
         for task in self._working:
             task.cancel()
         # Break the reference cycle with the connection (`lib/loop/gc_tuning.py`).
-        self._answer = self._on_ended = _nobody_hears
+        self._respond = self._on_ended = _ignore
 
     def _serve_directly(self, call_id: int, method: str, body: Body) -> bool:
         direct = self._methods.direct.get(method)
@@ -141,45 +141,45 @@ class ServedCalls:
         def reply(answer: Body) -> None:
             self._replying.discard(call)
             if isinstance(answer, RpcError):
-                self._answer_error(call_id, answer.code, answer.text)
+                self._respond_error(call_id, answer.code, answer.text)
             else:
-                self._answer([Kind.ANSWER, call_id, answer], at_once=True)
+                self._respond([Kind.ANSWER, call_id, answer], at_once=True)
             self._on_ended()
 
         self._replying.add(call)
         try:
-            is_taken = direct(body, reply)
+            is_handled = direct(body, reply)
         except Exception:
             # As in `_work`.
-            self._note_failure("call")
+            self._log_failure("call")
             self._replying.discard(call)
-            self._answer_error(call_id, "internal", "internal error")
+            self._respond_error(call_id, "internal", "internal error")
             return True
-        if not is_taken:
+        if not is_handled:
             self._replying.discard(call)
-        return is_taken
+        return is_handled
 
     async def _work(self, call_id: int, work: Awaitable[Body]) -> None:
         try:
-            self._answer([Kind.ANSWER, call_id, await work])
+            self._respond([Kind.ANSWER, call_id, await work])
         except RpcError as error:
-            self._answer_error(call_id, error.code, error.text)
+            self._respond_error(call_id, error.code, error.text)
         except Exception:
             # A bug in one method must not affect other calls. The caller gets a generic error.
-            self._note_failure("call")
-            self._answer_error(call_id, "internal", "internal error")
+            self._log_failure("call")
+            self._respond_error(call_id, "internal", "internal error")
 
-    def _note_failure(self, what: str) -> None:
+    def _log_failure(self, what: str) -> None:
         """Log the exception that is being handled, and count it."""
         self._counters[f"failed.{what}"] += 1
         logger.exception("unexpected error in an RPC %s handler", what)
 
-    def _end_work(self, task: "asyncio.Task[None]") -> None:
+    def _on_task_done(self, task: "asyncio.Task[None]") -> None:
         self._working.discard(task)
         self._on_ended()
 
-    def _answer_error(self, call_id: int, code: str, text: str) -> None:
-        self._answer([Kind.ERROR, call_id, code, text])
+    def _respond_error(self, call_id: int, code: str, text: str) -> None:
+        self._respond([Kind.ERROR, call_id, code, text])
 
     def _may_call(self, method: str) -> bool:
         """Return whether a peer that has not authenticated as a server may call `method`."""
@@ -194,5 +194,5 @@ class ServedCalls:
         return False
 
 
-def _nobody_hears(_: object = None, *, at_once: bool = False) -> None:
+def _ignore(_: object = None, *, at_once: bool = False) -> None:
     """Do nothing. This replaces the callbacks after the connection has closed."""

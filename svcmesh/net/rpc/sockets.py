@@ -5,7 +5,7 @@ from typing import Final
 
 IDLE_S: Final = 15
 PROBES: Final = 4
-ATTEMPTS: Final = 2
+RETRANSMITS_MIN: Final = 2
 """Consecutive retransmission timeouts (0.6 s) that indicate a partition. One may be packet loss."""
 _BACKOFF_AT: Final = 4
 """The offset of `tcpi_backoff`, which counts those timeouts, in Linux's `struct tcp_info`."""
@@ -22,4 +22,4 @@ def keep_alive(sock: socket.socket) -> None:
 def is_unheard(sock: socket.socket) -> bool:
     """Return whether the peer's host has failed to acknowledge repeated TCP retransmissions."""
     info = sock.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, _BACKOFF_AT + 1)
-    return info[_BACKOFF_AT] >= ATTEMPTS
+    return info[_BACKOFF_AT] >= RETRANSMITS_MIN

@@ -23,29 +23,29 @@ class ThrottledLog:
 
     def __init__(self, clock: Callable[[], float]) -> None:
         self._clock = clock
-        self._said: dict[tuple[str, str], float] = {}
-        self._unsaid: dict[tuple[str, str], int] = {}
-        self._began_at = -REPEAT_S
-        self._lines = self._left_out = 0
+        self._logged_at: dict[tuple[str, str], float] = {}
+        self._repeats: dict[tuple[str, str], int] = {}
+        self._window_started_at = -REPEAT_S
+        self._lines = self._suppressed = 0
         """The numbers of lines logged and suppressed in the current window."""
 
     def warn(self, who: str, reason: str, text: str) -> None:
         """Log `text`, unless this `source` and `reason` were logged recently or too much was."""
         now, key = self._clock(), (who, reason)
-        if now - self._said.get(key, -REPEAT_S) < REPEAT_S:
-            self._unsaid[key] = self._unsaid.get(key, 0) + 1
+        if now - self._logged_at.get(key, -REPEAT_S) < REPEAT_S:
+            self._repeats[key] = self._repeats.get(key, 0) + 1
             return
-        if now - self._began_at >= REPEAT_S:
-            if self._left_out:
-                logger.warning("suppressed %d more RPC connection warnings", self._left_out)
-            self._began_at, self._lines, self._left_out = now, 0, 0
+        if now - self._window_started_at >= REPEAT_S:
+            if self._suppressed:
+                logger.warning("suppressed %d more RPC connection warnings", self._suppressed)
+            self._window_started_at, self._lines, self._suppressed = now, 0, 0
         if self._lines >= LINES_MAX:
-            self._left_out += 1
+            self._suppressed += 1
             return
         self._lines += 1
-        if len(self._said) >= KEYS_MAX:
-            self._said.clear()
-            self._unsaid.clear()
-        self._said[key] = now
-        more = self._unsaid.pop(key, 0)
+        if len(self._logged_at) >= KEYS_MAX:
+            self._logged_at.clear()
+            self._repeats.clear()
+        self._logged_at[key] = now
+        more = self._repeats.pop(key, 0)
         logger.warning("%s%s", text, f" ({more} more times since)" if more else "")

@@ -79,7 +79,7 @@ def make_authority(
     serial = secrets.randbits(SERIAL_BITS)
     now = now_utc or datetime.now(UTC)
     subtrees = [x509.DNSName(domain) for domain in permitted]
-    made = sign(
+    certificate = sign(
         key.public_key(),
         key,
         name=common_name(f"svcmesh Agent CA {serial}"),
@@ -89,7 +89,7 @@ def make_authority(
         uses=("digital_signature", *SIGNS),
         also=[x509.NameConstraints(subtrees, None)] if permitted else (),
     )
-    return Pair(made.public_bytes(serialization.Encoding.PEM), key_pem(key))
+    return Pair(certificate.public_bytes(serialization.Encoding.PEM), key_pem(key))
 
 
 def make_certificate(
@@ -109,8 +109,8 @@ def make_certificate(
         raise CertificateError(f"no PEM-encoded data found: {error}") from error
     if not isinstance(issuer_key, ec.EllipticCurvePrivateKey):
         raise CertificateError("the CA's key is not an ECDSA key")
-    ends = now + timedelta(days=days)
-    _check_may_sign(issuer, issuer_key, subject, now, ends)
+    not_after = now + timedelta(days=days)
+    _check_may_sign(issuer, issuer_key, subject, now, not_after)
     try:
         name = common_name(subject.name)
         alternatives = [
@@ -119,24 +119,24 @@ def make_certificate(
         ]
     except ValueError as error:
         raise CertificateError(f"invalid certificate name: {subject.name}: {error}") from error
-    also: list[x509.ExtensionType] = [x509.SubjectAlternativeName(alternatives)]
+    extensions: list[x509.ExtensionType] = [x509.SubjectAlternativeName(alternatives)]
     if subject.purpose is not Purpose.CLI:
         # Agents act as both TLS servers and TLS clients.
         usages = [ExtendedKeyUsageOID.SERVER_AUTH, ExtendedKeyUsageOID.CLIENT_AUTH]
-        also.append(x509.ExtendedKeyUsage(usages))
+        extensions.append(x509.ExtendedKeyUsage(usages))
     key = ec.generate_private_key(ec.SECP256R1())
-    made = sign(
+    certificate = sign(
         key.public_key(),
         issuer_key,
         issuer,
         name=name,
         serial=secrets.randbits(SERIAL_BITS),
         begins=now,
-        ends=ends,
+        ends=not_after,
         uses=("digital_signature", "key_encipherment"),
-        also=also,
+        also=extensions,
     )
-    return Pair(made.public_bytes(serialization.Encoding.PEM), key_pem(key))
+    return Pair(certificate.public_bytes(serialization.Encoding.PEM), key_pem(key))
 
 
 def parse_address(text: str) -> IPv4Address | IPv6Address:
@@ -174,10 +174,14 @@ def _check_may_sign(
     except x509.ExtensionNotFound:
         return
     permitted = [
-        one.value for one in constraints.permitted_subtrees or () if isinstance(one, x509.DNSName)
+        subtree.value
+        for subtree in constraints.permitted_subtrees or ()
+        if isinstance(subtree, x509.DNSName)
     ]
     for name in subject.all_names():
-        if permitted and not any(name == one or name.endswith(f".{one}") for one in permitted):
+        if permitted and not any(
+            name == domain or name.endswith(f".{domain}") for domain in permitted
+        ):
             raise CertificateError(
                 "x509: a root or intermediate certificate is not authorized to sign for this "
                 f'name: DNS name "{name}" is not permitted by any constraint'

@@ -70,11 +70,13 @@ class TlsMaterial:
         """
         self._settings = settings
         self._contexts = _load(settings)
-        self.https = _front(lambda: self._contexts.https) if settings.serves_https else None
+        self.https = (
+            _listener_context(lambda: self._contexts.https) if settings.serves_https else None
+        )
         """The context for the HTTPS listener. It stays the same object across reloads."""
-        self.grpc = _front(lambda: self._contexts.grpc) if settings.serves_grpc else None
+        self.grpc = _listener_context(lambda: self._contexts.grpc) if settings.serves_grpc else None
         """The context for the gRPC listener. It stays the same object across reloads."""
-        self._set_up_fronts()
+        self._update_listener_contexts()
         self._warn()
 
     def prepare(self, settings: TlsSettings) -> Contexts:
@@ -90,7 +92,7 @@ class TlsMaterial:
         if prepared.fingerprint == self._contexts.fingerprint:
             return False
         self._settings, self._contexts = settings, prepared
-        self._set_up_fronts()
+        self._update_listener_contexts()
         self._warn()
         return True
 
@@ -115,9 +117,9 @@ class TlsMaterial:
             domains=settings.domains if settings.verify_server_hostname else (),
             expires_utc=next(
                 (
-                    one.expires_utc.timestamp()
-                    for one in self.certificates
-                    if one.path == settings.internal_rpc.cert_file
+                    certificate.expires_utc.timestamp()
+                    for certificate in self.certificates
+                    if certificate.path == settings.internal_rpc.cert_file
                 ),
                 inf,
             ),
@@ -139,45 +141,47 @@ class TlsMaterial:
         return self._contexts.certificates
 
     @property
-    def _misnomer(self) -> str:
+    def _server_name_error(self) -> str:
         """An error message if this server's certificate lacks the server name, otherwise empty."""
         settings, file = self._settings, self._settings.internal_rpc.cert_file
-        ours = (one for one in self.certificates if one.path == file and not one.is_authority)
-        own = next((one.names for one in ours), None)
+        own_certificates = (
+            cert for cert in self.certificates if cert.path == file and not cert.is_authority
+        )
+        names = next((cert.names for cert in own_certificates), None)
         wanted = server_names(settings.datacenter, settings.domains)
-        if own is None or not (settings.is_server and settings.verify_server_hostname):
+        if names is None or not (settings.is_server and settings.verify_server_hostname):
             return ""
-        if not set(wanted).isdisjoint(own):
+        if not set(wanted).isdisjoint(names):
             return ""
         return (
-            f"cert_file: {file} is for {', '.join(own) or 'no host'}, not for "
+            f"cert_file: {file} is for {', '.join(names) or 'no host'}, not for "
             f"{' or '.join(wanted)}: other agents will not accept this agent as a server"
         )
 
-    def _set_up_fronts(self) -> None:
+    def _update_listener_contexts(self) -> None:
         # The minimum version and verify mode come from the listener's context, which starts the
         # handshake. Certificates and CAs come from the context it switches to
         # (`_listener_context`).
         current = self._contexts
-        for front, behind in ((self.https, current.https), (self.grpc, current.grpc)):
-            if front is not None and behind is not None:
-                front.minimum_version = behind.minimum_version
-                front.verify_mode = behind.verify_mode
+        for listener, delegate in ((self.https, current.https), (self.grpc, current.grpc)):
+            if listener is not None and delegate is not None:
+                listener.minimum_version = delegate.minimum_version
+                listener.verify_mode = delegate.verify_mode
 
     def _warn(self) -> None:
-        if misnomer := self._misnomer:
-            logger.error("%s", misnomer)
+        if message := self._server_name_error:
+            logger.error("%s", message)
         expires = self._contexts.expires_utc
         if expires is None:
             return
-        left = expires - datetime.now(UTC)
-        if left <= timedelta(0):
+        remaining = expires - datetime.now(UTC)
+        if remaining <= timedelta(0):
             logger.error("cert_file: this agent's certificate expired on %s", expires.date())
-        elif left < EXPIRY_WARNING:
+        elif remaining < EXPIRY_WARNING:
             logger.warning(
                 "cert_file: this agent's certificate expires on %s, in %d days",
                 expires.date(),
-                left.days,
+                remaining.days,
             )
 
 
@@ -194,22 +198,26 @@ class CallInsight:
         return self._tls.expires_utc
 
 
-def _front(current: Callable[[], ssl.SSLContext | None]) -> ssl.SSLContext:
+def _listener_context(current: Callable[[], ssl.SSLContext | None]) -> ssl.SSLContext:
     """Return a permanent listener context that delegates each handshake to `current()`."""
-    front = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    listener = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
 
-    def take_over(connection: ssl.SSLSocket | ssl.SSLObject, _: str, __: ssl.SSLContext) -> None:
-        behind = current()
-        assert behind is not None
-        connection.context = behind
+    def switch_context(
+        connection: ssl.SSLSocket | ssl.SSLObject, _: str, __: ssl.SSLContext
+    ) -> None:
+        delegate = current()
+        assert delegate is not None
+        connection.context = delegate
 
     # This is called for every handshake, even if the client sends no SNI.
-    front.sni_callback = take_over
-    return front
+    listener.sni_callback = switch_context
+    return listener
 
 
 def _load(settings: TlsSettings) -> Contexts:
-    all_files = [_Files(one) for one in (settings.internal_rpc, settings.https, settings.grpc)]
+    all_files = [
+        _Files(profile) for profile in (settings.internal_rpc, settings.https, settings.grpc)
+    ]
     files, https_files, grpc_files = all_files
     https = grpc = incoming = outgoing = None
     if settings.serves_https:
@@ -229,8 +237,8 @@ def _load(settings: TlsSettings) -> Contexts:
     if settings.calls_consul:
         consul, consul_shared = files.consul_context(), files.consul_context()
         consul_shared.set_alpn_protocols(["h2", "http/1.1"])
-    read = b"".join(one.digest for one in all_files)
-    certificates = {one.path: one for each in all_files for one in each.certificates}
+    digests = b"".join(loaded.digest for loaded in all_files)
+    certificates = {cert.path: cert for loaded in all_files for cert in loaded.certificates}
     return Contexts(
         https,
         grpc,
@@ -238,9 +246,10 @@ def _load(settings: TlsSettings) -> Contexts:
         outgoing,
         consul,
         consul_shared,
-        fingerprint=hashlib.sha256(settings.revision.encode() + read).digest(),
+        fingerprint=hashlib.sha256(settings.revision.encode() + digests).digest(),
         expires_utc=min(
-            (one.expires_utc for one in certificates.values() if not one.is_authority), default=None
+            (cert.expires_utc for cert in certificates.values() if not cert.is_authority),
+            default=None,
         ),
         certificates=tuple(certificates.values()),
     )
@@ -290,7 +299,7 @@ class _Files:
                 # OpenSSL's message for a non-PEM file is not helpful on its own.
                 raise ConfigError(
                     f"cert_file {tls.cert_file}, key_file {tls.key_file}: "
-                    f"not a matching PEM certificate and key: {_why(error)}"
+                    f"not a matching PEM certificate and key: {_error_text(error)}"
                 ) from error
         for authority in self._authorities:
             try:
@@ -298,7 +307,9 @@ class _Files:
                 context.load_verify_locations(cadata=authority.decode("ascii", "ignore"))
             except (ValueError, ssl.SSLError) as error:
                 where = f"ca_file: {tls.ca_file}" if tls.ca_file else f"ca_path: {tls.ca_path}"
-                raise ConfigError(f"{where}: no PEM certificates found: {_why(error)}") from error
+                raise ConfigError(
+                    f"{where}: no PEM certificates found: {_error_text(error)}"
+                ) from error
         return context
 
 
@@ -311,7 +322,7 @@ def _authorities(tls: TlsProfile) -> list[bytes]:
     try:
         paths = files_of(Path(tls.ca_path))
     except OSError as error:
-        raise ConfigError(f"ca_path: {tls.ca_path}: {_why(error)}") from error
+        raise ConfigError(f"ca_path: {tls.ca_path}: {_error_text(error)}") from error
     if not paths:
         raise ConfigError(f"ca_path: {tls.ca_path}: the directory has no files")
     return [_read(str(path), "ca_path") for path in paths]
@@ -321,10 +332,10 @@ def _read(path: str, setting: str) -> bytes:
     try:
         return read_limited(path, CREDENTIAL_FILE) if path else b""
     except OSError as error:
-        raise ConfigError(f"{setting}: {path}: {_why(error)}") from error
+        raise ConfigError(f"{setting}: {path}: {_error_text(error)}") from error
 
 
-def _why(error: Exception) -> str:
+def _error_text(error: Exception) -> str:
     return getattr(error, "strerror", None) or str(error)
 
 
@@ -355,14 +366,14 @@ def _certificates(tls: TlsProfile, own: bytes, authorities: Sequence[bytes]) -> 
         names = tuple(name.lower() for name in san.get_values_for_type(x509.DNSName))
     except (x509.ExtensionNotFound, x509.DuplicateExtension, ValueError):
         names = ()
-    ends_utc = min(one.not_valid_after_utc for one in chain)
-    found = [Certificate(tls.cert_file, ends_utc, names=names)]
-    issuers = {one.issuer for one in chain}
+    expires_utc = min(cert.not_valid_after_utc for cert in chain)
+    found = [Certificate(tls.cert_file, expires_utc, names=names)]
+    issuers = {cert.issuer for cert in chain}
     signing = [
-        one.not_valid_after_utc
+        cert.not_valid_after_utc
         for authority in authorities
-        for one in readable(authority)
-        if one.subject in issuers
+        for cert in readable(authority)
+        if cert.subject in issuers
     ]
     if signing:
         found.append(Certificate(tls.ca_file or tls.ca_path, max(signing), is_authority=True))
