@@ -1,7 +1,7 @@
-"""A disk that fails at any step.
+"""Fault injection for disk writes.
 
-`Disk` stands between the code and the system calls that change files. It can stop everything at
-the n-th of them, as a crash does, or refuse it, as a full or dying disk does.
+`Disk` wraps the system calls that modify files. It can fail the n-th call with a simulated crash,
+or with an error as a full or failing disk would.
 """
 
 import errno
@@ -21,11 +21,11 @@ CALLS = (
 
 
 class Crash(BaseException):
-    """The process is gone: nothing after it runs, no handler of an error either."""
+    """A simulated crash. It derives from BaseException so that error handlers do not catch it."""
 
 
 class Disk:
-    """Counts the calls that change files; the one numbered `stop_at` meets `fate`."""
+    """Records the calls that modify files, and raises `make_error()` on call number `stop_at`."""
 
     def __init__(self, stop_at: int, fate: Callable[[], BaseException]) -> None:
         self.calls: list[str] = []
@@ -38,7 +38,7 @@ class Disk:
             self.calls.append(name)
             if len(self.calls) == self._stop_at:
                 if name in ("write", "pwrite"):
-                    # Half of it reaches the disk.
+                    # Half of the data reaches the disk.
                     descriptor, data, *at = args
                     real(descriptor, bytes(data)[: len(data) // 2], *at)
                 raise self._fate()
@@ -56,12 +56,12 @@ def failing(disk: Disk) -> Iterator[Disk]:
 
 
 def refusal() -> OSError:
-    """What a full disk says."""
+    """Return the error that a full disk causes."""
     return OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
 
 
 class FullDisk(GroupCommitter):
-    """A disk that is full until somebody makes room."""
+    """A committer that fails every write while `is_full` is set."""
 
     is_full = True
 

@@ -1,4 +1,4 @@
-"""The data directory on a disk that fails: at any step, on any byte, for as long as it likes."""
+"""The data directory survives crashes and disk errors at every step of a commit."""
 
 import errno
 import os
@@ -15,7 +15,7 @@ NEW = {"node-id": b"newer", "epoch": b"22", "serf/peers.json": b"[1, 2]", "servi
 
 
 def read(root: Path) -> dict[str, bytes | None]:
-    """What a start would find."""
+    """Return the content that a restarted agent would load."""
     data_dir = DataDir(root, journaled=("services/",))
     found = {name: data_dir._read(name) for name in OLD}
     data_dir.close()
@@ -29,7 +29,7 @@ def with_old(root: Path) -> DataDir:
 
 
 def steps(folder: Path) -> int:
-    """How many calls a commit makes."""
+    """Return the number of system calls that a commit makes."""
     data_dir = with_old(folder / "count")
     with failing(Disk(0, Crash)) as disk:
         data_dir.commit(dict(NEW))
@@ -64,7 +64,7 @@ def test_a_disk_that_refuses_any_step_loses_nothing_and_can_be_tried_again(
         data_dir = with_old(root)
         with failing(Disk(step, refusal)) as disk, pytest.raises(StorageError) as caught:
             data_dir.commit(dict(NEW))
-        assert str(root) in str(caught.value), "the text names the folder"
+        assert str(root) in str(caught.value), "the message names the directory"
         assert os.strerror(number) in str(caught.value)
         for name in OLD:
             assert data_dir._read(name) in (OLD[name], NEW[name]), (step, disk.calls[-1], name)
@@ -89,7 +89,7 @@ def test_no_name_is_given_to_content_that_is_not_yet_on_disk(tmp_path: Path) -> 
     for at, call in enumerate(disk.calls):
         if call in ("replace", "rename"):
             assert disk.calls[at - 1] == "fsync", disk.calls
-    assert disk.calls[-1] == "fsync", "the folder, after the last name in it"
+    assert disk.calls[-1] == "fsync", "the directory is synced after the last rename"
 
 
 def test_files_are_for_their_owner_only(tmp_path: Path) -> None:

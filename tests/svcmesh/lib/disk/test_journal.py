@@ -1,4 +1,4 @@
-"""The journal of registrations: what was acknowledged is there, whatever happens in between."""
+"""The journal preserves every acknowledged change across crashes, damage and disk errors."""
 
 import errno
 import os
@@ -19,7 +19,7 @@ CHANGES: list[dict[str, bytes | None]] = [
 
 
 def states() -> list[dict[str, bytes]]:
-    """What holds after each number of single changes."""
+    """Return the expected values after each individual change."""
     found: list[dict[str, bytes]] = [{}]
     for batch in CHANGES:
         for name, value in batch.items():
@@ -91,7 +91,7 @@ def test_a_damaged_line_loses_itself_only_and_the_file_is_set_aside(
     again = Journal(path)
     kept = again.load()
     assert kept.items() <= values.items()
-    # A flip of a line end joins two lines, or of any other byte to one splits one.
+    # Corrupting a newline joins two lines, and creating a newline splits one.
     assert len(kept) >= len(values) - 2
     assert (folder / "journal.corrupt").read_bytes() == bytes(content)
     assert "damaged" in again.warnings[0]
@@ -112,7 +112,7 @@ def test_any_bytes_can_be_loaded_and_continued(
 
 
 def failing_once(real: Callable[..., int], after: int) -> Callable[..., int]:
-    """`os.write` that takes `after` bytes and then finds the disk full, once."""
+    """Return an `os.write` that writes `after` bytes at a time and fails once with ENOSPC."""
     state = {"failed": False}
 
     def write(fd: int, data: bytes) -> int:

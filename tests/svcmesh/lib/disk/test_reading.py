@@ -1,4 +1,4 @@
-"""Pieces of a file that others read too, and close."""
+"""Reads from a shared file that may be closed concurrently."""
 
 import asyncio
 import os

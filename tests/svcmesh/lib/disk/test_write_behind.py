@@ -1,4 +1,4 @@
-"""A file for which nobody waits says the latest in the end, however often the disk refuses."""
+"""A write-behind file eventually has the latest content, despite failed writes."""
 
 import asyncio
 

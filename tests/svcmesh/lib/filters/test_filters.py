@@ -1,6 +1,6 @@
-"""The filter language. The oracle is what a real Consul 1.8 answered: `recorded.tsv`.
+"""The filter language, compared with responses recorded from Consul 1.8 in `recorded.tsv`.
 
-Its columns: kind of row, expression, status, and the number of rows found or the error.
+Its columns are the row type, the expression, the status, and the match count or error message.
 """
 
 import time
@@ -29,7 +29,7 @@ RECORDED = [
 
 
 def instance() -> ServiceRow:
-    """What was registered with the Consul that the answers were recorded from."""
+    """Return the service instance that was registered in Consul for the recording."""
     node = NodeRow(None, "fx")
     node.name = "fx"
     node.record = NodeRecord(
@@ -128,7 +128,7 @@ def test_parentheses_may_stand_sixty_four_deep() -> None:
 
 def test_sixty_four_times_not_are_none() -> None:
     assert finds("not " * 64 + "Port == 80")
-    with pytest.raises(FilterSyntaxError, match="more than 64 times not"):
+    with pytest.raises(FilterSyntaxError, match="more than 64 consecutive 'not' operators"):
         finds("not " * 65 + "Port == 80")
 
 

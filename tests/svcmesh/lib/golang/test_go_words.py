@@ -1,4 +1,4 @@
-"""Complaints are those of Consul 1.8.7 about the same expressions."""
+"""Regular expression errors match those of Consul 1.8.7 for the same patterns."""
 
 import pytest
 

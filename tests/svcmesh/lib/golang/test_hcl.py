@@ -1,4 +1,4 @@
-"""HCL 1 against values that a real Consul 1.8.7 shows for the same texts."""
+"""The HCL 1 parser, compared with the values that Consul 1.8.7 reads from the same input."""
 
 from contextlib import suppress
 
@@ -81,14 +81,14 @@ def test_fields_of_repeated_blocks_stay_apart() -> None:
 @pytest.mark.parametrize(
     ("text", "problem"),
     [
-        # Consul's words.
+        # Messages that match Consul's.
         ("data_dir = foo", "At 1:12: Unknown token: IDENT foo"),
         ('data_dir: "/x"', "At 1:9: illegal char"),
         ('a = 1\nl = [ "a" "b" ]', "error parsing list, expected comma or list end, got: STRING"),
         ("a = 1\nports { http = 1\n", "object expected closing RBRACE got: EOF"),
         ('a = "x\ny"', "literal not terminated"),
         ('a "x }}"\nb', "key 'b' expected start of object ('{') or assignment ('=')"),
-        # Ours.
+        # Messages specific to svcmesh.
         ("a = ", "At 1:6: Unexpected end of file"),
         ("a = [1", "error parsing list, expected comma or list end, got: EOF"),
         ("}", "At 1:1: expected: IDENT | STRING got: RBRACE"),

@@ -5,7 +5,7 @@ from svcmesh.lib.golang.json_fields import JsonFields
 
 
 class Key(str):
-    """One that can be followed."""
+    """A string that supports weak references."""
 
 
 def test_a_long_name_of_a_field_is_not_remembered() -> None:

@@ -1,4 +1,4 @@
-"""Texts of URLs as people write them, and what rules of Go's net/url make of them."""
+"""URL escaping follows the rules of Go's net/url."""
 
 import pytest
 

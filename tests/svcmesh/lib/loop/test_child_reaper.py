@@ -1,4 +1,4 @@
-"""A program that we run ends with us, also when we are killed."""
+"""Child processes are terminated when their parent exits, even if it is killed."""
 
 import signal
 import subprocess
@@ -39,7 +39,7 @@ def test_a_program_goes_with_all_that_it_has_started(
             stdout=subprocess.PIPE,
         )
         assert parent.stdout is not None
-        # That it runs does not say that we had time to have it guarded.
+        # A running child may not have been registered with the reaper yet.
         assert [parent.stdout.readline() for _ in range(2)] == [b"guarded\n"] * 2
         wait_until(lambda: pipe.is_held, what="the program runs")
         parent.send_signal(number)

@@ -1,4 +1,4 @@
-"""Programs that the agent runs have the descriptor limit that it was given itself."""
+"""Child processes get the agent's original file descriptor limit."""
 
 import asyncio
 import resource
@@ -13,7 +13,7 @@ from svcmesh.lib.loop.children import raise_descriptor_limit, start_child
 
 @pytest.fixture(autouse=True)
 def limit(monkeypatch: pytest.MonkeyPatch) -> Iterator[int]:
-    """A soft limit that this process is started with."""
+    """Simulate starting this process with a low soft limit."""
     monkeypatch.setattr(children, "_given", None)
     before = resource.getrlimit(resource.RLIMIT_NOFILE)
     resource.setrlimit(resource.RLIMIT_NOFILE, (300, before[1]))

@@ -1,4 +1,4 @@
-"""Work that many changes ask for."""
+"""Coalescing of repeated triggers into one call."""
 
 import asyncio
 

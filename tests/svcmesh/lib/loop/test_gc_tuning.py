@@ -1,4 +1,4 @@
-"""Full passes of the garbage collector: a long one is over what stays, and is not repeated."""
+"""Garbage collector tuning: the survivors of a slow full collection are frozen."""
 
 import gc
 from collections.abc import Callable, Iterator
@@ -10,12 +10,12 @@ from svcmesh.lib.loop.gc_tuning import PASS_S_MAX, CollectorWatch, paused
 
 
 class Passes:
-    """Of a watched collector: each takes `length_s`, by the watch's clock."""
+    """A `GcTuner` with a fake clock on which each collection takes `length_s`."""
 
     def __init__(self) -> None:
         self.length_s = 0.0
         self.soon: list[Callable[[], object]] = []
-        """What the watch wants to be called."""
+        """The callbacks that the tuner has scheduled."""
         self._ticks = count()
         self.watch = CollectorWatch(self.soon.append, clock=self._clock)
 

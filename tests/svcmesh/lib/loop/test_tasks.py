@@ -23,5 +23,5 @@ async def test_who_wants_the_same_shares_the_work_and_it_outlives_who_began_it()
         await first
     may_end.set()
     assert await second == 1
-    # What is over is begun anew.
+    # A finished task is not reused.
     assert await want() == 2

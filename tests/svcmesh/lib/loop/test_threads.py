@@ -1,4 +1,4 @@
-"""Calls that hang keep nobody from working, and the process not from ending."""
+"""Hung blocking calls neither delay other calls nor prevent shutdown."""
 
 import asyncio
 import threading

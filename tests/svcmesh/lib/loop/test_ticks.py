@@ -9,7 +9,7 @@ def test_who_looks_at_multiples_of_a_period_looks_together(begun_at: float) -> N
     for every_s in (1.0, 5.0):
         looks[every_s] = [next_tick_at(every_s, now=begun_at)]
         for _ in range(20):
-            # Timers run at their time or up to a millisecond off.
+            # Timers can fire up to a millisecond early or late.
             for off_s in (-0.001, 0.001):
                 following = next_tick_at(every_s, now=looks[every_s][-1] + off_s)
             assert following == looks[every_s][-1] + every_s

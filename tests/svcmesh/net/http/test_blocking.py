@@ -1,4 +1,4 @@
-"""Queries that wait for one change: answered in slices, each once, with what is ready."""
+"""Blocking queries share one response, which is written to each of them once, in time slices."""
 
 import asyncio
 import gc
@@ -29,7 +29,7 @@ def ready(index: int, body: bytes) -> CachedResponse:
 
 
 class Client:
-    """A connection that can be written to, or not."""
+    """A fake connection that either accepts or declines direct responses."""
 
     def __init__(self, *, reads: bool = True) -> None:
         self.got: list[bytes] = []
@@ -48,7 +48,7 @@ class Client:
 
 
 WENT_ON = Response(b"went on")
-"""What a query is settled with that goes on by itself."""
+"""The result of a query that was resumed instead of receiving the shared response."""
 
 
 class Query(Waiter):
@@ -63,14 +63,14 @@ class Query(Waiter):
 
 
 class Queries:
-    """Waits for changes of a real view; what is ready is set by the test."""
+    """Blocking queries on a real catalog view, with a cached response that the test controls."""
 
     def __init__(self) -> None:
         self.agent = FakeAgent()
         self.agent.change(ExternalNode("e"), NodeRecord(name="e", address="a", datacenter="dc1"))
         self.ready: CachedResponse | None = None
         self.builds = False
-        """Whether whoever goes on builds the answer."""
+        """Whether a resumed query builds the shared response."""
         self.waiting = BlockingQueries(self.agent.view, self._ready_for)
 
     def _ready_for(self, question: Question) -> CachedResponse | None:
@@ -88,7 +88,7 @@ class Queries:
         service: str = "web",
         wait_s: float = 30,
     ) -> Query:
-        """A client that waits; None is one without a connection."""
+        """Start a blocking query. A client of None means a request without a connection."""
         query = Query(
             line.request if line else Request("GET", "", {}),
             question,
@@ -204,7 +204,7 @@ def test_who_hangs_up_first_leaves_the_answer_to_others() -> None:
 
 
 def test_many_answers_are_written_in_slices(monkeypatch: pytest.MonkeyPatch) -> None:
-    # A clock on which each look takes a millisecond.
+    # A clock that advances by a millisecond on each reading.
     readings = iter(number / 1000 for number in range(10**6))
     monkeypatch.setattr("svcmesh.net.http.blocking.perf_counter", readings.__next__)
 
@@ -293,7 +293,7 @@ def test_a_connection_that_was_answered_while_it_waited_serves_on() -> None:
             assert head_lines(head) == head_lines(built_head)
             assert body == built
             assert b"more%d" % number in body
-        # What comes next is served, whether the task of the last request has ended or not.
+        # The next request is served whether or not the previous request's task has finished.
         assert (await wire.ask(PLAIN))[1] == body
         assert (await wire.ask(b"GET /v1/status/peers HTTP/1.1\r\nHost: localhost\r\n\r\n"))[
             1

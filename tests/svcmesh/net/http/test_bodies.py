@@ -1,4 +1,4 @@
-"""What counts as a JSON body: what Go's decoder takes, which is more than valid JSON."""
+"""JSON request bodies are decoded as leniently as by Go's decoder."""
 
 import pytest
 

@@ -1,4 +1,4 @@
-"""Requests that repeat: their answers are the ordinary ones, and never older than the catalog."""
+"""Cached responses are identical to fresh ones, and are never older than the catalog."""
 
 import pytest
 
@@ -12,7 +12,7 @@ from tests.svcmesh.net.http.wire import Wire, head_lines, run
 
 WEB = b"GET /v1/health/service/web HTTP/1.1\r\nHost: localhost\r\n\r\n"
 OFTEN = 3
-"""The first answer is built, the second is a kept one, the third is that without a parser."""
+"""The first response is built, the second is cached, and the third also skips the parser."""
 
 
 def test_repeated_requests_get_the_same_answer_until_the_catalog_changes() -> None:
@@ -69,7 +69,7 @@ def test_a_request_in_pieces_is_answered_on_a_connection_that_repeats_itself(cut
     async def scenario(wire: Wire) -> None:
         whole = [await wire.ask(WEB) for _ in range(OFTEN)]
         wire.writer.write(WEB[:cut])
-        # Read by the server as a piece of its own.
+        # Make the server read this fragment separately.
         await wire.other_connection_has_been_served()
         assert (await wire.ask(WEB[cut:]))[1] == whole[0][1]
         assert (await wire.ask(WEB))[1] == whole[0][1]
@@ -83,7 +83,7 @@ def test_pipelined_requests_are_answered_in_order() -> None:
     async def scenario(wire: Wire) -> None:
         for _ in range(OFTEN):
             web, node_list = await wire.ask(WEB), await wire.ask(nodes)
-        # The first is another one, and is built.
+        # The first request has a different query string, so it is not cached.
         wire.writer.write(nodes.replace(b"nodes", b"nodes?a=b") + WEB + nodes)
         bodies = [(await wire.read())[1] for _ in range(3)]
         assert bodies == [node_list[1], web[1], node_list[1]]
@@ -128,7 +128,7 @@ def test_a_body_like_all_that_came_before_it_is_no_request() -> None:
     async def scenario(wire: Wire) -> None:
         await wire.ask(WEB)
         assert (await wire.ask(both))[0].startswith(b"HTTP/1.1 200 ")
-        # The second time it is the body of the request that it ended with.
+        # The second copy is the body of the PUT that the first copy ended with.
         assert (await wire.ask(both))[0].startswith(b"HTTP/1.1 405 ")
         assert (
             b'"Node":"e"'

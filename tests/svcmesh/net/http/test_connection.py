@@ -1,4 +1,4 @@
-"""What a server of HTTP owes its clients, whatever it is asked."""
+"""HTTP/1.1 protocol behavior of a server connection, independent of any endpoint."""
 
 import asyncio
 import contextlib
@@ -34,7 +34,7 @@ class Peer:
         self.server, self.reader, self.writer = server, reader, writer
 
     async def ask(self, data: bytes, *, has_body: bool = True) -> tuple[bytes, bytes]:
-        """Send bytes, and read the head and the body of one answer."""
+        """Send bytes, and return the head and body of one response."""
         self.writer.write(data)
         head = await self.reader.readuntil(b"\r\n\r\n")
         fields = dict(line.split(b": ", 1) for line in head.split(b"\r\n")[1:-2])
@@ -43,7 +43,7 @@ class Peer:
 
 
 def run(handle: Handle, scenario: Callable[[Peer], Coroutine[None, None, None]]) -> None:
-    """Run a scenario against a server that answers with `handle`."""
+    """Run a scenario against a server whose request handler is `handle`."""
 
     async def main() -> None:
         server = HttpServer(
@@ -64,7 +64,7 @@ def run(handle: Handle, scenario: Callable[[Peer], Coroutine[None, None, None]])
 
 
 async def echo(request: Request) -> Answer:
-    """What was asked."""
+    """Respond with the request's method, target and body."""
     try:
         body = await request.read()
     except ApiError as error:

@@ -1,4 +1,4 @@
-"""How answers are written."""
+"""JSON encoding of response bodies."""
 
 import tracemalloc
 

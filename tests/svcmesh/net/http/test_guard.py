@@ -1,4 +1,4 @@
-"""Who may call the API by which name."""
+"""Validation of the Host header against DNS rebinding."""
 
 from pathlib import Path
 
@@ -16,7 +16,7 @@ SETTINGS = GuardSettings(
 def is_let_in(client: str, host: str) -> bool:
     guard = RequestGuard(SETTINGS, hosts=("web1",))
     try:
-        # Twice: what was let in once is remembered.
+        # Check twice, because accepted hosts are cached.
         for _ in range(2):
             guard.check_request("GET", "/v1/x", client, {"host": host})
     except ApiError as error:

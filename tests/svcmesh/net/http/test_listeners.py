@@ -1,4 +1,4 @@
-"""Where the API listens, and what it lets through, on real sockets."""
+"""HTTP API listeners and access restrictions, tested on real sockets."""
 
 import asyncio
 import socket
@@ -31,7 +31,7 @@ def tls_config(folder: Path, hcl: str = "") -> AgentConfig:
 
 def client_context(folder: Path, name: str = "") -> ssl.SSLContext:
     context = ssl.create_default_context(cafile=str(folder / "ca.pem"))
-    # Ours are plainer than Python wants them since 3.13.
+    # The test certificates lack extensions that Python 3.13's strict mode requires.
     context.verify_flags &= ~ssl.VERIFY_X509_STRICT
     if name:
         context.load_cert_chain(folder / f"{name}.pem", folder / f"{name}.key")
@@ -202,7 +202,7 @@ def test_closed_endpoints_writes_from_elsewhere_and_headers_are_consuls() -> Non
         assert await call("GET", "/v1/agent/members") == blocked
         assert await call("GET", "/v1/agent/%6dembers") == blocked
         assert (await call("GET", "/v1/catalog/nodes"))[0] == 200
-        assert (await call("GET", "/v1/catalog/nodes"))[0] == 200, "also from what is kept"
+        assert (await call("GET", "/v1/catalog/nodes"))[0] == 200, "also from the cache"
         assert await call("PUT", "/v1/agent/leave") == (403, "Access is restricted")
         await server.close()
 

@@ -1,4 +1,4 @@
-"""Long lists: the same JSON as all at once, in slices, from kept fragments."""
+"""Incremental JSON encoding of lists, and the cache of encoded rows."""
 
 import asyncio
 import json
@@ -92,7 +92,7 @@ def test_others_get_their_turn_while_a_long_list_is_made(
             await asyncio.sleep(0)
         return turns
 
-    # Ten slices' work; a busy machine makes more of it.
+    # The work takes ten time slices, or more on a busy machine.
     assert asyncio.run(main()) >= 8
 
 

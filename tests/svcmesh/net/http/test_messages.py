@@ -1,4 +1,4 @@
-"""What logs and other agents are told of a request, and for whom one is worked on."""
+"""Redaction of request targets, and the context and lifetime of deferred responses."""
 
 import asyncio
 import gc

@@ -1,4 +1,4 @@
-"""From bytes to requests."""
+"""Parsing of HTTP requests from bytes."""
 
 import pytest
 

@@ -1,4 +1,4 @@
-"""Paths, methods, encodings and connections, whatever the endpoint."""
+"""Routing, encoding and connection handling that apply to all HTTP endpoints."""
 
 import asyncio
 import gc
@@ -330,7 +330,7 @@ def test_of_many_connections_at_one_moment_a_turn_of_the_loop_takes_some() -> No
             while bounds.taken < len(clients):
                 bounds.taken_in_turn = 0
                 await asyncio.sleep(0)
-        # Since Python 3.14 asyncio takes one more than it is told to.
+        # Since Python 3.14, asyncio accepts one more connection than the backlog.
         assert bounds.most_taken <= ACCEPTS_MAX + 1
         for client in clients:
             client.close()
@@ -354,7 +354,7 @@ def test_a_refused_connection_is_told_so() -> None:
 
 
 async def exchange(client: Client, *parts: bytes) -> list[bytes]:
-    """Send parts of a request that ends its connection; the heads between them, and the answer."""
+    """Send a request in parts. Return the interim response heads and the final response."""
     host, _, port = client.base.removeprefix("http://").partition(":")
     reader, writer = await asyncio.open_connection(host, int(port))
     received = []

@@ -1,4 +1,4 @@
-"""A connection goes through its states as the tables have it, whatever the client and we do."""
+"""An HTTP connection follows its transition tables for any sequence of events."""
 
 import asyncio
 from collections.abc import Callable
@@ -14,7 +14,7 @@ from svcmesh.net.http.states import ANSWERING, Event, ReceiveState, ResponseStat
 
 
 class Wire(asyncio.Transport):
-    """A client that hangs up only when a test has it do so."""
+    """A fake transport that records whether it is paused or closed."""
 
     def __init__(self) -> None:
         super().__init__()
@@ -45,7 +45,7 @@ class Wire(asyncio.Transport):
 
 
 class Walk:
-    """One connection, and what can happen to it."""
+    """Drives one connection through events, one method per event."""
 
     def __init__(self) -> None:
         self.wire, self.asked = Wire(), list[Pending]()

@@ -1,4 +1,4 @@
-"""A connection to the API, byte by byte."""
+"""A raw TCP client for byte-level tests of the HTTP API."""
 
 import asyncio
 from collections.abc import AsyncIterator, Callable, Coroutine
@@ -12,7 +12,7 @@ from tests.svcmesh.api.fakes import FakeAgent
 
 
 class Wire:
-    """One connection of bytes to the API of a fake agent with one instance of `web`."""
+    """A raw connection to the API of a fake agent that has one instance of `web`."""
 
     def __init__(
         self, agent: FakeAgent, api: HttpApi, place: tuple[str, int], streams: "Streams"
@@ -22,7 +22,7 @@ class Wire:
 
     @property
     def recalled(self) -> int:
-        """How many answers were given without a look at the request."""
+        """The number of responses served on the fast path."""
         return self._api.counters()["hot_answers"]
 
     def register(self, service_id: str, *, name: str = "web") -> None:
@@ -34,7 +34,7 @@ class Wire:
         return await self.read()
 
     async def read(self) -> tuple[bytes, bytes]:
-        """The head and the body of the next answer."""
+        """Return the head and body of the next response."""
         head = await self.reader.readuntil(b"\r\n\r\n")
         length = next(
             int(line.split(b":")[1])
@@ -44,12 +44,12 @@ class Wire:
         return head, await self.reader.readexactly(length)
 
     async def second(self) -> "Wire":
-        """Another connection to the same server."""
+        """Open a second connection to the same server."""
         streams = await asyncio.open_connection(*self.place)
         return Wire(self._agent, self._api, self.place, streams)
 
     async def other_connection_has_been_served(self) -> None:
-        """By then the server has read what was written before."""
+        """Complete a request on a new connection, so the server has read all earlier writes."""
         await self.writer.drain()
         reader, writer = await asyncio.open_connection(*self.place)
         writer.write(
@@ -86,5 +86,5 @@ def run(scenario: Callable[[Wire], Coroutine[None, None, None]]) -> None:
 
 
 def head_lines(head: bytes) -> set[bytes]:
-    """The lines of a head but for its date."""
+    """Return the lines of a response head, except the Date header."""
     return {line for line in head.split(b"\r\n") if not line.startswith(b"Date:")}

@@ -1,4 +1,4 @@
-"""The states of a connection: whatever happens, it takes the steps of its table and no others."""
+"""An RPC connection makes exactly the state transitions in its table."""
 
 import asyncio
 from collections.abc import Callable
@@ -14,7 +14,7 @@ from tests.svcmesh.net.rpc.test_strangers import Recorder, frame
 
 class Transport(Recorder):
     def pause_reading(self) -> None:
-        """Nothing comes by itself."""
+        """Do nothing, because this transport never delivers data by itself."""
 
 
 INPUTS: Final[dict[str, Callable[[Connection], object]]] = {
@@ -28,7 +28,7 @@ INPUTS: Final[dict[str, Callable[[Connection], object]]] = {
 
 
 async def states_of(inputs: tuple[str, ...], *, dialled: bool) -> list[State]:
-    """Those that a connection is in, one after the other."""
+    """Return the sequence of states that a connection goes through for these inputs."""
     one = Connection(dialled=dialled)
     states = [one.state]
     one.connection_made(Transport())

@@ -1,4 +1,4 @@
-"""Calls without a task on either side: the same answers, the same errors."""
+"""RPC calls on the task-free fast path give the same responses and errors as other calls."""
 
 import asyncio
 import gc
@@ -15,7 +15,7 @@ Address = tuple[str, int]
 
 
 class Callee:
-    """Replies directly to what it is told to, and by a task to the rest."""
+    """Handles some bodies on the fast path, and the rest in a task."""
 
     def __init__(self) -> None:
         self.replies: list[Reply] = []
@@ -47,7 +47,7 @@ class Callee:
 
 
 class Caller:
-    """Calls, and collects what came of it."""
+    """Starts calls and collects their outcomes."""
 
     def __init__(self, pool: RpcPool, to: Address) -> None:
         self.pool, self.to = pool, to
@@ -136,7 +136,7 @@ def test_a_peer_that_gives_many_calls_one_id_has_no_more_of_them_for_that() -> N
     async def main() -> None:
         callee, counters, said = Callee(), Counter[str](), list[list[Any]]()
 
-        def answer(frame: list[Any], *, at_once: bool = False) -> None:
+        def answer(frame: list[Any], **_: bool) -> None:
             said.append(frame)
 
         served = ServedCalls(
@@ -159,7 +159,7 @@ def test_a_direct_call_leaves_no_garbage_for_the_collector() -> None:
             Callee().methods,
             1,
             counters=Counter(),
-            answer=lambda _, at_once: None,
+            answer=lambda _, **__: None,
             on_ended=lambda: None,
         )
         gc.collect()
@@ -177,4 +177,4 @@ def test_a_method_that_fails_is_counted(caplog: pytest.LogCaptureFixture) -> Non
         assert server.counters["failed.call"] == 1
 
     run(scenario)
-    assert "a call failed" in caplog.text
+    assert "unexpected error in an RPC call handler" in caplog.text

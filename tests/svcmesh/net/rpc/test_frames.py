@@ -1,4 +1,4 @@
-"""Long answers, which are unpacked in steps."""
+"""Incremental packing and unpacking of large RPC responses."""
 
 import msgpack
 import pytest

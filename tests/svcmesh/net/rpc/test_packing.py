@@ -1,4 +1,4 @@
-"""Texts with bytes that are no UTF-8, on their way from one agent to another."""
+"""Strings with non-UTF-8 bytes survive RPC encoding."""
 
 import msgpack
 import pytest

@@ -1,4 +1,4 @@
-"""Calls between agents over real sockets, and what strangers may do to a connection."""
+"""RPC calls over real sockets, including invalid input and policy changes."""
 
 import asyncio
 import gc
@@ -32,7 +32,7 @@ Address = tuple[str, int]
 
 
 class Callee:
-    """The methods of the tests."""
+    """The RPC methods that the tests call."""
 
     def __init__(self) -> None:
         self.notes: list[object] = []
@@ -120,7 +120,7 @@ def test_a_method_that_breaks_answers_so_and_leaves_the_connection_up(
         assert await pool.call(to, "echo", 1, timeout_s=5) == 1
 
     run(scenario)
-    assert "a call failed" in caplog.text
+    assert "unexpected error in an RPC call handler" in caplog.text
 
 
 def test_nobody_at_the_address_means_nothing_was_done() -> None:
@@ -227,7 +227,7 @@ def test_what_is_no_frame_costs_the_connection_only(data: bytes, reason: str) ->
     async def scenario(_: Callee, server: RpcServer, pool: RpcPool, to: Address) -> None:
         reader, writer = await asyncio.open_connection(*to)
         writer.write(data)
-        # What follows the `ready` that everybody is told is the end.
+        # The server sends `ready` and then closes the connection.
         with suppress(ConnectionResetError):
             await reader.read()
         writer.close()
@@ -316,7 +316,7 @@ def test_who_hangs_on_to_an_old_connection_is_not_heard_there_any_more(
 def test_a_connection_that_was_dialled_by_former_rules_is_not_used() -> None:
     async def scenario(_: Callee, server: RpcServer, pool: RpcPool, to: Address) -> None:
         calling = asyncio.create_task(pool.call(to, "echo", 1, timeout_s=5))
-        while not pool.counters["dialled"]:  # noqa: ASYNC110 -- nobody would set an event
+        while not pool.counters["dialled"]:  # noqa: ASYNC110 -- there is no event to wait for
             await asyncio.sleep(0)
         pool.reconfigure(OutgoingTlsPolicy(datacenter="dc2"))
         assert await calling == 1

@@ -1,4 +1,4 @@
-"""What the kernel says of a connection."""
+"""Detection of unacknowledged retransmissions from the kernel's TCP_INFO."""
 
 import socket
 from typing import cast
@@ -9,7 +9,7 @@ from svcmesh.net.rpc.sockets import is_unheard
 
 
 class Socket:
-    """Says so much of `struct tcp_info` (linux/tcp.h) as is asked for."""
+    """A fake socket that returns the requested prefix of `struct tcp_info` (linux/tcp.h)."""
 
     def __init__(self, *info: int) -> None:
         self._info = bytes(info)

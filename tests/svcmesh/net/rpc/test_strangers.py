@@ -1,4 +1,4 @@
-"""What a peer may do to a server: it costs one connection, and memory within bounds."""
+"""A misbehaving RPC peer loses only its own connection, and uses bounded memory."""
 
 import asyncio
 import struct
@@ -67,7 +67,7 @@ def serve(
     rules: IncomingTlsPolicy | None = None,
     held_bytes_max: int = 1 << 30,
 ) -> None:
-    """Run a scenario against a server; whoever behaves must be answered at its end."""
+    """Run a scenario against a server, then check that a well-behaved client is still served."""
 
     async def main() -> None:
         server = RpcServer(METHODS, bounds=bounds, rules=rules, held_bytes_max=held_bytes_max)
@@ -85,13 +85,12 @@ def serve(
 
 
 async def until(claim: Callable[[], object]) -> None:
-    """Give way to the server until something is so; `serve` bounds the time."""
-    while not claim():  # noqa: ASYNC110 -- nobody would set an event
+    """Yield to the server until `condition()` is true. `serve` enforces the timeout."""
+    while not claim():  # noqa: ASYNC110 -- there is no event to wait for
         await asyncio.sleep(0)
 
 
 async def hung_up(reader: asyncio.StreamReader) -> None:
-    """Read until the server hangs up."""
     with suppress(ConnectionError):
         while await reader.read(65_536):
             continue
@@ -121,7 +120,7 @@ def test_garbage_and_half_frames_cost_the_connection(sent: bytes, reason: str) -
         writer.close()
         assert server.counters[reason] == 1
 
-    # Short only where it is what ends the connection.
+    # Use a short handshake timeout only in the case that tests it.
     rules = IncomingTlsPolicy(handshake_timeout_s=5 if sent else 0.1)
     serve(scenario, bounds=Bounds(stall_s=0.1), rules=rules)
 
@@ -150,7 +149,7 @@ def test_a_peer_that_never_reads_is_not_read_from_and_then_dropped() -> None:
                 writer.write(frame(0, 1, "echo", b"x" * 20_000, 60_000))
             most = max([most, *(one.held_bytes for one in server.connections)])
             await asyncio.sleep(0)
-        # It was read from no more long before it would have cost us what the bound allows.
+        # Reading was paused well before the buffer reached its limit.
         assert 100_000 < most < 1_500_000
         assert server.counters["dropped.unsent"] == 0
         await until(lambda: not server.connections)
@@ -238,7 +237,7 @@ def test_a_note_that_breaks_its_receiver_leaves_the_connection_up(
         await pool.close()
 
     serve(scenario)
-    assert caplog.text.count("a note failed") == 2
+    assert caplog.text.count("error in an RPC note handler") == 2
 
 
 def test_a_large_call_of_few_parts_is_answered() -> None:
@@ -263,18 +262,18 @@ def test_nobody_may_ask_for_a_deadline_without_end() -> None:
     serve(scenario)
 
 
-# -- strangers that are dialled -------------------------------------------------------------------
+# -- misbehaving servers ------ -------------------------------------------------------------------
 
 
 def dial(
     answer: bytes, scenario: Callable[[RpcPool, Address], Awaitable[None]], bounds: Bounds
 ) -> None:
-    """Run a scenario against somebody who says `answer` and never reads."""
+    """Run a scenario against a server that sends `answer` and never reads."""
 
     class Mute(asyncio.Protocol):
         def connection_made(self, transport: asyncio.BaseTransport) -> None:
             assert isinstance(transport, asyncio.Transport)
-            # Once it reads: before, the first versions of Python 3.11 make nothing of it.
+            # Pause after reading has started, because early Python 3.11 releases ignore it before.
             asyncio.get_running_loop().call_soon(transport.pause_reading)
             transport.write(answer)
             made.append(transport)
@@ -340,7 +339,7 @@ def test_who_never_gets_ready_was_certainly_not_called(answer: bytes, text: str)
 
 
 class Recorder(asyncio.Transport):
-    """Keeps what is written."""
+    """A fake transport that records the written bytes."""
 
     def __init__(self) -> None:
         super().__init__()

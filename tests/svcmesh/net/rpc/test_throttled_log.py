@@ -1,4 +1,4 @@
-"""What strangers can have written into the log."""
+"""Rate limiting of warnings that untrusted peers can trigger."""
 
 import pytest
 

@@ -1,4 +1,4 @@
-"""Whom a call is made for, and who may make one of its own accord."""
+"""Propagation of ACL tokens over RPC, and authentication of servers by challenge."""
 
 import asyncio
 
@@ -30,7 +30,7 @@ def proofs(*keys: bytes, can_all_prove: bool = True) -> ServerAuthenticator:
 
 
 async def ask(accept: IncomingTlsPolicy, dial: OutgoingTlsPolicy) -> list[object]:
-    """What the callee takes us for: with a token, with another, with none."""
+    """Return the token that the callee sees for three callers, and a server-only call's result."""
     server, pool = RpcServer(METHODS, rules=accept), RpcPool(rules=dial)
     address = await server.start("127.0.0.1", 0)
     found = []
@@ -78,7 +78,7 @@ def test_an_older_server_is_let_in_although_it_called_before_it_was_known() -> N
     known: list[bool] = []
 
     def can_all_prove() -> bool:
-        known.append(True)  # when the connection was taken nobody else was
+        known.append(True)  # no older server was known at connection time
         return len(known) == 1
 
     own = ServerAuthenticator(lambda: [KEY], can_all_prove=can_all_prove)

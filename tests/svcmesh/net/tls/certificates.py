@@ -1,4 +1,4 @@
-"""Certificates for tests, made by themselves: good ones, and bad ones of every kind."""
+"""Generation of valid and invalid test certificates, independent of the code under test."""
 
 import datetime
 from collections.abc import Sequence
@@ -17,9 +17,9 @@ def make_certificate(
     names: Sequence[str] = ("localhost",),
     days: tuple[float, float] = (-1, 1),
 ) -> None:
-    """`name.pem` and `name.key`, signed by `issuer` of the same folder or by itself.
+    """Write `NAME.pem` and `NAME.key`, self-signed or signed by `issuer` in the same directory.
 
-    `days`: from when to when it is valid, from now.
+    `days` gives the start and end of the validity period, in days from now.
     """
     key = ec.generate_private_key(ec.SECP256R1())
     signer, issuer_name = key, name

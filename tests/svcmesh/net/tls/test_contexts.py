@@ -1,4 +1,4 @@
-"""TLS by its settings: who is let in on the servers' port, whom we trust, what a reload does."""
+"""TLS settings: verification of RPC clients and servers, and certificate reloads."""
 
 import asyncio
 import logging
@@ -40,7 +40,7 @@ def folder(tmp_path: Path) -> Path:
 
 
 def configured(folder: Path, name: str, hcl: str = MUTUAL) -> AgentConfig:
-    """An agent's configuration with a certificate; none for an empty name."""
+    """Return an agent configuration that uses the named certificate, or none if `name` is ""."""
     pair = f'cert_file = "{folder}/{name}.pem" key_file = "{folder}/{name}.key"' if name else ""
     return load_config({"dev": True, "hcl": (pair, f'ca_file = "{folder}/ca.pem"', hcl)}, [])
 
@@ -103,7 +103,7 @@ def test_a_client_without_a_good_certificate_is_refused_and_the_log_says_why(
             assert context is not None
             context.maximum_version = ssl.TLSVersion.TLSv1_2
         async with called(material(folder, "server"), caller) as (server, pool, to):
-            # Refused, not unknown: whoever writes may try another server.
+            # The outcome is known (not sent), so a writer may retry on a different server.
             with pytest.raises(RpcRefusedError) as refused:
                 await ask(pool, to)
             assert ("this agent's certificate has expired" in str(refused.value)) is (
@@ -196,7 +196,7 @@ async def test_only_with_a_servers_certificate_may_an_agent_act_as_a_server(fold
 
 
 async def test_a_cluster_changes_over_to_tls_without_losing_a_call(folder: Path) -> None:
-    """Certificates first, then verify_outgoing, then verify_incoming: calls go on all the time."""
+    """Add certificates, then verify_outgoing, then verify_incoming, while calls keep running."""
     tls = material(folder, "", "")
     async with called(tls, tls) as (server, pool, to):
         answered: asyncio.Queue[object] = asyncio.Queue(1)
@@ -219,7 +219,7 @@ async def test_a_cluster_changes_over_to_tls_without_losing_a_call(folder: Path)
             caller.cancel()
         await asyncio.wait(callers)
         assert not [key for key in server.counters if key.startswith("refused")]
-        # In plain, in plain with a server that has a certificate, then encrypted twice.
+        # Plaintext, plaintext to a server with a certificate, then TLS twice.
         assert pool.counters["dialled"] == 4
 
 
@@ -333,7 +333,7 @@ def serve_https(tls: TlsMaterial, scenario: Callable[[int], Awaitable[None]]) ->
 
 
 async def serial_number(port: int, certificate: Path | None = None) -> int | None:
-    """Of the certificate that HTTPS shows; None when it does not answer us."""
+    """Return the serial number of the HTTPS certificate, or None if the request is rejected."""
     context = ssl.create_default_context()
     context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
     if certificate is not None:
