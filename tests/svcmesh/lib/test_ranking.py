@@ -1,7 +1,7 @@
 from svcmesh.lib.ranking import TopMatches
 
 
-def test_of_very_many_the_best_are_kept_and_all_counted() -> None:
+def test_best_matches_are_retained_and_all_are_counted() -> None:
     best = TopMatches[int](3)
     for number in range(1000):
         best.add("node", 1 + number % 7, f"n{number}", number)
@@ -9,7 +9,7 @@ def test_of_very_many_the_best_are_kept_and_all_counted() -> None:
     assert best.totals == {"node": 1000}
 
 
-def test_the_kind_of_the_best_comes_first_and_short_names_before_long_ones() -> None:
+def test_kinds_are_ordered_by_best_rank_and_ties_by_name_length() -> None:
     best = TopMatches[str](9)
     for kind, rank, name in (("node", 2, "a"), ("key", 1, "web-10"), ("key", 1, "web-2")):
         best.add(kind, rank, name, name)

@@ -23,11 +23,11 @@ DOMAINS = ("svcmesh.", "consul.")
         ("", []),
     ],
 )
-def test_what_is_around_and_between_names_is_taken_apart(text: str, words: list[str]) -> None:
+def test_urls_and_dns_names_are_split_into_terms(text: str, words: list[str]) -> None:
     assert [word.text for word in read_wanted(text, DOMAINS).words] == words
 
 
-def test_addresses_are_known_however_they_are_written() -> None:
+def test_addresses_and_address_prefixes_are_recognized() -> None:
     (word,) = read_wanted("FE80:0:0:0:0:0:0:1").words
     assert word.address == "fe80::1"
     assert [read_wanted(text).words[0].address for text in ("10.0.", "web", "8044")] == [
@@ -35,11 +35,11 @@ def test_addresses_are_known_however_they_are_written() -> None:
     ]  # fmt: skip
 
 
-def test_what_was_typed_is_kept_for_names_that_look_like_something_else() -> None:
+def test_unsplit_words_are_preserved() -> None:
     assert read_wanted("Docker:web:8080").texts == ("docker:web:8080",)
 
 
-def test_a_text_has_a_word_as_a_whole_at_its_beginning_or_within() -> None:
+def test_match_rank_distinguishes_exact_prefix_and_substring() -> None:
     assert [place_in(text, "web") for text in ("WEB", "web-1", "my-web", "db")] == [
         WHOLE, BEGINS, WITHIN, None,
     ]  # fmt: skip

@@ -14,10 +14,10 @@ from svcmesh.lib.text_decoding import decoded
         BOM_UTF16_BE + "Schlüssel".encode("utf-16-be"),
     ],
 )
-def test_text_is_the_same_however_windows_has_saved_it(content: bytes) -> None:
+def test_utf8_and_utf16_with_bom_decode_to_the_same_text(content: bytes) -> None:
     assert decoded(content) == "Schlüssel"
 
 
-def test_an_older_encoding_is_no_text() -> None:
+def test_legacy_encoding_is_rejected() -> None:
     with pytest.raises(UnicodeDecodeError):
         decoded("Schlüssel".encode("cp1252"))

@@ -17,7 +17,7 @@ from svcmesh.net.api_connection import AccessError, TlsFiles, agent_access, pars
         ("http://u:p@host:1", "http", "host", 1, "http://host:1"),
     ],
 )
-def test_an_address_is_read_with_or_without_its_scheme(
+def test_address_is_parsed_with_or_without_a_scheme(
     text: str, scheme: str, host: str, port: int, base_url: str
 ) -> None:
     access = parse_address(text)
@@ -30,44 +30,46 @@ def test_a_socket_has_a_path_and_no_host() -> None:
     assert (access.socket_path, access.host) == ("/run/svcmesh.sock", "")
 
 
-def test_nothing_given_is_the_default() -> None:
+def test_default_address_is_used_without_arguments_or_environment() -> None:
     access = agent_access(environ={})
     assert access.base_url == "http://127.0.0.1:8500"
     assert access.headers() == {}
 
 
-def test_our_variables_win_over_consuls() -> None:
+def test_arguments_override_svcmesh_variables_which_override_consul_variables() -> None:
     environ = {"CONSUL_HTTP_ADDR": "consul:1", "SVCMESH_HTTP_ADDR": "svcmesh:1"}
     assert agent_access(environ=environ).host == "svcmesh"
     assert agent_access("given:1", environ=environ).host == "given"
 
 
 @pytest.mark.parametrize(("address", "scheme"), [("h:1", "https"), ("http://h:1", "http")])
-def test_the_ssl_variable_decides_where_the_address_says_nothing(address: str, scheme: str) -> None:
+def test_ssl_variable_applies_only_to_an_address_without_a_scheme(
+    address: str, scheme: str
+) -> None:
     environ = {"CONSUL_HTTP_SSL": "true", "CONSUL_HTTP_ADDR": address}
     assert agent_access(environ=environ).scheme == scheme
 
 
 @pytest.mark.parametrize("name", ["CONSUL_HTTP_SSL", "CONSUL_HTTP_SSL_VERIFY"])
-def test_an_unreadable_switch_never_turns_protection_off(name: str) -> None:
+def test_invalid_boolean_variable_is_rejected(name: str) -> None:
     with pytest.raises(AccessError, match="could not parse"):
         agent_access(environ={name: "yes please"})
 
 
-def test_secrets_are_sent_and_never_shown() -> None:
+def test_credentials_are_sent_but_omitted_from_repr() -> None:
     access = agent_access(environ={"CONSUL_HTTP_TOKEN": "t0ken", "CONSUL_HTTP_AUTH": "user:pass"})
     assert access.headers() == {"X-Consul-Token": "t0ken", "Authorization": "Basic dXNlcjpwYXNz"}
     assert "t0ken" not in repr(access)
     assert "pass" not in repr(access)
 
 
-def test_verification_is_on_until_it_is_turned_off() -> None:
+def test_tls_verification_is_on_by_default() -> None:
     assert TlsFiles().context().verify_mode is ssl.CERT_REQUIRED
     off = agent_access(environ={"CONSUL_HTTP_SSL_VERIFY": "false"}).tls
     assert off.context().verify_mode is ssl.CERT_NONE
 
 
-def test_a_certificate_that_is_none_is_an_error(tmp_path: Path) -> None:
+def test_invalid_ca_file_is_rejected(tmp_path: Path) -> None:
     file = tmp_path / "ca.pem"
     file.write_text("no certificate")
     with pytest.raises(AccessError, match="TLS files are not usable"):

@@ -27,9 +27,9 @@ class Crash(BaseException):
 class Disk:
     """Records the calls that modify files, and raises `make_error()` on call number `stop_at`."""
 
-    def __init__(self, stop_at: int, fate: Callable[[], BaseException]) -> None:
+    def __init__(self, stop_at: int, make_error: Callable[[], BaseException]) -> None:
         self.calls: list[str] = []
-        self._stop_at, self._fate = stop_at, fate
+        self._stop_at, self._make_error = stop_at, make_error
 
     def wrap(self, name: str) -> Callable[..., object]:
         real = getattr(os, name)
@@ -41,7 +41,7 @@ class Disk:
                     # Half of the data reaches the disk.
                     descriptor, data, *at = args
                     real(descriptor, bytes(data)[: len(data) // 2], *at)
-                raise self._fate()
+                raise self._make_error()
             return real(*args, **kwargs)
 
         return call
@@ -65,7 +65,7 @@ class FullDisk(GroupCommitter):
 
     is_full = True
 
-    async def commit(self, plan: Mapping[str, bytes | None]) -> None:
+    async def commit(self, changes: Mapping[str, bytes | None]) -> None:
         if self.is_full:
             raise StorageError("No space left on device")
-        self.data_dir.commit(plan)
+        self.data_dir.commit(changes)

@@ -39,7 +39,7 @@ def thing(name: str) -> bytes:
     return json.dumps({"name": name}).encode()
 
 
-def test_what_is_committed_survives_a_restart_and_what_is_removed_does_not(tmp_path: Path) -> None:
+def test_commits_and_deletions_survive_a_restart(tmp_path: Path) -> None:
     data_dir = opened(tmp_path)
     data_dir.commit({"file": b"1", "things/a": thing("a"), "things/b": thing("b")})
     again = reopened(data_dir)
@@ -49,7 +49,7 @@ def test_what_is_committed_survives_a_restart_and_what_is_removed_does_not(tmp_p
     assert (last.load("file", int), names(last)) == (None, ["b"])
 
 
-def test_a_line_of_the_journal_that_cannot_be_read_is_set_aside_and_the_rest_loads(
+def test_corrupt_journal_entry_is_quarantined_and_the_rest_loads(
     tmp_path: Path,
 ) -> None:
     data_dir = opened(tmp_path)
@@ -62,7 +62,7 @@ def test_a_line_of_the_journal_that_cannot_be_read_is_set_aside_and_the_rest_loa
     assert names(reopened(again)) == ["a"]
 
 
-def test_a_file_that_cannot_be_read_is_set_aside_with_a_message(tmp_path: Path) -> None:
+def test_corrupt_file_is_quarantined_with_a_warning(tmp_path: Path) -> None:
     data_dir = opened(tmp_path)
     (tmp_path / "epoch").write_bytes(b"no number")
     assert data_dir.load("epoch", int) is None
@@ -70,14 +70,14 @@ def test_a_file_that_cannot_be_read_is_set_aside_with_a_message(tmp_path: Path) 
     assert "epoch" in data_dir.warnings[0]
 
 
-def test_a_half_written_replacement_is_not_seen(tmp_path: Path) -> None:
+def test_half_written_temporary_file_is_ignored(tmp_path: Path) -> None:
     data_dir = opened(tmp_path)
     data_dir.commit({"epoch": b"12"})
     (tmp_path / "epoch.tmp").write_bytes(b"9")
     assert reopened(data_dir).load("epoch", int) == 12
 
 
-def test_a_data_directory_that_was_emptied_is_filled_again_with_the_next_write(
+def test_deleted_data_directory_is_restored_by_the_next_write(
     tmp_path: Path,
 ) -> None:
     earlier = opened(tmp_path)
@@ -94,7 +94,7 @@ def test_a_data_directory_that_was_emptied_is_filled_again_with_the_next_write(
     assert names(again) == ["a"]
 
 
-def test_an_emptied_data_directory_that_another_agent_has_taken_is_left_to_it(
+def test_deleted_data_directory_locked_by_another_agent_is_not_restored(
     tmp_path: Path,
 ) -> None:
     data_dir = opened(tmp_path)
@@ -114,14 +114,14 @@ def test_two_agents_cannot_share_a_data_directory(tmp_path: Path) -> None:
     DataDir(tmp_path).close()
 
 
-def test_a_lock_that_names_no_process_is_said(tmp_path: Path) -> None:
+def test_lock_file_without_a_pid_is_reported(tmp_path: Path) -> None:
     with closing(opened(tmp_path)):
         (tmp_path / "lock").write_text("agent")
         with pytest.raises(StorageError, match="lock: expected a process ID"):
             lock_holder(tmp_path)
 
 
-def test_in_memory_nothing_is_left_for_the_next_run() -> None:
+def test_in_memory_data_is_not_persisted() -> None:
     data_dir = DataDir(None)
     data_dir.commit({"epoch": b"12", "things/a": thing("a")})
     assert (data_dir.load("epoch", int), names(data_dir)) == (12, ["a"])
@@ -133,9 +133,9 @@ class CountingDir(DataDir):
         super().__init__(root, journaled=JOURNALED)
         self.passes = 0
 
-    def commit(self, plan: Mapping[str, bytes | None]) -> None:
+    def commit(self, changes: Mapping[str, bytes | None]) -> None:
         self.passes += 1
-        super().commit(plan)
+        super().commit(changes)
 
 
 def test_concurrent_writers_share_a_commit(tmp_path: Path) -> None:
@@ -150,7 +150,7 @@ def test_concurrent_writers_share_a_commit(tmp_path: Path) -> None:
     assert data_dir.passes <= 3
 
 
-def test_a_refused_write_reaches_its_writers_and_keeps_what_was_stored(tmp_path: Path) -> None:
+def test_failed_write_raises_and_preserves_stored_data(tmp_path: Path) -> None:
     data_dir = opened(tmp_path)
     data_dir.commit({"node-id": b"12"})
 

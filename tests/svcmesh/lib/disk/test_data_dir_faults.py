@@ -53,16 +53,16 @@ def test_a_crash_at_any_step_leaves_every_file_old_or_new(tmp_path: Path) -> Non
 
 
 @pytest.mark.parametrize("number", [errno.ENOSPC, errno.EIO, errno.EROFS])
-def test_a_disk_that_refuses_any_step_loses_nothing_and_can_be_tried_again(
+def test_disk_error_at_any_step_loses_nothing_and_can_be_retried(
     tmp_path: Path, number: int
 ) -> None:
-    def refusal() -> OSError:
+    def make_error() -> OSError:
         return OSError(number, os.strerror(number))
 
     for step in range(1, steps(tmp_path) + 1):
         root = tmp_path / str(step)
         data_dir = with_old(root)
-        with failing(Disk(step, refusal)) as disk, pytest.raises(StorageError) as caught:
+        with failing(Disk(step, make_error)) as disk, pytest.raises(StorageError) as caught:
             data_dir.commit(dict(NEW))
         assert str(root) in str(caught.value), "the message names the directory"
         assert os.strerror(number) in str(caught.value)
@@ -73,7 +73,7 @@ def test_a_disk_that_refuses_any_step_loses_nothing_and_can_be_tried_again(
         assert read(root) == NEW, (step, disk.calls[-1])
 
 
-def test_a_registration_that_was_refused_together_with_a_file_is_not_kept(tmp_path: Path) -> None:
+def test_registration_is_not_stored_if_a_file_in_its_commit_fails(tmp_path: Path) -> None:
     data_dir = with_old(tmp_path)
     with pytest.raises(StorageError):
         data_dir.commit({"services/a": b"new", "missing/file": b""})
@@ -81,7 +81,7 @@ def test_a_registration_that_was_refused_together_with_a_file_is_not_kept(tmp_pa
     assert read(tmp_path) == OLD
 
 
-def test_no_name_is_given_to_content_that_is_not_yet_on_disk(tmp_path: Path) -> None:
+def test_content_is_fsynced_before_it_is_renamed(tmp_path: Path) -> None:
     data_dir = with_old(tmp_path)
     with failing(Disk(0, Crash)) as disk:
         data_dir.commit({name: NEW[name] for name in ("node-id", "epoch")})
@@ -92,7 +92,7 @@ def test_no_name_is_given_to_content_that_is_not_yet_on_disk(tmp_path: Path) -> 
     assert disk.calls[-1] == "fsync", "the directory is synced after the last rename"
 
 
-def test_files_are_for_their_owner_only(tmp_path: Path) -> None:
+def test_files_are_accessible_only_to_their_owner(tmp_path: Path) -> None:
     data_dir = with_old(tmp_path / "data")
     data_dir.close()
     for path in (tmp_path / "data").rglob("*"):
@@ -100,7 +100,7 @@ def test_files_are_for_their_owner_only(tmp_path: Path) -> None:
     assert (tmp_path / "data").stat().st_mode & 0o777 == 0o700
 
 
-def test_a_second_agent_is_told_who_has_the_folder(tmp_path: Path) -> None:
+def test_second_agent_is_given_the_pid_of_the_lock_holder(tmp_path: Path) -> None:
     first = DataDir(tmp_path)
     with pytest.raises(StorageError) as caught:
         DataDir(tmp_path)

@@ -45,11 +45,11 @@ def loaded(path: Path) -> dict[str, bytes]:
     return Journal(path).load()
 
 
-def test_what_was_committed_is_there_after_a_restart(tmp_path: Path) -> None:
+def test_committed_changes_survive_a_restart(tmp_path: Path) -> None:
     assert loaded(written(tmp_path)) == states()[-1]
 
 
-def test_the_first_change_finds_the_file_made(tmp_path: Path) -> None:
+def test_load_creates_the_file_before_the_first_change(tmp_path: Path) -> None:
     path = tmp_path / "journal"
     journal = Journal(path)
     journal.load()
@@ -59,7 +59,7 @@ def test_the_first_change_finds_the_file_made(tmp_path: Path) -> None:
     assert loaded(path) == {"a": b"1"}
 
 
-def test_a_write_torn_at_any_byte_leaves_whole_changes_and_can_be_continued(
+def test_torn_write_leaves_only_complete_changes_and_a_usable_journal(
     tmp_path: Path,
 ) -> None:
     path = written(tmp_path)
@@ -67,19 +67,19 @@ def test_a_write_torn_at_any_byte_leaves_whole_changes_and_can_be_continued(
     for cut in range(len(content)):
         path.write_bytes(content[:cut])
         journal = Journal(path)
-        kept = journal.load()
-        assert kept in states(), cut
+        recovered = journal.load()
+        assert recovered in states(), cut
         journal.commit({"later": b"9"})
-        assert loaded(path) == {**kept, "later": b"9"}, cut
+        assert loaded(path) == {**recovered, "later": b"9"}, cut
         assert not (tmp_path / "journal.corrupt").exists(), cut
 
 
 @given(st.data())
-def test_a_damaged_line_loses_itself_only_and_the_file_is_set_aside(
+def test_damaged_line_is_skipped_and_the_file_is_backed_up(
     tmp_path_factory: pytest.TempPathFactory, data: st.DataObject
 ) -> None:
-    folder = tmp_path_factory.mktemp("journal")
-    path = folder / "journal"
+    directory = tmp_path_factory.mktemp("journal")
+    path = directory / "journal"
     journal = Journal(path)
     journal.load()
     values = {f"n{number}": b"v%d" % number for number in range(10)}
@@ -89,14 +89,14 @@ def test_a_damaged_line_loses_itself_only_and_the_file_is_set_aside(
     content[at] ^= data.draw(st.sampled_from([1, 2, 4, 64, 128]))
     path.write_bytes(content)
     again = Journal(path)
-    kept = again.load()
-    assert kept.items() <= values.items()
+    recovered = again.load()
+    assert recovered.items() <= values.items()
     # Corrupting a newline joins two lines, and creating a newline splits one.
-    assert len(kept) >= len(values) - 2
-    assert (folder / "journal.corrupt").read_bytes() == bytes(content)
+    assert len(recovered) >= len(values) - 2
+    assert (directory / "journal.corrupt").read_bytes() == bytes(content)
     assert "damaged" in again.warnings[0]
     again.commit({"later": b"9"})
-    assert loaded(path) == {**kept, "later": b"9"}
+    assert loaded(path) == {**recovered, "later": b"9"}
 
 
 @given(st.binary(max_size=300))
@@ -106,9 +106,9 @@ def test_any_bytes_can_be_loaded_and_continued(
     path = tmp_path_factory.mktemp("journal") / "journal"
     path.write_bytes(content)
     journal = Journal(path)
-    kept = journal.load()
+    recovered = journal.load()
     journal.commit({"later": b"9"})
-    assert loaded(path) == {**kept, "later": b"9"}
+    assert loaded(path) == {**recovered, "later": b"9"}
 
 
 def failing_once(real: Callable[..., int], after: int) -> Callable[..., int]:
@@ -127,7 +127,7 @@ def failing_once(real: Callable[..., int], after: int) -> Callable[..., int]:
 
 
 @pytest.mark.parametrize("after", [1, 7, 20])
-def test_a_full_disk_loses_nothing_that_was_kept_before(
+def test_full_disk_preserves_earlier_commits(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, after: int
 ) -> None:
     path = written(tmp_path)
@@ -142,7 +142,7 @@ def test_a_full_disk_loses_nothing_that_was_kept_before(
     assert loaded(path) == {**before, "f": b"6"}
 
 
-def test_a_failed_fsync_is_not_trusted_again(
+def test_file_is_rewritten_after_a_failed_fsync(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     path = written(tmp_path)
@@ -170,7 +170,7 @@ def test_a_failed_fsync_is_not_trusted_again(
         lambda path: path.write_bytes(b""),
     ],
 )
-def test_a_file_that_somebody_deletes_or_empties_is_whole_again_after_the_next_change(
+def test_deleted_or_emptied_file_is_restored_by_the_next_commit(
     tmp_path: Path, meddle: Callable[..., object], caplog: pytest.LogCaptureFixture
 ) -> None:
     path = written(tmp_path)
@@ -183,15 +183,15 @@ def test_a_file_that_somebody_deletes_or_empties_is_whole_again_after_the_next_c
     assert [str(path) in line for line in caplog.messages] == [True]
 
 
-def test_superseded_lines_do_not_pile_up(tmp_path: Path) -> None:
+def test_superseded_lines_are_compacted(tmp_path: Path) -> None:
     path = written(tmp_path)
     journal = Journal(path)
-    kept = journal.load()
+    before = journal.load()
     for number in range(4 * SUPERSEDED_MIN):
         journal.commit({"a": b"%d" % number})
     assert path.read_bytes().count(b"\n") < 2 * SUPERSEDED_MIN
-    assert loaded(path) == {**kept, "a": b"%d" % (4 * SUPERSEDED_MIN - 1)}
+    assert loaded(path) == {**before, "a": b"%d" % (4 * SUPERSEDED_MIN - 1)}
 
 
-def test_the_file_is_for_its_owner_only(tmp_path: Path) -> None:
+def test_file_is_accessible_only_to_its_owner(tmp_path: Path) -> None:
     assert written(tmp_path).stat().st_mode & 0o777 == 0o600

@@ -11,7 +11,7 @@ from svcmesh.lib.disk import reading
 from svcmesh.lib.disk.reading import read_at
 
 
-def test_a_piece_is_that_of_the_file_though_it_is_closed_and_its_number_is_anothers(
+def test_read_is_unaffected_by_close_and_descriptor_reuse(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     (tmp_path / "one").write_bytes(b"one file")

@@ -11,7 +11,7 @@ from tests.virtual import run
 
 
 @pytest.mark.parametrize("latest", [b"2", None])
-def test_what_was_refused_is_written_once_there_is_room_unless_there_is_something_later(
+def test_failed_write_is_retried_unless_newer_content_replaces_it(
     latest: bytes | None,
 ) -> None:
     async def main() -> None:

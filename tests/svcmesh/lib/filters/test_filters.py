@@ -63,9 +63,7 @@ def instance() -> ServiceRow:
 
 
 @pytest.mark.parametrize(("rows", "expression", "status", "said"), RECORDED)
-def test_an_expression_finds_or_says_what_it_does_in_consul(
-    rows: str, expression: str, status: str, said: str
-) -> None:
+def test_result_or_error_matches_consul(rows: str, expression: str, status: str, said: str) -> None:
     try:
         answer = ("200", str(int(compile_filter(expression, SCHEMAS[rows])(instance()))))
     except FilterError as error:
@@ -86,7 +84,7 @@ def finds(expression: str) -> bool:
 @example('Service == "\\Uffffffff"')
 @example("Port == " + "9" * 8000)
 @example("Port == 0x" + "9" * 8000)
-def test_arbitrary_text_is_an_expression_or_refused(text: str) -> None:
+def test_arbitrary_text_compiles_or_raises_filter_error(text: str) -> None:
     try:
         finds(text)
     except FilterError:
@@ -100,7 +98,7 @@ WORDS = st.sampled_from(
 
 
 @given(st.lists(WORDS, max_size=14).map(" ".join))
-def test_words_of_the_language_in_any_order_are_an_expression_or_refused(text: str) -> None:
+def test_keywords_in_any_order_compile_or_raise_filter_error(text: str) -> None:
     try:
         finds(text)
     except FilterError:
@@ -108,42 +106,42 @@ def test_words_of_the_language_in_any_order_are_an_expression_or_refused(text: s
 
 
 @given(st.lists(st.tuples(st.booleans(), st.booleans(), st.sampled_from([" and ", " or "]))))
-def test_not_binds_closer_than_and_and_and_closer_than_or(
+def test_precedence_is_not_then_and_then_or(
     terms: list[tuple[bool, bool, str]],
 ) -> None:
     # Python has the same precedences.
-    ours, theirs = "Port == 80", "True"
-    for holds, is_negated, joint in terms:
+    expression, python_expression = "Port == 80", "True"
+    for is_true, is_negated, operator in terms:
         negation = "not " if is_negated else ""
-        ours += f"{joint}{negation}Port == {80 if holds else 81}"
-        theirs += f"{joint}{negation}{holds}"
-    assert finds(ours) == eval(theirs)
+        expression += f"{operator}{negation}Port == {80 if is_true else 81}"
+        python_expression += f"{operator}{negation}{is_true}"
+    assert finds(expression) == eval(python_expression)
 
 
-def test_parentheses_may_stand_sixty_four_deep() -> None:
+def test_parentheses_nest_at_most_64_deep() -> None:
     assert finds("(" * 64 + "Port == 80" + ")" * 64)
     with pytest.raises(FilterSyntaxError, match="parentheses"):
         finds("(" * 65 + "Port == 80" + ")" * 65)
 
 
-def test_sixty_four_times_not_are_none() -> None:
+def test_at_most_64_consecutive_not_operators_are_allowed() -> None:
     assert finds("not " * 64 + "Port == 80")
     with pytest.raises(FilterSyntaxError, match="more than 64 consecutive 'not' operators"):
         finds("not " * 65 + "Port == 80")
 
 
-def test_a_very_long_expression_is_refused() -> None:
+def test_overlong_expression_is_rejected() -> None:
     with pytest.raises(FilterSyntaxError, match="exceeds the limit"):
         finds("Port == 80 and " * 1200 + "Port == 80")
 
 
-def test_many_regular_expressions_are_refused() -> None:
+def test_too_many_regular_expressions_are_rejected() -> None:
     with pytest.raises(FilterError, match="regular expressions"):
         finds(" or ".join(["Service matches x"] * 17))
 
 
 @pytest.mark.parametrize("pattern", ["[ab]{400}[cd]{400}[ef]{400}", r"\\pL{900}", "a{1,900}" * 10])
-def test_a_regular_expression_that_costs_too_much_is_refused(pattern: str) -> None:
+def test_oversized_regular_expression_is_rejected(pattern: str) -> None:
     with pytest.raises(FilterError, match=r"error parsing regexp: .*too large"):
         finds(f'Service matches "{pattern}"')
 
@@ -157,7 +155,7 @@ def test_no_regular_expression_backtracks() -> None:
     assert time.thread_time() - started < 5
 
 
-def test_a_tag_that_is_no_unicode_can_be_matched() -> None:
+def test_non_utf8_name_can_be_matched() -> None:
     row = instance()
     row.record = ServiceRecord(id="a", name="web\udcff")
     assert compile_filter('Service matches "^web"', selectors.NODE_SERVICE)(row)

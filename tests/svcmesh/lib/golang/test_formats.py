@@ -19,7 +19,7 @@ from svcmesh.lib.golang.formats import (
         ("2us", 2e-6), ("0", 0), ("-1m", -60), ("1h0m0.25s", 3600.25),
     ],
 )  # fmt: skip
-def test_durations_are_read_as_go_reads_them(text: str, seconds: float) -> None:
+def test_durations_are_parsed_like_go(text: str, seconds: float) -> None:
     assert parse_duration(text) == pytest.approx(seconds)
 
 
@@ -34,7 +34,7 @@ def test_durations_are_read_as_go_reads_them(text: str, seconds: float) -> None:
         ("1h1d", 'time: unknown unit "d" in duration "1h1d"'),
     ],
 )
-def test_other_durations_are_refused_in_gos_words(text: str, why: str) -> None:
+def test_invalid_durations_are_rejected_with_go_messages(text: str, why: str) -> None:
     with pytest.raises(ValueError, match="time:") as caught:
         parse_duration(text)
     assert str(caught.value) == why
@@ -44,7 +44,7 @@ def test_other_durations_are_refused_in_gos_words(text: str, why: str) -> None:
 @example(1)
 @example(-1)
 @example(1_099_511_627_776)
-def test_a_formatted_duration_reads_back_as_itself_to_the_nanosecond(duration_ns: int) -> None:
+def test_formatted_duration_round_trips_to_the_nanosecond(duration_ns: int) -> None:
     text = format_duration(duration_ns / 1e9)
     assert round(parse_duration(text) * 1e9) == duration_ns
 
@@ -55,12 +55,12 @@ def test_durations_are_written_in_their_largest_unit() -> None:
 
 
 @pytest.mark.parametrize("text", ["1", "t", "T", "true", "True", "TRUE"])
-def test_gos_words_for_true(text: str) -> None:
+def test_go_spellings_of_true_are_accepted(text: str) -> None:
     assert parse_bool(text) is True
 
 
 @pytest.mark.parametrize("text", ["yes", "on", "", "tRUE"])
-def test_other_words_are_no_booleans(text: str) -> None:
+def test_other_boolean_spellings_are_rejected(text: str) -> None:
     with pytest.raises(ValueError, match="invalid syntax"):
         parse_bool(text)
 
@@ -83,7 +83,7 @@ def test_unsigned_numbers_have_64_bits(text: str, number: int) -> None:
         ("9" * 5000, "value out of range"),
     ],
 )
-def test_other_numbers_are_refused_in_gos_words(text: str, why: str) -> None:
+def test_invalid_unsigned_numbers_are_rejected_with_go_messages(text: str, why: str) -> None:
     with pytest.raises(ValueError, match=f'^strconv.ParseUint: parsing "{text}": {why}$'):
         parse_uint(text)
 
@@ -93,6 +93,6 @@ def test_an_ipv6_address_is_in_brackets_before_a_port() -> None:
     assert join_host_port("web.example", 80) == "web.example:80"
 
 
-def test_problems_are_counted_and_listed() -> None:
+def test_error_list_counts_and_lists_errors() -> None:
     assert error_list(["a"]) == "1 error occurred:\n\t* a"
     assert error_list(["a", "b"]) == "2 errors occurred:\n\t* a\n\t* b"

@@ -18,11 +18,11 @@ from svcmesh.lib.golang.regex import compile_go_regex
         ("[z-a]", "invalid character class range: `z-a`"),
     ],
 )
-def test_a_broken_expression_is_named_in_gos_words(text: str, complaint: str) -> None:
+def test_invalid_pattern_is_rejected_with_go_message(text: str, complaint: str) -> None:
     with pytest.raises(ValueError, match="error parsing regexp") as raised:
         compile_go_regex(text)
     assert str(raised.value) == f"error parsing regexp: {complaint}"
 
 
-def test_an_expression_is_found_anywhere() -> None:
+def test_pattern_matches_anywhere_in_the_text() -> None:
     assert compile_go_regex("fail.*")("has failed")

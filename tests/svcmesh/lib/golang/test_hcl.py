@@ -47,15 +47,15 @@ def read(text: str) -> dict[str, object]:
          {"data_dir": "/x", "ports": {"http": 1}}),
     ],
 )  # fmt: skip
-def test_texts_are_read_as_consul_reads_them(text: str, content: object) -> None:
+def test_documents_are_parsed_like_consul(text: str, content: object) -> None:
     assert read(text) == content
 
 
-def test_of_a_repeated_scalar_the_last_counts_and_lists_add_up() -> None:
+def test_repeated_scalar_is_overridden_and_repeated_lists_are_concatenated() -> None:
     assert read('a = "x"\na = "y"\nl = ["a"]\nl = ["b"]') == {"a": "y", "l": ["a", "b"]}
 
 
-def test_blocks_and_lists_of_objects_are_the_same_thing() -> None:
+def test_blocks_and_lists_of_objects_are_equivalent() -> None:
     text = """
         services { name = "a" }
         services { name = "b" }
@@ -70,7 +70,7 @@ def test_blocks_and_lists_of_objects_are_the_same_thing() -> None:
     }
 
 
-def test_fields_of_repeated_blocks_stay_apart() -> None:
+def test_fields_of_repeated_blocks_are_not_merged() -> None:
     text = 'service { name = "a" weights { passing = 5 } } service { name = "b" meta { x = "y" } }'
     assert read(text)["service"] == [
         {"name": "a", "weights": {"passing": 5}},
@@ -101,7 +101,7 @@ def test_fields_of_repeated_blocks_stay_apart() -> None:
         ("a = " + "[" * 100, "nested more than 64 deep"),
     ],
 )
-def test_what_is_wrong_is_named_with_its_line_and_column(text: str, problem: str) -> None:
+def test_syntax_error_reports_line_and_column(text: str, problem: str) -> None:
     with pytest.raises(ConfigError) as caught:
         decode_hcl(text, name="x.hcl")
     assert str(caught.value).startswith("failed to parse x.hcl: At ")
@@ -109,6 +109,6 @@ def test_what_is_wrong_is_named_with_its_line_and_column(text: str, problem: str
 
 
 @given(st.text(alphabet='ab1-."\\${}[]=,#/*<E\n \t', max_size=60))
-def test_any_text_is_read_or_refused(text: str) -> None:
+def test_arbitrary_text_parses_or_raises_hcl_error(text: str) -> None:
     with suppress(HclError):
         parse_hcl(text)

@@ -8,10 +8,10 @@ class Key(str):
     """A string that supports weak references."""
 
 
-def test_a_long_name_of_a_field_is_not_remembered() -> None:
+def test_long_field_name_is_not_cached() -> None:
     name = Key("x" * 1000)
-    followed = ref(name)
+    reference = ref(name)
     JsonFields({name: 1})
     del name
     gc.collect()
-    assert followed() is None
+    assert reference() is None

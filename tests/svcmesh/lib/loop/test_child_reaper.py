@@ -28,7 +28,7 @@ asyncio.run(main())
 
 
 @pytest.mark.parametrize("number", [signal.SIGKILL, signal.SIGUSR1])
-def test_a_program_goes_with_all_that_it_has_started(
+def test_process_group_is_terminated_when_the_parent_is_killed(
     number: signal.Signals, tmp_path: Path
 ) -> None:
     with Held(tmp_path / "pipe") as pipe:

@@ -26,15 +26,15 @@ async def output(*command: str) -> str:
     return (await child.communicate())[0].decode()
 
 
-def test_a_child_has_the_limit_that_was_raised_for_us(limit: int) -> None:
+def test_child_gets_the_original_descriptor_limit(limit: int) -> None:
     raise_descriptor_limit()
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
     assert soft == hard
-    asked = ("sh", "-c", 'echo "$0 $(ulimit -Sn)"', "it's  $HOME")
-    assert asyncio.run(output(*asked)) == f"it's  $HOME {limit}\n"
+    command = ("sh", "-c", 'echo "$0 $(ulimit -Sn)"', "it's  $HOME")
+    assert asyncio.run(output(*command)) == f"it's  $HOME {limit}\n"
 
 
-def test_a_program_that_is_not_there_is_an_error_of_its_own() -> None:
+def test_missing_program_raises_file_not_found() -> None:
     raise_descriptor_limit()
     with pytest.raises(FileNotFoundError, match="/nonexistent"):
         asyncio.run(output("/nonexistent"))

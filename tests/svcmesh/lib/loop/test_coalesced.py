@@ -5,26 +5,26 @@ import asyncio
 from svcmesh.lib.loop.coalesced import Coalesced
 
 
-def test_changes_that_come_together_are_looked_at_once() -> None:
+def test_burst_of_triggers_runs_the_work_once() -> None:
     async def main() -> None:
         done = asyncio.Event()
-        looks: list[int] = []
+        calls: list[int] = []
 
-        def look() -> None:
-            looks.append(1)
+        def work() -> None:
+            calls.append(1)
             done.set()
 
-        looking = Coalesced(look, delay_s=0.0)
+        coalesced = Coalesced(work, delay_s=0.0)
         for turn in (1, 2):
             done.clear()
-            looking.soon()
-            looking.soon()
+            coalesced.soon()
+            coalesced.soon()
             await done.wait()
-            assert len(looks) == turn
-        looking.soon()
-        looking.close()
-        looking.soon()
+            assert len(calls) == turn
+        coalesced.soon()
+        coalesced.close()
+        coalesced.soon()
         await asyncio.sleep(0.01)
-        assert len(looks) == 2
+        assert len(calls) == 2
 
     asyncio.run(main())

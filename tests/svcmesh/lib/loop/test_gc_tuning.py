@@ -37,21 +37,23 @@ def is_frozen(thing: object) -> bool:
     return all(thing is not other for other in gc.get_objects())
 
 
-def test_what_a_long_pass_went_over_is_left_out_of_later_ones(passes: Passes) -> None:
+def test_survivors_of_a_slow_collection_are_frozen(passes: Passes) -> None:
     rows = [[0]]
     passes.length_s = 2 * PASS_S_MAX
     gc.collect()
     assert is_frozen(rows)
 
 
-def test_what_a_short_pass_went_over_stays_collectable(passes: Passes) -> None:
+def test_survivors_of_a_fast_collection_are_not_frozen(passes: Passes) -> None:
     rows = [[0]]
     passes.length_s = PASS_S_MAX / 2
     gc.collect()
     assert not is_frozen(rows)
 
 
-def test_a_full_pass_is_due_when_those_over_what_is_new_have_taken_long(passes: Passes) -> None:
+def test_full_collection_is_scheduled_when_young_collections_exceed_the_budget(
+    passes: Passes,
+) -> None:
     passes.length_s = 0.4 * PASS_S_MAX
     for _ in range(2):
         gc.collect(1)
@@ -65,7 +67,7 @@ def test_a_full_pass_is_due_when_those_over_what_is_new_have_taken_long(passes: 
     assert passes.soon == []
 
 
-def test_after_stopping_everything_is_collectable_again() -> None:
+def test_stop_unfreezes_all_objects() -> None:
     watch = CollectorWatch([].append)
     watch.start()
     frozen = gc.get_freeze_count()
@@ -75,7 +77,7 @@ def test_after_stopping_everything_is_collectable_again() -> None:
     assert not any(getattr(c, "__self__", None) is watch for c in gc.callbacks)
 
 
-def test_what_is_made_during_a_pause_is_gone_over_never() -> None:
+def test_objects_created_while_paused_are_frozen_without_a_collection() -> None:
     passes: list[str] = []
 
     def note(phase: str, _: dict[str, int]) -> None:

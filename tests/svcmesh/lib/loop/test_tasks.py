@@ -5,7 +5,7 @@ import pytest
 from svcmesh.lib.loop.tasks import SharedTasks
 
 
-async def test_who_wants_the_same_shares_the_work_and_it_outlives_who_began_it() -> None:
+async def test_shared_task_survives_cancellation_of_its_first_caller() -> None:
     shared, may_end, begun = SharedTasks[str, int](), asyncio.Event(), list[str]()
 
     async def work() -> int:

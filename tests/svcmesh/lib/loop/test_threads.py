@@ -9,16 +9,16 @@ import pytest
 from svcmesh.lib.loop.threads import ahead, in_thread
 
 
-async def test_a_result_and_a_failure_come_back() -> None:
-    def refuse() -> None:
+async def test_result_and_exception_are_propagated() -> None:
+    def fail() -> None:
         raise OSError("no")
 
     assert await in_thread(lambda: 7) == 7
     with pytest.raises(OSError, match="no"):
-        await in_thread(refuse)
+        await in_thread(fail)
 
 
-def test_however_many_calls_hang_another_is_made_and_the_loop_ends() -> None:
+def test_hung_calls_block_neither_new_calls_nor_loop_shutdown() -> None:
     may_end = threading.Event()
 
     async def main() -> None:
@@ -31,7 +31,7 @@ def test_however_many_calls_hang_another_is_made_and_the_loop_ends() -> None:
     may_end.set()
 
 
-def test_values_are_made_while_the_caller_is_at_those_before() -> None:
+def test_prefetch_computes_the_next_value_in_the_background() -> None:
     is_made = threading.Event()
 
     def values() -> Iterator[int]:

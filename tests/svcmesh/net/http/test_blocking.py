@@ -47,7 +47,7 @@ class Client:
     abort = want_body
 
 
-WENT_ON = Response(b"went on")
+RESUMED = Response(b"went on")
 """The result of a query that was resumed instead of receiving the shared response."""
 
 
@@ -59,7 +59,7 @@ class Query(Waiter):
     def go_on(self) -> None:
         if self.queries.builds:
             self.queries.ready = ready(self.queries.agent.view.index, b"news")
-        self.settle(WENT_ON)
+        self.settle(RESUMED)
 
 
 class Queries:
@@ -113,71 +113,71 @@ def with_queries(scenario: Callable[[Queries], Coroutine[None, None, None]]) -> 
     asyncio.run(main())
 
 
-def test_one_builds_the_answer_and_all_others_get_its_bytes() -> None:
+def test_one_query_builds_the_response_and_the_others_share_it() -> None:
     async def scenario(queries: Queries) -> None:
         queries.builds = True
         clients = [Client() for _ in range(300)]
         waiting = [queries.arrive(client) for client in clients]
         queries.change()
-        assert await outcomes(waiting) == [WENT_ON, *[None] * 299]
+        assert await outcomes(waiting) == [RESUMED, *[None] * 299]
         assert [client.got for client in clients] == [[], *[[b"news"]] * 299]
 
     with_queries(scenario)
 
 
-def test_who_asked_for_something_else_waits_on() -> None:
+def test_query_for_a_different_service_keeps_waiting() -> None:
     async def scenario(queries: Queries) -> None:
         web, db = Client(), Client()
         waits = queries.arrive(web)
         waits_on = queries.arrive(db, question=("/v1/health/service/db", False), service="db")
         queries.change("web")
-        assert await waits is WENT_ON
+        assert await waits is RESUMED
         assert waits_on.group is not None
 
     with_queries(scenario)
 
 
-def test_an_answer_that_is_not_news_is_not_given() -> None:
+def test_cached_response_with_an_old_index_is_not_sent() -> None:
     async def scenario(queries: Queries) -> None:
         client = Client()
         waiting = queries.arrive(client)
         queries.ready = ready(queries.agent.view.index, b"known")
         queries.change()
-        assert await waiting is WENT_ON
+        assert await waiting is RESUMED
         assert client.got == []
 
     with_queries(scenario)
 
 
-def test_whose_connection_cannot_be_written_to_goes_on_by_itself() -> None:
+def test_query_with_an_unwritable_connection_is_resumed() -> None:
     async def scenario(queries: Queries) -> None:
         waiting = [queries.arrive(line) for line in (Client(reads=False), None, Client())]
         queries.ready = ready(queries.change(), b"news")
-        assert await outcomes(waiting) == [WENT_ON, WENT_ON, None]
+        assert await outcomes(waiting) == [RESUMED, RESUMED, None]
 
     with_queries(scenario)
 
 
-def test_without_an_answer_all_go_on() -> None:
+def test_all_queries_are_resumed_without_a_cached_response() -> None:
     async def scenario(queries: Queries) -> None:
         waiting = [queries.arrive(Client()) for _ in range(3)]
         queries.change()
-        assert await outcomes(waiting) == [WENT_ON] * 3
+        assert await outcomes(waiting) == [RESUMED] * 3
 
     with_queries(scenario)
 
 
-def test_who_goes_on_does_so_when_time_is_over_and_no_sooner() -> None:
+def test_query_is_resumed_at_its_deadline_and_not_before() -> None:
     async def scenario(queries: Queries) -> None:
         began_at = asyncio.get_running_loop().time()
-        assert await queries.arrive(Client(), wait_s=0.05) is WENT_ON
+        assert await queries.arrive(Client(), wait_s=0.05) is RESUMED
         assert asyncio.get_running_loop().time() - began_at >= 0.05
 
     with_queries(scenario)
 
 
 @pytest.mark.parametrize("ends", ["answered", "cancelled"])
-def test_who_waits_no_more_leaves_no_garbage_for_the_collector(ends: str) -> None:
+def test_finished_query_leaves_no_reference_cycle(ends: str) -> None:
     async def scenario(queries: Queries) -> None:
         gc.collect()
         for number in range(20):
@@ -193,17 +193,17 @@ def test_who_waits_no_more_leaves_no_garbage_for_the_collector(ends: str) -> Non
     with_queries(scenario)
 
 
-def test_who_hangs_up_first_leaves_the_answer_to_others() -> None:
+def test_canceled_first_query_does_not_block_the_others() -> None:
     async def scenario(queries: Queries) -> None:
         gone, other = queries.arrive(Client()), queries.arrive(Client())
         queries.change()
         gone.cancel()
-        assert await other is WENT_ON
+        assert await other is RESUMED
 
     with_queries(scenario)
 
 
-def test_many_answers_are_written_in_slices(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_many_responses_are_written_in_time_slices(monkeypatch: pytest.MonkeyPatch) -> None:
     # A clock that advances by a millisecond on each reading.
     readings = iter(number / 1000 for number in range(10**6))
     monkeypatch.setattr("svcmesh.net.http.blocking.perf_counter", readings.__next__)
@@ -223,7 +223,7 @@ def test_many_answers_are_written_in_slices(monkeypatch: pytest.MonkeyPatch) -> 
     with_queries(scenario)
 
 
-def test_tasks_go_on_in_batches() -> None:
+def test_waiting_tasks_are_woken_in_batches() -> None:
     async def scenario(queries: Queries) -> None:
         topics: tuple[Topic, ...] = (service_topic("web"),)
 
@@ -248,16 +248,16 @@ def test_tasks_go_on_in_batches() -> None:
     with_queries(scenario)
 
 
-def test_closing_lets_everybody_go() -> None:
+def test_close_resumes_all_queries() -> None:
     async def scenario(queries: Queries) -> None:
         waiting = [queries.arrive(Client()) for _ in range(3)]
         queries.waiting.close()
-        assert await outcomes(waiting) == [WENT_ON] * 3
+        assert await outcomes(waiting) == [RESUMED] * 3
 
     with_queries(scenario)
 
 
-def test_nobody_is_kept_waiting_after_closing() -> None:
+def test_queries_do_not_block_after_close() -> None:
     async def scenario(queries: Queries) -> None:
         queries.waiting.close()
         ends_at = asyncio.get_running_loop().time() + 3600
@@ -280,7 +280,7 @@ def index_of(head: bytes) -> bytes:
     return next(line[16:] for line in lines if line.startswith(b"X-Consul-Index: "))
 
 
-def test_a_connection_that_was_answered_while_it_waited_serves_on() -> None:
+def test_connection_stays_usable_after_a_shared_response() -> None:
     async def scenario(wire: Wire) -> None:
         head, _ = await wire.ask(PLAIN)
         builder = await wire.second()
@@ -304,7 +304,7 @@ def test_a_connection_that_was_answered_while_it_waited_serves_on() -> None:
 
 
 @pytest.mark.parametrize("waits", [False, True])
-def test_a_connection_that_ends_leaves_nothing_for_the_garbage_collector(waits: bool) -> None:
+def test_closed_connection_leaves_no_reference_cycle(waits: bool) -> None:
     async def scenario(wire: Wire) -> None:
         head, _ = await wire.ask(PLAIN)
         with made_since(Connection, Request, Waiter, type(wire.writer.transport)) as left:

@@ -20,7 +20,7 @@ REGISTER = "/v1/agent/service/register"
         (b'{"nAME":"a"}', "a"),
     ],
 )
-def test_a_body_that_go_decodes_is_taken(body: bytes, name: str) -> None:
+def test_body_that_go_decodes_is_accepted(body: bytes, name: str) -> None:
     async def scenario(client: Client, agent: FakeAgent) -> None:
         assert (await client.put(REGISTER, data=body)).status == 200
         assert [service.name for service in agent.local.running.services.values()] == [name]
@@ -60,7 +60,7 @@ def test_other_bodies_are_400(body: bytes) -> None:
         ),
     ],
 )
-def test_a_missing_body_is_refused_in_the_words_of_the_endpoint(
+def test_missing_body_is_rejected_with_the_endpoint_specific_message(
     method: str, path: str, text: str
 ) -> None:
     async def scenario(client: Client, _: FakeAgent) -> None:

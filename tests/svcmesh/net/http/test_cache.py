@@ -11,13 +11,13 @@ from tests.svcmesh.api.fakes import FakeAgent
 from tests.svcmesh.net.http.wire import Wire, head_lines, run
 
 WEB = b"GET /v1/health/service/web HTTP/1.1\r\nHost: localhost\r\n\r\n"
-OFTEN = 3
+REPEATS = 3
 """The first response is built, the second is cached, and the third also skips the parser."""
 
 
-def test_repeated_requests_get_the_same_answer_until_the_catalog_changes() -> None:
+def test_response_is_cached_until_the_catalog_changes() -> None:
     async def scenario(wire: Wire) -> None:
-        first, *others = [await wire.ask(WEB) for _ in range(OFTEN)]
+        first, *others = [await wire.ask(WEB) for _ in range(REPEATS)]
         assert wire.recalled == 2
         for other in others:
             assert head_lines(other[0]) == head_lines(first[0])
@@ -29,9 +29,9 @@ def test_repeated_requests_get_the_same_answer_until_the_catalog_changes() -> No
     run(scenario)
 
 
-def test_a_change_of_another_service_leaves_an_answer_kept() -> None:
+def test_change_to_a_different_service_does_not_invalidate_the_cache() -> None:
     async def scenario(wire: Wire) -> None:
-        for _ in range(OFTEN):
+        for _ in range(REPEATS):
             await wire.ask(WEB)
         wire.register("db1", name="db")
         await wire.ask(WEB)
@@ -40,13 +40,13 @@ def test_a_change_of_another_service_leaves_an_answer_kept() -> None:
     run(scenario)
 
 
-def test_requests_with_other_headers_are_answered_as_they_ask() -> None:
+def test_gzip_and_plain_responses_are_cached_separately() -> None:
     zipped = WEB.replace(b"Host: localhost", b"Host: localhost\r\nAccept-Encoding: gzip")
 
     async def scenario(wire: Wire) -> None:
         wire.register("web2")
         wire.register("web3")
-        for _ in range(OFTEN):
+        for _ in range(REPEATS):
             assert b"Content-Encoding: gzip" in (await wire.ask(zipped))[0]
             assert b"Content-Encoding" not in (await wire.ask(WEB))[0]
         assert wire.recalled == 4
@@ -54,9 +54,9 @@ def test_requests_with_other_headers_are_answered_as_they_ask() -> None:
     run(scenario)
 
 
-def test_a_page_by_a_name_of_its_own_gets_no_kept_answer_either() -> None:
+def test_disallowed_host_header_gets_no_cached_response() -> None:
     async def scenario(wire: Wire) -> None:
-        for _ in range(OFTEN):
+        for _ in range(REPEATS):
             await wire.ask(WEB)
         head, _ = await wire.ask(WEB.replace(b"localhost", b"evil.example"))
         assert head.startswith(b"HTTP/1.1 403 ")
@@ -65,9 +65,9 @@ def test_a_page_by_a_name_of_its_own_gets_no_kept_answer_either() -> None:
 
 
 @pytest.mark.parametrize("cut", [1, 20, len(WEB) - 1])
-def test_a_request_in_pieces_is_answered_on_a_connection_that_repeats_itself(cut: int) -> None:
+def test_fragmented_request_is_served_after_repeated_requests(cut: int) -> None:
     async def scenario(wire: Wire) -> None:
-        whole = [await wire.ask(WEB) for _ in range(OFTEN)]
+        whole = [await wire.ask(WEB) for _ in range(REPEATS)]
         wire.writer.write(WEB[:cut])
         # Make the server read this fragment separately.
         await wire.other_connection_has_been_served()
@@ -81,7 +81,7 @@ def test_pipelined_requests_are_answered_in_order() -> None:
     nodes = WEB.replace(b"health/service/web", b"catalog/nodes")
 
     async def scenario(wire: Wire) -> None:
-        for _ in range(OFTEN):
+        for _ in range(REPEATS):
             web, node_list = await wire.ask(WEB), await wire.ask(nodes)
         # The first request has a different query string, so it is not cached.
         wire.writer.write(nodes.replace(b"nodes", b"nodes?a=b") + WEB + nodes)
@@ -91,26 +91,26 @@ def test_pipelined_requests_are_answered_in_order() -> None:
     run(scenario)
 
 
-def test_pipelined_requests_that_repeat_themselves_are_all_answered() -> None:
+def test_repeated_pipelined_requests_are_all_served() -> None:
     nodes = WEB.replace(b"health/service/web", b"catalog/nodes")
 
     async def scenario(wire: Wire) -> None:
         web, node_list = await wire.ask(WEB), await wire.ask(nodes)
-        for _ in range(OFTEN):
+        for _ in range(REPEATS):
             wire.writer.write(WEB + nodes)
             assert [(await wire.read())[1] for _ in range(2)] == [web[1], node_list[1]]
 
     run(scenario)
 
 
-def test_a_body_between_repeated_requests_is_no_request() -> None:
+def test_body_that_equals_a_cached_request_is_not_treated_as_a_request() -> None:
     put = (
         b"PUT /v1/agent/service/register HTTP/1.1\r\nHost: localhost\r\nContent-Length: %d\r\n\r\n"
         % len(WEB)
     )
 
     async def scenario(wire: Wire) -> None:
-        for _ in range(OFTEN):
+        for _ in range(REPEATS):
             await wire.ask(WEB)
         wire.writer.write(put)
         await wire.other_connection_has_been_served()
@@ -121,7 +121,7 @@ def test_a_body_between_repeated_requests_is_no_request() -> None:
     run(scenario)
 
 
-def test_a_body_like_all_that_came_before_it_is_no_request() -> None:
+def test_body_that_equals_the_previous_input_is_not_treated_as_a_request() -> None:
     head = b"PUT /v1/catalog/nodes HTTP/1.1\r\nHost: localhost\r\nContent-Length: %d\r\n\r\n"
     both = WEB + head % len(WEB + head % 100)
 
@@ -140,7 +140,7 @@ def test_a_body_like_all_that_came_before_it_is_no_request() -> None:
 
 
 @pytest.mark.parametrize("name", ["traceparent", "X-Request-Id", "User-Agent"])
-def test_a_header_that_no_answer_depends_on_does_not_matter(name: str) -> None:
+def test_irrelevant_headers_do_not_prevent_cache_hits(name: str) -> None:
     async def scenario(wire: Wire) -> None:
         for number in range(5):
             await wire.ask(WEB.replace(b"Host", b"%s: %d\r\nHost" % (name.encode(), number)))
@@ -158,10 +158,10 @@ def test_a_header_that_no_answer_depends_on_does_not_matter(name: str) -> None:
         (b"Connection: keep-alive", b"200"),
     ],
 )
-def test_a_header_that_an_answer_depends_on_is_looked_at(field: bytes, status: bytes) -> None:
+def test_relevant_headers_bypass_the_fast_path(field: bytes, status: bytes) -> None:
     async def scenario(wire: Wire) -> None:
         await wire.ask(WEB)
-        for _ in range(OFTEN):
+        for _ in range(REPEATS):
             head, _ = await wire.ask(WEB.replace(b"Host", field + b"\r\nHost"))
             assert head.startswith(b"HTTP/1.1 " + status)
         assert wire.recalled == 0
@@ -169,18 +169,18 @@ def test_a_header_that_an_answer_depends_on_is_looked_at(field: bytes, status: b
     run(scenario)
 
 
-def test_kept_answers_are_bounded_and_large_ones_are_not_kept() -> None:
+def test_cache_size_is_limited_and_large_responses_are_not_cached() -> None:
     agent = FakeAgent()
     agent.change(ExternalNode("e"), NodeRecord(name="e", address="a", datacenter="dc1"))
     agent.change(ExternalNode("e"), ServiceRecord(id="s", name="s"))
-    answers = ResponseCache(agent.view)
+    cache = ResponseCache(agent.view)
     index = agent.view.topic_index([NODES])
     body = b"x" * 100_000
     for number in range(200):
-        answers.put((str(number), False), CachedResponse((NODES,), index, Response(body)))
-    kept = [n for n in range(200) if answers.get((str(n), False)) is not None]
-    assert 0 < len(kept) * len(body) <= KEPT_BYTES_MAX
-    assert kept[-1] == 199
+        cache.put((str(number), False), CachedResponse((NODES,), index, Response(body)))
+    cached = [n for n in range(200) if cache.get((str(n), False)) is not None]
+    assert 0 < len(cached) * len(body) <= KEPT_BYTES_MAX
+    assert cached[-1] == 199
     large = Response(b"x" * (BODY_BYTES_MAX + 1))
-    answers.put(("large", False), CachedResponse((NODES,), index, large))
-    assert answers.get(("large", False)) is None
+    cache.put(("large", False), CachedResponse((NODES,), index, large))
+    assert cache.get(("large", False)) is None

@@ -73,7 +73,7 @@ async def echo(request: Request) -> Answer:
     return Response(f"{request.method} {request.target} ".encode() + body)
 
 
-def at_once(request: Request) -> Answer:
+def immediate(request: Request) -> Answer:
     return Response(request.target.encode())
 
 
@@ -84,7 +84,7 @@ def later(request: Request) -> Awaitable[Answer]:
     return pending
 
 
-@pytest.mark.parametrize("handle", [echo, at_once, later])
+@pytest.mark.parametrize("handle", [echo, immediate, later])
 def test_pipelined_requests_are_answered_in_order(handle: Handle) -> None:
     async def scenario(peer: Peer) -> None:
         numbers = range(PIPELINED_MAX)
@@ -95,7 +95,7 @@ def test_pipelined_requests_are_answered_in_order(handle: Handle) -> None:
     run(handle, scenario)
 
 
-def test_who_sends_more_requests_than_can_wait_is_hung_up_on() -> None:
+def test_too_many_pipelined_requests_close_the_connection() -> None:
     async def scenario(peer: Peer) -> None:
         peer.writer.write(GET * (2 * PIPELINED_MAX))
         with contextlib.suppress(ConnectionError):
@@ -105,7 +105,7 @@ def test_who_sends_more_requests_than_can_wait_is_hung_up_on() -> None:
 
 
 @pytest.mark.parametrize("size", [1, 7, 30])
-def test_a_request_may_come_in_pieces(size: int) -> None:
+def test_fragmented_request_is_reassembled(size: int) -> None:
     async def scenario(peer: Peer) -> None:
         for start in range(0, len(PUT), size):
             peer.writer.write(PUT[start : start + size])
@@ -117,7 +117,7 @@ def test_a_request_may_come_in_pieces(size: int) -> None:
     run(echo, scenario)
 
 
-def test_a_chunked_body_is_one_body_and_its_trailers_are_of_no_other_request() -> None:
+def test_chunked_body_is_joined_and_trailers_do_not_leak_into_the_next_request() -> None:
     def fields(request: Request) -> Awaitable[Answer]:
         async def answer() -> Answer:
             return Response(await request.read() + repr(sorted(request.headers)).encode())
@@ -135,33 +135,31 @@ def test_a_chunked_body_is_one_body_and_its_trailers_are_of_no_other_request() -
 
 
 @pytest.mark.parametrize("request_", [GET, PUT])
-def test_nobody_is_upgraded_to_another_protocol(request_: bytes) -> None:
+def test_protocol_upgrade_is_ignored(request_: bytes) -> None:
     async def scenario(peer: Peer) -> None:
-        wish = b"Connection: Upgrade, HTTP2-Settings\r\nUpgrade: h2c\r\nHTTP2-Settings: AA\r\n"
+        upgrade = b"Connection: Upgrade, HTTP2-Settings\r\nUpgrade: h2c\r\nHTTP2-Settings: AA\r\n"
         for _ in range(2):
-            head, body = await peer.ask(request_.replace(b"Host", wish + b"Host"))
+            head, body = await peer.ask(request_.replace(b"Host", upgrade + b"Host"))
             assert head.startswith(b"HTTP/1.1 200 OK")
             assert body in (b"GET /a ", b"PUT /a hello")
 
     run(echo, scenario)
 
 
-def test_an_answer_to_head_has_the_length_of_a_body_and_none() -> None:
+def test_head_response_has_content_length_but_no_body() -> None:
     async def scenario(peer: Peer) -> None:
         head, _ = await peer.ask(GET.replace(b"GET", b"HEAD"), has_body=False)
         assert b"Content-Length: 2\r\n" in head
         assert (await peer.ask(GET))[1] == b"/a"
 
-    run(at_once, scenario)
+    run(immediate, scenario)
 
 
 @pytest.mark.parametrize(
     ("field", "says"),
     [(b"Connection: keep-alive", b"Connection: keep-alive"), (b"X: y", b"Connection: close")],
 )
-def test_a_client_of_http_1_0_is_told_whether_the_connection_stays(
-    field: bytes, says: bytes
-) -> None:
+def test_http_1_0_response_has_a_connection_header(field: bytes, says: bytes) -> None:
     async def scenario(peer: Peer) -> None:
         request = GET.replace(b"1.1", b"1.0").replace(b"Host: a", field)
         head, body = await peer.ask(request)
@@ -172,20 +170,20 @@ def test_a_client_of_http_1_0_is_told_whether_the_connection_stays(
         else:
             assert (await peer.ask(request))[1] == b"/a"
 
-    run(at_once, scenario)
+    run(immediate, scenario)
 
 
-def test_header_fields_may_be_long_but_not_endless() -> None:
+def test_long_headers_are_accepted_up_to_the_limit() -> None:
     async def scenario(peer: Peer) -> None:
         field = b"Cookie: " + b"x" * 64 * 1024 + b"\r\n"
         assert (await peer.ask(GET.replace(b"Host", field + b"Host")))[1] == b"/a"
         peer.writer.write(GET[:-2] + b"Cookie: " + b"x" * (HEAD_BYTES_MAX + 64 * 1024))
         assert (await peer.reader.read()).startswith(b"HTTP/1.1 431 ")
 
-    run(at_once, scenario)
+    run(immediate, scenario)
 
 
-def test_a_body_that_the_handler_did_not_want_does_no_harm() -> None:
+def test_unread_body_is_discarded_and_the_connection_stays_usable() -> None:
     async def scenario(peer: Peer) -> None:
         for _ in range(2):
             head = PUT.replace(b"Length: 5\r\n\r\nhello", b"Length: 300000\r\n\r\n")
@@ -193,10 +191,10 @@ def test_a_body_that_the_handler_did_not_want_does_no_harm() -> None:
             peer.writer.write(b"x" * 300_000)
         assert (await peer.ask(GET))[1] == b"/a"
 
-    run(at_once, scenario)
+    run(immediate, scenario)
 
 
-def test_a_body_that_is_too_large_is_refused_and_the_client_can_read_that() -> None:
+def test_oversized_body_gets_a_readable_413() -> None:
     async def scenario(peer: Peer) -> None:
         size = BODY_BYTES_MAX * 4
         peer.writer.write(PUT.replace(b"Length: 5\r\n\r\nhello", b"Length: %d\r\n\r\n" % size))
@@ -212,7 +210,9 @@ def test_a_body_that_is_too_large_is_refused_and_the_client_can_read_that() -> N
 
 @pytest.mark.parametrize("size_bytes", [None, 5])
 @pytest.mark.parametrize("version", [b"1.0", b"1.1"])
-def test_a_stream_is_whole_for_every_client(size_bytes: int | None, version: bytes) -> None:
+def test_stream_is_framed_correctly_for_each_http_version(
+    size_bytes: int | None, version: bytes
+) -> None:
     async def pieces() -> AsyncGenerator[bytes, None]:
         for piece in (b"he", b"", b"llo"):
             yield piece
@@ -228,7 +228,7 @@ def test_a_stream_is_whole_for_every_client(size_bytes: int | None, version: byt
     run(lambda _: Stream(pieces(), {}, size_bytes), scenario)
 
 
-def test_a_stream_waits_for_its_reader_and_ends_with_it() -> None:
+def test_stream_applies_backpressure_and_closes_on_disconnect() -> None:
     made, ended = [], asyncio.Event()
 
     async def pieces() -> AsyncGenerator[bytes, None]:
@@ -252,7 +252,7 @@ def test_a_stream_waits_for_its_reader_and_ends_with_it() -> None:
     run(lambda _: Stream(pieces(), {}), scenario)
 
 
-def test_a_handler_ends_with_its_client() -> None:
+def test_handler_is_canceled_on_disconnect() -> None:
     begun, ended = asyncio.Event(), asyncio.Event()
 
     async def forever(_: Request) -> Answer:
@@ -276,7 +276,9 @@ def test_a_handler_ends_with_its_client() -> None:
     ("sent", "patience_s"),
     [(b"", KEEP_ALIVE_S), (GET, KEEP_ALIVE_S), (GET[:-2], HEAD_S), (PUT[:-1], STALL_S)],
 )
-def test_a_quiet_client_is_hung_up_on_in_time(sent: bytes, patience_s: float) -> None:
+def test_idle_or_stalled_client_is_disconnected_after_its_timeout(
+    sent: bytes, patience_s: float
+) -> None:
     async def scenario(peer: Peer) -> None:
         now = asyncio.get_running_loop().time()
         peer.writer.write(sent)
@@ -292,7 +294,7 @@ def test_a_quiet_client_is_hung_up_on_in_time(sent: bytes, patience_s: float) ->
     run(echo, scenario)
 
 
-def test_many_clients_are_looked_at_in_turn(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_timeouts_are_checked_in_batches(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(server_module, "LOOKED_AT_MAX", 1)
 
     async def scenario(peer: Peer) -> None:
@@ -309,25 +311,25 @@ def test_many_clients_are_looked_at_in_turn(monkeypatch: pytest.MonkeyPatch) -> 
     run(echo, scenario)
 
 
-def test_who_waits_for_an_answer_is_not_hung_up_on() -> None:
-    begun, go_on = asyncio.Event(), asyncio.Event()
+def test_client_waiting_for_a_response_does_not_time_out() -> None:
+    begun, release = asyncio.Event(), asyncio.Event()
 
     async def later(_: Request) -> Answer:
         begun.set()
-        await go_on.wait()
+        await release.wait()
         return Response(b"news")
 
     async def scenario(peer: Peer) -> None:
         peer.writer.write(GET)
         await begun.wait()
         peer.server.look(asyncio.get_running_loop().time() + 10 * KEEP_ALIVE_S)
-        go_on.set()
+        release.set()
         assert (await peer.ask(b""))[1] == b"news"
 
     run(later, scenario)
 
 
-def test_the_answer_that_is_under_way_is_finished_when_the_server_closes() -> None:
+def test_response_in_progress_finishes_on_shutdown() -> None:
     begun = asyncio.Event()
 
     async def slowly(_: Request) -> Answer:
@@ -347,7 +349,7 @@ def test_the_answer_that_is_under_way_is_finished_when_the_server_closes() -> No
     run(slowly, scenario)
 
 
-def test_a_request_whose_body_is_on_its_way_is_answered_when_the_server_closes() -> None:
+def test_request_with_a_pending_body_is_served_on_shutdown() -> None:
     async def scenario(peer: Peer) -> None:
         peer.writer.write(PUT[:-2])
         await asyncio.sleep(0.02)
@@ -361,7 +363,7 @@ def test_a_request_whose_body_is_on_its_way_is_answered_when_the_server_closes()
     run(echo, scenario)
 
 
-def test_a_header_cannot_be_broken_out_of() -> None:
+def test_header_injection_is_prevented() -> None:
     async def scenario(peer: Peer) -> None:
         peer.writer.write(GET)
         assert b"X-Evil" not in await peer.reader.read()
@@ -369,19 +371,19 @@ def test_a_header_cannot_be_broken_out_of() -> None:
     run(lambda _: Response(headers={"Location": "a\r\nX-Evil: b"}), scenario)
 
 
-def test_an_answer_that_comes_after_the_client_has_gone_is_dropped() -> None:
+def test_response_after_disconnect_is_dropped() -> None:
     held = Pending()
-    asked = asyncio.Event()
+    received = asyncio.Event()
 
     def hold(request: Request) -> Answer | Awaitable[Answer]:
         if request.target == "/b":
             return Response(b"still here")
-        asked.set()
+        received.set()
         return held
 
     async def scenario(peer: Peer) -> None:
         peer.writer.write(GET)
-        await asked.wait()
+        await received.wait()
         place = peer.writer.get_extra_info("peername")
         peer.writer.transport.abort()
         reader, writer = await asyncio.open_connection(*place)

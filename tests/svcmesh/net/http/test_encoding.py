@@ -7,15 +7,15 @@ import orjson
 from svcmesh.net.http.encoding import COPY_BYTES_MAX, json_bytes
 
 
-def test_bodies_that_are_kept_take_no_more_than_their_length() -> None:
+def test_encoded_bodies_do_not_retain_extra_buffer_space() -> None:
     tracemalloc.start()
     try:
         before = tracemalloc.get_traced_memory()[0]
-        kept = [json_bytes({"Node": "n1", "Number": number}) for number in range(1000)]
-        taken = tracemalloc.get_traced_memory()[0] - before
+        bodies = [json_bytes({"Node": "n1", "Number": number}) for number in range(1000)]
+        used_bytes = tracemalloc.get_traced_memory()[0] - before
     finally:
         tracemalloc.stop()
-    assert taken < sum(map(len, kept)) + 100 * len(kept)
+    assert used_bytes < sum(map(len, bodies)) + 100 * len(bodies)
 
 
 def test_short_and_long_bodies_are_the_same_json() -> None:
@@ -24,5 +24,5 @@ def test_short_and_long_bodies_are_the_same_json() -> None:
     assert orjson.loads(json_bytes(long)) == long
 
 
-def test_text_that_is_no_unicode_gets_marks() -> None:
+def test_non_utf8_bytes_become_replacement_characters() -> None:
     assert json_bytes({"tag": "a\udcff"}) == '{"tag":"a\ufffd"}'.encode()

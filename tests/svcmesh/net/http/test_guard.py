@@ -13,7 +13,7 @@ SETTINGS = GuardSettings(
 )
 
 
-def is_let_in(client: str, host: str) -> bool:
+def is_allowed(client: str, host: str) -> bool:
     guard = RequestGuard(SETTINGS, hosts=("web1",))
     try:
         # Check twice, because accepted hosts are cached.
@@ -29,24 +29,24 @@ def is_let_in(client: str, host: str) -> bool:
     ["", "localhost:8500", "LOCALHOST", "127.0.0.1:8500", "[::1]:8500", "10.0.0.1", "web1:8500",
      "consul.service.consul:8500", "a.svcmesh.", "proxy.example"],
 )  # fmt: skip
-def test_programs_of_this_host_call_the_agent_by_its_own_names(host: str) -> None:
-    assert is_let_in("127.0.0.1", host)
+def test_loopback_client_may_use_local_and_allowed_hosts(host: str) -> None:
+    assert is_allowed("127.0.0.1", host)
 
 
 @pytest.mark.parametrize(
     "host", ["evil.example:8500", "127.0.0.1.evil.example", "consul", "notconsul", "[", "//", "\n"]
 )
-def test_a_page_in_a_browser_cannot_call_it_by_a_name_of_its_own(host: str) -> None:
-    assert not is_let_in("127.0.0.1", host)
-    assert not is_let_in("::1", host)
+def test_loopback_client_with_a_foreign_host_is_rejected(host: str) -> None:
+    assert not is_allowed("127.0.0.1", host)
+    assert not is_allowed("::1", host)
 
 
-def test_others_call_it_by_any_name() -> None:
-    assert is_let_in("10.0.0.2", "consul.example.com")
-    assert is_let_in("", "socket")
+def test_non_loopback_client_may_use_any_host() -> None:
+    assert is_allowed("10.0.0.2", "consul.example.com")
+    assert is_allowed("", "socket")
 
 
-def test_the_machines_names_are_those_of_its_loopback_addresses(tmp_path: Path) -> None:
+def test_local_host_names_include_loopback_aliases(tmp_path: Path) -> None:
     table = tmp_path / "hosts"
     table.write_text("127.0.0.1 localhost\n127.0.1.1 web1.corp web1 # us\n10.0.0.9 db\n\nx\n")
     found = names_of_host(table)

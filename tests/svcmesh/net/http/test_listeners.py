@@ -70,7 +70,7 @@ async def get_tls(port: int, context: ssl.SSLContext) -> int:
         return answer.status
 
 
-def test_https_answers_with_the_configured_certificate(folder: Path) -> None:
+def test_https_uses_the_configured_certificate(folder: Path) -> None:
     async def scenario(_: TlsMaterial, port: int) -> None:
         assert await get_tls(port, client_context(folder)) == 200
 
@@ -78,7 +78,7 @@ def test_https_answers_with_the_configured_certificate(folder: Path) -> None:
 
 
 @pytest.mark.parametrize("name", ["", "stranger"])
-def test_clients_without_a_good_certificate_are_refused_when_they_must_have_one(
+def test_verify_incoming_rejects_missing_and_untrusted_certificates(
     folder: Path, name: str
 ) -> None:
     async def scenario(_: TlsMaterial, port: int) -> None:
@@ -98,7 +98,7 @@ def test_http_is_served_at_every_address_that_is_configured() -> None:
     ]
 
 
-def test_who_asks_before_the_server_has_started_waits_for_the_answer() -> None:
+def test_request_before_server_start_waits_and_is_served() -> None:
     with socket.create_server((OWN_ADDRESS, 0)) as found:
         address = TcpAddress(*found.getsockname())
 
@@ -131,7 +131,7 @@ def test_the_ipv6_wildcard_serves_both_families(beside: tuple[TcpAddress, ...]) 
     asyncio.run(main())
 
 
-def test_a_unix_socket_is_served_with_its_mode_and_goes_with_the_server(tmp_path: Path) -> None:
+def test_unix_socket_has_its_configured_mode_and_is_removed_on_close(tmp_path: Path) -> None:
     path = tmp_path / "http.sock"
     given = load_config(
         {
@@ -157,7 +157,7 @@ def test_a_unix_socket_is_served_with_its_mode_and_goes_with_the_server(tmp_path
     asyncio.run(main())
 
 
-def test_a_socket_that_a_crash_left_is_replaced_and_a_file_is_not(tmp_path: Path) -> None:
+def test_stale_socket_is_replaced_but_a_regular_file_is_not(tmp_path: Path) -> None:
     path = tmp_path / "http.sock"
 
     async def main(server: HttpApi) -> None:
@@ -173,7 +173,7 @@ def test_a_socket_that_a_crash_left_is_replaced_and_a_file_is_not(tmp_path: Path
     assert path.read_text() == "precious"
 
 
-def test_closed_endpoints_writes_from_elsewhere_and_headers_are_consuls() -> None:
+def test_http_config_blocks_endpoints_restricts_writes_and_adds_headers() -> None:
     given = load_config(
         {
             "dev": True,
@@ -224,7 +224,7 @@ FORM = "text/plain;charset=UTF-8"
         ("PUT", {"origin": "http://evil.example"}, False, True),
     ],
 )
-def test_a_post_that_no_browser_asks_for_first_is_not_taken_from_a_strange_page(
+def test_cross_origin_post_without_preflight_is_rejected(
     method: str, headers: dict[str, str], opened: bool, may: bool
 ) -> None:
     shared = 'http_config { response_headers { "Access-Control-Allow-Origin" = "*" } }'
@@ -245,7 +245,7 @@ def test_a_post_that_no_browser_asks_for_first_is_not_taken_from_a_strange_page(
         (("10.0.0.0/8",), None, False),
     ],
 )
-def test_writers_are_judged_by_their_networks(
+def test_writes_are_allowed_only_from_configured_networks(
     networks: tuple[str, ...], client: str | None, may: bool
 ) -> None:
     rules = RequestGuard(guard_settings(config(**{"allow-write-http-from": networks})))

@@ -30,7 +30,7 @@ def same(value: Any) -> object:
 
 
 @given(st.lists(VALUES, max_size=5), st.sampled_from(["list", "keyed", "named", "keyed-named"]))
-def test_a_list_is_written_as_json_writes_it(values: list[object], form: str) -> None:
+def test_encoding_matches_the_json_module(values: list[object], form: str) -> None:
     rows: list[tuple[str, object]] = [(str(place), value) for place, value in enumerate(values)]
     is_keyed, is_named = "keyed" in form, "named" in form
     head = {"Node": {"a": []}} if is_named else {}
@@ -49,14 +49,14 @@ def test_a_list_is_written_as_json_writes_it(values: list[object], form: str) ->
 
 
 @pytest.mark.parametrize("count", [0, 1, PART_BYTES // 8])
-def test_a_list_of_any_length_is_put_together(count: int) -> None:
+def test_list_of_any_length_is_encoded_completely(count: int) -> None:
     numbers = list(range(10**9, 10**9 + count))
     assert encoded(Rows(numbers, same)) == json.dumps(numbers, separators=(",", ":"))
     assert encoded(Rows(numbers, same), pretty=True) == json.dumps(numbers, indent=4) + "\n"
 
 
 @given(st.lists(st.integers(0, 5)), st.integers(0, 5))
-def test_rows_are_chosen_then_sorted_stably(values: list[int], least: int) -> None:
+def test_rows_are_filtered_then_sorted_stably(values: list[int], least: int) -> None:
     rows = list(enumerate(values))
     subject = Rows(
         rows,
@@ -74,7 +74,7 @@ def test_entries_are_expanded_into_rows() -> None:
 
 
 @pytest.mark.parametrize("distance", [None, float])
-def test_others_get_their_turn_while_a_long_list_is_made(
+def test_encoding_a_long_list_yields_to_the_event_loop(
     distance: Callable[[int], float] | None,
 ) -> None:
     def slow(row: int) -> int:
@@ -111,7 +111,7 @@ async def test_a_row_is_rendered_once_until_it_changes() -> None:
     assert rendered == ["a", "b", "b"]
 
 
-def test_kept_fragments_are_bounded() -> None:
+def test_row_cache_size_is_limited() -> None:
     rendered: list[int] = []
 
     def render(row: int) -> str:

@@ -26,11 +26,11 @@ SECRET = "742c1143-7401-4b89-aaa3-08c0cd66bb2e"
         ("/v1/acl/token/self", "/v1/acl/token/self", "/v1/acl/token/self"),
     ],
 )
-def test_secrets_in_a_target_stay_secrets(target: str, passed: str, logged: str) -> None:
+def test_tokens_in_a_target_are_redacted(target: str, passed: str, logged: str) -> None:
     assert (without_token(target), for_log(target)) == (passed, logged)
 
 
-def test_an_answer_that_takes_a_task_after_all_is_made_for_whoever_asked() -> None:
+def test_deferred_task_runs_with_the_token_of_its_request() -> None:
     async def answer() -> Answer:
         return Response((TOKEN.get() or "nobody").encode())
 
@@ -43,7 +43,7 @@ def test_an_answer_that_takes_a_task_after_all_is_made_for_whoever_asked() -> No
     asyncio.run(main())
 
 
-def test_an_answer_that_is_not_wanted_any_more_when_its_task_begins_is_not_made() -> None:
+def test_deferred_task_canceled_before_it_starts_does_not_run() -> None:
     made = list[str]()
 
     async def answer() -> Answer:
@@ -61,7 +61,7 @@ def test_an_answer_that_is_not_wanted_any_more_when_its_task_begins_is_not_made(
 
 
 @pytest.mark.parametrize("is_awaited", [False, True])
-def test_a_failure_leaves_no_garbage_for_the_collector(is_awaited: bool) -> None:
+def test_failed_deferred_response_leaves_no_reference_cycle(is_awaited: bool) -> None:
     async def fail() -> Answer:
         raise ApiError(404, "")
 

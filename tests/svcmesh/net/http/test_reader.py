@@ -17,9 +17,7 @@ from tests.svcmesh.net.http.test_blocking import Client
         ("Content-Length: 5\r\nExpect: 100-continue", True),
     ],
 )
-def test_a_request_begins_when_its_short_body_is_there(
-    fields: str, begins_with_its_head: bool
-) -> None:
+def test_dispatch_waits_only_for_short_bodies(fields: str, begins_with_its_head: bool) -> None:
     begun: list[Request] = []
     reader = RequestReader(
         Client(), "", begin=begun.append, recall=lambda _: False, minded=frozenset()

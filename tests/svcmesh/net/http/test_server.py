@@ -72,7 +72,7 @@ def test_paths_and_methods_are_checked(
         ("/v1/catalog/../catalog/service//", "/v1/catalog/service/"),
     ],
 )
-def test_an_untidy_path_is_redirected(path: str, location: str) -> None:
+def test_non_canonical_path_is_redirected(path: str, location: str) -> None:
     async def scenario(client: Client, _: FakeAgent) -> None:
         answer = await client.get(path)
         assert (answer.status, answer.headers["Location"]) == (301, location)
@@ -92,7 +92,7 @@ def test_an_escaped_slash_or_dot_is_a_part_of_the_name(escaped: str) -> None:
 
 
 @pytest.mark.parametrize("text", ["a%00b", "a%0D%0AX-Evil:%20b", "%7F", "%C2%A0", "%E2%80%8B"])
-def test_a_name_may_have_characters_that_nobody_sees(text: str) -> None:
+def test_name_may_contain_invisible_characters(text: str) -> None:
     async def scenario(client: Client, _: FakeAgent) -> None:
         for path, status in (("kv/", 404), ("health/service/", 200), ("/kv/", 301)):
             answer = await client.get(f"/v1/{path}{text}")
@@ -113,7 +113,7 @@ def test_a_name_may_have_characters_that_nobody_sees(text: str) -> None:
         ("GET", "/v1/internal/ui/gateway-intentions/web", "gateways are not supported"),
     ],
 )  # fmt: skip
-def test_what_svcmesh_lacks_is_refused_in_words(method: str, path: str, what: str) -> None:
+def test_unsupported_feature_returns_501_with_a_message(method: str, path: str, what: str) -> None:
     async def scenario(client: Client, _: FakeAgent) -> None:
         answer = await client.call(method, path)
         assert (answer.status, answer.text) == (501, what)
@@ -131,7 +131,7 @@ def test_lists_of_the_mesh_are_empty(path: str) -> None:
     run(scenario)
 
 
-def test_access_control_is_disabled() -> None:
+def test_acl_endpoint_returns_401_when_acls_are_disabled() -> None:
     async def scenario(client: Client, _: FakeAgent) -> None:
         answer = await client.get("/v1/acl/tokens")
         assert (answer.status, answer.text) == (401, "ACL support disabled")
@@ -149,7 +149,7 @@ def test_pretty_indents_by_four_spaces() -> None:
     run(scenario)
 
 
-def test_large_answers_are_compressed_on_request() -> None:
+def test_large_responses_are_compressed_on_request() -> None:
     async def scenario(client: Client, _: FakeAgent) -> None:
         plain = await client.get("/v1/agent/self")
         packed = await client.get("/v1/agent/self", **{"Accept-Encoding": "gzip, deflate"})
@@ -162,7 +162,7 @@ def test_large_answers_are_compressed_on_request() -> None:
     run(scenario)
 
 
-def test_a_web_page_of_another_origin_cannot_store_a_query() -> None:
+def test_cross_origin_page_cannot_create_a_prepared_query() -> None:
     async def scenario(client: Client, _: FakeAgent) -> None:
         answer = await client.call(
             "POST",
@@ -176,7 +176,7 @@ def test_a_web_page_of_another_origin_cannot_store_a_query() -> None:
     run(scenario)
 
 
-def test_no_cross_origin_request_is_allowed() -> None:
+def test_no_cors_headers_are_sent_by_default() -> None:
     async def scenario(client: Client, _: FakeAgent) -> None:
         answer = await client.call(
             "OPTIONS",
@@ -204,7 +204,7 @@ def test_a_list_longer_than_a_slice_is_complete_and_in_order() -> None:
     run(scenario)
 
 
-def test_a_failing_handler_is_a_server_error_and_the_server_lives_on(
+def test_failing_handler_returns_500_and_the_server_keeps_running(
     caplog: pytest.LogCaptureFixture,
 ) -> None:
     async def scenario(client: Client, agent: FakeAgent) -> None:
@@ -217,7 +217,7 @@ def test_a_failing_handler_is_a_server_error_and_the_server_lives_on(
     assert "request failed: GET /v1/agent/self" in caplog.text
 
 
-def test_many_query_parameters_are_refused() -> None:
+def test_too_many_query_parameters_are_rejected() -> None:
     async def scenario(client: Client, _: FakeAgent) -> None:
         answer = await client.get("/v1/catalog/nodes?" + "&".join(["tag=a"] * 300))
         assert answer.status == 400
@@ -225,7 +225,7 @@ def test_many_query_parameters_are_refused() -> None:
     run(scenario)
 
 
-def test_random_requests_are_answered_or_hung_up_on() -> None:
+def test_corrupted_requests_get_a_response_or_a_disconnect() -> None:
     async def scenario(client: Client, _: FakeAgent) -> None:
         host, port = client.base.removeprefix("http://").split(":")
         rng = Random(7)
@@ -248,7 +248,7 @@ def test_random_requests_are_answered_or_hung_up_on() -> None:
     ("request_line", "status"),
     [(b"BREW /v1/agent/self HTTP/1.1", 405), (b"GET /v1/agent/self HTTP/1.1\r\nno colon", 400)],
 )
-def test_what_is_no_request_is_refused_without_being_repeated_or_logged(
+def test_invalid_request_is_rejected_without_echo_or_log(
     request_line: bytes, status: int, caplog: pytest.LogCaptureFixture
 ) -> None:
     async def scenario(client: Client, _: FakeAgent) -> None:
@@ -268,7 +268,7 @@ def test_what_is_no_request_is_refused_without_being_repeated_or_logged(
 
 
 @pytest.mark.parametrize("path", ["/v1/catalog/nodes?ns=team", "/v1/agent/services?ns=team"])
-def test_a_namespace_is_refused(path: str) -> None:
+def test_namespace_parameter_is_rejected(path: str) -> None:
     async def scenario(client: Client, _: FakeAgent) -> None:
         assert (await client.get(path)).status == 400
 
@@ -286,14 +286,14 @@ def test_an_address_in_use_leaves_nothing_listening() -> None:
     run(scenario)
 
 
-def test_connections_are_bounded_in_all() -> None:
+def test_total_connections_are_limited() -> None:
     bounds = ConnectionBounds(total_max=2)
     assert [bounds.take("127.0.0.1") for _ in range(3)] == [True, True, False]
     bounds.give_back("127.0.0.1")
     assert bounds.take("10.0.0.1")
 
 
-def test_connections_are_bounded_by_client_but_for_our_own_host() -> None:
+def test_per_client_limit_exempts_loopback() -> None:
     bounds = ConnectionBounds(total_max=100, per_client_max=lambda: 2)
     assert [bounds.take("10.0.0.1") for _ in range(3)] == [True, True, False]
     assert [bounds.take("127.0.0.1") for _ in range(3)] == [True, True, True]
@@ -301,17 +301,17 @@ def test_connections_are_bounded_by_client_but_for_our_own_host() -> None:
     assert bounds.take("10.0.0.1")
 
 
-def test_the_bound_of_a_client_can_change_and_zero_is_none() -> None:
-    most = 1
-    bounds = ConnectionBounds(total_max=5, per_client_max=lambda: most)
+def test_per_client_limit_is_reloadable_and_zero_disables_it() -> None:
+    limit = 1
+    bounds = ConnectionBounds(total_max=5, per_client_max=lambda: limit)
     assert [bounds.take("10.0.0.1") for _ in range(2)] == [True, False]
-    most = 2
+    limit = 2
     assert bounds.take("10.0.0.1")
-    most = 0
+    limit = 0
     assert [bounds.take("10.0.0.1") for _ in range(4)] == [True, True, True, False]
 
 
-def test_of_many_connections_at_one_moment_a_turn_of_the_loop_takes_some() -> None:
+def test_connection_burst_is_accepted_in_batches() -> None:
     class Bounds(ConnectionBounds):
         taken_in_turn = most_taken = taken = 0
 
@@ -339,7 +339,7 @@ def test_of_many_connections_at_one_moment_a_turn_of_the_loop_takes_some() -> No
     asyncio.run(main())
 
 
-def test_a_refused_connection_is_told_so() -> None:
+def test_connection_over_the_limit_gets_429() -> None:
     async def main() -> None:
         server = HttpApi(FakeAgent(), bounds=ConnectionBounds(total_max=1))
         ((host, port),) = await server.start([TcpAddress("127.0.0.1", 0)])
@@ -367,14 +367,14 @@ async def exchange(client: Client, *parts: bytes) -> list[bytes]:
     return received
 
 
-def test_a_client_that_waits_for_it_is_told_to_send_the_body() -> None:
+def test_expect_100_continue_gets_an_interim_response() -> None:
     async def scenario(client: Client, agent: FakeAgent) -> None:
         head = (
             b"PUT /v1/kv/a HTTP/1.1\r\nHost: n1\r\nConnection: close\r\nContent-Length: 5\r\n"
             b"Expect: 100-Continue\r\n\r\n"
         )
-        go_on, answer = await exchange(client, head, b"hello")
-        assert go_on == b"HTTP/1.1 100 Continue\r\n\r\n"
+        interim, answer = await exchange(client, head, b"hello")
+        assert interim == b"HTTP/1.1 100 Continue\r\n\r\n"
         assert answer.startswith(b"HTTP/1.1 200 OK\r\n")
         assert answer.endswith(b"true")
         assert agent.store.state.keys.get("a").value == b"hello"
@@ -383,7 +383,7 @@ def test_a_client_that_waits_for_it_is_told_to_send_the_body() -> None:
 
 
 @pytest.mark.parametrize("expect", [b"100-continue", b"something else"])
-def test_no_other_request_is_told_so(expect: bytes) -> None:
+def test_request_without_a_body_gets_no_100_continue(expect: bytes) -> None:
     async def scenario(client: Client, _: FakeAgent) -> None:
         line = b"GET /v1/status/peers HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n"
         (answer,) = await exchange(client, line + b"Expect: %s\r\n\r\n" % expect)
@@ -401,7 +401,7 @@ def test_no_other_request_is_told_so(expect: bytes) -> None:
         b"/v1/kv/%C3%A9?filter=" + b"a" * 60_000,
     ],
 )
-def test_targets_of_a_request_in_their_odder_forms(target: bytes) -> None:
+def test_unusual_request_targets_are_accepted(target: bytes) -> None:
     async def scenario(client: Client, _: FakeAgent) -> None:
         await client.put("/v1/kv/%C3%A9", data=b"v")
         head = b"GET %s HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n" % target
@@ -413,7 +413,7 @@ def test_targets_of_a_request_in_their_odder_forms(target: bytes) -> None:
 
 
 @pytest.mark.parametrize("turns", range(6))
-def test_who_arrives_while_the_server_closes_is_hung_up_on(
+def test_connection_accepted_during_shutdown_is_not_leaked(
     turns: int, recwarn: pytest.WarningsRecorder
 ) -> None:
     gc.collect()

@@ -22,7 +22,7 @@ class Maker:
         return self.made
 
 
-async def test_it_is_made_once_for_all_who_ask_the_same_until_its_source_is_another() -> None:
+async def test_result_is_shared_per_key_until_the_source_changes() -> None:
     maker = Maker()
     assert set(await asyncio.gather(*(maker.get("a") for _ in range(5)))) == {1}
     assert await maker.get("b") == 2
@@ -30,7 +30,7 @@ async def test_it_is_made_once_for_all_who_ask_the_same_until_its_source_is_anot
     assert await maker.get("a", "other") == 3
 
 
-async def test_a_failure_is_told_to_who_waits_and_not_kept() -> None:
+async def test_failure_is_raised_and_not_retained() -> None:
     maker = Maker()
     maker.failure = LookupError("no")
     with pytest.raises(LookupError):
@@ -39,7 +39,7 @@ async def test_a_failure_is_told_to_who_waits_and_not_kept() -> None:
     assert await maker.get() == 2
 
 
-async def test_who_hangs_up_takes_the_result_from_nobody() -> None:
+async def test_canceled_caller_does_not_cancel_the_others() -> None:
     maker = Maker()
     first = asyncio.create_task(maker.get())
     await asyncio.sleep(0)
@@ -48,7 +48,7 @@ async def test_who_hangs_up_takes_the_result_from_nobody() -> None:
     assert await second == 1
 
 
-async def test_only_the_latest_results_are_kept_for_who_else_wants_them() -> None:
+async def test_only_the_latest_results_are_retained() -> None:
     shared, made = SingleFlight[int](), list[int]()
 
     async def make(number: int) -> int:

@@ -108,7 +108,7 @@ HAPPENS = {
 
 
 @pytest.mark.parametrize(("state", "event"), ANSWERING)
-async def test_every_entry_of_the_table_can_happen(state: ResponseState, event: Event) -> None:
+async def test_every_transition_is_reachable(state: ResponseState, event: Event) -> None:
     walk = Walk()
     for step in TO[state]:
         step(walk)
@@ -125,7 +125,9 @@ STEPS = (
 
 
 @given(st.lists(st.sampled_from(STEPS), max_size=20))
-def test_nothing_else_can_happen(steps: list[Callable[[Walk], None]]) -> None:
+def test_random_event_sequences_preserve_the_invariants(
+    steps: list[Callable[[Walk], None]],
+) -> None:
     async def main() -> None:
         walk = Walk()
         for step in [*steps, Walk.hang_up]:

@@ -29,20 +29,20 @@ INPUTS: Final[dict[str, Callable[[Connection], object]]] = {
 
 async def states_of(inputs: tuple[str, ...], *, dialled: bool) -> list[State]:
     """Return the sequence of states that a connection goes through for these inputs."""
-    one = Connection(dialled=dialled)
-    states = [one.state]
-    one.connection_made(Transport())
+    conn = Connection(dialled=dialled)
+    states = [conn.state]
+    conn.connection_made(Transport())
     for name in inputs:
-        states.append(one.state)
-        if one.state is State.LOST:
+        states.append(conn.state)
+        if conn.state is State.LOST:
             break
-        INPUTS[name](one)
+        INPUTS[name](conn)
         if name == "time":
             await asyncio.sleep(0.001)
-    return [*states, one.state]
+    return [*states, conn.state]
 
 
-async def test_every_step_of_the_table_is_taken_and_no_other(
+async def test_exactly_the_listed_transitions_occur(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(connection, "LEAVING_S", 0.0)
@@ -62,20 +62,20 @@ async def test_every_step_of_the_table_is_taken_and_no_other(
         (False, ("leave", "time", "lost"), [State.OPEN, State.LEAVING, State.ENDING, State.LOST]),
     ],
 )
-async def test_who_was_dialled_hears_the_peer_for_a_while_after_it_has_asked_it_to_leave(
+async def test_only_the_acceptor_passes_through_the_leaving_state(
     dialled: bool, inputs: tuple[str, ...], states: list[State], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(connection, "LEAVING_S", 0.0)
     assert (await states_of(inputs, dialled=dialled))[1:] == states
 
 
-async def test_who_dials_does_not_choose_the_question_that_it_has_to_answer() -> None:
-    heard = list[object]()
-    methods = Methods(notes={"raft": heard.append}, servers_only=frozenset({"raft"}))
-    one = Connection(methods, dialled=False)
-    one.challenge("ours", lambda question: [f"proof of {question}"])
-    one.connection_made(Transport())
-    one.data_received(frame(4, "ready", "theirs") + frame(4, "server", "proof of theirs"))
-    one.data_received(frame(3, "raft", 1))
-    one.data_received(frame(4, "server", "proof of ours") + frame(3, "raft", 2))
-    assert heard == [2]
+async def test_dialer_cannot_choose_its_own_challenge() -> None:
+    received = list[object]()
+    methods = Methods(notes={"raft": received.append}, servers_only=frozenset({"raft"}))
+    conn = Connection(methods, dialled=False)
+    conn.challenge("ours", lambda question: [f"proof of {question}"])
+    conn.connection_made(Transport())
+    conn.data_received(frame(4, "ready", "theirs") + frame(4, "server", "proof of theirs"))
+    conn.data_received(frame(3, "raft", 1))
+    conn.data_received(frame(4, "server", "proof of ours") + frame(3, "raft", 2))
+    assert received == [2]

@@ -87,7 +87,7 @@ def run(scenario: Callable[[Callee, Caller, RpcServer], Coroutine[None, None, No
     asyncio.run(main())
 
 
-def test_a_direct_method_answers_now_or_later_or_leaves_it_to_a_task() -> None:
+def test_direct_method_replies_now_or_later_or_falls_back_to_a_task() -> None:
     async def scenario(callee: Callee, caller: Caller, _: RpcServer) -> None:
         for body in ("now", "later", "task"):
             assert caller.begin(body)
@@ -103,7 +103,7 @@ def test_a_direct_method_answers_now_or_later_or_leaves_it_to_a_task() -> None:
     ("body", "code"),
     [("refuse", "no-leader"), ("refuse by task", "no-leader"), ("break", "internal")],
 )
-def test_errors_come_back_with_their_code(body: str, code: str) -> None:
+def test_errors_are_returned_with_their_code(body: str, code: str) -> None:
     async def scenario(_: Callee, caller: Caller, __: RpcServer) -> None:
         caller.begin(body)
         error = await caller.next()
@@ -115,7 +115,7 @@ def test_errors_come_back_with_their_code(body: str, code: str) -> None:
     run(scenario)
 
 
-def test_without_an_answer_the_call_ends_with_its_time_or_its_connection() -> None:
+def test_unanswered_call_fails_on_timeout_or_disconnect() -> None:
     async def scenario(callee: Callee, caller: Caller, server: RpcServer) -> None:
         caller.begin("later", timeout_s=0.02)
         assert isinstance(await caller.next(), RpcTimeoutError)
@@ -132,12 +132,12 @@ def test_without_an_answer_the_call_ends_with_its_time_or_its_connection() -> No
     run(scenario)
 
 
-def test_a_peer_that_gives_many_calls_one_id_has_no_more_of_them_for_that() -> None:
+def test_repeated_call_id_does_not_evade_the_concurrency_limit() -> None:
     async def main() -> None:
-        callee, counters, said = Callee(), Counter[str](), list[list[Any]]()
+        callee, counters, sent = Callee(), Counter[str](), list[list[Any]]()
 
         def answer(frame: list[Any], **_: bool) -> None:
-            said.append(frame)
+            sent.append(frame)
 
         served = ServedCalls(
             callee.methods, 2, counters=counters, answer=answer, on_ended=lambda: None
@@ -145,7 +145,7 @@ def test_a_peer_that_gives_many_calls_one_id_has_no_more_of_them_for_that() -> N
         for _ in range(5):
             served.serve(1, "do", "later", 5.0)
         assert (len(served), len(callee.replies)) == (2, 2)
-        assert [frame[2] for frame in said] == ["overloaded"] * 3
+        assert [frame[2] for frame in sent] == ["overloaded"] * 3
         assert counters == {"dropped.overloaded": 3}
         callee.replies[0]("done")
         assert len(served) == 1
@@ -153,7 +153,7 @@ def test_a_peer_that_gives_many_calls_one_id_has_no_more_of_them_for_that() -> N
     asyncio.run(main())
 
 
-def test_a_direct_call_leaves_no_garbage_for_the_collector() -> None:
+def test_direct_call_leaves_no_reference_cycle() -> None:
     async def main() -> None:
         served = ServedCalls(
             Callee().methods,

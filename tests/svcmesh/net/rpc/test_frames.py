@@ -27,18 +27,18 @@ VALUES = st.recursive(
 
 
 @given(VALUES)
-def test_a_frame_says_the_same_in_steps_as_at_once(value: object) -> None:
+def test_incremental_unpacking_round_trips(value: object) -> None:
     assert at_once(unpack_in_steps(msgpack.packb(value))) == value
 
 
 @pytest.mark.parametrize("count", [LONG_ITEMS, LONG_ITEMS + 1, LONG_ITEMS + 199])
-def test_a_long_answer_is_packed_in_steps_into_the_same_bytes(count: int) -> None:
-    said = [1, 7, [None, {"a": ()}, [("key", number) for number in range(count)], "end"]]
-    assert is_long(said) == (count > LONG_ITEMS)
-    assert at_once(pack_in_steps(said)) == msgpack.packb(said)
+def test_incremental_packing_produces_the_same_bytes(count: int) -> None:
+    frame = [1, 7, [None, {"a": ()}, [("key", number) for number in range(count)], "end"]]
+    assert is_long(frame) == (count > LONG_ITEMS)
+    assert at_once(pack_in_steps(frame)) == msgpack.packb(frame)
 
 
-def test_a_frame_that_is_cut_short_is_none() -> None:
+def test_truncated_frame_is_rejected() -> None:
     whole = msgpack.packb([1, 7, [list(range(1000)), "end"]])
     for size in (0, 1, 4, 100, len(whole) - 1):
         with pytest.raises(FrameError):

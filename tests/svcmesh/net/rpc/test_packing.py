@@ -13,21 +13,21 @@ NAMES = st.binary(max_size=6).map(lambda raw: raw.decode("utf-8", "surrogateesca
 
 
 @given(st.recursive(NAMES | st.binary(), lambda one: st.lists(one) | st.dictionaries(NAMES, one)))
-def test_any_bytes_are_a_name_and_arrive_as_it(said: object) -> None:
+def test_non_utf8_strings_round_trip(said: object) -> None:
     assert unpack_untrusted(pack(said), containers_max=None) == said
 
 
-def test_a_long_answer_with_such_a_name_arrives() -> None:
-    said = [1, 7, ["\udcff", *["plain"] * LONG_ITEMS]]
-    assert at_once(unpack_in_steps(at_once(pack_in_steps(said)))) == said
+def test_large_response_with_a_non_utf8_string_round_trips() -> None:
+    frame = [1, 7, ["\udcff", *["plain"] * LONG_ITEMS]]
+    assert at_once(unpack_in_steps(at_once(pack_in_steps(frame)))) == frame
 
 
-def test_an_earlier_release_reads_all_but_the_name() -> None:
+def test_older_version_decodes_everything_except_the_non_utf8_string() -> None:
     read = msgpack.unpackb(pack([0, "a", ["caf\udce9", b"\xff"]]), strict_map_key=False)
     assert read == [0, "a", [msgpack.ExtType(1, b"caf\xe9"), b"\xff"]]
 
 
-def test_a_reader_of_a_type_takes_such_a_name_for_a_text_and_nothing_else() -> None:
+def test_typed_decoder_accepts_non_utf8_strings_only_as_str() -> None:
     read = reader_of(tuple[str, bytes])
     assert read(pack(["caf\udce9", b"\xff"])) == ("caf\udce9", b"\xff")
     for other in (["caf\udce9", "\udcff"], [b"caf\xe9", b""], ["caf\udce9"]):

@@ -92,7 +92,7 @@ def run(scenario: Scenario, bounds: Bounds | None = None) -> None:
     asyncio.run(main())
 
 
-def test_many_calls_at_once_get_their_own_answers_and_the_deadline_travels() -> None:
+def test_concurrent_calls_get_their_own_responses_and_pass_the_deadline() -> None:
     async def scenario(callee: Callee, _: RpcServer, pool: RpcPool, to: Address) -> None:
         calls = [pool.call(to, "echo", [n, b"x" * n], timeout_s=5) for n in range(500)]
         assert await asyncio.gather(*calls) == [[n, b"x" * n] for n in range(500)]
@@ -101,7 +101,7 @@ def test_many_calls_at_once_get_their_own_answers_and_the_deadline_travels() -> 
     run(scenario)
 
 
-def test_errors_of_a_method_come_back_with_their_code() -> None:
+def test_method_errors_are_returned_with_their_code() -> None:
     async def scenario(_: Callee, __: RpcServer, pool: RpcPool, to: Address) -> None:
         for method, code in (("refuse", "no-leader"), ("nothing", "unknown-method")):
             with pytest.raises(RpcError) as raised:
@@ -111,7 +111,7 @@ def test_errors_of_a_method_come_back_with_their_code() -> None:
     run(scenario)
 
 
-def test_a_method_that_breaks_answers_so_and_leaves_the_connection_up(
+def test_failing_method_returns_internal_error_and_keeps_the_connection(
     caplog: pytest.LogCaptureFixture,
 ) -> None:
     async def scenario(_: Callee, __: RpcServer, pool: RpcPool, to: Address) -> None:
@@ -123,7 +123,7 @@ def test_a_method_that_breaks_answers_so_and_leaves_the_connection_up(
     assert "unexpected error in an RPC call handler" in caplog.text
 
 
-def test_nobody_at_the_address_means_nothing_was_done() -> None:
+def test_call_to_a_closed_port_raises_refused() -> None:
     async def scenario(_: Callee, server: RpcServer, pool: RpcPool, to: Address) -> None:
         await server.close()
         with pytest.raises(RpcRefusedError):
@@ -132,7 +132,7 @@ def test_nobody_at_the_address_means_nothing_was_done() -> None:
     run(scenario)
 
 
-def test_without_an_answer_in_time_the_outcome_is_unknown() -> None:
+def test_timeout_and_disconnect_raise_unknown_outcome_errors() -> None:
     async def scenario(callee: Callee, server: RpcServer, pool: RpcPool, to: Address) -> None:
         with pytest.raises(RpcTimeoutError):
             await pool.call(to, "wait", 1, timeout_s=0.05)
@@ -145,7 +145,7 @@ def test_without_an_answer_in_time_the_outcome_is_unknown() -> None:
     run(scenario)
 
 
-def test_a_dropped_connection_ends_the_calls_that_wait_and_is_dialled_anew() -> None:
+def test_dropped_connection_fails_pending_calls_and_is_redialed() -> None:
     async def scenario(callee: Callee, _: RpcServer, pool: RpcPool, to: Address) -> None:
         waiting = asyncio.create_task(pool.call(to, "wait", 2, timeout_s=5))
         await pool.call(to, "echo", 1, timeout_s=5)
@@ -157,7 +157,7 @@ def test_a_dropped_connection_ends_the_calls_that_wait_and_is_dialled_anew() -> 
     run(scenario)
 
 
-def test_notes_wait_for_the_connection_a_bounded_number_of_them() -> None:
+def test_notifications_are_queued_while_dialing_up_to_a_limit() -> None:
     async def scenario(callee: Callee, _: RpcServer, pool: RpcPool, to: Address) -> None:
         for number in range(NOTES_MAX + 3):
             pool.note(to, "tell", number)
@@ -170,7 +170,7 @@ def test_notes_wait_for_the_connection_a_bounded_number_of_them() -> None:
     run(scenario)
 
 
-def test_a_connection_that_ends_leaves_no_garbage_for_the_collector() -> None:
+def test_closed_connection_leaves_no_reference_cycle() -> None:
     async def scenario(_: Callee, server: RpcServer, __: RpcPool, to: Address) -> None:
         with made_since(Connection) as left:
             pool = RpcPool()
@@ -182,7 +182,7 @@ def test_a_connection_that_ends_leaves_no_garbage_for_the_collector() -> None:
     run(scenario)
 
 
-def test_a_call_that_fails_leaves_no_garbage_for_the_collector() -> None:
+def test_failed_call_leaves_no_reference_cycle() -> None:
     async def scenario(_: Callee, __: RpcServer, pool: RpcPool, to: Address) -> None:
         for _attempt in range(3):
             with suppress(RpcError):
@@ -195,7 +195,7 @@ def test_a_call_that_fails_leaves_no_garbage_for_the_collector() -> None:
 
 
 @pytest.mark.parametrize("turns", range(4))
-def test_who_arrives_while_the_server_closes_is_hung_up_on(
+def test_connection_accepted_during_shutdown_is_closed(
     turns: int, recwarn: pytest.WarningsRecorder
 ) -> None:
     gc.collect()
@@ -223,7 +223,7 @@ def test_who_arrives_while_the_server_closes_is_hung_up_on(
         (struct.pack(">I", 4) + msgpack.packb([9, 1, 2]), "frame-unreadable"),
     ],
 )
-def test_what_is_no_frame_costs_the_connection_only(data: bytes, reason: str) -> None:
+def test_invalid_frame_closes_only_its_connection(data: bytes, reason: str) -> None:
     async def scenario(_: Callee, server: RpcServer, pool: RpcPool, to: Address) -> None:
         reader, writer = await asyncio.open_connection(*to)
         writer.write(data)
@@ -237,7 +237,7 @@ def test_what_is_no_frame_costs_the_connection_only(data: bytes, reason: str) ->
     run(scenario)
 
 
-def test_half_a_frame_waits_without_harm() -> None:
+def test_incomplete_frame_does_not_block_other_connections() -> None:
     async def scenario(_: Callee, __: RpcServer, pool: RpcPool, to: Address) -> None:
         _, writer = await asyncio.open_connection(*to)
         writer.write(struct.pack(">I", 1000) + b"half")
@@ -247,7 +247,7 @@ def test_half_a_frame_waits_without_harm() -> None:
     run(scenario)
 
 
-def test_a_peer_that_does_not_read_costs_bounded_memory() -> None:
+def test_peer_that_does_not_read_uses_bounded_memory() -> None:
     async def scenario(_: Callee, server: RpcServer, pool: RpcPool, to: Address) -> None:
         _, writer = await asyncio.open_connection(*to)
         body = b"x" * 100_000
@@ -262,7 +262,7 @@ def test_a_peer_that_does_not_read_costs_bounded_memory() -> None:
     run(scenario, Bounds(unsent_bytes_max=1_000_000))
 
 
-def test_calls_beyond_the_bound_are_refused_and_the_others_answered() -> None:
+def test_calls_over_the_limit_are_rejected_and_the_others_complete() -> None:
     async def scenario(callee: Callee, _: RpcServer, pool: RpcPool, to: Address) -> None:
         waiting = [asyncio.create_task(pool.call(to, "wait", n, timeout_s=5)) for n in range(3)]
         done, held = await asyncio.wait(waiting, return_when=asyncio.FIRST_EXCEPTION)
@@ -275,7 +275,7 @@ def test_calls_beyond_the_bound_are_refused_and_the_others_answered() -> None:
     run(scenario, Bounds(calls_max=2))
 
 
-def test_a_server_that_wants_other_connections_answers_what_waits_on_the_old_ones(
+def test_reconfigured_server_completes_calls_on_old_connections(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr("svcmesh.net.rpc.connection.LEAVING_S", 0.3)
@@ -296,7 +296,7 @@ def test_a_server_that_wants_other_connections_answers_what_waits_on_the_old_one
     run(scenario)
 
 
-def test_who_hangs_on_to_an_old_connection_is_not_heard_there_any_more(
+def test_old_connection_is_closed_if_the_peer_ignores_leaving(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr("svcmesh.net.rpc.connection.LEAVING_S", 0.3)
@@ -313,7 +313,7 @@ def test_who_hangs_on_to_an_old_connection_is_not_heard_there_any_more(
     run(scenario)
 
 
-def test_a_connection_that_was_dialled_by_former_rules_is_not_used() -> None:
+def test_connection_dialed_under_an_old_policy_is_not_used() -> None:
     async def scenario(_: Callee, server: RpcServer, pool: RpcPool, to: Address) -> None:
         calling = asyncio.create_task(pool.call(to, "echo", 1, timeout_s=5))
         while not pool.counters["dialled"]:  # noqa: ASYNC110 -- there is no event to wait for
@@ -326,7 +326,7 @@ def test_a_connection_that_was_dialled_by_former_rules_is_not_used() -> None:
 
 
 @pytest.mark.parametrize("changes", ["server", "pool", "both"])
-def test_a_call_is_answered_whenever_the_rules_change(changes: str) -> None:
+def test_call_succeeds_whenever_the_policy_changes(changes: str) -> None:
     async def scenario(_: Callee, server: RpcServer, __: RpcPool, to: Address) -> None:
         for turns in range(30):
             pool = RpcPool()
@@ -343,7 +343,7 @@ def test_a_call_is_answered_whenever_the_rules_change(changes: str) -> None:
     run(scenario)
 
 
-def test_who_ends_every_connection_at_once_is_not_dialled_all_the_time() -> None:
+def test_redial_is_delayed_if_the_server_closes_every_connection() -> None:
     async def scenario(_: Callee, server: RpcServer, pool: RpcPool, to: Address) -> None:
         async def change_rules() -> None:
             for number in count():
@@ -359,7 +359,7 @@ def test_who_ends_every_connection_at_once_is_not_dialled_all_the_time() -> None
     run(scenario)
 
 
-def test_notes_arrive_although_the_rules_change_again_and_again() -> None:
+def test_notifications_survive_repeated_policy_changes() -> None:
     async def scenario(callee: Callee, server: RpcServer, pool: RpcPool, to: Address) -> None:
         for number in range(20):
             pool.note(to, "tell", number)
@@ -373,7 +373,7 @@ def test_notes_arrive_although_the_rules_change_again_and_again() -> None:
     run(scenario)
 
 
-def test_every_call_has_its_own_deadline_whatever_others_wait_for() -> None:
+def test_each_call_times_out_at_its_own_deadline() -> None:
     async def scenario(_: Callee, __: RpcServer, pool: RpcPool, to: Address) -> None:
         loop = asyncio.get_running_loop()
 
@@ -385,7 +385,7 @@ def test_every_call_has_its_own_deadline_whatever_others_wait_for() -> None:
 
         await pool.call(to, "echo", 1, timeout_s=60)
         timeouts_s = (5.0, 0.2, 0.05, 0.3, 0.05)
-        waiting = [asyncio.create_task(times_out(one)) for one in timeouts_s]
+        waiting = [asyncio.create_task(times_out(timeout_s)) for timeout_s in timeouts_s]
         done, pending = await asyncio.wait(waiting, timeout=2.5)
         assert pending == {waiting[0]}
         assert all(

@@ -24,7 +24,7 @@ class Socket:
     ("info", "expected"),
     [((1, 0, 0, 0, 0, 7), False), ((1, 4, 1, 0, 1, 7), False), ((1, 4, 3, 0, 3, 7), True)],
 )
-def test_a_host_that_acknowledges_nothing_for_long_is_unheard(
+def test_repeated_retransmission_timeouts_are_detected(
     info: tuple[int, ...], expected: bool
 ) -> None:
     assert is_unheard(cast("socket.socket", Socket(*info))) is expected

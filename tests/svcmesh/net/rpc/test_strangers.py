@@ -90,7 +90,7 @@ async def until(claim: Callable[[], object]) -> None:
         await asyncio.sleep(0)
 
 
-async def hung_up(reader: asyncio.StreamReader) -> None:
+async def read_until_closed(reader: asyncio.StreamReader) -> None:
     with suppress(ConnectionError):
         while await reader.read(65_536):
             continue
@@ -112,11 +112,11 @@ async def hung_up(reader: asyncio.StreamReader) -> None:
         (b"\x16\x03\x01\x00\x05hello", "refused.tls-unknown"),
     ],
 )
-def test_garbage_and_half_frames_cost_the_connection(sent: bytes, reason: str) -> None:
+def test_invalid_and_incomplete_frames_close_the_connection(sent: bytes, reason: str) -> None:
     async def scenario(server: RpcServer, to: Address) -> None:
         reader, writer = await asyncio.open_connection(*to)
         writer.write(sent)
-        await hung_up(reader)
+        await read_until_closed(reader)
         writer.close()
         assert server.counters[reason] == 1
 
@@ -125,32 +125,32 @@ def test_garbage_and_half_frames_cost_the_connection(sent: bytes, reason: str) -
     serve(scenario, bounds=Bounds(stall_s=0.1), rules=rules)
 
 
-def test_who_looks_whether_the_port_is_open_is_no_refusal() -> None:
+def test_port_check_is_not_counted_as_a_rejection() -> None:
     async def scenario(server: RpcServer, to: Address) -> None:
         reader, writer = await asyncio.open_connection(*to)
         writer.close()
-        await hung_up(reader)
+        await read_until_closed(reader)
         await until(lambda: server.counters["silent"])
         assert not [key for key in server.counters if key.startswith(("refused", "dropped"))]
 
     serve(scenario)
 
 
-def test_a_peer_that_never_reads_is_not_read_from_and_then_dropped() -> None:
+def test_peer_that_never_reads_is_paused_and_then_dropped() -> None:
     bounds = Bounds(paused_bytes=100_000, unsent_bytes_max=2_000_000, stall_s=0.3)
 
     async def scenario(server: RpcServer, to: Address) -> None:
         _, writer = await asyncio.open_connection(*to)
         writer.transport.pause_reading()
         writer.write(HELLO)
-        most = 0
+        peak_bytes = 0
         while not server.counters["dropped.stalled"]:
             if writer.transport.get_write_buffer_size() < 1_000_000:
                 writer.write(frame(0, 1, "echo", b"x" * 20_000, 60_000))
-            most = max([most, *(one.held_bytes for one in server.connections)])
+            peak_bytes = max([peak_bytes, *(one.held_bytes for one in server.connections)])
             await asyncio.sleep(0)
         # Reading was paused well before the buffer reached its limit.
-        assert 100_000 < most < 1_500_000
+        assert 100_000 < peak_bytes < 1_500_000
         assert server.counters["dropped.unsent"] == 0
         await until(lambda: not server.connections)
         writer.transport.abort()
@@ -158,7 +158,7 @@ def test_a_peer_that_never_reads_is_not_read_from_and_then_dropped() -> None:
     serve(scenario, bounds=bounds)
 
 
-def test_answers_larger_than_what_may_wait_end_the_connection() -> None:
+def test_responses_that_overflow_the_send_buffer_close_the_connection() -> None:
     async def scenario(server: RpcServer, to: Address) -> None:
         _, writer = await asyncio.open_connection(*to)
         writer.transport.pause_reading()
@@ -171,7 +171,7 @@ def test_answers_larger_than_what_may_wait_end_the_connection() -> None:
     serve(scenario, bounds=Bounds(unsent_bytes_max=2_000_000))
 
 
-def test_who_holds_most_of_our_memory_is_dropped_when_it_gets_too_much() -> None:
+def test_largest_memory_consumer_is_dropped_at_the_server_limit() -> None:
     async def scenario(server: RpcServer, to: Address) -> None:
         large, small = struct.pack(">I", 4_000_000), struct.pack(">I", 4_000_000)
         reader, greedy = await asyncio.open_connection(*to)
@@ -180,7 +180,7 @@ def test_who_holds_most_of_our_memory_is_dropped_when_it_gets_too_much() -> None
         modest = [await asyncio.open_connection(*to) for _ in range(3)]
         for _, writer in modest:
             writer.write(HELLO + small + b"x" * 500_000)
-        await hung_up(reader)
+        await read_until_closed(reader)
         assert server.counters["dropped.memory"] == 1
         assert len(server.connections) == 3
         for writer in (greedy, *(writer for _, writer in modest)):
@@ -189,7 +189,7 @@ def test_who_holds_most_of_our_memory_is_dropped_when_it_gets_too_much() -> None
     serve(scenario, held_bytes_max=3_000_000)
 
 
-def test_one_address_has_a_bounded_number_of_connections() -> None:
+def test_connections_per_address_are_limited() -> None:
     async def scenario(server: RpcServer, to: Address) -> None:
         held = [await asyncio.open_connection(*to) for _ in range(3)]
         for _, writer in held:
@@ -210,7 +210,7 @@ def test_one_address_has_a_bounded_number_of_connections() -> None:
     serve(scenario, rules=IncomingTlsPolicy(per_address_max=3))
 
 
-def test_frames_too_large_for_the_other_side_are_refused_before_they_are_sent() -> None:
+def test_oversized_frames_are_rejected_before_sending() -> None:
     async def scenario(_: RpcServer, to: Address) -> None:
         bounds = Bounds(call_bytes_max=1000, frame_bytes_max=1000)
         pool = RpcPool(bounds=bounds)
@@ -224,7 +224,7 @@ def test_frames_too_large_for_the_other_side_are_refused_before_they_are_sent() 
     serve(scenario, bounds=Bounds(frame_bytes_max=1000))
 
 
-def test_a_note_that_breaks_its_receiver_leaves_the_connection_up(
+def test_failing_notification_handler_keeps_the_connection(
     caplog: pytest.LogCaptureFixture,
 ) -> None:
     async def scenario(_: RpcServer, to: Address) -> None:
@@ -240,7 +240,7 @@ def test_a_note_that_breaks_its_receiver_leaves_the_connection_up(
     assert caplog.text.count("error in an RPC note handler") == 2
 
 
-def test_a_large_call_of_few_parts_is_answered() -> None:
+def test_large_call_with_few_containers_is_served() -> None:
     async def scenario(_: RpcServer, to: Address) -> None:
         pool = RpcPool()
         body = [[b"x" * 1000, {"flags": 0}]] * 2000
@@ -250,7 +250,7 @@ def test_a_large_call_of_few_parts_is_answered() -> None:
     serve(scenario)
 
 
-def test_nobody_may_ask_for_a_deadline_without_end() -> None:
+def test_requested_deadline_is_clamped() -> None:
     async def scenario(_: RpcServer, to: Address) -> None:
         reader, writer = await asyncio.open_connection(*to)
         writer.write(HELLO + frame(0, 1, "seconds_left", None, 2**62))
@@ -296,7 +296,7 @@ def dial(
     asyncio.run(main())
 
 
-def test_a_server_that_never_reads_costs_bounded_memory_and_then_its_connection() -> None:
+def test_server_that_never_reads_uses_bounded_memory_and_is_dropped() -> None:
     async def scenario(pool: RpcPool, to: Address) -> None:
         waiting = asyncio.create_task(pool.call(to, "echo", 1, timeout_s=15))
         await until(lambda: pool.counters["dialled"])
@@ -330,7 +330,7 @@ def test_a_server_that_never_reads_costs_bounded_memory_and_then_its_connection(
         (frame(4, "leaving", ""), "closed the connection before accepting it"),
     ],
 )
-def test_who_never_gets_ready_was_certainly_not_called(answer: bytes, text: str) -> None:
+def test_call_is_refused_if_the_server_never_sends_ready(answer: bytes, text: str) -> None:
     async def scenario(pool: RpcPool, to: Address) -> None:
         with pytest.raises(RpcRefusedError, match=text):
             await pool.call(to, "echo", 1, timeout_s=5 if answer else 0.3)
@@ -393,9 +393,7 @@ ANYTHING = st.recursive(
 )
 @example(pieces=[b"\x00\x00\x00\x03\x81\x90\x01"], cut=1)
 @example(pieces=[frame(4, "leaving", ""), frame(4, "refused", "no")], cut=7)
-def test_no_bytes_whatever_raise_out_of_a_connection(
-    dialled: bool, pieces: list[bytes], cut: int
-) -> None:
+def test_arbitrary_input_raises_no_exception(dialled: bool, pieces: list[bytes], cut: int) -> None:
     async def main() -> None:
         loop = asyncio.get_running_loop()
         problems: list[object] = []
@@ -419,7 +417,7 @@ def test_no_bytes_whatever_raise_out_of_a_connection(
     asyncio.run(main())
 
 
-async def test_a_long_answer_that_has_come_counts_though_the_peer_hangs_up() -> None:
+async def test_received_large_response_is_delivered_after_disconnect() -> None:
     connection = Connection()
     connection.connection_made(Recorder())
     connection.data_received(frame(4, "ready", ""))
@@ -437,12 +435,12 @@ async def test_a_long_answer_that_has_come_counts_though_the_peer_hangs_up() -> 
     ("sent", "taken"),
     [(5, 5.0), (0.5, 0.5), (-1, 0.0), (1e300, 60.0), (2**64 - 1, 60.0), (inf, 60.0), (nan, 0.0)],
 )
-def test_seconds_of_a_peer_are_within_bounds_and_a_number(sent: float, taken: float) -> None:
+def test_untrusted_duration_is_clamped(sent: float, taken: float) -> None:
     assert seconds_untrusted(sent, most_s=60.0) == taken
 
 
 @needs_ipv6
-async def test_at_the_wildcard_of_ipv6_callers_by_ipv4_have_their_ordinary_address() -> None:
+async def test_ipv4_caller_on_a_dual_stack_socket_has_an_ipv4_address() -> None:
     server = RpcServer(METHODS)
     _, port = await server.start("::", 0)
     pool = RpcPool()

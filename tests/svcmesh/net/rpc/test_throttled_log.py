@@ -5,16 +5,16 @@ import pytest
 from svcmesh.net.rpc.throttled_log import ThrottledLog
 
 
-def test_the_same_about_the_same_is_said_once_a_minute_with_a_count(
+def test_repeated_warning_is_logged_once_a_minute_with_a_count(
     caplog: pytest.LogCaptureFixture,
 ) -> None:
     now = 100.0
-    remarks = ThrottledLog(lambda: now)
+    log = ThrottledLog(lambda: now)
     for _ in range(3):
-        remarks.warn("10.0.0.1", "expired", "its certificate has expired")
-    remarks.warn("10.0.0.1", "silent", "it says nothing")
+        log.warn("10.0.0.1", "expired", "its certificate has expired")
+    log.warn("10.0.0.1", "silent", "it says nothing")
     now += 60
-    remarks.warn("10.0.0.1", "expired", "its certificate has expired")
+    log.warn("10.0.0.1", "expired", "its certificate has expired")
     assert caplog.messages == [
         "its certificate has expired",
         "it says nothing",
@@ -22,15 +22,15 @@ def test_the_same_about_the_same_is_said_once_a_minute_with_a_count(
     ]
 
 
-def test_who_comes_from_ever_new_addresses_does_not_fill_the_log(
+def test_warnings_from_many_addresses_are_limited_in_total(
     caplog: pytest.LogCaptureFixture,
 ) -> None:
     now = 100.0
-    remarks = ThrottledLog(lambda: now)
+    log = ThrottledLog(lambda: now)
     for number in range(1000):
-        remarks.warn(f"fd00::{number:x}", "not-encrypted", "refused")
+        log.warn(f"fd00::{number:x}", "not-encrypted", "refused")
     now += 60
-    remarks.warn("fd00::1:1", "not-encrypted", "refused")
+    log.warn("fd00::1:1", "not-encrypted", "refused")
     assert caplog.messages == [
         *["refused"] * 60,
         "suppressed 940 more RPC connection warnings",

@@ -29,7 +29,7 @@ def proofs(*keys: bytes, can_all_prove: bool = True) -> ServerAuthenticator:
     return ServerAuthenticator(lambda: keys, can_all_prove=lambda: can_all_prove)
 
 
-async def ask(accept: IncomingTlsPolicy, dial: OutgoingTlsPolicy) -> list[object]:
+async def observed_tokens(accept: IncomingTlsPolicy, dial: OutgoingTlsPolicy) -> list[object]:
     """Return the token that the callee sees for three callers, and a server-only call's result."""
     server, pool = RpcServer(METHODS, rules=accept), RpcPool(rules=dial)
     address = await server.start("127.0.0.1", 0)
@@ -48,33 +48,45 @@ async def ask(accept: IncomingTlsPolicy, dial: OutgoingTlsPolicy) -> list[object
     return found
 
 
-def test_a_call_names_the_token_that_it_is_made_for() -> None:
-    assert asyncio.run(ask(IncomingTlsPolicy(), OutgoingTlsPolicy())) == ["a", "b", None, None]
+def test_call_carries_the_current_token() -> None:
+    assert asyncio.run(observed_tokens(IncomingTlsPolicy(), OutgoingTlsPolicy())) == [
+        "a",
+        "b",
+        None,
+        None,
+    ]
 
 
 @pytest.mark.parametrize(
     ("held", "is_server"), [((KEY,), True), ((OTHER,), False), ((OTHER, KEY), False), ((), False)]
 )
-def test_only_who_has_the_key_is_taken_for_a_server(
+def test_only_a_peer_with_the_gossip_key_is_treated_as_a_server(
     held: tuple[bytes, ...], is_server: bool
 ) -> None:
     accept = IncomingTlsPolicy(proofs=proofs(KEY).expected)
-    found = asyncio.run(ask(accept, OutgoingTlsPolicy(prove=proofs(*held).answer)))
+    found = asyncio.run(observed_tokens(accept, OutgoingTlsPolicy(prove=proofs(*held).answer)))
     assert found == ["a", "b", *([None, None] if is_server else [ANONYMOUS, "not-a-server"])]
 
 
-def test_another_agent_is_anonymous_where_it_names_no_token() -> None:
+def test_client_agent_without_a_token_is_anonymous() -> None:
     accept = IncomingTlsPolicy(proofs=proofs(KEY).expected)
-    assert asyncio.run(ask(accept, OutgoingTlsPolicy())) == ["a", "b", ANONYMOUS, "not-a-server"]
+    assert asyncio.run(observed_tokens(accept, OutgoingTlsPolicy())) == [
+        "a",
+        "b",
+        ANONYMOUS,
+        "not-a-server",
+    ]
 
 
-def test_nobody_has_to_prove_anything_beside_older_servers_or_without_a_key() -> None:
+def test_no_proof_is_required_with_older_servers_or_without_a_key() -> None:
     for own in (proofs(KEY, can_all_prove=False), proofs()):
-        found = asyncio.run(ask(IncomingTlsPolicy(proofs=own.expected), OutgoingTlsPolicy()))
+        found = asyncio.run(
+            observed_tokens(IncomingTlsPolicy(proofs=own.expected), OutgoingTlsPolicy())
+        )
         assert found == ["a", "b", None, None]
 
 
-def test_an_older_server_is_let_in_although_it_called_before_it_was_known() -> None:
+def test_older_server_is_accepted_if_it_connected_before_it_was_discovered() -> None:
     known: list[bool] = []
 
     def can_all_prove() -> bool:
@@ -82,5 +94,7 @@ def test_an_older_server_is_let_in_although_it_called_before_it_was_known() -> N
         return len(known) == 1
 
     own = ServerAuthenticator(lambda: [KEY], can_all_prove=can_all_prove)
-    found = asyncio.run(ask(IncomingTlsPolicy(proofs=own.expected), OutgoingTlsPolicy()))
+    found = asyncio.run(
+        observed_tokens(IncomingTlsPolicy(proofs=own.expected), OutgoingTlsPolicy())
+    )
     assert found[-1] is None

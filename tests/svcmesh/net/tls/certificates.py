@@ -28,7 +28,7 @@ def make_certificate(
         assert isinstance(loaded, ec.EllipticCurvePrivateKey)
         signer, issuer_name = loaded, issuer
     now = datetime.datetime.now(datetime.UTC)
-    begins, ends = (now + datetime.timedelta(days=one) for one in days)
+    not_before, not_after = (now + datetime.timedelta(days=offset) for offset in days)
 
     def common_name(text: str) -> x509.Name:
         return x509.Name([x509.NameAttribute(x509.NameOID.COMMON_NAME, text)])
@@ -39,8 +39,8 @@ def make_certificate(
         .issuer_name(common_name(issuer_name))
         .public_key(key.public_key())
         .serial_number(x509.random_serial_number())
-        .not_valid_before(begins)
-        .not_valid_after(ends)
+        .not_valid_before(not_before)
+        .not_valid_after(not_after)
         .add_extension(
             x509.SubjectAlternativeName([x509.DNSName(n) for n in names]), critical=False
         )

@@ -71,15 +71,15 @@ async def called(
         await server.close()
 
 
-async def ask(pool: RpcPool, to: Address, method: str = "echo", datacenter: str = "") -> object:
+async def call(pool: RpcPool, to: Address, method: str = "echo", datacenter: str = "") -> object:
     return await pool.call(to, method, "hello", timeout_s=5, datacenter=datacenter)
 
 
-async def test_agents_of_one_authority_call_each_other_encrypted(folder: Path) -> None:
+async def test_agents_with_the_same_ca_connect_over_tls(folder: Path) -> None:
     for name in ("client", "server"):
         tls = material(folder, name)
         async with called(material(folder, "server"), tls) as (server, pool, to):
-            assert await ask(pool, to) == "hello"
+            assert await call(pool, to) == "hello"
             assert server.counters == {"accepted": 1}
 
 
@@ -93,7 +93,7 @@ async def test_agents_of_one_authority_call_each_other_encrypted(folder: Path) -
     ],
 )
 @pytest.mark.parametrize("version", ["tls12", "tls13"])
-def test_a_client_without_a_good_certificate_is_refused_and_the_log_says_why(
+def test_client_without_a_valid_certificate_is_rejected_and_logged(
     folder: Path, name: str, reason: str, text: str, version: str, caplog: pytest.LogCaptureFixture
 ) -> None:
     async def main() -> None:
@@ -105,7 +105,7 @@ def test_a_client_without_a_good_certificate_is_refused_and_the_log_says_why(
         async with called(material(folder, "server"), caller) as (server, pool, to):
             # The outcome is known (not sent), so a writer may retry on a different server.
             with pytest.raises(RpcRefusedError) as refused:
-                await ask(pool, to)
+                await call(pool, to)
             assert ("this agent's certificate has expired" in str(refused.value)) is (
                 name == "expired"
             )
@@ -115,26 +115,26 @@ def test_a_client_without_a_good_certificate_is_refused_and_the_log_says_why(
     assert f"refused a connection from 127.0.0.1: {text}" in caplog.text
 
 
-def test_whoever_does_not_encrypt_is_refused_once_certificates_are_asked_for(
+def test_verify_incoming_rejects_plaintext_clients(
     folder: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
     async def main() -> None:
         async with called(material(folder, "server"), material(folder, "", "")) as (s, pool, to):
             with pytest.raises(RpcRefusedError, match=r"does not speak TLS \(verify_incoming\)"):
-                await ask(pool, to)
+                await call(pool, to)
             assert s.counters["refused.not-encrypted"] == 1
 
     asyncio.run(main())
     assert "refused a connection from 127.0.0.1: it does not speak TLS" in caplog.text
 
 
-def test_who_encrypts_calls_no_server_that_cannot(
+def test_tls_client_is_rejected_by_a_server_without_a_certificate(
     folder: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
     async def main() -> None:
         async with called(material(folder, "", ""), material(folder, "client")) as (s, pool, to):
             with pytest.raises(RpcRefusedError):
-                await ask(pool, to)
+                await call(pool, to)
             assert s.counters["refused.tls-unknown"] == 1
             assert "accepted" in s.counters
 
@@ -152,50 +152,50 @@ def test_who_encrypts_calls_no_server_that_cannot(
         ("expired", "", "its certificate has expired"),
     ],
 )
-def test_a_server_that_is_not_who_it_should_be_is_not_called_and_the_log_says_why(
+def test_server_with_a_wrong_certificate_is_rejected_and_logged(
     folder: Path, name: str, datacenter: str, text: str, caplog: pytest.LogCaptureFixture
 ) -> None:
     async def main() -> None:
         server_tls = material(folder, name, "")
         async with called(server_tls, material(folder, "client")) as (_, pool, to):
             with pytest.raises(RpcRefusedError) as refused:
-                await ask(pool, to, datacenter=datacenter)
+                await call(pool, to, datacenter=datacenter)
             assert text in str(refused.value)
 
     asyncio.run(main())
     assert text in caplog.text
 
 
-async def test_a_server_of_another_data_center_is_not_taken_for_ours_because_it_is_connected(
+async def test_connection_to_a_remote_datacenter_is_not_reused_for_the_local_one(
     folder: Path,
 ) -> None:
     server_tls = material(folder, "dc2", "")
     async with called(server_tls, material(folder, "client")) as (_, pool, to):
-        assert await ask(pool, to, datacenter="dc2") == "hello"
+        assert await call(pool, to, datacenter="dc2") == "hello"
         with pytest.raises(RpcRefusedError, match=r"certificate is for server\.dc2"):
-            await ask(pool, to)
-        assert await ask(pool, to, datacenter="DC2") == "hello"
+            await call(pool, to)
+        assert await call(pool, to, datacenter="DC2") == "hello"
         assert pool.counters["dialled"] == 2
 
 
-async def test_without_verify_server_hostname_any_certificate_of_the_authority_will_do(
+async def test_any_name_is_accepted_without_verify_server_hostname(
     folder: Path,
 ) -> None:
     caller = material(folder, "client", "verify_outgoing = true")
     async with called(material(folder, "client", ""), caller) as (_, pool, to):
-        assert await ask(pool, to) == "hello"
+        assert await call(pool, to) == "hello"
 
 
-async def test_only_with_a_servers_certificate_may_an_agent_act_as_a_server(folder: Path) -> None:
+async def test_server_only_methods_require_a_server_certificate(folder: Path) -> None:
     async with called(material(folder, "server"), material(folder, "server")) as (_, pool, to):
-        assert await ask(pool, to, "raft") == "hello"
+        assert await call(pool, to, "raft") == "hello"
     async with called(material(folder, "server"), material(folder, "client")) as (s, pool, to):
         with pytest.raises(RpcError, match="for servers only"):
-            await ask(pool, to, "raft")
+            await call(pool, to, "raft")
         assert s.counters["dropped.not-a-server"] == 1
 
 
-async def test_a_cluster_changes_over_to_tls_without_losing_a_call(folder: Path) -> None:
+async def test_enabling_tls_in_stages_loses_no_calls(folder: Path) -> None:
     """Add certificates, then verify_outgoing, then verify_incoming, while calls keep running."""
     tls = material(folder, "", "")
     async with called(tls, tls) as (server, pool, to):
@@ -203,7 +203,7 @@ async def test_a_cluster_changes_over_to_tls_without_losing_a_call(folder: Path)
 
         async def call_on_and_on() -> None:
             while True:
-                await answered.put(await ask(pool, to))
+                await answered.put(await call(pool, to))
 
         callers = [asyncio.create_task(call_on_and_on()) for _ in range(8)]
         for hcl in ("", "verify_outgoing = true", MUTUAL):
@@ -227,7 +227,7 @@ def reload(tls: TlsMaterial, config: AgentConfig) -> bool:
     return tls.take_up(tls_settings(config), tls.prepare(tls_settings(config)))
 
 
-def test_a_reload_without_anything_new_leaves_all_connections_alone(folder: Path) -> None:
+def test_reload_changes_the_policies_only_if_something_changed(folder: Path) -> None:
     tls = material(folder, "server")
     before = tls.accept_rules(), tls.dial_rules()
     assert not reload(tls, configured(folder, "server"))
@@ -237,7 +237,7 @@ def test_a_reload_without_anything_new_leaves_all_connections_alone(folder: Path
     assert (tls.accept_rules(), tls.dial_rules()) != before
 
 
-def test_a_reload_with_a_broken_file_is_refused_and_changes_nothing(folder: Path) -> None:
+def test_reload_with_an_invalid_file_is_rejected_and_changes_nothing(folder: Path) -> None:
     tls = material(folder, "server")
     before = tls.accept_rules()
     (folder / "server.key").write_text("broken")
@@ -259,7 +259,7 @@ def test_a_reload_with_a_broken_file_is_refused_and_changes_nothing(folder: Path
         ),
     ],
 )
-def test_what_is_wrong_is_named_by_its_setting(folder: Path, hcl: str, problem: str) -> None:
+def test_file_error_names_the_setting(folder: Path, hcl: str, problem: str) -> None:
     hcl, problem = (text.replace("FOLDER", str(folder)) for text in (hcl, problem))
     with pytest.raises(ConfigError) as caught:
         material(folder, "server", hcl)
@@ -277,9 +277,7 @@ def test_what_is_wrong_is_named_by_its_setting(folder: Path, hcl: str, problem: 
         ('tls_cipher_suites = "TLS_RSA_WITH_RC4_128_SHA"', "tls_cipher_suites: unsupported"),
     ],
 )
-def test_settings_that_contradict_each_other_are_refused(
-    folder: Path, hcl: str, problem: str
-) -> None:
+def test_conflicting_settings_are_rejected(folder: Path, hcl: str, problem: str) -> None:
     with pytest.raises(ConfigError, match=problem):
         configured(folder, "", hcl)
 
@@ -291,24 +289,24 @@ async def test_all_files_of_ca_path_are_trusted(folder: Path) -> None:
         (authorities / f"{name}.crt").write_bytes((folder / f"{name}.pem").read_bytes())
     server_tls = material(folder, "server", f'{MUTUAL} ca_file = "" ca_path = "{authorities}"')
     async with called(server_tls, material(folder, "stranger")) as (_, pool, to):
-        assert await ask(pool, to) == "hello"
+        assert await call(pool, to) == "hello"
 
 
-def test_a_bundle_may_say_between_its_certificates_whose_they_are(folder: Path) -> None:
+def test_ca_bundle_may_contain_non_ascii_comments(folder: Path) -> None:
     authority = folder / "ca.pem"
     authority.write_text(f"\ufeff# Zertifizierungsstelle Zürich\n{authority.read_text()}")
     assert material(folder, "server").dial_rules().tls is not None
 
 
-def test_cipher_suites_are_those_of_the_setting(folder: Path) -> None:
+def test_cipher_suites_follow_the_setting(folder: Path) -> None:
     suite = "TLS_ECDHE_ECDSA_WITH_CHACHA20_POLY1305"
     context = material(folder, "server", f'tls_cipher_suites = "{suite}"').accept_rules().tls
     assert context is not None
-    old = [one["name"] for one in context.get_ciphers() if one["protocol"] != "TLSv1.3"]
+    old = [cipher["name"] for cipher in context.get_ciphers() if cipher["protocol"] != "TLSv1.3"]
     assert old == ["ECDHE-ECDSA-CHACHA20-POLY1305"]
 
 
-def test_a_certificate_that_ends_soon_is_logged(
+def test_expiring_and_expired_certificates_are_logged(
     folder: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
     material(folder, "server")
@@ -354,7 +352,7 @@ async def serial_number(port: int, certificate: Path | None = None) -> int | Non
     return x509.load_der_x509_certificate(found).serial_number
 
 
-def test_https_takes_up_a_renewed_certificate_and_another_authority(folder: Path) -> None:
+def test_https_reloads_its_certificate_and_ca(folder: Path) -> None:
     hcl = "ports { https = 8501 } verify_incoming_https = true"
     tls = material(folder, "server", hcl)
 
@@ -372,7 +370,9 @@ def test_https_takes_up_a_renewed_certificate_and_another_authority(folder: Path
     serve_https(tls, scenario)
 
 
-def test_https_asks_for_certificates_from_the_reload_on_that_says_so(folder: Path) -> None:
+def test_https_requires_client_certificates_after_a_reload_enables_verify_incoming(
+    folder: Path,
+) -> None:
     tls = material(folder, "server", "ports { https = 8501 }")
 
     async def scenario(port: int) -> None:
@@ -383,17 +383,19 @@ def test_https_asks_for_certificates_from_the_reload_on_that_says_so(folder: Pat
     serve_https(tls, scenario)
 
 
-def test_each_certificate_in_use_is_known_with_its_authority(folder: Path) -> None:
+def test_certificates_lists_the_agent_certificate_and_its_ca(folder: Path) -> None:
     certificates = material(folder, "server").certificates
-    assert [(Path(one.path).name, one.is_authority) for one in certificates] == [
+    assert [
+        (Path(certificate.path).name, certificate.is_authority) for certificate in certificates
+    ] == [
         ("server.pem", False),
         ("ca.pem", True),
     ]
 
 
-async def test_the_end_of_a_certificate_is_known_to_who_was_shown_it(folder: Path) -> None:
+async def test_pool_reports_peer_certificate_expiry(folder: Path) -> None:
     server = material(folder, "server")
     async with called(server, material(folder, "client")) as (_, pool, to):
-        await ask(pool, to)
+        await call(pool, to)
         (own, _) = server.certificates
         assert pool.certificate_ends() == {to: int(own.expires_utc.timestamp())}
