@@ -53,7 +53,7 @@ STORMS = (
     Storm(f"{RAFT}.test_groups", "storm"),
     Storm(f"{RAFT}.test_groups", "disk_is_copied"),
     Storm(CHURN, "churn", {"agents": 8, "steps": 800}, every=20),
-    Storm(CHURN, "churn_forgetfully", {"agents": 7, "steps": 300}, every=20),
+    Storm(CHURN, "churn_with_short_tombstones", {"agents": 7, "steps": 300}, every=20),
     Storm(CHURN, "churn_with_amnesia", {"agents": 7, "steps": 500}, every=20),
     Storm(f"{CATALOG}.test_hostile", "bombard", {"messages": 4000}, every=20),
 )
