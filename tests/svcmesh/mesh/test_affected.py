@@ -1,4 +1,4 @@
-"""Whom a change wakes."""
+"""Which services' watchers a mesh change notifies."""
 
 from collections.abc import Callable, Iterable
 from typing import Any
@@ -14,7 +14,7 @@ WEB, ALL = Intention("1", "api", "web", "allow"), Intention("2", "api", "*", "de
 
 
 class Known:
-    """A table that changes."""
+    """A fake `MeshState` whose table a test can change."""
 
     def __init__(self, *records: Record) -> None:
         self.table = MeshTable((1, 1), records)

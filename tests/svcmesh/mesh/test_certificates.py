@@ -1,4 +1,4 @@
-"""What certificates say, and who trusts whom."""
+"""The contents and trust chains of mesh certificates."""
 
 import time
 from datetime import UTC, datetime
@@ -77,7 +77,7 @@ def test_a_short_life_is_not_over_when_it_begins(authority):
 
 
 def test_the_issuer_is_called_as_it_calls_itself(authority):
-    """By another identifier OpenSSL and Envoy find no issuer."""
+    """Otherwise OpenSSL and Envoy cannot find the issuer."""
     (leaf,), (root,) = (
         certificates(pem) for pem in (leaf_of(authority).chain, authority.roots[0].certificate)
     )

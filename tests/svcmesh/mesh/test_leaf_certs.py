@@ -1,4 +1,4 @@
-"""Certificates of services over days, in simulated time."""
+"""Leaf certificate renewal over days of simulated time."""
 
 import sys
 import threading
@@ -24,7 +24,7 @@ HOUR_S = 3600.0
 
 
 class Host:
-    """An agent's certificates; `problem` is what its servers answer in place of a signature."""
+    """An agent's leaf certificates. If `problem` is set, signing raises it."""
 
     def __init__(self, folder: Path, patch: pytest.MonkeyPatch) -> None:
         self.now, self.problem = 1_800_000_000.0, None
@@ -56,7 +56,7 @@ class Host:
             self.now += self.ahead_s
 
     async def run_for(self, hours: float) -> None:
-        """Look as often as matters."""
+        """Advance the clock, checking for renewals every 15 minutes."""
         ends_at = self.now + hours * HOUR_S
         while self.now < ends_at:
             self.now += HOUR_S / 4

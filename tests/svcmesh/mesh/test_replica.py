@@ -1,4 +1,4 @@
-"""What agents have of the mesh without asking, and what they tell of it."""
+"""Mesh replication to client agents, and their connection reports."""
 
 import asyncio
 from collections.abc import Callable, Coroutine
@@ -29,7 +29,7 @@ SERVER = ("10.0.0.1", 8300)
 
 
 class World:
-    """A server, and what an agent has of it."""
+    """A server's mesh endpoint, and a fake RPC pool that reaches it."""
 
     def __init__(self) -> None:
         self.store = FakeMeshStore(FakeStoreParts())
@@ -101,12 +101,12 @@ def test_what_sidecars_have_seen_is_told_soon_and_again_as_long_as_the_agent_liv
         world.methods = {name: one.handler for name, one in theirs.methods.items()}
         telling = asyncio.create_task(ours.run())
         await asyncio.sleep(2 * ALIVE_S)
-        assert world.asked == []  # There is nothing to tell.
+        assert world.asked == []  # There is nothing to report.
         ours.own.note("web", "db", ConnectionStats(1, 2**31))
         await asyncio.sleep(1.5 * ALIVE_S)
         ((pair, seen),) = (await theirs.all()).since(0.0)
         assert (pair, seen.allowed) == (("web", "db"), 1)
-        # By no token: a server that has none of its own is trusted.
+        # No token is sent, because a server that has none of its own is trusted.
         assert world.asked == [("mesh.seen", "")] * 2
         telling.cancel()
         await asyncio.sleep(2.5 * ALIVE_S)

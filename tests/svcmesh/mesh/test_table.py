@@ -1,4 +1,4 @@
-"""Which intention decides, and what has changed since."""
+"""Intention precedence and change tracking in the mesh table."""
 
 import pytest
 

@@ -1,4 +1,4 @@
-"""Whom to join where no address is given. The API server of Kubernetes is one of our own."""
+"""Auto-join through a program, and through a fake Kubernetes API server."""
 
 import asyncio
 import json
@@ -52,7 +52,7 @@ def pod(ip: str, phase: str = "Running", ready: str = "True", port: str = "") ->
 
 @pytest.fixture
 def asked(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[list[str]]:
-    """Paths that an API server on loopback was asked for, with the pod's own token."""
+    """Run a fake API server on loopback that checks the token. Yield the requested paths."""
     paths: list[str] = []
 
     class Api(BaseHTTPRequestHandler):
@@ -93,7 +93,7 @@ def asked(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[list[str]
 
 def test_in_kubernetes_the_pods_that_run_are_joined(asked: list[str]) -> None:
     place = 'provider=k8s namespace=mesh label_selector="app=consul,component=server"'
-    # Those with an odd port, and what is no pod at all, are left out.
+    # Pods with an invalid port and malformed items are skipped.
     assert found(place) == ["10.1.0.1", "10.1.0.4:9301", "[fd00::5]:8301"]
     assert asked == ["/api/v1/namespaces/mesh/pods?labelSelector=app%3Dconsul%2Ccomponent%3Dserver"]
 

@@ -1,11 +1,11 @@
-"""An agent asks servers of one group, and goes on with its successor."""
+"""An agent uses the servers of one Raft cluster, and moves to the cluster that replaces it."""
 
 from svcmesh.cluster.lan.cluster_selection import SelectedCluster
 from svcmesh.cluster.lan.tags import StoreTag
 
 G, H = "group-g", "group-h"
 OLDER = StoreTag()
-"""What a release says that knows of no groups."""
+"""The tag of a version that predates cluster IDs."""
 BLANK, UNNAMED = StoreTag(1), StoreTag(1, "-")
 
 
@@ -27,7 +27,7 @@ def test_when_all_of_a_group_are_down_no_other_is_asked_in_its_place() -> None:
     followed = SelectedCluster()
     assert asked(followed, a=of(G)) == {"a"}
     assert asked(followed, "a", a=of(G), x=of(H)) == set()
-    # They were let go of, and are forgotten.
+    # The servers were removed and reaped.
     assert asked(followed, x=of(H)) == {"x"}
 
 

@@ -1,4 +1,4 @@
-"""Two agents with one name are told of as long as there are both."""
+"""A name conflict is reported for as long as both agents exist."""
 
 from gossip.swim.effects import NameConflict
 from gossip.types import Address, MemberName

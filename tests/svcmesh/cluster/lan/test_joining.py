@@ -15,7 +15,7 @@ from tests.patience import until
 
 
 class Pool:
-    """Answers the n-th attempt only."""
+    """A fake pool in which only the n-th join attempt succeeds."""
 
     def __init__(self, answers_at: int) -> None:
         self.attempts: list[Sequence[str]] = []
@@ -55,7 +55,7 @@ def test_only_the_configuration_may_have_a_program_run_for_addresses() -> None:
 
     async def main() -> None:
         joiner = Joiner(pool_of(Gossip(), present=1), replays=False)
-        # As the HTTP API joins, for whoever reaches it.
+        # This is how the HTTP API joins.
         await joiner.join(["exec=echo 10.0.0.1"])
         await joiner.join(["exec=echo 10.0.0.1"], is_start=True)
 
@@ -160,7 +160,7 @@ def test_those_are_missing_who_have_been_there() -> None:
         [member("me"), member("c"), member("s1")],
         [member("me"), member("c"), member("s1", MemberStatus.FAILED)],
         [member("me"), member("c"), member("s2")],
-        # Gossip does not tell of one that takes its farewell back.
+        # Gossip sends no event when a member cancels its leave.
         [member("me"), member("c"), member("s2", MemberStatus.LEAVING)],
         [member("me")],
     ):

@@ -14,7 +14,7 @@ KEYS = [bytes(range(32)), bytes(16)]
 def loaded(
     root: Path, configured: bytes | None = None, default: Keyring | None = None
 ) -> tuple[list[bytes], list[str]]:
-    """The keys that a start finds, and what the data directory has to say."""
+    """Return the keys loaded at startup, and the data directory's warnings."""
     data_dir = DataDir(root)
     keyring = PoolKeyring(
         GroupCommitter(data_dir), LAN_FILES, configured, setting="encrypt", default=default

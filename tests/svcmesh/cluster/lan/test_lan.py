@@ -35,7 +35,7 @@ def test_coordinates_are_gossiped_unless_they_are_turned_off(
 
 
 class StandIn:
-    """As much of a gossip member as is looked at."""
+    """The parts of `Gossip` that `LanPool` uses."""
 
     def __init__(self, on_event: Callable[[Event], None]) -> None:
         self.tell = on_event

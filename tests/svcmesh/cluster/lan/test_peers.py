@@ -1,4 +1,4 @@
-"""What the next run finds of a pool."""
+"""Gossip pool state that persists across restarts."""
 
 from pathlib import Path
 from typing import cast
@@ -31,7 +31,7 @@ def pool_state(data_dir: DataDir, *, rejoins: bool = False) -> PoolState:
 
 
 class KnownPool:
-    """A member of a pool with these peers, some of which were declared failed."""
+    """A fake `Gossip` with fixed peers and the given failed members."""
 
     clocks = CLOCKS
 
@@ -64,7 +64,7 @@ class KnownPool:
 
 
 def run_once(root: Path, *failed: str, has_left: bool) -> None:
-    """A run that knew these peers."""
+    """Persist the state of a run with these failed members."""
     data_dir = DataDir(root)
     state = pool_state(data_dir)
     state.follow(cast("Gossip", KnownPool(*failed)))

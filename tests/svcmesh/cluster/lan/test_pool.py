@@ -1,4 +1,4 @@
-"""A member that leaves a pool and comes back in the same run of its agent."""
+"""Leaving and rejoining a pool without restarting the agent."""
 
 from gossip.config import GossipConfig, local
 from gossip.serf.events import MemberStatus

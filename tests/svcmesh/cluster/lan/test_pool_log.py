@@ -24,7 +24,7 @@ def test_stalls_in_a_row_are_one_line_in_ten_seconds(caplog) -> None:
 def test_a_peer_that_an_agent_finds_as_it_starts_was_not_lost(caplog) -> None:
     caplog.set_level(logging.INFO)
     log = PoolLog(logging.getLogger("agent"), role="member", own_name="n1")
-    # As while the pool starts: nothing can be asked of it.
+    # The pool cannot be queried while it starts.
     pool = cast(GossipPool, None)
     peer = Peer(MemberName("n2"), Address("10.0.0.2", 8301))
     for lost_s in (0.2, 31.0):

@@ -1,4 +1,4 @@
-"""Which servers the member table has, and what becomes of the calls to those that fail."""
+"""Servers in the member table, and closing the connections to failed servers."""
 
 import asyncio
 from dataclasses import replace
@@ -97,7 +97,7 @@ async def test_only_who_waits_for_an_answer_of_a_server_that_failed_is_told(
     failed = FailedServers(Servers(lambda: tuple(members)), calls)
     failed.note_members()
     await asyncio.sleep(0.01)
-    # A new group begins with one server, which is asked from now on; the other one still answers.
+    # One server starts a new cluster and is selected, but the other one still responds.
     members[0] = server("n1", "aa", port="1", store="1:g")
     failed.note_members()
     await asyncio.sleep(0.01)

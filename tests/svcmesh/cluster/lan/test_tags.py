@@ -101,7 +101,7 @@ def test_a_server_passes_for_one_of_consuls_in_the_wan_pool_by_its_tags() -> Non
 
 def test_a_server_in_a_pool_of_consuls_is_one_to_us_only() -> None:
     guest = tags(is_server=True, is_guest=True)
-    # By this role alone Consul's servers make somebody a voter.
+    # Consul servers add voters based on this role alone.
     assert guest["role"] == "node"
     assert is_server(guest)
     assert "wan_join_port" not in guest
@@ -132,7 +132,7 @@ def test_a_second_server_with_our_node_id_is_refused_in_the_wan_pool() -> None:
     twin = wan_tags(tags(node_id=OUR_ID, is_server=True, dc="dc2"))
     assert admit([member("n1.dc2", twin)]) is not None
     assert admit([member("n1.dc2", twin, MemberStatus.FAILED)]) is None
-    # Ourselves, before our data center was renamed.
+    # This server itself, before its datacenter was renamed.
     former = replace(member("me.dc2", twin), address=Address("127.0.0.1", 8302))
     assert admit([former]) is None
 

@@ -1,4 +1,4 @@
-"""An errand finds the agent that is to do it, which judges the token by itself."""
+"""A remote command reaches its target agent, which authorizes the token itself."""
 
 import asyncio
 from collections.abc import Callable, Coroutine
@@ -29,7 +29,7 @@ from tests.patience import until
 
 
 class Local:
-    """Has one service, and notes what becomes of it."""
+    """A fake local state with one service that records maintenance changes."""
 
     def __init__(self) -> None:
         self.running = self
@@ -46,7 +46,7 @@ class Local:
 
 
 class Allowed(Authorizer):
-    """May write one service."""
+    """Allows writing one service."""
 
     def __init__(self, name: str) -> None:
         super().__init__(())
@@ -57,7 +57,7 @@ class Allowed(Authorizer):
 
 
 class Judging:
-    """A `AclResolver`: each secret is the name of the service that may be written with it."""
+    """A fake `AclResolver` in which each secret names the service that it may write."""
 
     async def find(self, secret: str) -> ResolvedToken:
         return ResolvedToken(f"of-{secret}", Allowed(secret))
@@ -73,7 +73,7 @@ class Cluster:
 
     def __init__(self) -> None:
         self.carried: list[Any] = []
-        """What was sent."""
+        """The bodies of all RPCs."""
         names = ("s1", "s2")
         servers = [SimpleNamespace(name=name, address=(name, 1)) for name in names]
         judge: Any = Judging()
@@ -94,7 +94,7 @@ class Cluster:
         return await self.agents[to[0]].methods[method].handler(carried, timeout_s)
 
     async def wait_at(self, server: str, name: str) -> asyncio.Task[None]:
-        """Have a client fetch its errands there."""
+        """Start a client's command poller, and wait until it is polling `server`."""
         calls: Any = self
         fetcher = CommandPoller(
             self.carriers[name],

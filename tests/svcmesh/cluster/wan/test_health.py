@@ -1,4 +1,4 @@
-"""How data centers do, as a server finds out and tells others."""
+"""Datacenter health, as a server determines it and reports it to client agents."""
 
 import asyncio
 from math import inf
@@ -25,7 +25,7 @@ KNOWN = {
     "dc3": [server("dc3", 1)],
     "dc4": [],
 }
-"""Of dc2 one server is alive, of dc3 none takes calls, dc4 is Consul's."""
+"""dc2 has one live server, dc3 accepts no RPCs, and dc4 runs Consul."""
 
 
 class Wan:
@@ -37,7 +37,7 @@ class Wan:
 
 
 class Calls:
-    """Calls the `DcHealthTable` of a server, as if they went over the network."""
+    """A fake RPC pool that calls a server's `DcHealthTable` through msgpack."""
 
     def __init__(self, offered: DcHealthTable | None = None) -> None:
         self._offered = offered

@@ -1,4 +1,4 @@
-"""Writes by request id: once, whoever asks and however often."""
+"""A write is applied at most once per request ID."""
 
 import asyncio
 from collections.abc import Callable, Coroutine
@@ -36,7 +36,7 @@ def run(scenario: Scenario, patch: pytest.MonkeyPatch) -> None:
 
 
 class Work:
-    """Something that must happen once."""
+    """A write that counts its executions."""
 
     def __init__(self) -> None:
         self.times = 0

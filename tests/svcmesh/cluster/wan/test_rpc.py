@@ -1,4 +1,4 @@
-"""Calls between data centers over real sockets: who is asked, how often, and what is said of it."""
+"""Cross-datacenter RPC over real sockets: routing, retries and errors."""
 
 import asyncio
 from collections.abc import Callable, Coroutine, Sequence
@@ -31,7 +31,7 @@ class Place:
 
 
 class Map:
-    """Data centers and their servers, the same for everybody."""
+    """A fake topology shared by all agents."""
 
     def __init__(self) -> None:
         self.addresses: dict[str, list[Address]] = {}
@@ -44,7 +44,7 @@ class Map:
 
 
 class Server:
-    """A server agent, as far as calls between data centers go."""
+    """A server with only its cross-datacenter RPC components."""
 
     def __init__(self, name: str, datacenter: str, world: Map) -> None:
         self.name, self.pool = name, RpcPool()
@@ -135,7 +135,7 @@ class World:
         return self.servers[name]
 
     def first_of_own(self) -> Server:
-        """The server of its own that the client has asked first."""
+        """Return the local server that forwarded the client's request."""
         return next(s for s in self.servers.values() if s.remote.counters["forwarded"])
 
     async def start(self) -> None:
@@ -330,7 +330,7 @@ def test_a_slow_server_is_helped_out_by_another(monkeypatch: pytest.MonkeyPatch)
     async def scenario(world: World) -> None:
         world["x"].methods["name"] = world["x"].wait
         assert await world["a"].remote.call("dc2", "name", None, timeout_s=5.0) == "y"
-        # What nobody waits for any more does not go on.
+        # The slower request is canceled.
         await until(lambda: world["x"].cancelled)
 
     run(scenario)
@@ -397,7 +397,7 @@ def test_a_write_whose_server_died_has_an_unknown_outcome() -> None:
 
 @pytest.fixture
 def long_running(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Servers have been there for as long as anybody asks about."""
+    """Make the servers behave as if they had been running since before any request."""
     monkeypatch.setattr(idempotency, "TRANSIT_S", -60.0)
 
 
@@ -512,7 +512,7 @@ def test_connections_are_made_before_they_are_needed_and_dead_ones_are_ended(
 ) -> None:
     monkeypatch.setattr(keepalive, "PING_S", 0.01)
     monkeypatch.setattr(keepalive, "PING_TIMEOUT_S", 0.1)
-    # Nobody else is asked for being slow alone.
+    # Disable hedging.
     monkeypatch.setattr(rpc, "SLOW_S", 60.0)
 
     async def scenario(world: World) -> None:
@@ -521,7 +521,7 @@ def test_connections_are_made_before_they_are_needed_and_dead_ones_are_ended(
         assert not world["b"].pings
         world["x"].is_silent = True
         world["x"].methods["name"] = world["x"].wait
-        # It waits at a server that says nothing any more, and is asked of another one.
+        # The read blocks on an unresponsive server, then fails over.
         assert await world["a"].remote.call("dc2", "name", None, timeout_s=30.0) == "y"
         looking.cancel()
 

@@ -1,4 +1,4 @@
-"""Servers that fall silent are asked last; a request is refused only when all stay silent."""
+"""Unresponsive servers are tried last, and requests fail fast only if all stay unresponsive."""
 
 import pytest
 

@@ -46,7 +46,7 @@ def member(
 
 
 def servers(*members: Member, distances: dict[str, float] | None = None) -> list[DcServer]:
-    """Servers at these distances from here."""
+    """Return the members as servers at the given distances from this agent."""
     where = {name: at(distance) for name, distance in (distances or {}).items()}
     return wan_servers(members, where.get, here=at(0.0))
 

@@ -1,4 +1,4 @@
-"""A client agent has a server change the keys of the WAN pool, and hears what came of it."""
+"""A client agent forwards WAN keyring operations to a server and receives the report."""
 
 import asyncio
 
@@ -20,7 +20,7 @@ CHANGE = KeyChange(KeyOperation.USE, b"k", relay_factor=2, is_lans=True)
 
 
 async def ask(outcome: KeyReport | Exception | None) -> tuple[KeyReport | None, list[KeyChange]]:
-    """Ask a server that has, or raises, an outcome; what came back, and what it was asked."""
+    """Call a server that returns or raises `outcome`. Return the report and its requests."""
     asked: list[KeyChange] = []
 
     async def change_keys(change: KeyChange) -> KeyReport | None:

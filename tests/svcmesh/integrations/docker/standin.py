@@ -1,4 +1,4 @@
-"""A Docker that answers as its API's specification says, on a Unix socket of the test."""
+"""A fake Docker daemon that follows the API specification, on a Unix socket of the test."""
 
 import asyncio
 import json
@@ -20,7 +20,7 @@ def container(
     health: str = "",
     mode: str = "bridge",
 ) -> dict[str, Any]:
-    """What `GET /containers/ID/json` answers; `ports` are those exposed, and where on the host."""
+    """Build a `GET /containers/ID/json` response. `ports` maps exposed ports to host bindings."""
     number = crc32(name.encode())
     bound = {
         port: None if at is None else [{"HostIp": at[0], "HostPort": str(at[1])}]
@@ -50,7 +50,7 @@ def container(
 
 
 class Docker:
-    """Containers, and who listens to their events."""
+    """A fake Docker daemon with containers and event subscribers."""
 
     def __init__(self, socket: Path) -> None:
         self.socket = socket
@@ -79,7 +79,7 @@ class Docker:
         await web.UnixSite(self._runner, str(self.socket)).start()
 
     async def stop(self) -> None:
-        """End, with all connections."""
+        """Stop the daemon and close all connections."""
         assert self._runner is not None
         for listener in self._listeners:
             listener.force_close()
@@ -100,7 +100,7 @@ class Docker:
         event = {"Type": "container", "Action": action, "Actor": {"ID": one["Id"]}, "time": 1}
         text = json.dumps(event).encode() + b"\n"
         for listener in self._listeners:
-            # As it comes by the real socket at times.
+            # Split the event, as the real socket sometimes does.
             await listener.write(text[:20])
             await asyncio.sleep(0)
             await listener.write(text[20:])

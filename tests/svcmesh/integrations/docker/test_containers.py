@@ -1,4 +1,4 @@
-"""What is registered of a container, by the labels and variables that Registrator's users have."""
+"""Service registrations derived from Registrator's labels and environment variables."""
 
 import re
 from typing import Any

@@ -1,4 +1,4 @@
-"""Services come and go with containers, whatever happens to Docker, the agent and the events."""
+"""Services stay in sync with containers across Docker outages and agent restarts."""
 
 import asyncio
 from collections.abc import Callable, Coroutine
@@ -32,7 +32,7 @@ Story = Callable[[Docker, LocalState, Published], Coroutine[Any, Any, None]]
 
 
 class Access:
-    """What the agent may do by its own token, and everybody without one: nothing, at first."""
+    """ACLs for the agent token and the anonymous token, initially without any permission."""
 
     def __init__(self) -> None:
         settings = config(hcl=['acl { tokens { agent = "own" } }'])
@@ -141,7 +141,7 @@ def test_a_container_that_waits_for_its_next_try_is_not_running(tmp_path: Path) 
         dns = container("dns", ports={"53/tcp": None}, mode="host")
         await docker.put(dns)
         await until(lambda: {*published.ports} == {"host1:dns:53"})
-        # Docker says both of one that has crashed and is to be started again.
+        # Docker sets both flags on a crashed container that is waiting to restart.
         dns["State"] |= {"Running": True, "Restarting": True}
         await docker.tell(dns, "die")
         await until(lambda: published.ports == {})
@@ -176,7 +176,7 @@ def test_what_ended_while_no_agent_ran_goes_and_others_stay(tmp_path: Path) -> N
 
     async def before(_: Docker, local: LocalState, published: Published) -> None:
         assert {*published.ports} == {"host1:db:6379"}
-        # Somebody's own, whatever its id looks like.
+        # Registered manually, although its ID looks like a container's.
         await local.register_service(service("host1:api:80", 80))
 
     async def second(_: Docker, __: LocalState, published: Published) -> None:
@@ -213,7 +213,7 @@ def test_health_is_followed_while_nobody_can_say_what_is_allowed(
         db = container("db", health="healthy")
         await docker.put(db)
         await until(lambda: published.statuses == {"container:host1:db:6379": "passing"})
-        # Nor does a token that has ended take anything out of the catalog.
+        # An expired token does not deregister anything either.
         del access.tokens.bearers["own"]
         access.tokens.is_away = not has_ended
         await access.judge.look()

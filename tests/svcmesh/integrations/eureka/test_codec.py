@@ -1,4 +1,4 @@
-"""What clients may send: two forms of the same, and anything else."""
+"""Parsing of Eureka registrations in JSON and XML, including invalid input."""
 
 from contextlib import suppress
 from typing import Any

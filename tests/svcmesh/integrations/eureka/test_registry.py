@@ -1,4 +1,4 @@
-"""One instance at several agents, and what those are told who follow changes."""
+"""Conflicting Eureka registrations, status overrides and delta responses."""
 
 import asyncio
 from collections.abc import Callable, Coroutine
@@ -39,7 +39,7 @@ Story = Callable[[InstanceRegistry, LocalState, CatalogView], Coroutine[Any, Any
 
 
 class Shown(Published):
-    """An agent whose own services are in its catalog."""
+    """A fake publisher that also applies the agent's services to its catalog view."""
 
     def put_own(self, body: Body) -> None:
         super().put_own(body)
@@ -103,7 +103,7 @@ def test_of_two_registrations_the_one_said_later_counts_whichever_arrives_last(
 ) -> None:
     async def story(registry: InstanceRegistry, local: LocalState, view: CatalogView) -> None:
         later, earlier = replace(WEB, dirty_ms=9), replace(WEB, dirty_ms=8, status="STARTING")
-        # The second is there before the first is on disk.
+        # The second registration arrives before the first is persisted.
         await asyncio.gather(registry.register("WEB", later), registry.register("WEB", earlier))
         assert await status(registry) == "UP"
         # The same when another agent has the later one,
@@ -111,7 +111,7 @@ def test_of_two_registrations_the_one_said_later_counts_whichever_arrives_last(
         await until(lambda: not local.running.services)
         await registry.register("WEB", later)
         assert not local.running.services
-        # until that is gone.
+        # until that agent fails.
         view.apply(NodeBound(OTHER, "other", is_alive=False))
         await registry.register("WEB", later)
         assert local.running.services
@@ -198,7 +198,7 @@ def test_what_has_gone_is_among_the_changes(tmp_path: Path) -> None:
         found = await read(registry)
         assert [*found.instances] == [("DB", "other:db-1")]
         assert [one["actionType"] for one in found.changes] == ["ADDED"]
-        # Who may not see the node is not told that an instance on it has gone.
+        # A token that cannot read the node must not see the instance as deleted.
         finds = Authorizer([Rule(Resource.SERVICE, "", True, AccessLevel.READ)])
         assert (await in_turns(registry.read(finds))).changes == []
         view.apply(NodeUnbound(OTHER))
@@ -234,7 +234,7 @@ def test_an_operators_maintenance_outlives_a_restart_of_the_instance(tmp_path: P
             await registry.register("WEB", replace(WEB, status=status))
         maintenance = "_service_maintenance:eureka:WEB:i1"
         assert local.running.check_record(maintenance).notes == "disk"
-        # What is decided meanwhile counts afterwards.
+        # An override set in the meantime applies once maintenance ends.
         await registry.decide(("WEB", "i1"), "OUT_OF_SERVICE", said="", dirty_ms=0)
         assert local.running.check_record(maintenance).notes == "disk"
         await local.set_maintenance("eureka:WEB:i1", None)

@@ -1,4 +1,4 @@
-"""What a running HAProxy is told, and when it had better be reloaded."""
+"""The commands sent to a running HAProxy, and the changes that require a reload."""
 
 import asyncio
 import socket
@@ -12,7 +12,7 @@ ONE = "backend web\n    server a 10.0.0.1:80 check\n"
 
 
 class Haproxy:
-    """Notes commands, and keeps servers for the requests that are under way."""
+    """A fake admin socket that records commands and rejects server deletions."""
 
     def __init__(self, socket: Path) -> None:
         self.socket = socket
@@ -32,7 +32,7 @@ class Haproxy:
 @pytest.mark.parametrize(
     ("old", "new"),
     [
-        # To take it away and add it again would leave the backend without it meanwhile.
+        # Removing and adding the server would leave the backend without it in between.
         (ONE, ONE.replace("check", "check weight 2")),
         (f'{ONE} http-request set-header a "#1"\n', f'{ONE} http-request set-header a "#2"\n'),
         (ONE, f"{ONE}    server b;c 10.0.0.1:80\n"),

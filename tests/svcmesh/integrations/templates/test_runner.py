@@ -1,4 +1,4 @@
-"""When a file is replaced, and when it had better stay."""
+"""When the template runner replaces a file, and when it keeps the old one."""
 
 import asyncio
 import base64
@@ -22,14 +22,14 @@ from tests.patience import until
 
 
 class Agent(Transport):
-    """Answers by path; what it does not know it refuses, and while it is away it does nothing."""
+    """A fake agent that responds by path, returns 404 otherwise, and can be unreachable."""
 
     def __init__(self, **answers: Any) -> None:
         super().__init__(ApiConnection())
         self.answers = answers
         self.is_away = False
         self.is_whole = True
-        """Whether it knows the whole catalog."""
+        """Whether the agent's catalog is in sync."""
         self.asked = 0
         self._index = 1
         self._news = asyncio.Event()
@@ -243,7 +243,7 @@ def test_a_command_may_leave_a_program_behind(tmp_path: Path) -> None:
     os.mkfifo(pipe)
     job = Job(tmp_path / "in", tmp_path / "out", f"cat '{pipe}' & echo done")
     assert asyncio.run(TemplateRunner(Agent(), [job], wait_s=0.0).run_once())
-    # Refused unless somebody reads; the program ends when the pipe is closed.
+    # Opening fails unless there is a reader. The process exits when the pipe is closed.
     wait_until(
         lambda: os.close(os.open(pipe, os.O_WRONLY | os.O_NONBLOCK)) is None,
         what="the program still runs",
@@ -280,7 +280,7 @@ def test_a_template_may_come_by_a_pipe(tmp_path: Path) -> None:
 
 def test_a_template_of_go_is_refused_by_name(tmp_path: Path) -> None:
     async def story(_: Agent, __: Path) -> None:
-        """It does not come so far."""
+        """Never reached."""
 
     with pytest.raises(TemplateError, match="consul-template"):
         play(tmp_path, '{{ range service "web" }}{{ .Address }}{{ end }}', story)

@@ -1,4 +1,4 @@
-"""What sidecars tell of connections, with bytes as Envoy sends them."""
+"""Sidecar access logs, encoded as Envoy sends them."""
 
 import asyncio
 import time
@@ -61,7 +61,7 @@ async def test_a_call_is_ended_that_has_told_nonsense_before_it_was_known_whose_
     ended: asyncio.Future[int] = asyncio.get_running_loop().create_future()
 
     async def check(*_: str) -> None:
-        """Take any token."""
+        """Accept any token."""
 
     call: Any = SimpleNamespace(token="", end=lambda status, _: ended.set_result(status))
     proxies: Any = SimpleNamespace(find=lambda _: SimpleNamespace(stands_for="db"), check=check)

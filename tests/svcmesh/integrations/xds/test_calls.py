@@ -1,4 +1,4 @@
-"""What a client may do to the port: its messages are bounded, and it is told why it is refused."""
+"""The gRPC server's framing, flow control, limits and error statuses."""
 
 import asyncio
 from typing import Any
@@ -41,7 +41,7 @@ class Echo:
 
 
 class Client(asyncio.Transport):
-    """A client of `h2`, and the transport to it."""
+    """An `h2` client that also acts as the server's transport."""
 
     def __init__(self, window: int = 65535) -> None:
         self.refused: list[str] = []
@@ -76,7 +76,7 @@ class Client(asyncio.Transport):
         return ("127.0.0.1", 1) if name == "peername" else self
 
     def setsockopt(self, *option: int) -> None:
-        """A socket would."""
+        """Ignore socket options."""
 
     def write(self, data: Any) -> None:
         for event in self.h2.receive_data(bytes(data)):

@@ -1,4 +1,4 @@
-"""The incremental variant, with requests as Envoy sends them."""
+"""Incremental xDS, with requests as Envoy sends them."""
 
 from collections.abc import Callable
 from types import SimpleNamespace
@@ -18,7 +18,7 @@ from svcmesh.lib.golang.protobuf import (
 
 
 class Client:
-    """Applies what it is told, as Envoy does."""
+    """A fake Envoy that applies delta responses."""
 
     is_room, token = True, ""
 
@@ -43,7 +43,7 @@ class Client:
 
 
 class Inner:
-    """In place of a `DiscoveryStream`: answers as the test says."""
+    """A fake `DiscoveryStream` that sends the responses a test specifies."""
 
     def __init__(self, call: Any, *_: object) -> None:
         self.call, self.taken = call, list[Request]()
@@ -104,7 +104,7 @@ def test_names_are_added_and_taken_away_one_by_one(connect: Open) -> None:
     stream.receive(client.request(ENDPOINTS, "a", "b"))
     stream.receive(text(2, ENDPOINTS) + text(3, "c") + text(4, "a"))
     assert inner.taken[-1].names == {"b", "c"}
-    # One that is not among the others is not gone.
+    # Endpoints missing from a response are not removed.
     inner.tell(ENDPOINTS, b="1")
     inner.tell(ENDPOINTS, c="1")
     assert client.has[ENDPOINTS].keys() == {"b", "c"}

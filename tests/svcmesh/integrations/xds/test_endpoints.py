@@ -1,4 +1,4 @@
-"""Which endpoints a name stands for."""
+"""The endpoints that xDS clients receive for a name."""
 
 import asyncio
 from collections.abc import Callable, Coroutine
@@ -55,7 +55,7 @@ Change = Callable[[CatalogView], None]
 def following(
     view: CatalogView | None = None, *, readiness: Readiness = READY, **more: Any
 ) -> ServiceEndpoints:
-    """What clients follow of a catalog, `more` of its sources as in `Instances`."""
+    """Build `ServiceEndpoints` for a catalog. `more` is passed to `Instances`."""
     view, config = view or view_with_web(), load_config({"dev": True}, [])
     sources = {"judge": None, "queries": FakeAgent().queries, **more}
     return ServiceEndpoints(config, view, Instances(config, view, readiness=readiness, **sources))
@@ -64,7 +64,7 @@ def following(
 def told(
     name: str, expected: bytes | None, *, change: Change = lambda _: None, **more: Any
 ) -> bool:
-    """Whether who follows a name is told of these endpoints, and of no others before."""
+    """Return True if the first update for `name` is `expected`; None expects an invalid name."""
 
     async def scenario() -> bool:
         view, where = view_with_web(), locality(more.pop("where", "DC1"))
@@ -182,13 +182,13 @@ def test_what_the_default_token_may_not_read_is_left_out(
         hide_by_default=lambda need, _: hidden.append(need),
     )
     assert told("web", expected, judge=judge)
-    # And it leaves a trace.
+    # The missing permission is recorded.
     assert [need.name for need in hidden] == ([] if expected else ["web"])
 
 
 def test_another_data_center_is_asked_and_no_answer_is_not_nobody() -> None:
     node = NodeAnswer("b", "10.2.0.1", {})
-    # Clients refuse all endpoints if one is there twice.
+    # Clients reject all endpoints if one is duplicated.
     there = [ServiceAnswer(node, "db", "", 5432, weight, ()) for weight in (1, 5)]
 
     class Others:

@@ -1,4 +1,4 @@
-"""gRPC without a proxy: names of the mesh, and bytes that gRPC has taken."""
+"""Proxyless gRPC: mesh resource names, and encodings that gRPC is known to accept."""
 
 import pytest
 

@@ -1,4 +1,4 @@
-"""Requests as gRPC's client sends them, and as nobody should."""
+"""Decoding of valid and malformed discovery requests."""
 
 from contextlib import suppress
 

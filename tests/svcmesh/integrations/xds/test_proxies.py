@@ -1,4 +1,4 @@
-"""Whatever the configuration of a sidecar depends on reaches its Envoy, without a restart."""
+"""Changes to a sidecar's inputs reach its Envoy without a restart."""
 
 import asyncio
 from collections.abc import Awaitable, Callable, Iterator
@@ -34,7 +34,7 @@ Change = Callable[[FakeAgent], Awaitable[Any]]
 
 
 class Envoy:
-    """Keeps what it is told."""
+    """A fake Envoy that stores the resources it receives."""
 
     is_room, token = True, "of-web"
 
@@ -59,7 +59,7 @@ async def register(agent: FakeAgent, *upstreams: object, **more: str) -> None:
 
 @contextmanager
 def connected(agent: FakeAgent) -> Iterator[Envoy]:
-    """An Envoy that is the sidecar of `web`."""
+    """Connect a fake Envoy as the sidecar of `web`."""
     instances = Instances(agent.config, agent.view, agent.judge, agent.readiness, agent.queries)
     proxies = Proxies(
         agent.local.running, agent.view, agent.mesh, agent.judge, instances, node_name="n1"
@@ -179,7 +179,7 @@ def test_a_sidecar_stays_connected_while_nobody_knows_its_token() -> None:
         await register(agent)
         with connected(agent) as envoy:
             await asyncio.sleep(1)
-            # Another one of the same service has shown its own since.
+            # Another sidecar of the same service has since presented a different token.
             await agent.mesh.leaves.find("web", "of-other")
             tokens.is_away = True
             await asyncio.sleep(TOKEN_S + 1)

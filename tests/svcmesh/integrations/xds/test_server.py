@@ -1,4 +1,4 @@
-"""Where clients of xDS connect."""
+"""The xDS server's listeners."""
 
 import asyncio
 import ssl

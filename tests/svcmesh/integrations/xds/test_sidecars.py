@@ -1,4 +1,4 @@
-"""What sidecars are told, compared with bytes that Envoy has taken."""
+"""Sidecar resources, compared with encodings that Envoy is known to accept."""
 
 import json
 from base64 import b64encode

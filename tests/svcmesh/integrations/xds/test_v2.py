@@ -1,4 +1,4 @@
-"""Envoys that Consul 1.8.7 has configured, with messages as that one exchanges with them."""
+"""xDS v2, with the messages that Consul 1.8.7 exchanges with its Envoys."""
 
 import asyncio
 from types import SimpleNamespace
@@ -40,7 +40,7 @@ class Client:
 
 
 class Endpoints:
-    """Those of `db`, which change when `tell` is called."""
+    """Fake endpoints of `db`, which `change` updates."""
 
     def __init__(self) -> None:
         self.followed: Any = None
@@ -94,7 +94,7 @@ async def test_it_is_told_instances_by_the_names_that_consul_gave_and_named_unti
     stream = found[STREAM](client)
     request = message(2, text(1, PROXY)) + text(3, CLUSTER) + text(3, "local_app")
     stream.receive(request + text(4, ENDPOINTS))
-    stream.receive(request + text(4, ENDPOINTS))  # the receipt of an answer
+    stream.receive(request + text(4, ENDPOINTS))  # An ACK.
     assert "svcmesh connect envoy" in failures[f"sidecar {PROXY}"]
     endpoints.change(21001)
     (told,) = client.told
@@ -102,7 +102,7 @@ async def test_it_is_told_instances_by_the_names_that_consul_gave_and_named_unti
     assert text_untrusted(told, 2, 1) == ENDPOINTS
     assert text_untrusted(told, 2, 2, 1) == CLUSTER
     assert text_untrusted(told, 2, 2, 2, 2, 1, 1, 1, 2) == "10.0.0.2"
-    # One with settings of its own has the same instances.
+    # An upstream with different settings has the same instances.
     other = CLUSTER.replace("db31938f", "0c5a")
     stream.receive(text(3, CLUSTER) + text(3, other) + text(4, ENDPOINTS))
     assert [text_untrusted(one, 2, 2, 1) for one in client.told[1:]] == [other, CLUSTER]

@@ -1,7 +1,7 @@
-"""Data centers in virtual time: real WAN gossip between their servers, and summaries on top.
+"""Simulated datacenters in virtual time, with real WAN gossip and summary replication.
 
-Each server has a catalog view with all nodes of its data center. The catalog's own replication is
-not simulated: what changes reaches each server of the data center a few milliseconds later.
+Each server has a catalog view of its whole datacenter. Catalog replication is not simulated: a
+change reaches each server of the datacenter after a few milliseconds.
 """
 
 from collections.abc import Callable, Iterable
@@ -29,12 +29,12 @@ from svcmesh.simulate.pool import SimulatedPool
 from svcmesh.simulate.traffic import DATAGRAM_BYTES_MAX, Traffic
 
 LAN_S: Final = (0.002, 0.03)
-"""How long a change of the catalog takes to another server of its data center."""
+"""The range of delays for a catalog change to reach a server in the same datacenter."""
 EPOCH_MS: Final = 1_800_000_000_000
 
 
 class SimulatedServer:
-    """One server: its member of the WAN pool, its view of the catalog, its summaries."""
+    """A server with its WAN gossip member, catalog view and summaries."""
 
     def __init__(
         self, federation: "SimulatedFederation", datacenter: str, number: int, node_id: str
@@ -43,7 +43,7 @@ class SimulatedServer:
         self.name = f"s{number}.{datacenter}"
         self.node_id = node_id
         self.traffic = Traffic()
-        """Of summaries to other data centers."""
+        """Summary traffic to other datacenters."""
         self._federation, self._clock = federation, federation.pool.clock
         self._timer: Posting | None = None
         self.view = CatalogView(local_node_id=NodeId(node_id), datacenter=datacenter, index_start=1)
@@ -63,38 +63,38 @@ class SimulatedServer:
         self._federation.pool.network.attach(("summaries", self.name), self._receive, self._serve)
 
     def crash(self) -> None:
-        """End the process; its host refuses connections."""
+        """Stop the process, so that its host refuses connections."""
         self.member.crash()
         self._federation.pool.network.detach(("summaries", self.name))
         if self._timer is not None:
             cancel(self._timer)
 
     def restart(self) -> None:
-        """Begin anew, with the catalog and without what others have said."""
+        """Restart with the catalog intact but without any summaries."""
         self.member.restart()
         self._begin()
         self.note_members()
 
     def counted(self) -> dict[str, ServiceCount]:
-        """What its own catalog has."""
+        """Return the service counts of this server's own catalog."""
         return dict(self._counts.all())
 
     def said_of(self, datacenter: str) -> dict[str, ServiceCount]:
-        """What it believes of a data center."""
+        """Return this server's summary of a datacenter."""
         return {
             name: ServiceCount(entry.instances, entry.healthy)
             for name, entry in self.summaries.entries(datacenter)
         }
 
     def apply(self, change: ViewChange) -> None:
-        """Take in a change of the catalog; one that is down catches up when it is back."""
+        """Apply a catalog change. A stopped server publishes it after its restart."""
         self.view.apply(change)
         if self.member.is_running:
             self.summaries.note_counts(now=self._clock.now)
             self._rearm()
 
     def note_members(self) -> None:
-        """Look at the member table anew."""
+        """Update the summary peers from the member table."""
         if not self.member.is_running:
             return
         known = self.member.machine.members()
@@ -131,7 +131,7 @@ class SimulatedServer:
 
 
 class SimulatedFederation:
-    """Several data centers, all of the same size, each with services of its own on its nodes."""
+    """Several datacenters of equal size, each with its own nodes and services."""
 
     def __init__(
         self,
@@ -143,7 +143,7 @@ class SimulatedFederation:
         seed: int,
         link: Link | None = None,
     ) -> None:
-        """Start the servers, which know nobody yet; every service has one instance."""
+        """Start the servers without joining them. Every service has one instance."""
         link = link or Link(latency_s_min=0.02, latency_s_max=0.06)
         self.pool = SimulatedPool(seed=seed, config=GossipConfig(swim=wan()), link=link)
         self.pool.keeps_events = False
@@ -178,26 +178,26 @@ class SimulatedFederation:
 
     @staticmethod
     def node(number: int) -> OwnNode:
-        """A node of every data center."""
+        """Return the node with this number, which exists in every datacenter."""
         return OwnNode(NodeId(f"node-{number}"))
 
     def registration(self, service: int, node: int) -> RecordChanged:
-        """An instance of a service on a node."""
+        """Return the change that registers a service instance on a node."""
         name = f"service-{service:04}"
         record = ServiceRecord(id=name, name=name, port=80)
         return RecordChanged(self.node(node), Kind.SERVICE, name, None, record)
 
     def fail_node(self, datacenter: str, number: int, *, is_alive: bool = False) -> None:
-        """Have a node declared dead by its data center, or alive again."""
+        """Mark a node as failed, or as alive again, in its datacenter's catalog."""
         self.change(datacenter, NodeHealthChanged(self.node(number).node_id, is_alive))
 
     def change(self, datacenter: str, change: ViewChange) -> None:
-        """Change the catalog of a data center."""
+        """Apply a catalog change on all servers of a datacenter, after a short delay."""
         for server in self.datacenters[datacenter]:
             self.pool.clock.post(self._rng.uniform(*LAN_S), server.apply, change)
 
     def servers(self) -> list[SimulatedServer]:
-        """Those that run."""
+        """Return the running servers."""
         return [
             server
             for found in self.datacenters.values()
@@ -212,7 +212,7 @@ class SimulatedFederation:
             server.member.join(first.member)
 
     def agrees(self) -> bool:
-        """Whether every server says of every data center what that has."""
+        """Return True if every server's summaries match every datacenter's catalog."""
         servers = self.servers()
         truth = {server.datacenter: server.counted() for server in servers}
         return all(
@@ -220,19 +220,19 @@ class SimulatedFederation:
         )
 
     def run_until(self, condition: Callable[[], bool], *, limit_s: float) -> float | None:
-        """Run until `condition` holds: how long that took; None if longer than the limit."""
+        """Run until `condition` is true. Return the elapsed time, or None on timeout."""
         began_at = self.pool.clock.now
         if not self.pool.run_until(condition, limit_s=limit_s, step_s=0.05):
             return None
         return self.pool.clock.now - began_at
 
     def publisher(self, datacenter: str) -> SimulatedServer:
-        """The running server with the lowest id."""
+        """Return the datacenter's running server with the lowest node ID."""
         running = [one for one in self.datacenters[datacenter] if one.member.is_running]
         return min(running, key=lambda one: one.node_id)
 
     def carry(self, source: SimulatedServer, effect: Send) -> None:
-        """Take a message to its receiver: a datagram if it fits, else a stream."""
+        """Deliver a message as a datagram if it fits, and otherwise over a stream."""
         target = ("summaries", effect.to)
         size = len(effect.payload)
         is_far = not effect.to.endswith(f".{source.datacenter}")

@@ -13,7 +13,7 @@ NODES = [NodeId("one"), NodeId("two")]
 
 
 class Catalog:
-    """Two nodes, followed from the beginning."""
+    """A catalog of two nodes with service counts attached from the start."""
 
     def __init__(self) -> None:
         self.view = CatalogView(local_node_id=NODES[0], datacenter="dc1", index_start=1)

@@ -1,4 +1,4 @@
-"""Whole data centers in virtual time, under loss, crashes and cuts."""
+"""Summary replication in virtual time, under packet loss, crashes and partitions."""
 
 import pytest
 
@@ -73,7 +73,7 @@ def test_what_changed_behind_a_cut_is_known_soon_after_it(seed: int) -> None:
     found.fail_node("dc1", 0)
     found.fail_node("dc2", 1)
     found.pool.run_for(120)
-    # What was said before stays, although nobody there can be reached.
+    # The summary of an unreachable datacenter is retained.
     assert len(found.datacenters["dc2"][0].said_of("dc1")) == 40
     found.pool.network.heal()
     agree_within(found, 60)

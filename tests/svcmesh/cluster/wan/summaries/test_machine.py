@@ -1,4 +1,4 @@
-"""One server's machine, with messages written by hand."""
+"""One server's summary state machine, driven with explicit messages."""
 
 from collections.abc import Mapping
 from random import Random
@@ -54,7 +54,7 @@ class Counts:
 
 
 class Server:
-    """The machine, its clock, and what it has sent."""
+    """The state machine under test, with a simulated clock."""
 
     def __init__(
         self,
@@ -80,7 +80,7 @@ class Server:
         self.machine.set_peers([ME, *others], {one.datacenter for one in others}, now=self.now)
 
     def run(self, duration_s: float) -> list[tuple[str, SummaryMessage]]:
-        """What is sent in some time, but for the greetings."""
+        """Advance time and return the messages sent, except `Hello`."""
         sent: list[Send] = []
         end = self.now + duration_s
         while self.machine.next_deadline_at <= end:
@@ -115,7 +115,7 @@ def said(
     pass_on: bool = False,
     datacenter: str = "dc2",
 ) -> Changes:
-    """Changes with these services, numbered one after the other up to `through`."""
+    """Build a `Changes` message with consecutive sequence numbers ending at `through`."""
     first = through - len(names) + 1
     changes = tuple((name, Entry(1, 1, 1, n)) for n, name in enumerate(names, first))
     latest = through if latest is None else latest
@@ -245,7 +245,7 @@ def test_who_is_contradicted_says_everything_anew_but_not_all_the_time() -> None
     assert 3 <= len(generations) <= 5
 
 
-# -- hearing ------------------------------------------------------------------------------------
+# -- receiving ----------------------------------------------------------------------------------
 
 
 def test_changes_are_taken_in_one_after_the_other() -> None:
@@ -287,7 +287,7 @@ def test_the_publisher_passes_on_what_it_gets_for_its_data_center() -> None:
     server = Server()
     ((to, message),) = server.hear(said(0, 1, "web", pass_on=True))
     assert (to, message) == (NEIGHBOUR.name, said(0, 1, "web"))
-    # Not twice, and not what it was not asked to.
+    # Duplicates and messages without the relay flag are not relayed.
     assert server.hear(said(0, 1, "web", pass_on=True)) == []
     assert server.hear(said(1, 2, "db")) == []
 
@@ -342,7 +342,7 @@ def test_who_is_told_of_more_than_it_has_asks_for_it() -> None:
     server.hear(said(0, 1, "web"))
     ahead = Positions((Position("dc2", 5, 4),))
     assert server.hear(ahead) == [(FAR.name, Want((Position("dc2", 5, 1),)))]
-    # Of somebody else not yet: it may be on its way.
+    # No second request yet, because the response may be in flight.
     assert server.hear(ahead, NEIGHBOUR) == []
 
 
