@@ -9,7 +9,7 @@ from svcmesh.mesh.records import Intention, Key
 from svcmesh.mesh.state import MeshState
 from svcmesh.services.definitions.config_entries import ALL
 
-_EVERYBODY: Final = ALL
+_ALL_SERVICES: Final = ALL
 
 
 class AffectedServices:
@@ -25,31 +25,31 @@ class AffectedServices:
 
     def watch(self, service: str, on_change: Callable[[], None]) -> Callable[[], object]:
         """Call `on_change` once, at the next change that may concern calls to a service."""
-        return self._watches.watch((service.lower(), _EVERYBODY), on_change)
+        return self._watches.watch((service.lower(), _ALL_SERVICES), on_change)
 
     def _look(self) -> None:
         self._known.watch(self._look)
         table = self._known.table
         if table.edition == self._edition:
             # The table may have been replaced, or may have become unavailable.
-            self._watches.fire((_EVERYBODY,))
+            self._watches.fire((_ALL_SERVICES,))
             return
         changed = table.changed_since(self._edition)
         self._edition = table.edition
         if changed is None:
             found = (one for one in table.every() if isinstance(one, Intention))
             self._destinations = {("intention", one.id): one.destination for one in found}
-            self._watches.fire((_EVERYBODY,))
+            self._watches.fire((_ALL_SERVICES,))
             return
-        concerned = dict[str, None]()
+        affected = dict[str, None]()
         for key in changed:
             before, record = self._destinations.pop(key, None), table.get(key)
             if isinstance(record, Intention):
                 self._destinations[key] = record.destination
-                concerned[record.destination] = None
+                affected[record.destination] = None
             elif before is None:
                 # The CA or a configuration entry changed, which can affect any service.
-                concerned[_EVERYBODY] = None
+                affected[_ALL_SERVICES] = None
             if before is not None:
-                concerned[before] = None
-        self._watches.fire(dict.fromkeys(map(str.lower, concerned)))
+                affected[before] = None
+        self._watches.fire(dict.fromkeys(map(str.lower, affected)))

@@ -14,8 +14,8 @@ from svcmesh.services.definitions.config_entries import EntryDefinition
 
 logger = logging.getLogger("mesh")
 
-LOOK_S: Final = 1.0
-AGAIN_S: Final = 60.0
+POLL_S: Final = 1.0
+RETRY_S: Final = 60.0
 
 
 async def write_missing(store: MeshStore, entries: Sequence[EntryDefinition]) -> None:
@@ -27,14 +27,14 @@ async def write_missing(store: MeshStore, entries: Sequence[EntryDefinition]) ->
     while entries:
         if has_written or not store.leads:
             has_written = store.leads
-            await asyncio.sleep(LOOK_S)
+            await asyncio.sleep(POLL_S)
             continue
         try:
             await _write(store, entries)
             has_written = True
         except SvcmeshError as error:
             logger.warning("cannot write config_entries.bootstrap: %s", error)
-            await asyncio.sleep(AGAIN_S)
+            await asyncio.sleep(RETRY_S)
 
 
 async def _write(store: MeshStore, entries: Sequence[EntryDefinition]) -> None:

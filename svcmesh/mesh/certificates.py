@@ -209,7 +209,7 @@ def certify_authority(
     """
     issuer = _load(authority.roots[0].certificate)
     _check_not_expired(issuer, now_utc=now_utc)
-    made = sign(
+    certificate = sign(
         _load_public(key),
         _load_key(authority.key),
         issuer,
@@ -221,7 +221,7 @@ def certify_authority(
         also=[_uri(f"spiffe://{authority.trust_domain}")],
         path_length=0,
     )
-    return _pem(made)
+    return _pem(certificate)
 
 
 def _names_of(
@@ -262,26 +262,26 @@ def _load_public(key: bytes) -> PublicKey:
 
 def _root(cluster_id: str, key: str, certificate: str, *, now_utc: float) -> Root:
     private = _load_key(key)
-    made = _load(certificate) if certificate else _make_root(cluster_id, private, now_utc=now_utc)
+    root = _load(certificate) if certificate else _make_root(cluster_id, private, now_utc=now_utc)
     if certificate:
         try:
-            _check_own(made, private, now_utc=now_utc)
+            _check_provided_root(root, private, now_utc=now_utc)
         except (ValueError, UnsupportedAlgorithm, x509.DuplicateExtension) as error:
             # The key and the extensions are parsed on first use.
             raise AuthorityError(f"RootCert: invalid certificate: {error}") from None
-    public = made.public_key()
+    public = root.public_key()
     is_ec = isinstance(public, ec.EllipticCurvePublicKey)
-    names = made.subject.get_attributes_for_oid(NameOID.COMMON_NAME)
+    names = root.subject.get_attributes_for_oid(NameOID.COMMON_NAME)
     return Root(
-        id=_hex_pairs(made.fingerprint(hashes.SHA1())),  # noqa: S303 -- an ID, as in Consul
+        id=_hex_pairs(root.fingerprint(hashes.SHA1())),  # noqa: S303 -- an ID, as in Consul
         name=str(names[0].value) if names else "Root",
-        certificate=_pem(made),
-        serial=made.serial_number & SERIAL_MASK,
-        key_id=_hex_pairs(key_id_of(made)),
+        certificate=_pem(root),
+        serial=root.serial_number & SERIAL_MASK,
+        key_id=_hex_pairs(key_id_of(root)),
         key_type="ec" if is_ec else "rsa",
         key_bits=getattr(public, "key_size", 0),
-        begins_s_utc=int(made.not_valid_before_utc.timestamp()),
-        ends_s_utc=int(made.not_valid_after_utc.timestamp()),
+        begins_s_utc=int(root.not_valid_before_utc.timestamp()),
+        ends_s_utc=int(root.not_valid_after_utc.timestamp()),
         is_ours=not certificate,
     )
 
@@ -300,7 +300,7 @@ def _make_root(cluster_id: str, key: PrivateKey, *, now_utc: float) -> x509.Cert
     )
 
 
-def _check_own(root: x509.Certificate, key: PrivateKey, *, now_utc: float) -> None:
+def _check_provided_root(root: x509.Certificate, key: PrivateKey, *, now_utc: float) -> None:
     """Reject an operator-provided root certificate that cannot be used for signing."""
     if root.public_key() != key.public_key():
         raise AuthorityError("RootCert: certificate does not match PrivateKey")

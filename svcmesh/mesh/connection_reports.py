@@ -26,12 +26,12 @@ class ConnectionReports:
     def __init__(self, servers: ServerSync, disk: GroupCommitter) -> None:
         """Load the statistics persisted by earlier runs."""
         form = tuple[str, bytes]
-        self._told = AgentReports(servers, disk, method=METHOD, form=form, file=FILE)
+        self._reports = AgentReports(servers, disk, method=METHOD, form=form, file=FILE)
         self._node_name = servers.node_name
         self.own = ConnectionStatsTable()
-        if kept := disk.data_dir.load(FILE, bytes):
+        if stored := disk.data_dir.load(FILE, bytes):
             try:
-                for _ in self.own.merge_untrusted(kept):
+                for _ in self.own.merge_untrusted(stored):
                     pass  # At startup, there is no other work to yield to.
             except DecodeError as error:
                 logger.warning("%s: %s", FILE, error)
@@ -39,7 +39,7 @@ class ConnectionReports:
     @property
     def methods(self) -> Offers:
         """The RPC method through which agents report to a server."""
-        return self._told.methods()
+        return self._reports.methods()
 
     async def all(self) -> ConnectionStatsTable:
         """Return the merged statistics of all agents, except those whose reports have expired."""
@@ -47,7 +47,7 @@ class ConnectionReports:
 
     def _merge(self) -> Generator[None, None, ConnectionStatsTable]:
         together = ConnectionStatsTable()
-        for (packed,) in {**self._told.others(), self._node_name: [self._pack()]}.values():
+        for (packed,) in {**self._reports.others(), self._node_name: [self._pack()]}.values():
             try:
                 yield from together.merge_untrusted(packed)
             except DecodeError as error:
@@ -58,7 +58,9 @@ class ConnectionReports:
 
     async def run(self) -> None:
         """Persist and report changes until canceled. Nothing is sent if nothing was observed."""
-        await self._told.run(lambda: self.own.version or None, lambda: [self._pack()], self._pack)
+        await self._reports.run(
+            lambda: self.own.version or None, lambda: [self._pack()], self._pack
+        )
 
     def _pack(self) -> bytes:
         return self.own.pack(now_utc=time.time())

@@ -12,7 +12,7 @@ from svcmesh.net.rpc.bodies import decoded_untrusted
 
 PAIRS_MAX: Final = 10_000
 """The least recently observed pairs are evicted first."""
-REFUSALS_MAX: Final = 20
+DENIAL_REASONS_MAX: Final = 20
 """The maximum number of distinct denial reasons per pair."""
 KEPT_S: Final = 7 * 86400.0
 TEXT_MAX: Final = 200
@@ -45,16 +45,16 @@ class ConnectionStats(Struct, array_like=True):
         """Add the statistics in `other` to this object."""
         self.allowed += other.allowed
         self.last_s_utc = max(self.last_s_utc, other.last_s_utc)
-        for why, one in other.refused.items():
-            mine = self.refused.get(why)
-            if mine is None:
-                if len(self.refused) < REFUSALS_MAX:
-                    self.refused[why] = replace(one)
+        for why, denied in other.refused.items():
+            existing = self.refused.get(why)
+            if existing is None:
+                if len(self.refused) < DENIAL_REASONS_MAX:
+                    self.refused[why] = replace(denied)
                 continue
-            mine.count += one.count
-            if one.last_s_utc > mine.last_s_utc:
-                mine.last_s_utc, mine.address, mine.proxy = (
-                    one.last_s_utc, one.address, one.proxy,
+            existing.count += denied.count
+            if denied.last_s_utc > existing.last_s_utc:
+                existing.last_s_utc, existing.address, existing.proxy = (
+                    denied.last_s_utc, denied.address, denied.proxy,
                 )  # fmt: skip
 
     @property

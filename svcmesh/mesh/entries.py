@@ -20,10 +20,10 @@ def as_kept(
         stored = table.entry_spellings(entry.kind, entry.name)
         replaced = [key_of(one) for one in stored if one.name != entry.name]
         return [ConfigEntry(entry.kind, entry.name, entry.fields)], replaced
-    written, kept = list[Record](), set[str]()
+    written, retained_ids = list[Record](), set[str]()
     for source in entry.fields["Sources"]:
         before = table.between(source["Name"], entry.name)
-        made = Intention(
+        intention = Intention(
             str(uuid4()) if before is None else before.id,
             source["Name"],
             entry.name,
@@ -33,13 +33,13 @@ def as_kept(
             created_ns_utc=now_ns if before is None else before.created_ns_utc,
             updated_ns_utc=now_ns,
         )
-        kept.add(made.id)
-        is_same = before is not None and made == replace(
+        retained_ids.add(intention.id)
+        is_same = before is not None and intention == replace(
             before, updated_ns_utc=now_ns, create_index=0, modify_index=0
         )
         if not is_same:
-            written.append(made)
-    return written, [key_of(one) for one in to(table, entry.name) if one.id not in kept]
+            written.append(intention)
+    return written, [key_of(one) for one in to(table, entry.name) if one.id not in retained_ids]
 
 
 def kept_as(table: MeshTable, kind: str, name: str) -> list[Key]:

@@ -35,11 +35,11 @@ from svcmesh.net.rpc import RpcError
 logger = logging.getLogger("mesh")
 
 FILE: Final = "mesh-leaves"
-KEPT_S: Final = 30 * 86400.0
+RETENTION_S: Final = 30 * 86400.0
 """A certificate is renewed and retained for this long after its last use."""
 RENEWED_AT: Final = 1 / 3
 """The fraction of a certificate's lifetime after which it is renewed."""
-LOOK_S: Final = 5.0
+CHECK_INTERVAL_S: Final = 5.0
 RETRY_S: Final = 60.0
 REPEAT_LOG_S: Final = 3600.0
 USED_S: Final = 3600.0
@@ -103,14 +103,14 @@ class LeafCertManager:
         self._known, self._file, self._signer = known, WriteBehindFile(disk, FILE), signer
         self._datacenter, self._rng = datacenter, rng
         self._watches: WatchRegistry[str] = WatchRegistry()
-        self._asking = SharedTasks[str, ServiceLeaf]()
+        self._requests = SharedTasks[str, ServiceLeaf]()
         self._tried_at: dict[str, float] = {}
-        self._complaints = RepeatSuppressor(REPEAT_LOG_S)
+        self._warnings = RepeatSuppressor(REPEAT_LOG_S)
         self._is_unsaved = False
         """Whether a certificate was renewed since the last write."""
         disk.data_dir.protect(FILE)
-        kept = disk.data_dir.load(FILE, _DECODER.decode) or []
-        self._leaves = {one.service: one for one in kept if one.expires_s_utc > time.time()}
+        stored = disk.data_dir.load(FILE, _DECODER.decode) or []
+        self._leaves = {one.service: one for one in stored if one.expires_s_utc > time.time()}
 
     @property
     def all(self) -> Sequence[ServiceLeaf]:
@@ -155,7 +155,7 @@ class LeafCertManager:
     def _renew(
         self, service: str, token: str, *, is_for_root: bool = False
     ) -> "asyncio.Task[ServiceLeaf]":
-        return self._asking.begin(
+        return self._requests.begin(
             service, lambda: self._make(service, token, is_for_root=is_for_root)
         )
 
@@ -170,7 +170,7 @@ class LeafCertManager:
         if authority is None:
             raise MeshUnknownError("the servers have no certificate authority")
         before, now = self._leaves.get(service), int(time.time())
-        made = ServiceLeaf(
+        issued = ServiceLeaf(
             service,
             authority.uri_of(self._datacenter, service),
             key,
@@ -180,50 +180,50 @@ class LeafCertManager:
             now if before is None else before.used_s_utc,
             received_s_utc=now,
         )
-        self._leaves[service] = made
+        self._leaves[service] = issued
         self._is_unsaved = True
         if before is None:
             await self._save()
         self._watches.fire((service,))
-        return made
+        return issued
 
     async def run(self) -> None:
         """Renew certificates as they become due, until canceled."""
         while True:
-            await next_tick(LOOK_S)
+            await next_tick(CHECK_INTERVAL_S)
             await self._look(time.time())
 
     async def _look(self, now: float) -> None:
         authority = self._known.table.authority
         signing = "" if authority is None else authority.roots[0].id
-        for one in self.all:
-            if now - one.used_s_utc > KEPT_S or one.expires_s_utc <= now:
-                await self._forget(one, "it expired" if one.expires_s_utc <= now else "")
+        for cached in self.all:
+            if now - cached.used_s_utc > RETENTION_S or cached.expires_s_utc <= now:
+                await self._drop(cached, "it expired" if cached.expires_s_utc <= now else "")
                 continue
-            is_for_root = bool(signing) and one.leaf.root_id != signing
-            is_due = one.is_due(now)
-            was_tried = abs(now - self._tried_at.get(one.service, 0.0)) < RETRY_S
+            is_for_root = bool(signing) and cached.leaf.root_id != signing
+            is_due = cached.is_due(now)
+            was_tried = abs(now - self._tried_at.get(cached.service, 0.0)) < RETRY_S
             if was_tried or not (is_due or is_for_root):
                 continue
             # Add jitter, because all agents learn of a CA rotation at the same time.
-            self._tried_at[one.service] = now + self._rng.uniform(0.0, LOOK_S)
+            self._tried_at[cached.service] = now + self._rng.uniform(0.0, CHECK_INTERVAL_S)
             try:
-                made = await self._renew(
-                    one.service, one.token, is_for_root=is_for_root and not is_due
+                renewed = await self._renew(
+                    cached.service, cached.token, is_for_root=is_for_root and not is_due
                 )
                 # If the signer uses a different root than we expect, wait before trying again.
-                if made.leaf.root_id == signing:
-                    self._tried_at.pop(one.service, None)
+                if renewed.leaf.root_id == signing:
+                    self._tried_at.pop(cached.service, None)
             except SvcmeshError as error:
                 if isinstance(error, RpcError) and error.code == REFUSED:
-                    await self._forget(one, str(error))
-                elif self._complaints.is_due((one.service, str(error)), now=now):
-                    logger.warning("cannot renew the certificate of %s: %s", one.service, error)
+                    await self._drop(cached, str(error))
+                elif self._warnings.is_due((cached.service, str(error)), now=now):
+                    logger.warning("cannot renew the certificate of %s: %s", cached.service, error)
         # Save once for all renewals. Until then, the certificates on disk are still valid.
         if self._is_unsaved:
             await self._save()
 
-    async def _forget(self, one: ServiceLeaf, why: str) -> None:
+    async def _drop(self, one: ServiceLeaf, why: str) -> None:
         if why:
             logger.warning("dropped the certificate of %s: %s", one.service, why)
         if self._leaves.pop(one.service, None) is not None:

@@ -59,12 +59,12 @@ class MeshReplica:
         self._heard_at = asyncio.get_running_loop().time()
         """The time of the last server response, or of startup."""
         self._why = "no server has answered yet"
-        self._is_refused = False
+        self._is_denied = False
         """Whether the servers deny this agent's replication requests."""
         self.table = MeshTable(NOTHING)
-        kept = disk.data_dir.load(FILE, _unpack_kept)
-        if kept is not None:
-            self.table = kept
+        stored = disk.data_dir.load(FILE, _unpack_stored)
+        if stored is not None:
+            self.table = stored
             self._used.set()
 
     @property
@@ -81,7 +81,7 @@ class MeshReplica:
         self._used.set()
         if self.table.edition == NOTHING:
             await wait_for(
-                self, lambda table: table.edition != NOTHING or self._is_refused, wait_s=FIRST_S
+                self, lambda table: table.edition != NOTHING or self._is_denied, wait_s=FIRST_S
             )
         if self.table.edition == NOTHING:
             raise MeshUnknownError(f"this agent has no service mesh state: {self._why}")
@@ -103,7 +103,7 @@ class MeshReplica:
 
     def miss(self, error: SvcmeshError, *, is_refused: bool) -> None:
         """Record a failed replication request. The existing records remain in effect."""
-        self._why, self._is_refused = str(error), is_refused
+        self._why, self._is_denied = str(error), is_refused
         if is_refused:
             self._watches.fire(("",))  # Wake waiters so that they fail immediately.
 
@@ -113,23 +113,23 @@ class MeshReplica:
         Raises:
             DecodeError: The update is malformed. The replica is unchanged.
         """
-        news = unpack_news_untrusted(answer)
-        records = unpack_records_untrusted(news.records)
-        self._heard_at, self._is_refused = asyncio.get_running_loop().time(), False
-        if news.edition == self.edition:
+        update = unpack_news_untrusted(answer)
+        records = unpack_records_untrusted(update.records)
+        self._heard_at, self._is_denied = asyncio.get_running_loop().time(), False
+        if update.edition == self.edition:
             return
-        if news.is_whole:
-            self.table = MeshTable(news.edition, records)
+        if update.is_whole:
+            self.table = MeshTable(update.edition, records)
         else:
-            self.table.change(news.edition, records, news.gone)
+            self.table.change(update.edition, records, update.gone)
         self._watches.fire(("",))
         await self._save()
 
     async def _save(self) -> None:
-        kept = MeshUpdate(self.table.edition, True, pack_records(self.table.every()), [])
-        await self._file.keep(msgspec.msgpack.encode(kept))
+        snapshot = MeshUpdate(self.table.edition, True, pack_records(self.table.every()), [])
+        await self._file.keep(msgspec.msgpack.encode(snapshot))
 
 
-def _unpack_kept(raw: bytes) -> MeshTable:
-    news = unpack_news_untrusted(raw)
-    return MeshTable(news.edition, unpack_records_untrusted(news.records))
+def _unpack_stored(raw: bytes) -> MeshTable:
+    update = unpack_news_untrusted(raw)
+    return MeshTable(update.edition, unpack_records_untrusted(update.records))

@@ -42,7 +42,7 @@ RENEWED_PER_S: Final = 50
 RENEWAL_WAIT_S: Final = 5.0
 RENEWED_BEFORE_S: Final = 365 * 86400.0
 """A generated root is rotated this long before it expires."""
-LOOK_S: Final = 60.0
+ROOT_CHECK_INTERVAL_S: Final = 60.0
 
 
 class MeshStore(MeshState, Protocol):
@@ -109,7 +109,7 @@ class MeshEndpoint:
     def methods(self) -> Offers:
         """The mesh RPC methods offered to other agents."""
         return {
-            replica.METHOD: RpcMethod(self._tell, takes_node),
+            replica.METHOD: RpcMethod(self._handle_replication, takes_node),
             SIGN: RpcMethod(self._sign, takes_named(Resource.SERVICE)),
         }
 
@@ -135,8 +135,8 @@ class MeshEndpoint:
                 await imported("svcmesh.mesh.certificates")
                 from svcmesh.mesh.certificates import make_authority
 
-                made = make_authority(dict(SETTINGS), now_utc=time.time())
-                await self._store.change([made], seen=[(AUTHORITY, 0)])
+                authority = make_authority(dict(SETTINGS), now_utc=time.time())
+                await self._store.change([authority], seen=[(AUTHORITY, 0)])
                 # Another server may have won the race. Either way, wait for the CA to be
                 # replicated.
                 await wait_for(self._store, lambda table: table.authority is not None, wait_s=1.0)
@@ -175,7 +175,7 @@ class MeshEndpoint:
     async def run(self) -> None:
         """Rotate and prune CA roots while this server is the leader, until canceled."""
         while True:
-            await asyncio.sleep(LOOK_S)
+            await asyncio.sleep(ROOT_CHECK_INTERVAL_S)
             authority = self._store.table.authority
             if authority is None or self._primary or not self._store.leads:
                 continue
@@ -187,8 +187,8 @@ class MeshEndpoint:
     async def _renew(self, authority: CertificateAuthority, now: float) -> None:
         """Remove retired roots, and rotate a generated root before it expires."""
         active, *former = authority.roots
-        kept = [one for one in former if one.last_leaf_ends_s_utc > now]
-        changed = replace(authority, roots=(active, *kept))
+        still_needed = [root for root in former if root.last_leaf_ends_s_utc > now]
+        changed = replace(authority, roots=(active, *still_needed))
         if active.is_ours and active.ends_s_utc - now < RENEWED_BEFORE_S:
             from svcmesh.mesh.certificates import with_root
 
@@ -200,13 +200,13 @@ class MeshEndpoint:
     async def _sign(self, body: Body, _: float) -> Body:
         service, key, is_for_root = read_call_untrusted(body, tuple[str, bytes, bool], SIGN)
         if is_for_root:
-            await self._take_turn()
+            await self._throttle_rotation()
         try:
             return await self.sign(service, key)
         except SvcmeshError as error:
             raise RpcError("unsigned", str(error)) from error
 
-    async def _take_turn(self) -> None:
+    async def _throttle_rotation(self) -> None:
         """Wait for a slot under the `RENEWED_PER_S` rate limit, or raise RpcError if busy."""
         now = asyncio.get_running_loop().time()
         at = max(now, self._next_renewal_at)
@@ -215,7 +215,7 @@ class MeshEndpoint:
         self._next_renewal_at = at + 1 / RENEWED_PER_S
         await asyncio.sleep(at - now)
 
-    async def _tell(self, body: Body, _: float) -> Body:
+    async def _handle_replication(self, body: Body, _: float) -> Body:
         """Return an update once the state differs from the caller's, or after `replica.WAIT_S`."""
         _, index, changed_ms = read_call_untrusted(body, tuple[str, int, int], replica.METHOD)
         edition = index, changed_ms
@@ -252,18 +252,18 @@ async def packed_news(store: MeshStore, edition: tuple[int, int]) -> bytes:
             table = await store.read()
     except SvcmeshError as error:
         raise RpcError("no-leader", str(error)) from error
-    return msgspec.msgpack.encode(news(table, edition))
+    return msgspec.msgpack.encode(update_since(table, edition))
 
 
-def news(table: MeshTable, edition: tuple[int, int]) -> replica.MeshUpdate:
+def update_since(table: MeshTable, edition: tuple[int, int]) -> replica.MeshUpdate:
     """Return the update for a replica at `edition`, with the CA's private key removed."""
     changed = table.changed_since(edition)
     if changed is None:
         records, gone = table.every(), list[Key]()
     else:
-        records = [one for key in sorted(changed) if (one := table.get(key)) is not None]
+        records = [record for key in sorted(changed) if (record := table.get(key)) is not None]
         gone = sorted(key for key in changed if table.get(key) is None)
-    told = [
+    redacted = [
         replace(one, key="") if isinstance(one, CertificateAuthority) else one for one in records
     ]
-    return replica.MeshUpdate(table.edition, changed is None, pack_records(told), gone)
+    return replica.MeshUpdate(table.edition, changed is None, pack_records(redacted), gone)

@@ -133,7 +133,7 @@ class MeshTable:
         """Return the keys changed since `edition`, or None if that revision is not retained."""
         if edition not in self._changes:
             return None
-        later = takewhile(lambda made: made != edition, reversed(self._changes))
+        later = takewhile(lambda revision: revision != edition, reversed(self._changes))
         return {key for made in later for key in self._changes[made]}
 
     # -- changing -------------------------------------------------------------------------------

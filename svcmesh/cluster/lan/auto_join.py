@@ -106,7 +106,7 @@ async def find_addresses(places: Sequence[str]) -> list[str]:
                 case Program(command):
                     found += await _run(command)
                 case Pods() as pods:
-                    found += await in_thread(partial(_ask_kubernetes, pods))
+                    found += await in_thread(partial(_query_kubernetes, pods))
         except (ConfigError, JoinError) as error:
             problems.append(str(error))
     if problems and not found:
@@ -129,7 +129,7 @@ async def _run(command: Sequence[str]) -> list[str]:
     return addresses
 
 
-def _ask_kubernetes(pods: Pods) -> list[str]:
+def _query_kubernetes(pods: Pods) -> list[str]:
     """Return the addresses of matching pods from the Kubernetes API server. Blocks."""
     # Imported lazily because most agents do not run in Kubernetes.
     from http.client import HTTPException, HTTPSConnection
@@ -157,23 +157,23 @@ def _ask_kubernetes(pods: Pods) -> list[str]:
         items = msgspec.json.decode(body, type=_Listed).items
     except (AccessError, OSError, HTTPException, ValueError) as error:
         raise JoinError(f"provider=k8s: {error}") from error
-    addresses, odd = _addresses(items, pods)
+    addresses, problems = _addresses(items, pods)
     if not addresses:
-        why = "; ".join(odd) or "no running pod matches the selectors"
+        why = "; ".join(problems) or "no running pod matches the selectors"
         raise JoinError(f"provider=k8s: {why}")
-    if odd:
-        logger.warning("provider=k8s: skipped pods: %s", "; ".join(odd))
+    if problems:
+        logger.warning("provider=k8s: skipped pods: %s", "; ".join(problems))
     return addresses
 
 
 def _addresses(items: Sequence[msgspec.Raw], pods: Pods) -> tuple[list[str], list[str]]:
     """Return the addresses of ready pods, and an error message for each unusable pod."""
-    found, odd = [], []
+    found, problems = [], []
     for item in items:
         try:
             pod = msgspec.json.decode(item, type=_Pod)
         except msgspec.DecodeError as error:
-            odd.append(str(error))
+            problems.append(str(error))
             continue
         host = pod.status.host_ip if pods.host_network else pod.status.pod_ip
         if not pod.is_ready or not host:
@@ -184,5 +184,7 @@ def _addresses(items: Sequence[msgspec.Raw], pods: Pods) -> tuple[list[str], lis
         elif port := pod.port(wanted, of_host=pods.host_network):
             found.append(join_host_port(host, port))
         else:
-            odd.append(f"{pod.metadata.name}: {PORT_ANNOTATION}: the pod has no port {wanted!r}")
-    return found, odd
+            problems.append(
+                f"{pod.metadata.name}: {PORT_ANNOTATION}: the pod has no port {wanted!r}"
+            )
+    return found, problems

@@ -69,12 +69,12 @@ class UserEvents:
     ) -> None:
         """`send` broadcasts a Serf user event and returns its Lamport time."""
         self._node, self._services, self._send = node, services, send
-        self._kept: deque[UserEvent] = deque(maxlen=KEPT_EVENTS)
+        self._recent: deque[UserEvent] = deque(maxlen=KEPT_EVENTS)
         self._watches: dict[Callable[[], None], None] = {}
 
     def recent(self, name: str = "") -> list[UserEvent]:
         """Return the buffered events, oldest first, filtered by `name` unless it is empty."""
-        return [event for event in self._kept if not name or event.name == name]
+        return [event for event in self._recent if not name or event.name == name]
 
     def watch(self, on_event: Callable[[], None]) -> Callable[[], None]:
         """Call `on_event` for each new event. Return a function that unsubscribes."""
@@ -117,7 +117,7 @@ class UserEvents:
             return
         if is_for_us:
             logger.debug("new event: %s (%s)", ascii(event.name), event.id)
-            self._kept.append(event)
+            self._recent.append(event)
             for on_event in [*self._watches]:
                 on_event()
 

@@ -41,19 +41,19 @@ def fallen_in(gossip: Gossip) -> FailedMembersSnapshot:
     )
 
 
-def recall(gossip: Gossip, fallen: FailedMembersSnapshot) -> None:
+def recall(gossip: Gossip, snapshot: FailedMembersSnapshot) -> None:
     """Load a snapshot of failed members into `gossip`. Call this before joining."""
-    gossip.recall_failed(fallen.failed)
-    for name, steps in fallen.accusations.items():
+    gossip.recall_failed(snapshot.failed)
+    for name, steps in snapshot.accusations.items():
         gossip.recall(name, steps)
 
 
-def pack_fallen(fallen: FailedMembersSnapshot) -> bytes:
+def pack_fallen(snapshot: FailedMembersSnapshot) -> bytes:
     """Encode the snapshot as JSON, omitting entries that are not valid UTF-8."""
-    accused = fallen.accusations.items()
+    accused = snapshot.accusations.items()
     return msgspec.json.encode(
         FailedMembersSnapshot(
-            [one for one in fallen.failed if _is_text(one)],
+            [one for one in snapshot.failed if _is_text(one)],
             {name: steps for name, steps in accused if _is_text({name: steps})},
         )
     )

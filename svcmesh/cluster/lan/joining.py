@@ -22,7 +22,7 @@ from svcmesh.lib.loop.ticks import next_tick
 logger = logging.getLogger("agent.join")
 
 CLUSTER: Final = "the cluster"
-LOOK_S: Final = 5.0
+CHECK_INTERVAL_S: Final = 5.0
 """The interval between checks for missing members."""
 SHARED_BY: Final = 16
 """In larger pools, members slow their retries so that the total rate is that of this many."""
@@ -103,11 +103,11 @@ class Joiner:
             self._has_unreached = bool(result.errors)
         if not result.contacted or (seeks_others and result.errors and count() < 2):
             raise NobodyAnsweredError(result.errors)
-        is_news = not (is_start and self.has_answer and count() == present)
+        should_log = not (is_start and self.has_answer and count() == present)
         self.has_answer = True
         if is_start and not result.errors and count() < 2:
             self.on_only_ourselves()
-        if is_news:
+        if should_log:
             logger.info("joined %s: contacted=%d", self.what, result.contacted)
         return result.contacted
 
@@ -154,7 +154,7 @@ class Joiner:
         clock = asyncio.get_running_loop().time
         tried_at = clock()
         while True:
-            await next_tick(min(LOOK_S, interval_s))
+            await next_tick(min(CHECK_INTERVAL_S, interval_s))
             if who := self._who_is_missing():
                 logger.warning("%s: joining %s again", who, self.what)
                 await self._join_again(addresses, interval_s)
@@ -176,7 +176,7 @@ class Joiner:
     async def _join_again(self, addresses: Sequence[str], interval_s: float) -> None:
         """Rejoin until no required member is missing. Large pools stagger their attempts."""
         pauses_s = first_pauses_s(interval_s)
-        said = ""
+        last_error = ""
         while True:
             share = max(1.0, self._pool.present_count() / SHARED_BY)
             if share > 1.0:
@@ -187,9 +187,9 @@ class Joiner:
             try:
                 await self._join_as_configured(addresses)
             except JoinError as error:
-                if str(error) != said:
-                    said = str(error)
-                    logger.warning("joining %s failed, retrying: %s", self.what, said)
+                if str(error) != last_error:
+                    last_error = str(error)
+                    logger.warning("joining %s failed, retrying: %s", self.what, last_error)
             await asyncio.sleep(pauses_s.pop(0) if len(pauses_s) > 1 else interval_s)
 
     async def _join_as_configured(self, addresses: Sequence[str]) -> None:

@@ -227,12 +227,12 @@ class LanPool:
         self._is_guest = is_guest
         before = _tags(self._config, self.node_id, is_guest=not is_guest)
         # Preserve the tags that were set at runtime.
-        kept = {
+        runtime_tags = {
             name: value
             for name, value in self.pool.gossip.local.tags.items()
             if name not in before or name == ENFORCED_TAG
         }
-        self.pool.set_tags(_tags(self._config, self.node_id, is_guest=is_guest) | kept)
+        self.pool.set_tags(_tags(self._config, self.node_id, is_guest=is_guest) | runtime_tags)
 
     def tell_enforced(self, config: AgentConfig) -> None:
         """Advertise in a gossip tag whether this agent enforces ACLs."""

@@ -22,7 +22,7 @@ local services on a busy host. A longer one routes traffic to services whose hos
 """
 AWAY_ALONE_S: Final = AWAY_S_MAX
 """The grace period when only the agent restarts and its host is known to stay up."""
-TOLD_S: Final = 0.5
+BROADCAST_WAIT_S: Final = 0.5
 """The time for a restart announcement to reach enough members, which gossip it to the rest."""
 
 
@@ -125,7 +125,7 @@ class GossipPool:
         """Announce a restart, so that members wait `seconds` before marking this agent failed."""
         if seconds and self.present_count() > 1:
             self.set_tag(AWAY_TAG, str(ceil(seconds)))
-            await asyncio.sleep(TOLD_S)
+            await asyncio.sleep(BROADCAST_WAIT_S)
 
     def send_payload(self, to: MemberName | Address, payload: bytes) -> None:
         """Send a best-effort message directly to one member."""

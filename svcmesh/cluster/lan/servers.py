@@ -21,7 +21,7 @@ from svcmesh.lib.golang.formats import join_host_port
 from svcmesh.lib.loop.coalesced import Coalesced
 from svcmesh.net.rpc import Address, RpcPool
 
-LOOK_S: Final = 0.25
+CHECK_DELAY_S: Final = 0.25
 """The delay before checking for failed servers, which batches the changes of a forming pool."""
 
 
@@ -137,7 +137,7 @@ class FailedServers:
         self._servers, self._calls = servers, calls
         self._alive: dict[str, Address] = {}
         """The live servers at the last check."""
-        self._looking = Coalesced(self._look, delay_s=LOOK_S)
+        self._looking = Coalesced(self._look, delay_s=CHECK_DELAY_S)
 
     def note_members(self) -> None:
         """Schedule a check for failed servers after a membership change."""

@@ -21,7 +21,7 @@ SERVER_PORT_DEFAULT: Final = 8300
 STORE_TAG: Final = "store"
 STATE_WITHOUT_GROUP: Final = "-"
 """The placeholder cluster ID of a store that was created before cluster IDs existed."""
-FORMER_TOLD: Final = 2
+FORMER_IDS_MAX: Final = 2
 READS_DIGITS: Final = 6
 CLIENT_ROLE: Final = "node"
 GUEST_SERVER_TAG: Final = "svcmesh_server"
@@ -133,7 +133,7 @@ class StoreTag(NamedTuple):
 
     def pack(self) -> str:
         """Encode the fields as a tag value."""
-        fields = [str(self.reads), self.group, ",".join(self.former[-FORMER_TOLD:])]
+        fields = [str(self.reads), self.group, ",".join(self.former[-FORMER_IDS_MAX:])]
         return ":".join(fields).rstrip(":")
 
     @classmethod
@@ -209,9 +209,9 @@ class LanAdmission:
 
     def __call__(self, members: Sequence[Member]) -> str | None:
         """Return the first reason to reject any of `members`, or None to admit them all."""
-        return next(filter(None, map(self._refusal, members)), None)
+        return next(filter(None, map(self._rejection_reason, members)), None)
 
-    def _refusal(self, member: Member) -> str | None:
+    def _rejection_reason(self, member: Member) -> str | None:
         tags = member.tags
         if member.status is MemberStatus.LEFT or tags.get("role") not in (SERVER_ROLE, CLIENT_ROLE):
             return None
@@ -243,9 +243,9 @@ class WanAdmission:
 
     def __call__(self, members: Sequence[Member]) -> str | None:
         """Return the first reason to reject any of `members`, or None to admit them all."""
-        return next(filter(None, map(self._refusal, members)), None)
+        return next(filter(None, map(self._rejection_reason, members)), None)
 
-    def _refusal(self, member: Member) -> str | None:
+    def _rejection_reason(self, member: Member) -> str | None:
         if member.status is MemberStatus.LEFT:
             return None
         tags = member.tags

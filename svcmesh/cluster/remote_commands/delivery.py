@@ -33,7 +33,7 @@ WAIT_S: Final = 60.0
 """The long-poll timeout, after which the agent receives no command and polls again."""
 SEARCH_S: Final = 2.0
 """How long to search for the target agent, which may be between two polls."""
-LOOK_AGAIN_S: Final = 0.25
+SEARCH_RETRY_S: Final = 0.25
 DONE_S: Final = 8.0
 """The time that the target agent has to execute a command."""
 ANSWER_S: Final = SEARCH_S + DONE_S + 1.0
@@ -54,7 +54,7 @@ class Delivery:
         is_server: bool,
     ) -> None:
         """`servers` returns the live servers, including this agent if it is one."""
-        self._carrier, self._calls, self._servers, self._judge = carrier, calls, servers, judge
+        self._executor, self._calls, self._servers, self._resolver = carrier, calls, servers, judge
         self._node_name, self._is_server = node_name, is_server
         self._numbers = count(1)
         self._waiting: dict[str, asyncio.Future[DispatchedCommand | None]] = {}
@@ -76,51 +76,51 @@ class Delivery:
         for waiting in self._waiting.values():
             settle(waiting, None)
 
-    async def send(self, errand: RemoteCommand) -> None:
+    async def send(self, command: RemoteCommand) -> None:
         """Execute a command on its target node, using the current request's ACL token.
 
         Raises:
             RemoteCommandError: The command failed or its outcome is unknown.
         """
-        if errand.node == self._node_name:
-            await self._carrier.carry_out(errand)
+        if command.node == self._node_name:
+            await self._executor.carry_out(command)
         elif self._is_server:
-            await self._search(errand)
+            await self._search(command)
         else:
-            await self._ask(self._servers(), errand, passed=0)
+            await self._forward(self._servers(), command, passed=0)
 
-    async def _search(self, errand: RemoteCommand) -> None:
+    async def _search(self, command: RemoteCommand) -> None:
         """Dispatch the command from this server, or forward it to the one its target polls."""
         others = [one for one in self._servers() if one.name != self._node_name]
-        there = [one for one in others if one.name == errand.node]
+        there = [one for one in others if one.name == command.node]
         ends_at = asyncio.get_running_loop().time() + SEARCH_S
         while True:
             try:
-                if errand.node in self._waiting:
-                    await self._hand_over(errand)
+                if command.node in self._waiting:
+                    await self._dispatch(command)
                 else:
-                    await self._ask(there or others, errand, passed=1)
+                    await self._forward(there or others, command, passed=1)
                 return
             except RemoteCommandError as error:
                 is_late = asyncio.get_running_loop().time() >= ends_at
                 if error.code != UNREACHED or is_late:
                     raise
-            await asyncio.sleep(LOOK_AGAIN_S)
+            await asyncio.sleep(SEARCH_RETRY_S)
 
-    async def _ask(
-        self, servers: Sequence[KnownServer], errand: RemoteCommand, *, passed: int
+    async def _forward(
+        self, servers: Sequence[KnownServer], command: RemoteCommand, *, passed: int
     ) -> None:
         """Send the command to each server in order, until one reaches the target agent."""
         for server in servers:
             try:
-                body = [msgspec.to_builtins(errand), passed]
+                body = [msgspec.to_builtins(command), passed]
                 await self._calls.call(server.address, SEND, body, timeout_s=ANSWER_S)
                 return
             except RpcError as error:
                 if error.code not in (UNREACHED, "unknown-method"):
                     raise RemoteCommandError(error.code, error.text) from error
             except RpcTimeoutError as error:
-                raise _unconfirmed(errand) from error
+                raise _unconfirmed(command) from error
             except SvcmeshError:
                 continue  # Another server may reach the target.
         why = (
@@ -128,36 +128,36 @@ class Delivery:
             if servers or self._is_server
             else "no server is alive to forward the command"
         )
-        raise RemoteCommandError(UNREACHED, f"the agent of {errand.node} cannot be reached: {why}")
+        raise RemoteCommandError(UNREACHED, f"the agent of {command.node} cannot be reached: {why}")
 
     # -- on a server ----------------------------------------------------------------------------
 
     async def _handle_send(self, body: Body, _: float) -> Body:
-        errand, passed = read_call_untrusted(body, tuple[RemoteCommand, int], SEND)
+        command, passed = read_call_untrusted(body, tuple[RemoteCommand, int], SEND)
         try:
-            if not passed or errand.node == self._node_name:
-                await self.send(errand)
-            elif errand.node in self._waiting:
-                await self._hand_over(errand)
+            if not passed or command.node == self._node_name:
+                await self.send(command)
+            elif command.node in self._waiting:
+                await self._dispatch(command)
             else:
-                raise RemoteCommandError(UNREACHED, f"{errand.node} is not polling this server")
+                raise RemoteCommandError(UNREACHED, f"{command.node} is not polling this server")
         except RemoteCommandError as error:
             raise error.for_rpc() from error
         return None
 
-    async def _hand_over(self, errand: RemoteCommand) -> None:
+    async def _dispatch(self, command: RemoteCommand) -> None:
         accessor = await self._accessor()
-        waiting = self._waiting.pop(errand.node, None)
+        waiting = self._waiting.pop(command.node, None)
         if waiting is None or waiting.done():
-            raise RemoteCommandError(UNREACHED, f"{errand.node} stopped polling this server")
+            raise RemoteCommandError(UNREACHED, f"{command.node} stopped polling this server")
         number = next(self._numbers)
         outcome = self._outcomes[number] = asyncio.get_running_loop().create_future()
-        waiting.set_result(DispatchedCommand(number, errand, accessor))
+        waiting.set_result(DispatchedCommand(number, command, accessor))
         try:
             async with asyncio.timeout(DONE_S):
                 done = await outcome
         except TimeoutError as error:
-            raise _unconfirmed(errand) from error
+            raise _unconfirmed(command) from error
         finally:
             del self._outcomes[number]
         if done.code:
@@ -165,14 +165,14 @@ class Delivery:
 
     async def _accessor(self) -> str:
         """Return the accessor ID of the caller's token, so that its secret is not forwarded."""
-        if self._judge is None:
+        if self._resolver is None:
             return ""
-        return (await known_bearer(self._judge.find(TOKEN.get() or ""))).accessor
+        return (await known_bearer(self._resolver.find(TOKEN.get() or ""))).accessor
 
     async def _handle_fetch(self, body: Body, _: float) -> Body:
         node, last = read_call_untrusted(body, tuple[str, Outcome | None], FETCH)
-        if last is not None and (told := self._outcomes.get(last.id)) and not told.done():
-            told.set_result(last)
+        if last is not None and (pending := self._outcomes.get(last.id)) and not pending.done():
+            pending.set_result(last)
         if len(self._waiting) >= WAITING_MAX:
             raise RpcError("refused", "too many agents are polling this server for commands")
         waiting: asyncio.Future[DispatchedCommand | None] = (
@@ -191,7 +191,7 @@ class Delivery:
         return None
 
 
-def _unconfirmed(errand: RemoteCommand) -> RemoteCommandError:
+def _unconfirmed(command: RemoteCommand) -> RemoteCommandError:
     return RemoteCommandError(
-        UNCONFIRMED, f"the agent of {errand.node} did not confirm the command, but may have run it"
+        UNCONFIRMED, f"the agent of {command.node} did not confirm the command, but may have run it"
     )

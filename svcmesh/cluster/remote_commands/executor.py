@@ -22,9 +22,9 @@ class CommandExecutor:
     """Carries out what other agents ask this one to do."""
 
     def __init__(self, local: LocalState, judge: AclResolver | None, *, node_name: str) -> None:
-        self._local, self._judge, self._node_name = local, judge, node_name
+        self._local, self._resolver, self._node_name = local, judge, node_name
 
-    async def carry_out(self, errand: RemoteCommand, accessor: str | None = None) -> None:
+    async def carry_out(self, command: RemoteCommand, accessor: str | None = None) -> None:
         """Authorize a command for the token with this accessor ID, then execute it.
 
         If `accessor` is None, the current request's token is used.
@@ -32,29 +32,31 @@ class CommandExecutor:
         Raises:
             RemoteCommandError: The command was denied or failed.
         """
-        if (judge := self._judge) is not None:
+        if (judge := self._resolver) is not None:
             if accessor is None:
-                bearer = await known_bearer(judge.find(TOKEN.get() or ""))
+                token = await known_bearer(judge.find(TOKEN.get() or ""))
             else:
-                bearer = await known_bearer(judge.find_accessor(accessor or ANONYMOUS))
-            self._demand(errand, bearer, judge)
-        await self._do(errand)
+                token = await known_bearer(judge.find_accessor(accessor or ANONYMOUS))
+            self._authorize(command, token, judge)
+        await self._apply(command)
 
-    def _demand(self, errand: RemoteCommand, bearer: ResolvedToken, judge: AclResolver) -> None:
-        service = self._local.running.services.get(errand.service_id)
+    def _authorize(self, command: RemoteCommand, bearer: ResolvedToken, judge: AclResolver) -> None:
+        service = self._local.running.services.get(command.service_id)
         need = RequiredAccess(Resource.NODE, AccessLevel.WRITE, self._node_name)
         if service is not None:
             need = RequiredAccess(Resource.SERVICE, AccessLevel.WRITE, service.name)
         if not bearer.rights.allows(*need):
-            what = f"{errand.action} of {errand.service_id or 'the node'}, sent via another agent"
+            what = f"{command.action} of {command.service_id or 'the node'}, sent via another agent"
             raise RemoteCommandError(DENIED, judge.refuse(bearer, need, what))
 
-    async def _do(self, errand: RemoteCommand) -> None:
-        local, service_id = self._local, errand.service_id
+    async def _apply(self, command: RemoteCommand) -> None:
+        local, service_id = self._local, command.service_id
         try:
-            match errand.action:
+            match command.action:
                 case Action.BEGIN_MAINTENANCE:
-                    await local.set_maintenance(service_id, errand.reason, ends_utc=errand.ends_utc)
+                    await local.set_maintenance(
+                        service_id, command.reason, ends_utc=command.ends_utc
+                    )
                 case Action.END_MAINTENANCE:
                     await local.set_maintenance(service_id, None)
                 case Action.DEREGISTER:
@@ -69,14 +71,14 @@ class CommandExecutor:
             raise RemoteCommandError(FAILED, f"{self._node_name}: {error}") from error
 
 
-async def known_bearer(finding: Awaitable[ResolvedToken]) -> ResolvedToken:
+async def known_bearer(lookup: Awaitable[ResolvedToken]) -> ResolvedToken:
     """Await an ACL token lookup and return the resolved token.
 
     Raises:
         RemoteCommandError: The token is unknown or cannot be resolved.
     """
     try:
-        return await finding
+        return await lookup
     except UnknownTokenError as error:
         raise RemoteCommandError(DENIED, str(error)) from error
     except AclUnavailableError as error:

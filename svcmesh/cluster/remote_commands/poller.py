@@ -46,7 +46,7 @@ class CommandPoller:
         node_name: str,
     ) -> None:
         """`act_as_agent` makes the current task's RPCs use the agent's own token."""
-        self._carrier, self._calls, self._servers = carrier, calls, servers
+        self._executor, self._calls, self._servers = carrier, calls, servers
         self._act_as_agent, self._rng, self._node_name = act_as_agent, rng, node_name
 
     async def run(self) -> None:
@@ -63,29 +63,29 @@ class CommandPoller:
             self._act_as_agent()
             body = [self._node_name, msgspec.to_builtins(last)]
             try:
-                told = await self._calls.call(server, FETCH, body, timeout_s=WAIT_S + ANSWER_S)
-                handed = read_untrusted(told, DispatchedCommand | None, FETCH)
+                response = await self._calls.call(server, FETCH, body, timeout_s=WAIT_S + ANSWER_S)
+                dispatched = read_untrusted(response, DispatchedCommand | None, FETCH)
             except SvcmeshError as error:
                 logger.debug("cannot poll for remote commands: %s", error)
                 server = last = None
                 pause_s = REFUSED_S if isinstance(error, RpcError) else RETRY_S
                 await asyncio.sleep(self._rng.uniform(pause_s / 2, pause_s))
                 continue
-            last = None if handed is None else await self._carry_out(handed)
+            last = None if dispatched is None else await self._execute(dispatched)
 
-    async def _carry_out(self, handed: DispatchedCommand) -> Outcome:
-        errand = handed.errand
+    async def _execute(self, dispatched: DispatchedCommand) -> Outcome:
+        command = dispatched.errand
         logger.info(
             "%s of %s, sent via another agent with token %s",
-            errand.action,
-            errand.service_id or "the node",
-            handed.accessor or "-",
+            command.action,
+            command.service_id or "the node",
+            dispatched.accessor or "-",
         )
         try:
-            if errand.node != self._node_name:
-                raise RemoteCommandError(FAILED, f"this is {self._node_name}, not {errand.node}")
-            await self._carrier.carry_out(errand, handed.accessor)
+            if command.node != self._node_name:
+                raise RemoteCommandError(FAILED, f"this is {self._node_name}, not {command.node}")
+            await self._executor.carry_out(command, dispatched.accessor)
         except SvcmeshError as error:
             code = error.code if isinstance(error, RemoteCommandError) else FAILED
-            return Outcome(handed.id, code, str(error))
-        return Outcome(handed.id)
+            return Outcome(dispatched.id, code, str(error))
+        return Outcome(dispatched.id)

@@ -30,17 +30,17 @@ class Flooding:
 
         Each server is returned at most once per `RETRY_S`.
         """
-        standing = {member.name: member.status for member in wan}
+        statuses = {member.name: member.status for member in wan}
         wanted: dict[str, str] = {}
         for member in lan:
             name = wan_name(member.name, self._datacenter)
-            is_missing = standing.get(MemberName(name)) not in _PRESENT
-            is_ours = member.name == self._node_name
-            if is_missing and not is_ours and member.status is MemberStatus.ALIVE:
+            is_missing = statuses.get(MemberName(name)) not in _PRESENT
+            is_self = member.name == self._node_name
+            if is_missing and not is_self and member.status is MemberStatus.ALIVE:
                 target = wan_join_target(member)
                 if target is not None and member.tags.get("dc") == self._datacenter:
                     wanted[name] = target
         due = [name for name in wanted if now - self._tried_at.get(name, -RETRY_S) >= RETRY_S]
-        kept = {name: at for name, at in self._tried_at.items() if name in wanted}
-        self._tried_at = kept | dict.fromkeys(due, now)
+        still_missing = {name: at for name, at in self._tried_at.items() if name in wanted}
+        self._tried_at = still_missing | dict.fromkeys(due, now)
         return [f"{name}/{wanted[name]}" for name in due]

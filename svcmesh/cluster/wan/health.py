@@ -54,7 +54,7 @@ class DcHealth(Struct, frozen=True, array_like=True):
         return not self.alive or bool(self.why)
 
 
-_Standings = Annotated[list[DcHealth], Meta(max_length=DATACENTERS_MAX)]
+_HealthList = Annotated[list[DcHealth], Meta(max_length=DATACENTERS_MAX)]
 
 
 class DcHealthTable:
@@ -93,7 +93,7 @@ class DcHealthTable:
         for address in self._asked():
             try:
                 answer = await self._calls.call(address, METHOD, None, timeout_s=ASK_TIMEOUT_S)
-                found: list[DcHealth] = read_untrusted(answer, _Standings, "data centers")
+                found: list[DcHealth] = read_untrusted(answer, _HealthList, "data centers")
                 return found
             except RpcError:
                 return []  # An older server lacks this RPC.
@@ -110,9 +110,9 @@ class DcHealthTable:
         nearest_s = min((one.distance_s for one in alive), default=inf)
         why = ""
         if alive and name != self._datacenter:
-            tries = [self._try(one) for one in alive[:TRIED_MAX]]
-            silences = await asyncio.gather(*tries)
-            why = "" if "" in silences else silences[0]
+            tries = [self._ping(one) for one in alive[:TRIED_MAX]]
+            errors = await asyncio.gather(*tries)
+            why = "" if "" in errors else errors[0]
         return DcHealth(
             name,
             len(servers),
@@ -122,7 +122,7 @@ class DcHealthTable:
             why,
         )
 
-    async def _try(self, server: DcServer) -> str:
+    async def _ping(self, server: DcServer) -> str:
         """Ping a server. Return the error text, or "" if it responds."""
         call: Awaitable[Body] = self._calls.call(
             server.address, PING, None, timeout_s=TRY_TIMEOUT_S, datacenter=server.datacenter

@@ -54,7 +54,7 @@ class RequestMemory:
         Raises:
             RpcError: The work failed, the request was voided, or too many are in progress.
         """
-        self._forget()
+        self._evict()
         request = self._requests.get(request_id)
         if request is None:
             if len(self._requests) >= REQUESTS_MAX:
@@ -73,7 +73,7 @@ class RequestMemory:
             RpcError: The work failed, the write is now `VOID`, or its result may have been
                 evicted (`FORGOTTEN`).
         """
-        self._forget()
+        self._evict()
         now = self._loop.time()
         if request_id not in self._requests:
             if now - age_s - TRANSIT_S < self._complete_since:
@@ -88,13 +88,13 @@ class RequestMemory:
         """Cancel the writes in progress."""
         await end_all(one.work for one in self._requests.values() if one.work is not None)
 
-    def _forget(self) -> None:
+    def _evict(self) -> None:
         oldest_at = self._loop.time() - REMEMBER_S
         # Each call adds at most one entry, so checking a few is enough.
         for request_id, request in list(islice(self._requests.items(), 8)):
-            is_over = request.began_at <= oldest_at
+            is_expired = request.began_at <= oldest_at
             is_needed = len(self._requests) >= REQUESTS_MAX or self._answer_bytes > ANSWER_BYTES_MAX
-            if not is_over and not is_needed:
+            if not is_expired and not is_needed:
                 return
             if request.work is not None and not request.work.done():
                 continue

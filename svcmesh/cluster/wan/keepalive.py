@@ -29,7 +29,7 @@ PING: Final = "dc.ping"
 PING_S: Final = 2.0
 PING_DOWN_S: Final = 0.5
 """The ping interval while any server is unresponsive."""
-PING_NOBODY_S: Final = 5.0
+PING_IDLE_S: Final = 5.0
 """The check interval while there is no server to ping."""
 PING_TIMEOUT_S: Final = 3.0
 WATCHED_MAX: Final = 128
@@ -100,7 +100,7 @@ class KeepaliveMonitor:
         """Wait until a server is used, or until the next idle check is due."""
         self._is_used.clear()
         now = self._loop.time()
-        await is_set_within(self._is_used, next_tick_at(PING_NOBODY_S, now=now) - now)
+        await is_set_within(self._is_used, next_tick_at(PING_IDLE_S, now=now) - now)
 
     async def _ping(self, to: ServerAddress) -> None:
         try:

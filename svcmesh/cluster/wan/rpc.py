@@ -58,7 +58,7 @@ SLOW_FORWARD_S: Final = 1.5
 """The same for a local server, which may itself need to try a second remote server."""
 WARM_SERVERS: Final = 2
 """The number of servers per remote datacenter to connect to in advance."""
-AGAIN_S: Final = 0.25
+RETRY_S: Final = 0.25
 """The delay between attempts while no server is reachable."""
 SETTLE_S_MIN: Final = 1.0
 """The minimum timeout for querying a write's outcome, even after the write's own deadline."""
@@ -144,7 +144,7 @@ class DatacenterRpc:
         self._node_name = node_name
         self._own_servers = own_servers
         self._loop = asyncio.get_running_loop()
-        self._reach = KeepaliveMonitor(pool, self._nearest, self.counters)
+        self._keepalive = KeepaliveMonitor(pool, self._nearest, self.counters)
 
     async def call(
         self,
@@ -185,7 +185,7 @@ class DatacenterRpc:
 
     async def run(self) -> None:
         """Keep connections alive until canceled."""
-        await self._reach.run()
+        await self._keepalive.run()
 
     # -- sending --------------------------------------------------------------------------------
 
@@ -199,13 +199,13 @@ class DatacenterRpc:
         hop = self._hop(request)
         while True:
             try:
-                targets = self._reach.in_order(hop.targets)
+                targets = self._keepalive.in_order(hop.targets)
                 return await attempt(request, replace(hop, targets=targets), ends_at)
             except UnreachableError:
-                is_late = self._loop.time() + AGAIN_S >= ends_at
-                if is_late or not self._reach.may_return(hop.targets):
+                is_late = self._loop.time() + RETRY_S >= ends_at
+                if is_late or not self._keepalive.may_return(hop.targets):
                     raise
-            await asyncio.sleep(AGAIN_S)
+            await asyncio.sleep(RETRY_S)
 
     def _hop(self, request: Request) -> _Hop:
         """Return the next hop for `request`.
@@ -244,34 +244,36 @@ class DatacenterRpc:
     async def _read(self, request: Request, hop: _Hop, ends_at: float) -> Body:
         """Send a read, hedging to a second server if needed, and return the first response."""
         targets = iter(hop.targets)
-        asked: dict[asyncio.Task[Body], ServerAddress] = {}
+        pending: dict[asyncio.Task[Body], ServerAddress] = {}
         sent = 0
         failure: SvcmeshError = UnreachableError()
         try:
             while True:
                 if sent < ASKED_MAX and (to := next(targets, None)) is not None:
-                    asked[self._loop.create_task(self._ask(to, request, hop, ends_at))] = to
+                    pending[self._loop.create_task(self._send_to(to, request, hop, ends_at))] = to
                     sent += 1
-                elif not asked:
+                elif not pending:
                     raise failure
-                may_ask_more = sent < ASKED_MAX and len(asked) == 1
-                patience_s = hop.slow_s + request.waits_s if may_ask_more else None
+                can_hedge = sent < ASKED_MAX and len(pending) == 1
+                hedge_after_s = hop.slow_s + request.waits_s if can_hedge else None
                 done, _ = await asyncio.wait(
-                    asked, timeout=patience_s, return_when=asyncio.FIRST_COMPLETED
+                    pending, timeout=hedge_after_s, return_when=asyncio.FIRST_COMPLETED
                 )
                 for task in done:
-                    to = asked.pop(task)
+                    to = pending.pop(task)
                     error = task.exception()
                     if error is None:
                         return task.result()
-                    failure, was_sent = self._judge(to, error)
+                    failure, was_sent = self._classify_failure(to, error)
                     sent -= not was_sent
         finally:
-            for task, to in asked.items():
+            for task, to in pending.items():
                 task.cancel()
                 self._pool.note(to.address, CANCEL, request.id, datacenter=to.datacenter)
 
-    def _judge(self, to: ServerAddress, error: BaseException) -> tuple[SvcmeshError, bool]:
+    def _classify_failure(
+        self, to: ServerAddress, error: BaseException
+    ) -> tuple[SvcmeshError, bool]:
         """Return the error to raise if no other server responds, and whether the read was sent.
 
         Raises:
@@ -282,13 +284,13 @@ class DatacenterRpc:
                 if to.datacenter:
                     # The remote server may be starting. From a local server, this error describes
                     # the remote datacenter instead.
-                    self._reach.note_down(to)
+                    self._keepalive.note_down(to)
                 return _from_rpc(error), True
             case RpcRefusedError():
-                self._reach.note_down(to)
+                self._keepalive.note_down(to)
                 return UnreachableError(), False
             case RpcClosedError():
-                self._reach.note_down(to)
+                self._keepalive.note_down(to)
                 return UnreachableError(), True
             case RpcTimeoutError():
                 # Only this request may be slow. Pings determine whether the server is down.
@@ -309,12 +311,12 @@ class DatacenterRpc:
             if self._loop.time() >= ends_at:
                 break
             try:
-                return await self._ask(to, request, hop, ends_at)
+                return await self._send_to(to, request, hop, ends_at)
             except RpcRefusedError:
-                self._reach.note_down(to)
+                self._keepalive.note_down(to)
             except (RpcClosedError, RpcTimeoutError) as error:
                 if isinstance(error, RpcClosedError):
-                    self._reach.note_down(to)
+                    self._keepalive.note_down(to)
                 return await self._settle(request, hop, to, error, ends_at)
             except RpcError as error:
                 if error.code == VOID:
@@ -341,7 +343,7 @@ class DatacenterRpc:
         left_s = max(SETTLE_S_MIN, ends_at - self._loop.time())
         try:
             body = [request.datacenter, request.id, age_s]
-            return await self._reach.call(to, SETTLE, body, timeout_s=left_s)
+            return await self._keepalive.call(to, SETTLE, body, timeout_s=left_s)
         except RpcError as answer:
             if answer.code == VOID:
                 raise NotDoneError from answer
@@ -354,9 +356,11 @@ class DatacenterRpc:
             f"server {lost} did not confirm the write, which may have happened: {error}"
         ) from error
 
-    async def _ask(self, to: ServerAddress, request: Request, hop: _Hop, ends_at: float) -> Body:
+    async def _send_to(
+        self, to: ServerAddress, request: Request, hop: _Hop, ends_at: float
+    ) -> Body:
         left_s = max(0.001, ends_at - self._loop.time())
-        return await self._reach.use(to, hop.method, request.pack(), timeout_s=left_s)
+        return await self._keepalive.use(to, hop.method, request.pack(), timeout_s=left_s)
 
     async def settle(
         self, datacenter: str, request_id: bytes, age_s: float, timeout_s: float
@@ -372,7 +376,7 @@ class DatacenterRpc:
             raise RpcError(NO_PATH, str(error)) from error
         body = [datacenter, request_id, age_s]
         answers = await asyncio.gather(
-            *(self._reach.call(to, SETTLE, body, timeout_s=timeout_s) for to in targets),
+            *(self._keepalive.call(to, SETTLE, body, timeout_s=timeout_s) for to in targets),
             return_exceptions=True,
         )
         for answer in answers:

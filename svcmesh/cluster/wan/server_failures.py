@@ -30,7 +30,7 @@ class ServerAddress(NamedTuple):
         return join_host_port(*self.address)
 
 
-class _Loss(NamedTuple):
+class _Failure(NamedTuple):
     began_at: float
     seen_at: float
     """The time of the latest failure."""
@@ -40,7 +40,7 @@ class ServerFailures:
     """Tracks unresponsive servers until they respond or `DOWN_S` has elapsed."""
 
     def __init__(self) -> None:
-        self._lost: dict[ServerAddress, _Loss] = {}
+        self._lost: dict[ServerAddress, _Failure] = {}
 
     def __bool__(self) -> bool:
         """Return True if any server is recorded as unresponsive."""
@@ -49,7 +49,7 @@ class ServerFailures:
     def note(self, server: ServerAddress, *, now: float) -> None:
         """Record that `server` failed to respond."""
         before = self._lost.get(server)
-        self._lost[server] = _Loss(now if before is None else before.began_at, now)
+        self._lost[server] = _Failure(now if before is None else before.began_at, now)
 
     def end(self, server: ServerAddress) -> None:
         """Clear the failure record of a server that has responded."""
@@ -77,7 +77,7 @@ class ServerFailures:
         is_recent = any(now - loss.began_at < HOLD_S for loss in lost.values())
         return is_recent and len(lost) == len(targets)
 
-    def _among(self, targets: Sequence[ServerAddress], now: float) -> dict[ServerAddress, _Loss]:
+    def _among(self, targets: Sequence[ServerAddress], now: float) -> dict[ServerAddress, _Failure]:
         return {
             to: loss
             for to in targets

@@ -30,7 +30,7 @@ from svcmesh.cluster.wan.rpc import (
 from svcmesh.net.rpc import Body, OutcomeUnknownError, RpcError, seconds_untrusted
 from svcmesh.net.rpc.bodies import read_call_untrusted
 
-PASSED_ON: Final = 0.95
+FORWARD_TIMEOUT_SHARE: Final = 0.95
 """The fraction of the timeout given to the next hop, leaving time for the response."""
 SECONDS_MAX: Final = 86_400.0
 ID_BYTES_MAX: Final = 64
@@ -75,7 +75,7 @@ class RemoteServing:
         if request.datacenter.lower() == self._datacenter:
             return await self._handle_call(body, timeout_s)
         self._counters["forwarded"] += 1
-        work = self._calls.send(request, request.began_at + timeout_s * PASSED_ON)
+        work = self._calls.send(request, request.began_at + timeout_s * FORWARD_TIMEOUT_SHARE)
         return await _for_rpc(self._cancellable(request, work))
 
     async def _handle_call(self, body: Body, timeout_s: float) -> Body:

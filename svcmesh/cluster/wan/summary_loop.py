@@ -52,20 +52,20 @@ class SummaryRuntime:
 
     def receive(self, payload: bytes) -> None:
         """Process a summary message from another server."""
-        self._carry_out(self.summaries.handle_message_untrusted(payload, now=self._loop.time()))
+        self._send_all(self.summaries.handle_message_untrusted(payload, now=self._loop.time()))
 
     async def services(self, datacenters: Sequence[str]) -> list[GlobalService]:
         """Return the services of `datacenters`, sorted by name, with counts in that order."""
-        said = [(name, dict(self.summaries.entries(name))) for name in datacenters]
+        summaries = [(name, dict(self.summaries.entries(name))) for name in datacenters]
         counts = dict(self._counts.all())
         # With tens of thousands of services, this would block the event loop for too long.
-        return await asyncio.to_thread(global_services, said, self._me.datacenter, counts)
+        return await asyncio.to_thread(global_services, summaries, self._me.datacenter, counts)
 
     def _note_counts(self) -> None:
         self.summaries.note_counts(now=self._loop.time())
         self._arm()
 
-    def _carry_out(self, effects: Iterable[Send]) -> None:
+    def _send_all(self, effects: Iterable[Send]) -> None:
         for effect in effects:
             self._send(effect.to, effect.payload)
         self._arm()
@@ -75,4 +75,4 @@ class SummaryRuntime:
 
     def _on_timer(self) -> None:
         wall_ms = time.time_ns() // 1_000_000
-        self._carry_out(self.summaries.handle_timer(now=self._loop.time(), wall_ms=wall_ms))
+        self._send_all(self.summaries.handle_timer(now=self._loop.time(), wall_ms=wall_ms))

@@ -104,8 +104,8 @@ def wan_servers(
             age = int(member.incarnation) if server.is_svcmesh else 0
             found.append(((server.is_alive, age), server))
     latest: dict[str, tuple[bool, int]] = {}
-    for standing, server in found:
-        latest[server.node_id] = max(standing, latest.get(server.node_id, standing))
+    for rank, server in found:
+        latest[server.node_id] = max(rank, latest.get(server.node_id, rank))
     return [
         server
         for standing, server in found

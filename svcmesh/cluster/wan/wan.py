@@ -50,16 +50,16 @@ from svcmesh.lib.loop.tasks import BackgroundTasks
 
 logger = logging.getLogger("agent.wan")
 
-LOOK_S: Final = 5.0
+FLOOD_INTERVAL_S: Final = 5.0
 """The interval between checks for LAN servers missing from the WAN pool, absent any change."""
-LOOK_PAUSE_S: Final = 0.2
+FLOOD_PAUSE_S: Final = 0.2
 """The minimum interval between those checks."""
 
-MEET_S: Final = 5.0
+DISCOVERY_WAIT_S: Final = 5.0
 """For this long after startup, queries for all datacenters wait for a remote one to appear."""
-MEET_LOOK_S: Final = 0.05
+DISCOVERY_POLL_S: Final = 0.05
 
-PICTURE_S: Final = 1.0
+TOPOLOGY_CACHE_S: Final = 1.0
 """How long distances are cached. Membership changes invalidate the cache immediately."""
 
 
@@ -90,7 +90,7 @@ class WanPool:
         )
         self._config, self._lan, self._state = config, lan, state
         own = f".{config.datacenter}"
-        self._meets_until = 0.0
+        self._discovery_until = 0.0
         """Until this time, configured or previously known datacenters may not have joined yet."""
         self._expects_others = bool(config.start_join_wan or config.retry_join_wan) or not all(
             peer.name.endswith(own) for peer in state.known_peers
@@ -112,7 +112,7 @@ class WanPool:
         )
         self._tasks = BackgroundTasks()
         self._changed = asyncio.Event()
-        self._picture: tuple[float, list[DcServer]] = (-inf, [])
+        self._server_cache: tuple[float, list[DcServer]] = (-inf, [])
         """The cache's expiry time, and all servers."""
         self._summaries = SummaryRuntime(
             Peer(self.name, config.datacenter, lan.node_id),
@@ -120,7 +120,7 @@ class WanPool:
             is_ready=lambda: catalog.is_ready,
             send=lambda to, payload: pool.send_payload(MemberName(to), payload),
         )
-        self._followed: defaultdict[str, SelectedCluster] = defaultdict(SelectedCluster)
+        self._selected: defaultdict[str, SelectedCluster] = defaultdict(SelectedCluster)
         """The selected Raft cluster of each datacenter."""
         self._flooding = Flooding(node_name=config.node_name, datacenter=config.datacenter)
         self._log = PoolLog(logger, role="server", own_name=self.name)
@@ -145,7 +145,7 @@ class WanPool:
             on_event=self._on_event,
         )
         if self._expects_others:
-            self._meets_until = asyncio.get_running_loop().time() + MEET_S
+            self._discovery_until = asyncio.get_running_loop().time() + DISCOVERY_WAIT_S
         self._summaries.set_members(self.members())
         self._tasks.spawn(self._keep_flooding())
 
@@ -154,7 +154,7 @@ class WanPool:
         await self._tasks.end()
         await self.joiner.close()
         await self.pool.leave()
-        self._picture = (-inf, [])
+        self._server_cache = (-inf, [])
         self._summaries.set_members(())
 
     async def close(self) -> None:
@@ -170,8 +170,8 @@ class WanPool:
             targets = self._flooding.targets(self._lan.servers, self.members(), now=loop.time())
             if targets:
                 await self._flood(targets)
-            await is_set_within(self._changed, LOOK_S)
-            await asyncio.sleep(LOOK_PAUSE_S)
+            await is_set_within(self._changed, FLOOD_INTERVAL_S)
+            await asyncio.sleep(FLOOD_PAUSE_S)
             self._changed.clear()
 
     async def _flood(self, targets: Sequence[str]) -> None:
@@ -208,33 +208,36 @@ class WanPool:
         if not found:
             return []
         alive = [one.node_id for one in found if one.is_alive]
-        asked = self._followed[wanted].choose({one.node_id: one.store for one in found}, alive)
-        return nearest_first(one for one in found if one.node_id in asked or not one.is_alive)
+        selected = self._selected[wanted].choose({one.node_id: one.store for one in found}, alive)
+        return nearest_first(one for one in found if one.node_id in selected or not one.is_alive)
 
     async def places(self) -> list[DcPlace]:
         """Return the server coordinates of each datacenter, in the order of `datacenters`."""
-        await self._meet()
+        await self._wait_for_discovery()
         servers = self._servers()
         return places(servers, datacenters_by_distance(servers, self._config.datacenter))
 
     async def services(self) -> list[GlobalService]:
         """Return all datacenters' services by name, each with its nearest datacenter first."""
-        await self._meet()
+        await self._wait_for_discovery()
         return await self._summaries.services(self.datacenters())
 
-    async def _meet(self) -> None:
+    async def _wait_for_discovery(self) -> None:
         """Shortly after startup, wait for an expected remote datacenter to appear."""
         clock = asyncio.get_running_loop().time
         # Poll, because the wait can also end by timeout.
-        while clock() < self._meets_until and len(self.datacenters()) < 2:  # noqa: ASYNC110
-            await asyncio.sleep(MEET_LOOK_S)
+        while clock() < self._discovery_until and len(self.datacenters()) < 2:  # noqa: ASYNC110
+            await asyncio.sleep(DISCOVERY_POLL_S)
 
     def counters(self) -> Mapping[str, int]:
         """Return the gossip and summary counters accumulated since startup."""
         if not self.pool.is_started:
             return {}
-        said = self._summaries.summaries.metrics
-        return {**self.pool.gossip.counters, **{f"summaries.{key}": said[key] for key in said}}
+        metrics = self._summaries.summaries.metrics
+        return {
+            **self.pool.gossip.counters,
+            **{f"summaries.{key}": metrics[key] for key in metrics},
+        }
 
     def stats(self) -> dict[str, object]:
         """Return the `serf_wan` section of `svcmesh info`."""
@@ -257,9 +260,9 @@ class WanPool:
 
     def _servers(self) -> list[DcServer]:
         now = asyncio.get_running_loop().time()
-        if now >= self._picture[0]:
-            self._picture = (now + PICTURE_S, self._look())
-        return self._picture[1]
+        if now >= self._server_cache[0]:
+            self._server_cache = (now + TOPOLOGY_CACHE_S, self._look())
+        return self._server_cache[1]
 
     def _look(self) -> list[DcServer]:
         if not self.pool.is_started:
@@ -283,7 +286,7 @@ class WanPool:
         if isinstance(event, MemberEvent):
             self._state.note_change()
             self._changed.set()
-            self._picture = (-inf, [])
+            self._server_cache = (-inf, [])
             self._summaries.set_members(self.members())
         elif isinstance(event, UserPayloadReceived):
             self._summaries.receive(event.payload)

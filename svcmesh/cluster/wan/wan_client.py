@@ -59,7 +59,7 @@ ASKED_MAX: Final = 3
 """The maximum number of servers to try, one at a time."""
 
 
-class _Outside:
+class _NonMember:
     """The base class for agents outside the WAN pool. `why` is the error text for joins."""
 
     pool = None
@@ -94,7 +94,7 @@ class _Outside:
         return nearest_first(found)
 
 
-class WanViaServers(_Outside):
+class WanViaServers(_NonMember):
     """A client agent's view of the WAN, fetched from a local server."""
 
     methods: ClassVar[Offers] = {}
@@ -110,12 +110,12 @@ class WanViaServers(_Outside):
 
     async def places(self) -> list[DcPlace]:
         """Fetch all datacenters' server coordinates. Return cached ones if no server responds."""
-        self._places = await self._ask(PLACES, unpack_places_untrusted) or self._places
+        self._places = await self._query(PLACES, unpack_places_untrusted) or self._places
         return self._places
 
     async def services(self) -> list[GlobalService] | None:
         """Fetch the services of all datacenters. Return None if no server responds."""
-        return await self._ask(SERVICES, unpack_services_untrusted)
+        return await self._query(SERVICES, unpack_services_untrusted)
 
     async def change_keys(self, change: KeyChange) -> KeyReport | None:
         """Forward a WAN keyring operation to a local server; see `wan_keys.ChangeKeys`."""
@@ -124,7 +124,7 @@ class WanViaServers(_Outside):
                 return await ask_server(self._calls, server.address, change)
         raise WanKeysError("cannot manage the WAN keyring: no server is reachable")
 
-    async def _ask(self, method: str, unpack: Callable[[object], list[T]]) -> list[T] | None:
+    async def _query(self, method: str, unpack: Callable[[object], list[T]]) -> list[T] | None:
         for server in self.servers(self._datacenter)[:ASKED_MAX]:
             try:
                 answer = await self._calls.call(
@@ -136,7 +136,7 @@ class WanViaServers(_Outside):
         return None
 
 
-class WanDisabled(_Outside):
+class WanDisabled(_NonMember):
     """The WAN view of a server with `ports.serf_wan` set to -1: only the local datacenter."""
 
     def __init__(self, datacenter: str, lan: LanPool, view: CatalogView) -> None:
@@ -185,13 +185,15 @@ def offered(server: DatacenterSource) -> Offers:
     async def handle_keys(body: Body, _: float) -> Body:
         return await serve(server.change_keys, body)
 
-    async def seen_services(caller: Caller, _: Body, __: float) -> Body:
-        rights = await caller.rights()
+    async def readable_services(caller: Caller, _: Body, __: float) -> Body:
+        authorizer = await caller.rights()
         found = await server.services()
-        return [one for one in found if rights.allows(Resource.SERVICE, AccessLevel.READ, one[0])]
+        return [
+            one for one in found if authorizer.allows(Resource.SERVICE, AccessLevel.READ, one[0])
+        ]
 
     return {
         PLACES: RpcMethod(handle_places, AllowedCallers.ALL),
-        SERVICES: RpcMethod(handle_services, SelfAuthorizing(seen_services)),
+        SERVICES: RpcMethod(handle_services, SelfAuthorizing(readable_services)),
         KEYS: RpcMethod(handle_keys, missing_to_change_keys),
     }

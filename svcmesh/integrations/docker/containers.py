@@ -130,27 +130,27 @@ def registrations(container: Container, place: Placement) -> Iterator[dict[str, 
     """Yield a container's services as bodies for `/v1/agent/service/register`."""
     ports = [*_ports(container, place)]
     for port in ports:
-        said, of_port = _metadata(container.config, port.exposed)
-        name = said.pop("name", "")
-        if said.pop("ignore", "") or (place.is_explicit and not name):
+        settings, of_port = _metadata(container.config, port.exposed)
+        name = settings.pop("name", "")
+        if settings.pop("ignore", "") or (place.is_explicit and not name):
             continue
         name = name or container.config.image.rpartition("/")[2].partition("@")[0].partition(":")[0]
         if len(ports) > 1 and "name" not in of_port:
             name += f"-{port.exposed}"
         service_id = f"{place.host}:{container.name.lstrip('/')}:{port.exposed}"
-        tags = [tag.replace("\\,", ",") for tag in _TAG_END.split(said.pop("tags", "")) if tag]
+        tags = [tag.replace("\\,", ",") for tag in _TAG_END.split(settings.pop("tags", "")) if tag]
         if port.is_udp:
             service_id += ":udp"
             tags.append("udp")
-        service_id = said.pop("id", "") or service_id
+        service_id = settings.pop("id", "") or service_id
         yield {
             "ID": service_id,
             "Name": name,
             "Tags": tags,
             "Address": port.address,
             "Port": port.number,
-            "Checks": [*_checks(said, container, port, service_id)],
-            "Meta": {**_service_metadata(said), OF_CONTAINER: container.short_id},
+            "Checks": [*_checks(settings, container, port, service_id)],
+            "Meta": {**_service_metadata(settings), OF_CONTAINER: container.short_id},
         }
 
 
@@ -230,8 +230,8 @@ def _checks(
 ) -> Iterator[dict[str, Any]]:
     """Yield the configured health check, and a check that mirrors Docker's health status."""
     if probe := _probe(said, container, port):
-        asked = {name: said[key] for key, name in _OF_CHECK.items() if key in said}
-        yield {"Interval": "10s"} | asked | probe
+        options = {name: said[key] for key, name in _OF_CHECK.items() if key in said}
+        yield {"Interval": "10s"} | options | probe
     elif ttl := said.get("check_ttl"):
         yield {"TTL": ttl}
     if container.health is not None:

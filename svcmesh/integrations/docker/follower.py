@@ -77,12 +77,12 @@ class ContainerFollower:
     ) -> None:
         """`resolver` authorizes the registrations; None if ACLs are disabled."""
         self._docker, self._local, self._place = Docker(docker_socket), local, place
-        self._judge = judge
+        self._resolver = judge
         self._turn = asyncio.Lock()
         """Serializes updates, because events can arrive while a container is being inspected."""
         if judge is not None:
-            judge.agent.listen(self._on_rights)
-            judge.listen(self._on_rights)
+            judge.agent.listen(self._on_acl_change)
+            judge.listen(self._on_acl_change)
         self._tasks = BackgroundTasks()
         self._needs_rescan = asyncio.Event()
         """Set when a container could not be inspected or registered."""
@@ -107,14 +107,14 @@ class ContainerFollower:
             try:
                 async with self._docker.events(type=["container"]) as events:
                     async with self._turn:
-                        await self._look_at_all()
+                        await self._sync_all()
                     logger.info("watching the containers of %s", self._docker.socket)
                     pause_s = RETRY_S
                     self.failures.clear()
                     async for event in events:
                         if container := _container_of(event):
                             async with self._turn:
-                                await self._look_at(container)
+                                await self._sync_container(container)
                 reason = "the connection was closed"
             except SvcmeshError as error:
                 # This includes local errors such as a full disk. Reconnecting rescans everything.
@@ -127,14 +127,14 @@ class ContainerFollower:
             await asyncio.sleep(pause_s)
             pause_s = min(2 * pause_s, RETRY_S_MAX)
 
-    def _on_rights(self) -> None:
-        self._tasks.spawn(self._look_anew())
+    def _on_acl_change(self) -> None:
+        self._tasks.spawn(self._rescan())
 
-    async def _look_anew(self) -> None:
+    async def _rescan(self) -> None:
         """Rescan all containers, and schedule a retry if that fails."""
         try:
             async with self._turn:
-                await self._look_at_all()
+                await self._sync_all()
         except SvcmeshError:
             self._needs_rescan.set()
 
@@ -146,18 +146,18 @@ class ContainerFollower:
             while self._needs_rescan.is_set():
                 await asyncio.sleep(next(delays_s))
                 self._needs_rescan.clear()
-                await self._look_anew()
+                await self._rescan()
 
-    async def _look_at_all(self) -> None:
+    async def _sync_all(self) -> None:
         answer = await self._docker.get(
             "/containers/json", filters={"status": ["running", "paused"]}
         )
         running = _decoded(answer, list[_Listed])
-        await self._forget_others(running)
+        await self._deregister_stopped(running)
         for container in running:
-            await self._look_at(container.id)
+            await self._sync_container(container.id)
 
-    async def _forget_others(self, running: Iterable[_Listed]) -> None:
+    async def _deregister_stopped(self, running: Iterable[_Listed]) -> None:
         """Deregister the services of containers that are not in `running`."""
         ids = {one.id[:SHORT_ID_CHARS] for one in running}
         for service_id, service in [*self._local.running.services.items()]:
@@ -165,7 +165,7 @@ class ContainerFollower:
             if _SHORT_ID.fullmatch(container) and container not in ids:
                 await self._deregister(service_id)
 
-    async def _look_at(self, container_id: str) -> None:
+    async def _sync_container(self, container_id: str) -> None:
         """Register a container's current services and deregister its obsolete ones."""
         wanted: dict[str, ServiceDefinition] = {}
         try:
@@ -200,7 +200,7 @@ class ContainerFollower:
                 if (body := next(bodies, None)) is None:
                     return found
                 definition = parse_service_definition(body, where="", strict=True)
-                self._check_right(definition)
+                self._authorize(definition)
             except (ValueError, NotAllowedError) as error:
                 # ValueError also covers an invalid address or port.
                 logger.warning("container %s is not registered: %s", name, error)
@@ -237,14 +237,14 @@ class ContainerFollower:
             await self._put(definition)
         except ScriptsDisabledError as error:
             # Register a critical placeholder, or the service would appear healthy.
-            refused = CheckDefinition(
+            placeholder = CheckDefinition(
                 id=f"{definition.id}:check",
                 name="Check that is refused",
                 notes=str(error),
                 source=Ttl(STATE_HOLDS_S),
                 service_id=definition.id,
             )
-            await self._put(replace(definition, checks=(refused,)))
+            await self._put(replace(definition, checks=(placeholder,)))
             return
         check_id, health = state_check_id(definition.id), container.health
         if health is not None:
@@ -273,22 +273,22 @@ class ContainerFollower:
         with suppress(UnknownServiceError):
             await self._local.deregister_service(service_id)
 
-    def _check_right(self, service: ServiceDefinition) -> None:
+    def _authorize(self, service: ServiceDefinition) -> None:
         """Check that the agent token or the default token is allowed to register `service`.
 
         Raises:
             NotAllowedError: Neither token has the permission.
             AclUnavailableError: The service is new and the agent token is unresolved or unknown.
         """
-        if self._judge is None:
+        if self._resolver is None:
             return
-        agent, default = self._judge.agent.bearer, self._judge.default.bearer
+        agent, default = self._resolver.agent.bearer, self._resolver.default.bearer
         need = RequiredAccess(Resource.SERVICE, AccessLevel.WRITE, service.name)
         # The default token is also accepted, because earlier versions supported only that.
         if any(one is not None and one.rights.allows(*need) for one in (agent, default)):
             return
         if agent is not None and agent is not UNKNOWN:
-            self._judge.denials.note(agent.accessor, need)
+            self._resolver.denials.note(agent.accessor, need)
             raise NotAllowedError(service.name)
         if service.id not in self._local.running.services:
             # A registered service was authorized before, and is still updated if the token expires.

@@ -24,7 +24,7 @@ from svcmesh.services.definitions.services import ServiceDefinition, check_metad
 
 PREFIX: Final = "eureka:"
 """The ID prefix of services registered through Eureka."""
-KEPT: Final = "eureka"
+META_KEY: Final = "eureka"
 
 UP: Final = "UP"
 OUT_OF_SERVICE: Final = "OUT_OF_SERVICE"
@@ -214,7 +214,7 @@ def definition(app: str, instance: Instance) -> ServiceDefinition:
         meta={
             # Copy the valid metadata, for clients that do not use Eureka.
             **{k: v for k, v in instance.metadata.items() if not check_metadata({k: v})},
-            KEPT: msgspec.json.encode(instance).decode(),
+            META_KEY: msgspec.json.encode(instance).decode(),
         },
     )
     if problem := service_problem(record) or replication_problem(record):
@@ -238,7 +238,7 @@ def kept_instance(record: ServiceRecord) -> Instance | None:
     if not record.id.startswith(PREFIX):
         return None
     try:
-        return msgspec.json.decode(record.meta.get(KEPT, ""), type=Instance)
+        return msgspec.json.decode(record.meta.get(META_KEY, ""), type=Instance)
     except (msgspec.DecodeError, RecursionError):
         # An ordinary service was registered with a Eureka-style ID.
         return None

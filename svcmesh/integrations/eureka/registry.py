@@ -75,7 +75,7 @@ class InstanceRegistry:
         """The time of each instance's last change, oldest first."""
         self._turns = WeakValueDictionary[Identity, asyncio.Lock]()
         """Serializes the writes to each instance, so that each sees the previous one's result."""
-        self._kept_out = set[Identity]()
+        self._operator_maintenance = set[Identity]()
         """The local instances that an operator has put into maintenance mode."""
         view.listen(self._on_change)
 
@@ -161,7 +161,7 @@ class InstanceRegistry:
 
     async def _put(self, app: str, instance: Instance) -> None:
         wanted = definition(app, instance)
-        is_operators = self._is_kept_out(wanted.id)
+        is_operators = self._is_in_operator_maintenance(wanted.id)
         if is_operators:
             # An operator's maintenance mode is kept, whatever status the instance reports.
             wanted = replace(wanted, checks=wanted.checks[:1])
@@ -170,7 +170,7 @@ class InstanceRegistry:
         if not is_operators and len(wanted.checks) == 1:
             await self._local.set_maintenance(wanted.id, None)
 
-    def _is_kept_out(self, service: str) -> bool:
+    def _is_in_operator_maintenance(self, service: str) -> bool:
         """Return True if an operator, not a Eureka client, put the service into maintenance."""
         maintenance = self._local.running.find_check(maintenance_id(service))
         return maintenance is not None and not maintenance.notes.startswith(REASON)
@@ -192,14 +192,14 @@ class InstanceRegistry:
 
     def read(self, rights: Authorizer) -> Generator[None, None, Registered]:
         """Return the instances that `rights` may read, yielding often to the event loop."""
-        version, sees = self._view.index, ResultFilter(rights).instances
+        version, is_readable = self._view.index, ResultFilter(rights).instances
         found: dict[Identity, tuple[ServiceRow, Instance | None]] = {}
         hidden = set[Identity]()
         for row, (identity, instance) in [*self._known.items()]:
             yield
             if not row.node.is_shown:
                 continue
-            if sees and not sees(row):
+            if is_readable and not is_readable(row):
                 hidden.add(identity)
                 continue
             other = found.get(identity)
@@ -237,7 +237,7 @@ class InstanceRegistry:
             if before is not None:
                 self._note(before[0])
                 if not row.is_shown:
-                    self._kept_out.discard(before[0])
+                    self._operator_maintenance.discard(before[0])
 
     def _note(self, identity: Identity) -> None:
         self._changed[identity] = self._loop.time()
@@ -250,7 +250,7 @@ class InstanceRegistry:
     def _compare(self, row: ServiceRow, identity: Identity, instance: Instance) -> None:
         """Reconcile the local registration of an instance with a changed catalog row."""
         if row.node.node_id == self._view.local_node_id:
-            self._look_at_maintenance(identity, instance)
+            self._track_maintenance(identity, instance)
         elif identity in self._turns or service_id(identity) in self._local.running.services:
             self._tasks.spawn(self._drop_if_earlier(identity, instance))
 
@@ -260,13 +260,13 @@ class InstanceRegistry:
             if own is not None and elsewhere.rank > own.rank:
                 await self._local.deregister_service(service_id(identity))
 
-    def _look_at_maintenance(self, identity: Identity, instance: Instance) -> None:
+    def _track_maintenance(self, identity: Identity, instance: Instance) -> None:
         """Reapply an instance's Eureka status when an operator's maintenance mode ends."""
         service = service_id(identity)
-        if self._is_kept_out(service):
-            self._kept_out.add(identity)
-        elif identity in self._kept_out:
-            self._kept_out.discard(identity)
+        if self._is_in_operator_maintenance(service):
+            self._operator_maintenance.add(identity)
+        elif identity in self._operator_maintenance:
+            self._operator_maintenance.discard(identity)
             if instance.status_in_force != UP:
                 self._tasks.spawn(self._put_again(identity))
 

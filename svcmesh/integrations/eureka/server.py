@@ -48,9 +48,9 @@ logger = logging.getLogger("agent.eureka")
 TREES: Final = ("/eureka", "/eureka/v2")
 READY_S: Final = 5.0
 """How long a read waits for the catalog to sync after startup. Java clients time out at 8 s."""
-KEPT_S: Final = 0.5
+CACHE_S: Final = 0.5
 """A registry snapshot is reused for at least this long, however much the catalog changes."""
-SIGHTS_MAX: Final = 8
+CACHED_VIEWS_MAX: Final = 8
 """The number of distinct permission sets with a cached snapshot. Each takes 2 kB per instance."""
 JSON: Final = "application/json"
 XML: Final = "application/xml"
@@ -74,7 +74,7 @@ class EurekaServer:
     ) -> None:
         """`resolver` is None if ACLs are disabled."""
         self._registry = InstanceRegistry(view, local)
-        self._view, self._judge, self._readiness = view, judge, readiness
+        self._view, self._resolver, self._readiness = view, judge, readiness
         self._bodies = SingleFlight[tuple[bytes, dict[str, str]]]()
         self._read: dict[object, tuple[int, float, asyncio.Task[Registered]]] = {}
         """The catalog index, time and result of the latest snapshot, by read permissions."""
@@ -164,18 +164,18 @@ class EurekaServer:
 
     async def _registered(self, call: ServerCall) -> Registered:
         """Return the registry as the client may read it, at most `CACHE_S` out of date."""
-        rights = (await self._bearer(call)).rights
+        rights = (await self._resolve_token(call)).rights
         if not await self._readiness.wait(READY_S):
             # An empty list would make clients drop the instances that they know.
             raise ApiError(503, "The agent does not know the whole catalog yet")
-        sight = rights.readable(Resource.SERVICE), rights.readable(Resource.NODE)
+        permissions = rights.readable(Resource.SERVICE), rights.readable(Resource.NODE)
         now, index = asyncio.get_running_loop().time(), self._view.index
-        known = self._read.get(sight)
-        if known is None or (known[0] != index and now - known[1] >= KEPT_S):
-            if len(self._read) >= SIGHTS_MAX:
+        known = self._read.get(permissions)
+        if known is None or (known[0] != index and now - known[1] >= CACHE_S):
+            if len(self._read) >= CACHED_VIEWS_MAX:
                 self._read.clear()
             reading = asyncio.ensure_future(in_turns(self._registry.read(rights)))
-            known = self._read[sight] = index, now, reading
+            known = self._read[permissions] = index, now, reading
         return await asyncio.shield(known[2])
 
     async def _answer(
@@ -197,8 +197,8 @@ class EurekaServer:
             packed = await asyncio.to_thread(compress, body)
             return packed, {**headers, "Content-Encoding": "gzip"}
 
-        question = f"{call.route.path}{call.rest} {is_json}", is_packed
-        return Response(*await self._bodies.get(question, found, make))
+        cache_key = f"{call.route.path}{call.rest} {is_json}", is_packed
+        return Response(*await self._bodies.get(cache_key, found, make))
 
     # -- writing ----------------------------------------------------------------------------
 
@@ -207,8 +207,8 @@ class EurekaServer:
         body = await call.request.read()
         read = read_xml_untrusted if body.lstrip()[:1] == b"<" else read_json_untrusted
         value = read(body)
-        said = value.get("instance") if isinstance(value, dict) else None
-        instance = read_instance_untrusted(app, said, now_ms=time.time_ns() // 1_000_000)
+        fields = value.get("instance") if isinstance(value, dict) else None
+        instance = read_instance_untrusted(app, fields, now_ms=time.time_ns() // 1_000_000)
         await self._check_write(call, app)
         # Complete the write even if the client disconnects.
         await asyncio.shield(self._registry.register(app, instance))
@@ -225,20 +225,20 @@ class EurekaServer:
             value = call.param("value") or ""
             if not value or status_word(value) != value.upper():
                 raise ApiError(500, f'value: "{value}" is not a valid status')
-            return await self._decide(call, identity, value.upper(), said="")
-        said = {key: values[0] for key, values in call.params.items()}
-        return _found(await asyncio.shield(self._registry.describe(identity, said)))
+            return await self._override_status(call, identity, value.upper(), said="")
+        metadata = {key: values[0] for key, values in call.params.items()}
+        return _found(await asyncio.shield(self._registry.describe(identity, metadata)))
 
     async def _delete(self, call: ServerCall) -> Response:
         """Deregister an instance, or clear its status override."""
         identity, what = _addressed(call.rest)
         await self._check_write(call, identity[0])
         if what == "status":
-            said = status_word(call.param("value") or "")
-            return await self._decide(call, identity, UNKNOWN, said=said)
+            reported_status = status_word(call.param("value") or "")
+            return await self._override_status(call, identity, UNKNOWN, said=reported_status)
         return _found(await asyncio.shield(self._registry.cancel(identity)))
 
-    async def _decide(
+    async def _override_status(
         self, call: ServerCall, identity: Identity, status: str, *, said: str
     ) -> Response:
         dirty_ms = whole_number(call.param("lastDirtyTimestamp"))
@@ -247,37 +247,37 @@ class EurekaServer:
 
     # -- authorization ----------------------------------------------------------------------
 
-    async def _bearer(self, call: ServerCall) -> ResolvedToken:
+    async def _resolve_token(self, call: ServerCall) -> ResolvedToken:
         """Resolve the request's ACL token.
 
         Raises:
             UnknownTokenError: The token does not exist.
             AclUnavailableError: The token cannot be resolved now.
         """
-        if self._judge is None:
+        if self._resolver is None:
             return ResolvedToken("", EVERYTHING)
         secret = _password(call.request.headers.get("authorization", ""))
         try:
-            return await self._judge.find(secret or self._judge.tokens.default)
+            return await self._resolver.find(secret or self._resolver.tokens.default)
         except UnknownTokenError as error:
-            refused = f"denied {described(call.request)}"
-            self._judge.refusals.note_unknown(call.request.remote, refused, str(error))
+            log_line = f"denied {described(call.request)}"
+            self._resolver.refusals.note_unknown(call.request.remote, log_line, str(error))
             raise
 
     async def _note_hidden(self, call: ServerCall, app: str) -> None:
         """Record the missing permission if ACLs hide an application from the client."""
         bearer, need = (
-            await self._bearer(call),
+            await self._resolve_token(call),
             RequiredAccess(Resource.SERVICE, AccessLevel.READ, app.lower()),
         )
-        if self._judge is not None and not bearer.rights.allows(*need):
-            self._judge.hide(bearer, need, described(call.request))
+        if self._resolver is not None and not bearer.rights.allows(*need):
+            self._resolver.hide(bearer, need, described(call.request))
 
     async def _check_write(self, call: ServerCall, app: str) -> None:
-        bearer = await self._bearer(call)
+        bearer = await self._resolve_token(call)
         need = RequiredAccess(Resource.SERVICE, AccessLevel.WRITE, app.lower())
-        if self._judge is not None and not bearer.rights.allows(*need):
-            raise ApiError(403, self._judge.refuse(bearer, need, described(call.request)))
+        if self._resolver is not None and not bearer.rights.allows(*need):
+            raise ApiError(403, self._resolver.refuse(bearer, need, described(call.request)))
 
 
 def _found(is_there: bool) -> Response:

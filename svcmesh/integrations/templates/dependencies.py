@@ -51,18 +51,18 @@ class DependencyCache:
 
     def forget_others(self, asked: Set[Dependency] = frozenset()) -> None:
         """Stop watching all dependencies except those in `needed`."""
-        for question in self._tasks.keys() - asked:
-            self._tasks.pop(question).cancel()
-            self._known.pop(question, None)
-            self.failures.pop(question, None)
+        for dependency in self._tasks.keys() - asked:
+            self._tasks.pop(dependency).cancel()
+            self._known.pop(dependency, None)
+            self.failures.pop(dependency, None)
 
     async def _follow(self, question: Dependency) -> None:
-        asked = BlockingQuery(
+        query = BlockingQuery(
             self._transport, *question, _whole, CONFIG, call_timeout_s=CALL_S, rng=self._rng
         )
         while True:
             try:
-                value, _ = await asked.ask()
+                value, _ = await query.ask()
             except ClientClosedError:
                 return
             except ClientError as error:

@@ -73,7 +73,7 @@ class RunningHaproxy:
         self._leaving: dict[str, Leaving] = {}
         """The draining servers, by `BACKEND/NAME`."""
         self._draining: asyncio.Task[None] | None = None
-        self._talk = asyncio.Lock()
+        self._lock = asyncio.Lock()
         """Held during a sequence of related commands."""
 
     async def drained(self) -> None:
@@ -94,22 +94,22 @@ class RunningHaproxy:
             raise HaproxyError("lines other than server lines have changed")
         if any(line.split()[0] == "default-server" for line in rest_after):
             raise HaproxyError("new servers would not inherit the default-server options")
-        async with self._talk:
+        async with self._lock:
             # A draining server that returns is re-enabled immediately.
-            there = {name: one.server for name, one in self._leaving.items()} | dict(before)
-            if any(after[name].options != there[name].options for name in after.keys() & there):
+            current = {name: one.server for name, one in self._leaving.items()} | dict(before)
+            if any(after[name].options != current[name].options for name in after.keys() & current):
                 raise HaproxyError("options of a server have changed")
-            refusals = []
+            errors = []
             # Add servers before removing any, so that a backend is never empty in between.
             for name in (*after, *(name for name in before if name not in after)):
                 try:
-                    await self._bring(name, there.get(name), after.get(name))
+                    await self._update_server(name, current.get(name), after.get(name))
                 except RefusedError as error:
-                    refusals.append(error)
-            if refusals:
-                raise refusals[0]
+                    errors.append(error)
+            if errors:
+                raise errors[0]
 
-    async def _bring(self, name: str, old: Server | None, new: Server | None) -> None:
+    async def _update_server(self, name: str, old: Server | None, new: Server | None) -> None:
         """Add, update or remove one server. None means that it is absent."""
         if new is None:
             assert old is not None
@@ -119,23 +119,23 @@ class RunningHaproxy:
         else:
             if new.address != old.address:
                 address, _, port = new.address.rpartition(":")
-                await self._say(f"set server {name} addr {address} port {port}", "change")
+                await self._execute(f"set server {name} addr {address} port {port}", "change")
             if self._leaving.pop(name, None) is not None:
                 await self._enable(name, new)
 
     async def _add(self, name: str, server: Server) -> None:
         words = " ".join((server.address, *server.options))
-        await self._say(f"add server {name} {words}", "New server registered.")
+        await self._execute(f"add server {name} {words}", "New server registered.")
         if "check" in server.options:
-            await self._say(f"enable health {name}")
+            await self._execute(f"enable health {name}")
         await self._enable(name, server)
 
     async def _enable(self, name: str, server: Server) -> None:
         if "disabled" not in server.options:
-            await self._say(f"set server {name} state ready")
+            await self._execute(f"set server {name} state ready")
 
     async def _remove(self, name: str, server: Server) -> None:
-        await self._say(f"set server {name} state maint")
+        await self._execute(f"set server {name} state maint")
         self._leaving[name] = Leaving(server, asyncio.get_running_loop().time() + DRAIN_S)
         if self._draining is None:
             self._draining = asyncio.create_task(self._drain())
@@ -148,7 +148,7 @@ class RunningHaproxy:
             for name, one in [*self._leaving.items()]:
                 if one.ends_at > clock():
                     continue
-                async with self._talk:
+                async with self._lock:
                     # It may have come back while we waited.
                     if self._leaving.get(name) is one and await self._is_gone(name, one):
                         del self._leaving[name]
@@ -157,22 +157,22 @@ class RunningHaproxy:
     async def _is_gone(self, name: str, leaving: Leaving) -> bool:
         """Try to delete a server, closing any remaining connections. Return True if done."""
         try:
-            if (await self._ask(f"del server {name}")).startswith(NOT_LEAVING):
+            if (await self._request(f"del server {name}")).startswith(NOT_LEAVING):
                 return True
             if not leaving.is_shut:
                 leaving.is_shut = True
-                await self._ask(f"shutdown sessions server {name}")
+                await self._request(f"shutdown sessions server {name}")
         except HaproxyError as error:
             logger.debug("%s: %s", name, error)
         return False
 
-    async def _say(self, command: str, expected: str = "") -> None:
+    async def _execute(self, command: str, expected: str = "") -> None:
         """Run a command and require `expected` in its response, or by default no response."""
-        answer = await self._ask(command)
+        answer = await self._request(command)
         if expected not in answer or bool(answer) != bool(expected):
             raise RefusedError(f"{command}: {answer}")
 
-    async def _ask(self, command: str) -> str:
+    async def _request(self, command: str) -> str:
         try:
             async with asyncio.timeout(ANSWER_S):
                 reader, writer = await asyncio.open_unix_connection(self._socket)

@@ -72,7 +72,7 @@ class Template:
         self._answers = answers
         self.asked: set[Dependency] = set()
         """The dependencies that the latest rendering used."""
-        self._is_whole = True
+        self._is_complete = True
         self._left_out: dict[str, set[str]] = {}
         """The skipped instances by service. Each is logged when it first appears."""
         environment = jinja2.Environment(
@@ -115,21 +115,21 @@ class Template:
         Raises:
             TemplateError: Rendering failed with complete data.
         """
-        self.asked, self._is_whole = set(), True
+        self.asked, self._is_complete = set(), True
         try:
             text = self._template.render()
         except Exception as error:
             # Errors are meaningless while some data is still missing.
-            if not self._is_whole:
+            if not self._is_complete:
                 return None
             raise TemplateError(f"{self._path}: {error}") from error
-        return text if self._is_whole else None
+        return text if self._is_complete else None
 
-    def _ask(self, path: str, *query: tuple[str, str]) -> Any:  # noqa: ANN401  # JSON
-        question = Dependency(path, query)
-        self.asked.add(question)
-        value, is_known = self._answers.get(question)
-        self._is_whole &= is_known
+    def _fetch(self, path: str, *query: tuple[str, str]) -> Any:  # noqa: ANN401  # JSON
+        dependency = Dependency(path, query)
+        self.asked.add(dependency)
+        value, is_known = self._answers.get(dependency)
+        self._is_complete &= is_known
         return value
 
     # -- what templates call ----------------------------------------------------------------
@@ -138,56 +138,58 @@ class Template:
         query = ServiceQuery(name, tags=(tag,) if tag else (), health=health)
         if health not in ("passing", "usable", "any"):
             raise ValueError(f'health must be "passing", "usable" or "any", not "{health}"')
-        answer = self._ask(f"/v1/health/service/{path_segment(name)}", *query.parameters())
+        answer = self._fetch(f"/v1/health/service/{path_segment(name)}", *query.parameters())
         found = query.read([] if answer is None else answer)
         entries = [_entry(one) for one in sorted(found, key=lambda one: (one.node, one.id))]
-        taken = [one for one in entries if HOST.fullmatch(one.address)]
-        self._remark(name, "no address", entries, taken)
-        return taken
+        usable = [entry for entry in entries if HOST.fullmatch(entry.address)]
+        self._log_skipped(name, "no address", entries, usable)
+        return usable
 
     def _servers(self, name: str, tag: str = "", health: Health = "passing") -> list[ServiceEntry]:
         """Return the instances with an IP address and a port, as load balancers require."""
         entries = self._service(name, tag, health)
-        taken = [
-            replace(one, address=address)
-            for one in entries
-            if (address := spell_address(one.address)) and 0 < one.port <= PORT_MAX
+        usable = [
+            replace(entry, address=address)
+            for entry in entries
+            if (address := spell_address(entry.address)) and 0 < entry.port <= PORT_MAX
         ]
-        self._remark(f"servers of {name}", "no IP address with a port", entries, taken)
-        return taken
+        self._log_skipped(f"servers of {name}", "no IP address with a port", entries, usable)
+        return usable
 
-    def _remark(
-        self, what: str, why: str, found: list[ServiceEntry], taken: list[ServiceEntry]
+    def _log_skipped(
+        self, what: str, why: str, found: list[ServiceEntry], usable: list[ServiceEntry]
     ) -> None:
         """Log the instances that are skipped for the first time."""
         left_out = {f"{one.id} on {one.node}" for one in found}
-        left_out -= {f"{one.id} on {one.node}" for one in taken}
-        if news := sorted(left_out - self._left_out.get(what, set())):
-            logger.warning("%s: skipped instances with %s: %.500s", what, why, ", ".join(news))
+        left_out -= {f"{one.id} on {one.node}" for one in usable}
+        if newly_skipped := sorted(left_out - self._left_out.get(what, set())):
+            logger.warning(
+                "%s: skipped instances with %s: %.500s", what, why, ", ".join(newly_skipped)
+            )
         self._left_out[what] = left_out
 
     def _services(self) -> dict[str, list[str]]:
-        found = self._ask("/v1/catalog/services") or {}
+        found = self._fetch("/v1/catalog/services") or {}
         return {name: sorted(found[name] or ()) for name in sorted(found)}
 
     def _nodes(self) -> list[dict[str, Any]]:
-        found = self._ask("/v1/catalog/nodes") or []
+        found = self._fetch("/v1/catalog/nodes") or []
         return [
             {"name": one["Node"], "address": one["Address"], "meta": one.get("Meta") or {}}
             for one in sorted(found, key=lambda one: str(one["Node"]))
         ]
 
     def _key(self, name: str, default: str | None = None) -> str:
-        found = self._ask(key_path(name))
+        found = self._fetch(key_path(name))
         if found:
             return _value(found[0])
-        if default is None and self._is_whole:
+        if default is None and self._is_complete:
             raise LookupError(f"key {name} does not exist and has no default")
         return default or ""
 
     def _tree(self, prefix: str) -> list[Pair]:
         start = f"{prefix.strip('/')}/" if prefix.strip("/") else ""
-        found = self._ask(key_path(start), ("recurse", ""), ("exact", "")) or []
+        found = self._fetch(key_path(start), ("recurse", ""), ("exact", "")) or []
         pairs = [Pair(one["Key"].removeprefix(start), _value(one)) for one in found]
         return [one for one in pairs if one.key and not one.key.endswith("/")]
 

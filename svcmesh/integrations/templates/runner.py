@@ -90,7 +90,7 @@ class TemplateRunner:
         left = dict(self._jobs)
         while left:
             self._changed.clear()
-            for job in [job for job in left if await self._keep(job)]:
+            for job in [job for job in left if await self._update_file(job)]:
                 del left[job]
             await self._run_pending()
             failures = self._answers.failures.keys()
@@ -109,7 +109,7 @@ class TemplateRunner:
         while True:
             self._changed.clear()
             for job in self._jobs:
-                await self._keep(job)
+                await self._update_file(job)
             await self._run_pending()
             self._answers.forget_others(
                 {question for one in self._jobs.values() for question in one.asked}
@@ -123,7 +123,7 @@ class TemplateRunner:
                 # Batch a burst of changes.
                 await asyncio.sleep(self._wait_s)
 
-    async def _keep(self, job: Job) -> bool:
+    async def _update_file(self, job: Job) -> bool:
         """Update a job's file, logging any error. Return False if data is still missing."""
         try:
             text = self._jobs[job].make()
@@ -154,20 +154,20 @@ class TemplateRunner:
         was_pending = job in self._pending
         if old == content:
             return
-        beside = target.with_name(f".{target.name}.new")
+        temporary = target.with_name(f".{target.name}.new")
         try:
-            _write(beside, content, like=target)
+            _write(temporary, content, like=target)
             if self._check:
-                await _run(self._check.replace("%s", shlex.quote(str(beside))))
+                await _run(self._check.replace("%s", shlex.quote(str(temporary))))
             if job.command:
                 marker.touch()
-            os.replace(beside, target)
+            os.replace(temporary, target)
         except OSError:
             if not was_pending:
                 marker.unlink(missing_ok=True)
             raise
         finally:
-            beside.unlink(missing_ok=True)
+            temporary.unlink(missing_ok=True)
         logger.info("wrote %s", target)
         if self._haproxy is not None and old is not None and not was_pending:
             try:

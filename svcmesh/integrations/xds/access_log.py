@@ -187,5 +187,5 @@ class AccessLogStream:
         return report.tls_failure[:TEXT_MAX]
 
     def _note_denial(self, caller: str, reason: str, report: Report) -> None:
-        refusal = DeniedConnections(1, time.time(), report.address, self._proxy)
-        self._seen.note(caller, self._service, ConnectionStats(refused={reason: refusal}))
+        denial = DeniedConnections(1, time.time(), report.address, self._proxy)
+        self._seen.note(caller, self._service, ConnectionStats(refused={reason: denial}))

@@ -38,11 +38,11 @@ class Callers(Struct, frozen=True):
     def from_intentions(cls, intentions: Iterable[Intention], *, default: bool) -> "Callers":
         """Evaluate `intentions`, which are in order of precedence."""
         named, wildcard_id = dict[str, Intention](), ""
-        for one in intentions:
-            if one.source == ALL:
-                default, wildcard_id = one.action == ALLOW, one.id
+        for intention in intentions:
+            if intention.source == ALL:
+                default, wildcard_id = intention.action == ALLOW, intention.id
                 break
-            named.setdefault(one.source.lower(), one)
+            named.setdefault(intention.source.lower(), intention)
         exceptions = {
             name: one.id for name, one in named.items() if (one.action == ALLOW) != default
         }

@@ -253,7 +253,7 @@ class Connection(asyncio.Protocol):
 
     def resume_writing(self) -> None:
         self._is_paused = False
-        self._go_on()
+        self._resume()
 
     def data_received(self, data: bytes) -> None:
         try:
@@ -307,7 +307,7 @@ class Connection(asyncio.Protocol):
             sent += size
         del unsent[:sent]
 
-    def _go_on(self) -> None:
+    def _resume(self) -> None:
         for stream, call in [*self._calls.items()]:
             self.send_some(stream, call)
             if call.is_room:
@@ -332,7 +332,7 @@ class Connection(asyncio.Protocol):
             case h2.events.StreamReset(stream_id=int(stream)):
                 self._forget(stream)
             case h2.events.WindowUpdated() | h2.events.RemoteSettingsChanged():
-                self._go_on()
+                self._resume()
             case h2.events.ConnectionTerminated():
                 self._transport.close()
             case _:
@@ -357,8 +357,8 @@ class Connection(asyncio.Protocol):
 
     def _end(self, stream: int, status: int, reason: str = "") -> None:
         """Close a call, or reject one that was never opened."""
-        told = quote(reason, safe=_READABLE, errors="replace")
-        headers = [("grpc-status", str(status)), ("grpc-message", told)]
+        escaped = quote(reason, safe=_READABLE, errors="replace")
+        headers = [("grpc-status", str(status)), ("grpc-message", escaped)]
         if stream not in self._calls:
             headers = [(":status", "200"), ("content-type", "application/grpc"), *headers]
         self._h2.send_headers(stream, headers, end_stream=True)

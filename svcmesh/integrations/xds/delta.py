@@ -43,11 +43,11 @@ class DeltaStream:
 
     def __init__(self, call: Call, endpoints: ServiceEndpoints, proxies: Proxies | None) -> None:
         self._call = call
-        self._asked: dict[str, frozenset[str]] = {}
+        self._subscribed: dict[str, frozenset[str]] = {}
         """Subscribed names by resource type."""
-        self._has: dict[str, dict[str, str]] = {}
+        self._client_versions: dict[str, dict[str, str]] = {}
         """The client's resource versions, by type and name."""
-        self._answers = 0
+        self._response_count = 0
         self._answered: set[str] = set()
         """The types for which a response has been sent."""
         self._inner = DiscoveryStream(Translated(call, self._send), endpoints, proxies)
@@ -63,15 +63,15 @@ class DeltaStream:
         if type_url not in KNOWN:
             self._inner.take(Request(type_url, frozenset(), ""))
             return
-        if type_url not in self._asked:
-            self._has[type_url] = has
-        names = (self._asked.get(type_url, frozenset()) | more) - less
-        self._asked[type_url] = names
+        if type_url not in self._subscribed:
+            self._client_versions[type_url] = has
+        names = (self._subscribed.get(type_url, frozenset()) | more) - less
+        self._subscribed[type_url] = names
         if why and type_url == LISTENER:
             # It is unknown which listeners were applied, so the next response has all of them.
-            self._has[type_url] = dict.fromkeys(self._has[type_url], "")
+            self._client_versions[type_url] = dict.fromkeys(self._client_versions[type_url], "")
         for name in less:
-            self._has[type_url].pop(name, None)
+            self._client_versions[type_url].pop(name, None)
         self._inner.take(Request(type_url, names, why, node, bool(has)))
 
     def go_on(self) -> None:
@@ -85,7 +85,7 @@ class DeltaStream:
     def _send(self, answer: bytes) -> None:
         """Convert a state-of-the-world response to a delta, and send it if needed."""
         type_url = text_untrusted(answer, 4)
-        had, has = self._has[type_url], dict[str, str]()
+        had, has = self._client_versions[type_url], dict[str, str]()
         parts = list[bytes]()
         for packed in inside_untrusted(answer, 2):
             name = text_untrusted(packed, 2, 1)
@@ -94,20 +94,20 @@ class DeltaStream:
                 parts.append(resource(name, version, packed))
         if type_url == CLUSTER:
             # Envoy activates a cluster only after it receives its endpoints again.
-            self._has.get(ENDPOINTS, {}).clear()
+            self._client_versions.get(ENDPOINTS, {}).clear()
         gone = had.keys() - has.keys() if type_url in WHOLE else ()
-        self._has[type_url] = has if type_url in WHOLE else had | has
+        self._client_versions[type_url] = has if type_url in WHOLE else had | has
         # The client waits for a first response, even an empty one.
         if parts or gone or type_url not in self._answered:
             self._answered.add(type_url)
-            self._answers += 1
+            self._response_count += 1
             self._call.send(
                 b"".join(
                     (
-                        text(1, str(self._answers)),
+                        text(1, str(self._response_count)),
                         *parts,
                         text(4, type_url),
-                        text(5, str(self._answers)),
+                        text(5, str(self._response_count)),
                         *(text(6, name) for name in sorted(gone)),
                     )
                 )

@@ -76,7 +76,7 @@ class ServiceEndpoints:
         """By name and token."""
         self._versions = count(1)
         self._tasks = BackgroundTasks()
-        instances.listen(self._look_again)
+        instances.listen(self._refresh_all)
 
     async def close(self) -> None:
         """Stop updating all subscriptions."""
@@ -85,7 +85,7 @@ class ServiceEndpoints:
     def reconfigure(self, config: AgentConfig) -> None:
         """Apply `dns.only_passing` from `config` and refresh all subscriptions."""
         self._instances.only_passing = config.dns.only_passing
-        self._look_again()
+        self._refresh_all()
 
     def service(self, name: str) -> ServiceName | None:
         """Parse a DNS-style service name, or return None if it does not name a service.
@@ -108,7 +108,7 @@ class ServiceEndpoints:
         return found
 
     def follow(
-        self, name: str, tell: Callable[[Followed], None], token: str = ""
+        self, name: str, on_update: Callable[[Followed], None], token: str = ""
     ) -> Followed | None:
         """Call `on_update` whenever the endpoints of `name` change. Return the subscription.
 
@@ -127,22 +127,22 @@ class ServiceEndpoints:
                 text = f"all clients together can watch at most {FOLLOWED_MAX} services"
                 raise CallError(RESOURCE_EXHAUSTED, text, bound="followed")
             followed = self._followed[name, token] = Followed(name, found, token)
-            followed.keeping = self._tasks.spawn(self._keep(followed))
-        followed.followers[tell] = None
+            followed.keeping = self._tasks.spawn(self._publish_changes(followed))
+        followed.followers[on_update] = None
         return followed
 
-    def leave(self, followed: Followed, tell: Callable[[Followed], None]) -> None:
+    def leave(self, followed: Followed, on_update: Callable[[Followed], None]) -> None:
         """Remove a subscriber, and stop the subscription if it was the last one."""
-        followed.followers.pop(tell, None)
+        followed.followers.pop(on_update, None)
         if not followed.followers:
             del self._followed[followed.name, followed.token]
             followed.keeping.cancel()
 
-    def _look_again(self) -> None:
+    def _refresh_all(self) -> None:
         for followed in self._followed.values():
             followed.has_changed.set()
 
-    async def _keep(self, followed: Followed) -> None:
+    async def _publish_changes(self, followed: Followed) -> None:
         """Publish the subscription's endpoints now and after every change, until canceled."""
         clock, index, rested_at = asyncio.get_running_loop().time, 0, 0.0
         is_noted = False
@@ -181,7 +181,7 @@ class ServiceEndpoints:
         if packed != followed.packed:
             followed.packed = packed
             followed.response = response(ENDPOINTS, (packed,), version=next(self._versions))
-            await in_turns(_tell(followed))
+            await in_turns(_notify(followed))
 
 
 def _pack(followed: Followed, found: Found) -> Generator[None, None, bytes]:
@@ -201,16 +201,18 @@ def _pack(followed: Followed, found: Found) -> Generator[None, None, bytes]:
         known = endpoints.get((spelled, port))
         if known is None or known[0] < weight:
             endpoints[spelled, port] = weight, endpoint(spelled, port, weight)
-    if news := sorted(left_out - followed.left_out):
+    if newly_skipped := sorted(left_out - followed.left_out):
         why = "xDS requires an IP address and a port"
-        logger.warning("%s: instances skipped, as %s: %.500s", followed.name, why, ", ".join(news))
+        logger.warning(
+            "%s: instances skipped, as %s: %.500s", followed.name, why, ", ".join(newly_skipped)
+        )
     followed.left_out = left_out
     packed = (one for _, one in endpoints.values())
     return assignment(followed.name, locality(found.datacenter), packed)
 
 
-def _tell(followed: Followed) -> Generator[None, None, None]:
-    for tell in [*followed.followers]:
-        if tell in followed.followers:
-            tell(followed)
+def _notify(followed: Followed) -> Generator[None, None, None]:
+    for on_update in [*followed.followers]:
+        if on_update in followed.followers:
+            on_update(followed)
         yield

@@ -122,14 +122,14 @@ class Instances:
 
         `external` takes precedence for the datacenters that it serves.
         """
-        self._view, self._judge, self._readiness = view, judge, readiness
+        self._view, self._resolver, self._readiness = view, judge, readiness
         self._queries, self._others, self._external = queries, others, external
         self._datacenter = view.datacenter.lower()
         self.only_passing = config.dns.only_passing
 
     def listen(self, on_change: Callable[[], None]) -> None:
         """Call `on_change` on changes that no catalog topic covers, such as ACL changes."""
-        for source in self._judge, self._external:
+        for source in self._resolver, self._external:
             if source is not None:
                 source.listen(on_change)
         self._readiness.when_ready(on_change)
@@ -139,7 +139,7 @@ class Instances:
         """The polling interval for tokens and external queries; None if none is needed."""
         if self._external is not None:
             return self._external.query_interval_s
-        return None if self._judge is None else TOKEN_S
+        return None if self._resolver is None else TOKEN_S
 
     def topics(self, name: ServiceName | QueryName) -> tuple[Topic, ...]:
         """Return the catalog topics that the instances of `name` depend on."""
@@ -168,19 +168,19 @@ class Instances:
         Raises:
             SvcmeshError: The token is unknown or cannot be resolved now.
         """
-        if self._judge is None:
+        if self._resolver is None:
             return EVERYTHING
         if token:
-            return (await self._judge.find(token)).rights
-        if self._judge.by_default is None:
+            return (await self._resolver.find(token)).rights
+        if self._resolver.by_default is None:
             raise AclUnavailableError
-        return self._judge.by_default
+        return self._resolver.by_default
 
     def note_unknown(self, name: str, error: UnknownTokenError) -> None:
         """Log that a client subscribed to `name` with an unknown ACL token."""
-        assert self._judge is not None
+        assert self._resolver is not None
         what = f"denied an xDS subscription to {name}"
-        self._judge.refusals.note_unknown("xDS", what, str(error))
+        self._resolver.refusals.note_unknown("xDS", what, str(error))
 
     async def find(self, name: ServiceName | QueryName, token: str, index: int) -> Found:
         """Return the instances of `name` that `token` is allowed to read.
@@ -196,7 +196,7 @@ class Instances:
         if datacenter != self._datacenter:
             if isinstance(name, QueryName):
                 return await self._execute_there(name.query, datacenter, token)
-            return await self._ask_others(name, datacenter, token)
+            return await self._find_remote(name, datacenter, token)
         # An empty result from an incomplete catalog would break calls that currently succeed.
         if not self._readiness.is_ready:
             raise SvcmeshError("the catalog is not in sync yet")
@@ -209,23 +209,27 @@ class Instances:
     async def _note_hidden(self, service: ServiceName, token: str, rights: Authorizer) -> None:
         """Record the missing permission if ACLs make a service look empty."""
         need = ResultFilter(rights).missing_for_all(self._view.service(service.service))
-        if need is None or self._judge is None:
+        if need is None or self._resolver is None:
             return
         what = f"an xDS client of {service.service.removeprefix(CONNECT)}"
         if token:
-            await self._judge.hide_from_token(token, need, what)
+            await self._resolver.hide_from_token(token, need, what)
         else:
-            self._judge.hide_by_default(need, what)
+            self._resolver.hide_by_default(need, what)
 
     def _in_catalog(self, service: ServiceName, rights: Authorizer) -> Iterator[Instance | None]:
         tags = () if service.tag is None else (service.tag,)
-        sees = ResultFilter(rights).instances
+        is_readable = ResultFilter(rights).instances
         for row in self._view.service(service.service):
             # The instance may have been removed since the iteration started.
-            is_there = row.node.is_shown and has_tags(row, tags) and (sees is None or sees(row))
-            yield _instance(row) if is_there and self._is_well(row) else None
+            is_visible = (
+                row.node.is_shown
+                and has_tags(row, tags)
+                and (is_readable is None or is_readable(row))
+            )
+            yield _instance(row) if is_visible and self._is_healthy(row) else None
 
-    async def _ask_others(self, service: ServiceName, datacenter: str, token: str) -> Found:
+    async def _find_remote(self, service: ServiceName, datacenter: str, token: str) -> Found:
         """Look up a remote service through the DNS cache, which watches it for changes."""
         found: ServicePool | Lost | ToFetch[ServicePool] = Lost.UNKNOWN
         if self._others is not None:
@@ -245,7 +249,7 @@ class Instances:
 
         Executing it by name returns ordinary instances, so a second request gets the mesh ones.
         """
-        self._ask_by(token)
+        self._use_token(token)
         failover = self._queries.failover
         try:
             query = (await failover.execute_named(datacenter, name, client="")).query
@@ -258,20 +262,20 @@ class Instances:
             raise SvcmeshError(f"datacenter {datacenter} does not respond")
         return Found(datacenter, map(_instance, _sorted(found.rows)), again_s=REMOTE_S)
 
-    def _ask_by(self, token: str) -> None:
+    def _use_token(self, token: str) -> None:
         """Set the ACL token for this task's requests to remote datacenters."""
-        if self._judge is not None:
-            TOKEN.set(token or self._judge.tokens.default or ANONYMOUS)
+        if self._resolver is not None:
+            TOKEN.set(token or self._resolver.tokens.default or ANONYMOUS)
 
     async def _execute(self, name: str, token: str, rights: Authorizer) -> Found:
-        self._ask_by(token)
+        self._use_token(token)
         try:
             found = await self._queries.execute(name, QuerySource(rights=rights), is_connect=True)
         except QueryNotFoundError:
             return Found(self._view.datacenter, (), rights)  # Until the query is created.
-        again_s = TOKEN_S if found.query.token and self._judge else None
-        is_ours = found.rows and found.datacenter.lower() == self._datacenter
-        if has_failover(found.query) and not is_ours:
+        again_s = TOKEN_S if found.query.token and self._resolver else None
+        is_local = found.rows and found.datacenter.lower() == self._datacenter
+        if has_failover(found.query) and not is_local:
             again_s = REMOTE_S
         return Found(found.datacenter, map(_instance, _sorted(found.rows)), rights, again_s)
 
@@ -285,7 +289,7 @@ class Instances:
     ) -> Found:
         if isinstance(name, ServiceName):
             rows, index = await external.instances(name, datacenter, token, index)
-            healthy = [_instance(row) for row in _sorted(rows) if self._is_well(row)]
+            healthy = [_instance(row) for row in _sorted(rows) if self._is_healthy(row)]
             return Found(datacenter, healthy, again_s=0.0, index=index)
         result = await external.execute_query(name.query, datacenter, token)
         if result is None:
@@ -299,7 +303,7 @@ class Instances:
         except (QueryNotFoundError, QueryError):
             return ""
 
-    def _is_well(self, row: ServiceRow) -> bool:
+    def _is_healthy(self, row: ServiceRow) -> bool:
         is_critical = instance_status(row) is HealthStatus.CRITICAL
         return not is_critical and (not self.only_passing or is_passing(row))
 

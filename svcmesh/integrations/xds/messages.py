@@ -31,7 +31,7 @@ _CONNECTION_MANAGER: Final = (
 )
 _ROUTER: Final = f"{_TYPES}extensions.filters.http.router.v3.Router"
 
-ENDPOINTS_KEPT: Final = 16_384
+ENDPOINT_CACHE_SIZE: Final = 16_384
 """Encoded endpoints are cached because most stay the same when one instance changes."""
 
 _EDS: Final = 3
@@ -70,8 +70,8 @@ def refusal_untrusted(request: bytes, field: int) -> str:
     Raises:
         MessageError: The field is malformed.
     """
-    refusal = next(inside_untrusted(request, field), None)
-    return "" if refusal is None else text_untrusted(refusal, 2) or "rejected without a reason"
+    detail = next(inside_untrusted(request, field), None)
+    return "" if detail is None else text_untrusted(detail, 2) or "rejected without a reason"
 
 
 def response(type_url: str, resources: Iterable[bytes], *, version: int) -> bytes:
@@ -110,7 +110,7 @@ def locality(datacenter: str) -> bytes:
     return message(1, text(1, datacenter)) + message(3, number(1, 1))
 
 
-@lru_cache(maxsize=ENDPOINTS_KEPT)
+@lru_cache(maxsize=ENDPOINT_CACHE_SIZE)
 def endpoint(address: str, port: int, weight: int) -> bytes:
     """Encode one `LbEndpoint` field. `address` must be an IP address."""
     at = message(1, message(1, text(2, address), number(3, port)))

@@ -63,9 +63,9 @@ from svcmesh.services.probes.localnet import is_local_address
 
 logger = logging.getLogger("agent.xds")
 
-Asked = Mapping[str, frozenset[str]]
+Subscriptions = Mapping[str, frozenset[str]]
 """Subscribed names by resource type. An empty set means all resources of that type."""
-Make = Callable[[str, Asked], Awaitable[Resources]]
+BuildResources = Callable[[str, Subscriptions], Awaitable[Resources]]
 """Builds a client's resources from its token and subscriptions."""
 ServiceOf = Callable[[str], ServiceName | None]
 
@@ -93,8 +93,8 @@ class Proxies:
         node_name: str,
     ) -> None:
         """`instances` resolves prepared queries to their services."""
-        self._running, self._view, self.mesh, self._judge = running, view, mesh, judge
-        self._instances, self._concerns = instances, AffectedServices(mesh.known)
+        self._running, self._view, self.mesh, self._resolver = running, view, mesh, judge
+        self._instances, self._affected = instances, AffectedServices(mesh.known)
         self._topics = node_topic(node_name), QUERIES
         self._tasks = BackgroundTasks()
         self.failures = SidecarFailures(lambda id_: self.find(id_) is not None, time.monotonic)
@@ -142,9 +142,9 @@ class Proxies:
         `on_clusters` is called each time clusters are sent to the client.
         """
         node = request.node
-        make: Make = GrpcMaker(self, node, service_of, self._view.datacenter).make
+        make: BuildResources = GrpcMaker(self, node, service_of, self._view.datacenter).make
         if self.find(node) is not None:
-            make = SidecarMaker(self, node).make
+            make = SidecarBuilder(self, node).make
         elif request.type_url not in TYPES or not any(map(is_of_mesh, request.names)):
             return None
         stream = MeshStream(self, call, node, make, on_clusters)
@@ -161,12 +161,12 @@ class Proxies:
         Raises:
             SvcmeshError: There is no CA yet, or the token may not read the service's intentions.
         """
-        token = "" if self._judge is None else self._judge.tokens.default
+        token = "" if self._resolver is None else self._resolver.tokens.default
         table = await self.mesh.known.use(service, token)
         authority = table.authority
         if authority is None:
             raise SvcmeshError("the service mesh has no certificate authority yet")
-        rights = EVERYTHING if self._judge is None else self._judge.by_default
+        rights = EVERYTHING if self._resolver is None else self._resolver.by_default
         if rights is None or not rights.allows(Resource.INTENTION, AccessLevel.READ, service):
             # Without the intentions, no caller can be allowed.
             raise SvcmeshError(f"the default token may not read the intentions of {service}")
@@ -179,11 +179,11 @@ class Proxies:
             CallError: The token is unknown or lacks the permission.
             AclUnavailableError: The token cannot be resolved now.
         """
-        if self._judge is None:
+        if self._resolver is None:
             return
         need = RequiredAccess(Resource.SERVICE, AccessLevel.WRITE, service)
         try:
-            bearer = await self._judge.find(token)
+            bearer = await self._resolver.find(token)
             is_allowed = await decided(lambda: bearer.rights.allows(*need))
         except AclUnavailableError:
             # Accept the token that obtained the certificate, so a host can start without servers.
@@ -193,10 +193,10 @@ class Proxies:
             raise
         except UnknownTokenError as error:
             sidecar = f"a sidecar of {service:.200}"
-            self._judge.refusals.note_unknown(sidecar, f"denied {sidecar}", str(error))
+            self._resolver.refusals.note_unknown(sidecar, f"denied {sidecar}", str(error))
             raise CallError(PERMISSION_DENIED, str(error)) from None
         if not is_allowed:
-            why = self._judge.refuse(bearer, need, f"a sidecar of {service}")
+            why = self._resolver.refuse(bearer, need, f"a sidecar of {service}")
             raise CallError(PERMISSION_DENIED, why)
 
     async def sidecar(self, record: MeshServiceRecord, token: str) -> tuple[Sidecar, Callers]:
@@ -231,7 +231,7 @@ class Proxies:
         record = self.find(node)
         service = node if record is None else record.stands_for
         watches = (
-            self._concerns.watch(service, on_change),
+            self._affected.watch(service, on_change),
             self.mesh.leaves.watch(service, on_change),
             self.mesh.drains.watch(node, on_change),
             partial(self._view.cancel_watch, self._view.watch(self._topics, on_change)),
@@ -255,7 +255,7 @@ class GrpcMaker:
         self._generations = proxies.mesh.drains.generations(self._drain_key)
         self._callers: Callers | None = None
 
-    async def make(self, _: str, asked: Asked) -> Resources:
+    async def make(self, _: str, asked: Subscriptions) -> Resources:
         authority, callers = await self._proxies.grpc_inputs(self._service)
         routes = asked.get(ROUTE, ())
         if routes and self._callers is not None and callers.revokes(self._callers):
@@ -297,7 +297,7 @@ class _Inputs(NamedTuple):
     generations: Generations
 
 
-class SidecarMaker:
+class SidecarBuilder:
     """Builds one sidecar's xDS resources, and rebuilds them only when their inputs change.
 
     Most mesh changes affect few of a host's sidecars.
@@ -305,11 +305,11 @@ class SidecarMaker:
 
     def __init__(self, proxies: Proxies, proxy_id: str) -> None:
         self._proxies, self._proxy_id = proxies, proxy_id
-        self._made_of: _Inputs | None = None
-        self._made: Resources = {}
+        self._inputs: _Inputs | None = None
+        self._resources: Resources = {}
         self._ignored: list[str] = []
 
-    async def make(self, token: str, _: Asked) -> Resources:
+    async def make(self, token: str, _: Subscriptions) -> Resources:
         """Authorize `token` and return the sidecar's current xDS resources.
 
         Raises:
@@ -327,16 +327,16 @@ class SidecarMaker:
         self._proxies.failures.note_authorized(self._proxy_id)
         leaves = self._proxies.mesh.leaves
         leaf = leaves.get(record.stands_for)
-        if leaf is None or self._made_of is None or leaf.index != self._made_of.leaf.index:
+        if leaf is None or self._inputs is None or leaf.index != self._inputs.leaf.index:
             # From now on, this token renews the certificate.
             leaf = await leaves.find(record.stands_for, token)
         sidecar, callers = await self._proxies.sidecar(record, token)
         generations = self._proxies.mesh.drains.drain_denied(self._proxy_id, callers.allows)
         inputs = _Inputs(sidecar, leaf, callers, generations)
-        if inputs != self._made_of:
+        if inputs != self._inputs:
             self._log_ignored(sidecar)
-            self._made, self._made_of = self._build(inputs), inputs
-        return self._made
+            self._resources, self._inputs = self._build(inputs), inputs
+        return self._resources
 
     def _log_ignored(self, sidecar: Sidecar) -> None:
         if (ignored := sidecar.without_effect) != self._ignored:
@@ -346,17 +346,17 @@ class SidecarMaker:
 
     def _build(self, inputs: _Inputs) -> Resources:
         sidecar, leaf, callers, generations = inputs
-        before, made = self._made_of, dict(self._made)
+        before, resources = self._inputs, dict(self._resources)
         if before is None or sidecar != before.sidecar:
-            made[CLUSTER] = clusters(sidecar)
+            resources[CLUSTER] = clusters(sidecar)
         if before is None or (sidecar, generations) != (before.sidecar, before.generations):
-            made[LISTENER] = listeners(sidecar, generations)
+            resources[LISTENER] = listeners(sidecar, generations)
         domain = sidecar.authority.trust_domain
         roots = [root.certificate for root in sidecar.authority.roots]
         matchers = certificate_matchers(callers, domain)
-        made[SECRET] = secrets(leaf.leaf.chain, leaf.key, roots, matchers)
-        made[ROUTE] = inbound_routes(sidecar, rbac_rules(callers, domain))
-        return made
+        resources[SECRET] = secrets(leaf.leaf.chain, leaf.key, roots, matchers)
+        resources[ROUTE] = inbound_routes(sidecar, rbac_rules(callers, domain))
+        return resources
 
 
 @lru_cache(maxsize=1000)
@@ -393,14 +393,14 @@ class MeshStream:
         proxies: Proxies,
         call: ResponseStream,
         node: str,
-        make: Make,
+        make: BuildResources,
         on_clusters: Callable[[], None],
     ) -> None:
         """`node` is the client's node ID, and `make` builds its resources."""
         self._proxies, self._call, self._node, self._make = proxies, call, node, make
         self._on_clusters = on_clusters
         self._changed = asyncio.Event()
-        self._asked: dict[str, frozenset[str]] = {}
+        self._subscribed: dict[str, frozenset[str]] = {}
         """Subscribed names by resource type. An empty set means all."""
         self._sent: dict[str, Mapping[str, bytes]] = {}
         self._versions = count(1)
@@ -410,7 +410,7 @@ class MeshStream:
 
     def ask(self, type_url: str, names: frozenset[str]) -> None:
         """Replace the client's subscription for a resource type, and schedule a response."""
-        self._asked[type_url] = names
+        self._subscribed[type_url] = names
         self._sent.pop(type_url, None)
         self._changed.set()
 
@@ -437,35 +437,35 @@ class MeshStream:
 
     async def run(self) -> None:
         """Send the resources now and after each change, until the stream closes."""
-        complaint = ""
+        last_error = ""
         while self._is_open:
             self._changed.clear()
             # Start watching before the build, which may miss concurrent changes.
             with self._proxies.watching(self._node, self._changed.set):
                 wait_s = self._proxies.look_s
                 try:
-                    self._tell(await self._make(self._call.token, self._asked))
+                    self._send_changed(await self._make(self._call.token, self._subscribed))
                 except CallError as error:
                     self._call.end(error.status, str(error))
                     return
                 except SvcmeshError as error:
                     # The client keeps its current configuration.
                     wait_s = RETRY_S
-                    if str(error) != complaint:
-                        complaint = str(error)
+                    if str(error) != last_error:
+                        last_error = str(error)
                         logger.warning(
-                            "xDS client %.100s receives no updates: %s", self._node, complaint
+                            "xDS client %.100s receives no updates: %s", self._node, last_error
                         )
                 await is_set_within(self._changed, wait_s)
             await asyncio.sleep(BURST_S)
 
-    def _tell(self, made: Resources) -> None:
+    def _send_changed(self, resources: Resources) -> None:
         for type_url in TYPES:
-            names = self._asked.get(type_url)
+            names = self._subscribed.get(type_url)
             if names is None or not self._is_open or not self._call.is_room:
                 continue
             found = {
-                name: one for name, one in made[type_url].items() if not names or name in names
+                name: one for name, one in resources[type_url].items() if not names or name in names
             }
             if self._sent.get(type_url) != found:
                 self._sent[type_url] = found

@@ -81,12 +81,12 @@ class Sidecar(Struct, frozen=True):
     def upstreams(self) -> list[Upstream]:
         """The usable upstreams. Of several with the same local address, the last one is used."""
         found, uses = [], Counter[str]()
-        for (host, port), one in self._by_local_address().items():
-            name, is_query = one["DestinationName"], one["DestinationType"] == QUERY
+        for (host, port), definition in self._by_local_address().items():
+            name, is_query = definition["DestinationName"], definition["DestinationType"] == QUERY
             service = self.queries[name] if is_query else name
             if not service:
                 continue
-            datacenter = one.get("Datacenter")
+            datacenter = definition.get("Datacenter")
             labels = (name, "query") if is_query else (name, "connect", datacenter)
             endpoints = ".".join(filter(None, labels))
             uses[endpoints] += 1
@@ -98,8 +98,8 @@ class Sidecar(Struct, frozen=True):
                     endpoints if uses[endpoints] == 1 else f"{endpoints}~{uses[endpoints]}",
                     host,
                     port,
-                    self._protocol(one, service),
-                    parse_settings(one.get("Config", {}), OF_UPSTREAM)[0],
+                    self._protocol(definition, service),
+                    parse_settings(definition.get("Config", {}), OF_UPSTREAM)[0],
                 )
             )
         return found

@@ -57,15 +57,15 @@ class DiscoveryStream:
         self, call: ResponseStream, endpoints: ServiceEndpoints, proxies: Proxies | None
     ) -> None:
         self._call, self._endpoints, self._proxies = call, endpoints, proxies
-        self._in_mesh: MeshStream | None = None
+        self._mesh_stream: MeshStream | None = None
         """The stream of mesh resources, if the client is part of the mesh."""
-        self._asked: dict[str, frozenset[str]] = {}
+        self._subscribed: dict[str, frozenset[str]] = {}
         """Subscribed names by resource type."""
         self._node = ""
         """The client's node ID, which for a sidecar is its proxy ID."""
         self._awaiting_registration: asyncio.Task[None] | None = None
         self._last_error = ""
-        self._answers = 0
+        self._response_count = 0
         self._followed: dict[str, Followed] = {}
         self._due: dict[Followed, None] = {}
         """Subscriptions with unsent changes. A slow client receives only the latest state."""
@@ -79,16 +79,16 @@ class DiscoveryStream:
         check_count(request.names)
         self._node = self._node or request.node
         self._note_reply(request)
-        if self._asked.get(request.type_url) == request.names:
+        if self._subscribed.get(request.type_url) == request.names:
             return
-        if self._proxies is not None and self._in_mesh is None:
-            self._in_mesh = self._proxies.open(
+        if self._proxies is not None and self._mesh_stream is None:
+            self._mesh_stream = self._proxies.open(
                 self._call, request, self._endpoints.service, self.tell_again
             )
         if request.type_url == ENDPOINTS:
             self._follow(request.names)
-        elif self._in_mesh is not None and request.type_url in TYPES:
-            self._in_mesh.ask(request.type_url, request.names)
+        elif self._mesh_stream is not None and request.type_url in TYPES:
+            self._mesh_stream.ask(request.type_url, request.names)
         elif request.type_url in _MAKERS:
             if not request.names:
                 self._await_registration()
@@ -97,12 +97,12 @@ class DiscoveryStream:
         else:
             logger.warning("an xDS client requested the unsupported type %.100s", request.type_url)
             return
-        self._asked[request.type_url] = request.names
+        self._subscribed[request.type_url] = request.names
 
     def go_on(self) -> None:
         """Send pending updates for as long as the send buffer is empty."""
-        if self._in_mesh is not None:
-            self._in_mesh.go_on()
+        if self._mesh_stream is not None:
+            self._mesh_stream.go_on()
         while self._due and self._call.is_room:
             followed = next(iter(self._due))
             del self._due[followed]
@@ -110,8 +110,8 @@ class DiscoveryStream:
 
     def close(self) -> None:
         """Cancel the stream's subscriptions."""
-        if self._in_mesh is not None:
-            self._in_mesh.close()
+        if self._mesh_stream is not None:
+            self._mesh_stream.close()
         if self._awaiting_registration is not None:
             self._awaiting_registration.cancel()
         if self._proxies is not None:
@@ -139,9 +139,9 @@ class DiscoveryStream:
             self._last_error = error
             node = self._node or "without a node ID"
             logger.warning("xDS client %.100s rejects %.100s: %.500s", node, type_url, error)
-        if self._in_mesh is not None and type_url == LISTENER and _CANNOT_BIND in error:
-            self._in_mesh.resend_listeners_later()
-        names = self._asked.get(type_url)
+        if self._mesh_stream is not None and type_url == LISTENER and _CANNOT_BIND in error:
+            self._mesh_stream.resend_listeners_later()
+        names = self._subscribed.get(type_url)
         if self._proxies is not None and names is not None and (error or names == request.names):
             self._proxies.failures.note_reply(self, self._node, type_url, error)
 
@@ -152,28 +152,28 @@ class DiscoveryStream:
             logger.warning(
                 "ignored %d invalid service names, such as %.100s", len(unknown), unknown[0]
             )
-        self._answers += 1
-        self._call.send(response(request.type_url, map(make, known), version=self._answers))
+        self._response_count += 1
+        self._call.send(response(request.type_url, map(make, known), version=self._response_count))
 
     def _follow(self, names: frozenset[str]) -> None:
         for name in self._followed.keys() - names:
             followed = self._followed.pop(name)
             self._due.pop(followed, None)
-            self._endpoints.leave(followed, self._tell)
+            self._endpoints.leave(followed, self._queue_update)
         for name in sorted(names - self._followed.keys()):
-            found = self._endpoints.follow(name, self._tell, self._call.token)
+            found = self._endpoints.follow(name, self._queue_update, self._call.token)
             if found is None:
                 logger.warning("an xDS client requested an invalid service name: %.100s", name)
                 continue
             self._followed[name] = found
             if found.packed:
-                self._tell(found)
+                self._queue_update(found)
 
     def tell_again(self) -> None:
         """Resend all endpoints, which Envoy needs before it activates a changed cluster."""
         self._due |= {one: None for one in self._followed.values() if one.packed}
         self.go_on()
 
-    def _tell(self, followed: Followed) -> None:
+    def _queue_update(self, followed: Followed) -> None:
         self._due[followed] = None
         self.go_on()

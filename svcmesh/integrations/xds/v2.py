@@ -86,7 +86,7 @@ class V2Stream:
 
     def go_on(self) -> None:
         """Send the updates that were held back by backpressure."""
-        self._tell()
+        self._send_due()
         self._inner.go_on()
 
     def close(self) -> None:
@@ -100,10 +100,12 @@ class V2Stream:
         packed = next(inside_untrusted(answer, 2, 2))
         name = text_untrusted(packed, 1)
         rest = packed[len(text(1, name)) :]
-        self._due |= {cluster: rest for cluster, ours in self._names.items() if ours == name}
-        self._tell()
+        self._due |= {
+            cluster: rest for cluster, endpoint_name in self._names.items() if endpoint_name == name
+        }
+        self._send_due()
 
-    def _tell(self) -> None:
+    def _send_due(self) -> None:
         while self._due and self._call.is_room:
             cluster = next(iter(self._due))
             named = text(1, cluster) + self._due.pop(cluster)

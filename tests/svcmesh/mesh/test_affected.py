@@ -45,7 +45,7 @@ class Known:
         (Known.restore, {"web", "db"}),
     ],
 )
-def test_only_those_are_told_whom_a_change_concerns(
+def test_only_affected_services_are_notified(
     change: Callable[[Known], None], woken: set[str]
 ) -> None:
     known, found = Known(WEB, ALL), list[str]()

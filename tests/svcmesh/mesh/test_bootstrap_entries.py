@@ -7,7 +7,7 @@ from svcmesh.services.definitions.config_entries import EntryDefinition
 from tests.svcmesh.api.fake_store import FakeMeshStore, FakeStoreParts
 
 
-async def test_what_is_not_there_is_written_and_what_is_there_stays() -> None:
+async def test_missing_entries_are_written_and_existing_ones_kept() -> None:
     store = FakeMeshStore(FakeStoreParts())
     await store.change([Intention("1", "web", "db", "deny")])
     allowed = {"Name": "web", "Action": "allow", "Description": ""}

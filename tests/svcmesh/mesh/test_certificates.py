@@ -43,7 +43,7 @@ def certificates(pem: str) -> list[x509.Certificate]:
     return x509.load_pem_x509_certificates(pem.encode())
 
 
-def test_a_leaf_names_its_service_for_the_mesh_and_for_ordinary_clients(authority):
+def test_leaf_has_a_spiffe_uri_and_dns_names(authority):
     leaf = leaf_of(authority)
     (found,) = certificates(leaf.chain)
     names = found.extensions.get_extension_for_class(x509.SubjectAlternativeName).value
@@ -59,7 +59,7 @@ def test_a_leaf_names_its_service_for_the_mesh_and_for_ordinary_clients(authorit
 
 
 @pytest.mark.parametrize("service", ["a.b", "under_score"])
-def test_a_name_that_is_no_label_of_dns_is_in_the_uri_only(authority, service):
+def test_service_name_that_is_not_a_dns_label_appears_only_in_the_uri(authority, service):
     (found,) = certificates(leaf_of(authority, service).chain)
     names = found.extensions.get_extension_for_class(x509.SubjectAlternativeName).value
     assert names.get_values_for_type(x509.DNSName) == []
@@ -67,16 +67,16 @@ def test_a_name_that_is_no_label_of_dns_is_in_the_uri_only(authority, service):
 
 
 @pytest.mark.parametrize("service", ["a/b", "", "a b", "ä", "a\n"])
-def test_a_name_that_would_be_another_uri_is_refused(authority, service):
+def test_service_name_that_would_alter_the_uri_is_rejected(authority, service):
     with pytest.raises(AuthorityError, match="invalid service name"):
         leaf_of(authority, service)
 
 
-def test_a_short_life_is_not_over_when_it_begins(authority):
+def test_backdating_does_not_use_up_a_short_ttl(authority):
     assert leaf_of(authority, life_s=3600).ends_s_utc > NOW + 2000
 
 
-def test_the_issuer_is_called_as_it_calls_itself(authority):
+def test_authority_key_id_matches_the_root_subject_key_id(authority):
     """Otherwise OpenSSL and Envoy cannot find the issuer."""
     (leaf,), (root,) = (
         certificates(pem) for pem in (leaf_of(authority).chain, authority.roots[0].certificate)
@@ -86,7 +86,7 @@ def test_the_issuer_is_called_as_it_calls_itself(authority):
     assert issuer.key_identifier == own.digest
 
 
-def test_a_leaf_of_another_root_is_good_for_who_knows_only_the_former(authority):
+def test_leaf_chains_to_the_previous_root_after_rotation(authority):
     changed = with_root(authority, "", "", leaf_life_s=DAY_S, now_utc=NOW)
     assert [one.id for one in changed.roots[1:]] == [authority.roots[0].id]
     assert changed.roots[1].last_leaf_ends_s_utc == int(NOW) + DAY_S
@@ -96,7 +96,7 @@ def test_a_leaf_of_another_root_is_good_for_who_knows_only_the_former(authority)
     bridge.verify_directly_issued_by(former)
 
 
-def test_a_root_without_its_key_or_a_leaf_as_root_is_refused(authority):
+def test_provided_root_requires_its_valid_private_key(authority):
     other, key = make_authority(dict(SETTINGS), now_utc=NOW), make_key()
     own = other.roots[0].certificate
     with pytest.raises(AuthorityError, match="certificate does not match PrivateKey"):
@@ -108,7 +108,7 @@ def test_a_root_without_its_key_or_a_leaf_as_root_is_refused(authority):
     assert not taken.roots[0].is_ours
 
 
-def test_keys_are_elliptic_and_in_the_form_that_clients_of_consul_read():
+def test_keys_are_ec_in_the_format_that_consul_clients_read():
     assert make_key().startswith("-----BEGIN EC PRIVATE KEY-----")
     assert isinstance(
         x509.load_pem_x509_certificate(
@@ -118,7 +118,7 @@ def test_keys_are_elliptic_and_in_the_form_that_clients_of_consul_read():
     )
 
 
-def test_another_data_center_signs_below_the_same_root(authority):
+def test_secondary_datacenter_leaf_chains_to_the_primary_root(authority):
     key = make_key()
     signed = certify_authority(authority, public_key(key), datacenter="dc2", now_utc=NOW)
     far = replace(authority, key=key, intermediate=signed)

@@ -81,7 +81,7 @@ async def test_a_certificate_is_renewed_after_a_third_of_its_life(host: Host) ->
     assert host.serial != first.index
 
 
-async def test_the_first_one_loads_the_libraries_for_it_on_another_thread(
+async def test_first_certificate_imports_its_libraries_in_a_worker_thread(
     host: Host, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     name, threads = "svcmesh.mesh.certificates", list[str]()
@@ -99,7 +99,7 @@ async def test_the_first_one_loads_the_libraries_for_it_on_another_thread(
     assert threading.main_thread().name not in threads
 
 
-async def test_without_servers_it_is_good_for_two_days_and_restarts(host: Host) -> None:
+async def test_certificate_survives_two_days_without_servers_and_a_restart(host: Host) -> None:
     first = await host.leaves.find("web", "")
     await host.run_for(22.5)
     host.problem = SvcmeshError("no server answers")
@@ -114,7 +114,7 @@ async def test_without_servers_it_is_good_for_two_days_and_restarts(host: Host) 
     assert host.serial != first.index
 
 
-async def test_it_goes_when_its_token_is_revoked(host: Host) -> None:
+async def test_certificate_is_dropped_when_its_token_is_revoked(host: Host) -> None:
     await host.leaves.find("web", "secret")
     host.problem = RpcError("refused", "ACL not found")
     await host.run_for(25)
@@ -123,7 +123,7 @@ async def test_it_goes_when_its_token_is_revoked(host: Host) -> None:
     assert host.leaves.get("web") is None
 
 
-async def test_an_authority_that_came_along_signs_whatever_the_configuration_says() -> None:
+async def test_migrated_ca_signs_even_if_connect_is_disabled() -> None:
     store = FakeMeshStore(FakeStoreParts())
     offer = MeshEndpoint(store, datacenter="dc1", domains=[], is_enabled=False)
     own = OwnServers(offer, Any)

@@ -60,7 +60,7 @@ def scene(work: Callable[[World], Coroutine[None, None, None]]) -> None:
     run(main())
 
 
-def test_a_copy_is_told_every_change_while_one_question_waits() -> None:
+def test_replica_receives_changes_through_a_long_poll() -> None:
     async def work(world: World) -> None:
         copy = MeshReplica(world.servers, world.disk)
         following = asyncio.create_task(copy.run())
@@ -80,7 +80,7 @@ def test_a_copy_is_told_every_change_while_one_question_waits() -> None:
     scene(work)
 
 
-def test_who_may_not_have_a_copy_is_told_so_without_waiting() -> None:
+def test_denied_replica_fails_without_waiting() -> None:
     async def work(world: World) -> None:
         world.refuses = True
         copy = MeshReplica(world.servers, world.disk)
@@ -93,23 +93,23 @@ def test_who_may_not_have_a_copy_is_told_so_without_waiting() -> None:
     scene(work)
 
 
-def test_what_sidecars_have_seen_is_told_soon_and_again_as_long_as_the_agent_lives() -> None:
+def test_connection_reports_are_repeated_and_expire_when_the_agent_stops() -> None:
     async def work(world: World) -> None:
-        ours, theirs = (
+        client, server = (
             ConnectionReports(world.reached_from(one), world.disk) for one in ("n1", "s1")
         )
-        world.methods = {name: one.handler for name, one in theirs.methods.items()}
-        telling = asyncio.create_task(ours.run())
+        world.methods = {name: one.handler for name, one in server.methods.items()}
+        reporting = asyncio.create_task(client.run())
         await asyncio.sleep(2 * ALIVE_S)
         assert world.asked == []  # There is nothing to report.
-        ours.own.note("web", "db", ConnectionStats(1, 2**31))
+        client.own.note("web", "db", ConnectionStats(1, 2**31))
         await asyncio.sleep(1.5 * ALIVE_S)
-        ((pair, seen),) = (await theirs.all()).since(0.0)
+        ((pair, seen),) = (await server.all()).since(0.0)
         assert (pair, seen.allowed) == (("web", "db"), 1)
         # No token is sent, because a server that has none of its own is trusted.
         assert world.asked == [("mesh.seen", "")] * 2
-        telling.cancel()
+        reporting.cancel()
         await asyncio.sleep(2.5 * ALIVE_S)
-        assert [*(await theirs.all()).since(0.0)] == []
+        assert [*(await server.all()).since(0.0)] == []
 
     scene(work)

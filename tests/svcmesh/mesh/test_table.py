@@ -30,7 +30,7 @@ TABLE = MeshTable(
         ("api", "cache", "*-*"),
     ],
 )
-def test_exact_names_decide_before_stars_and_the_destination_first(source, destination, by):
+def test_exact_names_outrank_wildcards_with_the_destination_first(source, destination, by):
     decision = TABLE.decide(source, destination, default=True)
     assert decision.intention is not None
     assert decision.intention.id == by
@@ -38,17 +38,17 @@ def test_exact_names_decide_before_stars_and_the_destination_first(source, desti
 
 
 @pytest.mark.parametrize("default", [True, False])
-def test_without_an_intention_the_default_counts(default):
+def test_default_applies_without_an_intention(default):
     decision = MeshTable().decide("web", "db", default=default)
     assert (decision.is_allowed, decision.intention) == (default, None)
 
 
-def test_those_about_a_service_are_listed_in_the_order_in_which_they_decide():
+def test_matching_intentions_are_listed_in_precedence_order():
     assert [one.id for one in TABLE.about(destination="db")] == ["web-db", "*-db", "web-*", "*-*"]
     assert [one.id for one in TABLE.about(source="api")] == ["*-db", "*-*"]
 
 
-def test_changes_are_told_since_each_edition_that_is_remembered():
+def test_changed_keys_are_reported_for_each_retained_revision():
     table = MeshTable((1, 10), [intention("a", "b", "deny")])
     entry = ConfigEntry("service-defaults", "web")
     table.change((2, 20), [entry], [])
@@ -60,7 +60,7 @@ def test_changes_are_told_since_each_edition_that_is_remembered():
     assert table.decide("a", "b", default=True).intention is None
 
 
-def test_the_key_of_the_authority_is_in_no_text():
+def test_ca_repr_omits_the_private_key():
     assert "secret" not in repr(CertificateAuthority("id", (), "secret"))
 
 

@@ -104,7 +104,7 @@ class Counts(Protocol):
         """Return the services whose counts may have changed since the last call."""
 
 
-class _Known(Struct):
+class _Replica(Struct):
     """The local replica of one datacenter's summary.
 
     A new generation that arrives in pages accumulates in `built`, and replaces `shown` once it has
@@ -145,8 +145,8 @@ class Summaries:
         self._others: list[Peer] = []
         self._relays: dict[str, Peer] = {}
         """The publisher of each other data center."""
-        self._neighbours: list[Peer] = []
-        self._known: dict[str, _Known] = {}
+        self._local_peers: list[Peer] = []
+        self._known: dict[str, _Replica] = {}
         self._is_elected = False
         self._publishes = False
         """Whether this server published the local datacenter's visible generation."""
@@ -172,7 +172,7 @@ class Summaries:
         """
         others = [peer for peer in alive if peer.name != self._me.name]
         self._others = sorted(others)
-        self._neighbours = [one for one in self._others if one.datacenter == self._me.datacenter]
+        self._local_peers = [one for one in self._others if one.datacenter == self._me.datacenter]
         self._relays = {}
         for peer in sorted(self._others, key=lambda one: one.node_id):
             if peer.datacenter != self._me.datacenter:
@@ -180,9 +180,9 @@ class Summaries:
         wanted = {self._me.datacenter, *datacenters}
         self._known = {name: one for name, one in self._known.items() if name in wanted}
         for name in sorted(wanted - self._known.keys())[: self._room()]:
-            self._known[name] = _Known(Table())
+            self._known[name] = _Replica(Table())
         self._hash = None
-        self._is_elected = all(self._me.node_id < peer.node_id for peer in self._neighbours)
+        self._is_elected = all(self._me.node_id < peer.node_id for peer in self._local_peers)
         if not self._is_elected:
             self._publishes = False
         self.note_counts(now=now)
@@ -217,12 +217,12 @@ class Summaries:
             case Hello(digest):
                 is_same = digest == self._position_hash()
                 return [] if is_same else [self._send(sender, Positions(self._positions()))]
-            case Positions(theirs):
-                return self._answer_positions(sender, theirs, now=now)
+            case Positions(peer_positions):
+                return self._answer_positions(sender, peer_positions, now=now)
             case Want(positions):
                 return self._pages(sender, positions)
             case Changes():
-                return self._take_changes(sender, message, now=now)
+                return self._apply_changes(sender, message, now=now)
 
     def _send(self, to: str, message: SummaryMessage) -> Send:
         return Send(to, encode(message, self._me.name))
@@ -281,12 +281,12 @@ class Summaries:
     def _push(self, message: Changes, *, now: float) -> list[Send]:
         near = encode(message, self._me.name)
         far = encode(replace(message, is_to_pass_on=True), self._me.name)
-        sent_bytes = len(near) * len(self._neighbours) + len(far) * len(self._relays)
+        sent_bytes = len(near) * len(self._local_peers) + len(far) * len(self._relays)
         config = self._config
         self._quiet_until = now + max(config.pause_s, sent_bytes / config.push_bytes_per_s)
         self.metrics["published"] += 1
         return [
-            *(Send(peer.name, near) for peer in self._neighbours),
+            *(Send(peer.name, near) for peer in self._local_peers),
             *(Send(peer.name, far) for peer in self._relays.values()),
         ]
 
@@ -301,7 +301,7 @@ class Summaries:
 
     # -- incoming changes ---------------------------------------------------------------------
 
-    def _take_changes(self, sender: str, message: Changes, *, now: float) -> list[Send]:
+    def _apply_changes(self, sender: str, message: Changes, *, now: float) -> list[Send]:
         known = self._known.get(message.datacenter)
         if known is None:
             self.metrics["dropped.summary-of-nobody"] += 1
@@ -328,12 +328,12 @@ class Summaries:
         effects: list[Send] = []
         if message.is_to_pass_on and self._is_elected:
             onward = encode(replace(message, is_to_pass_on=False), self._me.name)
-            effects += (Send(peer.name, onward) for peer in self._neighbours)
+            effects += (Send(peer.name, onward) for peer in self._local_peers)
         if table.through < message.latest:
             effects += self._want(sender, message.datacenter, table, now=now)
         return effects
 
-    def _show(self, known: _Known, table: Table, latest: int) -> None:
+    def _show(self, known: _Replica, table: Table, latest: int) -> None:
         """Make `table` visible if it is complete; otherwise keep it as the pending generation."""
         if table is known.shown:
             return
@@ -344,7 +344,7 @@ class Summaries:
         else:
             known.built = table
 
-    def _has_room_for(self, message: Changes, known: _Known) -> bool:
+    def _has_room_for(self, message: Changes, known: _Replica) -> bool:
         """Return True if the message fits the size limits. Otherwise count it as dropped."""
         coming = len(message.changes)
         here = len(known.newest.entries) if message.generation == known.newest.generation else 0
@@ -376,13 +376,13 @@ class Summaries:
         self, sender: str, theirs: Sequence[Position], *, now: float
     ) -> list[Send]:
         self._compare_at = min(self._compare_at, now + self._config.compare_again_s)
-        said = {one.datacenter: one for one in theirs}
+        by_datacenter = {one.datacenter: one for one in theirs}
         lacking: list[Position] = []
         wanted: list[Position] = []
         for name, known in self._known.items():
-            ours = known.newest
-            other = said.get(name, Position(name, 0, 0))
-            where = (ours.generation, ours.through)
+            local = known.newest
+            other = by_datacenter.get(name, Position(name, 0, 0))
+            where = (local.generation, local.through)
             if where > other[1:]:
                 lacking.append(other)
             elif where < other[1:]:

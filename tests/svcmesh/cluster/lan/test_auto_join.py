@@ -21,7 +21,7 @@ def found(*places: str) -> list[str]:
     return asyncio.run(find_addresses(places))
 
 
-def test_a_program_prints_addresses_beside_those_that_are_given(tmp_path: Path) -> None:
+def test_exec_addresses_are_added_to_literal_addresses(tmp_path: Path) -> None:
     program = tmp_path / "addresses"
     program.write_text("10.0.0.2 10.0.0.3\n[::1]:8301\n")
     assert found("10.0.0.1", f"exec=cat {program}") == [
@@ -29,7 +29,7 @@ def test_a_program_prints_addresses_beside_those_that_are_given(tmp_path: Path) 
     ]  # fmt: skip
 
 
-def test_a_program_that_fails_says_why_unless_there_are_other_addresses() -> None:
+def test_failing_program_raises_unless_other_addresses_remain() -> None:
     with pytest.raises(JoinError, match=r"cat: exit status 1: .*/nowhere"):
         found("exec=cat /nowhere")
     with pytest.raises(JoinError, match="true: exit status 0: it printed no address"):
@@ -91,14 +91,14 @@ def asked(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[list[str]
         thread.join()
 
 
-def test_in_kubernetes_the_pods_that_run_are_joined(asked: list[str]) -> None:
+def test_kubernetes_provider_returns_ready_pods(asked: list[str]) -> None:
     place = 'provider=k8s namespace=mesh label_selector="app=consul,component=server"'
     # Pods with an invalid port and malformed items are skipped.
     assert found(place) == ["10.1.0.1", "10.1.0.4:9301", "[fd00::5]:8301"]
     assert asked == ["/api/v1/namespaces/mesh/pods?labelSelector=app%3Dconsul%2Ccomponent%3Dserver"]
 
 
-def test_outside_of_kubernetes_that_is_said(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_kubernetes_provider_fails_outside_a_pod(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.delenv("KUBERNETES_SERVICE_HOST", raising=False)
     with pytest.raises(JoinError, match="this agent is not running in a Kubernetes pod"):
         found("provider=k8s")

@@ -8,7 +8,7 @@ from svcmesh.cluster.lan.conflicts import SILENT_S, NameClaims
 HERE, THERE = Address("10.0.0.1", 8301), Address("10.0.0.2", 8301)
 
 
-def test_a_conflict_is_over_when_it_is_not_repeated_or_the_claimant_has_the_name() -> None:
+def test_conflict_ends_when_not_repeated_or_when_the_member_moved() -> None:
     claims = NameClaims()
     claimant = Alive(1, MemberName("n1"), THERE.packed, THERE.port, b"", b"")
     claims.note(NameConflict(MemberName("n1"), HERE, claimant), now=0.0, now_utc=5.0)

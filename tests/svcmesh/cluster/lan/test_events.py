@@ -37,14 +37,14 @@ def events_of(*services: ServiceRecord) -> UserEvents:
     return UserEvents(node="web-1", services=lambda: services, send=lambda _, __: 1)
 
 
-def test_a_recorded_event_of_consul_is_read_and_written_alike() -> None:
+def test_recorded_consul_event_round_trips() -> None:
     event = decode_user_event_untrusted(RECORDED, ltime=2)
     expected = UserEvent("c160b61c-6f90-11a8-c0a8-a780e9a7fe54", "foo", b"hello", ltime=2)
     assert event == expected
     assert encode_user_event(event) == RECORDED
 
 
-def test_the_index_is_the_one_consul_showed_for_this_id() -> None:
+def test_event_index_matches_consul() -> None:
     assert UserEvent(ID, "foo2").index == 3681875895361647164
 
 
@@ -62,21 +62,21 @@ def test_the_index_is_the_one_consul_showed_for_this_id() -> None:
         ({"node_filter": "db", "service_filter": "redis"}, False),
     ],
 )
-def test_filters_decide_at_the_receiver(filters: dict[str, str], is_taken: bool) -> None:
+def test_receiver_applies_filters(filters: dict[str, str], is_taken: bool) -> None:
     events = events_of(ServiceRecord("r1", "redis", ("primary",)), ServiceRecord("w1", "web"))
     event = replace(UserEvent(ID, "deploy"), **filters)
     events.receive(received(event))
     assert bool(events.recent()) is is_taken
 
 
-def test_an_event_for_all_is_fired_without_a_library_for_expressions(
+def test_unfiltered_event_does_not_import_re2(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setitem(sys.modules, "re2", None)
     assert events_of().fire("deploy", b"").ltime == 1
 
 
-def test_the_last_ones_are_kept_in_order_and_listed_by_name() -> None:
+def test_recent_events_are_buffered_in_order_and_filtered_by_name() -> None:
     events = events_of()
     for number in range(KEPT_EVENTS + 10):
         events.receive(received(UserEvent(ID, f"e{number % 2}", b"%d" % number), ltime=number))
@@ -85,7 +85,7 @@ def test_the_last_ones_are_kept_in_order_and_listed_by_name() -> None:
     assert events.recent("nothing") == []
 
 
-def test_events_of_serfs_own_users_are_left_alone() -> None:
+def test_plain_serf_events_are_ignored() -> None:
     events = events_of()
     events.receive(UserEventReceived("deploy", b"v1", LamportTime(1)))
     assert events.recent() == []
@@ -120,20 +120,20 @@ def test_a_watch_is_called_for_each_event_until_it_is_cancelled() -> None:
         ),
     ],
 )
-def test_a_wrong_event_is_refused_in_consuls_words(event: UserEvent, text: str) -> None:
+def test_invalid_event_is_rejected_with_consul_error_text(event: UserEvent, text: str) -> None:
     with pytest.raises(UserEventError) as error:
         check_user_event(event)
     assert str(error.value) == text
 
 
-def test_an_event_with_a_wrong_filter_is_logged_and_not_taken(caplog) -> None:
+def test_received_event_with_invalid_filter_is_logged_and_dropped(caplog) -> None:
     events = events_of()
     events.receive(received(UserEvent(ID, "x", node_filter="(")))
     assert events.recent() == []
     assert "user-event-filter" in caplog.text
 
 
-def test_another_version_is_refused() -> None:
+def test_unsupported_version_is_rejected() -> None:
     with pytest.raises(DecodeError) as error:
         decode_user_event_untrusted(encode_user_event(UserEvent(ID, "x", version=2)), ltime=1)
     assert error.value.reason == "user-event-version"
@@ -163,5 +163,5 @@ texts = st.text(max_size=10)
         ltime=st.just(5),
     )
 )
-def test_events_survive_the_wire(event: UserEvent) -> None:
+def test_events_round_trip(event: UserEvent) -> None:
     assert decode_user_event_untrusted(encode_user_event(event), ltime=5) == event

@@ -31,13 +31,13 @@ def pool_of(gossip: object, *, present: int) -> Any:
     return SimpleNamespace(gossip=gossip, present_count=lambda: present)
 
 
-def test_it_tries_all_addresses_until_somebody_answers() -> None:
+def test_retry_join_tries_all_addresses_until_one_responds() -> None:
     pool = Pool(answers_at=3)
     asyncio.run(retry_join(pool.join, ["a", "b"], interval_s=0, attempts_max=0))
     assert pool.attempts == [["a", "b"]] * 3
 
 
-def test_a_failed_attempt_is_one_line_with_every_reason(caplog: pytest.LogCaptureFixture) -> None:
+def test_failed_attempt_logs_all_errors_in_one_line(caplog: pytest.LogCaptureFixture) -> None:
     pool = Pool(answers_at=2)
     asyncio.run(retry_join(pool.join, ["a", "b"], interval_s=0, attempts_max=0))
     assert caplog.messages == [
@@ -45,7 +45,7 @@ def test_a_failed_attempt_is_one_line_with_every_reason(caplog: pytest.LogCaptur
     ]
 
 
-def test_only_the_configuration_may_have_a_program_run_for_addresses() -> None:
+def test_only_configured_joins_expand_exec_entries() -> None:
     asked: list[list[str]] = []
 
     class Gossip:
@@ -68,7 +68,7 @@ def test_only_the_configuration_may_have_a_program_run_for_addresses() -> None:
     [(1, 2, 1, False), (2, 1, 2, True), (1, 0, 1, True), (1, 2, 2, True)],
     ids=["only itself", "another", "there is no other", "others have joined it"],
 )
-def test_a_server_that_finds_itself_in_the_list_looks_for_the_others(
+def test_reaching_only_itself_fails_if_other_addresses_did_not_respond(
     contacted: int, silent: int, alive: int, is_enough: bool
 ) -> None:
     class Gossip:
@@ -81,19 +81,19 @@ def test_a_server_that_finds_itself_in_the_list_looks_for_the_others(
     assert joiner.has_answer is is_enough
 
 
-def test_it_gives_up_after_the_allowed_attempts() -> None:
+def test_retry_join_gives_up_after_attempts_max() -> None:
     pool = Pool(answers_at=9)
     assert not asyncio.run(retry_join(pool.join, ["a"], interval_s=0, attempts_max=2))
     assert len(pool.attempts) == 2
 
 
-def test_the_first_interval_has_more_attempts_and_ends_when_it_always_would() -> None:
+def test_first_interval_is_split_into_doubling_delays() -> None:
     assert first_pauses_s(30.0) == [1.0, 2.0, 4.0, 8.0, 15.0]
     assert first_pauses_s(10.0) == [1.0, 2.0, 7.0]
     assert first_pauses_s(1.0) == [1.0]
 
 
-def test_more_attempts_in_the_first_interval_do_not_end_it_sooner(
+def test_extra_early_attempts_do_not_count_toward_the_limit(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     pauses_s: list[float] = []
@@ -108,7 +108,7 @@ def test_more_attempts_in_the_first_interval_do_not_end_it_sooner(
     assert pauses_s[-1] == 30.0
 
 
-async def test_who_was_to_be_joined_counts_again_while_somebody_is_missing() -> None:
+async def test_configured_addresses_are_rejoined_while_members_are_missing() -> None:
     asked, missing, alone = list[str](), [""], list[None]()
 
     class Gossip:
@@ -142,7 +142,7 @@ async def test_who_was_to_be_joined_counts_again_while_somebody_is_missing() -> 
     assert not alone
 
 
-def test_those_are_missing_who_have_been_there() -> None:
+def test_only_previously_seen_members_are_reported_missing() -> None:
     table: list[SimpleNamespace] = []
 
     def member(name: str, status: MemberStatus = MemberStatus.ALIVE) -> SimpleNamespace:
@@ -153,7 +153,7 @@ def test_those_are_missing_who_have_been_there() -> None:
         lambda: [one for one in table if one.name.startswith("s")],
         kind=lambda _: "server",
     )
-    said = []
+    reports = []
     for table[:] in (
         [member("me")],
         [member("me"), member("c")],
@@ -164,8 +164,8 @@ def test_those_are_missing_who_have_been_there() -> None:
         [member("me"), member("c"), member("s2", MemberStatus.LEAVING)],
         [member("me")],
     ):
-        said.append(subject.look())
-    assert said == ["", "", "", "no server is left", "", "", "no server is left"]
+        reports.append(subject.look())
+    assert reports == ["", "", "", "no server is left", "", "", "no server is left"]
 
 
 def test_lost_datacenter_is_missing_while_others_remain() -> None:

@@ -23,16 +23,16 @@ def loaded(
     return [] if keyring.keys is None else list(keyring.keys.keys), data_dir.warnings
 
 
-def test_the_keyring_keeps_its_order_and_wins_over_the_setting(
+def test_keyring_file_keeps_its_order_and_overrides_the_setting(
     tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
     loaded(tmp_path, default=Keyring(KEYS))
     assert loaded(tmp_path, b"x" * 16) == (KEYS, [])
-    (said,) = caplog.messages
-    assert said.startswith("encrypt: ignored because the keyring in data_dir/serf/local.keyring")
+    (warning,) = caplog.messages
+    assert warning.startswith("encrypt: ignored because the keyring in data_dir/serf/local.keyring")
 
 
-def test_a_configured_key_starts_the_keyring_instead_of_the_default(tmp_path: Path) -> None:
+def test_configured_key_takes_precedence_over_the_default(tmp_path: Path) -> None:
     assert loaded(tmp_path, b"x" * 16, default=Keyring(KEYS)) == ([b"x" * 16], [])
 
 
@@ -41,7 +41,7 @@ def test_without_keys_there_is_no_encryption_and_no_file(tmp_path: Path) -> None
     assert not (tmp_path / "serf" / "local.keyring").exists()
 
 
-def test_a_keyring_that_others_can_read_is_closed_to_them_with_a_warning(tmp_path: Path) -> None:
+def test_world_readable_keyring_is_restricted_with_a_warning(tmp_path: Path) -> None:
     loaded(tmp_path, KEYS[0])
     path = tmp_path / "serf" / "local.keyring"
     assert path.stat().st_mode & 0o777 == 0o600

@@ -77,7 +77,7 @@ def member(name: str, status: MemberStatus = MemberStatus.ALIVE, **tags: str) ->
     return Member(MemberName(name), address, tags, status, Incarnation(1), bytes(6))
 
 
-async def pool_told(monkeypatch: pytest.MonkeyPatch, *events: Event) -> LanPool:
+async def pool_after(monkeypatch: pytest.MonkeyPatch, *events: Event) -> LanPool:
     monkeypatch.setattr(pool, "Gossip", StandIn)
     disk = GroupCommitter(DataDir(None))
     lan = LanPool(load_config({"dev": True}, []), disk, "id", MagicMock())
@@ -88,13 +88,13 @@ async def pool_told(monkeypatch: pytest.MonkeyPatch, *events: Event) -> LanPool:
     return lan
 
 
-def test_a_stall_of_this_process_is_told_to_the_operator(
+def test_process_stall_is_logged(
     monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
-    asyncio.run(pool_told(monkeypatch, StallNoticed(0.5)))
-    [said] = caplog.messages
-    assert "did not run for 0.50 s" in said
-    assert "health score 2" in said
+    asyncio.run(pool_after(monkeypatch, StallNoticed(0.5)))
+    [warning] = caplog.messages
+    assert "did not run for 0.50 s" in warning
+    assert "health score 2" in warning
 
 
 @pytest.mark.parametrize(
@@ -122,17 +122,17 @@ def test_a_stall_of_this_process_is_told_to_the_operator(
         ),
     ],
 )
-async def test_servers_are_known_as_gossip_tells_of_them(
+async def test_server_list_tracks_member_events(
     events: list[Event], servers: dict[str, str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    lan = await pool_told(monkeypatch, *events)
+    lan = await pool_after(monkeypatch, *events)
     assert {one.name: one.status for one in lan.servers} == servers
 
 
-async def test_only_those_are_looked_at_who_may_have_moved(
+async def test_moves_yields_only_members_that_may_have_moved(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    lan = await pool_told(monkeypatch, MemberUpdated(member("changed", role="node")))
+    lan = await pool_after(monkeypatch, MemberUpdated(member("changed", role="node")))
     assert dict(lan.moves()) == {"me": "here", "moved": "here", "left": None, "changed": "here"}
     assert dict(lan.moves()) == {"me": "here"}
 
@@ -141,9 +141,9 @@ async def test_only_those_are_looked_at_who_may_have_moved(
     ("status", "is_patient"),
     [(MemberStatus.ALIVE, True), (MemberStatus.FAILED, True), (MemberStatus.LEFT, False)],
 )
-async def test_it_is_as_patient_as_consuls_agents_while_a_server_of_theirs_may_be_back(
+async def test_refused_connections_are_tolerated_until_consul_servers_have_left(
     status: MemberStatus, is_patient: bool, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    lan = await pool_told(monkeypatch, MemberUpdated(member("c1", status, role="consul")))
+    lan = await pool_after(monkeypatch, MemberUpdated(member("c1", status, role="consul")))
     assert lan.pool.gossip.heeds_refusals is not is_patient
     assert list(lan.consul_servers) == ["c1"] * is_patient

@@ -76,7 +76,7 @@ def run_once(root: Path, *failed: str, has_left: bool) -> None:
     ("has_left", "rejoins", "looks_for"),
     [(False, False, PEERS), (True, False, []), (True, True, PEERS)],
 )
-def test_known_peers_are_looked_for_unless_we_left(
+def test_known_peers_are_restored_unless_the_agent_left(
     tmp_path: Path, has_left: bool, rejoins: bool, looks_for: list[Peer]
 ) -> None:
     run_once(tmp_path, has_left=has_left)
@@ -86,7 +86,7 @@ def test_known_peers_are_looked_for_unless_we_left(
     assert state.replays == bool(looks_for)
 
 
-def test_why_members_were_declared_failed_is_known_to_the_next_run(tmp_path: Path) -> None:
+def test_failed_members_and_suspicion_history_survive_a_restart(tmp_path: Path) -> None:
     run_once(tmp_path, "n2", "\udcff", has_left=False)
     pool = KnownPool()
     pool_state(DataDir(tmp_path)).follow(cast("Gossip", pool))
@@ -97,7 +97,7 @@ def test_why_members_were_declared_failed_is_known_to_the_next_run(tmp_path: Pat
 @pytest.mark.parametrize(
     "peers", [b"[]", b'{"peers": ["127.0.0.1:8301"]}', b'{"peers": [{"name": "n", "host": "x"}]}']
 )
-def test_peers_that_cannot_be_read_are_set_aside(tmp_path: Path, peers: bytes) -> None:
+def test_malformed_peers_file_is_ignored_with_a_warning(tmp_path: Path, peers: bytes) -> None:
     data_dir = DataDir(tmp_path)
     (tmp_path / "serf" / "peers.json").write_bytes(peers)
     assert pool_state(data_dir).known_peers == []

@@ -37,7 +37,7 @@ async def start(pool: GossipPool, name: str, port: int = 0) -> None:
     )
 
 
-async def test_who_left_finds_the_others_again_when_it_starts_anew() -> None:
+async def test_restarted_pool_reconnects_to_its_peers_after_leaving() -> None:
     ours, other = new_pool(), new_pool()
     await start(other, "other")
     await start(ours, "ours")

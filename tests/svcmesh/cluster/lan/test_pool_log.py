@@ -9,7 +9,7 @@ from svcmesh.cluster.lan.pool import GossipPool
 from svcmesh.cluster.lan.pool_log import PoolLog
 
 
-def test_stalls_in_a_row_are_one_line_in_ten_seconds(caplog) -> None:
+def test_stalls_are_logged_at_most_every_ten_seconds(caplog) -> None:
     log = PoolLog(logging.getLogger("agent"), role="member", own_name="n1")
     pool = cast(GossipPool, Mock(**{"gossip.stats": lambda: {"health_score": 1}}))
     for now in (5.0, 6.0, 14.9, 15.0):
@@ -21,7 +21,7 @@ def test_stalls_in_a_row_are_one_line_in_ten_seconds(caplog) -> None:
     assert caplog.messages == [expected] * 2
 
 
-def test_a_peer_that_an_agent_finds_as_it_starts_was_not_lost(caplog) -> None:
+def test_quick_reconnect_at_startup_is_not_logged(caplog) -> None:
     caplog.set_level(logging.INFO)
     log = PoolLog(logging.getLogger("agent"), role="member", own_name="n1")
     # The pool cannot be queried while it starts.

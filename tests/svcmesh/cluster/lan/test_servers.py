@@ -29,7 +29,7 @@ def server(
     )
 
 
-def test_servers_of_another_group_are_asked_when_those_of_ours_were_let_go_of() -> None:
+def test_other_cluster_is_used_only_after_the_selected_servers_left() -> None:
     ours, other = server("n1", "aa", store="1:g"), server("n2", "bb", store="1:h")
     members = [ours, other]
     servers = Servers(lambda: tuple(members))
@@ -41,7 +41,7 @@ def test_servers_of_another_group_are_asked_when_those_of_ours_were_let_go_of() 
 
 
 @pytest.mark.parametrize("order", [1, -1])
-def test_a_server_whose_disk_has_moved_is_called_where_it_is_alive(order: int) -> None:
+def test_duplicate_node_id_resolves_to_the_live_server(order: int) -> None:
     gone = server("n2", "aa", MemberStatus.FAILED, port="1")
     servers = Servers(lambda: [server("n1", "aa", port="2"), gone][::order])
     assert (servers.name_of("aa"), servers.address_of("aa")) == ("n1", ("127.0.0.9", 2))
@@ -57,21 +57,21 @@ def test_a_server_whose_disk_has_moved_is_called_where_it_is_alive(order: int) -
         ({"bootstrap": "1"}, 8300, 1),
     ],
 )
-def test_a_member_may_call_itself_a_server_with_any_tags(
+def test_invalid_server_tags_fall_back_to_defaults(
     tags: dict[str, str], port: int, expects: int
 ) -> None:
     (known,) = Servers(lambda: [server("n2", "aa", **tags)]).known()
     assert (known.address, known.expects) == (("127.0.0.9", port), expects)
 
 
-def test_clients_and_real_consul_servers_are_none_of_ours() -> None:
+def test_clients_and_consul_servers_are_not_listed() -> None:
     client = server("client", "aa", role="node")
     consul = server("consul", "bb")
     del consul.tags["svcmesh"]
     assert not Servers(lambda: [client, consul]).known()
 
 
-def test_a_server_that_is_leaving_may_still_answer() -> None:
+def test_leaving_server_counts_as_alive() -> None:
     members = [
         server("leaving", "aa", MemberStatus.LEAVING),
         server("failed", "bb", MemberStatus.FAILED),
@@ -86,10 +86,10 @@ def test_a_server_that_is_leaving_may_still_answer() -> None:
     assert [one.name for one in servers.alive()] == ["leaving"]
 
 
-async def test_only_who_waits_for_an_answer_of_a_server_that_failed_is_told(
+async def test_only_connections_to_failed_servers_are_dropped(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(module, "LOOK_S", 0.0)
+    monkeypatch.setattr(module, "CHECK_DELAY_S", 0.0)
     dropped: list[tuple[str, int]] = []
     calls = RpcPool()
     monkeypatch.setattr(calls, "drop", dropped.append)

@@ -62,7 +62,7 @@ def admission(*, is_server: bool = False, is_guest: bool = False) -> LanAdmissio
     )
 
 
-def test_a_client_passes_for_one_of_consuls_by_its_tags() -> None:
+def test_client_tags_match_consul() -> None:
     assert without_svcmesh(tags()) == {
         "role": "node",
         "dc": "dc1",
@@ -82,7 +82,7 @@ def test_a_server_announces_its_port_and_how_many_servers_it_expects() -> None:
     assert server["wan_join_port"] == "8302"
 
 
-def test_a_server_passes_for_one_of_consuls_in_the_wan_pool_by_its_tags() -> None:
+def test_wan_tags_match_consul() -> None:
     assert without_svcmesh(wan_tags(tags(is_server=True))) == {
         "role": "consul",
         "dc": "dc1",
@@ -99,7 +99,7 @@ def test_a_server_passes_for_one_of_consuls_in_the_wan_pool_by_its_tags() -> Non
     }
 
 
-def test_a_server_in_a_pool_of_consuls_is_one_to_us_only() -> None:
+def test_server_in_coexistence_mode_advertises_the_client_role() -> None:
     guest = tags(is_server=True, is_guest=True)
     # Consul servers add voters based on this role alone.
     assert guest["role"] == "node"
@@ -108,13 +108,13 @@ def test_a_server_in_a_pool_of_consuls_is_one_to_us_only() -> None:
     assert wan_tags(guest) == wan_tags(tags(is_server=True))
 
 
-def test_a_server_joins_consuls_servers_as_a_guest_only() -> None:
+def test_server_admits_consul_servers_only_in_coexistence_mode() -> None:
     consul = [member("c1", without_svcmesh(tags(is_server=True)))]
     assert admission(is_server=True, is_guest=True)(consul) is None
     assert "is a Consul server" in (admission(is_server=True)(consul) or "")
 
 
-def test_the_wan_pool_admits_servers_under_the_name_of_their_data_center() -> None:
+def test_wan_pool_admits_only_servers_named_after_their_datacenter() -> None:
     admit = WanAdmission(name="me.dc1", node_id=OUR_ID, address=Address("127.0.0.1", 8302))
     server = wan_tags(tags(is_server=True, dc="dc2"))
     assert admit([member("n1.dc2", server), member("n2.dc2", without_svcmesh(server))]) is None
@@ -127,7 +127,7 @@ def test_the_wan_pool_admits_servers_under_the_name_of_their_data_center() -> No
     assert admit([left]) is None
 
 
-def test_a_second_server_with_our_node_id_is_refused_in_the_wan_pool() -> None:
+def test_wan_pool_rejects_a_duplicate_node_id() -> None:
     admit = WanAdmission(name="me.dc1", node_id=OUR_ID, address=Address("127.0.0.1", 8302))
     twin = wan_tags(tags(node_id=OUR_ID, is_server=True, dc="dc2"))
     assert admit([member("n1.dc2", twin)]) is not None
@@ -149,23 +149,21 @@ def test_a_second_server_with_our_node_id_is_refused_in_the_wan_pool() -> None:
         ({"wan_join_port": "8302", "role": "node"}, None),
     ],
 )
-def test_where_a_server_is_found_in_the_wan_pool(
-    its_tags: dict[str, str], target: str | None
-) -> None:
+def test_wan_join_target_is_derived_from_tags(its_tags: dict[str, str], target: str | None) -> None:
     assert wan_join_target(member("n1", {"role": "consul", **its_tags})) == target
 
 
-def test_members_of_our_data_center_and_plain_serfs_are_admitted() -> None:
+def test_local_datacenter_and_plain_serf_members_are_admitted() -> None:
     assert admission()([member("n2", tags()), member("serf", {"role": "db"})]) is None
 
 
-def test_a_member_of_another_data_center_is_refused() -> None:
+def test_member_of_a_different_datacenter_is_rejected() -> None:
     refusal = admission()([member("n2", tags()), member("n3", tags(dc="dc2"))])
     assert refusal is not None
     assert "'n3' part of wrong datacenter 'dc2'" in refusal
 
 
-def test_a_second_alive_member_with_our_node_id_is_refused() -> None:
+def test_live_member_with_a_duplicate_node_id_is_rejected() -> None:
     twin = tags(node_id=OUR_ID)
     assert admission()([member("twin", twin)]) is not None
     assert admission()([member("me", twin)]) is None
@@ -173,7 +171,7 @@ def test_a_second_alive_member_with_our_node_id_is_refused() -> None:
     assert admission()([member("me-before-renaming", {**twin, "away": "10"})]) is None
 
 
-def test_a_server_refuses_a_pool_with_a_real_consul_server_and_a_client_does_not() -> None:
+def test_consul_server_is_rejected_by_servers_but_not_by_clients() -> None:
     consul = member("consul", without_svcmesh(tags(is_server=True)))
     refusal = admission(is_server=True)([consul])
     assert refusal is not None
@@ -182,6 +180,6 @@ def test_a_server_refuses_a_pool_with_a_real_consul_server_and_a_client_does_not
     assert admission(is_server=True)([member("n2", tags(is_server=True))]) is None
 
 
-def test_our_own_node_id_at_our_own_address_is_our_former_name() -> None:
+def test_own_node_id_at_own_address_is_admitted_as_a_former_name() -> None:
     former = replace(member("before", tags(node_id=OUR_ID)), address=Address("127.0.0.1", 8301))
     assert admission()([former]) is None

@@ -56,7 +56,7 @@ class Allowed(Authorizer):
         return RequiredAccess(*need)[1:] == (AccessLevel.WRITE, self._name)
 
 
-class Judging:
+class FakeResolver:
     """A fake `AclResolver` in which each secret names the service that it may write."""
 
     async def find(self, secret: str) -> ResolvedToken:
@@ -76,7 +76,7 @@ class Cluster:
         """The bodies of all RPCs."""
         names = ("s1", "s2")
         servers = [SimpleNamespace(name=name, address=(name, 1)) for name in names]
-        judge: Any = Judging()
+        judge: Any = FakeResolver()
         self.local, self.agents = dict[str, Local](), dict[str, Delivery]()
         self.carriers = dict[str, CommandExecutor]()
         for name in (*names, "c1", "c2"):
@@ -119,19 +119,19 @@ def play(story: Callable[[Cluster], Coroutine[Any, Any, None]]) -> None:
 
 
 @pytest.mark.parametrize("asked", ["c1", "s1", "s2", "c2"])
-def test_it_is_done_whoever_is_asked_and_wherever_the_agent_waits(asked: str) -> None:
+def test_command_is_executed_whichever_agent_receives_it(asked: str) -> None:
     async def story(cluster: Cluster) -> None:
         waiting = await cluster.wait_at("s2", "c2")
-        errand = RemoteCommand("c2", Action.BEGIN_MAINTENANCE, "web-1", "disk", 7.0)
+        command = RemoteCommand("c2", Action.BEGIN_MAINTENANCE, "web-1", "disk", 7.0)
         for _ in range(2):
-            await cluster.agents[asked].send(errand)
+            await cluster.agents[asked].send(command)
         assert cluster.local["c2"].done == [("web-1", "disk", 7.0)] * 2
         waiting.cancel()
 
     play(story)
 
 
-def test_a_server_does_its_own() -> None:
+def test_server_executes_commands_addressed_to_itself() -> None:
     async def story(cluster: Cluster) -> None:
         await cluster.agents["c1"].send(RemoteCommand("s2", Action.DEREGISTER, "web-1"))
         assert cluster.local["s2"].services == {}
@@ -142,7 +142,7 @@ def test_a_server_does_its_own() -> None:
     play(story)
 
 
-def test_the_agent_concerned_judges_and_is_not_told_the_secret() -> None:
+def test_target_agent_authorizes_by_accessor_id() -> None:
     async def story(cluster: Cluster) -> None:
         waiting = await cluster.wait_at("s1", "c2")
         TOKEN.set("other-secret")
@@ -155,7 +155,7 @@ def test_the_agent_concerned_judges_and_is_not_told_the_secret() -> None:
     play(story)
 
 
-def test_an_agent_that_waits_nowhere_is_named(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_error_names_a_target_that_is_not_polling(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(delivery, "SEARCH_S", 0.0)
 
     async def story(cluster: Cluster) -> None:

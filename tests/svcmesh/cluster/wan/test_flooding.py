@@ -21,7 +21,7 @@ def flooding() -> Flooding:
 N1 = "n1.dc1/10.0.0.1:8302"
 
 
-def test_a_server_of_the_lan_that_is_missing_in_the_wan_is_joined() -> None:
+def test_lan_server_missing_from_the_wan_is_joined() -> None:
     assert flooding().targets([member("me"), member("n1")], [], now=0) == [N1]
 
 
@@ -30,12 +30,12 @@ def test_a_server_that_failed_in_the_wan_only_is_joined() -> None:
     assert flooding().targets([member("n1")], wan, now=0) == [N1]
 
 
-def test_who_is_in_the_wan_or_on_its_way_out_is_left_alone() -> None:
+def test_alive_leaving_or_left_wan_member_is_not_joined() -> None:
     for status in (MemberStatus.ALIVE, MemberStatus.LEAVING, MemberStatus.LEFT):
         assert flooding().targets([member("n1")], [member("n1.dc1", status)], now=0) == []
 
 
-def test_only_servers_of_our_data_center_that_are_in_the_wan_pool_are_joined() -> None:
+def test_only_live_local_servers_with_a_wan_port_are_joined() -> None:
     lan = [
         member("client", role="node"),
         member("off", wan_join_port=""),
@@ -46,14 +46,14 @@ def test_only_servers_of_our_data_center_that_are_in_the_wan_pool_are_joined() -
     assert flooding().targets(lan, [], now=0) == []
 
 
-def test_one_that_does_not_answer_is_tried_again_later() -> None:
+def test_join_is_retried_after_the_interval() -> None:
     flood = flooding()
     assert flood.targets([member("n1")], [], now=0) == [N1]
     assert flood.targets([member("n1")], [], now=RETRY_S - 1) == []
     assert flood.targets([member("n1")], [], now=RETRY_S) == [N1]
 
 
-def test_one_that_was_in_the_wan_meanwhile_is_joined_at_once() -> None:
+def test_retry_delay_resets_once_the_server_has_been_in_the_wan() -> None:
     flood = flooding()
     assert flood.targets([member("n1")], [], now=0) == [N1]
     assert flood.targets([member("n1")], [member("n1.dc1")], now=1) == []

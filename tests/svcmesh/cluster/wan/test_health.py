@@ -60,7 +60,7 @@ def of_server() -> DcHealthTable:
     return DcHealthTable(Wan(), Calls(), datacenter="dc1", asked=None)
 
 
-def test_a_data_center_is_lost_when_nobody_there_takes_calls() -> None:
+def test_datacenter_is_lost_if_no_server_accepts_rpcs() -> None:
     all_of_them = found(of_server())
     assert [(one.name, one.servers, one.alive, one.is_lost) for one in all_of_them] == [
         ("dc1", 1, 1, False), ("dc2", 2, 1, False), ("dc3", 1, 1, True), ("dc4", 0, 0, True),
@@ -69,7 +69,7 @@ def test_a_data_center_is_lost_when_nobody_there_takes_calls() -> None:
     assert all_of_them[0].rtt_ms == 2.0 < inf
 
 
-def test_other_agents_ask_a_server_and_one_of_an_earlier_release_says_nothing() -> None:
+def test_client_queries_a_server_and_gets_nothing_from_an_older_one() -> None:
     def ask(calls: Calls) -> list[DcHealth]:
         asked = [("dc3-silent", 8300), ("a", 8300)]
         return found(DcHealthTable(Wan(), calls, datacenter="dc1", asked=lambda: asked))
@@ -78,7 +78,7 @@ def test_other_agents_ask_a_server_and_one_of_an_earlier_release_says_nothing() 
     assert ask(Calls()) == []
 
 
-def test_a_guest_that_is_not_in_the_wan_pool_knows_of_nobodys_failure() -> None:
+def test_no_failure_time_is_reported_before_the_wan_pool_starts() -> None:
     wan = MagicMock(spec=WanPool, pool=GossipPool(MagicMock(), MagicMock()))
     wan.datacenters.return_value, wan.servers.return_value = ["dc1"], []
     standings = DcHealthTable(wan, Calls(), datacenter="dc1", asked=None)

@@ -49,7 +49,7 @@ class Work:
         return ["done", self.times]
 
 
-def test_a_request_that_comes_twice_is_done_once(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_duplicate_request_is_executed_once(monkeypatch: pytest.MonkeyPatch) -> None:
     async def scenario(memory: RequestMemory, _: Clock) -> None:
         work = Work()
         first = await memory.run(b"id", work)
@@ -58,7 +58,7 @@ def test_a_request_that_comes_twice_is_done_once(monkeypatch: pytest.MonkeyPatch
     run(scenario, monkeypatch)
 
 
-def test_what_is_under_way_is_waited_for_and_goes_on_when_its_caller_is_gone(
+def test_write_continues_after_its_caller_is_canceled(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     async def scenario(memory: RequestMemory, _: Clock) -> None:
@@ -76,7 +76,7 @@ def test_what_is_under_way_is_waited_for_and_goes_on_when_its_caller_is_gone(
     run(scenario, monkeypatch)
 
 
-def test_settling_a_request_that_never_came_keeps_it_from_being_done(
+def test_settling_an_unseen_request_voids_it(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     async def scenario(memory: RequestMemory, _: Clock) -> None:
@@ -90,7 +90,7 @@ def test_settling_a_request_that_never_came_keeps_it_from_being_done(
     run(scenario, monkeypatch)
 
 
-def test_an_error_is_an_outcome_too(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_errors_are_cached_like_results(monkeypatch: pytest.MonkeyPatch) -> None:
     async def scenario(memory: RequestMemory, _: Clock) -> None:
         async def refuse() -> object:
             raise RpcError("refused", "no")
@@ -103,7 +103,7 @@ def test_an_error_is_an_outcome_too(monkeypatch: pytest.MonkeyPatch) -> None:
     run(scenario, monkeypatch)
 
 
-def test_a_server_that_has_just_started_cannot_say_what_came_before(
+def test_new_server_cannot_settle_requests_from_before_its_start(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     async def scenario(memory: RequestMemory, _: Clock) -> None:
@@ -114,7 +114,7 @@ def test_a_server_that_has_just_started_cannot_say_what_came_before(
     run(scenario, monkeypatch)
 
 
-def test_outcomes_are_forgotten_after_a_minute_and_nothing_is_said_of_that_time(
+def test_results_expire_after_a_minute_and_settle_as_forgotten(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     async def scenario(memory: RequestMemory, clock: Clock) -> None:
@@ -133,7 +133,7 @@ def test_outcomes_are_forgotten_after_a_minute_and_nothing_is_said_of_that_time(
     run(scenario, monkeypatch)
 
 
-def test_what_is_remembered_is_bounded_in_number_and_in_bytes(
+def test_cache_is_limited_in_entries_and_bytes(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     async def scenario(memory: RequestMemory, clock: Clock) -> None:

@@ -162,14 +162,14 @@ def run(scenario: Callable[[World], Coroutine[None, None, None]]) -> None:
     asyncio.run(main())
 
 
-def test_a_server_asks_the_nearest_server_of_the_other_data_center() -> None:
+def test_server_calls_the_nearest_remote_server() -> None:
     async def scenario(world: World) -> None:
         assert await world["a"].remote.call("DC2", "name", None, timeout_s=5.0) == "x"
 
     run(scenario)
 
 
-def test_a_client_asks_by_way_of_a_server_of_its_own() -> None:
+def test_client_request_is_forwarded_by_a_local_server() -> None:
     async def scenario(world: World) -> None:
         assert await world.client.call("dc2", "name", None, timeout_s=5.0) == "x"
         assert world.first_of_own().remote.counters["forwarded"] == 1
@@ -177,7 +177,7 @@ def test_a_client_asks_by_way_of_a_server_of_its_own() -> None:
     run(scenario)
 
 
-def test_deadlines_travel_and_shrink() -> None:
+def test_deadline_is_propagated_and_reduced() -> None:
     async def scenario(world: World) -> None:
         left_s = await world.client.call("dc2", "left", None, timeout_s=5.0)
         assert 4.0 < left_s < 5.0
@@ -185,7 +185,7 @@ def test_deadlines_travel_and_shrink() -> None:
     run(scenario)
 
 
-def test_an_unknown_data_center_is_said_to_have_no_path() -> None:
+def test_unknown_datacenter_raises_no_path() -> None:
     async def scenario(world: World) -> None:
         for caller in (world["a"].remote, world.client):
             with pytest.raises(NoPathError, match="No path to datacenter"):
@@ -194,7 +194,7 @@ def test_an_unknown_data_center_is_said_to_have_no_path() -> None:
     run(scenario)
 
 
-def test_a_client_without_servers_says_so() -> None:
+def test_client_without_servers_raises_no_servers() -> None:
     async def scenario(world: World) -> None:
         world.map.addresses["dc1"] = []
         with pytest.raises(NoServersError, match="No known Consul servers"):
@@ -203,7 +203,7 @@ def test_a_client_without_servers_says_so() -> None:
     run(scenario)
 
 
-def test_a_request_never_goes_on_to_a_third_data_center() -> None:
+def test_request_is_never_forwarded_to_a_third_datacenter() -> None:
     async def scenario(world: World) -> None:
         world.map.addresses["dc3"] = world.map.addresses["dc2"]
         with pytest.raises(NoPathError):
@@ -213,7 +213,7 @@ def test_a_request_never_goes_on_to_a_third_data_center() -> None:
     run(scenario)
 
 
-def test_only_what_is_meant_for_other_data_centers_can_be_called() -> None:
+def test_local_only_method_cannot_be_called_remotely() -> None:
     async def scenario(world: World) -> None:
         with pytest.raises(RpcError, match="cannot be called from another datacenter"):
             await world.client.call("dc2", "raft.status", None, timeout_s=5.0)
@@ -221,7 +221,7 @@ def test_only_what_is_meant_for_other_data_centers_can_be_called() -> None:
     run(scenario)
 
 
-def test_the_errors_of_a_method_come_back() -> None:
+def test_method_error_is_returned_to_the_caller() -> None:
     async def scenario(world: World) -> None:
         with pytest.raises(RpcError, match="not that") as refused:
             await world.client.call("dc2", "refuse", None, timeout_s=5.0)
@@ -230,7 +230,7 @@ def test_the_errors_of_a_method_come_back() -> None:
     run(scenario)
 
 
-def test_a_server_that_knows_too_little_yet_is_passed_by(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_server_that_is_not_ready_is_skipped(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(server_failures, "HOLD_S", 0.0)
 
     async def has_just_started(_: object, __: float) -> object:
@@ -247,7 +247,7 @@ def test_a_server_that_knows_too_little_yet_is_passed_by(monkeypatch: pytest.Mon
 
 
 @pytest.mark.parametrize("dead", [["a"], ["b"], ["x"], ["a", "x"]])
-def test_reads_pass_dead_servers_by(dead: list[str]) -> None:
+def test_reads_skip_dead_servers(dead: list[str]) -> None:
     async def scenario(world: World) -> None:
         for name in dead:
             await world[name].die()
@@ -257,7 +257,7 @@ def test_reads_pass_dead_servers_by(dead: list[str]) -> None:
     run(scenario)
 
 
-def test_a_read_waits_for_a_server_that_was_gone_for_a_moment() -> None:
+def test_read_is_retried_during_a_brief_outage() -> None:
     async def scenario(world: World) -> None:
         await world["x"].die()
         await world["y"].die()
@@ -269,7 +269,7 @@ def test_a_read_waits_for_a_server_that_was_gone_for_a_moment() -> None:
     run(scenario)
 
 
-def test_a_read_waits_for_the_only_server_to_know_enough() -> None:
+def test_read_is_retried_until_the_only_server_is_ready() -> None:
     async def scenario(world: World) -> None:
         await world["y"].die()
         server, tries = world["x"], iter([UnreachableError()])
@@ -285,7 +285,7 @@ def test_a_read_waits_for_the_only_server_to_know_enough() -> None:
     run(scenario)
 
 
-def test_nobody_reachable_is_said_at_once_when_that_lasts(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_requests_fail_fast_during_a_lasting_outage(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(server_failures, "HOLD_S", 0.0)
 
     async def scenario(world: World) -> None:
@@ -299,7 +299,7 @@ def test_nobody_reachable_is_said_at_once_when_that_lasts(monkeypatch: pytest.Mo
     run(scenario)
 
 
-def test_a_read_whose_server_dies_meanwhile_is_sent_to_another() -> None:
+def test_read_fails_over_when_the_remote_server_dies() -> None:
     async def scenario(world: World) -> None:
         for server in (world["x"], world["y"]):
             server.methods["name"] = server.wait
@@ -313,7 +313,7 @@ def test_a_read_whose_server_dies_meanwhile_is_sent_to_another() -> None:
     run(scenario)
 
 
-def test_a_read_that_its_own_server_dies_with_is_sent_to_another() -> None:
+def test_read_fails_over_when_the_forwarding_server_dies() -> None:
     async def scenario(world: World) -> None:
         reading = asyncio.create_task(world.client.call("dc2", "wait", None, timeout_s=5.0))
         await world["x"].began.wait()
@@ -324,7 +324,7 @@ def test_a_read_that_its_own_server_dies_with_is_sent_to_another() -> None:
     run(scenario)
 
 
-def test_a_slow_server_is_helped_out_by_another(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_slow_read_is_hedged_to_a_second_server(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(rpc, "SLOW_S", 0.05)
 
     async def scenario(world: World) -> None:
@@ -336,7 +336,7 @@ def test_a_slow_server_is_helped_out_by_another(monkeypatch: pytest.MonkeyPatch)
     run(scenario)
 
 
-def test_what_waits_on_purpose_is_not_taken_for_slow(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_blocking_query_is_not_hedged(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(rpc, "SLOW_S", 0.01)
 
     async def scenario(world: World) -> None:
@@ -351,7 +351,7 @@ def test_what_waits_on_purpose_is_not_taken_for_slow(monkeypatch: pytest.MonkeyP
     run(scenario)
 
 
-def test_a_client_that_gives_up_ends_the_read_there() -> None:
+def test_canceling_a_read_cancels_it_on_the_remote_server() -> None:
     async def scenario(world: World) -> None:
         reading = asyncio.create_task(world.client.call("dc2", "wait", None, timeout_s=9.0))
         await world["x"].began.wait()
@@ -402,7 +402,7 @@ def long_running(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 @pytest.mark.usefixtures("long_running")
-def test_the_outcome_of_a_write_is_asked_for_when_its_connection_is_lost() -> None:
+def test_write_result_is_queried_after_a_lost_connection() -> None:
     async def scenario(world: World) -> None:
         writing = asyncio.create_task(
             world["a"].remote.call("dc2", "write", 7, timeout_s=5.0, is_write=True)
@@ -417,7 +417,7 @@ def test_the_outcome_of_a_write_is_asked_for_when_its_connection_is_lost() -> No
 
 
 @pytest.mark.usefixtures("long_running")
-def test_a_write_survives_the_server_of_its_own_that_passed_it_on() -> None:
+def test_write_survives_the_death_of_the_forwarding_server() -> None:
     async def scenario(world: World) -> None:
         writing = asyncio.create_task(
             world.client.call("dc2", "write", 7, timeout_s=5.0, is_write=True)
@@ -432,7 +432,7 @@ def test_a_write_survives_the_server_of_its_own_that_passed_it_on() -> None:
 
 
 @pytest.mark.usefixtures("long_running")
-def test_a_write_that_was_lost_on_the_way_is_sent_anew_and_its_old_copy_does_nothing() -> None:
+def test_lost_write_is_resent_and_its_late_copy_is_void() -> None:
     async def scenario(world: World) -> None:
         world["y"].hold.set()
         caller = world["a"]
@@ -459,7 +459,7 @@ def test_a_write_that_was_lost_on_the_way_is_sent_anew_and_its_old_copy_does_not
 
 
 @pytest.mark.usefixtures("long_running")
-def test_only_who_made_a_write_sends_it_under_another_id() -> None:
+def test_only_the_originator_retries_a_write_with_a_new_id() -> None:
     async def scenario(world: World) -> None:
         for name in ("x", "y"):
             world[name].hold.set()
@@ -496,7 +496,7 @@ def test_only_who_made_a_write_sends_it_under_another_id() -> None:
         ["dc2", b"i" * 65, 0.0],
     ],
 )
-def test_bodies_that_are_no_requests_are_refused(body: object) -> None:
+def test_malformed_request_is_rejected(body: object) -> None:
     async def scenario(world: World) -> None:
         for method in (rpc.FORWARD, rpc.CALL, rpc.SETTLE):
             with pytest.raises(RpcError) as refused:
@@ -507,7 +507,7 @@ def test_bodies_that_are_no_requests_are_refused(body: object) -> None:
     run(scenario)
 
 
-def test_connections_are_made_before_they_are_needed_and_dead_ones_are_ended(
+def test_connections_are_opened_in_advance_and_dead_ones_are_closed(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(keepalive, "PING_S", 0.01)

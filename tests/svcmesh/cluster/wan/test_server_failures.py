@@ -8,14 +8,14 @@ from svcmesh.cluster.wan.server_failures import DOWN_S, HOLD_S, ServerAddress, S
 A, B = (ServerAddress((host, 8300), "dc2") for host in ("10.0.0.1", "10.0.0.2"))
 
 
-def test_who_did_not_answer_is_asked_last_for_a_while() -> None:
+def test_unresponsive_server_is_tried_last_for_a_while() -> None:
     losses = ServerFailures()
     losses.note(A, now=0.0)
     assert losses.in_order([A, B], now=1.0) == [B, A]
     assert losses.in_order([A, B], now=DOWN_S) == [A, B]
 
 
-def test_a_server_that_was_silent_for_a_moment_is_asked_while_the_other_is_dead() -> None:
+def test_briefly_unresponsive_server_is_retried_while_the_other_is_dead() -> None:
     losses = ServerFailures()
     for now in range(60):
         losses.note(A, now=now)
@@ -26,7 +26,7 @@ def test_a_server_that_was_silent_for_a_moment_is_asked_while_the_other_is_dead(
     assert losses.in_order([A, B], now=60.2) == [B, A]
 
 
-def test_nobody_is_asked_while_all_stay_silent() -> None:
+def test_requests_fail_fast_while_all_servers_stay_unresponsive() -> None:
     losses = ServerFailures()
     for server in (A, B):
         losses.note(server, now=0.0)

@@ -51,7 +51,7 @@ def servers(*members: Member, distances: dict[str, float] | None = None) -> list
     return wan_servers(members, where.get, here=at(0.0))
 
 
-def test_a_server_is_known_by_its_node_name_and_where_it_takes_calls() -> None:
+def test_server_has_its_node_name_and_rpc_address() -> None:
     (found,) = servers(member("n1.dc2", port="8400"))
     assert (found.name, found.datacenter, found.address) == ("n1", "dc2", ("10.0.0.1", 8400))
     assert (found.is_alive, found.distance_s) == (True, inf)
@@ -67,11 +67,11 @@ def test_a_server_is_known_by_its_node_name_and_where_it_takes_calls() -> None:
         member("n1.dc2", port="٣"),
     ],
 )
-def test_who_has_left_or_is_no_server_is_passed_over(one: Member) -> None:
+def test_left_members_and_invalid_servers_are_skipped(one: Member) -> None:
     assert servers(one) == []
 
 
-def test_those_alive_come_before_those_that_failed_and_near_ones_before_far_ones() -> None:
+def test_servers_are_sorted_by_liveness_then_distance() -> None:
     found = servers(
         member("failed.dc2", MemberStatus.FAILED),
         member("unknown.dc2"),
@@ -82,7 +82,7 @@ def test_those_alive_come_before_those_that_failed_and_near_ones_before_far_ones
     assert [one.name for one in nearest_first(found)] == ["near", "far", "unknown", "failed"]
 
 
-def test_data_centers_are_sorted_by_median_distance_our_own_first_and_lost_ones_last() -> None:
+def test_datacenters_are_sorted_by_median_distance_with_local_first_and_lost_last() -> None:
     found = servers(
         member("a.far"),
         member("a.near"),
@@ -103,11 +103,11 @@ def test_data_centers_are_sorted_by_median_distance_our_own_first_and_lost_ones_
     assert datacenters_by_distance(found, "own") == ["own", "near", "far", "unmeasured", "lost"]
 
 
-def test_our_own_data_center_is_known_without_any_server() -> None:
+def test_local_datacenter_is_listed_without_any_server() -> None:
     assert datacenters_by_distance([], "own") == ["own"]
 
 
-def test_a_renamed_data_center_is_known_by_its_new_name_only() -> None:
+def test_renamed_datacenter_is_listed_only_under_its_new_name() -> None:
     found = servers(
         member("n1.old", MemberStatus.FAILED, node_id="1"),
         member("n2.old", MemberStatus.FAILED, node_id="2"),
@@ -117,7 +117,7 @@ def test_a_renamed_data_center_is_known_by_its_new_name_only() -> None:
     assert datacenters_by_distance(found, "own") == ["own", "new"]
 
 
-def test_a_renamed_data_center_is_known_by_its_new_name_before_the_old_one_has_failed() -> None:
+def test_renamed_server_moves_before_its_old_name_has_failed() -> None:
     found = servers(
         member("n1.old", node_id="1", incarnation=100),
         member("n1.new", node_id="1", incarnation=200),
@@ -127,12 +127,12 @@ def test_a_renamed_data_center_is_known_by_its_new_name_before_the_old_one_has_f
     assert [one.name for one in found] == ["n1", "n2"]
 
 
-def test_places_are_those_that_are_known() -> None:
+def test_places_omit_servers_without_coordinates() -> None:
     found = servers(member("b.dc2"), member("a.dc2"), member("c.dc2"), distances={"a.dc2": 1.0})
     assert places(found, ["dc1", "dc2"]) == [DcPlace("dc1", ()), DcPlace("dc2", (("a", at(1)),))]
 
 
-def test_places_survive_the_way_to_another_agent() -> None:
+def test_places_round_trip() -> None:
     sent = [DcPlace("dc1", (("n1", at(0.5)), ("n2", at(0.25)))), DcPlace("dc2", ())]
     assert unpack_places_untrusted(msgpack.unpackb(msgpack.packb(sent))) == sent
 
@@ -151,7 +151,7 @@ def test_places_survive_the_way_to_another_agent() -> None:
         [["dc1", []]] * 5000,
     ],
 )
-def test_what_is_no_list_of_places_is_refused(value: object) -> None:
+def test_malformed_places_are_rejected(value: object) -> None:
     with pytest.raises(DecodeError):
         unpack_places_untrusted(value)
 
@@ -162,6 +162,6 @@ def test_what_is_no_list_of_places_is_refused(value: object) -> None:
         lambda inner: st.lists(inner, max_size=4),
     )
 )
-def test_whatever_another_agent_says_is_places_or_refused(value: object) -> None:
+def test_arbitrary_value_decodes_or_raises_decode_error(value: object) -> None:
     with contextlib.suppress(DecodeError):
         unpack_places_untrusted(value)

@@ -41,12 +41,12 @@ async def ask(outcome: KeyReport | Exception | None) -> tuple[KeyReport | None, 
 
 
 @pytest.mark.parametrize("report", [REPORT, None])
-def test_the_servers_report_comes_back(report: KeyReport | None) -> None:
+def test_server_report_is_returned(report: KeyReport | None) -> None:
     found, asked = asyncio.run(ask(report))
     assert found == report
     assert asked == [CHANGE]
 
 
-def test_a_refusal_is_told_with_its_reason() -> None:
+def test_rejection_includes_the_reason() -> None:
     with pytest.raises(WanKeysError, match="did not change the WAN keyring: we are leaving"):
         asyncio.run(ask(StateError("we are leaving")))

@@ -18,14 +18,14 @@ def services(described: dict[str, Any], place: Placement = HOST) -> list[dict[st
     return [*registrations(read, place)]
 
 
-def test_a_container_without_a_word_has_the_name_of_its_image() -> None:
+def test_service_name_defaults_to_the_image_name() -> None:
     (found,) = services(container("db"))
     assert found["ID"] == "host1:db:6379"
     assert (found["Name"], found["Address"], found["Port"]) == ("redis", "10.0.0.5", 32768)
     assert (found["Tags"], found["Checks"]) == ([], [])
 
 
-def test_labels_win_over_variables_and_what_is_said_of_a_port_over_both() -> None:
+def test_labels_override_variables_and_port_settings_override_both() -> None:
     described = container(
         "web",
         env=("PATH=/bin", "SERVICE_NAME=by-env", "SERVICE_TAGS=a,b\\,c", "SERVICE_80_REGION=eu"),
@@ -47,26 +47,26 @@ def test_labels_win_over_variables_and_what_is_said_of_a_port_over_both() -> Non
         (Placement("h", "10.0.0.5", uses_internal=True), [("172.17.0.2", 80)]),
     ],
 )
-def test_what_only_the_host_reaches_is_for_agents_that_only_it_reaches(
+def test_loopback_port_is_registered_only_by_a_loopback_agent(
     place: Placement, expected: list[tuple[str, int]]
 ) -> None:
     described = container("web", ports={"80/tcp": ("127.0.0.1", 8080)})
     assert [(one["Address"], one["Port"]) for one in services(described, place)] == expected
 
 
-def test_of_several_bindings_the_first_that_others_reach_counts() -> None:
+def test_first_non_loopback_binding_is_used() -> None:
     described = container("web", ports={"80/tcp": ("127.0.0.1", 8080)})
     bindings = described["NetworkSettings"]["Ports"]["80/tcp"]
     bindings += [{"HostIp": "10.0.0.9", "HostPort": "80"}, {"HostIp": "::", "HostPort": "81"}]
     assert [(one["Address"], one["Port"]) for one in services(described)] == [("10.0.0.9", 80)]
 
 
-def test_a_container_in_the_hosts_network_has_the_ports_that_it_exposes() -> None:
+def test_host_network_container_registers_its_exposed_ports() -> None:
     (found,) = services(container("dns", ports={"53/udp": None}, mode="host"))
     assert (found["ID"], found["Port"], found["Tags"]) == ("host1:dns:53:udp", 53, ["udp"])
 
 
-def test_secrets_and_what_is_no_metadata_are_not_published() -> None:
+def test_secrets_and_invalid_metadata_are_not_published() -> None:
     env = ("SERVICE_PASSWORD=x", f"SERVICE_ACCOUNT={'x' * 600}", "SERVICE_A.B=x", "SERVICE_ZONE=a")
     urls = ("SERVICE_DB=postgres://me:secret@db/x", "SERVICE_HOME=http://db:80/@x")
     (found,) = services(container("db", env=env + urls))
@@ -74,11 +74,11 @@ def test_secrets_and_what_is_no_metadata_are_not_published() -> None:
 
 
 @pytest.mark.parametrize("labels", [{"SERVICE_IGNORE": "1"}, {"SERVICE_6379_IGNORE": "yes"}])
-def test_a_container_can_stay_out(labels: dict[str, str]) -> None:
+def test_service_ignore_skips_the_container(labels: dict[str, str]) -> None:
     assert services(container("db", labels=labels)) == []
 
 
-def test_only_those_that_name_a_service_can_be_wanted() -> None:
+def test_explicit_mode_requires_a_service_name() -> None:
     place = Placement("h", "10.0.0.5", is_explicit=True)
     assert services(container("db"), place) == []
     assert len(services(container("db", labels={"SERVICE_NAME": "db"}), place)) == 1
@@ -96,15 +96,15 @@ def test_only_those_that_name_a_service_can_be_wanted() -> None:
         ),
     ],
 )
-def test_a_check_is_of_the_registered_address(
+def test_check_targets_the_registered_address(
     labels: dict[str, str], check: dict[str, object]
 ) -> None:
-    said = {f"SERVICE_CHECK_{key}": value for key, value in labels.items()}
-    (found,) = services(container("db", labels=said))
+    check_labels = {f"SERVICE_CHECK_{key}": value for key, value in labels.items()}
+    (found,) = services(container("db", labels=check_labels))
     assert found["Checks"] == [{"Interval": "10s", **check}]
 
 
-def test_a_script_is_given_an_ipv6_address_that_it_can_call() -> None:
+def test_script_check_brackets_an_ipv6_address_before_a_port() -> None:
     script = "curl http://$SERVICE_IP:$SERVICE_PORT/ $SERVICE_IP"
     place = Placement("host1", "fd00::5")
     (found,) = services(container("db", labels={"SERVICE_CHECK_SCRIPT": script}), place)

@@ -93,7 +93,7 @@ def test_services_follow_containers(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("check", ["SERVICE_CHECK_HTTP", "SERVICE_CHECK_CMD"])
-def test_what_is_registered_already_is_not_written_again(tmp_path: Path, check: str) -> None:
+def test_unchanged_service_is_not_registered_again(tmp_path: Path, check: str) -> None:
     async def story(docker: Docker, local: LocalState, published: Published) -> None:
         db = container("db", labels={check: "/up"}, health="starting")
         await docker.put(db)
@@ -108,7 +108,7 @@ def test_what_is_registered_already_is_not_written_again(tmp_path: Path, check: 
     play(tmp_path, story)
 
 
-def test_a_container_that_makes_no_sense_keeps_no_other_from_being_registered(
+def test_invalid_container_does_not_block_others(
     tmp_path: Path,
 ) -> None:
     async def story(docker: Docker, _: LocalState, published: Published) -> None:
@@ -123,7 +123,7 @@ def test_a_container_that_makes_no_sense_keeps_no_other_from_being_registered(
     play(tmp_path, story)
 
 
-def test_neither_a_copied_label_nor_a_faulty_port_costs_another_service(tmp_path: Path) -> None:
+def test_duplicate_id_or_invalid_port_settings_do_not_block_other_services(tmp_path: Path) -> None:
     async def story(docker: Docker, _: LocalState, published: Published) -> None:
         labels = {"SERVICE_ID": "web", "SERVICE_81_CHECK_TTL": "soon"}
         for number in (1, 2):
@@ -136,7 +136,7 @@ def test_neither_a_copied_label_nor_a_faulty_port_costs_another_service(tmp_path
     play(tmp_path, story)
 
 
-def test_a_container_that_waits_for_its_next_try_is_not_running(tmp_path: Path) -> None:
+def test_restarting_container_is_deregistered(tmp_path: Path) -> None:
     async def story(docker: Docker, _: LocalState, published: Published) -> None:
         dns = container("dns", ports={"53/tcp": None}, mode="host")
         await docker.put(dns)
@@ -149,7 +149,7 @@ def test_a_container_that_waits_for_its_next_try_is_not_running(tmp_path: Path) 
     play(tmp_path, story)
 
 
-def test_nothing_changes_while_docker_is_away_and_nothing_is_missed(
+def test_services_are_kept_during_a_docker_outage_and_synced_afterward(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(follower, "RETRY_S", 0.01)
@@ -169,7 +169,7 @@ def test_nothing_changes_while_docker_is_away_and_nothing_is_missed(
     play(tmp_path, story)
 
 
-def test_what_ended_while_no_agent_ran_goes_and_others_stay(tmp_path: Path) -> None:
+def test_only_services_of_stopped_containers_are_removed_at_startup(tmp_path: Path) -> None:
     async def first(docker: Docker, _: LocalState, published: Published) -> None:
         await docker.put(container("db"))
         await until(lambda: len(published.ports) == 1)
@@ -189,9 +189,7 @@ def test_what_ended_while_no_agent_ran_goes_and_others_stay(tmp_path: Path) -> N
 
 
 @pytest.mark.parametrize("whose", ["own", "anonymous"])
-def test_a_container_is_registered_as_soon_as_the_agent_may_do_so(
-    tmp_path: Path, whose: str
-) -> None:
+def test_container_is_registered_once_the_permission_is_granted(tmp_path: Path, whose: str) -> None:
     async def story(docker: Docker, _: LocalState, published: Published) -> None:
         await access.judge.look()
         await docker.put(container("db"))
@@ -205,7 +203,7 @@ def test_a_container_is_registered_as_soon_as_the_agent_may_do_so(
 
 
 @pytest.mark.parametrize("has_ended", [True, False])
-def test_health_is_followed_while_nobody_can_say_what_is_allowed(
+def test_health_is_updated_while_the_agent_token_cannot_be_resolved(
     tmp_path: Path, has_ended: bool
 ) -> None:
     async def story(docker: Docker, _: LocalState, published: Published) -> None:
@@ -229,7 +227,7 @@ def test_health_is_followed_while_nobody_can_say_what_is_allowed(
     play(tmp_path, story, judge=access.judge)
 
 
-def test_a_check_that_may_not_run_is_critical(tmp_path: Path) -> None:
+def test_disallowed_script_check_is_critical(tmp_path: Path) -> None:
     async def story(docker: Docker, _: LocalState, published: Published) -> None:
         await docker.put(container("db", labels={"SERVICE_CHECK_CMD": "redis-cli ping"}))
         await until(lambda: published.statuses == {"host1:db:6379:check": "critical"})

@@ -24,13 +24,13 @@ WEB = {
 }
 
 
-def test_an_instance_that_no_agent_would_take_is_refused() -> None:
+def test_oversized_instance_is_rejected() -> None:
     instance = read_instance_untrusted("WEB", WEB | {"homePageUrl": "x" * 70_000}, now_ms=9)
     with pytest.raises(ConfigError, match="may not exceed"):
         definition("WEB", instance)
 
 
-def test_both_forms_say_the_same() -> None:
+def test_json_and_xml_parse_to_the_same_instance() -> None:
     by_json = read_instance_untrusted("WEB", WEB, now_ms=9)
     document = read_xml_untrusted(xml_bytes("instance", WEB))
     assert read_instance_untrusted("WEB", document["instance"], now_ms=9) == by_json
@@ -48,7 +48,7 @@ def test_empty_metadata_of_xml_is_empty() -> None:
     ("changed", "named"),
     [({"hostName": ""}, "hostName"), ({"app": "DB"}, "app"), ({"port": "x"}, "port")],
 )
-def test_a_refusal_names_the_field(changed: dict[str, Any], named: str) -> None:
+def test_error_names_the_invalid_field(changed: dict[str, Any], named: str) -> None:
     with pytest.raises(ConfigError, match=f"instance.{named}"):
         read_instance_untrusted("WEB", WEB | changed, now_ms=9)
 
@@ -61,13 +61,13 @@ def test_a_refusal_names_the_field(changed: dict[str, Any], named: str) -> None:
         b'<?xml version="1.0" encoding="none"?><a/>',
     ],
 )
-def test_xml_that_could_do_harm_is_refused(document: bytes) -> None:
+def test_unsafe_xml_is_rejected(document: bytes) -> None:
     with pytest.raises(ConfigError):
         read_xml_untrusted(document)
 
 
 @pytest.mark.parametrize("body", [b"{", b'{"a":' * 300 + b"1" + b"}" * 300])
-def test_json_that_could_not_be_written_again_is_refused(body: bytes) -> None:
+def test_invalid_or_deeply_nested_json_is_rejected(body: bytes) -> None:
     with pytest.raises(ConfigError, match="JSON"):
         read_json_untrusted(body)
 
@@ -80,12 +80,12 @@ JSON = st.recursive(
 
 
 @given(st.sampled_from(["port", "metadata", "leaseInfo", "dataCenterInfo", "status"]), JSON)
-def test_any_value_is_read_or_refused(key: str, value: object) -> None:
+def test_arbitrary_value_parses_or_raises_config_error(key: str, value: object) -> None:
     with suppress(ConfigError):
         read_instance_untrusted("WEB", WEB | {key: value}, now_ms=9)
 
 
 @given(st.binary())
-def test_any_bytes_are_xml_or_refused(body: bytes) -> None:
+def test_arbitrary_bytes_parse_or_raise_config_error(body: bytes) -> None:
     with suppress(ConfigError):
         read_xml_untrusted(body)

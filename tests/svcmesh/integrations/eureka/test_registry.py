@@ -98,7 +98,7 @@ def test_the_earlier_of_two_registrations_is_dropped(tmp_path: Path) -> None:
     play(tmp_path, story)
 
 
-def test_of_two_registrations_the_one_said_later_counts_whichever_arrives_last(
+def test_later_client_timestamp_wins_regardless_of_arrival_order(
     tmp_path: Path,
 ) -> None:
     async def story(registry: InstanceRegistry, local: LocalState, view: CatalogView) -> None:
@@ -120,9 +120,7 @@ def test_of_two_registrations_the_one_said_later_counts_whichever_arrives_last(
 
 
 @pytest.mark.parametrize("said", ["STARTING", "DOWN", "OUT_OF_SERVICE", "UP"])
-def test_what_is_decided_counts_until_the_instance_registers_again(
-    tmp_path: Path, said: str
-) -> None:
+def test_status_override_applies_and_survives_reregistration(tmp_path: Path, said: str) -> None:
     async def story(registry: InstanceRegistry, _: LocalState, __: CatalogView) -> None:
         async def decide(decided: str, *, now_says: str = "") -> str:
             assert await registry.decide(("WEB", "i1"), decided, said=now_says, dirty_ms=6)
@@ -167,7 +165,7 @@ def test_an_instance_outlives_a_restart_of_its_agent(tmp_path: Path) -> None:
     [({"name": "Netflix"}, "Netflix"), ({"name": "home", "@class": "Home"}, "MyOwn"),
      ({"name": "Amazon"}, "MyOwn"), ({"name": ["a"]}, "MyOwn")],
 )  # fmt: skip
-def test_an_odd_instance_is_shown_so_that_clients_take_the_list(
+def test_unknown_datacenter_info_is_normalized_for_java_clients(
     tmp_path: Path, said: dict[str, Any], name: str
 ) -> None:
     async def story(registry: InstanceRegistry, _: LocalState, __: CatalogView) -> None:
@@ -181,7 +179,7 @@ def test_an_odd_instance_is_shown_so_that_clients_take_the_list(
     play(tmp_path, story)
 
 
-def test_a_service_is_called_at_its_address(tmp_path: Path) -> None:
+def test_catalog_service_uses_its_address_as_host_name(tmp_path: Path) -> None:
     async def story(registry: InstanceRegistry, _: LocalState, view: CatalogView) -> None:
         put_elsewhere(view, ServiceRecord("db-1", "db", port=5, address="fd00::1"))
         (instance,) = (await read(registry)).instances.values()
@@ -191,7 +189,7 @@ def test_a_service_is_called_at_its_address(tmp_path: Path) -> None:
     play(tmp_path, story)
 
 
-def test_what_has_gone_is_among_the_changes(tmp_path: Path) -> None:
+def test_delta_includes_removed_instances(tmp_path: Path) -> None:
     async def story(registry: InstanceRegistry, _: LocalState, view: CatalogView) -> None:
         put_elsewhere(view, ServiceRecord("consul", "consul", port=8300))
         put_elsewhere(view, ServiceRecord("db-1", "db", port=5))
@@ -211,7 +209,7 @@ def test_what_has_gone_is_among_the_changes(tmp_path: Path) -> None:
     play(tmp_path, story)
 
 
-def test_an_instance_whose_lease_ended_while_its_agent_was_down_is_not_up(tmp_path: Path) -> None:
+def test_lease_that_expired_while_the_agent_was_down_is_critical(tmp_path: Path) -> None:
     async def first(registry: InstanceRegistry, _: LocalState, __: CatalogView) -> None:
         await registry.register("WEB", replace(WEB, lease_s=1))
 

@@ -38,9 +38,7 @@ class Haproxy:
         (ONE, f"{ONE}    server b;c 10.0.0.1:80\n"),
     ],
 )
-def test_what_cannot_be_said_without_harm_takes_a_reload(
-    tmp_path: Path, old: str, new: str
-) -> None:
+def test_unsafe_change_requires_a_reload(tmp_path: Path, old: str, new: str) -> None:
     async def scene() -> list[str]:
         haproxy = Haproxy(tmp_path / "socket")
         async with await haproxy.start():
@@ -51,9 +49,7 @@ def test_what_cannot_be_said_without_harm_takes_a_reload(
     assert asyncio.run(scene()) == []
 
 
-def test_who_does_not_answer_takes_a_reload_that_says_why(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_socket_timeout_requires_a_reload(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("svcmesh.integrations.templates.haproxy.ANSWER_S", 0.01)
 
     with socket.socket(socket.AF_UNIX) as silent:
@@ -63,7 +59,7 @@ def test_who_does_not_answer_takes_a_reload_that_says_why(
             asyncio.run(RunningHaproxy(tmp_path / "socket").apply(ONE, "backend web\n"))
 
 
-async def test_a_server_that_is_back_with_a_reload_is_left_alone(
+async def test_server_restored_by_a_reload_is_not_shut_down(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("svcmesh.integrations.templates.haproxy.DRAIN_S", 0.1)
@@ -77,7 +73,7 @@ async def test_a_server_that_is_back_with_a_reload_is_left_alone(
         assert not any(command.startswith("shutdown") for command in haproxy.commands)
 
 
-async def test_a_server_that_is_back_while_it_leaves_is_used_at_once(tmp_path: Path) -> None:
+async def test_draining_server_that_returns_is_enabled_immediately(tmp_path: Path) -> None:
     haproxy = Haproxy(tmp_path / "socket")
     async with await haproxy.start():
         subject = RunningHaproxy(haproxy.socket)
@@ -88,7 +84,7 @@ async def test_a_server_that_is_back_while_it_leaves_is_used_at_once(tmp_path: P
     assert haproxy.commands == states
 
 
-def test_one_refusal_holds_up_no_other_change(tmp_path: Path) -> None:
+def test_rejected_command_does_not_block_other_changes(tmp_path: Path) -> None:
     async def scene() -> None:
         haproxy = Haproxy(tmp_path / "socket")
         async with await haproxy.start():

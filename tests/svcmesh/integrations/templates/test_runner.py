@@ -87,34 +87,34 @@ def content(file: Path) -> str | None:
     return file.read_text() if file.exists() else None
 
 
-async def says(file: Path, text: str) -> None:
+async def wait_for_content(file: Path, text: str) -> None:
     await until(lambda: content(file) == text)
 
 
-def test_a_file_follows_and_stays_while_nobody_answers(tmp_path: Path) -> None:
+def test_file_is_updated_and_kept_while_the_agent_is_unreachable(tmp_path: Path) -> None:
     async def story(agent: Agent, file: Path) -> None:
-        await says(file, "10.0.0.2:80\n")
+        await wait_for_content(file, "10.0.0.2:80\n")
         agent.say("web", [instance("10.0.0.2"), instance("evil; drop", service_id="web-2")])
         agent.say("web", [instance("10.0.0.3")])
-        await says(file, "10.0.0.3:80\n")
+        await wait_for_content(file, "10.0.0.3:80\n")
         agent.is_away = True
         agent.say("web", [])
         await asyncio.sleep(0.05)
         assert content(file) == "10.0.0.3:80\n"
         agent.is_away = False
-        await says(file, "")
+        await wait_for_content(file, "")
 
     play(tmp_path, WEB, story)
 
 
-def test_servers_are_what_any_load_balancer_takes(
+def test_servers_skips_instances_without_an_ip_address_and_port(
     tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
     odd = [("db.local", 80), ("fe80::1%eth7", 80), ("10.0.0.1:80", 80), ("10.0.0.2", 0)]
     found = [("::1", 80), ("10.0.0.3", 80), *odd]
 
     async def story(_: Agent, file: Path) -> None:
-        await says(file, "n1_-a.0 [::1]:80\nn1_-a.1 10.0.0.3:80\n")
+        await wait_for_content(file, "n1_-a.0 [::1]:80\nn1_-a.1 10.0.0.3:80\n")
 
     template = "{% for one in servers('web') %}\n{{ one.label }} {{ one.at }}\n{% endfor %}\n"
     answer = [instance(*one, service_id=f"a.{number}") for number, one in enumerate(found)]
@@ -124,7 +124,7 @@ def test_servers_are_what_any_load_balancer_takes(
 
 
 @pytest.mark.parametrize(("state", "at_first"), [("is_away", True), ("is_whole", False)])
-def test_nothing_is_written_before_an_agent_answers_that_knows_everything(
+def test_nothing_is_written_until_the_agent_is_reachable_and_in_sync(
     tmp_path: Path, state: str, *, at_first: bool
 ) -> None:
     async def story(agent: Agent, file: Path) -> None:
@@ -132,7 +132,7 @@ def test_nothing_is_written_before_an_agent_answers_that_knows_everything(
         await asyncio.sleep(0.05)
         assert content(file) is None
         setattr(agent, state, not at_first)
-        await says(file, "10.0.0.2:80\n")
+        await wait_for_content(file, "10.0.0.2:80\n")
 
     def new() -> Agent:
         agent = Agent(web=[instance("10.0.0.2")])
@@ -151,7 +151,7 @@ def test_nothing_is_written_before_an_agent_answers_that_knows_everything(
         (WEB, {"check": "grep nothing %s"}),
     ],
 )
-def test_a_file_stays_when_the_new_one_would_be_wrong(
+def test_file_is_kept_if_rendering_or_the_check_fails(
     tmp_path: Path, template: str, options: dict[str, str]
 ) -> None:
     (tmp_path / "in").write_text(template)
@@ -164,7 +164,7 @@ def test_a_file_stays_when_the_new_one_would_be_wrong(
 
 
 @pytest.mark.parametrize(("command", "is_well"), [("true", True), ("false", False)])
-def test_writing_once_says_whether_all_went_well(
+def test_run_once_reports_whether_the_command_succeeded(
     tmp_path: Path, command: str, is_well: bool
 ) -> None:
     async def scene() -> bool:
@@ -176,7 +176,7 @@ def test_writing_once_says_whether_all_went_well(
     assert content(tmp_path / "out") == "10.0.0.2:80\n"
 
 
-def test_a_file_that_cannot_be_made_keeps_no_other_from_being_written(tmp_path: Path) -> None:
+def test_failing_dependency_does_not_block_other_files(tmp_path: Path) -> None:
     class NoKeys(Agent):
         async def get(
             self, path: str, query: Sequence[tuple[str, str]] = (), *, timeout_s: float
@@ -198,7 +198,7 @@ def test_a_file_that_cannot_be_made_keeps_no_other_from_being_written(tmp_path: 
     assert content(tmp_path / "b.out") == "10.0.0.2:80\n"
 
 
-def test_whoever_knows_no_such_page_is_no_agent_without_instances(tmp_path: Path) -> None:
+def test_404_is_not_treated_as_an_empty_service(tmp_path: Path) -> None:
     (tmp_path / "in").write_text(WEB)
     (tmp_path / "out").write_text("old")
     job = Job(tmp_path / "in", tmp_path / "out")
@@ -225,7 +225,7 @@ def test_a_command_for_several_files_runs_once_when_all_are_written(tmp_path: Pa
     assert content(tmp_path / "runs") == "texttext"
 
 
-def test_only_ordinary_files_are_written(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
+def test_only_regular_files_are_written(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
     (tmp_path / "in").write_text("text")
     os.mkfifo(tmp_path / "out")
     pipe = os.pipe()
@@ -237,7 +237,7 @@ def test_only_ordinary_files_are_written(tmp_path: Path, caplog: pytest.LogCaptu
         os.close(end)
 
 
-def test_a_command_may_leave_a_program_behind(tmp_path: Path) -> None:
+def test_command_can_leave_a_background_process(tmp_path: Path) -> None:
     (tmp_path / "in").write_text("text")
     pipe = tmp_path / "pipe"
     os.mkfifo(pipe)
@@ -254,7 +254,7 @@ def test_keys_have_defaults_and_trees(tmp_path: Path) -> None:
     value = base64.b64encode("ü".encode()).decode()
 
     async def story(_: Agent, file: Path) -> None:
-        await says(file, "a ü b=ü c/d=ü ")
+        await wait_for_content(file, "a ü b=ü c/d=ü ")
 
     def agent() -> Agent:
         tree = [{"Key": f"app/{key}", "Value": value} for key in ("b", "c/d")]
@@ -267,7 +267,7 @@ def test_keys_have_defaults_and_trees(tmp_path: Path) -> None:
     play(tmp_path, template, story, agent)
 
 
-def test_a_template_may_come_by_a_pipe(tmp_path: Path) -> None:
+def test_template_can_be_read_from_a_pipe(tmp_path: Path) -> None:
     reads, writes = os.pipe()
     os.write(writes, WEB.encode())
     os.close(writes)
@@ -278,7 +278,7 @@ def test_a_template_may_come_by_a_pipe(tmp_path: Path) -> None:
     assert content(tmp_path / "out") == "10.0.0.2:80\n"
 
 
-def test_a_template_of_go_is_refused_by_name(tmp_path: Path) -> None:
+def test_go_template_is_rejected_with_a_hint(tmp_path: Path) -> None:
     async def story(_: Agent, __: Path) -> None:
         """Never reached."""
 
@@ -286,9 +286,9 @@ def test_a_template_of_go_is_refused_by_name(tmp_path: Path) -> None:
         play(tmp_path, '{{ range service "web" }}{{ .Address }}{{ end }}', story)
 
 
-def test_variables_may_have_names_that_mean_something_to_go(tmp_path: Path) -> None:
+def test_jinja_variables_named_like_go_functions_are_accepted(tmp_path: Path) -> None:
     async def story(_: Agent, file: Path) -> None:
-        await says(file, "a")
+        await wait_for_content(file, "a")
 
     play(tmp_path, "{% for key in ['a'] %}{{ key or 'b' }}{% endfor %}", story)
 
@@ -313,7 +313,7 @@ async def test_failed_command_or_check_is_retried_without_a_change(
     task = asyncio.create_task(
         TemplateRunner(Agent(), [job], wait_s=0.0, check=steps["check"]).run()
     )
-    await says(tmp_path / "loaded", "text")
+    await wait_for_content(tmp_path / "loaded", "text")
     await until(lambda: not (tmp_path / ".out.pending").exists())
     task.cancel()
 

@@ -31,7 +31,7 @@ def entry(caller: str = "", details: str = "", failure: str = "") -> bytes:
     return message(3, message(1, message(1, *parts)))
 
 
-def told(*entries: bytes, proxies: Any = None) -> ConnectionStatsTable:
+def stats_from(*entries: bytes, proxies: Any = None) -> ConnectionStatsTable:
     seen = ConnectionStatsTable()
     stream = AccessLogStream(None, proxies, seen)
     stream._proxy, stream._service = "db-1", "db"
@@ -40,16 +40,18 @@ def told(*entries: bytes, proxies: Any = None) -> ConnectionStatsTable:
     return seen
 
 
-def test_who_calls_whom_is_counted_and_health_checks_are_not():
-    seen = told(entry("web"), entry("web"), entry())
+def test_connections_are_counted_except_health_checks():
+    seen = stats_from(entry("web"), entry("web"), entry())
     ((pair, one),) = seen.since(0)
     assert (pair, one.allowed, one.refused) == (("web", "db"), 2, {})
 
 
-def test_a_refusal_has_its_intention_or_what_is_wrong_with_the_certificate():
+def test_denial_records_the_intention_or_the_tls_error():
     denied = f"rbac_access_denied_matched_policy[{ID}]"
     nobody = "rbac_access_denied_matched_policy[none]"
-    seen = told(entry("api", denied), entry("api", nobody), entry(failure="TLS_error: expired"))
+    seen = stats_from(
+        entry("api", denied), entry("api", nobody), entry(failure="TLS_error: expired")
+    )
     rows = dict(seen.since(0))
     assert [*rows["api", "db"].refused] == [ID, ""]
     refusal = rows["api", "db"].refused[ID]
@@ -57,7 +59,7 @@ def test_a_refusal_has_its_intention_or_what_is_wrong_with_the_certificate():
     assert [*rows["", "db"].refused] == ["TLS_error: expired"]
 
 
-async def test_a_call_is_ended_that_has_told_nonsense_before_it_was_known_whose_it_is() -> None:
+async def test_malformed_buffered_message_closes_the_call() -> None:
     ended: asyncio.Future[int] = asyncio.get_running_loop().create_future()
 
     async def check(*_: str) -> None:
@@ -72,7 +74,7 @@ async def test_a_call_is_ended_that_has_told_nonsense_before_it_was_known_whose_
         assert await ended == INVALID_ARGUMENT
 
 
-def test_what_several_agents_have_seen_is_added_up_and_forgotten_after_a_week():
+def test_reports_of_several_agents_are_merged_and_expire_after_a_week():
     now, one, other, old = (
         time.time(),
         ConnectionStatsTable(),
@@ -96,7 +98,7 @@ def test_rejected_certificate_of_a_denied_caller_is_attributed_to_the_intention(
     known = SimpleNamespace(table=MeshTable(records=[Intention(ID, "api", "db", "deny")]))
     proxies = SimpleNamespace(mesh=SimpleNamespace(known=known, allows_by_default=True))
     failure = "TLS_error:CERTIFICATE_VERIFY_FAILED"
-    seen = told(entry("api", failure=failure), entry("web", failure=failure), proxies=proxies)
+    seen = stats_from(entry("api", failure=failure), entry("web", failure=failure), proxies=proxies)
     assert [[*one.refused] for _, one in seen.since(0)] == [[ID], [failure]]
 
 
@@ -109,5 +111,5 @@ def test_open_request_counts_for_draining_only_if_it_has_reached_the_service():
     entries = [
         message(2, message(1, message(1, tls, one, number(33, 5)))) for one in (b"", upstream)
     ]
-    told(*entries, proxies=SimpleNamespace(mesh=SimpleNamespace(drains=drains)))
+    stats_from(*entries, proxies=SimpleNamespace(mesh=SimpleNamespace(drains=drains)))
     assert noted == [("db-1", "web", "lane7")]

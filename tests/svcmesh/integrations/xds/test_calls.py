@@ -100,7 +100,7 @@ def framed(message: bytes) -> bytes:
     return b"\0" + len(message).to_bytes(4, "big") + message
 
 
-def test_messages_are_taken_however_they_are_cut() -> None:
+def test_fragmented_messages_are_reassembled() -> None:
     client = Client()
     client.call()
     for byte in framed(b"one") + framed(b"two"):
@@ -109,21 +109,21 @@ def test_messages_are_taken_however_they_are_cut() -> None:
     assert client.data == framed(b"one") + framed(b"two")
 
 
-def test_the_reason_arrives_whatever_names_are_in_it() -> None:
+def test_error_reason_is_percent_encoded() -> None:
     client = Client()
     client.call()
     client.send(b"bad")
     assert client.headers["grpc-message"] == "that (of a%0Ab) was 100 %25 b%C3%A4d"
 
 
-def test_who_sends_something_else_is_told_what_was_expected() -> None:
+def test_malformed_message_error_names_the_expected_type() -> None:
     client = Client()
     client.call()
     client.send(b"odd")
     assert client.headers["grpc-message"] == "invalid EchoRequest: a number is cut off"
 
 
-def test_another_method_is_refused_by_name() -> None:
+def test_unknown_method_error_lists_the_supported_methods() -> None:
     client = Client()
     client.call("/other/Method")
     assert client.headers["grpc-status"] == "12"
@@ -139,9 +139,7 @@ def test_another_method_is_refused_by_name() -> None:
         (b"\0" + (MESSAGE_BYTES_MAX + 1).to_bytes(4, "big"), "8", ["message"]),
     ],
 )
-def test_a_call_with_a_message_that_is_refused_ends(
-    sent: bytes, status: str, counted: list[str]
-) -> None:
+def test_rejected_message_closes_the_call(sent: bytes, status: str, counted: list[str]) -> None:
     client = Client()
     client.call()
     client.h2.send_data(1, sent)
@@ -149,7 +147,7 @@ def test_a_call_with_a_message_that_is_refused_ends(
     assert (client.headers["grpc-status"], client.refused) == (status, counted)
 
 
-def test_what_the_client_has_no_window_for_waits_until_it_has() -> None:
+def test_response_waits_for_the_flow_control_window() -> None:
     client = Client(window=8)
     client.call()
     client.send(b"more than eight")
@@ -159,7 +157,7 @@ def test_what_the_client_has_no_window_for_waits_until_it_has() -> None:
     assert client.data == framed(b"more than eight") + framed(b"room again")
 
 
-def test_a_call_goes_on_when_its_client_gives_up_another_one_with_the_same_bytes() -> None:
+def test_call_continues_when_the_same_data_resets_another_stream() -> None:
     client = Client(window=8)
     client.call()
     client.call(stream=3)
@@ -170,7 +168,7 @@ def test_a_call_goes_on_when_its_client_gives_up_another_one_with_the_same_bytes
     assert client.data == framed(b"more than eight") + framed(b"room again")
 
 
-def test_a_window_that_opens_with_a_question_is_news_all_the_same() -> None:
+def test_window_update_arriving_with_a_request_resumes_the_listener() -> None:
     client = Client(window=8)
     client.call()
     client.send(b"more than eight")
@@ -180,7 +178,7 @@ def test_a_window_that_opens_with_a_question_is_news_all_the_same() -> None:
     assert client.data.endswith(framed(b"question") + framed(b"room again"))
 
 
-def test_a_client_that_is_gone_already_is_let_go() -> None:
+def test_already_disconnected_client_is_aborted() -> None:
     class Gone(Client):
         def get_extra_info(self, name: str, default: object = None) -> Any:
             return None if name == "peername" else super().get_extra_info(name)
@@ -190,7 +188,7 @@ def test_a_client_that_is_gone_already_is_let_go() -> None:
     assert Gone().is_closed
 
 
-def test_a_client_that_has_gone_leaves_no_garbage_for_the_collector() -> None:
+def test_closed_connection_leaves_no_reference_cycles() -> None:
     with made_since(Connection, Call, Echo, h2.connection.H2Connection) as left:
         client = Client()
         client.call()
@@ -200,7 +198,7 @@ def test_a_client_that_has_gone_leaves_no_garbage_for_the_collector() -> None:
         assert left() == [client.h2]
 
 
-def test_who_asks_without_reading_is_stopped() -> None:
+def test_client_that_never_reads_is_closed() -> None:
     client = Client(window=8)
     client.call()
     while "grpc-status" not in client.headers:
@@ -209,7 +207,7 @@ def test_who_asks_without_reading_is_stopped() -> None:
 
 
 @given(st.binary(max_size=200), st.booleans())
-def test_no_bytes_raise(data: bytes, has_begun: bool) -> None:
+def test_arbitrary_bytes_do_not_raise(data: bytes, has_begun: bool) -> None:
     client = Client()
     client.call()
     if has_begun:

@@ -72,7 +72,7 @@ def connect(monkeypatch: pytest.MonkeyPatch) -> Open:
     return connect
 
 
-def test_only_what_has_changed_is_sent_and_what_is_gone_is_named(connect: Open) -> None:
+def test_only_changed_and_removed_resources_are_sent(connect: Open) -> None:
     client = Client()
     stream, inner = connect(client)
     stream.receive(client.request(CLUSTER, "*"))
@@ -86,7 +86,7 @@ def test_only_what_has_changed_is_sent_and_what_is_gone_is_named(connect: Open) 
     assert client.answers == 2
 
 
-def test_after_a_reconnect_nothing_stays_that_another_agent_has_told(connect: Open) -> None:
+def test_resources_from_a_different_agent_are_removed_after_a_reconnect(connect: Open) -> None:
     client = Client()
     stream, inner = connect(client)
     stream.receive(client.request(LISTENER))
@@ -98,7 +98,7 @@ def test_after_a_reconnect_nothing_stays_that_another_agent_has_told(connect: Op
     assert client.has[LISTENER].keys() == {"same"}
 
 
-def test_names_are_added_and_taken_away_one_by_one(connect: Open) -> None:
+def test_names_are_subscribed_and_unsubscribed_incrementally(connect: Open) -> None:
     client = Client()
     stream, inner = connect(client)
     stream.receive(client.request(ENDPOINTS, "a", "b"))
@@ -123,7 +123,7 @@ def test_changed_clusters_come_with_their_endpoints(connect: Open) -> None:
 
 
 @pytest.mark.parametrize("odd", [message(3, b"\xff"), message(7, b"\xff")])
-def test_bytes_that_are_no_request_are_refused(connect: Open, odd: bytes) -> None:
+def test_malformed_request_is_rejected(connect: Open, odd: bytes) -> None:
     stream, _ = connect(Client())
     with pytest.raises((MessageError, UnicodeDecodeError)):
         stream.receive(text(2, CLUSTER) + odd)

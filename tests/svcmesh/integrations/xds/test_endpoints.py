@@ -88,7 +88,7 @@ def told(
     return asyncio.run(work)
 
 
-def test_names_are_read_as_by_dns_and_may_be_short() -> None:
+def test_names_are_parsed_as_in_dns_and_may_be_short() -> None:
     assert WEB is not None
     for name in (
         "web",
@@ -102,7 +102,7 @@ def test_names_are_read_as_by_dns_and_may_be_short() -> None:
     assert told("green.web", b"")
 
 
-def test_one_service_too_many_is_refused_and_not_left_out(
+def test_subscription_over_the_limit_raises(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr("svcmesh.integrations.xds.endpoints.FOLLOWED_MAX", 0)
@@ -111,7 +111,7 @@ def test_one_service_too_many_is_refused_and_not_left_out(
 
 
 @pytest.mark.parametrize("name", ["a.node", "grpc/server?address=0.0.0.0:80", "", "x" * 300])
-def test_other_names_are_refused(name: str) -> None:
+def test_non_service_names_are_rejected(name: str) -> None:
     assert told(name, None)
 
 
@@ -130,14 +130,12 @@ def test_health_decides_as_in_dns(status: HealthStatus, expected: bytes) -> None
     [("::ffff:10.0.0.1", 80), ("fe80::1%eth7", 80), ("db.local", 80), ("10.0.0.1:80", 80),
      ("10.0.0.2", 0), ("10.0.0.2", 70000)],
 )  # fmt: skip
-def test_one_instance_that_clients_refuse_does_not_cost_them_the_others(
-    address: str, port: int
-) -> None:
+def test_invalid_instance_is_skipped(address: str, port: int) -> None:
     odd = ServiceRecord("odd", "web", address=address, port=port)
     assert told("web", WEB, change=lambda view: put(view, Kind.SERVICE, "odd", odd))
 
 
-async def test_a_host_name_that_is_left_out_is_named_whenever_it_comes(
+async def test_skipped_host_name_is_logged(
     caplog: pytest.LogCaptureFixture,
 ) -> None:
     view = view_with_web()
@@ -151,7 +149,7 @@ async def test_a_host_name_that_is_left_out_is_named_whenever_it_comes(
     await subject.close()
 
 
-def test_nobody_is_told_a_part_of_the_catalog_and_all_are_told_as_soon_as_it_is_whole() -> None:
+def test_endpoints_are_withheld_until_the_catalog_is_in_sync() -> None:
     async def scenario() -> float:
         readiness, clock = Readiness(is_ready=False), asyncio.get_running_loop().time
         subject = following(readiness=readiness)
@@ -172,9 +170,7 @@ def test_nobody_is_told_a_part_of_the_catalog_and_all_are_told_as_soon_as_it_is_
     ("rights", "expected"),
     [(EVERYTHING, WEB), (Authorizer((Rule(Resource.NODE, "", True, AccessLevel.READ),)), b"")],
 )
-def test_what_the_default_token_may_not_read_is_left_out(
-    rights: Authorizer, expected: bytes
-) -> None:
+def test_instances_are_filtered_by_the_default_token(rights: Authorizer, expected: bytes) -> None:
     hidden: list[RequiredAccess] = []
     judge = SimpleNamespace(
         by_default=rights,
@@ -186,7 +182,7 @@ def test_what_the_default_token_may_not_read_is_left_out(
     assert [need.name for need in hidden] == ([] if expected else ["web"])
 
 
-def test_another_data_center_is_asked_and_no_answer_is_not_nobody() -> None:
+def test_unreachable_remote_datacenter_is_retried_not_reported_as_empty() -> None:
     node = NodeAnswer("b", "10.2.0.1", {})
     # Clients reject all endpoints if one is duplicated.
     there = [ServiceAnswer(node, "db", "", 5432, weight, ()) for weight in (1, 5)]
@@ -202,7 +198,7 @@ def test_another_data_center_is_asked_and_no_answer_is_not_nobody() -> None:
     assert told("db.service.dc2", expected, others=Others(), where="dc2")
 
 
-def test_a_service_that_has_rested_tells_of_a_change_at_once(
+def test_change_after_an_idle_period_is_published_without_a_pause(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     publishing_s = 0.1
@@ -226,7 +222,7 @@ def test_a_service_that_has_rested_tells_of_a_change_at_once(
     assert asyncio.run(scene()) < PAUSE_SHARE * publishing_s
 
 
-def test_a_prepared_query_is_executed_when_something_has_changed_and_not_before() -> None:
+def test_prepared_query_is_executed_only_after_a_change() -> None:
     async def scene() -> None:
         agent, told, executed = FakeAgent(), list[bytes](), list[str]()
         execute = agent.queries.execute
@@ -253,7 +249,7 @@ def test_a_prepared_query_is_executed_when_something_has_changed_and_not_before(
     run(scene())
 
 
-def test_a_query_with_a_data_center_in_its_name_is_executed_there() -> None:
+def test_query_with_a_datacenter_is_executed_remotely() -> None:
     async def scene() -> None:
         there, told = FakeAgent(), asyncio.Queue[bytes]()
         await there.queries.create({"Name": "near", "Service": {"Service": "db"}})
@@ -283,7 +279,7 @@ def test_a_query_with_a_data_center_in_its_name_is_executed_there() -> None:
     run(scene())
 
 
-def test_other_data_centers_are_asked_by_the_token_of_a_sidecar() -> None:
+def test_remote_lookups_use_the_sidecar_token() -> None:
     async def scene() -> None:
         asked = list[str | None]()
 
@@ -309,7 +305,7 @@ def test_other_data_centers_are_asked_by_the_token_of_a_sidecar() -> None:
     run(scene())
 
 
-async def test_who_has_a_token_of_his_own_is_shown_what_that_may_read(
+async def test_instances_are_filtered_by_the_current_permissions_of_the_client_token(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr("svcmesh.integrations.xds.endpoints.TOKEN_S", 0.01)

@@ -10,7 +10,7 @@ from svcmesh.integrations.xds.grpc_mesh import client_tls, is_of_mesh, server_li
     [("db.connect", True), ("db.connect.dc2", True), ("server/10.0.0.2:50051", True),
      ("db", False), ("connect", False), ("connect.service.consul", False)],
 )  # fmt: skip
-def test_names_of_the_mesh_are_told_from_others(name, expected):
+def test_mesh_resource_names_are_recognized(name, expected):
     assert is_of_mesh(name) is expected
 
 
@@ -21,7 +21,7 @@ def test_a_client_expects_a_certificate_of_its_service():
     assert b"spiffe://x/svc/db" in made
 
 
-def test_a_server_is_told_whom_to_let_in():
+def test_server_listener_has_its_address_and_a_tls_context():
     made = server_listener("server/10.0.0.2:50051", 0)
     assert b"\x12\x0810.0.0.2\x18\x83\x87\x03" in made  # address, port_value
     assert b"DownstreamTlsContext" in made

@@ -9,7 +9,7 @@ from svcmesh.integrations.xds.messages import Request, cluster, read_request_unt
 from svcmesh.lib.golang.protobuf import MessageError, fields_untrusted, message, number, text
 
 
-def test_a_request_is_read() -> None:
+def test_request_is_decoded() -> None:
     sent = (
         b"\x12\x05\n\x03any"  # node { id: "any" }
         b"\x1a\x03web\x1a\x02db"  # resource_names
@@ -20,7 +20,7 @@ def test_a_request_is_read() -> None:
 
 
 @given(st.lists(st.tuples(st.integers(1, 10_000), st.integers(0, 2**64 - 1) | st.binary())))
-def test_fields_are_read_as_they_were_written(fields: list[tuple[int, int | bytes]]) -> None:
+def test_fields_round_trip(fields: list[tuple[int, int | bytes]]) -> None:
     written = b"".join(
         number(field, value) if isinstance(value, int) else message(field, value)
         for field, value in fields
@@ -29,13 +29,13 @@ def test_fields_are_read_as_they_were_written(fields: list[tuple[int, int | byte
 
 
 @given(st.binary())
-def test_any_bytes_are_a_request_or_refused(data: bytes) -> None:
+def test_arbitrary_bytes_decode_or_raise_message_error(data: bytes) -> None:
     with suppress(MessageError):
         read_request_untrusted(data)
     with suppress(MessageError):
         read_request_untrusted(text(4, "T") + message(6, data))
 
 
-def test_a_cluster_takes_as_many_calls_as_come() -> None:
+def test_cluster_has_no_limit_on_concurrent_calls() -> None:
     # circuit_breakers { thresholds { max_requests { value: 4294967295 } } }
     assert cluster("web").endswith(bytes.fromhex("520a 0a08 2206 08ffffffff0f"))

@@ -106,7 +106,7 @@ async def another_root(agent: FakeAgent) -> None:
         (another_root, SECRET, "roots"),
     ],
 )  # fmt: skip
-def test_a_change_is_told(change: Change, type_url: str, name: str) -> None:
+def test_change_is_pushed_to_the_sidecar(change: Change, type_url: str, name: str) -> None:
     async def scene() -> None:
         agent = FakeAgent()
         await register(agent, UPSTREAM, QUERY)
@@ -120,7 +120,9 @@ def test_a_change_is_told(change: Change, type_url: str, name: str) -> None:
     run(scene())
 
 
-def test_what_has_no_effect_is_named_until_it_is_gone(caplog: pytest.LogCaptureFixture) -> None:
+def test_ignored_settings_are_logged_when_added_and_removed(
+    caplog: pytest.LogCaptureFixture,
+) -> None:
     async def scene() -> None:
         agent = FakeAgent()
         await register(agent, UPSTREAM | {"Config": {"limits": {"x": 1}}})
@@ -136,7 +138,7 @@ def test_what_has_no_effect_is_named_until_it_is_gone(caplog: pytest.LogCaptureF
     ]  # fmt: skip
 
 
-def test_a_change_is_told_that_came_while_its_certificate_was_signed() -> None:
+def test_change_during_certificate_signing_is_not_lost() -> None:
     async def scene() -> None:
         agent = FakeAgent()
         await register(agent)
@@ -157,7 +159,7 @@ def test_a_change_is_told_that_came_while_its_certificate_was_signed() -> None:
     run(scene())
 
 
-def test_a_sidecar_is_told_nothing_more_when_its_token_is_revoked() -> None:
+def test_stream_closes_when_the_token_loses_its_permission() -> None:
     async def scene() -> None:
         tokens = Tokens({"of-web": "service:w:web"})
         agent = guarded(tokens)
@@ -172,7 +174,7 @@ def test_a_sidecar_is_told_nothing_more_when_its_token_is_revoked() -> None:
     run(scene())
 
 
-def test_a_sidecar_stays_connected_while_nobody_knows_its_token() -> None:
+def test_stream_stays_open_while_the_token_cannot_be_resolved() -> None:
     async def scene() -> None:
         tokens = Tokens({"of-web": "service:w:web"}, slow=("of-web",))
         agent = guarded(tokens)
@@ -191,7 +193,7 @@ def test_a_sidecar_stays_connected_while_nobody_knows_its_token() -> None:
     run(scene())
 
 
-def test_an_envoy_that_is_no_sidecar_sees_what_its_token_may_read(
+def test_non_sidecar_envoy_sees_what_its_token_may_read(
     caplog: pytest.LogCaptureFixture,
 ) -> None:
     async def scene() -> None:

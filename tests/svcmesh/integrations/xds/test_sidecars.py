@@ -49,7 +49,7 @@ def test_durations_numbers_and_maps_are_written_as_protocol_buffers():
     assert b64encode(b"") == b""
 
 
-def test_a_sidecar_has_a_way_in_and_one_to_each_upstream():
+def test_sidecar_has_an_inbound_listener_and_one_per_upstream():
     upstream = {"DestinationType": "service", "DestinationName": "db", "LocalBindPort": 9191}
     one = sidecar(
         Upstreams=[upstream, {**upstream, "Datacenter": "dc2", "LocalBindAddress": "::1"}]
@@ -60,20 +60,20 @@ def test_a_sidecar_has_a_way_in_and_one_to_each_upstream():
 
 
 @pytest.mark.parametrize(("protocol", "is_http"), [("tcp", False), ("http", True), ("grpc", True)])
-def test_what_a_service_speaks_decides_whether_requests_are_balanced(protocol, is_http):
+def test_protocol_selects_the_http_or_tcp_filter(protocol, is_http):
     made = listeners(sidecar(protocol), {})["inbound"]
     assert (b"HttpConnectionManager" in made) is is_http
     assert (b"TcpProxy" in made) is not is_http
 
 
-def test_settings_of_all_proxies_count_where_a_proxy_has_none():
+def test_proxy_settings_override_proxy_defaults():
     one = sidecar(Config={"bind_port": 9999, "envoy_listener_json": "{}"})
     one = replace(one, defaults={"bind_port": 1, "bind_address": "10.0.0.9"})
     assert one.config == {"bind_port": 9999, "bind_address": "10.0.0.9"}
     assert one.without_effect == ["Config.envoy_listener_json"]
 
 
-def test_a_setting_of_the_wrong_type_is_named_and_harms_nobody():
+def test_setting_of_the_wrong_type_is_reported_and_ignored():
     one = sidecar(Config={"bind_port": True, "local_connect_timeout_ms": "soon"})
     assert one.without_effect == [
         "Config.bind_port (expected a number from 1 to 65535)",
@@ -82,7 +82,7 @@ def test_a_setting_of_the_wrong_type_is_named_and_harms_nobody():
     assert {*listeners(one, {})} == {"inbound"}
 
 
-def test_settings_of_an_upstream_count_or_are_named():
+def test_upstream_settings_are_applied_or_reported():
     upstream = {"DestinationType": "service", "DestinationName": "db", "LocalBindPort": 9191}
     given = {
         "connect_timeout_ms": 250,
@@ -95,7 +95,7 @@ def test_settings_of_an_upstream_count_or_are_named():
     assert b"HttpConnectionManager" in listeners(one, {})["out-127.0.0.1:9191"]
 
 
-def test_a_prepared_query_leads_to_instances_of_its_service_in_any_data_center():
+def test_prepared_query_upstream_accepts_its_service_in_any_datacenter():
     upstreams = [
         {"DestinationType": "prepared_query", "DestinationName": name, "LocalBindPort": port}
         for port, name in enumerate(("near", "gone"), start=9000)

@@ -88,7 +88,7 @@ def uri(service: str, domain: str = DOMAIN) -> str:
     return f"spiffe://{domain}/ns/default/dc/dc1/svc/{service}"
 
 
-async def test_it_is_told_instances_by_the_names_that_consul_gave_and_named_until_it_goes() -> None:
+async def test_v2_envoy_gets_endpoints_by_consul_names_and_is_reported_while_connected() -> None:
     client, endpoints, failures = Client(), Endpoints(), dict[str, str]()
     found: Any = answers(endpoints, Proxies(), failures)
     stream = found[STREAM](client)
@@ -110,7 +110,7 @@ async def test_it_is_told_instances_by_the_names_that_consul_gave_and_named_unti
     assert (endpoints.followed, failures) == (None, {})
 
 
-async def test_one_that_does_not_read_is_not_sent_the_same_instances_for_all_its_clusters() -> None:
+async def test_v2_responses_respect_backpressure() -> None:
     client, endpoints = Client(), Endpoints()
     found: Any = answers(endpoints, Proxies(), {})
     stream = found[STREAM](client)
@@ -130,7 +130,7 @@ async def test_one_that_does_not_read_is_not_sent_the_same_instances_for_all_its
         stream.go_on()
 
 
-async def test_it_can_ask_for_no_more_names_than_others() -> None:
+async def test_v2_request_is_subject_to_the_name_limit() -> None:
     endpoints = Endpoints()
     found: Any = answers(endpoints, Proxies(), {})
     # All have the same instances.
@@ -152,7 +152,7 @@ async def test_it_can_ask_for_no_more_names_than_others() -> None:
         ("", uri("web"), 3, "not a valid Service identifier"),
     ],
 )
-async def test_intentions_decide_who_is_let_in(
+async def test_authorization_check_applies_intentions(
     caller: str, target: str, status: int, said: str
 ) -> None:
     client = Client()

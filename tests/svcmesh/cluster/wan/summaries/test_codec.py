@@ -33,7 +33,7 @@ CHANGES = Changes(
         CHANGES,
     ],
 )
-def test_a_message_survives_the_way(message: SummaryMessage) -> None:
+def test_message_round_trips(message: SummaryMessage) -> None:
     assert decode_untrusted(encode(message, "s1.dc1")) == ("s1.dc1", message)
 
 
@@ -65,14 +65,14 @@ def form(*parts: object) -> bytes:
         form(3, "s", "dc1", 7, 0, 9, 9, False, [["web", 1.0, 1, 1, 5]]),
     ],
 )
-def test_what_is_no_message_is_refused(payload: bytes) -> None:
+def test_malformed_payload_is_rejected(payload: bytes) -> None:
     with pytest.raises(DecodeError):
         decode_untrusted(payload)
 
 
 @example(b"\x81\x90\xc0")  # a map with a list as its key
 @given(st.binary(max_size=200))
-def test_any_bytes_are_a_message_or_refused(tail: bytes) -> None:
+def test_arbitrary_bytes_decode_or_raise_decode_error(tail: bytes) -> None:
     with contextlib.suppress(DecodeError):
         decode_untrusted(bytes((SUMMARY_BYTE,)) + tail)
 
@@ -84,6 +84,6 @@ values = st.recursive(
 
 
 @given(st.lists(values, max_size=10))
-def test_any_array_is_a_message_or_refused(parts: list[object]) -> None:
+def test_arbitrary_array_decodes_or_raises_decode_error(parts: list[object]) -> None:
     with contextlib.suppress(DecodeError):
         decode_untrusted(form(*parts))

@@ -39,7 +39,7 @@ class Catalog:
         self.put(node, CheckRecord(id="c", name="c", status=status, service_id="web"))
 
 
-def test_instances_are_counted_whatever_the_letter_case_of_their_names() -> None:
+def test_service_names_are_counted_case_insensitively() -> None:
     catalog = Catalog()
     catalog.web(NODES[0])
     catalog.web(NODES[1], "WEB")
@@ -48,7 +48,7 @@ def test_instances_are_counted_whatever_the_letter_case_of_their_names() -> None
     assert not catalog.counts.has_changed
 
 
-def test_an_instance_with_a_critical_check_is_not_healthy_and_one_with_a_warning_is() -> None:
+def test_critical_instance_is_unhealthy_and_warning_instance_is_healthy() -> None:
     catalog = Catalog()
     for node in NODES:
         catalog.web(node)
@@ -58,7 +58,7 @@ def test_an_instance_with_a_critical_check_is_not_healthy_and_one_with_a_warning
     assert catalog.counts.of("web") == ServiceCount(2, 2)
 
 
-def test_instances_fail_and_go_with_their_node() -> None:
+def test_counts_track_node_failure_and_removal() -> None:
     catalog = Catalog()
     for node in NODES:
         catalog.web(node)
@@ -77,7 +77,7 @@ def test_a_renamed_service_is_counted_under_its_new_name() -> None:
     assert catalog.counts.all() == {"api": (1, 1)}
 
 
-def test_a_service_without_instances_is_not_there() -> None:
+def test_service_without_instances_is_removed() -> None:
     catalog = Catalog()
     catalog.web(NODES[0])
     catalog.view.apply(RecordChanged(OwnNode(NODES[0]), Kind.SERVICE, "web", None, None))

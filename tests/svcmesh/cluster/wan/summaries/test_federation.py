@@ -23,16 +23,16 @@ def agree_within(found: SimulatedFederation, limit_s: float) -> None:
 
 
 @pytest.mark.parametrize("seed", range(3))
-def test_data_centers_that_meet_know_each_others_services(seed: int) -> None:
+def test_summaries_converge_after_datacenters_join(seed: int) -> None:
     found = federation(seed=seed, loss=0.05)
     agree_within(found, 5)
-    said = found.servers()[0].said_of("dc4")
-    assert said == found.datacenters["dc4"][0].counted()
-    assert len(said) == 40
+    summary = found.servers()[0].said_of("dc4")
+    assert summary == found.datacenters["dc4"][0].counted()
+    assert len(summary) == 40
 
 
 @pytest.mark.parametrize("seed", range(3))
-def test_a_change_is_known_everywhere_within_seconds_whatever_gets_lost(seed: int) -> None:
+def test_change_propagates_within_seconds_despite_packet_loss(seed: int) -> None:
     found = federation(seed=seed, loss=0.2)
     agree_within(found, 15)
     found.fail_node("dc1", 3)
@@ -58,7 +58,7 @@ def test_another_server_publishes_when_the_publisher_has_crashed(seed: int) -> N
 
 
 @pytest.mark.parametrize("seed", range(3))
-def test_what_changed_behind_a_cut_is_known_soon_after_it(seed: int) -> None:
+def test_changes_during_a_partition_propagate_after_it_heals(seed: int) -> None:
     found = federation(seed=seed)
     agree_within(found, 10)
     apart = {server.name for server in found.datacenters["dc1"]}
@@ -79,7 +79,7 @@ def test_what_changed_behind_a_cut_is_known_soon_after_it(seed: int) -> None:
     agree_within(found, 60)
 
 
-def test_at_rest_a_server_sends_less_than_a_hundred_bytes_a_second() -> None:
+def test_idle_server_sends_less_than_100_bytes_per_second() -> None:
     found = federation(seed=1)
     agree_within(found, 10)
     found.pool.run_for(30)
@@ -90,7 +90,7 @@ def test_at_rest_a_server_sends_less_than_a_hundred_bytes_a_second() -> None:
 
 
 @pytest.mark.slow
-def test_a_thousand_services_of_ten_data_centers_agree_within_five_seconds() -> None:
+def test_ten_datacenters_with_1000_services_converge_within_five_seconds() -> None:
     found = federation(seed=1, loss=0.01, datacenters=10, nodes=10, services=1000)
     agree_within(found, 5)
     found.pool.run_for(30)

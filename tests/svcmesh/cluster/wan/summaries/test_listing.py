@@ -15,28 +15,28 @@ from svcmesh.cluster.wan.summaries.listing import (
 from svcmesh.cluster.wan.summaries.table import Entry
 from svcmesh.errors import DecodeError
 
-SAID = [
+SUMMARIES = [
     ("dc1", {"web": Entry(1, 1, 10, 1), "gone": Entry(1, 1, 10, 2)}),
     ("dc2", {"web": Entry(3, 2, 20, 1), "db": Entry(1, 0, 30, 2)}),
 ]
 
 
-def test_services_are_listed_by_name_with_their_data_centers_in_the_given_order() -> None:
+def test_services_are_sorted_by_name_with_datacenters_in_the_given_order() -> None:
     counts = {"web": ServiceCount(2, 2), "new": ServiceCount(1, 1)}
-    assert global_services(SAID, "dc1", counts) == [
+    assert global_services(SUMMARIES, "dc1", counts) == [
         GlobalService("db", (DatacenterCount("dc2", 1, 0, 30),)),
         GlobalService("new", (DatacenterCount("dc1", 1, 1, 0),)),
         GlobalService("web", (DatacenterCount("dc1", 2, 2, 10), DatacenterCount("dc2", 3, 2, 20))),
     ]
 
 
-def test_a_list_survives_the_way_to_another_agent() -> None:
-    services = global_services(SAID, "dc1", {})
+def test_service_list_round_trips() -> None:
+    services = global_services(SUMMARIES, "dc1", {})
     assert unpack_services_untrusted(msgpack.unpackb(msgpack.packb(services))) == services
 
 
 @pytest.mark.parametrize("value", [None, [["web"]], [["web", [["dc1", 1, 1]]]], [[1, []]]])
-def test_what_is_no_list_of_services_is_refused(value: object) -> None:
+def test_malformed_service_list_is_rejected(value: object) -> None:
     with pytest.raises(DecodeError):
         unpack_services_untrusted(value)
 
@@ -47,6 +47,6 @@ def test_what_is_no_list_of_services_is_refused(value: object) -> None:
         lambda inner: st.lists(inner, max_size=5),
     )
 )
-def test_whatever_another_agent_says_is_services_or_refused(value: object) -> None:
+def test_arbitrary_value_decodes_or_raises_decode_error(value: object) -> None:
     with contextlib.suppress(DecodeError):
         unpack_services_untrusted(value)

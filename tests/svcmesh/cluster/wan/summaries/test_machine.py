@@ -106,7 +106,7 @@ def read(sent: list[Send]) -> list[tuple[str, SummaryMessage]]:
     return [(each.to, decode_untrusted(each.payload)[1]) for each in sent]
 
 
-def said(
+def changes_message(
     after: int,
     through: int,
     *names: str,
@@ -125,7 +125,7 @@ def said(
 # -- publishing ---------------------------------------------------------------------------------
 
 
-def test_the_publisher_tells_its_neighbours_and_one_server_of_each_other_data_center() -> None:
+def test_publisher_sends_to_local_peers_and_one_server_per_remote_datacenter() -> None:
     server = Server(Counts(web=2, db=1))
     sent = server.run(0.1)
     assert [to for to, _ in sent] == [NEIGHBOUR.name, FAR.name]
@@ -137,19 +137,19 @@ def test_the_publisher_tells_its_neighbours_and_one_server_of_each_other_data_ce
     ]
 
 
-def test_a_server_that_is_not_the_one_with_the_lowest_id_publishes_nothing() -> None:
+def test_only_the_server_with_the_lowest_id_publishes() -> None:
     server = Server(Counts(web=2), Peer("first.dc1", "dc1", "a"), FAR)
     assert server.run(5) == []
 
 
-def test_nothing_is_sent_while_there_is_one_data_center() -> None:
+def test_nothing_is_sent_with_a_single_datacenter() -> None:
     server = Server(Counts(web=2), NEIGHBOUR)
     assert server.run(5) == []
     server.meet(NEIGHBOUR, FAR)
     assert {to for to, _ in server.run(0.1)} == {NEIGHBOUR.name, FAR.name}
 
 
-def test_nothing_is_published_of_a_catalog_that_is_not_in_sync() -> None:
+def test_nothing_is_published_until_the_catalog_is_in_sync() -> None:
     server = Server(Counts(web=2))
     server.is_ready = False
     assert server.run(5) == []
@@ -157,7 +157,7 @@ def test_nothing_is_published_of_a_catalog_that_is_not_in_sync() -> None:
     assert len(server.run(1)) == 2
 
 
-def test_only_what_has_changed_is_told_and_with_a_higher_version() -> None:
+def test_only_changed_services_are_published_with_a_higher_version() -> None:
     server = Server(Counts(web=2, db=1))
     server.run(2)
     before = dict(server.machine.entries("dc1"))["web"]
@@ -168,7 +168,7 @@ def test_only_what_has_changed_is_told_and_with_a_higher_version() -> None:
     assert message.changes[0][1].version > before.version
 
 
-def test_a_count_that_is_back_where_it_was_is_not_told() -> None:
+def test_reverted_change_is_not_published() -> None:
     server = Server(Counts(web=2))
     server.run(2)
     server.set("web", 3)
@@ -176,7 +176,7 @@ def test_a_count_that_is_back_where_it_was_is_not_told() -> None:
     assert server.run(2) == []
 
 
-def test_changes_that_come_all_the_time_are_told_in_batches() -> None:
+def test_frequent_changes_are_batched() -> None:
     server = Server(Counts(web=1))
     server.run(2)
     batches = 0
@@ -186,7 +186,7 @@ def test_changes_that_come_all_the_time_are_told_in_batches() -> None:
     assert 8 <= batches <= 11
 
 
-def test_what_is_sent_for_changes_stays_within_its_rate() -> None:
+def test_publishing_stays_within_the_rate_limit() -> None:
     config = SummariesConfig(push_bytes_per_s=100)
     server = Server(Counts(web=1), config=config)
     server.run(60)
@@ -197,7 +197,7 @@ def test_what_is_sent_for_changes_stays_within_its_rate() -> None:
     assert 50 * 100 < sent_bytes < 105 * 100
 
 
-def test_services_that_are_gone_are_told_and_forgotten_with_the_next_generation() -> None:
+def test_tombstones_are_dropped_by_the_next_generation() -> None:
     server = Server(Counts(**{f"s{n}": 1 for n in range(600)}))
     server.run(2)
     for n in range(600):
@@ -210,7 +210,7 @@ def test_services_that_are_gone_are_told_and_forgotten_with_the_next_generation(
     assert [name for name, _ in messages[0].changes] == ["web"]
 
 
-def test_services_beyond_the_bound_are_left_out_and_counted() -> None:
+def test_services_over_the_limit_are_omitted_and_counted() -> None:
     config = SummariesConfig(services_max=2)
     server = Server(Counts(a=1, b=1, c=1), config=config)
     server.run(1)
@@ -218,10 +218,10 @@ def test_services_beyond_the_bound_are_left_out_and_counted() -> None:
     assert server.machine.metrics["left_out"] == 1
 
 
-def test_a_new_publisher_begins_a_generation_and_keeps_the_versions_of_what_is_as_it_was() -> None:
+def test_new_publisher_starts_a_generation_and_keeps_unchanged_versions() -> None:
     first = Peer("first.dc1", "dc1", "a")
     server = Server(Counts(web=1, db=2), first, FAR)
-    old = said(0, 2, "db", "web", datacenter="dc1", generation=7 << 60)
+    old = changes_message(0, 2, "db", "web", datacenter="dc1", generation=7 << 60)
     server.hear(old, first)
     server.meet(FAR)
     ((_, message),) = server.run(0.1)
@@ -233,13 +233,13 @@ def test_a_new_publisher_begins_a_generation_and_keeps_the_versions_of_what_is_a
     }
 
 
-def test_who_is_contradicted_says_everything_anew_but_not_all_the_time() -> None:
+def test_competing_publisher_triggers_rate_limited_new_generations() -> None:
     server = Server(Counts(web=1))
     server.run(5)
     generations = {2**63}
     for number in range(200):
         server.set("web", number + 1)
-        rival = said(0, 1, "web", datacenter="dc1", generation=max(generations) + 1)
+        rival = changes_message(0, 1, "web", datacenter="dc1", generation=max(generations) + 1)
         server.hear(rival, NEIGHBOUR)
         generations |= {m.generation for _, m in server.run(0.1) if isinstance(m, Changes)}
     assert 3 <= len(generations) <= 5
@@ -248,59 +248,59 @@ def test_who_is_contradicted_says_everything_anew_but_not_all_the_time() -> None
 # -- receiving ----------------------------------------------------------------------------------
 
 
-def test_changes_are_taken_in_one_after_the_other() -> None:
+def test_consecutive_changes_are_applied() -> None:
     server = Server()
-    assert server.hear(said(0, 1, "web")) == []
-    assert server.hear(said(1, 2, "db")) == []
+    assert server.hear(changes_message(0, 1, "web")) == []
+    assert server.hear(changes_message(1, 2, "db")) == []
     assert server.known() == {"web": 1, "db": 1}
 
 
-def test_what_was_missed_is_asked_for_once() -> None:
+def test_missing_changes_are_requested_once() -> None:
     server = Server()
-    server.hear(said(0, 1, "web"))
-    assert server.hear(said(2, 3, "db")) == [(FAR.name, Want((Position("dc2", 5, 1),)))]
-    assert server.hear(said(3, 4, "api")) == []
+    server.hear(changes_message(0, 1, "web"))
+    assert server.hear(changes_message(2, 3, "db")) == [(FAR.name, Want((Position("dc2", 5, 1),)))]
+    assert server.hear(changes_message(3, 4, "api")) == []
     assert server.known() == {"web": 1}
-    server.hear(said(1, 4, "x", "db", "api"))
+    server.hear(changes_message(1, 4, "x", "db", "api"))
     assert server.known() == {"web": 1, "x": 1, "db": 1, "api": 1}
 
 
-def test_a_generation_in_pages_is_shown_when_it_is_complete() -> None:
+def test_paged_generation_becomes_visible_when_complete() -> None:
     server = Server()
-    server.hear(said(0, 1, "old"))
-    assert server.hear(said(0, 1, "a", generation=6, latest=2)) == [
+    server.hear(changes_message(0, 1, "old"))
+    assert server.hear(changes_message(0, 1, "a", generation=6, latest=2)) == [
         (FAR.name, Want((Position("dc2", 6, 1),)))
     ]
     assert server.known() == {"old": 1}
-    server.hear(said(1, 2, "b", generation=6))
+    server.hear(changes_message(1, 2, "b", generation=6))
     assert server.known() == {"a": 1, "b": 1}
 
 
 def test_an_earlier_generation_changes_nothing() -> None:
     server = Server()
-    server.hear(said(0, 1, "web", generation=6))
-    server.hear(said(0, 9, "old", generation=5))
+    server.hear(changes_message(0, 1, "web", generation=6))
+    server.hear(changes_message(0, 9, "old", generation=5))
     assert server.known() == {"web": 1}
 
 
-def test_the_publisher_passes_on_what_it_gets_for_its_data_center() -> None:
+def test_publisher_relays_remote_changes_to_local_peers() -> None:
     server = Server()
-    ((to, message),) = server.hear(said(0, 1, "web", pass_on=True))
-    assert (to, message) == (NEIGHBOUR.name, said(0, 1, "web"))
+    ((to, message),) = server.hear(changes_message(0, 1, "web", pass_on=True))
+    assert (to, message) == (NEIGHBOUR.name, changes_message(0, 1, "web"))
     # Duplicates and messages without the relay flag are not relayed.
-    assert server.hear(said(0, 1, "web", pass_on=True)) == []
-    assert server.hear(said(1, 2, "db")) == []
+    assert server.hear(changes_message(0, 1, "web", pass_on=True)) == []
+    assert server.hear(changes_message(1, 2, "db")) == []
 
 
-def test_a_data_center_that_is_not_in_the_pool_is_not_listened_to() -> None:
+def test_changes_of_an_unknown_datacenter_are_dropped() -> None:
     server = Server()
-    server.hear(said(0, 1, "web", datacenter="nowhere"))
+    server.hear(changes_message(0, 1, "web", datacenter="nowhere"))
     assert server.machine.metrics["dropped.summary-of-nobody"] == 1
 
 
-def test_what_a_data_center_said_is_forgotten_with_it_and_not_when_it_is_out_of_reach() -> None:
+def test_summary_is_dropped_when_its_datacenter_is_removed_not_when_unreachable() -> None:
     server = Server()
-    server.hear(said(0, 1, "web"))
+    server.hear(changes_message(0, 1, "web"))
     server.machine.set_peers([ME, NEIGHBOUR], {"dc1", "dc2"}, now=server.now)
     assert server.known() == {"web": 1}
     server.machine.set_peers([ME, NEIGHBOUR], {"dc1"}, now=server.now)
@@ -308,15 +308,15 @@ def test_what_a_data_center_said_is_forgotten_with_it_and_not_when_it_is_out_of_
     assert server.known() == {}
 
 
-def test_what_goes_beyond_the_bounds_is_dropped_and_counted() -> None:
+def test_changes_over_the_limit_are_dropped_and_counted() -> None:
     server = Server(config=SummariesConfig(entries_max=2))
-    server.hear(said(0, 1, "web"))
-    assert server.hear(said(1, 4, "a", "b", "c")) == []
+    server.hear(changes_message(0, 1, "web"))
+    assert server.hear(changes_message(1, 4, "a", "b", "c")) == []
     assert server.known() == {"web": 1}
     assert server.machine.metrics["dropped.summary-too-large"] == 1
 
 
-def test_bytes_that_are_no_message_are_counted() -> None:
+def test_malformed_message_is_counted() -> None:
     server = Server()
     assert server.machine.handle_message_untrusted(b"\x82\xff", now=0.0) == []
     assert server.machine.metrics["dropped.summary-form"] == 1
@@ -325,10 +325,10 @@ def test_bytes_that_are_no_message_are_counted() -> None:
 # -- repair -------------------------------------------------------------------------------------
 
 
-def test_who_has_the_same_is_not_answered_and_who_has_not_gets_what_it_lacks() -> None:
+def test_anti_entropy_sends_missing_changes_and_is_silent_when_in_sync() -> None:
     one, other = Server(), Server(None, ME, FAR, FARTHER, me=NEIGHBOUR)
-    one.hear(said(0, 2, "web", "db"))
-    other.hear(said(0, 1, "web"))
+    one.hear(changes_message(0, 2, "web", "db"))
+    other.hear(changes_message(0, 1, "web"))
     hello = Hello(one.machine._position_hash())
     ((_, positions),) = other.hear(hello, ME)
     ((_, changes),) = one.hear(positions, NEIGHBOUR)
@@ -337,17 +337,17 @@ def test_who_has_the_same_is_not_answered_and_who_has_not_gets_what_it_lacks() -
     assert other.hear(hello, ME) == []
 
 
-def test_who_is_told_of_more_than_it_has_asks_for_it() -> None:
+def test_lagging_server_requests_missing_changes() -> None:
     server = Server()
-    server.hear(said(0, 1, "web"))
+    server.hear(changes_message(0, 1, "web"))
     ahead = Positions((Position("dc2", 5, 4),))
     assert server.hear(ahead) == [(FAR.name, Want((Position("dc2", 5, 1),)))]
     # No second request yet, because the response may be in flight.
     assert server.hear(ahead, NEIGHBOUR) == []
 
 
-def test_an_empty_generation_is_worth_telling() -> None:
+def test_empty_generation_is_sent() -> None:
     server = Server()
-    server.hear(said(0, 0, generation=6))
+    server.hear(changes_message(0, 0, generation=6))
     (answer,) = server.hear(Want((Position("dc2", 5, 9),)), NEIGHBOUR)
-    assert answer == (NEIGHBOUR.name, said(0, 0, generation=6))
+    assert answer == (NEIGHBOUR.name, changes_message(0, 0, generation=6))

@@ -14,7 +14,7 @@ def table_of(changed: list[str]) -> Table:
 
 
 @given(st.lists(names, max_size=30), st.integers(0, 30), st.integers(1, 200))
-def test_pages_one_after_the_other_bring_a_table_to_another_from_wherever_that_was(
+def test_paging_synchronizes_a_table_from_any_position(
     changed: list[str], start: int, bytes_max: int
 ) -> None:
     table = table_of(changed)
@@ -28,7 +28,7 @@ def test_pages_one_after_the_other_bring_a_table_to_another_from_wherever_that_w
     assert other.gone == table.gone == sum(not e.instances for e in table.entries.values())
 
 
-def test_a_page_twice_changes_nothing() -> None:
+def test_applying_a_page_is_idempotent() -> None:
     table = table_of(["a", "b", "a"])
     other = Table(1)
     for _ in range(2):
@@ -36,12 +36,12 @@ def test_a_page_twice_changes_nothing() -> None:
     assert other.entries == table.entries
 
 
-def test_what_is_gone_is_not_present() -> None:
+def test_present_omits_tombstones() -> None:
     table = table_of(["a", "b", "c"])
     assert [name for name, _ in table.present()] == ["a", "b"]
 
 
-def test_a_new_generation_is_above_every_earlier_one_and_differs_by_its_publisher() -> None:
+def test_new_generation_increases_and_differs_by_publisher() -> None:
     first = new_generation(0, "node-1", wall_ms=1000)
     assert new_generation(first, "node-1", wall_ms=500) > first
     assert new_generation(first, "node-2", wall_ms=2000) > first
