@@ -84,9 +84,9 @@ def test_idle_server_sends_less_than_100_bytes_per_second() -> None:
     agree_within(found, 10)
     found.pool.run_for(30)
     for server in found.servers():
-        server.sent_bytes = 0
+        server.traffic.bytes = 0
     found.pool.run_for(60)
-    assert max(server.sent_bytes for server in found.servers()) < 100 * 60
+    assert 0 < max(server.traffic.bytes for server in found.servers()) < 100 * 60
 
 
 @pytest.mark.slow
