@@ -1,4 +1,4 @@
-"""An agent's process: what it prints, its signals, its exit codes. One agent, no counterpart."""
+"""The agent process: startup output, signal handling and exit status."""
 
 import signal
 from pathlib import Path
@@ -10,7 +10,7 @@ from tests.interop.processes import PATIENCE_S, Svcmesh, ended_afterwards, runni
 pytestmark = pytest.mark.interop
 
 
-def test_it_opens_with_what_it_is_and_where_it_listens(tmp_path: Path) -> None:
+def test_startup_banner_shows_identity_and_addresses(tmp_path: Path) -> None:
     agent = Svcmesh("n1", "127.0.24.2", tmp_path, "-encrypt=AAECAwQFBgcICQoLDA0ODw==")
     with running(agent):
         node_id = agent.http("/v1/agent/self")["Config"]["NodeID"]
@@ -34,7 +34,7 @@ def test_it_opens_with_what_it_is_and_where_it_listens(tmp_path: Path) -> None:
     ],
     ids=["gossip", "dns", "http"],
 )
-def test_an_address_in_use_is_one_clear_line(
+def test_address_in_use_is_reported_in_one_line(
     tmp_path: Path, flags: tuple[str, ...], complaint: str
 ) -> None:
     first = Svcmesh("n1", "127.0.25.2", tmp_path)
@@ -49,17 +49,18 @@ def test_an_address_in_use_is_one_clear_line(
             assert "Traceback" not in second.output()
 
 
-def test_joining_nobody_ends_it_with_the_reason(tmp_path: Path) -> None:
+def test_failed_join_exits_with_the_reason(tmp_path: Path) -> None:
     agent = Svcmesh("n1", "127.0.26.2", tmp_path, "-join", "127.0.26.77")
     with ended_afterwards(agent):
         assert agent.process.wait(timeout=PATIENCE_S) == 1
         assert "joining failed: 127.0.26.77: " in agent.output()
 
 
-def test_a_second_signal_ends_it_at_once(tmp_path: Path) -> None:
+def test_second_signal_exits_immediately(tmp_path: Path) -> None:
     agent = Svcmesh("n1", "127.0.27.2", tmp_path)
     with running(agent):
-        # Either begins to leave, which takes a second; two of the same kind might count as one.
+        # Either signal starts a leave, which takes a second. Two identical signals could be
+        # coalesced.
         agent.process.send_signal(signal.SIGINT)
         agent.process.send_signal(signal.SIGTERM)
         assert agent.process.wait(timeout=PATIENCE_S) == 1
@@ -67,7 +68,7 @@ def test_a_second_signal_ends_it_at_once(tmp_path: Path) -> None:
         assert "Graceful leave complete" not in agent.output()
 
 
-def test_a_service_survives_kill_and_an_unfinished_line_behind_it(tmp_path: Path) -> None:
+def test_service_survives_a_kill_and_a_truncated_journal_line(tmp_path: Path) -> None:
     agent = Svcmesh("n1", "127.0.28.2", tmp_path)
     with running(agent):
         agent.register(Name="web", Port=80)
