@@ -10,23 +10,29 @@ if TYPE_CHECKING:
     from dnsserver.directory import (
         AskOthers,
         Directory,
+        InvalidQueryName,
         Lost,
         NoOthers,
+        NoRemoteDirectory,
+        PendingLookup,
         QueryAnswer,
         RemoteDirectory,
+        RemoteLookupFailure,
         RemoteNode,
+        RemoteQuery,
         ServerAnswer,
         ToFetch,
         Unanswerable,
     )
     from dnsserver.errors import DnsBindError, DnsConfigError, DnsServerError
-    from dnsserver.instances import NodeAnswer, ServiceAnswer, Stamp
+    from dnsserver.instances import CacheValidity, NodeAnswer, ServiceAnswer, Stamp
     from dnsserver.pool import ServicePool
     from dnsserver.responder import Responder
     from dnsserver.server import DnsServer
 
 __all__ = [
     "AskOthers",
+    "CacheValidity",
     "Directory",
     "DnsBindError",
     "DnsConfig",
@@ -34,13 +40,18 @@ __all__ = [
     "DnsCounters",
     "DnsServer",
     "DnsServerError",
+    "InvalidQueryName",
     "Lost",
     "NoOthers",
+    "NoRemoteDirectory",
     "NodeAnswer",
+    "PendingLookup",
     "QueryAnswer",
     "RecursorConfig",
     "RemoteDirectory",
+    "RemoteLookupFailure",
     "RemoteNode",
+    "RemoteQuery",
     "Responder",
     "ServerAnswer",
     "ServerLimits",

@@ -9,7 +9,7 @@ from dataclasses import dataclass
 from enum import Enum
 from typing import Final, Generic, Protocol, TypeVar, runtime_checkable
 
-from dnsserver.instances import NodeAnswer, ServiceAnswer, Stamp
+from dnsserver.instances import CacheValidity, NodeAnswer, ServiceAnswer
 from dnsserver.pool import ServicePool
 
 SERVER_SERVICE: Final = "consul"
@@ -39,7 +39,7 @@ class QueryAnswer:
 
 
 @dataclass(frozen=True, slots=True)
-class AskOthers:
+class RemoteQuery:
     """A prepared query result that must be awaited, for example from another datacenter."""
 
     ask: Callable[[], Awaitable[QueryAnswer | None]]
@@ -47,7 +47,7 @@ class AskOthers:
 
 
 @dataclass(frozen=True, slots=True)
-class Unanswerable:
+class InvalidQueryName:
     """Marks a prepared query that exists but cannot be executed with the requested name."""
 
 
@@ -56,10 +56,10 @@ class RemoteNode:
     """The result of a node lookup in another datacenter. `node` is None if there is no match."""
 
     node: NodeAnswer | None
-    stamp: Stamp
+    stamp: CacheValidity
 
 
-class Lost(Enum):
+class RemoteLookupFailure(Enum):
     """The reason why a lookup in another datacenter failed."""
 
     UNKNOWN = "unknown"
@@ -72,10 +72,10 @@ T = TypeVar("T")
 
 
 @dataclass(frozen=True, slots=True)
-class ToFetch(Generic[T]):
+class PendingLookup(Generic[T]):
     """A lookup result that is not available yet and must be awaited with `fetch`."""
 
-    fetch: Callable[[], Awaitable[T | Lost]]
+    fetch: Callable[[], Awaitable[T | RemoteLookupFailure]]
     """Returns the result, or the reason for a failure. Never raises."""
 
 
@@ -84,20 +84,22 @@ class RemoteDirectory(Protocol):
 
     def service(
         self, datacenter: str, name: str, tag: str | None
-    ) -> ServicePool | Lost | ToFetch[ServicePool]:
+    ) -> ServicePool | RemoteLookupFailure | PendingLookup[ServicePool]:
         """Return the instances of a service in `datacenter` that have no critical check."""
 
-    def node(self, datacenter: str, name: str) -> RemoteNode | Lost | ToFetch[RemoteNode]: ...
+    def node(
+        self, datacenter: str, name: str
+    ) -> RemoteNode | RemoteLookupFailure | PendingLookup[RemoteNode]: ...
 
 
-class NoOthers:
+class NoRemoteDirectory:
     """A `RemoteDirectory` for a single-datacenter setup: every other datacenter is unknown."""
 
-    def service(self, datacenter: str, name: str, tag: str | None) -> Lost:
-        return Lost.UNKNOWN
+    def service(self, datacenter: str, name: str, tag: str | None) -> RemoteLookupFailure:
+        return RemoteLookupFailure.UNKNOWN
 
-    def node(self, datacenter: str, name: str) -> Lost:
-        return Lost.UNKNOWN
+    def node(self, datacenter: str, name: str) -> RemoteLookupFailure:
+        return RemoteLookupFailure.UNKNOWN
 
 
 @runtime_checkable
@@ -135,7 +137,9 @@ class Asking(Protocol):
     def asks_others(self) -> bool:
         """Whether lookups in the local datacenter are currently delegated."""
 
-    def by_address(self, address: str) -> ReverseAnswer | Lost | ToFetch[ReverseAnswer]:
+    def by_address(
+        self, address: str
+    ) -> ReverseAnswer | RemoteLookupFailure | PendingLookup[ReverseAnswer]:
         """Return the node or service that has this IP address, given in RFC 5952 form."""
 
 
@@ -167,23 +171,23 @@ class Directory(Protocol):
 
     def node(self, name: str) -> NodeAnswer | None: ...
 
-    def node_stamp(self, name: str) -> Stamp:
+    def node_stamp(self, name: str) -> CacheValidity:
         """Return the validity marker for the result of `node(name)`, even if that is None."""
 
     def node_by_address(self, address: str) -> NodeAnswer | None:
         """Return the node with this IP address (in RFC 5952 form) for a PTR query, or None."""
 
-    def service(self, name: str, tag: str | None) -> ServicePool | ToFetch[ServicePool]:
+    def service(self, name: str, tag: str | None) -> ServicePool | PendingLookup[ServicePool]:
         """Return the instances of a service that have no critical check.
 
         The pool is empty if the service does not exist. As in Consul, an unknown service and one
         without healthy instances both get NXDOMAIN. The directory owns the pool and updates it as
-        the catalog changes. A pool that is slow to build can be returned as a `ToFetch`.
+        the catalog changes. A pool that is slow to build can be returned as a `PendingLookup`.
         """
 
     def prepared_query(
         self, name: str, datacenter: str | None, client: str
-    ) -> QueryAnswer | AskOthers | Unanswerable | None:
+    ) -> QueryAnswer | RemoteQuery | InvalidQueryName | None:
         """Execute a prepared query for the client IP `client`. Return None if it is unknown.
 
         If `datacenter` is None or the local datacenter, the query is looked up locally.
@@ -193,3 +197,11 @@ class Directory(Protocol):
         """Return the instances with this service address. PTR responses use the first one."""
 
     def servers(self) -> tuple[ServerAnswer, ...]: ...
+
+
+# Former names, kept for backward compatibility.
+AskOthers = RemoteQuery
+Lost = RemoteLookupFailure
+NoOthers = NoRemoteDirectory
+ToFetch = PendingLookup
+Unanswerable = InvalidQueryName

@@ -4,7 +4,7 @@ from dataclasses import dataclass, field
 from typing import Final
 
 
-class Stamp:
+class CacheValidity:
     """A flag that shows whether a cached response still matches the directory.
 
     The directory returns one with each result, and the cache stores it with the response. When the
@@ -49,3 +49,7 @@ class ServiceAnswer:
     lan_ipv4: Final[str] = ""
     """The service's `lan_ipv4` tagged address, used as for a node. DNS ignores its port."""
     lan_ipv6: Final[str] = ""
+
+
+# Former name, kept for backward compatibility.
+Stamp = CacheValidity

@@ -18,16 +18,16 @@ from dnsserver.config import DnsConfig, ServiceTtls
 from dnsserver.directory import (
     SERVER_SERVICE,
     Asking,
-    AskOthers,
     Directory,
     DottedNames,
     Filling,
-    Lost,
+    PendingLookup,
     QueryAnswer,
+    RemoteLookupFailure,
+    RemoteQuery,
     ReverseAnswer,
-    ToFetch,
 )
-from dnsserver.instances import NodeAnswer, Stamp
+from dnsserver.instances import CacheValidity, NodeAnswer
 from dnsserver.labels import encode_name, label_text, split_labels
 from dnsserver.message import DnsAnswer, SizeLimit
 from dnsserver.names import (
@@ -58,7 +58,7 @@ _AUTHORITY_TYPES: Final = frozenset({records.SOA, records.NS, records.AXFR})
 _CNAME_CHAIN_TYPES: Final = frozenset({records.CNAME, records.A, records.AAAA})
 
 _EMPTY_ANSWERS: Final = {rcode: DnsAnswer(rcode) for rcode in (records.NOERROR, records.NXDOMAIN)}
-_ALWAYS_VALID: Final = Stamp()
+_ALWAYS_VALID: Final = CacheValidity()
 """For results that do not depend on the directory."""
 
 
@@ -85,7 +85,7 @@ class LookupResult(Struct):
     """The result of a lookup: fixed records, or a row from which each response selects some."""
 
     answer: DnsAnswer
-    stamp: Stamp | None = None
+    stamp: CacheValidity | None = None
     """Shows whether the result is still valid. If None, the result must not be cached."""
     soa: bytes = b""
     """The encoded SOA record of a negative response, whose serial is the current time."""
@@ -244,7 +244,7 @@ class Lookup:
             found = self._directory.prepared_query(name.query, name.datacenter, asked.client)
             if found is None:
                 return self._absent(asked, zone)
-            if isinstance(found, AskOthers):
+            if isinstance(found, RemoteQuery):
                 raise NotAtHandError(key, found.ask)
         if not isinstance(found, QueryAnswer):
             raise _UnavailableError
@@ -280,7 +280,7 @@ class Lookup:
         return self._node_answer(asked, node, stamp)
 
     def _node_answer(
-        self, asked: LookupRequest, node: NodeAnswer, stamp: Stamp | None
+        self, asked: LookupRequest, node: NodeAnswer, stamp: CacheValidity | None
     ) -> LookupResult:
         type_, ttl_s = asked.type, self._config.node_ttl_s
         result = LookupResult(DnsAnswer(), stamp)
@@ -336,7 +336,9 @@ class Lookup:
             stamp = None
         return LookupResult(answer, stamp)
 
-    def _owner(self, asked: LookupRequest, address: str) -> tuple[ReverseAnswer, Stamp | None]:
+    def _owner(
+        self, asked: LookupRequest, address: str
+    ) -> tuple[ReverseAnswer, CacheValidity | None]:
         """Return the node or service that has an address, and a validity marker if cacheable."""
         directory = self._directory
         if self._delegating is not None and self._delegating.asks_others:
@@ -355,7 +357,7 @@ class Lookup:
         pool: ServicePool,
         datacenter: str,
         ttl_s: int,
-        stamp: Stamp | None,
+        stamp: CacheValidity | None,
     ) -> LookupResult:
         """Build the lookup result for a non-empty pool of service instances."""
         if asked.room.answers_max == 0 and not self._config.enable_truncate:
@@ -453,7 +455,7 @@ class Lookup:
         self, asked: LookupRequest, datacenter: str, service: str, tag: str | None
     ) -> ServicePool | None:
         """Return the instances of a service, or None if the datacenter is unknown."""
-        found: ServicePool | Lost | ToFetch[ServicePool]
+        found: ServicePool | RemoteLookupFailure | PendingLookup[ServicePool]
         if self._is_local(datacenter):
             self._require_ready(asked)
             found = self._directory.service(service, tag)
@@ -471,17 +473,17 @@ class Lookup:
         )
 
     def _unwrap(
-        self, asked: LookupRequest, key: Hashable, found: T | Lost | ToFetch[T]
+        self, asked: LookupRequest, key: Hashable, found: T | RemoteLookupFailure | PendingLookup[T]
     ) -> T | None:
         """Return a directory result or its fetched value, or None for an unknown datacenter."""
-        if isinstance(found, ToFetch):
+        if isinstance(found, PendingLookup):
             if key not in asked.fetched:
                 raise NotAtHandError(key, found.fetch)
             found = asked.fetched[key]
-        if found is Lost.UNREACHABLE:
+        if found is RemoteLookupFailure.UNREACHABLE:
             # Respond with SERVFAIL, because resolvers would cache NXDOMAIN.
             raise _UnavailableError
-        return None if found is Lost.UNKNOWN else found
+        return None if found is RemoteLookupFailure.UNKNOWN else found
 
     def _require_ready(self, asked: LookupRequest) -> None:
         """Raise if the directory has not finished its first sync."""
@@ -498,7 +500,7 @@ class Lookup:
         self,
         asked: LookupRequest,
         zone: Zone,
-        stamp: Stamp | None = None,
+        stamp: CacheValidity | None = None,
         datacenter: str | None = None,
         *,
         is_whole: bool = False,
@@ -525,7 +527,9 @@ def _row(pool: ServicePool, encoding: Encoding[T]) -> Row[T]:
     return pool.row(encoding)
 
 
-def _negative(asked: LookupRequest, zone: Zone, rcode: int, stamp: Stamp | None) -> LookupResult:
+def _negative(
+    asked: LookupRequest, zone: Zone, rcode: int, stamp: CacheValidity | None
+) -> LookupResult:
     owner_offset = 0 if rcode == records.NOERROR else 1 + asked.name[0]
     return LookupResult(
         _EMPTY_ANSWERS[rcode], stamp, _soa(zone, asked.serial, len(asked.name), owner_offset)

@@ -11,7 +11,7 @@ from random import Random
 from typing import Any, Final, Generic, NamedTuple, TypeVar
 
 from dnsserver.addresses import pack_address, preferred_address
-from dnsserver.instances import ServiceAnswer, Stamp
+from dnsserver.instances import CacheValidity, ServiceAnswer
 from dnsserver.labels import encode_name
 from dnsserver.records import AAAA, ANY, ASKED, A, address_data
 
@@ -132,7 +132,7 @@ class ServicePool:
         self.is_complete = True
         self.is_lasting = False
         """Whether the directory reuses this pool, in which case rows can be built incrementally."""
-        self.stamp = Stamp()
+        self.stamp = CacheValidity()
 
     @classmethod
     def of(cls, instances: Iterable[ServiceAnswer], rng: Random | None) -> "ServicePool":
@@ -207,7 +207,7 @@ class ServicePool:
     def renew(self) -> None:
         """Invalidate all cached responses that were built from this pool."""
         self.stamp.is_current = False
-        self.stamp = Stamp()
+        self.stamp = CacheValidity()
 
     def put(self, key: Hashable, instance: ServiceAnswer) -> None:
         """Add or replace the instance with this key. Does nothing if it is unchanged."""

@@ -16,7 +16,7 @@ from dnsserver.config import DnsConfig
 from dnsserver.counters import DnsCounters
 from dnsserver.directory import Directory
 from dnsserver.errors import QueryRejectedError
-from dnsserver.instances import Stamp
+from dnsserver.instances import CacheValidity
 from dnsserver.labels import is_name_untrusted
 from dnsserver.lookup import Lookup, LookupRequest, LookupResult, NotAtHandError, OutOfZone
 from dnsserver.message import (
@@ -91,7 +91,7 @@ class Reply(Struct, gc=False):
     responses: Response | Iterator[Response]
     """A single response, or an endless iterator of responses in varying record order."""
     rcode: int
-    stamp: Stamp
+    stamp: CacheValidity
     expires_at_utc: float
 
 

@@ -11,6 +11,7 @@ from svcmesh.client.errors import (
     ClientClosedError,
     ClientError,
     DeadlineExceededError,
+    InvalidResponseError,
     LockConflictError,
     LockLostError,
     NoInstanceError,
@@ -19,7 +20,7 @@ from svcmesh.client.errors import (
 from svcmesh.client.instances import Health, HealthStatus, Instance, ServiceQuery
 from svcmesh.client.lock_lease import LockConfig
 from svcmesh.client.locks import Lock
-from svcmesh.client.picking import Freshness, Picker, PickerConfig, Standing
+from svcmesh.client.picking import Freshness, InstanceStats, Picker, PickerConfig, Standing
 from svcmesh.client.policies import LeastPending, Nearest, Policy, RandomChoice, RoundRobin
 from svcmesh.client.prepared_queries import PreparedQuery, QueryOutcome
 from svcmesh.client.registrations import Registration, ServiceRegistration
@@ -43,6 +44,8 @@ __all__ = [
     "HealthStatus",
     "HeldLock",
     "Instance",
+    "InstanceStats",
+    "InvalidResponseError",
     "LeastPending",
     "Lock",
     "LockConfig",

@@ -9,7 +9,7 @@ from random import Random
 from typing import Self
 
 from svcmesh.client.cachefile import CacheFile
-from svcmesh.client.errors import BadAnswerError
+from svcmesh.client.errors import InvalidResponseError
 from svcmesh.client.feeds import Feed
 from svcmesh.client.instances import Instance, ServiceQuery
 from svcmesh.client.lock_lease import LockConfig
@@ -95,7 +95,9 @@ class AsyncClient:
         if not isinstance(catalog, dict) or not all(
             isinstance(tags, list | None) for tags in catalog.values()
         ):
-            raise BadAnswerError("invalid agent response: expected a map of service names to tags")
+            raise InvalidResponseError(
+                "invalid agent response: expected a map of service names to tags"
+            )
         return {name: tuple(tags or ()) for name, tags in catalog.items()}
 
     async def instances(

@@ -31,7 +31,7 @@ class RequestRefusedError(ClientError):
         return (400 <= self.status < 500 and self.status != 429) or self.status == 501
 
 
-class BadAnswerError(ClientError):
+class InvalidResponseError(ClientError):
     """The agent's response is malformed or does not match the HTTP API's format."""
 
 
@@ -49,3 +49,7 @@ class LockLostError(ClientError):
 
 class LockConflictError(ClientError):
     """The KV key is in use for another purpose, or the semaphore has a different limit."""
+
+
+# Former name, kept for backward compatibility.
+BadAnswerError = InvalidResponseError

@@ -12,10 +12,10 @@ from typing import Final
 
 from svcmesh.client.cachefile import CacheFile
 from svcmesh.client.errors import (
-    BadAnswerError,
     ClientClosedError,
     ClientError,
     DeadlineExceededError,
+    InvalidResponseError,
 )
 from svcmesh.client.instances import Json
 from svcmesh.client.picking import Freshness, Picker
@@ -159,12 +159,14 @@ def read_coordinates(answer: Json) -> dict[str, Coordinate]:
     """Parse a `/v1/coordinate/nodes` response into coordinates by node name.
 
     Raises:
-        BadAnswerError: The response is malformed.
+        InvalidResponseError: The response is malformed.
     """
     try:
         return {str(entry["Node"]): _coordinate(entry["Coord"]) for entry in answer}
     except (TypeError, KeyError, ValueError) as error:
-        raise BadAnswerError(f"agent response is not a list of coordinates: {error!r}") from error
+        raise InvalidResponseError(
+            f"agent response is not a list of coordinates: {error!r}"
+        ) from error
 
 
 def _coordinate(coord: Mapping[str, Json]) -> Coordinate:

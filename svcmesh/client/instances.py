@@ -5,7 +5,7 @@ from dataclasses import KW_ONLY, dataclass, field
 from enum import Enum
 from typing import Any, Final, Literal, TypeAlias
 
-from svcmesh.client.errors import BadAnswerError
+from svcmesh.client.errors import InvalidResponseError
 from svcmesh.lib.golang.formats import join_host_port
 
 Json: TypeAlias = Any  # decoded JSON from the agent, validated where it is parsed
@@ -104,7 +104,7 @@ class ServiceQuery:
         If `health` is `usable`, instances that are critical or in maintenance are dropped.
 
         Raises:
-            BadAnswerError: The response is malformed.
+            InvalidResponseError: The response is malformed.
         """
         instances = read_instances(answer)
         if self.health == "usable":
@@ -116,15 +116,15 @@ def read_instances(answer: Json) -> tuple[Instance, ...]:
     """Parse a `/v1/health/service` response into instances, preserving their order.
 
     Raises:
-        BadAnswerError: The response is malformed.
+        InvalidResponseError: The response is malformed.
     """
     if not isinstance(answer, list):
         # Without this check, an empty JSON object would parse as zero instances.
-        raise BadAnswerError("agent response is not a list of service instances")
+        raise InvalidResponseError("agent response is not a list of service instances")
     try:
         return tuple(_instance(entry) for entry in answer)
     except (TypeError, KeyError, AttributeError, ValueError) as error:
-        raise BadAnswerError(
+        raise InvalidResponseError(
             f"agent response is not a list of service instances: {error!r}"
         ) from error
 

@@ -9,7 +9,7 @@ from base64 import b64decode
 from dataclasses import dataclass
 from typing import Any, Final, Protocol
 
-from svcmesh.client.errors import BadAnswerError, LockConflictError, RequestRefusedError
+from svcmesh.client.errors import InvalidResponseError, LockConflictError, RequestRefusedError
 from svcmesh.client.transport import Transport
 from svcmesh.lib.golang.urls import key_path
 
@@ -100,7 +100,7 @@ class Kv:
         try:
             return [_entry(item) for item in response.value], response.index
         except (TypeError, KeyError, ValueError) as error:
-            raise BadAnswerError(
+            raise InvalidResponseError(
                 f"{key}: agent response is not a list of KV entries: {error!r}"
             ) from error
 

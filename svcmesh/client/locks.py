@@ -15,10 +15,10 @@ from random import Random
 from typing import Final, TypeVar
 
 from svcmesh.client.errors import (
-    BadAnswerError,
     ClientClosedError,
     ClientError,
     DeadlineExceededError,
+    InvalidResponseError,
     LockConflictError,
     LockLostError,
     RequestRefusedError,
@@ -234,7 +234,7 @@ class Lock:
         try:
             return str(response["ID"])
         except (TypeError, KeyError) as error:
-            raise BadAnswerError(f"agent response has no session ID: {error!r}") from error
+            raise InvalidResponseError(f"agent response has no session ID: {error!r}") from error
 
     async def _renew(self, state: LeaseState) -> None:
         """Renew the session periodically until it is lost."""

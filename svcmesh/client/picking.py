@@ -56,7 +56,7 @@ class Freshness:
 
 
 @dataclass(frozen=True, slots=True)
-class Standing:
+class InstanceStats:
     """Call statistics and ejection state of one instance in a picker, for monitoring."""
 
     instance: Instance
@@ -145,12 +145,12 @@ class Picker:
         with self._lock:
             return tuple(record.candidate.instance for record in self._records.values())
 
-    def standings(self) -> list[Standing]:
+    def standings(self) -> list[InstanceStats]:
         """Return the call statistics and ejection state of each instance."""
         with self._lock:
             now = self._clock()
             return [
-                Standing(
+                InstanceStats(
                     record.candidate.instance,
                     record.candidate.pending,
                     record.calls,
@@ -279,3 +279,7 @@ class Picker:
 def _has_moved(old: Instance, new: Instance) -> bool:
     """Return True if the address or port changed, which makes past failures irrelevant."""
     return (old.address, old.port) != (new.address, new.port)
+
+
+# Former name, kept for backward compatibility.
+Standing = InstanceStats

@@ -2,7 +2,7 @@
 
 from dataclasses import KW_ONLY, dataclass
 
-from svcmesh.client.errors import BadAnswerError
+from svcmesh.client.errors import InvalidResponseError
 from svcmesh.client.instances import Instance, Json, read_instances
 
 
@@ -44,7 +44,7 @@ def read_outcome(answer: Json) -> QueryOutcome:
     """Parse a `/v1/query/NAME/execute` response.
 
     Raises:
-        BadAnswerError: The response is malformed.
+        InvalidResponseError: The response is malformed.
     """
     try:
         return QueryOutcome(
@@ -54,4 +54,6 @@ def read_outcome(answer: Json) -> QueryOutcome:
             failovers=int(answer["Failovers"]),
         )
     except (TypeError, KeyError, ValueError) as error:
-        raise BadAnswerError(f"agent response is not a prepared query result: {error!r}") from error
+        raise InvalidResponseError(
+            f"agent response is not a prepared query result: {error!r}"
+        ) from error

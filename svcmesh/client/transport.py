@@ -12,9 +12,9 @@ from yarl import URL
 
 from svcmesh.client.errors import (
     AgentUnreachableError,
-    BadAnswerError,
     ClientClosedError,
     DeadlineExceededError,
+    InvalidResponseError,
     RequestRefusedError,
 )
 from svcmesh.client.instances import Json
@@ -83,7 +83,7 @@ class Transport:
         try:
             value = json.loads(content) if self._decode is None else await self._decode(content)
         except ValueError as error:
-            raise BadAnswerError(f"{path}: response is not JSON: {error}") from error
+            raise InvalidResponseError(f"{path}: response is not JSON: {error}") from error
         try:
             index = parse_uint(headers.get("X-Consul-Index", ""))
         except ValueError:
@@ -121,7 +121,7 @@ class Transport:
         try:
             return json.loads(content)
         except ValueError as error:
-            raise BadAnswerError(f"{path}: response is not JSON: {error}") from error
+            raise InvalidResponseError(f"{path}: response is not JSON: {error}") from error
 
     async def pause(self, seconds: float) -> None:
         """Sleep for `seconds`, or until the client is closed.
@@ -235,6 +235,6 @@ async def _read_bounded(response: aiohttp.ClientResponse) -> bytes:
     async for chunk in response.content.iter_any():
         size_bytes += len(chunk)
         if size_bytes > RESPONSE_BYTES_MAX:
-            raise BadAnswerError(f"agent response is larger than {RESPONSE_BYTES_MAX} bytes")
+            raise InvalidResponseError(f"agent response is larger than {RESPONSE_BYTES_MAX} bytes")
         chunks.append(chunk)
     return b"".join(chunks)

@@ -19,9 +19,9 @@ from typing import Final, Generic, TypeVar
 
 from svcmesh.client.errors import (
     AgentUnreachableError,
-    BadAnswerError,
     ClientClosedError,
     ClientError,
+    InvalidResponseError,
     RequestRefusedError,
 )
 from svcmesh.client.instances import Instance, ServiceQuery
@@ -124,7 +124,7 @@ class BlockingQuery(Generic[T]):
         call_timeout_s: float,
         rng: Random,
     ) -> None:
-        """Create the query. `read` parses each response, or raises `BadAnswerError`."""
+        """Create the query. `read` parses each response, or raises `InvalidResponseError`."""
         self._transport, self._path, self._query = transport, path, query
         self._read, self._config, self._rng = read, config, rng
         self._call_timeout_s = call_timeout_s
@@ -234,7 +234,7 @@ class ServiceWatch:
         """
         try:
             instances, _ = await self._question.ask()
-        except (AgentUnreachableError, BadAnswerError, RequestRefusedError) as error:
+        except (AgentUnreachableError, InvalidResponseError, RequestRefusedError) as error:
             if self.failure is None:
                 logger.warning("error watching service %s: %s", self.query.service, error)
             self.failure = error

@@ -12,15 +12,15 @@ from typing import Final
 
 from dnsserver.directory import (
     SERVER_SERVICE,
-    AskOthers,
-    NoOthers,
+    InvalidQueryName,
+    NoRemoteDirectory,
+    PendingLookup,
     QueryAnswer,
     RemoteDirectory,
+    RemoteQuery,
     ServerAnswer,
-    ToFetch,
-    Unanswerable,
 )
-from dnsserver.instances import NodeAnswer, ServiceAnswer, Stamp
+from dnsserver.instances import CacheValidity, NodeAnswer, ServiceAnswer
 from dnsserver.pool import ServicePool
 from svcmesh.acl.authorizer import EVERYTHING, AccessLevel, Authorizer, RequiredAccess, Resource
 from svcmesh.acl.result_filter import ResultFilter
@@ -122,7 +122,7 @@ class CatalogDirectory:
             prefers_wan: Use WAN addresses in prepared query results from other datacenters.
             on_hidden: Called with the missing permission when ACLs hide a queried name.
         """
-        self.others = others or NoOthers()
+        self.others = others or NoRemoteDirectory()
         self._view, self._is_ready, self._rng = view, is_ready, rng
         self._when_ready = when_ready
         self._only_passing, self._on_hidden = only_passing, on_hidden
@@ -137,7 +137,7 @@ class CatalogDirectory:
         Their names are unbounded, so responses are not cached.
         """
         self._empty_pool.is_complete = False
-        self._nodes_stamp = Stamp()
+        self._nodes_stamp = CacheValidity()
         """Covers all nodes, and is replaced whenever any node changes."""
         self._node_answers: dict[NodeRow, NodeAnswer] = {}
         """Cached DNS data of nodes, shared by their service instances."""
@@ -176,7 +176,7 @@ class CatalogDirectory:
             return None
         return self._node_answer(node)
 
-    def node_stamp(self, name: str) -> Stamp:
+    def node_stamp(self, name: str) -> CacheValidity:
         """Return a cache validity marker that expires when any node changes."""
         return self._nodes_stamp
 
@@ -206,7 +206,7 @@ class CatalogDirectory:
         nodes = filter(self._filter.nodes, self._view.nodes_by_address(address))
         return next(map(self._node_answer, nodes), None)
 
-    def service(self, name: str, tag: str | None) -> ServicePool | ToFetch[ServicePool]:
+    def service(self, name: str, tag: str | None) -> ServicePool | PendingLookup[ServicePool]:
         """Return the pool of a service's healthy instances, filtered by `tag` if given."""
         key = name.lower()
         if not self._view.service_rows(key):
@@ -218,13 +218,13 @@ class CatalogDirectory:
             return self._empty_pool
         return self._pool_for(key, tag, self._answer_with(tag))
 
-    def selected(self, selection: Selection) -> ServicePool | ToFetch[ServicePool]:
+    def selected(self, selection: Selection) -> ServicePool | PendingLookup[ServicePool]:
         """Return the pool of instances that match a prepared query's selection."""
         return self._pool_for(selection.service, selection, self._answer_selected(selection))
 
     def _pool_for(
         self, key: str, selector: _Selector, answer: _ToAnswer
-    ) -> ServicePool | ToFetch[ServicePool]:
+    ) -> ServicePool | PendingLookup[ServicePool]:
         tracked = self._pools.get(key, {}).get(selector)
         if tracked is None:
             rows = self._view.service_rows(key)
@@ -238,11 +238,11 @@ class CatalogDirectory:
             if len(pools) >= SELECTIONS_MAX:
                 pools.pop(next(iter(pools))).pool.renew()
             tracked = pools[selector] = _TrackedPool(rows, answer, self._rng)
-        return tracked.pool if tracked.pool.is_complete else ToFetch(tracked.fill)
+        return tracked.pool if tracked.pool.is_complete else PendingLookup(tracked.fill)
 
     def prepared_query(
         self, name: str, datacenter: str | None, client: str
-    ) -> QueryAnswer | AskOthers | Unanswerable | None:
+    ) -> QueryAnswer | RemoteQuery | InvalidQueryName | None:
         """Execute a prepared query for the client IP `client`. Return None if it is unknown."""
         if self._queries is None:
             return None
@@ -270,7 +270,7 @@ class CatalogDirectory:
             self._node_answers.clear()
             self._node_suffixes = None
             self._nodes_stamp.is_current = False
-            self._nodes_stamp = Stamp()
+            self._nodes_stamp = CacheValidity()
         for row in rows:
             for key in group_keys(row.record):
                 for tracked in self._pools.get(key, {}).values():

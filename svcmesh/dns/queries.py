@@ -9,8 +9,14 @@ from functools import lru_cache
 from random import Random
 from typing import Final
 
-from dnsserver.directory import AskOthers, Lost, QueryAnswer, ToFetch, Unanswerable
-from dnsserver.instances import Stamp
+from dnsserver.directory import (
+    InvalidQueryName,
+    PendingLookup,
+    QueryAnswer,
+    RemoteLookupFailure,
+    RemoteQuery,
+)
+from dnsserver.instances import CacheValidity
 from dnsserver.pool import ServicePool
 from svcmesh.catalog.records import QueryRecord
 from svcmesh.catalog.view.topics import COORDINATES
@@ -49,7 +55,7 @@ class QueryNames:
     def __init__(
         self,
         queries: PreparedQueries,
-        selected: Callable[[Selection], ServicePool | ToFetch[ServicePool]],
+        selected: Callable[[Selection], ServicePool | PendingLookup[ServicePool]],
         rng: Random,
         token: Callable[[], str] | None,
         *,
@@ -65,12 +71,12 @@ class QueryNames:
         self._selected, self._rng, self._token = selected, rng, token
         self._prefers_wan = prefers_wan
         self._datacenter = self._engine.view.datacenter.lower()
-        self._sorted: BoundedDict[tuple[Selection, str], tuple[Stamp, int, ServicePool]]
+        self._sorted: BoundedDict[tuple[Selection, str], tuple[CacheValidity, int, ServicePool]]
         self._sorted = BoundedDict(SORTED_MAX)
 
     def look_up(
         self, name: str, datacenter: str | None, client: str
-    ) -> QueryAnswer | AskOthers | Unanswerable | None:
+    ) -> QueryAnswer | RemoteQuery | InvalidQueryName | None:
         """Execute the query with this name or ID for a client IP. Return None if unknown."""
         if datacenter is not None and datacenter != self._datacenter:
             return self._execute_remote(datacenter, name, client)
@@ -79,24 +85,26 @@ class QueryNames:
         except QueryNotFoundError:
             return None
         except QueryError:
-            return Unanswerable()
+            return InvalidQueryName()
         if query.token and self._token is not None:
             return self._execute_with_query_token(query, name, QuerySource(address=client))
         pool = self._selected(Selection.of(query))
-        if isinstance(pool, ToFetch):
-            return AskOthers(lambda: self._fetched(query, pool, client))
+        if isinstance(pool, PendingLookup):
+            return RemoteQuery(lambda: self._fetched(query, pool, client))
         return self._answer(query, pool, client)
 
     async def _fetched(
-        self, query: QueryRecord, pool: ToFetch[ServicePool], client: str
+        self, query: QueryRecord, pool: PendingLookup[ServicePool], client: str
     ) -> QueryAnswer | None:
         found = await pool.fetch()
-        answer = None if isinstance(found, Lost) else self._answer(query, found, client)
-        return await answer.ask() if isinstance(answer, AskOthers) else answer
+        answer = (
+            None if isinstance(found, RemoteLookupFailure) else self._answer(query, found, client)
+        )
+        return await answer.ask() if isinstance(answer, RemoteQuery) else answer
 
     def _answer(
         self, query: QueryRecord, pool: ServicePool, client: str
-    ) -> QueryAnswer | AskOthers:
+    ) -> QueryAnswer | RemoteQuery:
         if not len(pool) and has_failover(query):
             return self._execute_failover(query)
 
@@ -120,7 +128,7 @@ class QueryNames:
         async def ask() -> QueryAnswer:
             return answer(await in_turns(steps))
 
-        return AskOthers(ask)
+        return RemoteQuery(ask)
 
     def _sort(
         self, pool: ServicePool, key: tuple[Selection, str], coordinates_index: int
@@ -144,7 +152,7 @@ class QueryNames:
 
     def _execute_with_query_token(
         self, query: QueryRecord, name: str, asker: QuerySource
-    ) -> AskOthers:
+    ) -> RemoteQuery:
         """Execute a query with its own stored ACL token instead of the agent's default token."""
 
         async def ask() -> QueryAnswer | None:
@@ -154,9 +162,9 @@ class QueryNames:
                 return None
             return self._to_answer(query, outcome, rng=None)
 
-        return AskOthers(ask)
+        return RemoteQuery(ask)
 
-    def _execute_failover(self, query: QueryRecord) -> AskOthers:
+    def _execute_failover(self, query: QueryRecord) -> RemoteQuery:
         async def ask() -> QueryAnswer | None:
             self._use_default_token()
             outcome = await self._failover.execute(query, limit=INSTANCES_MAX)
@@ -164,9 +172,9 @@ class QueryNames:
                 return self._empty_answer(query.service)
             return self._to_answer(query, outcome, rng=self._rng)
 
-        return AskOthers(ask)
+        return RemoteQuery(ask)
 
-    def _execute_remote(self, datacenter: str, name: str, client: str) -> AskOthers:
+    def _execute_remote(self, datacenter: str, name: str, client: str) -> RemoteQuery:
         async def ask() -> QueryAnswer | None:
             self._use_default_token()
             try:
@@ -178,7 +186,7 @@ class QueryNames:
             # Keep the remote datacenter's order, which may be by round-trip time.
             return self._to_answer(outcome.query, outcome, rng=None)
 
-        return AskOthers(ask)
+        return RemoteQuery(ask)
 
     def _use_default_token(self) -> None:
         """Use the agent's default ACL token for the RPCs that this task makes next."""

@@ -18,8 +18,8 @@ from typing import Any, Final, NamedTuple
 
 from msgspec import Struct
 
-from dnsserver.directory import Lost, RemoteNode, ToFetch
-from dnsserver.instances import Stamp
+from dnsserver.directory import PendingLookup, RemoteLookupFailure, RemoteNode
+from dnsserver.instances import CacheValidity
 from dnsserver.pool import ServicePool
 from svcmesh.cluster.wan.errors import NoPathError, UnreachableError
 from svcmesh.cluster.wan.rpc import Calls
@@ -71,7 +71,7 @@ RemoteResult = ServicePool | RemoteNode
 
 
 class _Entry(Struct):
-    finding: RemoteResult | Lost
+    finding: RemoteResult | RemoteLookupFailure
     version: str
     good_until: float
     """Ignored while the name is watched and its datacenter is reachable."""
@@ -115,7 +115,7 @@ class RemoteNames:
         self._cache: OrderedDict[_Name, _Entry] = OrderedDict()
         """In least recently used order."""
         self._instances = 0
-        self._fetching = SharedTasks[_Name, RemoteResult | Lost]()
+        self._fetching = SharedTasks[_Name, RemoteResult | RemoteLookupFailure]()
         self._waiting: Counter[str] = Counter()
         """Number of waiting queries per datacenter."""
         self._unreachable: set[str] = set()
@@ -150,43 +150,45 @@ class RemoteNames:
 
     def service(
         self, datacenter: str, name: str, tag: str | None, token: str = ""
-    ) -> ServicePool | Lost | ToFetch[ServicePool]:
+    ) -> ServicePool | RemoteLookupFailure | PendingLookup[ServicePool]:
         """Return the healthy instances of a service in another datacenter.
 
         `token` overrides the agent's default ACL token, for callers other than the DNS server.
         """
         tag = None if tag is None else tag.lower()
         key = _Name(datacenter.lower(), SERVICE, name.lower(), tag, token)
-        found: ServicePool | Lost | ToFetch[ServicePool] = self._find(key)
+        found: ServicePool | RemoteLookupFailure | PendingLookup[ServicePool] = self._find(key)
         return found
 
-    def node(self, datacenter: str, name: str) -> RemoteNode | Lost | ToFetch[RemoteNode]:
+    def node(
+        self, datacenter: str, name: str
+    ) -> RemoteNode | RemoteLookupFailure | PendingLookup[RemoteNode]:
         """Look up a node in another datacenter, regardless of its health."""
         key = _Name(datacenter.lower(), NODE, name.lower(), None)
-        found: RemoteNode | Lost | ToFetch[RemoteNode] = self._find(key)
+        found: RemoteNode | RemoteLookupFailure | PendingLookup[RemoteNode] = self._find(key)
         return found
 
     def _find(self, key: _Name) -> Any:  # noqa: ANN401 -- the type depends on `key.method`
         entry, now = self._cache.get(key), self._loop.time()
         if entry is None:
-            return ToFetch(lambda: self._fetch(key))
+            return PendingLookup(lambda: self._fetch(key))
         entry.asked_at = now
         self._cache.move_to_end(key)
         if not entry.is_good(now):
-            return ToFetch(lambda: self._fetch(key))
+            return PendingLookup(lambda: self._fetch(key))
         if entry.lost_at is not None:
             self._counters["answered_stale"] += 1
         return entry.finding
 
     # -- fetching -------------------------------------------------------------------------------
 
-    async def _fetch(self, key: _Name) -> RemoteResult | Lost:
+    async def _fetch(self, key: _Name) -> RemoteResult | RemoteLookupFailure:
         datacenter = key.datacenter
         in_flight = sum(name.datacenter == datacenter for name in self._fetching)
         is_full = key not in self._fetching and in_flight >= FETCHING_MAX
         if self._waiting[datacenter] >= WAITING_MAX or is_full:
             self._counters["refused"] += 1
-            return Lost.UNREACHABLE
+            return RemoteLookupFailure.UNREACHABLE
         self._waiting[datacenter] += 1
         try:
             return await asyncio.shield(
@@ -197,14 +199,18 @@ class RemoteNames:
             if not self._waiting[datacenter]:
                 del self._waiting[datacenter]
 
-    async def _fetch_and_cache(self, key: _Name) -> RemoteResult | Lost:
+    async def _fetch_and_cache(self, key: _Name) -> RemoteResult | RemoteLookupFailure:
         self._counters["fetched"] += 1
         now = self._loop.time()
         try:
             version, result = await self._request(key, "", 0.0, timeout_s=FETCH_S)
         except FAILURES as error:
             self._record_failure(key, error)
-            failure = Lost.UNKNOWN if isinstance(error, NoPathError) else Lost.UNREACHABLE
+            failure = (
+                RemoteLookupFailure.UNKNOWN
+                if isinstance(error, NoPathError)
+                else RemoteLookupFailure.UNREACHABLE
+            )
             self._store(key, _Entry(failure, "", now + FAILURE_TTL_S, now))
             return failure
         self._record_success(key)
@@ -233,7 +239,7 @@ class RemoteNames:
         )
         if key.method == NODE:
             version, node = unpack_node_untrusted(answer)
-            return version, RemoteNode(node, Stamp())
+            return version, RemoteNode(node, CacheValidity())
         version, instances = unpack_service_untrusted(answer)
         answers = [
             instance.answer

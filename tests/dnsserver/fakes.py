@@ -8,19 +8,19 @@ from random import Random
 from dnslib import DNSRecord
 
 from dnsserver import (
-    AskOthers,
+    CacheValidity,
     DnsConfig,
     DnsCounters,
+    InvalidQueryName,
     NodeAnswer,
-    NoOthers,
+    NoRemoteDirectory,
     QueryAnswer,
     RemoteDirectory,
+    RemoteQuery,
     Responder,
     ServerAnswer,
     ServiceAnswer,
     ServicePool,
-    Stamp,
-    Unanswerable,
 )
 
 TYPES = {
@@ -42,8 +42,8 @@ class FakeDirectory:
     instances: list[ServiceAnswer] = field(default_factory=list)
     unhealthy_services: set[str] = field(default_factory=set)
     server_list: list[ServerAnswer] = field(default_factory=list)
-    queries: dict[str, QueryAnswer | AskOthers | Unanswerable] = field(default_factory=dict)
-    others: RemoteDirectory = field(default_factory=NoOthers)
+    queries: dict[str, QueryAnswer | RemoteQuery | InvalidQueryName] = field(default_factory=dict)
+    others: RemoteDirectory = field(default_factory=NoRemoteDirectory)
     asked_by: list[str] = field(default_factory=list)
     """The client address of each prepared query lookup."""
 
@@ -53,8 +53,8 @@ class FakeDirectory:
     def node_by_address(self, address: str) -> NodeAnswer | None:
         return next((node for node in self.nodes if node.address == address), None)
 
-    def node_stamp(self, name: str) -> Stamp:
-        stamp = Stamp()
+    def node_stamp(self, name: str) -> CacheValidity:
+        stamp = CacheValidity()
         stamp.is_current = False
         return stamp
 
@@ -75,7 +75,7 @@ class FakeDirectory:
 
     def prepared_query(
         self, name: str, datacenter: str | None, client: str
-    ) -> QueryAnswer | AskOthers | Unanswerable | None:
+    ) -> QueryAnswer | RemoteQuery | InvalidQueryName | None:
         self.asked_by.append(client)
         return self.queries.get(name) if datacenter in (None, self.datacenter) else None
 

@@ -7,7 +7,7 @@ from random import Random
 
 import pytest
 
-from dnsserver import DnsConfig, NodeAnswer, ServiceAnswer, ServicePool, Stamp, responder
+from dnsserver import CacheValidity, DnsConfig, NodeAnswer, ServiceAnswer, ServicePool, responder
 from tests.dnsserver.fakes import NOW_UTC, Client, FakeDirectory, decode, opt_record, query, soa
 
 
@@ -17,16 +17,16 @@ class PooledDirectory(FakeDirectory):
     def __init__(self) -> None:
         super().__init__()
         self.pools: dict[tuple[str, str | None], ServicePool] = {}
-        self.stamps: dict[str, Stamp] = {}
+        self.stamps: dict[str, CacheValidity] = {}
         self.asked = 0
 
     def service(self, name: str, tag: str | None) -> ServicePool:
         self.asked += 1
         return self.pools.setdefault((name, tag), ServicePool(Random(1)))
 
-    def node_stamp(self, name: str) -> Stamp:
+    def node_stamp(self, name: str) -> CacheValidity:
         self.asked += 1
-        return self.stamps.setdefault(name, Stamp())
+        return self.stamps.setdefault(name, CacheValidity())
 
     def put(self, service: str, number: int, *, tag: str | None = None) -> None:
         address = f"10.1.{number >> 8}.{number & 255}"

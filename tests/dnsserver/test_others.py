@@ -6,14 +6,14 @@ from random import Random
 import pytest
 
 from dnsserver import (
+    CacheValidity,
     DnsConfig,
-    Lost,
     NodeAnswer,
+    PendingLookup,
+    RemoteLookupFailure,
     RemoteNode,
     ServiceAnswer,
     ServicePool,
-    Stamp,
-    ToFetch,
 )
 from dnsserver.responder import LookUp
 from tests.dnsserver.fakes import NOW_UTC, Client, FakeDirectory, Seen, decode, query, soa
@@ -36,32 +36,38 @@ class FakeRemoteDirectory:
 
     def service(
         self, datacenter: str, name: str, tag: str | None
-    ) -> ServicePool | Lost | ToFetch[ServicePool]:
-        async def fetch() -> ServicePool | Lost:
+    ) -> ServicePool | RemoteLookupFailure | PendingLookup[ServicePool]:
+        async def fetch() -> ServicePool | RemoteLookupFailure:
             self.fetched += 1
             self.is_at_hand = True
             return self._service(datacenter, name, tag)
 
-        return self._service(datacenter, name, tag) if self.is_at_hand else ToFetch(fetch)
+        return self._service(datacenter, name, tag) if self.is_at_hand else PendingLookup(fetch)
 
-    def node(self, datacenter: str, name: str) -> RemoteNode | Lost | ToFetch[RemoteNode]:
-        async def fetch() -> RemoteNode | Lost:
+    def node(
+        self, datacenter: str, name: str
+    ) -> RemoteNode | RemoteLookupFailure | PendingLookup[RemoteNode]:
+        async def fetch() -> RemoteNode | RemoteLookupFailure:
             self.fetched += 1
             return self._node(datacenter, name)
 
-        return self._node(datacenter, name) if self.is_at_hand else ToFetch(fetch)
+        return self._node(datacenter, name) if self.is_at_hand else PendingLookup(fetch)
 
-    def _failure(self, datacenter: str) -> Lost | None:
+    def _failure(self, datacenter: str) -> RemoteLookupFailure | None:
         if datacenter != "dc2":
-            return Lost.UNKNOWN
-        return None if self.is_reachable else Lost.UNREACHABLE
+            return RemoteLookupFailure.UNKNOWN
+        return None if self.is_reachable else RemoteLookupFailure.UNREACHABLE
 
-    def _service(self, datacenter: str, name: str, tag: str | None) -> ServicePool | Lost:
+    def _service(
+        self, datacenter: str, name: str, tag: str | None
+    ) -> ServicePool | RemoteLookupFailure:
         none = ServicePool.of([], Random(1))
         return self._failure(datacenter) or self.pools.setdefault((name, tag), none)
 
-    def _node(self, datacenter: str, name: str) -> RemoteNode | Lost:
-        return self._failure(datacenter) or RemoteNode(NODE if name == "s2" else None, Stamp())
+    def _node(self, datacenter: str, name: str) -> RemoteNode | RemoteLookupFailure:
+        return self._failure(datacenter) or RemoteNode(
+            NODE if name == "s2" else None, CacheValidity()
+        )
 
 
 def client_of(others: FakeRemoteDirectory, config: DnsConfig | None = None) -> Client:

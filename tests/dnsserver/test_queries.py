@@ -7,13 +7,13 @@ import pytest
 from dnslib import DNSRecord
 
 from dnsserver import (
-    AskOthers,
     DnsConfig,
+    InvalidQueryName,
     NodeAnswer,
     QueryAnswer,
+    RemoteQuery,
     ServiceAnswer,
     ServicePool,
-    Unanswerable,
 )
 from dnsserver.responder import LookUp
 from tests.dnsserver.fakes import NOW_UTC, Client, FakeDirectory, decode, opt_record, query, soa
@@ -34,7 +34,7 @@ def answer(*addresses: str, **fields: object) -> QueryAnswer:
     return QueryAnswer(**{"service": "web", "pool": pool, "datacenter": "dc1", **fields})
 
 
-def directory(**queries: QueryAnswer | AskOthers | Unanswerable) -> FakeDirectory:
+def directory(**queries: QueryAnswer | RemoteQuery | InvalidQueryName) -> FakeDirectory:
     return FakeDirectory(queries=dict(queries))
 
 
@@ -67,7 +67,7 @@ def test_unknown_or_empty_query_is_servfail_before_first_sync() -> None:
 
 
 def test_unexecutable_query_is_servfail() -> None:
-    assert Client(directory(t=Unanswerable())).ask("t.query.svcmesh").rcode == "SERVFAIL"
+    assert Client(directory(t=InvalidQueryName())).ask("t.query.svcmesh").rcode == "SERVFAIL"
 
 
 def test_a_name_may_have_dots() -> None:
@@ -126,7 +126,7 @@ def remote_response(found: QueryAnswer | None, name: str = "Q.query.svcmesh") ->
     async def ask() -> QueryAnswer | None:
         return found
 
-    client = Client(directory(q=AskOthers(ask)))
+    client = Client(directory(q=RemoteQuery(ask)))
     pending = client.responder.respond_udp(query(name), NOW_UTC)
     assert isinstance(pending, LookUp)
     plan = asyncio.run(pending.awaited.plan())
@@ -144,7 +144,7 @@ def test_remote_srv_targets_name_the_remote_datacenter() -> None:
     async def ask() -> QueryAnswer | None:
         return found
 
-    client = Client(directory(q=AskOthers(ask)))
+    client = Client(directory(q=RemoteQuery(ask)))
     pending = client.responder.respond_tcp(query("q.query.svcmesh", "SRV"), NOW_UTC)
     assert isinstance(pending, LookUp)
     plan = asyncio.run(pending.awaited.plan())

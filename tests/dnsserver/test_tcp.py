@@ -10,7 +10,7 @@ import pytest
 from hypothesis import example, given
 from hypothesis import strategies as st
 
-from dnsserver import AskOthers, DnsConfig, DnsCounters, QueryAnswer, Responder, ServerLimits
+from dnsserver import DnsConfig, DnsCounters, QueryAnswer, RemoteQuery, Responder, ServerLimits
 from dnsserver.deferred import DeferredResolver
 from dnsserver.recursion import Recursors
 from dnsserver.tcp import BATCH_BYTES, BUFFER_BYTES, TcpConnection, TcpListener
@@ -90,7 +90,7 @@ class Harness:
             await event.wait()
             return QueryAnswer("web", self.directory.service("web", None), "dc1", is_kept=False)
 
-        self.directory.queries["far"] = AskOthers(ask)
+        self.directory.queries["far"] = RemoteQuery(ask)
         return event
 
     async def send(self, data: bytes) -> int:

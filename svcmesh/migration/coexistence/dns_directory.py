@@ -9,16 +9,16 @@ from collections.abc import Awaitable, Callable, Iterable
 from typing import Final
 
 from dnsserver.directory import (
-    AskOthers,
-    Lost,
+    InvalidQueryName,
+    PendingLookup,
     QueryAnswer,
     RemoteDirectory,
+    RemoteLookupFailure,
+    RemoteQuery,
     ReverseAnswer,
     ServerAnswer,
-    ToFetch,
-    Unanswerable,
 )
-from dnsserver.instances import NodeAnswer, ServiceAnswer, Stamp
+from dnsserver.instances import CacheValidity, NodeAnswer, ServiceAnswer
 from dnsserver.pool import ServicePool
 from gossip.serf.events import Member, MemberStatus
 from svcmesh.cluster.lan.tags import is_consul_server
@@ -81,7 +81,7 @@ class GuestDirectory:
     def node(self, name: str) -> NodeAnswer | None:
         return self._own.node(name)
 
-    def node_stamp(self, name: str) -> Stamp:
+    def node_stamp(self, name: str) -> CacheValidity:
         """Return the cache validity marker for lookups of this node in the svcmesh catalog."""
         return self._own.node_stamp(name)
 
@@ -99,7 +99,7 @@ class GuestDirectory:
     def node_by_address(self, address: str) -> NodeAnswer | None:
         return self._own.node_by_address(address)
 
-    def service(self, name: str, tag: str | None) -> ServicePool | ToFetch[ServicePool]:
+    def service(self, name: str, tag: str | None) -> ServicePool | PendingLookup[ServicePool]:
         """Return the instances in the svcmesh catalog that no critical check excludes."""
         return self._own.service(name, tag)
 
@@ -119,27 +119,27 @@ class GuestDirectory:
             if member.status is MemberStatus.ALIVE and is_consul_server(member.tags)
         )
 
-    def by_address(self, address: str) -> ToFetch[ReverseAnswer]:
+    def by_address(self, address: str) -> PendingLookup[ReverseAnswer]:
         """Return a pending reverse lookup of `address` in the Consul catalog."""
 
-        async def fetch() -> ReverseAnswer | Lost:
+        async def fetch() -> ReverseAnswer | RemoteLookupFailure:
             try:
                 response = await self._reads.read(
                     self.datacenter, "/v1/catalog/nodes", {"filter": f'Address == "{address}"'}
                 )
                 nodes = nodes_untrusted(response.body)
             except FAILURES:
-                return Lost.UNREACHABLE
+                return RemoteLookupFailure.UNREACHABLE
             instances = self.services_by_address(address)
             return ReverseAnswer(
                 nodes[0].name if nodes else "", instances[0].service if instances else ""
             )
 
-        return ToFetch(fetch)
+        return PendingLookup(fetch)
 
     def prepared_query(
         self, name: str, datacenter: str | None, client: str
-    ) -> QueryAnswer | AskOthers | Unanswerable | None:
+    ) -> QueryAnswer | RemoteQuery | InvalidQueryName | None:
         """Look up a prepared query's result for the client at IP address `client`.
 
         While Consul is authoritative, return a deferred request whose result is cached briefly.
@@ -156,7 +156,7 @@ class GuestDirectory:
                 self._selected[key] = now, task
             return await asyncio.shield(task)
 
-        return AskOthers(execute)
+        return RemoteQuery(execute)
 
     async def _select(self, name: str, datacenter: str, client: str) -> QueryAnswer | None:
         try:

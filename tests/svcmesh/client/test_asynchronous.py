@@ -11,10 +11,10 @@ import pytest
 from svcmesh.client import (
     AgentUnreachableError,
     AsyncClient,
-    BadAnswerError,
     ClientClosedError,
     DeadlineExceededError,
     HealthStatus,
+    InvalidResponseError,
     Nearest,
     NoInstanceError,
     PreparedQuery,
@@ -67,7 +67,7 @@ async def test_services_and_instances_are_read() -> None:
 async def test_malformed_services_response_is_an_error() -> None:
     async with agent_and_client() as (agent, client):
         agent.put("status", "status", Tags="ok")
-        with pytest.raises(BadAnswerError):
+        with pytest.raises(InvalidResponseError):
             await client.services()
 
 

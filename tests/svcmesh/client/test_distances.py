@@ -1,6 +1,6 @@
 import pytest
 
-from svcmesh.client import BadAnswerError
+from svcmesh.client import InvalidResponseError
 from svcmesh.client.feeds import read_coordinates, rtts_s
 
 
@@ -32,5 +32,5 @@ def test_without_local_coordinate_only_local_node_has_an_rtt() -> None:
 
 @pytest.mark.parametrize("answer", [None, 5, [{}], [{"Node": "n", "Coord": {"Vec": 3}}]])
 def test_malformed_response_is_an_error(answer: object) -> None:
-    with pytest.raises(BadAnswerError):
+    with pytest.raises(InvalidResponseError):
         read_coordinates(answer)

@@ -4,7 +4,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from svcmesh.client import BadAnswerError, HealthStatus, Instance, ServiceQuery
+from svcmesh.client import HealthStatus, Instance, InvalidResponseError, ServiceQuery
 from svcmesh.client.instances import read_instances
 from svcmesh.client.prepared_queries import read_outcome
 
@@ -88,7 +88,7 @@ JSON = st.recursive(
 def test_arbitrary_json_is_parsed_or_rejected(answer: object) -> None:
     try:
         read_instances(answer)
-    except BadAnswerError:
+    except InvalidResponseError:
         return
 
 
@@ -99,5 +99,5 @@ def test_prepared_query_result_can_be_empty(nobody: object) -> None:
 
 
 def test_empty_object_is_not_an_empty_instance_list() -> None:
-    with pytest.raises(BadAnswerError):
+    with pytest.raises(InvalidResponseError):
         read_instances({})

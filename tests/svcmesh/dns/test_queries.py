@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from dnsserver.directory import AskOthers, QueryAnswer, Unanswerable
+from dnsserver.directory import InvalidQueryName, QueryAnswer, RemoteQuery
 from gossip.wire.messages import Coordinate
 from svcmesh.catalog.records import (
     Body,
@@ -94,7 +94,7 @@ class World:
 
     def look_up(self, name: str = "q", client: str = "192.0.2.1") -> QueryAnswer:
         found = self.directory.prepared_query(name, None, client)
-        if isinstance(found, AskOthers):
+        if isinstance(found, RemoteQuery):
             found = asyncio.run(found.ask())
         assert isinstance(found, QueryAnswer)
         return found
@@ -110,7 +110,7 @@ def test_lookup_distinguishes_unknown_valid_and_unexecutable_queries() -> None:
     world.add(1)
     assert world.directory.prepared_query("no", None, "") is None
     template_id = query_record(number=2).id
-    assert world.directory.prepared_query(template_id, None, "") == Unanswerable()
+    assert world.directory.prepared_query(template_id, None, "") == InvalidQueryName()
     assert world.ports("t-web") == [1]
     found = world.look_up("Q")
     assert (found.service, found.ttl_s, found.datacenter) == ("web", 1, "dc1")
@@ -235,7 +235,7 @@ async def test_query_fails_over_without_local_instances() -> None:
     world.query(nearest_n=1, dns_ttl="5s")
     world.add(1, "critical")
     found = world.directory.prepared_query("q", None, "")
-    assert isinstance(found, AskOthers)
+    assert isinstance(found, RemoteQuery)
     empty = await found.ask()
     assert empty is not None
     assert (len(empty.pool), empty.is_kept) == (0, False)
@@ -261,7 +261,7 @@ async def test_remote_query_is_empty_if_unknown_and_none_if_unreachable(
     world = World()
     world.elsewhere.failure = failure
     found = world.directory.prepared_query("q", "dc2", "192.0.2.9")
-    assert isinstance(found, AskOthers)
+    assert isinstance(found, RemoteQuery)
     answer = await found.ask()
     assert world.elsewhere.asked == [("dc2", "q", "192.0.2.9")]
     assert (answer is not None) is is_nobody

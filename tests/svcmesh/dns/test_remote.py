@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from dnsserver import Lost, NodeAnswer, RemoteNode, ServicePool, ToFetch
+from dnsserver import NodeAnswer, PendingLookup, RemoteLookupFailure, RemoteNode, ServicePool
 from svcmesh.catalog.records import (
     Body,
     CheckRecord,
@@ -125,9 +125,9 @@ def run(
 async def web(names: RemoteNames, tag: str | None = None, datacenter: str = "dc2") -> object:
     """Return a summary of each `web` instance, fetching the service if it is not cached."""
     found = names.service(datacenter, "WEB", tag)
-    if isinstance(found, ToFetch):
+    if isinstance(found, PendingLookup):
         found = await found.fetch()
-    if isinstance(found, Lost):
+    if isinstance(found, RemoteLookupFailure):
         return found
     return sorted((one.service, one.port, one.weight, one.tags) for one in found.instances())
 
@@ -216,7 +216,7 @@ def test_node_is_fetched_and_watched() -> None:
             return found.node if isinstance(found, RemoteNode) else None
 
         to_fetch = names.node("dc2", "n1")
-        assert isinstance(to_fetch, ToFetch)
+        assert isinstance(to_fetch, PendingLookup)
         await to_fetch.fetch()
         assert node() == NodeAnswer("n1", "10.0.0.1", {"k": "v"})
         there.put(Kind.NODE, "", NodeRecord("n1", "10.0.0.2", "dc2"))
@@ -241,11 +241,11 @@ def test_empty_result_expires_and_is_not_watched(
 
 def test_unknown_and_unreachable_datacenters_are_distinguished() -> None:
     async def scenario(names: RemoteNames, there: RemoteDatacenter) -> None:
-        assert await web(names, datacenter="dc9") is Lost.UNKNOWN
+        assert await web(names, datacenter="dc9") is RemoteLookupFailure.UNKNOWN
         there.failure = UnreachableError()
-        assert await web(names) is Lost.UNREACHABLE
+        assert await web(names) is RemoteLookupFailure.UNREACHABLE
         assert len(there.calls) == 2
-        assert await web(names) is Lost.UNREACHABLE, "the failure is cached briefly"
+        assert await web(names) is RemoteLookupFailure.UNREACHABLE, "the failure is cached briefly"
         assert len(there.calls) == 2
 
     run(scenario)
@@ -282,7 +282,7 @@ def test_stale_result_expires_after_max_stale(
         await until(lambda: bool(there.waiting))
         there.cut(UnreachableError())
         await until(lambda: names.counters()["kept"] == 0)
-        assert await web(names) is Lost.UNREACHABLE
+        assert await web(names) is RemoteLookupFailure.UNREACHABLE
 
     run(scenario, max_stale_s=0.05)
 
@@ -304,7 +304,7 @@ def test_removed_datacenter_evicts_its_names() -> None:
         await until(lambda: bool(there.waiting))
         there.cut(NoPathError())
         await until(lambda: names.counters()["kept"] == 0)
-        assert await web(names) is Lost.UNKNOWN
+        assert await web(names) is RemoteLookupFailure.UNKNOWN
 
     run(scenario)
 
@@ -329,16 +329,18 @@ def test_fetches_for_unresponsive_datacenter_are_bounded(monkeypatch: pytest.Mon
 
         async def ask(name: str, datacenter: str = "dc2") -> object:
             found = names.service(datacenter, name, None)
-            assert isinstance(found, ToFetch)
+            assert isinstance(found, PendingLookup)
             return await found.fetch()
 
         waiting = [asyncio.create_task(ask(f"s{number}")) for number in range(3)]
         await asyncio.sleep(0)
-        assert await ask("s4") is Lost.UNREACHABLE, "too many names"
+        assert await ask("s4") is RemoteLookupFailure.UNREACHABLE, "too many names"
         waiting += [asyncio.create_task(ask("s1")) for _ in range(2)]
         await asyncio.sleep(0)
-        assert await ask("s1") is Lost.UNREACHABLE, "too many queries"
-        assert await ask("web", "dc9") is Lost.UNKNOWN, "other datacenters are unaffected"
+        assert await ask("s1") is RemoteLookupFailure.UNREACHABLE, "too many queries"
+        assert await ask("web", "dc9") is RemoteLookupFailure.UNKNOWN, (
+            "other datacenters are unaffected"
+        )
         for task in waiting:
             task.cancel()
 
@@ -354,7 +356,7 @@ def test_cache_and_watch_counts_are_bounded(monkeypatch: pytest.MonkeyPatch) -> 
             record = ServiceRecord(id=f"s{number}", name=f"s{number}", port=1)
             there.put(Kind.SERVICE, record.id, record)
             found = names.service("dc2", record.name, None)
-            assert isinstance(found, ToFetch)
+            assert isinstance(found, PendingLookup)
             await found.fetch()
         counters = names.counters()
         assert counters["kept"] == 4
@@ -441,7 +443,7 @@ def test_malformed_response_counts_as_unreachable(answer: object) -> None:
 
         methods: Mapping[str, Callable[..., Coroutine[None, None, object]]] = {SERVICE: say}
         there.names = type("Names", (), {"methods": methods})()
-        assert await web(names) is Lost.UNREACHABLE
+        assert await web(names) is RemoteLookupFailure.UNREACHABLE
 
     run(scenario)
 
@@ -461,7 +463,7 @@ def test_callers_token_overrides_the_default_token() -> None:
         )
         for token in "", "of-web":
             found = names.service("dc2", "web", None, token)
-            assert isinstance(found, ToFetch)
+            assert isinstance(found, PendingLookup)
             await found.fetch()
         await names.close()
         assert {"own", "of-web"} == {*asked}
