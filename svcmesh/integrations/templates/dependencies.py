@@ -6,7 +6,7 @@ from collections.abc import Callable, Set
 from random import Random
 from typing import Any, Final, NamedTuple
 
-from svcmesh.client.errors import BadAnswerError, ClientClosedError, ClientError
+from svcmesh.client.errors import ClientClosedError, ClientError, InvalidResponseError
 from svcmesh.client.transport import JsonAnswer, Transport
 from svcmesh.client.watches import BlockingQuery, WatchConfig
 
@@ -80,5 +80,5 @@ class DependencyCache:
 
 def _whole(answer: JsonAnswer) -> Any:  # noqa: ANN401 -- as the agent's API has it
     if not answer.is_whole:
-        raise BadAnswerError("the agent does not know the whole catalog yet")
+        raise InvalidResponseError("the agent does not know the whole catalog yet")
     return answer.value

@@ -9,7 +9,7 @@ from typing import Final, Protocol
 from msgspec import Struct
 from msgspec.structs import replace
 
-from dnsserver.directory import Lost, ToFetch
+from dnsserver.directory import PendingLookup, RemoteLookupFailure
 from dnsserver.names import CONNECT, QueryName, ServiceName
 from dnsserver.pool import ServicePool
 from svcmesh.acl.authorizer import EVERYTHING, Authorizer
@@ -57,7 +57,7 @@ class OtherDatacenters(Protocol):
 
     def service(
         self, datacenter: str, name: str, tag: str | None, token: str = ""
-    ) -> ServicePool | Lost | ToFetch[ServicePool]:
+    ) -> ServicePool | RemoteLookupFailure | PendingLookup[ServicePool]:
         """Return the non-critical instances of a remote service that `token` may read."""
 
 
@@ -231,12 +231,14 @@ class Instances:
 
     async def _find_remote(self, service: ServiceName, datacenter: str, token: str) -> Found:
         """Look up a remote service through the DNS cache, which watches it for changes."""
-        found: ServicePool | Lost | ToFetch[ServicePool] = Lost.UNKNOWN
+        found: ServicePool | RemoteLookupFailure | PendingLookup[ServicePool] = (
+            RemoteLookupFailure.UNKNOWN
+        )
         if self._others is not None:
             found = self._others.service(datacenter, service.service, service.tag, token)
-        if isinstance(found, ToFetch):
+        if isinstance(found, PendingLookup):
             found = await found.fetch()
-        if isinstance(found, Lost):
+        if isinstance(found, RemoteLookupFailure):
             raise SvcmeshError(f"datacenter {datacenter}: {found.value}")
         instances = sorted(
             (one.node.name, one.address or one.node.address, one.port, one.weight)

@@ -10,7 +10,7 @@ from unittest.mock import AsyncMock
 
 import pytest
 
-from dnsserver.directory import Lost
+from dnsserver.directory import RemoteLookupFailure
 from dnsserver.instances import NodeAnswer, ServiceAnswer
 from dnsserver.pool import ServicePool
 from svcmesh.acl.authorizer import (
@@ -188,7 +188,7 @@ def test_unreachable_remote_datacenter_is_retried_not_reported_as_empty() -> Non
     there = [ServiceAnswer(node, "db", "", 5432, weight, ()) for weight in (1, 5)]
 
     class Others:
-        answers: ClassVar = [Lost.UNREACHABLE, ServicePool.of(there, Random(1))]
+        answers: ClassVar = [RemoteLookupFailure.UNREACHABLE, ServicePool.of(there, Random(1))]
 
         def service(self, *asked: str | None) -> Any:
             assert asked == ("dc2", "db", None, "")
@@ -286,7 +286,7 @@ def test_remote_lookups_use_the_sidecar_token() -> None:
         class Others:
             def service(self, _: str, __: str, ___: str | None, token: str = "") -> Any:
                 asked.append(token)
-                return Lost.UNREACHABLE
+                return RemoteLookupFailure.UNREACHABLE
 
         async def failover(*_: object, token: str | None, **__: object) -> None:
             asked.append(token or TOKEN.get())
