@@ -44,11 +44,11 @@ class Contexts(Struct, frozen=True):
     https: ssl.SSLContext | None
     grpc: ssl.SSLContext | None
     incoming: ssl.SSLContext | None
-    """For incoming RPC connections. None if the agent has no certificate."""
+    """The context for incoming RPC connections. None if the agent has no certificate."""
     outgoing: ssl.SSLContext | None
-    """For outgoing RPC connections. None if they are plaintext."""
+    """The context for outgoing RPC connections. None if they are plaintext."""
     consul: ssl.SSLContext | None
-    """For HTTPS requests to Consul servers."""
+    """The context for HTTPS requests to Consul servers."""
     consul_shared: ssl.SSLContext | None
     """Like `consul`, but also offers HTTP/2."""
     fingerprint: bytes

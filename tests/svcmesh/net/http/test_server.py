@@ -122,7 +122,7 @@ def test_unsupported_feature_returns_501_with_a_message(method: str, path: str, 
 
 
 @pytest.mark.parametrize("path", ["connect/web", "gateway-services/web"])
-def test_lists_of_the_mesh_are_empty(path: str) -> None:
+def test_mesh_lists_are_empty_without_mesh_services(path: str) -> None:
     async def scenario(client: Client, _: FakeAgent) -> None:
         assert (await client.get(f"/v1/catalog/{path}")).json == []
         for kind in ("connect", "ingress"):

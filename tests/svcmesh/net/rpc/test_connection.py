@@ -18,12 +18,12 @@ class Transport(Recorder):
 
 
 INPUTS: Final[dict[str, Callable[[Connection], object]]] = {
-    "ready": lambda one: one.data_received(frame(4, "ready", "")),
-    "refused": lambda one: one.data_received(frame(4, "refused", "no")),
-    "asked to leave": lambda one: one.data_received(frame(4, "leaving", "")),
-    "leave": lambda one: one.leave(),
+    "ready": lambda conn: conn.data_received(frame(4, "ready", "")),
+    "refused": lambda conn: conn.data_received(frame(4, "refused", "no")),
+    "asked to leave": lambda conn: conn.data_received(frame(4, "leaving", "")),
+    "leave": lambda conn: conn.leave(),
     "time": lambda _: None,
-    "lost": lambda one: one.connection_lost(None),
+    "lost": lambda conn: conn.connection_lost(None),
 }
 
 

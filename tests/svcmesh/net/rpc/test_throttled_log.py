@@ -9,12 +9,12 @@ def test_repeated_warning_is_logged_once_a_minute_with_a_count(
     caplog: pytest.LogCaptureFixture,
 ) -> None:
     now = 100.0
-    log = ThrottledLog(lambda: now)
+    throttled = ThrottledLog(lambda: now)
     for _ in range(3):
-        log.warn("10.0.0.1", "expired", "its certificate has expired")
-    log.warn("10.0.0.1", "silent", "it says nothing")
+        throttled.warn("10.0.0.1", "expired", "its certificate has expired")
+    throttled.warn("10.0.0.1", "silent", "it says nothing")
     now += 60
-    log.warn("10.0.0.1", "expired", "its certificate has expired")
+    throttled.warn("10.0.0.1", "expired", "its certificate has expired")
     assert caplog.messages == [
         "its certificate has expired",
         "it says nothing",
@@ -26,11 +26,11 @@ def test_warnings_from_many_addresses_are_limited_in_total(
     caplog: pytest.LogCaptureFixture,
 ) -> None:
     now = 100.0
-    log = ThrottledLog(lambda: now)
+    throttled = ThrottledLog(lambda: now)
     for number in range(1000):
-        log.warn(f"fd00::{number:x}", "not-encrypted", "refused")
+        throttled.warn(f"fd00::{number:x}", "not-encrypted", "refused")
     now += 60
-    log.warn("fd00::1:1", "not-encrypted", "refused")
+    throttled.warn("fd00::1:1", "not-encrypted", "refused")
     assert caplog.messages == [
         *["refused"] * 60,
         "suppressed 940 more RPC connection warnings",
