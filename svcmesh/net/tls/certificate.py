@@ -16,4 +16,4 @@ class Certificate(Struct, frozen=True):
 
     def __str__(self) -> str:
         """Describe the certificate's path and expiry date, for logs and reports."""
-        return f"{self.path} ends on {self.expires_utc:%Y-%m-%d}"
+        return f"{self.path} expires on {self.expires_utc:%Y-%m-%d}"
