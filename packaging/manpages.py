@@ -8,10 +8,10 @@ from pathlib import Path
 
 import click
 
-from cli.flags import COMMAND_OPTIONS, HTTP_OPTIONS, Flag, GoCommand
-from cli.groups import LazyGroup
+from cli.flags import COMMAND_OPTIONS, HTTP_OPTIONS, GoCommand
 from cli.main import ROOT
 from cli.manual import PAGE
+from cli.reference import flags, subcommands, walk
 from svcmesh import __version__
 
 OPENING = """\
@@ -27,7 +27,7 @@ The agent's configuration: every file that ends in .hcl or .json.
 The agent's data directory.
 .TP
 .I /usr/share/doc/svcmesh
-The manual. Start with docs/production.md."""
+The manual. Start with docs/deployment.md."""
 
 
 def roff(text: str) -> str:
@@ -43,14 +43,10 @@ def paragraphs(text: str) -> str:
 
 def options(command: GoCommand) -> Iterator[str]:
     for section in (COMMAND_OPTIONS, HTTP_OPTIONS):
-        flags = [
-            param
-            for param in command.params
-            if isinstance(param, Flag) and param.section == section
-        ]
-        if flags:
+        section_flags = flags(command, section)
+        if section_flags:
             yield f".SS {section}"
-        for flag in sorted(flags, key=lambda one: one.names):
+        for flag in section_flags:
             value = "" if flag.kind == "bool" else rf"=\fI{roff(flag.placeholder)}\fR"
             names = ", ".join(rf"\fB{roff(f'-{name}')}\fR{value}" for name in flag.names)
             yield f".TP\n{names}\n{roff(flag.help or '')}"
@@ -58,16 +54,10 @@ def options(command: GoCommand) -> Iterator[str]:
 
 def describe(command: click.Command, path: str) -> Iterator[str]:
     """Yield the roff sections for a command, or for all subcommands of a group."""
-    if isinstance(command, LazyGroup):
-        for name in command.list_commands(click.Context(command)):
-            subcommand = command.get_command(click.Context(command), name)
-            assert subcommand is not None
-            yield from describe(subcommand, f"{path} {name}")
-        return
-    assert isinstance(command, GoCommand)
-    yield f".SH {roff(path.upper())}\n.B {roff(path)}\n[options] {roff(command.arguments)}\n.PP"
-    yield paragraphs(command.help or "")
-    yield from options(command)
+    for name, leaf in walk(command, path):
+        yield f".SH {roff(name.upper())}\n.B {roff(name)}\n[options] {roff(leaf.arguments)}\n.PP"
+        yield paragraphs(leaf.help or "")
+        yield from options(leaf)
 
 
 def page(name: str, summary: str, body: str) -> str:
@@ -78,9 +68,8 @@ def page(name: str, summary: str, body: str) -> str:
 def main(folder: Path) -> None:
     folder.mkdir(parents=True, exist_ok=True)
     listed = []
-    for name, entry in sorted(ROOT.entries.items()):
-        command = ROOT.get_command(click.Context(ROOT), name)
-        assert command is not None
+    for name, command in subcommands(ROOT):
+        entry = ROOT.entries[name]
         body = "\n".join(
             [*describe(command, f"svcmesh {name}"), ".SH SEE ALSO", r"\fBsvcmesh\fR(1)"]
         )

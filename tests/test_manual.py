@@ -17,7 +17,8 @@ from svcmesh.simulate.scenario_files import load
 from tests.svcmesh.api.client import all_endpoints
 
 ROOT = Path(__file__).parents[1]
-PAGES = [ROOT / "README.md", *sorted(ROOT.glob("docs/*.md"))]
+# cli.md is generated from the commands, and its usage lines contain placeholders.
+PAGES = [ROOT / "README.md", *sorted(set(ROOT.glob("docs/*.md")) - {ROOT / "docs/cli.md"})]
 ENDPOINTS = [path for _, path in all_endpoints()]
 every_page = pytest.mark.parametrize("page", PAGES, ids=lambda page: page.name)
 

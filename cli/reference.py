@@ -1,0 +1,112 @@
+"""Generates `docs/cli.md` from the help of the commands: `python -m cli.reference`.
+
+The man page generator in `packaging/` uses the same helpers.
+"""
+
+import inspect
+import re
+import sys
+from collections import Counter
+from collections.abc import Iterable, Iterator
+from typing import Final
+
+import click
+
+from cli.flags import COMMAND_OPTIONS, HTTP_OPTIONS, Flag, GoCommand
+from cli.groups import LazyGroup
+from cli.main import ROOT
+
+INTRODUCTION: Final = """\
+# CLI reference
+
+<!-- Generated from the help of the commands by `make docs`. Do not edit. -->
+
+`svcmesh COMMAND -help` prints the same text. Flags go before positional arguments, and can be
+written as `-flag=value` or `-flag value`."""
+CLIENT_FLAGS: Final = """\
+## Client flags
+
+These flags control the connection to an agent. Each command lists the ones that it accepts."""
+
+
+def subcommands(group: LazyGroup) -> Iterator[tuple[str, click.Command]]:
+    """Import the direct subcommands of `group` and yield them with their names, sorted."""
+    context = click.Context(group)
+    for name in group.list_commands(context):
+        command = group.get_command(context, name)
+        assert command is not None
+        yield name, command
+
+
+def walk(command: click.Command, path: str) -> Iterator[tuple[str, GoCommand]]:
+    """Yield every runnable command at or under `command`, whose full name is `path`."""
+    if isinstance(command, LazyGroup):
+        for name, subcommand in subcommands(command):
+            yield from walk(subcommand, f"{path} {name}")
+    else:
+        assert isinstance(command, GoCommand)
+        yield path, command
+
+
+def flags(command: GoCommand, section: str) -> list[Flag]:
+    """Return the flags in one section of a command's help, sorted by name."""
+    every = (param for param in command.params if isinstance(param, Flag))
+    return sorted((flag for flag in every if flag.section == section), key=lambda flag: flag.names)
+
+
+def _markdown(text: str) -> str:
+    """Escape the characters that Markdown would interpret outside of code spans."""
+    return re.sub(r"(`[^`]*`)|[*<]", lambda match: match[1] or f"\\{match[0]}", text)
+
+
+def _row(flag: Flag) -> str:
+    value = "" if flag.kind == "bool" else f"={flag.placeholder}"
+    names = ", ".join(f"`-{name}{value}`" for name in flag.names)
+    cells = (names, _markdown(" ".join((flag.help or "").split())))
+    return "| " + " | ".join(cell.replace("|", r"\|") for cell in cells) + " |"
+
+
+def _table(rows: Iterable[str]) -> str:
+    return "\n".join(["| Flag | Description |", "| --- | --- |", *rows])
+
+
+def _client_rows(commands: Iterable[GoCommand]) -> list[str]:
+    """Return the table rows of the connection flags that several commands share."""
+    counts = Counter(_row(flag) for command in commands for flag in flags(command, HTTP_OPTIONS))
+    return sorted(row for row, count in counts.items() if count > 1)
+
+
+def _describe(path: str, command: GoCommand, client_rows: list[str]) -> Iterator[str]:
+    """Yield the paragraphs for one command, naming its client flags without describing them."""
+    yield f"Usage: `{f'{path} [options] {command.arguments}'.strip()}`"
+    yield _markdown(inspect.cleandoc(command.help or ""))
+    accepted = [*flags(command, COMMAND_OPTIONS), *flags(command, HTTP_OPTIONS)]
+    if rows := [row for flag in accepted if (row := _row(flag)) not in client_rows]:
+        yield _table(rows)
+    if shared := [f"`-{flag.names[0]}`" for flag in accepted if _row(flag) in client_rows]:
+        yield f"[Client flags](#client-flags): {', '.join(shared)}."
+
+
+def reference() -> str:
+    """Return the page as Markdown."""
+    index = [
+        f"| [{name}](#{name}) | {ROOT.entries[name].summary} |" for name in sorted(ROOT.entries)
+    ]
+    client_rows = _client_rows(command for _, command in walk(ROOT, "svcmesh"))
+    parts = [
+        INTRODUCTION,
+        "\n".join(["| Command | Description |", "| --- | --- |", *index]),
+        CLIENT_FLAGS,
+        _table(client_rows),
+    ]
+    for name, top_level in subcommands(ROOT):
+        parts.append(f"## {name}")
+        for path, command in walk(top_level, name):
+            if path != name:
+                parts.append(f"### {path}")
+            parts += _describe(f"svcmesh {path}", command, client_rows)
+    return "\n\n".join(parts) + "\n"
+
+
+if __name__ == "__main__":
+    sys.stdout.write(reference())

@@ -1,0 +1,20 @@
+from pathlib import Path
+
+from cli.reference import reference
+
+PAGE = Path(__file__).parents[2] / "docs" / "cli.md"
+
+
+def test_cli_page_is_up_to_date() -> None:
+    assert PAGE.read_text() == reference(), "run `make docs`"
+
+
+def test_nested_command_has_a_section_with_its_flags() -> None:
+    section = reference().partition("\n### acl token create\n")[2].partition("\n#")[0]
+    assert "Usage: `svcmesh acl token create [options]" in section
+    assert "| `-policy-name=" in section
+    assert "`-http-addr`" in section
+
+
+def test_client_flags_are_described_once() -> None:
+    assert reference().count("| `-http-addr=") == 1
