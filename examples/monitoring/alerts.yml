@@ -63,7 +63,7 @@ groups:
           summary: "{{ $labels.job }} has no Raft leader, so KV, session and lock writes fail"
           action: >-
             Run `svcmesh doctor` on a server to see whether the other servers are down or unreachable.
-            If quorum is permanently lost, follow "Losing the majority" in docs/consistent-store.md.
+            If quorum is permanently lost, see docs/backup-recovery.md.
 
       - alert: SvcmeshServersUnhealthy
         expr: min by (job) (consul_autopilot_healthy) == 0
@@ -81,7 +81,7 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "{{ $labels.job }} will lose quorum if one more server fails"
-          action: "Restart or replace the missing server. See docs/consistent-store.md."
+          action: "Restart or replace the missing server. See docs/cluster-operations.md."
 
       - alert: SvcmeshLeaderChanges
         expr: sum by (job) (increase(consul_raft_state_leader[1h])) > 3
@@ -134,14 +134,14 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: The TLS certificate of {{ $labels.instance }} expires in {{ $value | humanizeDuration }}
-          action: "Replace the certificate and run `svcmesh reload`. See docs/tls.md."
+          action: "Replace the certificate and run `svcmesh reload`. See docs/security.md."
 
       - alert: SvcmeshCertificateEnded
         expr: consul_agent_tls_cert_expiry <= 0
         labels: { severity: critical }
         annotations:
           summary: The TLS certificate of {{ $labels.instance }} has expired, so peers reject it
-          action: "Replace the certificate and run `svcmesh reload`. See docs/tls.md."
+          action: "Replace the certificate and run `svcmesh reload`. See docs/security.md."
 
       - alert: SvcmeshDiskFull
         expr: >-

@@ -1,6 +1,6 @@
 # Scrape configuration for the agents. By default their HTTP API listens only on loopback. Either forward
 # the metrics with a Prometheus or exporter on each host, or listen on a private address and allow writes from
-# localhost only (docs/operating.md, "Restrict the HTTP API").
+# localhost only (docs/security.md, "Restrict the HTTP API").
 
 rule_files: [/etc/prometheus/rules/alerts.yml]
 

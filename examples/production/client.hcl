@@ -17,7 +17,7 @@ leave_on_terminate = false
 # The gossip encryption key. It must match the servers' key.
 encrypt = "PASTE THE KEY HERE"
 
-# Encrypt RPC traffic and verify the servers' certificates (docs/tls.md).
+# Encrypt RPC traffic and verify the servers' certificates (docs/security.md).
 ca_file                = "/etc/svcmesh.d/tls/consul-agent-ca.pem"
 cert_file              = "/etc/svcmesh.d/tls/agent.pem"
 key_file               = "/etc/svcmesh.d/tls/agent-key.pem"

@@ -15,7 +15,7 @@ retry_join       = ["10.0.0.1", "10.0.0.2", "10.0.0.3"]
 # The gossip encryption key. Generate it once with `svcmesh keygen` and use it on every agent.
 encrypt = "PASTE THE KEY HERE"
 
-# Encrypt RPC traffic and accept only peers with a certificate signed by your CA (docs/tls.md).
+# Encrypt RPC traffic and accept only peers with a certificate signed by your CA (docs/security.md).
 ca_file                = "/etc/svcmesh.d/tls/consul-agent-ca.pem"
 cert_file              = "/etc/svcmesh.d/tls/agent.pem"
 key_file               = "/etc/svcmesh.d/tls/agent-key.pem"

@@ -39,7 +39,7 @@ numbers must not be quoted. Address settings accept go-sockaddr templates such a
 
 [examples/production](../examples/production) has complete files for a server and a client agent.
 Services are defined with `service` and `services`; see
-[operating.md](operating.md#register-services).
+[Services and health checks](services.md).
 
 ## Validating and reloading the configuration
 

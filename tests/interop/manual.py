@@ -4,7 +4,7 @@ import re
 from pathlib import Path
 from textwrap import dedent
 
-PAGE = Path(__file__).parents[2] / "docs" / "callers.md"
+PAGE = Path(__file__).parents[2] / "docs" / "integrations.md"
 
 
 def snippets(heading: str, address: str) -> list[str]:
