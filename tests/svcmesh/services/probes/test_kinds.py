@@ -46,9 +46,9 @@ def test_probe_definition_round_trips_through_json(kind: type[Probe]) -> None:
 
 @pytest.mark.parametrize("kind", KINDS)
 def test_check_type_is_documented(kind: type[Probe]) -> None:
-    manual = Path(__file__).parents[4] / "docs/checks.md"
+    manual = Path(__file__).parents[4] / "docs/services.md"
     settings = {name.replace("_", "") for name in re.findall(r"`(\w+)`", manual.read_text())}
-    assert fields(kind)[0].encode_name.lower() in settings, "add a row to docs/checks.md"
+    assert fields(kind)[0].encode_name.lower() in settings, "add a row to docs/services.md"
 
 
 def test_importing_probe_types_does_not_import_asyncio() -> None:
