@@ -1,6 +1,7 @@
 """A client agent's replica of the mesh state, in memory and on disk.
 
-Replication starts on first use, so an agent without sidecars sends no requests (`server_sync.py`).
+Replication starts on first use, so an agent without sidecars sends no requests
+(`acl/server_sync.py`).
 """
 
 import asyncio
