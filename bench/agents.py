@@ -48,27 +48,27 @@ class Program:
 class Agent:
     """An agent process that uses the default ports on its own loopback address."""
 
-    def __init__(self, number: int, program: Program, folder: Path) -> None:
+    def __init__(self, number: int, program: Program, directory: Path) -> None:
         self.number, self.name = number, f"n{program.first + number}"
         self.address = f"127.0.0.{program.first + number + 2}"
-        self._program, self._folder = program, folder
+        self._program, self._directory = program, directory
         command = [
             *shlex.split(program.command), "agent", "-node", self.name, "-bind", self.address,
-            "-client", self.address, "-data-dir", str(folder / self.name),
+            "-client", self.address, "-data-dir", str(directory / self.name),
         ]  # fmt: skip
         if number < program.servers:
             command += ["-server", f"-bootstrap-expect={program.servers}"]
         if number:
             command += ["-retry-join", f"127.0.0.{program.first + 2}", "-retry-interval", "1s"]
         command += program.extra_flags
-        self.log = folder / f"{self.name}.log"
+        self.log = directory / f"{self.name}.log"
         with self.log.open("wb") as log:
             self.started_at = time.monotonic()
             self.process = subprocess.Popen(command, stdout=log, stderr=subprocess.STDOUT)
 
     def again(self) -> "Agent":
         """Start a new process with the same name, address and data directory."""
-        return Agent(self.number, self._program, self._folder)
+        return Agent(self.number, self._program, self._directory)
 
     def kill(self) -> None:
         self.process.kill()

@@ -24,7 +24,7 @@ DNS_PAUSE_S = 0.01
 
 
 def watch_services(
-    agent: Agent, names: list[str], watchers_per_service: int, ready: object, told: object
+    agent: Agent, names: list[str], watchers_per_service: int, ready: object, responses: object
 ) -> None:
     """Watch every service indefinitely, and count the responses in `responses`."""
     poll, followers = select.epoll(), dict[int, Watcher]()
@@ -40,7 +40,7 @@ def watch_services(
             follower = followers[fd]
             follower.data += follower.socket.recv(65536)
             if follower.has_complete_response:
-                told.value += 1
+                responses.value += 1
                 index = follower.data.partition(b"X-Consul-Index: ")[2].split(b"\r\n")[0]
                 follower.data = b""
                 follower.send_query(index.decode())

@@ -49,7 +49,7 @@ def cpu_s(process: psutil.Process) -> float:
 class Follower(XdsClient):
     """An xDS client that responds to each update as gRPC does, with a ping and an ACK."""
 
-    heard_at = 0.0
+    updated_at = 0.0
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         super().connection_made(transport)
@@ -58,7 +58,7 @@ class Follower(XdsClient):
 
     def data_received(self, data: bytes) -> None:
         if NETWORK in data:
-            self.heard_at = time.monotonic()
+            self.updated_at = time.monotonic()
             self._write(ACK)
 
 
@@ -77,9 +77,9 @@ async def xds(agent: Svcmesh, process: psutil.Process, count: int) -> None:
         address = f"{NETWORK.decode()}{number}"
         began, cpu, own_cpu = time.monotonic(), cpu_s(process), time.process_time()
         await asyncio.to_thread(agent.register, Name="web", ID=address, Address=address, Port=80)
-        while any(one.heard_at < began for one in clients):  # noqa: ASYNC110  # polled
+        while any(one.updated_at < began for one in clients):  # noqa: ASYNC110  # polled
             await asyncio.sleep(0.01)
-        last_ms = 1e3 * (max(one.heard_at for one in clients) - began)
+        last_ms = 1e3 * (max(one.updated_at for one in clients) - began)
         agent_ms, clients_ms = 1e3 * (cpu_s(process) - cpu), 1e3 * (time.process_time() - own_cpu)
         await asyncio.sleep(1)
         print(

@@ -80,7 +80,7 @@ async def measure(port: int, count: int, interval_s: float, seconds: float) -> N
             interval_s=interval_s,
             timeout_s=10.0,
         )
-        runner.carry_out(table.put(definition, now=loop.time()))
+        runner.apply_effects(table.put(definition, now=loop.time()))
         if number % 100 == 0:
             await asyncio.sleep(0)
     # Wait two intervals, so that every check has settled into its schedule.

@@ -30,7 +30,7 @@ import grpc.aio
 from msgspec import Struct
 
 from tests.interop.manual import snippet
-from tests.interop.processes import Child, Svcmesh, ended_afterwards
+from tests.interop.processes import Child, Svcmesh, killed_on_exit
 
 ADDRESS = "127.0.87.2"
 TEMPLATE = Path(__file__).parents[1] / "examples" / "templates" / "haproxy.cfg.j2"
@@ -90,7 +90,7 @@ class Instance(Struct):
     left_at: float = 0.0
     """Monotonic time of deregistration, or 0 if the instance was not deregistered."""
     ended_at: float = 0.0
-    asked_at: float = 0.0
+    last_request_at: float = 0.0
     """Monotonic start time of the latest request that the instance served."""
 
 
@@ -137,17 +137,17 @@ class Instances:
 
 
 @asynccontextmanager
-async def via_haproxy(folder: Path) -> AsyncIterator[SendRequest]:
-    source, file = folder / "haproxy.cfg.j2", folder / "haproxy.cfg"
-    text = TEMPLATE.read_text().replace("127.0.0.2", ADDRESS).replace("/tmp", str(folder))
+async def via_haproxy(directory: Path) -> AsyncIterator[SendRequest]:
+    source, file = directory / "haproxy.cfg.j2", directory / "haproxy.cfg"
+    text = TEMPLATE.read_text().replace("127.0.0.2", ADDRESS).replace("/tmp", str(directory))
     source.write_text(text)
     command = [sys.executable, "-m", "cli", "template", f"-http-addr={ADDRESS}:8500"]
     command += [f"-template={source}:{file}"]
     await asyncio.to_thread(subprocess.run, [*command, "-once"], check=True)
-    haproxy = Child(["haproxy", "-db", "-f", str(file)], folder / "haproxy.log")
-    keeper = Child([*command, f"-haproxy={folder}/haproxy.sock"], folder / "template.log")
+    haproxy = Child(["haproxy", "-db", "-f", str(file)], directory / "haproxy.log")
+    keeper = Child([*command, f"-haproxy={directory}/haproxy.sock"], directory / "template.log")
     timeout = aiohttp.ClientTimeout(TIMEOUT_S)
-    with ended_afterwards(haproxy, keeper):
+    with killed_on_exit(haproxy, keeper):
         async with aiohttp.ClientSession(timeout=timeout, raise_for_status=True) as http:
 
             async def ask() -> bytes:
@@ -159,8 +159,8 @@ async def via_haproxy(folder: Path) -> AsyncIterator[SendRequest]:
 
 
 @asynccontextmanager
-async def via_grpc(folder: Path) -> AsyncIterator[SendRequest]:
-    bootstrap = folder / "bootstrap.json"
+async def via_grpc(directory: Path) -> AsyncIterator[SendRequest]:
+    bootstrap = directory / "bootstrap.json"
     bootstrap.write_text(snippet("gRPC", ADDRESS))
     os.environ["GRPC_XDS_BOOTSTRAP"] = str(bootstrap)
     async with grpc.aio.insecure_channel("xds:///web") as channel:
@@ -180,7 +180,7 @@ class Failure(Struct):
     why: str
 
 
-async def load(ask: SendRequest, instances: Instances, seconds: int) -> list[Failure]:
+async def load(send: SendRequest, instances: Instances, seconds: int) -> list[Failure]:
     """Send requests at a fixed rate without waiting for responses, and return the failures."""
     failures: list[Failure] = []
     late_s = 0.0
@@ -188,12 +188,12 @@ async def load(ask: SendRequest, instances: Instances, seconds: int) -> list[Fai
     async def request() -> None:
         began_at = time.monotonic()
         try:
-            name = await ask()
+            name = await send()
         except ERRORS as error:
             failures.append(Failure(began_at, time.monotonic(), str(error) or repr(error)))
         else:
             instance = instances.all[int(name)]
-            instance.asked_at = max(instance.asked_at, began_at)
+            instance.last_request_at = max(instance.last_request_at, began_at)
 
     start_at = time.monotonic()
     async with asyncio.TaskGroup() as requests:
@@ -208,7 +208,7 @@ async def load(ask: SendRequest, instances: Instances, seconds: int) -> list[Fai
 
 def report(failures: list[Failure], instances: list[Instance]) -> None:
     left = [one for one in instances if one.left_at]
-    on_s = sorted(one.asked_at - one.left_at for one in left)
+    on_s = sorted(one.last_request_at - one.left_at for one in left)
     print(f"{len(left)} instances deregistered; the last request to each began")
     print(f"  {1e3 * on_s[len(on_s) // 2]:.0f} ms later (median), at most {1e3 * on_s[-1]:.0f} ms")
     killed = [one.ended_at for one in instances if one.ended_at and not one.left_at]
@@ -226,13 +226,13 @@ def report(failures: list[Failure], instances: list[Instance]) -> None:
         )
 
 
-async def wait_for_all(ask: SendRequest) -> None:
+async def wait_for_all(send: SendRequest) -> None:
     """Wait until every instance has served a request."""
     answered: set[bytes] = set()
     async with asyncio.timeout(60):
         while len(answered) < RUNNING:
             try:
-                answered.add(await ask())
+                answered.add(await send())
             except ERRORS:
                 await asyncio.sleep(0.1)
 
@@ -241,7 +241,7 @@ async def run(way: str, seconds: int, folder: Path) -> None:
     reach, serve = BALANCERS[way]
     agent = Svcmesh("n1", ADDRESS, folder, "-server", "-bootstrap", "-grpc-port=8502")
     async with AsyncExitStack() as stack:
-        stack.enter_context(ended_afterwards(agent))
+        stack.enter_context(killed_on_exit(agent))
         agent.wait_until_up()
         instances = Instances(agent, serve)
         stack.callback(lambda: [one.process.kill() for one in instances.all])

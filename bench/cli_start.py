@@ -22,11 +22,11 @@ COMMANDS = [
 ]  # fmt: skip
 
 
-def start_agent(program: str, folder: str) -> subprocess.Popen[bytes]:
+def start_agent(program: str, directory: str) -> subprocess.Popen[bytes]:
     """Start an agent and wait for its first HTTP response."""
     agent = subprocess.Popen(
         [program, "agent", "-dev", "-bind", ADDRESS, "-client", ADDRESS],
-        cwd=folder, stdout=subprocess.DEVNULL,
+        cwd=directory, stdout=subprocess.DEVNULL,
     )  # fmt: skip
     while agent.poll() is None:
         try:

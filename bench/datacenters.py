@@ -113,12 +113,12 @@ def measure_failover(dcs: TwoDataCenters) -> float:
     )
 
 
-def dns_times(asked: Agent, name: str, seconds: float) -> tuple[list[float], int]:
+def dns_times(client: Agent, name: str, seconds: float) -> tuple[list[float], int]:
     """Query `name` at a steady rate. Return the latencies and the number of failed queries."""
     took, failed, ends_at = [], 0, time.monotonic() + seconds
     while time.monotonic() < ends_at:
         try:
-            answer = asked.dig(name, timeout_s=2.0)
+            answer = client.dig(name, timeout_s=2.0)
             took.append(answer.took_s)
             failed += answer.rcode != 0
         except OSError:
@@ -187,7 +187,7 @@ class Load:
         self.errors: list[str] = []
         self.took: list[float] = []
         self.succeeded: list[str] = []
-        self.refused: list[str] = []
+        self.rejected: list[str] = []
         self.unknown: list[str] = []
         self.is_over = threading.Event()
 
@@ -230,7 +230,7 @@ class Load:
             except OSError as error:
                 text = error_text(error)
                 is_unknown = any(word in text for word in UNKNOWN_WORDS)
-                (self.unknown if is_unknown else self.refused).append(written)
+                (self.unknown if is_unknown else self.rejected).append(written)
             time.sleep(0.02)
 
 
@@ -270,7 +270,7 @@ def measure_reads(dcs: TwoDataCenters, reads: int) -> Result:
     entries = remote.clients[0].http("/v1/kv/log/?recurse") or []
     times = Counter(_value(entry) for entry in entries)
     lost = [one for one in load.succeeded if times[one] != 1]
-    ghosts = [one for one in load.refused if times[one] != 0]
+    ghosts = [one for one in load.rejected if times[one] != 0]
     doubled = [one for one, count in times.items() if count > 1]
     return {
         "reads": len(load.took),
@@ -284,7 +284,7 @@ def measure_reads(dcs: TwoDataCenters, reads: int) -> Result:
         "killed": kills,
         "writes": {
             "succeeded": len(load.succeeded),
-            "reported as failed": len(load.refused),
+            "reported as failed": len(load.rejected),
             "outcome unknown": len(load.unknown),
             "unknown and stored": sum(times[one] for one in load.unknown),
             "succeeded but not stored once": len(lost),

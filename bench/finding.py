@@ -23,7 +23,7 @@ from urllib.parse import quote
 
 sys.path.insert(0, str(Path(__file__).parents[1]))
 
-from tests.interop.processes import Svcmesh, ended_afterwards, wait_until
+from tests.interop.processes import Svcmesh, killed_on_exit, wait_until
 
 ADDRESS = "127.0.87."
 PER_NODE = 10
@@ -112,7 +112,7 @@ def keys(count: int) -> Iterator[tuple[str, object]]:
 def measure(options: argparse.Namespace, folder: Path) -> None:
     server = InstrumentedAgent("s1", f"{ADDRESS}1", folder, "-server", "-bootstrap")
     client = InstrumentedAgent("c1", f"{ADDRESS}2", folder, "-retry-join", server.address)
-    with ended_afterwards(server, client):
+    with killed_on_exit(server, client):
         for agent in (server, client):
             agent.wait_until_up()
         wait_until(lambda: server.http("/v1/status/leader"), what="a leader")

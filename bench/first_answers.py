@@ -96,9 +96,9 @@ def fill(agent: Agent) -> None:
     agent.http("/v1/query", "POST", query)
 
 
-def dns_cost_us(pid: int, ask: Callable[[], str]) -> float:
+def dns_cost_us(pid: int, make_query: Callable[[], str]) -> float:
     with tempfile.NamedTemporaryFile("w") as names:
-        names.write("\n".join(ask() for _ in range(QUERIES)) + "\n")
+        names.write("\n".join(make_query() for _ in range(QUERIES)) + "\n")
         names.flush()
         before = cpu_s(pid)
         output = subprocess.run(

@@ -22,7 +22,7 @@ sys.path.insert(0, str(Path(__file__).parents[1]))
 import aiohttp
 import psutil
 
-from tests.interop.processes import Child, ended_afterwards
+from tests.interop.processes import Child, killed_on_exit
 
 SERVER = "127.0.86.1"
 STARTED_AT_ONCE = 2
@@ -105,7 +105,7 @@ async def measure(kind: str, options: argparse.Namespace, folder: Path, server: 
             for number in range(options.hosts):
                 address = f"127.0.86.{10 + number}"
                 hosts.append(start(f"h{number}", address, folder, f"-retry-join={SERVER}"))
-                ending.enter_context(ended_afterwards(hosts[-1]))
+                ending.enter_context(killed_on_exit(hosts[-1]))
                 if number % STARTED_AT_ONCE:
                     await wait_for_response(session, f"http://{address}:8500/v1/catalog/nodes")
             for number in range(options.hosts):
@@ -145,7 +145,7 @@ def main() -> None:
             if options.https:
                 flags.append(certificates(Path(name)))
             server = consul("server", SERVER, Path(name), *flags)
-            with ended_afterwards(server):
+            with killed_on_exit(server):
                 asyncio.run(measure(kind, options, Path(name), server))
 
 

@@ -77,7 +77,7 @@ class Stalls:
         self._session = session
         self._by_interval: dict[str, float] = {}
 
-    async def look(self) -> None:
+    async def poll(self) -> None:
         async with self._session.get(url("/v1/agent/metrics")) as answer:
             found: Any = await answer.json()
         worst = max(
@@ -89,16 +89,16 @@ class Stalls:
     async def during(self, work: Awaitable[object]) -> float:
         """Await `work` and return the longest stall during it, in milliseconds."""
         await asyncio.sleep(INTERVAL_S)
-        await self.look()
+        await self.poll()
         known = set(self._by_interval)
         task = asyncio.ensure_future(work)
         while not task.done():
             await asyncio.wait([task], timeout=INTERVAL_S / 4)
-            await self.look()
+            await self.poll()
         await task
         # Also include the metrics interval in which the work finished.
         await asyncio.sleep(INTERVAL_S + 1)
-        await self.look()
+        await self.poll()
         return round(max(w for at, w in self._by_interval.items() if at not in known), 1)
 
 

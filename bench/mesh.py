@@ -63,7 +63,7 @@ def intentions(options: argparse.Namespace) -> dict[str, object]:
     return {"in_force": summarize_times(runs)}
 
 
-def processor_s(agent: Agent) -> float:
+def cpu_s(agent: Agent) -> float:
     """Return the CPU time that the agent has used, in seconds, with microsecond precision."""
     tasks = Path(f"/proc/{agent.process.pid}/task").glob("*/schedstat")
     return sum(int(one.read_text().split()[0]) for one in tasks) / 1e9
@@ -127,24 +127,24 @@ def sidecars(options: argparse.Namespace) -> dict[str, object]:
             }
             register(agent, f"s{number}", 80, ports)
         time.sleep(5)
-        before, began = processor_s(agent), time.monotonic()
+        before, began = cpu_s(agent), time.monotonic()
         with sidecars_of(agent, options.envoy):
             waiting = [FIRST_PORT + number for number in range(count * UPSTREAMS)]
             while waiting and time.monotonic() - began < 120:
                 waiting = [port for port in waiting if not is_listening(agent, port)]
                 time.sleep(0.2)
-            served_s, took_s = processor_s(agent) - before, time.monotonic() - began
+            served_s, took_s = cpu_s(agent) - before, time.monotonic() - began
             time.sleep(15)
-            idle = processor_s(agent)
+            idle = cpu_s(agent)
             time.sleep(10)
-            idle_s = (processor_s(agent) - idle) / 10
-            before, began = processor_s(agent), time.monotonic()
+            idle_s = (cpu_s(agent) - idle) / 10
+            before, began = cpu_s(agent), time.monotonic()
             for number in range(options.changes):
                 entry = {"Action": "deny" if number % 2 == 0 else "allow"}
                 path = "/v1/connect/intentions/exact?source=s1&destination=s0"
                 server.http(path, "PUT", entry)
                 time.sleep(0.5)
-            spent = processor_s(agent) - before - idle_s * (time.monotonic() - began)
+            spent = cpu_s(agent) - before - idle_s * (time.monotonic() - began)
     return {
         "not_told": len(waiting),
         "told_after_s": round(took_s, 1),
@@ -238,7 +238,7 @@ def certificates(options: argparse.Namespace) -> dict[str, object]:
         with ThreadPoolExecutor(8) as pool:
             list(pool.map(request_certificates, clients))
         time.sleep(5)
-        before, began = [processor_s(one) for one in servers], time.monotonic()
+        before, began = [cpu_s(one) for one in servers], time.monotonic()
         servers[0].http(
             "/v1/connect/ca/configuration", "PUT", {"Config": {"PrivateKey": new_key()}}
         )
@@ -253,7 +253,7 @@ def certificates(options: argparse.Namespace) -> dict[str, object]:
                         break
                     waiting.discard(key)
         took_s = time.monotonic() - began
-        spent = [processor_s(one) - at for one, at in zip(servers, before, strict=True)]
+        spent = [cpu_s(one) - at for one, at in zip(servers, before, strict=True)]
     return {
         "certificates": len(serials),
         "without_the_new_root": len(waiting),

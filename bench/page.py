@@ -21,7 +21,7 @@ sys.path.insert(0, str(Path(__file__).parents[1]))
 import psutil
 
 from tests.interop.browser import Browser, Page
-from tests.interop.processes import Svcmesh, ended_afterwards, wait_until
+from tests.interop.processes import Svcmesh, killed_on_exit, wait_until
 
 ADDRESS = "127.0.84.1"
 CHANGES_PER_S = 5
@@ -97,7 +97,7 @@ def heap_mb(page: Page) -> float:
 def measure(options: argparse.Namespace, folder: Path) -> None:
     agent = Svcmesh("n1", ADDRESS, folder, "-server", "-bootstrap", "-ui")
     root = f"http://{ADDRESS}:8500/ui/"
-    with ended_afterwards(agent), Browser(folder) as browser:
+    with killed_on_exit(agent), Browser(folder) as browser:
         agent.wait_until_up()
         wait_until(lambda: agent.http("/v1/status/leader"), what="a leader")
         checks = Checks(options.instances)

@@ -17,7 +17,7 @@ sys.path.insert(0, str(Path(__file__).parents[1]))
 import aiohttp
 import psutil
 
-from tests.interop.processes import Svcmesh, ended_afterwards, wait_until
+from tests.interop.processes import Svcmesh, killed_on_exit, wait_until
 
 ADDRESS = "127.0.84.9"
 BASE = f"http://{ADDRESS}:8500/v1"
@@ -39,7 +39,7 @@ async def set_check_status(session: aiohttp.ClientSession, number: int, status: 
         assert response.ok, await response.text()
 
 
-async def watch_overview(session: aiohttp.ClientSession, answers: list[int]) -> None:
+async def watch_overview(session: aiohttp.ClientSession, sizes: list[int]) -> None:
     """Simulate one tab, and append the size of each changed response to `sizes`."""
     index = ""
     while True:
@@ -48,7 +48,7 @@ async def watch_overview(session: aiohttp.ClientSession, answers: list[int]) -> 
             body = await response.read()
         if index != response.headers["X-Consul-Index"]:
             index = response.headers["X-Consul-Index"]
-            answers.append(len(body))
+            sizes.append(len(body))
             await asyncio.sleep(PACE_S + len(body) / BYTES_PER_S)
 
 
@@ -86,7 +86,7 @@ def main() -> None:
     options = parser.parse_args()
     with tempfile.TemporaryDirectory(ignore_cleanup_errors=True) as folder:
         agent = Svcmesh("n1", ADDRESS, Path(folder), "-server", "-bootstrap", "-ui")
-        with ended_afterwards(agent):
+        with killed_on_exit(agent):
             agent.wait_until_up()
             wait_until(lambda: agent.http("/v1/status/leader"), what="a leader")
             process = psutil.Process(agent.process.pid)

@@ -81,9 +81,9 @@ def populate(agent: Agent) -> bool:
         return False
 
 
-def cost_us(agent: Agent, question: tuple[str, ...]) -> float:
+def cost_us(agent: Agent, request: tuple[str, ...]) -> float:
     """Repeat a request for one second and return the CPU microseconds per request."""
-    method, path, *body = question
+    method, path, *body = request
     script = WRK_SCRIPT.format(
         json.dumps(method), json.dumps(path), json.dumps(body[0]) if body else "nil"
     )

@@ -108,7 +108,7 @@ class Server:
         with (self._folder / f"s{self.number}.log").open("ab") as log:
             self.process = subprocess.Popen(self._command, stdout=log, stderr=subprocess.STDOUT)
 
-    def ask(self, path: str, timeout_s: float = 1.0) -> object:
+    def get(self, path: str, timeout_s: float = 1.0) -> object:
         """Return the JSON response for `path`, or None if the request fails."""
         with contextlib.suppress(OSError, ValueError):
             url = f"http://{self.address}:8500{path}"
@@ -116,7 +116,7 @@ class Server:
                 return json.loads(response.read())
         return None
 
-    def begin(self, fault: str) -> None:
+    def inject_fault(self, fault: str) -> None:
         match fault:
             case "kill":
                 self.process.kill()
@@ -126,7 +126,7 @@ class Server:
             case _:
                 self._cut(is_cut=True)
 
-    def end(self, fault: str) -> None:
+    def repair_fault(self, fault: str) -> None:
         match fault:
             case "kill":
                 self.start()
@@ -148,7 +148,7 @@ class Server:
 
 def leader_of(servers: list[Server]) -> Server | None:
     """Return the server that most servers report as the leader, or None."""
-    named = Counter(str(server.ask("/v1/status/leader") or "") for server in servers)
+    named = Counter(str(server.get("/v1/status/leader") or "") for server in servers)
     named.pop("", None)
     if not named:
         return None
@@ -161,7 +161,7 @@ async def wait_for_cluster(servers: list[Server]) -> None:
     ends_at = time.monotonic() + STARTING_S_MAX
     while time.monotonic() < ends_at:
         await asyncio.sleep(0.2)
-        views = [await asyncio.to_thread(s.ask, "/v1/operator/raft/configuration") for s in servers]
+        views = [await asyncio.to_thread(s.get, "/v1/operator/raft/configuration") for s in servers]
         voters = [
             sum(bool(one["Voter"]) for one in view["Servers"]) if isinstance(view, dict) else 0
             for view in views
@@ -193,10 +193,10 @@ async def inject_faults(
         leader = await find_leader(servers, next_at)
         victim = leader if leader and rng.random() < options.leader_share else rng.choice(servers)
         fault = kinds[len(done) % len(kinds)]
-        await asyncio.to_thread(victim.begin, fault)
+        await asyncio.to_thread(victim.inject_fault, fault)
         done.append((time.monotonic(), fault, victim is leader))
         await asyncio.sleep(FAULT_S)
-        await asyncio.to_thread(victim.end, fault)
+        await asyncio.to_thread(victim.repair_fault, fault)
     return done
 
 
@@ -205,7 +205,7 @@ async def final_state(servers: list[Server]) -> list[object]:
     states: list[object] = []
     ends_at = time.monotonic() + 20.0
     while time.monotonic() < ends_at:
-        states = [await asyncio.to_thread(s.ask, "/v1/kv/?recurse&stale", 10.0) for s in servers]
+        states = [await asyncio.to_thread(s.get, "/v1/kv/?recurse&stale", 10.0) for s in servers]
         if states[0] is not None and all(state == states[0] for state in states):
             break
         await asyncio.sleep(0.5)

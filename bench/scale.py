@@ -152,7 +152,7 @@ class Origins:
         """Makes the origins reachable over TCP. Connections are never served."""
         self.codec = PacketCodec(PoolConfig(), None, new_nonce=lambda: bytes(12))
         self.latencies_s: list[float] = []
-        self.heard = self.heard_bytes = 0
+        self.received = self.received_bytes = 0
         """The number and total size of the catalog messages received."""
         self._sent_at: dict[int, float] = {}
         self._number = 0
@@ -181,8 +181,8 @@ class Origins:
                     info = struct.pack("=i4s4s", 0, local, b"\0\0\0\0")
                     self.sock.sendmsg([reply], [(socket.IPPROTO_IP, IP_PKTINFO, info)], 0, source)
                 elif isinstance(message, UserMessage) and message.payload[0] == CATALOG_BYTE:
-                    self.heard += 1
-                    self.heard_bytes += len(data) + UDP_HEADERS_BYTES
+                    self.received += 1
+                    self.received_bytes += len(data) + UDP_HEADERS_BYTES
                 elif isinstance(message, Ack) and message.seq_no in self._sent_at:
                     asked_at = self._sent_at.pop(message.seq_no)
                     self.latencies_s.append(time.monotonic() - asked_at)
@@ -311,11 +311,11 @@ async def measure_changes(
     names = [f"node-{number}" for number in range(options.origins)]
     times = len(rumor_targets(names, ReplicaConfig(), rng=Random(1)))
     await asyncio.sleep(SETTLE_S)
-    before_s, heard, heard_bytes = cpu_s(pid), origins.heard, origins.heard_bytes
+    before_s, heard, heard_bytes = cpu_s(pid), origins.received, origins.received_bytes
     await asyncio.sleep(SETTLE_S)
     idle = (cpu_s(pid) - before_s) / SETTLE_S
-    idle_packets = (origins.heard - heard) / SETTLE_S
-    before_s, heard, heard_bytes = cpu_s(pid), origins.heard, origins.heard_bytes
+    idle_packets = (origins.received - heard) / SETTLE_S
+    before_s, heard, heard_bytes = cpu_s(pid), origins.received, origins.received_bytes
     began_at, sent_bytes = time.monotonic(), 0
     for change in range(options.changes):
         log = origin_log(change % options.origins, options)
@@ -341,8 +341,8 @@ async def measure_changes(
         "cpu_ms_a_change": round(1000 * (cpu_s(pid) - before_s - idle * took_s) / changes, 2),
         "packets_in_a_change": times,
         "bytes_in_a_change": round(sent_bytes / changes),
-        "packets_out_a_change": round((origins.heard - heard) / changes, 1),
-        "bytes_out_a_change": round((origins.heard_bytes - heard_bytes) / changes),
+        "packets_out_a_change": round((origins.received - heard) / changes, 1),
+        "bytes_out_a_change": round((origins.received_bytes - heard_bytes) / changes),
     }
 
 

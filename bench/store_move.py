@@ -21,7 +21,7 @@ from pathlib import Path
 
 sys.path.insert(0, str(Path(__file__).parents[1]))
 
-from tests.interop.processes import Child, Svcmesh, ended_afterwards, fetch, wait_until
+from tests.interop.processes import Child, Svcmesh, fetch, killed_on_exit, wait_until
 from tests.interop.test_from_consul import Host
 
 CONSUL_ADDRESSES, SVCMESH_ADDRESS = [f"127.0.85.{number}" for number in (1, 2, 3)], "127.0.85.9"
@@ -114,8 +114,10 @@ def measure(keys: int, writes: int, servers: int, folder: Path) -> None:
     more = ("-server", "-bootstrap-expect=1", f"-hcl=consul {{ servers = {server_list} }}")
     agent = Svcmesh("ours", SVCMESH_ADDRESS, folder, f"-retry-join={CONSUL_ADDRESSES[0]}", *more)
     command = [sys.executable, "-m", "cli", "agent", "-config-file"]
-    successors = [Child([*command, str(one.ours)], one.ours.with_suffix(".log")) for one in hosts]
-    with ended_afterwards(agent, *successors), ThreadPoolExecutor() as others:
+    successors = [
+        Child([*command, str(one.svcmesh)], one.svcmesh.with_suffix(".log")) for one in hosts
+    ]
+    with killed_on_exit(agent, *successors), ThreadPoolExecutor() as others:
         try:
             wait_until(
                 lambda: put(SVCMESH_ADDRESS, "/v1/kv/first", b"1") == b"true",

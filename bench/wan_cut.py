@@ -26,9 +26,9 @@ def statuses(agent: Agent, datacenter: str) -> set[int]:
     return {one["Status"] for one in members if one["Tags"]["dc"] == datacenter}
 
 
-def sees(here: DataCenter, remote: DataCenter, status: int) -> bool:
+def sees(local: DataCenter, remote: DataCenter, status: int) -> bool:
     """Return True if every server in `local` sees every server in `remote` with `status`."""
-    return all(statuses(server, remote.name) == {status} for server in here.servers)
+    return all(statuses(server, remote.name) == {status} for server in local.servers)
 
 
 def failures(dc: DataCenter) -> int:

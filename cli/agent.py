@@ -7,10 +7,10 @@ from cli.flags import HIDDEN, Flag, FlagKind, GoCommand
 from svcmesh.config import AgentConfig, load_config
 from svcmesh.config.net_settings import http_listeners
 from svcmesh.config.settings.agent import SETTINGS
-from svcmesh.config.unsupported import FOREIGN
+from svcmesh.config.unsupported import UNSUPPORTED
 from svcmesh.config.values import Kind
 from svcmesh.errors import ConfigError
-from svcmesh.lib.loop.gc_tuning import paused
+from svcmesh.lib.loop.gc_tuning import freezing_new_objects
 from svcmesh.net.http.listeners import listen_early
 
 _KINDS: Final[dict[Kind, FlagKind]] = {
@@ -75,9 +75,9 @@ def _unsupported_flags() -> list[Flag]:
             setting.flag,
             kind="bool" if setting.flag_is_bool else "list",
             section=HIDDEN,
-            help=setting.about,
+            help=setting.reason,
         )
-        for setting in FOREIGN
+        for setting in UNSUPPORTED
         if setting.flag
     ]
 
@@ -102,13 +102,15 @@ def _run(args: tuple[str, ...], **values: object) -> int:
         config = load_config(flags, files)
     except ConfigError as error:
         # Lazy import: only needed if the configuration is invalid.
-        from svcmesh.agent.startup_error import refusal_status, refusal_text
+        from svcmesh.agent.startup_error import startup_error_text, startup_exit_code
 
-        raise CommandError(refusal_text(str(error)), status=refusal_status(error)) from None
+        raise CommandError(
+            startup_error_text(str(error)), status=startup_exit_code(error)
+        ) from None
     if not _waits_for_consul(config):
         listen_early(http_listeners(config))
     # Lazy import: configuration errors are reported without waiting for it.
-    with paused():
+    with freezing_new_objects():
         from svcmesh.agent.process import run
 
     return run(config)

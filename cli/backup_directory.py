@@ -22,7 +22,7 @@ import msgspec
 from msgspec import Meta, Struct
 
 from cli.snapshot import UNVERIFIED
-from svcmesh.lib.disk.durable import fsync_folder, replace_file
+from svcmesh.lib.disk.durable import fsync_directory, replace_file
 from svcmesh.lib.files import STATE_FILE, read_limited
 from svcmesh.store.forwarding.archive import ArchiveMeta, read_meta_untrusted
 
@@ -99,7 +99,7 @@ class BackupDirectory:
         backups.append(Backup(newest.name, meta.id, meta.index))
         replace_file(manifest, msgspec.json.encode(Manifest(self._writer, tuple(backups))))
         try:
-            fsync_folder(self.path)
+            fsync_directory(self.path)
         except OSError as error:
             # Some network file systems cannot sync a directory.
             if error.errno != EINVAL:

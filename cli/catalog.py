@@ -7,7 +7,7 @@ from cli.client import READER, Client, Json, Parameters, failing
 from cli.errors import CommandError
 from cli.flags import flag, key_value_pairs
 from cli.groups import LazyGroup
-from cli.output import say
+from cli.output import echo
 from cli.tables import FORMAT, print_json, print_table, show
 from svcmesh.lib.golang.urls import path_segment
 
@@ -21,8 +21,8 @@ catalog: Final = LazyGroup("catalog", purpose="Query the catalog of nodes and se
 @catalog.subcommand("List all known datacenters")
 def datacenters(client: Client = READER, as_json: bool = FORMAT) -> None:
     """List the datacenters known to the agent."""
-    found = _query_catalog(client, "/v1/catalog/datacenters", what="datacenters")
-    show(found, lambda found: say("\n".join(found)), as_json=as_json)
+    found = _query_catalog(client, "/v1/catalog/datacenters", description="datacenters")
+    show(found, lambda found: echo("\n".join(found)), as_json=as_json)
 
 
 @catalog.subcommand("List the nodes in a datacenter")
@@ -46,9 +46,9 @@ def nodes(
     if filter:
         query.append(("filter", filter))
     path = f"/v1/catalog/service/{path_segment(service)}" if service else "/v1/catalog/nodes"
-    found: list[dict[str, Json]] = _query_catalog(client, path, query, what="nodes")
+    found: list[dict[str, Json]] = _query_catalog(client, path, query, description="nodes")
     if not found:
-        say("No nodes match the given query - try expanding your search.", err=True)
+        echo("No nodes match the given query - try expanding your search.", err=True)
         return
     if not near:
         found.sort(key=lambda node: node["Node"].lower())
@@ -89,13 +89,13 @@ def services(
     found: dict[str, list[str]]
     if node:
         response = _query_catalog(
-            client, f"/v1/catalog/node/{path_segment(node)}", query, what="services"
+            client, f"/v1/catalog/node/{path_segment(node)}", query, description="services"
         )
         found = _tags_by_name(response)
     else:
-        found = _query_catalog(client, "/v1/catalog/services", query, what="services")
+        found = _query_catalog(client, "/v1/catalog/services", query, description="services")
     if not found:
-        say("No services match the given query - try expanding your search.", err=True)
+        echo("No services match the given query - try expanding your search.", err=True)
         return
     names = sorted(found)
     if as_json:
@@ -104,13 +104,15 @@ def services(
         width = max(map(len, names)) + TAGS_GAP
         lines = [f"{name:<{width}}{','.join(sorted(found[name]))}" for name in names]
         # A name without tags is padded unless it ends the output.
-        say("\n".join(lines).strip())
+        echo("\n".join(lines).strip())
     else:
-        say("\n".join(names))
+        echo("\n".join(names))
 
 
 def _global_services(client: Client, *, as_json: bool) -> None:
-    found = _query_catalog(client, "/v1/catalog/services", [("global", "1")], what="services")
+    found = _query_catalog(
+        client, "/v1/catalog/services", [("global", "1")], description="services"
+    )
     if not isinstance(found, list):
         raise CommandError("Error listing services: Consul agents do not support -global")
     show(found, _print_global, as_json=as_json)
@@ -130,8 +132,8 @@ def _print_global(found: list[dict[str, Json]]) -> None:
     print_table(("Service", "Healthy/Instances"), rows)
 
 
-def _query_catalog(client: Client, path: str, query: Parameters = (), *, what: str) -> Json:
-    with failing(f"Error listing {what}"):
+def _query_catalog(client: Client, path: str, query: Parameters = (), *, description: str) -> Json:
+    with failing(f"Error listing {description}"):
         return client.get(path, query)
 
 
@@ -139,8 +141,8 @@ def _node_meta_query(items: tuple[str, ...]) -> list[tuple[str, str]]:
     return [("node-meta", f"{key}:{value}") for key, value in key_value_pairs("node-meta", items)]
 
 
-def _detailed_row(node: dict[str, Json], is_of_service: bool) -> tuple[str, ...]:
-    meta = node["NodeMeta"] if is_of_service else node["Meta"]
+def _detailed_row(node: dict[str, Json], is_service_entry: bool) -> tuple[str, ...]:
+    meta = node["NodeMeta"] if is_service_entry else node["Meta"]
     addresses, pairs = _pairs(node.get("TaggedAddresses")), _pairs(meta)
     return node["Node"], node["ID"], node["Address"], node["Datacenter"], addresses, pairs
 
@@ -149,10 +151,10 @@ def _pairs(mapping: Mapping[str, str] | None) -> str:
     return ", ".join(f"{key}={value}" for key, value in sorted((mapping or {}).items()))
 
 
-def _tags_by_name(answer: dict[str, Json] | None) -> dict[str, list[str]]:
+def _tags_by_name(response: dict[str, Json] | None) -> dict[str, list[str]]:
     """Return a node's tags by service name, merging instances of the same service."""
     found: dict[str, list[str]] = {}
-    for service in ((answer or {}).get("Services") or {}).values():
+    for service in ((response or {}).get("Services") or {}).values():
         tags = found.setdefault(service["Service"], [])
         tags += [tag for tag in service.get("Tags") or [] if tag not in tags]
     return found

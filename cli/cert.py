@@ -12,8 +12,8 @@ from cryptography.hazmat.primitives import serialization
 from cli.client import Client, Json
 from cli.errors import ApiError, CommandError
 from cli.grpc_address import grpc_address
-from cli.output import say
-from cli.subprocesses import how_ended, start_failure
+from cli.output import echo
+from cli.subprocesses import describe_exit, start_failure
 from svcmesh.lib.disk.durable import publish_file
 from svcmesh.lib.golang.formats import os_reason
 from svcmesh.lib.golang.urls import path_segment
@@ -24,8 +24,8 @@ RETRY_S: Final = 5.0
 LEAF, KEY, ROOTS, GRPC = "leaf.pem", "key.pem", "roots.pem", "grpc.json"
 
 
-def keep_files(
-    client: Client, service: str, folder: Path, command: Sequence[str], *, is_once: bool
+def sync_certificate_files(
+    client: Client, service: str, directory: Path, command: Sequence[str], *, is_once: bool
 ) -> None:
     """Write the leaf certificate, key and CA roots, and rewrite them whenever they change.
 
@@ -49,14 +49,14 @@ def keep_files(
                     f"Error fetching the certificate for {service}: {error}"
                 ) from None
             # The existing certificate remains valid for a while.
-            say(f"Error renewing the certificate for {service}: {error}", err=True)
+            echo(f"Error renewing the certificate for {service}: {error}", err=True)
             time.sleep(RETRY_S)
             continue
         index = leaf.index
         if agent:
             _write(
-                folder,
-                {GRPC: json.dumps(_grpc_bootstrap(service, folder.absolute(), agent)).encode()},
+                directory,
+                {GRPC: json.dumps(_grpc_bootstrap(service, directory.absolute(), agent)).encode()},
             )
         files = {
             # Write the key first. A concurrent reader then gets the old certificate with a
@@ -66,7 +66,7 @@ def keep_files(
             ROOTS: "".join(root["RootCert"].rstrip() + "\n" for root in roots).encode(),
         }
         if files != written:
-            _write(folder, files)
+            _write(directory, files)
             written, needs_reload = files, True
         if needs_reload:
             needs_reload = not _run(command)
@@ -85,12 +85,12 @@ def _pkcs8(key_pem: str) -> bytes:
     )
 
 
-def _grpc_bootstrap(service: str, folder: Path, agent: str) -> Json:
+def _grpc_bootstrap(service: str, directory: Path, agent: str) -> Json:
     """Return the `GRPC_XDS_BOOTSTRAP` file that lets gRPC clients use `xds:///NAME.connect`."""
     files = {
-        "certificate_file": str(folder / LEAF),
-        "private_key_file": str(folder / KEY),
-        "ca_certificate_file": str(folder / ROOTS),
+        "certificate_file": str(directory / LEAF),
+        "private_key_file": str(directory / KEY),
+        "ca_certificate_file": str(directory / ROOTS),
         "refresh_interval": "1s",
     }
     return {
@@ -107,12 +107,12 @@ def _grpc_bootstrap(service: str, folder: Path, agent: str) -> Json:
     }
 
 
-def _write(folder: Path, files: dict[str, bytes]) -> None:
+def _write(directory: Path, files: dict[str, bytes]) -> None:
     try:
         for name, content in files.items():
-            publish_file(folder / name, content, new_mode=0o600 if name == KEY else 0o644)
+            publish_file(directory / name, content, new_mode=0o600 if name == KEY else 0o644)
     except OSError as error:
-        raise CommandError(f"cannot write to {folder}: {os_reason(error)}") from None
+        raise CommandError(f"cannot write to {directory}: {os_reason(error)}") from None
 
 
 def _run(command: Sequence[str]) -> bool:
@@ -124,5 +124,5 @@ def _run(command: Sequence[str]) -> bool:
     except OSError as error:
         raise CommandError(start_failure(command, error)) from None
     if done.returncode:
-        say(f"{command[0]}: {how_ended(done.returncode)}", err=True)
+        echo(f"{command[0]}: {describe_exit(done.returncode)}", err=True)
     return not done.returncode

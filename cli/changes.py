@@ -5,9 +5,9 @@ from typing import Final
 
 from cli.client import READER, Client, Json, failing
 from cli.flags import command, flag
-from cli.output import say
+from cli.output import echo
 from cli.tables import FORMAT, print_json
-from cli.times import read_instant
+from cli.times import parse_timestamp
 
 NAMED_MAX: Final = 5
 KEYS_NAMED_MAX: Final = 2
@@ -40,31 +40,31 @@ def changes(
     if as_json:
         print_json(response)
         return 0
-    say("\n".join(report_lines(response)))
+    echo("\n".join(report_lines(response)))
     if response["Missing"]:
-        say(f"No history available for {response['Missing']}", err=True)
+        echo(f"No history available for {response['Missing']}", err=True)
     return 0
 
 
-def report_lines(answer: dict[str, Json]) -> Iterator[str]:
+def report_lines(response: dict[str, Json]) -> Iterator[str]:
     """Yield the output lines: a summary of the net difference, then the changes by day."""
-    known = read_instant(answer["KnownSince"])
-    if known > read_instant(answer["Since"]):
+    known = parse_timestamp(response["KnownSince"])
+    if known > parse_timestamp(response["Since"]):
         yield f"This agent's history starts at {known:%Y-%m-%d %H:%M:%S}."
         yield ""
-    difference = list(_difference(answer["Difference"]))
+    difference = list(_difference(response["Difference"]))
     for label, text in difference:
         yield f"{label:<{_LABEL}}{text}"
     if not difference:
         yield "No differences."
     day = ""
-    for change in answer["Changes"]:
-        at = read_instant(change["At"])
+    for change in response["Changes"]:
+        at = parse_timestamp(change["At"])
         if f"{at:%Y-%m-%d}" != day:
             day = f"{at:%Y-%m-%d}"
             yield from ("", day)
-        yield f"  {at:%H:%M:%S}  {told(change)}"
-    more = answer["ChangeCount"] - len(answer["Changes"])
+        yield f"  {at:%H:%M:%S}  {describe_change(change)}"
+    more = response["ChangeCount"] - len(response["Changes"])
     if more:
         yield f"  and {more} more"
 
@@ -114,79 +114,79 @@ def _count(versions: Mapping[str, int]) -> int:
     return sum(versions.values())
 
 
-def _version_change(one: dict[str, Json]) -> str:
-    then, now = (", ".join(filter(None, one[when])) or "none" for when in ("Then", "Now"))
-    new = sum(count for version, count in one["Now"].items() if version not in one["Then"])
-    total = _count(one["Now"])
+def _version_change(service: dict[str, Json]) -> str:
+    then, now = (", ".join(filter(None, service[when])) or "none" for when in ("Then", "Now"))
+    new = sum(count for version, count in service["Now"].items() if version not in service["Then"])
+    total = _count(service["Now"])
     where = "" if new == total else f" ({new} of {total} instances are new)"
-    return f"{one['Service']} {then} → {now}{where}"
+    return f"{service['Service']} {then} → {now}{where}"
 
 
-def _instance_count_change(one: dict[str, Json]) -> str:
-    return f"{one['Service']} {_count(one['Then'])} → {_count(one['Now'])}"
+def _instance_count_change(service: dict[str, Json]) -> str:
+    return f"{service['Service']} {_count(service['Then'])} → {_count(service['Now'])}"
 
 
-def _new_service(one: dict[str, Json]) -> str:
-    count = _count(one["Now"])
-    return one["Service"] if count == 1 else f"{one['Service']} ({count} instances)"
+def _new_service(service: dict[str, Json]) -> str:
+    count = _count(service["Now"])
+    return service["Service"] if count == 1 else f"{service['Service']} ({count} instances)"
 
 
-def _outage(one: dict[str, Json]) -> str:
-    name = f"node {one['Name']}" if one["IsNode"] else one["Name"]
-    where = f" on one of {one['Instances']} instances" if one["Instances"] > 1 else ""
-    return f"{name} {span(one['Seconds'])}{where}{', ongoing' if one['IsOut'] else ''}"
+def _outage(outage: dict[str, Json]) -> str:
+    name = f"node {outage['Name']}" if outage["IsNode"] else outage["Name"]
+    where = f" on one of {outage['Instances']} instances" if outage["Instances"] > 1 else ""
+    return f"{name} {span(outage['Seconds'])}{where}{', ongoing' if outage['IsOut'] else ''}"
 
 
-def _key_change(one: dict[str, Json]) -> str:
-    if one["Count"] <= KEYS_NAMED_MAX:
-        return f"{', '.join(one['Keys'])} {one['What']}"
-    return f"{one['Count']} keys in {one['Folder'] or '/'} {one['What']}"
+def _key_change(change: dict[str, Json]) -> str:
+    if change["Count"] <= KEYS_NAMED_MAX:
+        return f"{', '.join(change['Keys'])} {change['What']}"
+    return f"{change['Count']} keys in {change['Folder'] or '/'} {change['What']}"
 
 
-def told(one: dict[str, Json]) -> str:
+def describe_change(change: dict[str, Json]) -> str:
     """Return a one-line description of a change from `/v1/agent/history`."""
-    if one["About"] == "keys":
-        return _key_change(one)
-    nodes, services = (_names(one, what) for what in ("Node", "Service"))
+    if change["About"] == "keys":
+        return _key_change(change)
+    nodes, services = (_names(change, noun) for noun in ("Node", "Service"))
     where = f" on {nodes}" if nodes else ""
-    away = " while this agent was down" if one["WhileAway"] else ""
-    match one["About"], one["What"]:
+    away = " while this agent was down" if change["WhileAway"] else ""
+    match change["About"], change["What"]:
         case "agent", _:
-            began, ended = (read_instant(one[when]) for when in ("Began", "At"))
+            began, ended = (parse_timestamp(change[when]) for when in ("Began", "At"))
             return f"this agent was down from {began:%H:%M:%S} to {ended:%H:%M:%S}"
         case "versions", _:
-            return f"{services} {one['From'] or 'none'} → {one['To'] or 'none'}{where}{away}"
-        case "nodes", what:
-            return f"{nodes} {what.removeprefix('node ')}{away}"
+            return f"{services} {change['From'] or 'none'} → {change['To'] or 'none'}{where}{away}"
+        case "nodes", noun:
+            return f"{nodes} {noun.removeprefix('node ')}{away}"
         case "health", _:
             return (
-                f"{services}{where}{_health_change(one)}{away}"
+                f"{services}{where}{_health_change(change)}{away}"
                 if services
-                else f"{nodes}{_health_change(one)}"
+                else f"{nodes}{_health_change(change)}"
             )
-        case _, what:
-            text = f" ({one['Text']})" if one["Text"] else ""
-            return f"{services} {what}{where}{text}{away}"
+        case _, noun:
+            text = f" ({change['Text']})" if change["Text"] else ""
+            return f"{services} {noun}{where}{text}{away}"
 
 
-def _health_change(one: dict[str, Json]) -> str:
-    if one["Maintenance"]:
-        what = "in maintenance" if one["To"] == "critical" else "maintenance ended"
-    elif one["What"] != "health":
-        what = one["What"].removeprefix("node ")
-    elif one["Count"] > max(one["NodeCount"], one["ServiceCount"]):
-        what = f"changed {one['Count']} times"
+def _health_change(change: dict[str, Json]) -> str:
+    if change["Maintenance"]:
+        description = "in maintenance" if change["To"] == "critical" else "maintenance ended"
+    elif change["What"] != "health":
+        description = change["What"].removeprefix("node ")
+    elif change["Count"] > max(change["NodeCount"], change["ServiceCount"]):
+        description = f"changed {change['Count']} times"
     else:
-        what = f"{one['From']} → {one['To']}" if one["From"] else one["To"]
-    lasted = f", for {span(one['OutSeconds'])}" if one["OutSeconds"] else ""
-    line, *_ = one["Text"].strip().splitlines() or [""]
-    return f" {what}{lasted}{f': {line}' if line else ''}"
+        description = f"{change['From']} → {change['To']}" if change["From"] else change["To"]
+    lasted = f", for {span(change['OutSeconds'])}" if change["OutSeconds"] else ""
+    line, *_ = change["Text"].strip().splitlines() or [""]
+    return f" {description}{lasted}{f': {line}' if line else ''}"
 
 
-def _names(one: dict[str, Json], what: str) -> str:
+def _names(change: dict[str, Json], kind: str) -> str:
     """Return a change's node or service names, or only their count if there are many."""
-    names, count = one[f"{what}s"], one[f"{what}Count"]
-    return ", ".join(names) if count <= NAMED_MAX else f"{count} {what.lower()}s"
+    names, count = change[f"{kind}s"], change[f"{kind}Count"]
+    return ", ".join(names) if count <= NAMED_MAX else f"{count} {kind.lower()}s"
 
 
 def span(seconds: float) -> str:

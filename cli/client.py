@@ -25,9 +25,9 @@ from svcmesh.net.api_connection import (
     DEFAULT_ADDRESS,
     AccessError,
     ApiConnection,
+    PrefixedEnvironment,
     TlsFiles,
-    Variables,
-    agent_access,
+    resolve_api_connection,
 )
 
 Json: TypeAlias = Any  # a decoded API response; the caller knows its shape
@@ -54,11 +54,11 @@ NAMESPACED: Final = (
 Parameters = Iterable[tuple[str, str]]
 
 
-class RefusedError(ApiError):
+class HttpStatusError(ApiError):
     """The agent responded with a status other than 200."""
 
 
-class NotFoundError(RefusedError):
+class NotFoundError(HttpStatusError):
     """The agent responded with 404. `index` is the response's `X-Consul-Index`, or 0."""
 
     def __init__(self, text: str, index: int) -> None:
@@ -66,11 +66,11 @@ class NotFoundError(RefusedError):
         self.index = index
 
 
-class ForbiddenError(RefusedError):
+class ForbiddenError(HttpStatusError):
     """The agent responded with 403: the token is unknown or lacks a permission."""
 
 
-class NotBuiltError(RefusedError):
+class UnsupportedError(HttpStatusError):
     """The agent responded with 501: the feature is unsupported, so retrying is pointless."""
 
 
@@ -101,12 +101,12 @@ class Stream:
 
 
 @contextmanager
-def failing(what: str) -> Iterator[None]:
+def failing(prefix: str) -> Iterator[None]:
     """Convert an `ApiError` into a `CommandError` whose message starts with `prefix`."""
     try:
         yield
     except ApiError as error:
-        raise CommandError(f"{what}: {error}") from None
+        raise CommandError(f"{prefix}: {error}") from None
 
 
 class Client:
@@ -267,12 +267,12 @@ class Client:
                 yield response
                 is_complete = response.isclosed()
             except (OSError, http.client.HTTPException) as error:
-                why = str(error) or "EOF"
+                reason = str(error) or "EOF"
                 is_secure, has_own = self._access.scheme == "https", self._access.tls.client_cert
                 if isinstance(error, ConnectionError) and is_secure and not has_own:
                     # With TLS 1.3, a rejected handshake shows up only as a connection error.
-                    why += ": the agent may require a client certificate (-client-cert)"
-                raise self._failure(method, target, why) from error
+                    reason += ": the agent may require a client certificate (-client-cert)"
+                raise self._failure(method, target, reason) from error
         finally:
             if connection is not self._shared_connection or not is_complete:
                 connection.close()
@@ -325,17 +325,17 @@ class Client:
         excerpt = content[:SHOWN_BYTES].decode(errors="replace").strip()
         return self._failure(method, path, f"response is not from an agent: {excerpt or 'empty'}")
 
-    def _failure(self, method: str, target: str, why: str) -> ApiError:
-        return ApiError(f'{method.capitalize()} "{self._access.base_url}{target}": {why}')
+    def _failure(self, method: str, target: str, reason: str) -> ApiError:
+        return ApiError(f'{method.capitalize()} "{self._access.base_url}{target}": {reason}')
 
     def _dial_failure(self, error: OSError | ValueError) -> str:
         access = self._access
         # A certificate verification error is both an OSError and a ValueError.
         if not isinstance(error, OSError):
             return f"tls: {access.tls.server_name} is not a valid server name"
-        why = os_reason(error)
+        reason = os_reason(error)
         if access.socket_path:
-            return f"dial unix {access.socket_path}: connect: {why}"
+            return f"dial unix {access.socket_path}: connect: {reason}"
         if isinstance(error, socket.gaierror):
             return f"dial tcp: lookup {access.host}: no such host"
         if access.scheme == "https" and (tls_failure := _tls_failure(error)):
@@ -343,7 +343,7 @@ class Client:
         where = join_host_port(access.host, access.port)
         if isinstance(error, TimeoutError):
             return f"dial tcp {where}: i/o timeout"
-        return f"dial tcp {where}: connect: {why}"
+        return f"dial tcp {where}: connect: {reason}"
 
 
 class _UnixConnection(http.client.HTTPConnection):
@@ -384,14 +384,14 @@ def _tls_failure(error: Exception) -> str:
 
 def _raise_for_status(response: http.client.HTTPResponse) -> None:
     text = response.read().decode(errors="replace")
-    why = f"Unexpected response code: {response.status} ({text})"
+    reason = f"Unexpected response code: {response.status} ({text})"
     if response.status == http.client.NOT_FOUND:
-        raise NotFoundError(why, _index(response))
+        raise NotFoundError(reason, _index(response))
     if response.status == http.client.FORBIDDEN:
-        raise ForbiddenError(why)
+        raise ForbiddenError(reason)
     if response.status == http.client.NOT_IMPLEMENTED:
-        raise NotBuiltError(why)
-    raise RefusedError(why)
+        raise UnsupportedError(reason)
+    raise HttpStatusError(reason)
 
 
 def _index(response: http.client.HTTPResponse) -> int:
@@ -412,11 +412,11 @@ def client_from_flags(flags: Mapping[str, object]) -> Client:
     query = [(short, str(flags[name])) for name, short in names.items() if flags.get(name)]
     if flags.get("stale"):
         query.append(("stale", ""))
-    namespace = "" if flags.get("namespace") else Variables(os.environ).text("NAMESPACE")
+    namespace = "" if flags.get("namespace") else PrefixedEnvironment(os.environ).text("NAMESPACE")
     return Client(access_from_flags(flags), query, namespace=namespace)
 
 
-def agent_itself(client: Client) -> Json:
+def get_agent_self(client: Client) -> Json:
     """Return `/v1/agent/self`. Commands also call this to check that the agent is reachable.
 
     Raises:
@@ -426,14 +426,14 @@ def agent_itself(client: Client) -> Json:
         return client.get("/v1/agent/self")
 
 
-def refuse_elsewhere(client: Client) -> None:
+def require_local_datacenter(client: Client) -> None:
     """Reject a remote `-datacenter` for a command that acts on the queried agent itself.
 
     Raises:
         CommandError: The datacenter is not the agent's own, or the agent is unreachable.
     """
     wanted = client.datacenter
-    if wanted and wanted.lower() != agent_itself(client)["Config"]["Datacenter"].lower():
+    if wanted and wanted.lower() != get_agent_self(client)["Config"]["Datacenter"].lower():
         raise CommandError(f"-datacenter={wanted}: use -http-addr with an agent in that datacenter")
 
 
@@ -455,7 +455,7 @@ def access_from_flags(flags: Mapping[str, object]) -> ApiConnection:
         server_name=text("tls_server_name"),
     )
     try:
-        return agent_access(
+        return resolve_api_connection(
             text("http_addr"), token=text("token"), token_file=text("token_file"), tls=tls
         )
     except AccessError as error:
@@ -464,7 +464,7 @@ def access_from_flags(flags: Mapping[str, object]) -> ApiConnection:
 
 def _access_without_namespace(flags: Mapping[str, object]) -> ApiConnection:
     """Call `access_from_flags`, but reject CONSUL_NAMESPACE, which `svcmesh.client` ignores."""
-    if namespace := Variables(os.environ).text("NAMESPACE"):
+    if namespace := PrefixedEnvironment(os.environ).text("NAMESPACE"):
         raise CommandError(f"CONSUL_NAMESPACE={namespace}: namespaces are not supported")
     return access_from_flags(flags)
 

@@ -16,7 +16,7 @@ import click
 from cli.errors import CommandError
 from cli.flags import Flag
 from cli.groups import LazyGroup
-from cli.output import say
+from cli.output import echo
 from svcmesh.lib.files import SYSTEM_FILE, read_limited
 from svcmesh.lib.text_decoding import with_line_feeds
 
@@ -38,7 +38,7 @@ def print_completions(root: LazyGroup, environment: Mapping[str, str]) -> None:
     words = line.split()
     prefix = words.pop() if words and not line[-1].isspace() else ""
     for candidate in candidates(root, words[1:], prefix):
-        say(candidate)
+        echo(candidate)
 
 
 def candidates(root: LazyGroup, words: Sequence[str], prefix: str) -> list[str]:

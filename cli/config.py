@@ -7,10 +7,10 @@ from cli.errors import CommandError
 from cli.flags import flag
 from cli.groups import LazyGroup
 from cli.inputs import read_file, read_stdin
-from cli.output import say
+from cli.output import echo
 from cli.tables import print_json
 from svcmesh.errors import ConfigError
-from svcmesh.lib.text_decoding import decoded
+from svcmesh.lib.text_decoding import decode_text
 
 PATH: Final = "/v1/config"
 
@@ -39,7 +39,7 @@ def write(
         written = client.send("PUT", PATH + query, body=entry)
     if not written:
         raise CommandError(f"Config entry not updated: {name}")
-    say(f"Config entry written: {name}")
+    echo(f"Config entry written: {name}")
 
 
 @config.subcommand("Show a config entry")
@@ -61,7 +61,7 @@ def list_(
     """List the names of all config entries of a kind."""
     with failing(f"Error listing config entries for kind {kind}"):
         for entry in client.get(f"{PATH}/{kind}") or ():
-            say(entry["Name"])
+            echo(entry["Name"])
 
 
 @config.subcommand("Delete a config entry")
@@ -73,7 +73,7 @@ def delete(
     """Delete a config entry."""
     with failing(f"Error deleting config entry {kind}/{name}"):
         client.send("DELETE", f"{PATH}/{kind}/{name}")
-    say(f"Config entry deleted: {kind}/{name}")
+    echo(f"Config entry deleted: {kind}/{name}")
 
 
 def _parse(raw: bytes) -> dict[str, object]:
@@ -85,6 +85,6 @@ def _parse(raw: bytes) -> dict[str, object]:
     from svcmesh.config.files import decode_entry
 
     try:
-        return decode_entry(decoded(raw, "replace"))
+        return decode_entry(decode_text(raw, "replace"))
     except ConfigError as error:
         raise CommandError(f"Failed to decode config entry input: {error}") from None

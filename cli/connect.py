@@ -10,11 +10,11 @@ from cli.flags import flag
 from cli.groups import Lazy, LazyGroup
 from cli.grpc_address import grpc_address
 from cli.inputs import read_file
-from cli.output import say
+from cli.output import echo
 from cli.tables import print_json
 from svcmesh.lib.golang.formats import join_host_port
 from svcmesh.lib.json_text import parse_json
-from svcmesh.net.api_connection import ApiConnection, Variables
+from svcmesh.net.api_connection import ApiConnection, PrefixedEnvironment
 
 PATH: Final = "/v1/connect/ca/configuration"
 PROXY_KIND: Final = "connect-proxy"
@@ -97,7 +97,7 @@ def envoy(
     if not (sidecar_for or proxy_id):
         sidecar_for, proxy_id = os.getenv("CONNECT_SIDECAR_FOR"), os.getenv("CONNECT_PROXY_ID")
     proxy = _find_proxy(client, sidecar_for or "", proxy_id or "")
-    if not (agent_address := grpc_addr or Variables(os.environ).text("GRPC_ADDR")):
+    if not (agent_address := grpc_addr or PrefixedEnvironment(os.environ).text("GRPC_ADDR")):
         with failing("Error looking up the agent's gRPC port"):
             agent_address = grpc_address(client, proxy["Proxy"]["DestinationServiceName"])
     if not agent_address:
@@ -145,9 +145,9 @@ def cert(
 
     A renewal keeps the owner, group and permissions of each file. A failed COMMAND is retried.
     """
-    from cli.cert import keep_files
+    from cli.cert import sync_certificate_files
 
-    keep_files(client, service or "", Path(dir or ""), args, is_once=once)
+    sync_certificate_files(client, service or "", Path(dir or ""), args, is_once=once)
 
 
 def _find_proxy(client: Client, service_id: str, proxy_id: str) -> Json:
@@ -189,7 +189,7 @@ def _proxy_defaults(client: Client) -> Json:
     except NotFoundError:
         return {}
     except ApiError as error:
-        say(f"Warning: starting without the envoy_* settings of proxy-defaults: {error}", err=True)
+        echo(f"Warning: starting without the envoy_* settings of proxy-defaults: {error}", err=True)
         return {}
     return entry.get("Config") or {}  # Consul servers return null.
 
@@ -226,4 +226,4 @@ def set_config(
         body["DistrustOld"] = True
     with failing("Error setting CA configuration"):
         client.send("PUT", PATH, body=body)
-    say("Configuration updated!")
+    echo("Configuration updated!")

@@ -4,10 +4,10 @@ from typing import Final
 
 from cli.client import CLIENT, Client, Json, failing
 from cli.flags import command
-from cli.output import say
+from cli.output import echo
 from cli.tables import FORMAT, print_table, show
 from cli.times import age, age_s, since
-from svcmesh.lib.phrases import counted
+from svcmesh.lib.phrases import format_count
 
 DISAGREES_STATUS: Final = 2
 PROPAGATION_S: Final = 10.0
@@ -41,9 +41,9 @@ def _is_propagating(found: dict[str, Json]) -> bool:
 
 
 def _print(found: dict[str, Json]) -> None:
-    say(_summary(found))
+    echo(_summary(found))
     if found["Peers"]:
-        say()
+        echo()
         print_table(_HEADER, [_row(peer) for peer in found["Peers"]])
 
 
@@ -53,8 +53,10 @@ def _summary(found: dict[str, Json]) -> str:
     if not peers:
         return f"{node} has no peers to compare with"
     if not compared:
-        return f"{node} has not been compared with any of its {counted(len(peers), 'peer')} yet"
-    others = counted(len(compared), "peer")
+        return (
+            f"{node} has not been compared with any of its {format_count(len(peers), 'peer')} yet"
+        )
+    others = format_count(len(compared), "peer")
     waiting = f", {len(peers) - len(compared)} not compared yet" if compared != peers else ""
     if found["Agrees"]:
         return (
@@ -83,15 +85,17 @@ def _row(peer: dict[str, Json]) -> tuple[str, ...]:
     )
 
 
-def _difference(peer: str, one: dict[str, Json]) -> str:
-    local, remote = one["Ours"], one["Theirs"]
+def _difference(peer: str, difference: dict[str, Json]) -> str:
+    local, remote = difference["Ours"], difference["Theirs"]
     records = (
-        f"external records by {one['Node']}" if one["External"] else f"records of {one['Node']}"
+        f"external records by {difference['Node']}"
+        if difference["External"]
+        else f"records of {difference['Node']}"
     )
     if local == remote:
         return f"{records}: different content"
-    lagging = "this agent is missing" if one["WeLack"] else f"{peer} is missing"
+    lagging = "this agent is missing" if difference["WeLack"] else f"{peer} is missing"
     if local["Epoch"] == remote["Epoch"]:
         count = abs(local["Sequence"] - remote["Sequence"])
-        return f"{records}: {lagging} {counted(count, 'change')}, {since(one['Since'])}"
-    return f"{records}: {lagging} the latest epoch, {since(one['Since'])}"
+        return f"{records}: {lagging} {format_count(count, 'change')}, {since(difference['Since'])}"
+    return f"{records}: {lagging} the latest epoch, {since(difference['Since'])}"

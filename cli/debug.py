@@ -22,7 +22,7 @@ from typing import Final
 from cli.client import CLIENT, Client, Json, Stream
 from cli.errors import ApiError, CommandError
 from cli.flags import command, flag
-from cli.output import say
+from cli.output import echo
 from svcmesh import __version__
 from svcmesh.lib.golang.formats import duration_string
 
@@ -64,7 +64,7 @@ def debug(
         text = f"error querying target agent: {error}. verify connectivity and agent address"
         raise _validation_error(text) from None
     _make_directory(directory, wants_archive=archive)
-    say("==> Starting debugger and capturing static information...")
+    echo("==> Starting debugger and capturing static information...")
     for label, value in (
         ("Agent Version", agent_self["Config"]["Version"]),
         ("Interval", duration_string(interval)),
@@ -72,20 +72,20 @@ def debug(
         ("Output", f"{directory}.tar.gz" if archive else str(directory)),
         ("Capture", ", ".join(targets)),
     ):
-        say(f"{label:>18}: '{value}'")
+        echo(f"{label:>18}: '{value}'")
     recording = Capture(client, directory, targets)
     recording.write_static(agent_self, interval_s=interval, duration_s=duration)
     try:
         recording.run(duration_s=duration, interval_s=interval)
     except KeyboardInterrupt:
-        say("==> Interrupted: keeping what was captured")
+        echo("==> Interrupted: keeping what was captured")
     saved = directory
     if archive:
         try:
             saved = _archive(directory)
         except OSError as error:
             raise CommandError(f"Archive creation failed: {error}") from None
-    say(f"    Saved debug archive: {saved}")
+    echo(f"    Saved debug archive: {saved}")
 
 
 def _validation_error(reason: str) -> CommandError:
@@ -110,14 +110,14 @@ def _targets(given: Sequence[str], duration_s: float, interval_s: float) -> tupl
     return tuple(dict.fromkeys(given)) or TARGETS
 
 
-def _make_directory(folder: Path, *, wants_archive: bool) -> None:
-    archive = folder.with_name(f"{folder.name}.tar.gz")
+def _make_directory(directory: Path, *, wants_archive: bool) -> None:
+    archive = directory.with_name(f"{directory.name}.tar.gz")
     if wants_archive and archive.exists():
         raise _validation_error(f"output archive already exists: {archive}")
     try:
-        folder.mkdir(parents=True, mode=0o700)
+        directory.mkdir(parents=True, mode=0o700)
     except FileExistsError:
-        raise _validation_error(f"output directory already exists: {folder}") from None
+        raise _validation_error(f"output directory already exists: {directory}") from None
     except OSError as error:
         raise _validation_error(f"could not create output directory: {error}") from None
 
@@ -125,44 +125,44 @@ def _make_directory(folder: Path, *, wants_archive: bool) -> None:
 class Capture:
     """Captures debug data into a directory. A failed request is reported and skipped."""
 
-    def __init__(self, client: Client, folder: Path, targets: Sequence[str]) -> None:
-        self._client, self._folder, self._targets = client, folder, targets
+    def __init__(self, client: Client, directory: Path, targets: Sequence[str]) -> None:
+        self._client, self._directory, self._targets = client, directory, targets
 
-    def write_static(self, about: Json, *, interval_s: float, duration_s: float) -> None:
+    def write_static(self, agent_self: Json, *, interval_s: float, duration_s: float) -> None:
         """Write the files that are captured only once: agent, host, cluster and index."""
         if "agent" in self._targets:
-            _write(self._folder / "agent.json", about)
+            _write(self._directory / "agent.json", agent_self)
         for target, path, query in (
             ("host", "/v1/agent/host", []),
             ("cluster", "/v1/agent/members", [("segment", "_all")]),
         ):
             if target in self._targets:
-                self._save(self._folder / f"{target}.json", path, query)
+                self._save(self._directory / f"{target}.json", path, query)
         index: Mapping[str, Json] = {
             "Version": FORMAT_VERSION,
-            "AgentVersion": about["Config"]["Version"],
+            "AgentVersion": agent_self["Config"]["Version"],
             "ToolVersion": __version__,
             "Interval": duration_string(interval_s),
             "Duration": duration_string(duration_s),
             "Targets": list(self._targets),
         }
-        _write(self._folder / "index.json", index)
+        _write(self._directory / "index.json", index)
 
     def run(self, *, duration_s: float, interval_s: float) -> None:
         """Capture metrics and logs for `duration_s`, into one subdirectory per interval."""
         start = datetime.now(UTC)
-        say(f"==> Beginning capture interval {start:%Y-%m-%d %H:%M:%S.%f} +0000 UTC (0)")
+        echo(f"==> Beginning capture interval {start:%Y-%m-%d %H:%M:%S.%f} +0000 UTC (0)")
         ends_at = time.monotonic() + duration_s
         rounds = 0
         while (left_s := ends_at - time.monotonic()) > 0:
             rounds += 1
             self._interval(min(interval_s, left_s))
             now = datetime.now(UTC)
-            say(f"==> Capture successful {now:%Y-%m-%d %H:%M:%S} +0000 UTC ({rounds})")
+            echo(f"==> Capture successful {now:%Y-%m-%d %H:%M:%S} +0000 UTC ({rounds})")
 
     def _interval(self, length_s: float) -> None:
         ends_at = time.monotonic() + length_s
-        directory = self._folder / str(int(time.time()))
+        directory = self._directory / str(int(time.time()))
         directory.mkdir(mode=0o700, exist_ok=True)
         with self._log(directory / "svcmesh.log", length_s):
             if "metrics" in self._targets:
@@ -173,7 +173,7 @@ class Capture:
         try:
             _write(path, self._client.get(api_path, query))
         except ApiError as error:
-            say(f"Error capturing {path.stem}: {error}", err=True)
+            echo(f"Error capturing {path.stem}: {error}", err=True)
 
     @contextmanager
     def _log(self, path: Path, length_s: float) -> Iterator[None]:
@@ -188,7 +188,7 @@ class Capture:
                     self._client.stream("/v1/agent/monitor", query, timeout_s=2 * length_s)
                 )
             except ApiError as error:
-                say(f"Error capturing logs: {error}", err=True)
+                echo(f"Error capturing logs: {error}", err=True)
                 yield
                 return
             reader = threading.Thread(target=_copy_log, args=(log, path))
@@ -212,12 +212,12 @@ def _write(path: Path, value: Json) -> None:
     path.write_text(json.dumps(value, indent="\t", ensure_ascii=False), encoding="utf-8")
 
 
-def _archive(folder: Path) -> Path:
+def _archive(directory: Path) -> Path:
     """Replace `directory` with a .tar.gz archive of it, and return the archive's path."""
-    archive = folder.with_name(f"{folder.name}.tar.gz")
-    unfinished = folder.with_name(f".{folder.name}.tar.gz.unfinished")
+    archive = directory.with_name(f"{directory.name}.tar.gz")
+    unfinished = directory.with_name(f".{directory.name}.tar.gz.unfinished")
     with tarfile.open(unfinished, "x:gz") as tar:
-        tar.add(folder, arcname=folder.name)
+        tar.add(directory, arcname=directory.name)
     os.replace(unfinished, archive)
-    shutil.rmtree(folder)
+    shutil.rmtree(directory)
     return archive

@@ -5,10 +5,10 @@ from typing import Final
 from cli.client import CLIENT, Client, Json
 from cli.errors import ApiError, CommandError
 from cli.flags import command
-from cli.output import say
+from cli.output import echo
 from cli.problems import problem_lines
 from cli.tables import FORMAT, print_table, show
-from svcmesh.lib.phrases import counted
+from svcmesh.lib.phrases import format_count
 
 UNHEALTHY_STATUS: Final = 2
 """Exit code if problems were found. Exit code 1 means that the agent could not be queried."""
@@ -31,7 +31,7 @@ def doctor(client: Client = CLIENT, as_json: bool = FORMAT) -> int:
         report: dict[str, Json] = client.read("/v1/agent/doctor", timeout_s=TIMEOUT_S).value
     except ApiError as error:
         # An HTTP error means that an agent is running, so a port conflict is not the cause.
-        port_users = _takers() if isinstance(error.__cause__, OSError) else ()
+        port_users = _port_users() if isinstance(error.__cause__, OSError) else ()
         raise CommandError(
             "\n".join([f"Error diagnosing the cluster: {error}", *port_users])
         ) from None
@@ -39,7 +39,7 @@ def doctor(client: Client = CLIENT, as_json: bool = FORMAT) -> int:
     return 0 if report["Healthy"] else UNHEALTHY_STATUS
 
 
-def _takers() -> list[str]:
+def _port_users() -> list[str]:
     """Describe the agent's default ports that are in use, which may be why no agent is running."""
     # Lazy import: only needed if no agent responds.
     from svcmesh.config import load_config
@@ -53,9 +53,9 @@ def _takers() -> list[str]:
 
 def _print(report: dict[str, Json]) -> None:
     if summary := report.get("Summary"):
-        say(f"{summary}.")
-        say()
-    say(
+        echo(f"{summary}.")
+        echo()
+    echo(
         f"{report['Node']}: loop lag {report['LoopLagMs']:.0f} ms at most in the last minute, "
         f"clock {report['ClockDriftMs']:+.0f} ms from the peers' median, "
         f"health score {report['HealthScore']}, "
@@ -65,26 +65,28 @@ def _print(report: dict[str, Json]) -> None:
     # Older agents send only one string per problem.
     lines = problem_lines(report["Details"]) if "Details" in report else (f"  {p}" for p in found)
     if found:
-        say()
-        say("\n".join(lines))
+        echo()
+        echo("\n".join(lines))
     if members:
-        say()
+        echo()
         print_table(_HEADER, [_row(member) for member in members])
-    say()
+    echo()
     hidden = report.get("HiddenMembers", 0)
-    say(_summary(report.get("ProblemCount", len(found)), members, hidden))
+    echo(_summary(report.get("ProblemCount", len(found)), members, hidden))
 
 
 def _summary(count: int, members: list[dict[str, Json]], hidden: int) -> str:
     unreachable = sum(bool(member["Problems"]) for member in members)
-    others = counted(len(members), "other agent")
-    parts = [counted(count, "problem")] if count else [] if unreachable else ["No problems found"]
+    others = format_count(len(members), "other agent")
+    parts = (
+        [format_count(count, "problem")] if count else [] if unreachable else ["No problems found"]
+    )
     if unreachable:
         parts.append(f"{unreachable} of {others} had connectivity problems")
     elif members:
         parts.append(f"{others} responded")
     if hidden:
-        parts.append(f"{counted(hidden, 'agent')} hidden by ACLs")
+        parts.append(f"{format_count(hidden, 'agent')} hidden by ACLs")
     elif not members:
         parts.append("there are no other agents")
     return ", ".join(parts)

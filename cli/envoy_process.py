@@ -12,7 +12,7 @@ from typing import Final, NoReturn
 
 from cli.client import Json
 from cli.errors import CommandError
-from cli.output import say
+from cli.output import echo
 from svcmesh.lib.files import CONFIG_FILE, read_limited
 from svcmesh.lib.golang.formats import os_reason
 
@@ -43,7 +43,7 @@ def check_version(version: str) -> None:
         raise CommandError(f"-envoy-version: expected a version such as 1.40.2, got {version!r}")
     if int(found[1]) not in TESTED_MINORS:
         tested = f"1.{TESTED_MINORS[0]} to 1.{TESTED_MINORS[-1]}"
-        say(f"Warning: svcmesh is tested with Envoy {tested}, not {version}", err=True)
+        echo(f"Warning: svcmesh is tested with Envoy {tested}, not {version}", err=True)
 
 
 def envoy_arguments(given: Sequence[str]) -> list[str]:

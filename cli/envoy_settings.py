@@ -10,7 +10,7 @@ from typing import Final
 from cli.client import Json
 from cli.envoy import ADMIN, METRICS_BACKEND, envoy_address, is_in_use, static_listener
 from cli.errors import CommandError
-from cli.output import say
+from cli.output import echo
 from svcmesh.lib.golang.formats import parse_duration
 
 FLUSH_S_MIN, FLUSH_S_MAX = 0.001, 300.0
@@ -47,7 +47,7 @@ class EnvoySettings:
                 continue
             address = envoy_address(text, setting)
             if skips_busy_ports and is_in_use(address):
-                say(f"Warning: {setting}: {text} is already in use; not serving it", err=True)
+                echo(f"Warning: {setting}: {text} is already in use; not serving it", err=True)
             else:
                 listeners.append(static_listener(name, address, paths, cluster))
         return listeners

@@ -1,9 +1,9 @@
 """`svcmesh event`."""
 
-from cli.client import CLIENT, Client, agent_itself, failing
+from cli.client import CLIENT, Client, failing, get_agent_self
 from cli.errors import CommandError, FlagError
 from cli.flags import HTTP_OPTIONS, command, flag, reject_empty
-from cli.output import say
+from cli.output import echo
 from svcmesh.lib.golang.regex import compile_go_regex
 from svcmesh.lib.golang.urls import path_segment
 
@@ -32,20 +32,20 @@ def event(
     if tag and not service:
         raise CommandError("Cannot provide tag filter without service filter.")
     query = []
-    for what, pattern in (("node", node), ("service", service), ("tag", tag)):
+    for filter_name, pattern in (("node", node), ("service", service), ("tag", tag)):
         if pattern:
             try:
                 compile_go_regex(pattern)
             except ValueError as error:
-                text = f"Failed to compile {what} filter regexp: {error}"
+                text = f"Failed to compile {filter_name} filter regexp: {error}"
                 raise CommandError(text) from None
-            query.append((what, pattern))
+            query.append((filter_name, pattern))
     if len(args) > 1:
         raise FlagError("Too many command line arguments.")
     if datacenter:
         query.append(("dc", datacenter))
     payload = args[0] if args else ""
-    agent_itself(client)
+    get_agent_self(client)
     with failing("Error firing event"):
         response = client.send("PUT", f"/v1/event/fire/{path_segment(name)}", query, payload)
-    say(f"Event ID: {response['ID']}")
+    echo(f"Event ID: {response['ID']}")

@@ -6,7 +6,7 @@ from typing import Final
 from cli.client import READER, Client, Json, failing
 from cli.errors import CommandError
 from cli.flags import command, flag
-from cli.output import say
+from cli.output import echo
 from cli.tables import FORMAT, print_json, print_table
 
 NO_MATCH_STATUS: Final = 1
@@ -46,15 +46,15 @@ def find(
     if found:
         print_table(_HEADER, [_row(result) for result in found])
     for result in actions:
-        say(f"{result['Name']}: {_command(result)}")
+        echo(f"{result['Name']}: {_command(result)}")
     shown = {kind: sum(result["Kind"] == kind for result in found) for kind in response["Totals"]}
     for kind, total in response["Totals"].items():
         if total > shown[kind]:
-            say(f"and {total - shown[kind]} more of kind {kind}", err=True)
+            echo(f"and {total - shown[kind]} more of kind {kind}", err=True)
     if response["Missing"]:
-        say(f"Not searched: {response['Missing']}", err=True)
+        echo(f"Not searched: {response['Missing']}", err=True)
     if not (found or actions):
-        say(f"No matches for {text!r}", err=True)
+        echo(f"No matches for {text!r}", err=True)
         return NO_MATCH_STATUS
     return 0
 
@@ -66,5 +66,5 @@ def _command(action: dict[str, str]) -> str:
     return f"svcmesh maint -{verb} -node={shlex.quote(action['Node'])}{service}"
 
 
-def _row(one: dict[str, str]) -> tuple[str, ...]:
-    return tuple(one[column] or "-" for column in _HEADER)
+def _row(result: dict[str, str]) -> tuple[str, ...]:
+    return tuple(result[column] or "-" for column in _HEADER)

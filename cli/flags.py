@@ -12,8 +12,8 @@ from typing import Any, Final, Literal, NamedTuple, TypeAlias
 import click
 
 from cli.errors import CommandError, FlagError, did_you_mean
-from cli.manual import with_places
-from cli.output import say
+from cli.manual import expand_manual_paths
+from cli.output import echo
 from svcmesh.lib.golang.formats import parse_bool, parse_duration
 
 FlagKind: TypeAlias = Literal["text", "bool", "list"]
@@ -222,7 +222,7 @@ class GoCommand(click.Command):
         parts = [self._usage_line(ctx)]
         parts += [
             textwrap.fill(paragraph, _WIDTH, initial_indent="  ", subsequent_indent="  ")
-            for paragraph in with_places(inspect.cleandoc(self.help or "")).split("\n\n")
+            for paragraph in expand_manual_paths(inspect.cleandoc(self.help or "")).split("\n\n")
         ]
         for section in (HTTP_OPTIONS, COMMAND_OPTIONS):
             flags = [p for p in self.params if isinstance(p, Flag) and p.section == section]
@@ -266,7 +266,7 @@ class GoCommand(click.Command):
             option = flags.get(name)
             if option is None:
                 if name in HELP_FLAGS:
-                    say(self.get_help(ctx))
+                    echo(self.get_help(ctx))
                     ctx.exit()
                 suggestion = did_you_mean(name, flags, dash="-")
                 raise FlagError(f"flag provided but not defined: -{name}{suggestion}")

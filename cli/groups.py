@@ -9,8 +9,8 @@ import click
 
 from cli.errors import CommandError, did_you_mean
 from cli.flags import HELP_FLAGS, Flag, GoCommand, command
-from cli.output import say
-from svcmesh.lib.loop.gc_tuning import paused
+from cli.output import echo
+from svcmesh.lib.loop.gc_tuning import freezing_new_objects
 
 
 @dataclass(frozen=True, slots=True)
@@ -38,12 +38,12 @@ class LazyGroup(click.Group):
         *,
         purpose: str,
         no_command_status: int = 1,
-        unbuilt: Mapping[str, str] = MappingProxyType({}),
+        unsupported: Mapping[str, str] = MappingProxyType({}),
     ) -> None:
         """Create the group. `unsupported` maps unsupported Consul commands to error messages."""
         super().__init__(name, add_help_option=False)
         self.entries = dict(entries)
-        self._unsupported = unbuilt
+        self._unsupported = unsupported
         self._purpose, self._no_command_status = purpose, no_command_status
 
     def subcommand(
@@ -78,7 +78,7 @@ class LazyGroup(click.Group):
             return None
         # Imports create long-lived objects, so garbage collection would only add about 10% to the
         # time.
-        with paused():
+        with freezing_new_objects():
             found = getattr(import_module(entry.module), entry.attribute)
             if entry.about is not None:
                 found = found(entry.about)
@@ -88,10 +88,10 @@ class LazyGroup(click.Group):
     def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
         """Handle help and unknown commands, then pass the arguments on to the subcommand."""
         if args and args[0].lstrip("-") in HELP_FLAGS and args[0].startswith("-"):
-            say(self.get_help(ctx))
+            echo(self.get_help(ctx))
             ctx.exit()
-        if args and (why := self._unsupported.get(args[0])):
-            raise CommandError(why)
+        if args and (reason := self._unsupported.get(args[0])):
+            raise CommandError(reason)
         if not args or args[0] not in self.entries:
             text = self.get_help(ctx)
             if args and args[0] != "help":

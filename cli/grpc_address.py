@@ -2,8 +2,8 @@
 
 from typing import Final
 
-from cli.client import Client, ForbiddenError, RefusedError
-from cli.output import say
+from cli.client import Client, ForbiddenError, HttpStatusError
+from cli.output import echo
 from svcmesh.lib.golang.formats import join_host_port
 from svcmesh.lib.golang.urls import path_segment
 
@@ -23,7 +23,7 @@ def grpc_address(client: Client, service: str) -> str:
     try:
         found = client.get(f"/v1/agent/connect/grpc/{path_segment(service)}", shape=SHAPE)
         hosts, port = found["Addresses"], found["Port"]
-    except RefusedError:
+    except HttpStatusError:
         # Consul and earlier releases do not have that endpoint.
         hosts, port = [], _configured_port(client)
     if port <= 0:
@@ -36,7 +36,7 @@ def _configured_port(client: Client) -> int:
     try:
         return int(client.get("/v1/agent/self")["DebugConfig"].get("GRPCPort", 0))
     except ForbiddenError:
-        say(
+        echo(
             f"Warning: the token may not read the agent's gRPC port; assuming {DEFAULT_PORT}",
             err=True,
         )

@@ -5,7 +5,7 @@ from contextlib import suppress
 from cli.client import CLIENT, Client, Json, failing
 from cli.errors import ApiError
 from cli.flags import command
-from cli.output import say
+from cli.output import echo
 from cli.tables import FORMAT, show
 
 
@@ -27,6 +27,6 @@ def info(args: tuple[str, ...], client: Client = CLIENT, as_json: bool = FORMAT)
 
 def _print(groups: dict[str, dict[str, Json]]) -> None:
     for group, values in groups.items():
-        say(f"{group}:")
+        echo(f"{group}:")
         for key, value in values.items():
-            say(f"\t{key} = {value}")
+            echo(f"\t{key} = {value}")

@@ -8,10 +8,10 @@ from cli.client import READER, Client, Json, failing
 from cli.errors import CommandError
 from cli.flags import flag, key_value_pairs
 from cli.groups import LazyGroup
-from cli.output import say
+from cli.output import echo
 from cli.tables import FORMAT, print_table, show
 from cli.times import age
-from svcmesh.lib.phrases import counted
+from svcmesh.lib.phrases import format_count
 
 PATH: Final = "/v1/connect/intentions"
 
@@ -38,15 +38,15 @@ def create(
     action = _action(allow=allow, deny=deny)
     body: dict[str, Json] = {"Action": action, "Description": description or ""}
     body["Meta"] = dict(key_value_pairs("meta", meta))
-    what = f'Error creating intention "{source} => {destination} ({action})"'
-    with failing(what):
+    detail = f'Error creating intention "{source} => {destination} ({action})"'
+    with failing(detail):
         if replace:
             client.send("PUT", f"{PATH}/exact?{_query(source, destination)}", body=body)
         else:
             pair = {"SourceName": source, "DestinationName": destination}
             client.send("POST", PATH, body=body | pair)
     if not replace:
-        say(f"Created: {source} => {destination} ({action})")
+        echo(f"Created: {source} => {destination} ({action})")
 
 
 @intention.subcommand(
@@ -60,7 +60,7 @@ def check(args: tuple[str, ...], client: Client = READER) -> int:
     source, destination = _pair(args)
     with failing("Error checking the connection"):
         found = client.get(f"{PATH}/check", [("source", source), ("destination", destination)])
-    say("Allowed" if found["Allowed"] else "Denied")
+    echo("Allowed" if found["Allowed"] else "Denied")
     return 0 if found["Allowed"] else 1
 
 
@@ -80,7 +80,7 @@ def match(
     with failing("Error matching the connection"):
         found = client.get(f"{PATH}/match", [("by", by), ("name", args[0])])
     for entry in next(iter(found.values()), None) or ():
-        say(_line(entry))
+        echo(_line(entry))
 
 
 @intention.subcommand("Show an intention", arguments="SRC DST | ID")
@@ -97,7 +97,7 @@ def get(args: tuple[str, ...], client: Client = READER) -> None:
     ]
     for label, value in rows:
         if value:
-            say(f"{label + ':':<14}{value}")
+            echo(f"{label + ':':<14}{value}")
 
 
 @intention.subcommand("List all intentions")
@@ -113,7 +113,7 @@ def delete(args: tuple[str, ...], client: Client = READER) -> None:
     entry = _find(client, args)
     with failing("Error deleting the intention"):
         client.send("DELETE", f"{PATH}/{entry['ID']}")
-    say("Intention deleted.")
+    echo("Intention deleted.")
 
 
 @intention.subcommand("List observed connections between services")
@@ -142,9 +142,9 @@ def try_(
     with failing("Error previewing the intention"):
         found = client.get(f"{PATH}/seen", query)
     if not found:
-        say("This would deny no connection observed in the last 7 days")
+        echo("This would deny no connection observed in the last 7 days")
         return 0
-    say("This would deny:")
+    echo("This would deny:")
     _print_seen(found)
     return 2
 
@@ -160,22 +160,22 @@ def _print_seen(found: Json) -> None:
         _print_seen_pair(pair)
 
 
-def _print_seen_pair(one: Json) -> None:
-    line = f"{one['Source'] or '(unknown)'} => {one['Destination']}"
-    if one["Calls"]:
-        line += f"  {counted(one['Calls'], 'connection')}, last {age(one['Last'])} ago"
-    say(line)
-    for denial in one["Refused"]:
-        say(f"  {refused(denial)}")
+def _print_seen_pair(pair: Json) -> None:
+    line = f"{pair['Source'] or '(unknown)'} => {pair['Destination']}"
+    if pair["Calls"]:
+        line += f"  {format_count(pair['Calls'], 'connection')}, last {age(pair['Last'])} ago"
+    echo(line)
+    for denial in pair["Refused"]:
+        echo(f"  {describe_denial(denial)}")
 
 
-def refused(denial: Json) -> str:
+def describe_denial(denial: Json) -> str:
     """Return a line that says how many connections were denied, by which node, when and why."""
     reason = denial["Why"]
-    why = f"intention {reason}" if is_id(reason) else reason or "no intention allows it"
+    detail = f"intention {reason}" if is_id(reason) else reason or "no intention allows it"
     return (
-        f"{counted(denial['Count'], 'connection')} denied by {denial['By']}, last "
-        f"{age(denial['Last'])} ago, from {denial['From']}: {why}"
+        f"{format_count(denial['Count'], 'connection')} denied by {denial['By']}, last "
+        f"{age(denial['Last'])} ago, from {denial['From']}: {detail}"
     )
 
 
@@ -230,5 +230,5 @@ def _query(source: str, destination: str) -> str:
     return urlencode([("source", source), ("destination", destination)])
 
 
-def _line(one: Json) -> str:
-    return f"{one['SourceName']} => {one['DestinationName']} ({one['Action']})"
+def _line(entry: Json) -> str:
+    return f"{entry['SourceName']} => {entry['DestinationName']} ({entry['Action']})"

@@ -5,7 +5,7 @@ import click
 from cli.client import CLIENT, Client, failing
 from cli.errors import ApiError, CommandError, FlagError
 from cli.flags import command, flag
-from cli.output import say
+from cli.output import echo
 from svcmesh.lib.golang.urls import path_segment
 
 
@@ -24,23 +24,23 @@ def join(
         try:
             client.send("PUT", f"/v1/agent/join/{path_segment(address)}", query)
         except ApiError as error:
-            say(f"Error joining address '{address}': {error}", err=True)
+            echo(f"Error joining address '{address}': {error}", err=True)
         else:
             joined += 1
     if not joined:
         raise CommandError("Failed to join any nodes.")
-    say(f"Successfully joined cluster by contacting {joined} nodes.")
+    echo(f"Successfully joined cluster by contacting {joined} nodes.")
 
 
 @command()
 def leave(args: tuple[str, ...], client: Client = CLIENT) -> None:
     """Make the agent leave the cluster gracefully and shut down."""
     if args:
-        say(click.get_current_context().get_help())
+        echo(click.get_current_context().get_help())
         raise CommandError(f"Error found unexpected args: [{' '.join(args)}]")
     with failing("Error leaving"):
         client.send("PUT", "/v1/agent/leave")
-    say("Graceful leave complete")
+    echo("Graceful leave complete")
 
 
 @command(arguments="name")

@@ -7,7 +7,7 @@ import click
 from cli.client import CLIENT, Client, Json, failing
 from cli.errors import CommandError, FlagError
 from cli.flags import command, flag
-from cli.output import say
+from cli.output import echo
 
 PATH: Final = "/v1/operator/keyring"
 RELAY_FACTOR_MAX: Final = 5
@@ -70,18 +70,18 @@ def keyring(
             return
         ((action, key),) = changes.items()
         method, message = _CHANGES[action]
-        say(f"==> {message}")
+        echo(f"==> {message}")
         client.send(method, PATH, query, {"Key": key})
 
 
 def _show(client: Client, query: "list[tuple[str, str]]", *, field: str) -> None:
-    what = "primary" if field == "PrimaryKeys" else "installed"
-    say(f"==> Gathering {what} encryption keys...")
+    noun = "primary" if field == "PrimaryKeys" else "installed"
+    echo(f"==> Gathering {noun} encryption keys...")
     rings: Json = client.get(PATH, query)
     for ring in rings:
         pool = "WAN" if ring["WAN"] else f"{ring['Datacenter']} (LAN)"
-        say(f"\n{pool}:")
+        echo(f"\n{pool}:")
         for name, note in sorted((ring.get("Messages") or {}).items()):
-            say(f"  {name}: {note}")
+            echo(f"  {name}: {note}")
         for key, count in sorted((ring.get(field) or {}).items()):
-            say(f"  {key} [{count}/{ring['NumNodes']}]")
+            echo(f"  {key} [{count}/{ring['NumNodes']}]")

@@ -11,7 +11,7 @@ from cli.errors import ApiError, CommandError, FlagError
 from cli.flags import check_arguments, flag
 from cli.groups import LazyGroup
 from cli.inputs import read_input
-from cli.output import hand_over, say
+from cli.output import echo, print_raw
 from cli.response_schemas import NAMES
 from cli.tables import print_json
 from svcmesh.lib.files import KV_EXPORT, KV_VALUE
@@ -46,7 +46,7 @@ def get(
         if keys:
             query = [("keys", ""), ("separator", "/" if separator is None else separator), EXACT]
             for name in client.get(key_path(key), query, NAMES):
-                hand_over(name.encode(errors="surrogateescape"))
+                print_raw(name.encode(errors="surrogateescape"))
             return
         query = [("recurse", "")] if recurse else []
         found = client.get(key_path(key), [*query, EXACT] if recurse or detailed else query)
@@ -60,11 +60,11 @@ def get(
         value = (entry["Value"] or "").encode() if base64 else _value(entry)
         if detailed:
             if number:
-                say()
+                echo()
             _show_details(entry, value)
         else:
             name = entry["Key"].encode(errors="surrogateescape")
-            hand_over(name + b":" + value if recurse else value)
+            print_raw(name + b":" + value if recurse else value)
 
 
 @kv.subcommand("Write a key", arguments="KEY [DATA]")
@@ -109,7 +109,7 @@ def put(
     is_done = _write(client, key, query, data, failure="Error! Failed writing data")
     if not is_done and failure_text:
         raise CommandError(failure_text)
-    say(f"Success! {success_text}: {key}")
+    echo(f"Success! {success_text}: {key}")
 
 
 @kv.subcommand("Delete a key, or the keys under a prefix", arguments="KEY or PREFIX")
@@ -145,7 +145,7 @@ def delete(
         is_done = client.send("DELETE", key_path(key), query)
     if cas and not is_done:
         raise CommandError(f"Error! Did not delete key {key}: CAS failed")
-    say(f"Success! Deleted {'keys with prefix' if recurse else 'key'}: {key}")
+    echo(f"Success! Deleted {'keys with prefix' if recurse else 'key'}: {key}")
 
 
 @kv.subcommand("Export the keys under a prefix as JSON", arguments="[KEY or PREFIX]")
@@ -182,7 +182,7 @@ def import_(args: tuple[str, ...], client: Client = READER) -> None:
             query = [("flags", str(flags))] if flags else []
             failure = f"Error! Failed writing data for key {key}"
             _write(client, key, query, data, failure=failure)
-            say(f"Imported: {key}")
+            echo(f"Imported: {key}")
 
 
 def _parse_export(text: bytes) -> list[tuple[str, int, str]]:
@@ -248,4 +248,4 @@ def _show_details(entry: dict[str, Json], value: bytes) -> None:
     names = ("CreateIndex", "Flags", "Key", "LockIndex", "ModifyIndex", "Session")
     lines = "".join(f"{name:<17}{shown[name]}\n" for name in names)
     row = b"Value".ljust(17) + value if value else b"Value"
-    hand_over(lines.encode(errors="surrogateescape") + row)
+    print_raw(lines.encode(errors="surrogateescape") + row)

@@ -9,16 +9,22 @@ from contextlib import suppress
 from dataclasses import dataclass
 from typing import Final
 
-from cli.client import ACCESS, Client, agent_itself
+from cli.client import ACCESS, Client, get_agent_self
 from cli.errors import CommandError
 from cli.flags import command, flag
-from cli.output import say
-from cli.subprocesses import ENDING_SIGNALS, GRACE_S, child_command, how_ended, start_failure
+from cli.output import echo
+from cli.subprocesses import (
+    GRACE_S,
+    TERMINATING_SIGNALS,
+    child_command,
+    describe_exit,
+    start_failure,
+)
 from svcmesh.client.asynchronous import AsyncClient
 from svcmesh.client.errors import ClientError, DeadlineExceededError, LockLostError
 from svcmesh.client.lock_lease import LockConfig
 from svcmesh.client.locks import Lock
-from svcmesh.lib.loop.child_reaper import guard, release
+from svcmesh.lib.loop.child_reaper import register_child, unregister_child
 from svcmesh.net.api_connection import ApiConnection
 
 CHILD_FAILED_STATUS: Final = 2
@@ -34,9 +40,9 @@ class _Job:
     passes_stdin: bool
     is_verbose: bool
 
-    def say(self, text: str) -> None:
+    def print_verbose(self, text: str) -> None:
         if self.is_verbose:
-            say(text)
+            echo(text)
 
 
 @command(arguments="prefix child...")
@@ -94,7 +100,7 @@ def lock(
         passes_stdin=pass_stdin,
         is_verbose=verbose,
     )
-    agent_itself(Client(access))
+    get_agent_self(Client(access))
     has_failed = asyncio.run(_run(job, access))
     return CHILD_FAILED_STATUS if has_failed and child_exit_code else 0
 
@@ -107,17 +113,17 @@ async def _run(job: _Job, access: ApiConnection) -> bool:
     """
     shutdown = asyncio.Event()
     loop = asyncio.get_running_loop()
-    for number in ENDING_SIGNALS:
+    for number in TERMINATING_SIGNALS:
         loop.add_signal_handler(number, shutdown.set)
     # Ignore Ctrl-Z: a suspended process would lose the lock while the child keeps running.
     loop.add_signal_handler(signal.SIGTSTP, lambda: None)
     async with AsyncClient(access) as client:
         key = f"{job.prefix}/.lock"
         if job.limit == 1:
-            job.say(f"Setting up lock at path: {key}")
+            job.print_verbose(f"Setting up lock at path: {key}")
             held = client.lock(key, config=job.config, wait_s=job.wait_s)
         else:
-            job.say(f"Setting up semaphore (limit {job.limit}) at prefix: {job.prefix}")
+            job.print_verbose(f"Setting up semaphore (limit {job.limit}) at prefix: {job.prefix}")
             held = client.semaphore(job.prefix, job.limit, config=job.config, wait_s=job.wait_s)
         await _acquire(job, held, shutdown)
         error: CommandError | None = None
@@ -133,12 +139,14 @@ async def _run(job: _Job, access: ApiConnection) -> bool:
             raise error
         if not was_held:
             raise CommandError("Lock lost")
-        job.say("Cleanup succeeded" if held.is_removed else "Cleanup aborted, lock in use")
+        job.print_verbose(
+            "Cleanup succeeded" if held.is_removed else "Cleanup aborted, lock in use"
+        )
         return has_failed
 
 
 async def _acquire(job: _Job, held: Lock, shutdown: asyncio.Event) -> None:
-    job.say("Attempting lock acquisition")
+    job.print_verbose("Attempting lock acquisition")
     waiting = asyncio.create_task(held.__aenter__())
     stopping = asyncio.create_task(shutdown.wait())
     await asyncio.wait([waiting, stopping], return_when=asyncio.FIRST_COMPLETED)
@@ -163,7 +171,7 @@ async def _run_child(job: _Job, held: Lock, shutdown: asyncio.Event) -> bool:
 
     Return True if the child failed or could not be started.
     """
-    job.say("Starting handler")
+    job.print_verbose("Starting handler")
     shares_terminal = job.passes_stdin and os.isatty(0)
     try:
         child = await asyncio.create_subprocess_exec(
@@ -175,10 +183,10 @@ async def _run_child(job: _Job, held: Lock, shutdown: asyncio.Event) -> bool:
             start_new_session=not shares_terminal,
         )
     except OSError as error:
-        say(start_failure(job.child, error), err=True)
+        echo(start_failure(job.child, error), err=True)
         return True
     target = child.pid if shares_terminal else -child.pid
-    guard(target)
+    register_child(target)
     waits = [
         asyncio.create_task(each) for each in (child.wait(), held.lost.wait(), shutdown.wait())
     ]
@@ -188,14 +196,14 @@ async def _run_child(job: _Job, held: Lock, shutdown: asyncio.Event) -> bool:
         for task in waits[1:]:
             task.cancel()
     if child.returncode is None:
-        why = "Lock lost" if held.lost.is_set() else "Shutdown triggered"
-        job.say(f"{why}, killing child")
+        reason = "Lock lost" if held.lost.is_set() else "Shutdown triggered"
+        job.print_verbose(f"{reason}, killing child")
         await _terminate_child(job, child, target)
-    job.say("Child terminated, releasing lock")
+    job.print_verbose("Child terminated, releasing lock")
     await waits[0]
-    release(target)
+    unregister_child(target)
     if child.returncode:
-        say(f"Error running handler: {how_ended(child.returncode)}", err=True)
+        echo(f"Error running handler: {describe_exit(child.returncode)}", err=True)
     return bool(child.returncode)
 
 
@@ -206,13 +214,13 @@ async def _terminate_child(job: _Job, child: Process, target: int) -> None:
         with suppress(ProcessLookupError):
             os.kill(target, number)
 
-    job.say(f"Terminating child pid {child.pid}")
+    job.print_verbose(f"Terminating child pid {child.pid}")
     send(signal.SIGTERM)
     with suppress(TimeoutError):
         async with asyncio.timeout(GRACE_S):
             await child.wait()
     if child.returncode is None:
-        job.say(f"Child {child.pid} did not exit: killing it")
+        job.print_verbose(f"Child {child.pid} did not exit: killing it")
     # Send it even if the child has exited, because a descendant may have ignored SIGTERM.
     send(signal.SIGKILL)
     await child.wait()

@@ -9,7 +9,7 @@ from cli.inputs import read_file
 from svcmesh.lib.disk.durable import publish_file
 from svcmesh.lib.files import CREDENTIAL_FILE
 from svcmesh.lib.golang.formats import os_reason
-from svcmesh.lib.text_decoding import decoded
+from svcmesh.lib.text_decoding import decode_text
 
 
 @command()
@@ -26,7 +26,9 @@ def login(
 
     A new file is readable only by its owner.
     """
-    bearer_token = decoded(read_file(bearer_token_file, limit=CREDENTIAL_FILE), "replace").strip()
+    bearer_token = decode_text(
+        read_file(bearer_token_file, limit=CREDENTIAL_FILE), "replace"
+    ).strip()
     if not bearer_token:
         raise CommandError(f"No bearer token found in {bearer_token_file}")
     body = {

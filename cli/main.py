@@ -10,7 +10,7 @@ import click
 
 from cli.errors import CommandError
 from cli.groups import Lazy, LazyGroup
-from cli.output import say
+from cli.output import echo
 
 UNKNOWN_COMMAND_STATUS: Final = 127
 INTERRUPTED_STATUS: Final = 130
@@ -76,7 +76,7 @@ UNSUPPORTED_COMMANDS: Final = {
 ROOT: Final = LazyGroup(
     "svcmesh",
     COMMANDS,
-    unbuilt=UNSUPPORTED_COMMANDS,
+    unsupported=UNSUPPORTED_COMMANDS,
     purpose="Service discovery by gossip.",
     no_command_status=UNKNOWN_COMMAND_STATUS,
 )
@@ -106,13 +106,13 @@ def main(argv: Sequence[str] | None = None) -> int:
         status = ROOT.main(args, prog_name="svcmesh", standalone_mode=False)
         sys.stdout.flush()
     except CommandError as error:
-        say(error.text, err=True)
+        echo(error.text, err=True)
         return error.status
     except click.exceptions.Abort:
         return INTERRUPTED_STATUS
     except OSError as error:
         if not isinstance(error, BrokenPipeError):  # a closed pipe needs no message
-            say(f"Error: {error}", err=True)
+            echo(f"Error: {error}", err=True)
         # Discard any output that would be flushed at exit.
         os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())
         return 1

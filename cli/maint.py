@@ -2,10 +2,10 @@
 
 from typing import Final
 
-from cli.client import CLIENT, Client, Json, agent_itself, failing
+from cli.client import CLIENT, Client, Json, failing, get_agent_self
 from cli.errors import CommandError
 from cli.flags import command, flag, reject_empty
-from cli.output import say
+from cli.output import echo
 from cli.tables import FORMAT, print_json
 from svcmesh.lib.golang.urls import path_segment
 
@@ -51,7 +51,7 @@ def maint(
         if node:
             _show(node, _checks_of(client, node, dc_query), as_json=as_json)
         else:
-            name = agent_itself(client)["Config"]["NodeName"]
+            name = get_agent_self(client)["Config"]["NodeName"]
             with failing("Error getting checks"):
                 checks = client.get("/v1/agent/checks")
             _show(name, checks, as_json=as_json)
@@ -61,7 +61,7 @@ def maint(
         query.append(("reason", reason or ""))
     if node or for_ is not None:
         # Consul has no such endpoint: it supports neither remote nodes nor a duration.
-        name = node or agent_itself(client)["Config"]["NodeName"]
+        name = node or get_agent_self(client)["Config"]["NodeName"]
         path = f"node/maintenance/{path_segment(name)}"
         query += [("service", service)] if service else []
         query += [("for", f"{for_}s")] if for_ is not None else []
@@ -69,18 +69,18 @@ def maint(
     else:
         path = f"agent/service/maintenance/{path_segment(service)}" if service else ""
         path = path or "agent/maintenance"
-    what = "service" if service else "node"
-    with failing(f"Error {'enabling' if enable else 'disabling'} {what} maintenance"):
+    noun = "service" if service else "node"
+    with failing(f"Error {'enabling' if enable else 'disabling'} {noun} maintenance"):
         client.send("PUT", f"/v1/{path}", query)
     for_service = f' for "{service}"' if service else ""
     state = "enabled" if enable else "disabled"
     on_node = f" on {node}" if node else ""
-    say(f"{what.capitalize()} maintenance is now {state}{for_service}{on_node}")
+    echo(f"{noun.capitalize()} maintenance is now {state}{for_service}{on_node}")
 
 
-def _checks_of(client: Client, node: str, place: list[tuple[str, str]]) -> dict[str, Json]:
+def _checks_of(client: Client, node: str, dc_query: list[tuple[str, str]]) -> dict[str, Json]:
     with failing("Error getting checks"):
-        found = client.get(f"/v1/health/node/{path_segment(node)}", place)
+        found = client.get(f"/v1/health/node/{path_segment(node)}", dc_query)
     return {check["CheckID"]: check for check in found}
 
 
@@ -95,6 +95,6 @@ def _show(node_name: str, checks: dict[str, Json], *, as_json: bool) -> None:
         print_json({"Node": nodes[0] if nodes else None, "Services": services})
         return
     for node in nodes:
-        say(f"Node:\n  Name:   {node['Name']}\n  Reason: {node['Reason']}\n")
+        echo(f"Node:\n  Name:   {node['Name']}\n  Reason: {node['Reason']}\n")
     for service in services:
-        say(f"Service:\n  ID:     {service['ID']}\n  Reason: {service['Reason']}\n")
+        echo(f"Service:\n  ID:     {service['ID']}\n  Reason: {service['Reason']}\n")

@@ -12,13 +12,13 @@ PAGE: Final = re.compile(r"\bdocs/(?=[\w-]+\.md)")
 
 
 @cache
-def folder() -> Path | None:
+def manual_directory() -> Path | None:
     """Return the manual's directory in the checkout or installation, or None if it is missing."""
     candidates = (Path(__file__).parents[1] / "docs", Path(sys.prefix, INSTALLED))
     return next((place for place in candidates if (place / "configuration.md").exists()), None)
 
 
-def with_places(text: str) -> str:
+def expand_manual_paths(text: str) -> str:
     """Replace `docs/NAME.md` in `text` with the page's path on this host, if it is installed."""
-    found = folder()
+    found = manual_directory()
     return text if found is None else PAGE.sub(lambda _: f"{found}/", text)

@@ -7,7 +7,7 @@ from cli.client import CLIENT, READER, Client, Json, NotFoundError, failing
 from cli.errors import ApiError, CommandError, FlagError
 from cli.flags import Flag, flag
 from cli.groups import Lazy, LazyGroup
-from cli.output import say
+from cli.output import echo
 from cli.tables import FORMAT, show, table
 from svcmesh.lib.golang.formats import parse_bool, parse_duration, parse_uint
 
@@ -110,7 +110,7 @@ def list_peers(args: tuple[str, ...], client: Client = READER) -> None:
         )
         for server in found["Servers"]
     ]
-    say(table(("Node", "ID", "Address", "State", "Voter", "RaftProtocol"), rows))
+    echo(table(("Node", "ID", "Address", "State", "Voter", "RaftProtocol"), rows))
 
 
 def _leader_hint(client: Client) -> str:
@@ -143,7 +143,7 @@ def remove_peer(
     name, value = ("id", id) if id else ("address", str(address))
     with failing("Error removing peer"):
         client.send("DELETE", "/v1/operator/raft/peer", [(name, value)])
-    say(f'Removed peer with {name} "{value}"')
+    echo(f'Removed peer with {name} "{value}"')
 
 
 @raft.subcommand("Transfer leadership to another server")
@@ -159,7 +159,7 @@ def transfer_leader(
         response = client.send("PUT", "/v1/operator/raft/transfer-leader", query)
     if not response or not response.get("Success"):
         raise CommandError(failure)
-    say("Success")
+    echo("Success")
 
 
 @raft.subcommand("Recover from a permanent loss of quorum")
@@ -172,7 +172,7 @@ def recover(args: tuple[str, ...], client: Client = CLIENT) -> None:
     """
     with failing("Error recovering the store"):
         client.send("PUT", "/v1/operator/raft/recover")
-    say("Recovered as a single-server cluster. Start other servers with an empty raft directory.")
+    echo("Recovered as a single-server cluster. Start other servers with an empty raft directory.")
 
 
 @autopilot.subcommand("Show the autopilot configuration")
@@ -180,7 +180,7 @@ def get_config(args: tuple[str, ...], client: Client = READER) -> None:
     """Show the autopilot configuration."""
     settings = _settings(client)
     for name in SETTINGS:
-        say(f"{name} = {_go_text(name, settings[name])}")
+        echo(f"{name} = {_go_text(name, settings[name])}")
 
 
 @autopilot.subcommand("Update the autopilot configuration", flags=[*SETTINGS.values()])
@@ -194,7 +194,7 @@ def set_config(args: tuple[str, ...], client: Client = READER, **flags: object) 
         is_done = client.send("PUT", AUTOPILOT, query, settings)
     if not is_done:
         raise CommandError("Configuration could not be atomically updated, please try again")
-    say("Configuration updated!")
+    echo("Configuration updated!")
 
 
 @autopilot.subcommand("Show the health of each server")
@@ -226,22 +226,22 @@ def _go_text(name: str, value: Json) -> str:
 
 def _show_state(found: dict[str, Json]) -> None:
     """Print the autopilot state in the format of Consul 1.9 and later."""
-    say(f"Healthy:                      {_go_text('', found['Healthy'])}")
-    say(f"Failure Tolerance:            {found['FailureTolerance']}")
-    say(f"Optimistic Failure Tolerance: {found['OptimisticFailureTolerance']}")
-    say(f"Leader:                       {found['Leader']}")
+    echo(f"Healthy:                      {_go_text('', found['Healthy'])}")
+    echo(f"Failure Tolerance:            {found['FailureTolerance']}")
+    echo(f"Optimistic Failure Tolerance: {found['OptimisticFailureTolerance']}")
+    echo(f"Leader:                       {found['Leader']}")
     for problem in found.get("Problems", ()):
-        say(f"Problem:                      {problem}")
-    say("Voters:")
+        echo(f"Problem:                      {problem}")
+    echo("Voters:")
     for voter in found["Voters"]:
-        say(f"   {voter}")
-    say("Servers:")
+        echo(f"   {voter}")
+    echo("Servers:")
     for server_id, server in found["Servers"].items():
-        say(f"   {server_id}")
+        echo(f"   {server_id}")
         for label, name in (
             ("Name", "Name"), ("Address", "Address"), ("Version", "Version"),
             ("Status", "Status"), ("Node Type", "NodeType"), ("Node Status", "NodeStatus"),
             ("Healthy", "Healthy"), ("Last Contact", "LastContact"), ("Last Term", "LastTerm"),
             ("Last Index", "LastIndex"),
         ):  # fmt: skip
-            say(f"      {label + ':':<16} {_go_text('', server[name])}")
+            echo(f"      {label + ':':<16} {_go_text('', server[name])}")

@@ -9,17 +9,17 @@ import sys
 
 import click
 
-from svcmesh.lib.phrases import harmless
+from svcmesh.lib.phrases import replace_unprintable
 
 
-def say(text: str = "", *, err: bool = False) -> None:
+def echo(text: str = "", *, err: bool = False) -> None:
     """Print text with control characters replaced, to standard output or standard error."""
-    click.echo(harmless(text.replace("\r\n", "\n")).encode(), err=err)
+    click.echo(replace_unprintable(text.replace("\r\n", "\n")).encode(), err=err)
 
 
-def hand_over(content: bytes) -> None:
+def print_raw(content: bytes) -> None:
     """Print `content` unchanged, or sanitized if standard output is a terminal."""
     if sys.stdout.isatty():
-        say(content.decode(errors="surrogateescape"))
+        echo(content.decode(errors="surrogateescape"))
     else:
         click.echo(content)

@@ -4,7 +4,7 @@ from collections.abc import Iterator, Sequence
 
 from cli.client import Json
 from cli.times import since
-from svcmesh.diagnostics.problems import called
+from svcmesh.diagnostics.problems import subject_label
 
 
 def problem_lines(problems: Sequence[dict[str, Json]]) -> Iterator[str]:
@@ -33,9 +33,9 @@ def problem_lines(problems: Sequence[dict[str, Json]]) -> Iterator[str]:
             yield f"{'':<13}{indent}{problem['Advice']}"
 
 
-def _headline(one: dict[str, Json]) -> str:
-    subject = called(one["Subject"], one["Name"])
-    text = f"{subject}: {one['Text']}" if subject else one["Text"]
-    if one.get("Changes"):
-        text = f"{text}, {one['Changes']} times"
-    return text if one["Since"] is None else f"{text}, {since(one['Since'])}"
+def _headline(problem: dict[str, Json]) -> str:
+    subject = subject_label(problem["Subject"], problem["Name"])
+    text = f"{subject}: {problem['Text']}" if subject else problem["Text"]
+    if problem.get("Changes"):
+        text = f"{text}, {problem['Changes']} times"
+    return text if problem["Since"] is None else f"{text}, {since(problem['Since'])}"

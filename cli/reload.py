@@ -4,7 +4,7 @@ from typing import Final
 
 from cli.client import CLIENT, Client, failing
 from cli.flags import command
-from cli.output import say
+from cli.output import echo
 
 _SECTIONS: Final = (
     ("Changed:", "Applied"),
@@ -23,7 +23,7 @@ def reload(args: tuple[str, ...], client: Client = CLIENT) -> None:
     with failing("Error reloading"):
         # A Consul agent responds without a report.
         report = client.send("PUT", "/v1/agent/reload", [("report", "1")]) or {}
-    say("Configuration reload triggered")
+    echo("Configuration reload triggered")
     for title, key in _SECTIONS:
         if lines := report.get(key):
-            say("\n".join(["", title, *(f"    {line}" for line in lines)]))
+            echo("\n".join(["", title, *(f"    {line}" for line in lines)]))

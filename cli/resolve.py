@@ -7,10 +7,10 @@ from ipaddress import ip_address
 from typing import TYPE_CHECKING, Final
 from urllib.parse import urlsplit
 
-from cli.client import CLIENT, Client, Json, agent_itself, failing
+from cli.client import CLIENT, Client, Json, failing, get_agent_self
 from cli.errors import CommandError
 from cli.flags import command
-from cli.output import say
+from cli.output import echo
 from cli.tables import FORMAT, show, table
 from dnsserver import DnsConfig, NodeAnswer, ServiceAnswer
 from dnsserver.labels import encode_name, split_labels
@@ -52,7 +52,7 @@ def resolve(args: tuple[str, ...], client: Client = CLIENT, as_json: bool = FORM
     """
     if not 1 <= len(args) <= 2:
         raise CommandError("Expected a name, optionally followed by a record type")
-    agent = agent_itself(client)
+    agent = get_agent_self(client)
     settings = agent["DebugConfig"]
     name, type_ = _question(args, settings["DNSDomain"])
     host, port = _dns_address(settings["DNSAddrs"], client.host)
@@ -81,7 +81,7 @@ def resolve(args: tuple[str, ...], client: Client = CLIENT, as_json: bool = FORM
         ],
         "Notes": list(_notes(parsed_name, instances, status, settings)),
     }  # fmt: skip
-    show(found, lambda found: say("\n".join(_report_lines(found))), as_json=as_json)
+    show(found, lambda found: echo("\n".join(_report_lines(found))), as_json=as_json)
 
 
 def _question(args: Sequence[str], domain: str) -> tuple[str, str]:
@@ -158,13 +158,13 @@ def _parse_query_name(name: str, type_: int, settings: Json) -> Name | None:
 
 
 def _instances(
-    client: Client, asked: ServiceName, type_: int, only_passing: bool
+    client: Client, service_name: ServiceName, type_: int, only_passing: bool
 ) -> list[Instance]:
-    query = [("dc", asked.datacenter)] if asked.datacenter else []
-    kind = "connect" if asked.service.startswith(CONNECT) else "service"
-    name = asked.service.removeprefix(CONNECT)
+    query = [("dc", service_name.datacenter)] if service_name.datacenter else []
+    kind = "connect" if service_name.service.startswith(CONNECT) else "service"
+    name = service_name.service.removeprefix(CONNECT)
     entries = client.get(f"/v1/health/{kind}/{path_segment(name)}", query)
-    found = [_instance(entry, asked.tag, type_, only_passing) for entry in entries]
+    found = [_instance(entry, service_name.tag, type_, only_passing) for entry in entries]
     return sorted(
         found, key=lambda instance: (bool(instance.reasons), instance.node, instance.service_id)
     )
@@ -226,11 +226,11 @@ def _has_address(node: Json, service: Json, type_: int) -> bool:
 
 
 def _notes(
-    asked: Name | None, instances: Sequence[Instance], status: str, settings: Json
+    parsed_name: Name | None, instances: Sequence[Instance], status: str, settings: Json
 ) -> Iterator[str]:
     """Yield additional explanations of the DNS response, such as why it is empty."""
     answered = sum(not instance.reasons for instance in instances)
-    match asked:
+    match parsed_name:
         case None if status == "REFUSED":
             yield "The name is outside the agent's domains, and no recursors are configured."
         case ServiceName(service) if not instances:

@@ -3,7 +3,7 @@
 from cli.client import CLIENT, Client, Json, failing
 from cli.errors import CommandError, FlagError
 from cli.flags import command, flag
-from cli.output import say
+from cli.output import echo
 from gossip.serf.vivaldi import distance_s
 from gossip.wire.messages import Coordinate
 
@@ -31,7 +31,7 @@ def rtt(
     first, second = (coordinates[name] for name in names)
     milliseconds = 1000.0 * distance_s(first, second)
     pool = "WAN" if wan else "LAN"
-    say(
+    echo(
         f"Estimated {names[0]} <-> {names[1]} rtt: {milliseconds:.3f} ms (using {pool} coordinates)"
     )
 

@@ -5,12 +5,12 @@ from contextlib import ExitStack
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
-from cli.client import READER, Client, failing, refuse_elsewhere
+from cli.client import READER, Client, failing, require_local_datacenter
 from cli.errors import ApiError, CommandError
 from cli.flags import flag, key_value_pairs, reject_empty
 from cli.groups import LazyGroup
 from cli.inputs import read_stdin
-from cli.output import say
+from cli.output import echo
 from svcmesh.lib.golang.urls import path_segment
 
 if TYPE_CHECKING:
@@ -46,7 +46,7 @@ def register(
         raise CommandError("Service registration requires at least one argument or flags.")
     if args and any((address, id, meta, name, port, tag, tagged_address)):
         raise CommandError("Service registration requires arguments or -id, not both.")
-    refuse_elsewhere(client)
+    require_local_datacenter(client)
     bodies: list[tuple[str, dict[str, object]]]
     if args:
         bodies = [(definition.name, _body(definition)) for definition in _load(args)]
@@ -68,7 +68,7 @@ def register(
     for service, body in bodies:
         with failing(f'Error registering service "{service}"'):
             client.send("PUT", "/v1/agent/service/register", body=body)
-        say(f"Registered service: {service}")
+        echo(f"Registered service: {service}")
 
 
 @services.subcommand("Deregister services from an agent", arguments="[FILE...]")
@@ -91,9 +91,9 @@ def deregister(
             raise CommandError("-node requires -id.")
         with failing(f'Error deregistering service "{id}"'):
             client.send("PUT", f"/v1/node/deregister/{path_segment(node)}", [("service", id)])
-        say(f"Deregistered service: {id} on {node}")
+        echo(f"Deregistered service: {id} on {node}")
         return
-    refuse_elsewhere(client)
+    require_local_datacenter(client)
     ids = [definition.id for definition in _load(args)] if args else [str(id)]
     for service_id in ids:
         _deregister(client, service_id)
@@ -105,12 +105,12 @@ def _deregister(client: Client, service_id: str) -> None:
     other_nodes = _other_nodes_with(client, escaped, service_id)
     with failing(f'Error deregistering service "{service_id}"'):
         client.send("PUT", f"/v1/agent/service/deregister/{escaped}")
-    say(f"Deregistered service: {service_id}")
+    echo(f"Deregistered service: {service_id}")
     if other_nodes:
         # Consul's CLI reports success without this hint.
         nodes = ", ".join(other_nodes)
         text = f"This agent had no such service, but it exists on {nodes}: add -node=NAME."
-        say(text, err=True)
+        echo(text, err=True)
 
 
 def _other_nodes_with(client: Client, escaped: str, service_id: str) -> list[str]:
@@ -142,7 +142,7 @@ def _load(files: tuple[str, ...]) -> "tuple[ServiceDefinition, ...]":
             )
             raise CommandError(f"Error: {text}") from None
     if not found:
-        say(f"No service is defined in {' '.join(files)}", err=True)
+        echo(f"No service is defined in {' '.join(files)}", err=True)
     return found
 
 

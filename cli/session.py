@@ -9,7 +9,7 @@ from cli.client import READER, Client, Json, failing
 from cli.errors import CommandError
 from cli.flags import flag, only_argument
 from cli.groups import LazyGroup
-from cli.output import say
+from cli.output import echo
 from cli.tables import FORMAT, print_table, show
 from svcmesh.lib.golang.formats import duration_string
 from svcmesh.lib.golang.urls import path_segment
@@ -56,7 +56,7 @@ def create(
     if check or ttl:
         body["NodeChecks"] = list(check)
     created = _send("create", client, "creating", body)
-    say(created["ID"])
+    echo(created["ID"])
 
 
 @session.subcommand("Destroy a session and release its locks", arguments="ID")
@@ -64,7 +64,7 @@ def destroy(args: tuple[str, ...], client: Client = READER) -> None:
     """Destroy a session, releasing or deleting its keys. A missing session is not an error."""
     session_id = only_argument(args, "ID")
     _send(f"destroy/{path_segment(session_id)}", client, "destroying")
-    say(f"Success! Destroyed session: {session_id}")
+    echo(f"Success! Destroyed session: {session_id}")
 
 
 @session.subcommand("Renew a session's TTL", arguments="ID")
@@ -72,7 +72,7 @@ def renew(args: tuple[str, ...], client: Client = READER) -> None:
     """Renew a session, resetting its TTL."""
     session_id = only_argument(args, "ID")
     _send(f"renew/{path_segment(session_id)}", client, "renewing")
-    say(f"Success! Renewed session: {session_id}")
+    echo(f"Success! Renewed session: {session_id}")
 
 
 @session.subcommand("Show a session", arguments="ID")
@@ -96,19 +96,19 @@ def list_(
     show(found, _print_all, as_json=as_json)
 
 
-def _print(one: dict[str, Json]) -> None:
+def _print(entry: dict[str, Json]) -> None:
     for label, value in (
-        ("ID", one["ID"]),
-        ("Name", one["Name"] or NONE),
-        ("Node", one["Node"]),
-        ("TTL", one["TTL"] or NONE),
-        ("Behavior", one["Behavior"]),
-        ("LockDelay", duration_string(one["LockDelay"] / 1e9)),
-        ("Checks", ", ".join(_checks(one)) or NONE),
-        ("CreateIndex", str(one["CreateIndex"])),
-        ("ModifyIndex", str(one["ModifyIndex"])),
+        ("ID", entry["ID"]),
+        ("Name", entry["Name"] or NONE),
+        ("Node", entry["Node"]),
+        ("TTL", entry["TTL"] or NONE),
+        ("Behavior", entry["Behavior"]),
+        ("LockDelay", duration_string(entry["LockDelay"] / 1e9)),
+        ("Checks", ", ".join(_checks(entry)) or NONE),
+        ("CreateIndex", str(entry["CreateIndex"])),
+        ("ModifyIndex", str(entry["ModifyIndex"])),
     ):
-        say(f"{label:<13}{value}")
+        echo(f"{label:<13}{value}")
 
 
 def _print_all(found: list[dict[str, Json]]) -> None:
@@ -135,6 +135,6 @@ def _get(path: str, client: Client) -> Json:
         return client.get(f"/v1/session/{path}")
 
 
-def _send(path: str, client: Client, what: str, body: "dict[str, object] | str" = "") -> Json:
-    with failing(f"Error {what} session"):
+def _send(path: str, client: Client, action: str, body: "dict[str, object] | str" = "") -> Json:
+    with failing(f"Error {action} session"):
         return client.send("PUT", f"/v1/session/{path}", body=body)

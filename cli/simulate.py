@@ -10,9 +10,9 @@ from typing import TYPE_CHECKING, Final
 
 from cli.errors import CommandError
 from cli.flags import command, flag
-from cli.output import say
+from cli.output import echo
 from cli.tables import FORMAT, pretty_json, print_json, print_table
-from svcmesh.lib.phrases import counted
+from svcmesh.lib.phrases import format_count
 
 if TYPE_CHECKING:
     from svcmesh.simulate.results import RunSummary
@@ -123,22 +123,22 @@ def _make_directory(path: str) -> Path:
     return directory
 
 
-def _write(folder: Path, runs: "list[Run]") -> None:
-    from svcmesh.simulate.plots import pictures
+def _write(directory: Path, runs: "list[Run]") -> None:
+    from svcmesh.simulate.plots import render_charts
     from svcmesh.simulate.results import to_json
 
-    texts = {"results.json": pretty_json(to_json(runs)) + "\n", **pictures(runs)}
+    texts = {"results.json": pretty_json(to_json(runs)) + "\n", **render_charts(runs)}
     for name, text in texts.items():
         try:
-            (folder / name).write_text(text, encoding="utf-8")
+            (directory / name).write_text(text, encoding="utf-8")
         except OSError as error:
             raise CommandError(f"-out: {error.filename}: {error.strerror}") from None
 
 
 def _report(scenario: "Scenario", summary: "RunSummary") -> None:
-    say(f"{scenario.name}: {scenario.description or 'custom scenario'}")
+    echo(f"{scenario.name}: {scenario.description or 'custom scenario'}")
     size = f"{scenario.members} members, {scenario.duration_s:g} s"
-    say(f"{size}, {counted(len(scenario.seeds), 'run')}, {summary.handled:,} events\n")
+    echo(f"{size}, {format_count(len(scenario.seeds), 'run')}, {summary.handled:,} events\n")
     converged = [_seconds(after) for after in summary.converged_after_s]
     rows = [
         ("failures reported for stopped members", str(summary.detections)),
@@ -169,7 +169,7 @@ def _report(scenario: "Scenario", summary: "RunSummary") -> None:
         latencies.append(("catalog change at the last agent", catalog.last_agent))
     measured = [(name, each) for name, each in latencies if each.count]
     if measured:
-        say()
+        echo()
         print_table(
             ("Latency", "Count", "Median", "99 %", "99.9 %", "Most"),
             [
@@ -178,9 +178,9 @@ def _report(scenario: "Scenario", summary: "RunSummary") -> None:
             ],
         )
     if summary.violations:
-        say("\nUnmet expectations:")
+        echo("\nUnmet expectations:")
         for violation in summary.violations:
-            say(f"  {violation}")
+            echo(f"  {violation}")
 
 
 def _seconds(value: float | None) -> str:

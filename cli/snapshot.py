@@ -10,7 +10,7 @@ from cli.client import READER, Client
 from cli.errors import ApiError, CommandError, FlagError
 from cli.flags import flag, only_argument
 from cli.groups import Lazy, LazyGroup
-from cli.output import say
+from cli.output import echo
 from svcmesh.lib.golang.formats import os_reason
 
 PATH: Final = "/v1/snapshot"
@@ -32,7 +32,7 @@ def save(args: tuple[str, ...], client: Client = READER) -> None:
     snapshot is verified before it replaces an existing file.
     """
     index = save_archive(client, only_argument(args, "FILE"))
-    say(f"Saved and verified snapshot to index {index}")
+    echo(f"Saved and verified snapshot to index {index}")
 
 
 def save_archive(client: Client, name: str) -> int:
@@ -89,7 +89,7 @@ def restore(
     which of its records svcmesh does not support.
     """
     # Lazy import: other commands do not need it.
-    from svcmesh.store.forwarding.archive import is_consuls_untrusted
+    from svcmesh.store.forwarding.archive import is_consul_snapshot_untrusted
 
     name = only_argument(args, "FILE")
     try:
@@ -97,7 +97,7 @@ def restore(
             if not Path(name).is_file():
                 # The upload needs the size in advance, and a device may never end.
                 raise CommandError(f"Error opening snapshot file: {name} is not a regular file")
-            is_from_consul = is_consuls_untrusted(file)
+            is_from_consul = is_consul_snapshot_untrusted(file)
             if skip and not is_from_consul:
                 raise FlagError("-skip applies only to Consul snapshots, and this is not one")
             before = _tokens(client)
@@ -107,7 +107,7 @@ def restore(
         raise CommandError(f"Error restoring snapshot: {error}") from None
     except OSError as error:
         raise _cannot_open(name, error) from None
-    say(f"Restored snapshot\n{notes}".rstrip())
+    echo(f"Restored snapshot\n{notes}".rstrip())
     if before is not None:
         after = _tokens(client)
         # The tokens in a Consul snapshot are new to this cluster, not revoked.
@@ -124,7 +124,7 @@ def _tokens(client: Client) -> dict[str, str] | None:
 
 def _show_revived_tokens(before: Mapping[str, str], after: Mapping[str, str] | None) -> None:
     if after is None:
-        say(
+        echo(
             "The snapshot's tokens are now in effect, and yours is not among them. Use a "
             "management token from when it was saved. If you have none, `svcmesh acl bootstrap` "
             "explains how to create one"
@@ -132,7 +132,7 @@ def _show_revived_tokens(before: Mapping[str, str], after: Mapping[str, str] | N
         return
     for accessor in sorted(after.keys() - before.keys()):
         description = f" ({after[accessor]})" if after[accessor] else ""
-        say(f"Token {accessor}{description} had been revoked and is now valid again")
+        echo(f"Token {accessor}{description} had been revoked and is now valid again")
 
 
 @snapshot.subcommand("Show the contents of a snapshot file", arguments="FILE")
@@ -146,7 +146,7 @@ def inspect(args: tuple[str, ...]) -> None:
     try:
         with Path(name).open("rb") as file, read_archive_untrusted(file) as archive:
             meta = archive.meta
-            if meta.is_ours:
+            if meta.is_svcmesh:
                 counts = count_state(archive.state())
             else:
                 from svcmesh.migration.snapshot.inspection import count_untrusted
@@ -163,21 +163,21 @@ def inspect(args: tuple[str, ...]) -> None:
         ("ID", meta.id), ("Size", meta.size_bytes), ("Index", meta.index), ("Term", meta.term),
         ("Version", meta.version),
     ):  # fmt: skip
-        say(f"{label:<13}{value}")
-    say()
+        echo(f"{label:<13}{value}")
+    echo()
     if counts:
         _show_counts(counts)
     if omitted:
-        say(f"\nNot supported by svcmesh and omitted on restore: {', '.join(omitted)}")
+        echo(f"\nNot supported by svcmesh and omitted on restore: {', '.join(omitted)}")
     for note in notes:
-        say(f"\n{note[0].upper()}{note[1:]}")
+        echo(f"\n{note[0].upper()}{note[1:]}")
 
 
 def _show_counts(counts: Sequence[tuple[str, int, int]]) -> None:
     width = max(len(kind) for kind, _, _ in counts) + 2
-    say(f"{'Type':<{width}}{'Count':>9}{'Bytes':>13}")
+    echo(f"{'Type':<{width}}{'Count':>9}{'Bytes':>13}")
     for kind, count, size_bytes in counts:
-        say(f"{kind:<{width}}{count:>9}{size_bytes:>13}")
+        echo(f"{kind:<{width}}{count:>9}{size_bytes:>13}")
 
 
 def _cannot_open(name: str, error: OSError) -> CommandError:

@@ -16,9 +16,9 @@ from cli.backup_directory import BackupDirectory
 from cli.client import ACCESS, Client
 from cli.errors import CommandError, FlagError
 from cli.flags import command, flag
-from cli.output import say
+from cli.output import echo
 from cli.snapshot import save_archive
-from cli.subprocesses import ENDING_SIGNALS, GRACE_S, how_ended
+from cli.subprocesses import GRACE_S, TERMINATING_SIGNALS, describe_exit
 from svcmesh.client.asynchronous import AsyncClient
 from svcmesh.client.errors import ClientError
 from svcmesh.client.instances import HealthStatus
@@ -26,7 +26,7 @@ from svcmesh.client.lock_lease import LockConfig
 from svcmesh.client.registrations import Registration, ServiceRegistration
 from svcmesh.diagnostics.detectors.backups import SERVICE
 from svcmesh.lib.golang.formats import os_reason
-from svcmesh.lib.loop.children import running
+from svcmesh.lib.loop.children import managed_child
 from svcmesh.net.api_connection import ApiConnection
 
 LOCK_KEY: Final = "svcmesh-snapshot/lock"
@@ -99,7 +99,7 @@ ReportStatus = Callable[[str, bool], Awaitable[None]]
 async def _run(job: Job, key: str, service: str, access: ApiConnection) -> None:
     main = asyncio.current_task()
     assert main is not None
-    for number in ENDING_SIGNALS:
+    for number in TERMINATING_SIGNALS:
         asyncio.get_running_loop().add_signal_handler(number, main.cancel)
     async with AsyncClient(access) as client, AsyncExitStack() as stack:
         report: ReportStatus = _ignore_status
@@ -116,12 +116,12 @@ async def _run(job: Job, key: str, service: str, access: ApiConnection) -> None:
             try:
                 async with client.lock(key, config=LockConfig(name="snapshot agent")) as lock:
                     waiting.cancel()
-                    say(f"Saving a snapshot every {job.interval_s:g} s to {job.directory.path}")
-                    await save_in_turn(job, Client(access), lock.lost, report)
+                    echo(f"Saving a snapshot every {job.interval_s:g} s to {job.directory.path}")
+                    await save_periodically(job, Client(access), lock.lost, report)
             except ClientError as error:
                 waiting.cancel()
                 text = f"Error holding the lock {key}: {error}"
-                say(text, err=True)
+                echo(text, err=True)
                 await report(text, False)
                 await asyncio.sleep(RETRY_S)
 
@@ -140,7 +140,7 @@ async def _set_check_status(health: ServiceRegistration, text: str, is_passing: 
     await health.set_status(HealthStatus.PASSING if is_passing else HealthStatus.CRITICAL, text)
 
 
-async def save_in_turn(
+async def save_periodically(
     job: Job, client: Client, lost: asyncio.Event, report: ReportStatus = _ignore_status
 ) -> None:
     """Save a backup every interval until `lost` signals that the lock is lost."""
@@ -169,7 +169,7 @@ async def save_in_turn(
             await report(prune_error or f"saved {unsent}", not prune_error)
             unsent, pause_s = None, max(0.0, due_at - time.monotonic())
         except CommandError as error:
-            say(error.text, err=True)
+            echo(error.text, err=True)
             await report(error.text, False)
             pause_s = min(job.interval_s, RETRY_S)
         finally:
@@ -181,7 +181,7 @@ async def _report_overdue(job: Job, report: ReportStatus) -> None:
     limit_s = max(job.interval_s, OVERDUE_S_MIN)
     await asyncio.sleep(limit_s)
     text = f"Error: saving the backup or running the command has taken more than {limit_s:g} s"
-    say(text, err=True)
+    echo(text, err=True)
     await report(text, False)
 
 
@@ -194,7 +194,7 @@ def _save(job: Job, client: Client) -> Path:
 
     def save(name: str) -> None:
         index = save_archive(client, name)
-        say(f"Saved {name}, index {index}")
+        echo(f"Saved {name}, index {index}")
 
     try:
         return job.directory.add(save)
@@ -208,7 +208,7 @@ def _prune(job: Job, newest: Path) -> str:
         job.directory.rotate(newest, job.retained)
     except OSError as error:
         text = f"Error rotating backups: {error.filename or newest.parent}: {os_reason(error)}"
-        say(text, err=True)
+        echo(text, err=True)
         return text
     return ""
 
@@ -222,7 +222,7 @@ async def _run_command(job: Job, file: Path) -> None:
     if job.command:
         timeout_s = max(job.interval_s, COMMAND_TIMEOUT_S)
         try:
-            async with running([*job.command, str(file)], grace_s=GRACE_S) as child:
+            async with managed_child([*job.command, str(file)], grace_s=GRACE_S) as child:
                 status = await asyncio.wait_for(child.wait(), timeout_s)
         except TimeoutError:
             text = f"Error running {job.command[0]}: killed after {timeout_s:g} s"
@@ -230,4 +230,4 @@ async def _run_command(job: Job, file: Path) -> None:
         except (OSError, ValueError) as error:
             raise CommandError(f"Error running {job.command[0]}: {error}") from error
         if status:
-            raise CommandError(f"Error running {job.command[0]}: {how_ended(status)}")
+            raise CommandError(f"Error running {job.command[0]}: {describe_exit(status)}")

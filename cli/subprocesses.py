@@ -10,7 +10,7 @@ from svcmesh.lib.golang.formats import os_reason
 GRACE_S: Final = 5.0
 """Time between SIGTERM and SIGKILL when terminating a child."""
 
-ENDING_SIGNALS: Final = (
+TERMINATING_SIGNALS: Final = (
     signal.SIGHUP,
     signal.SIGINT,
     signal.SIGQUIT,
@@ -30,11 +30,11 @@ def child_command(args: Sequence[str], *, by_shell: bool) -> list[str]:
 def start_failure(command: Sequence[str], error: OSError) -> str:
     """Return the error message for a child process that could not be started."""
     is_missing = isinstance(error, FileNotFoundError)
-    why = "executable file not found in $PATH" if is_missing else os_reason(error)
-    return f'Error starting handler: exec: "{command[0]}": {why}'
+    reason = "executable file not found in $PATH" if is_missing else os_reason(error)
+    return f'Error starting handler: exec: "{command[0]}": {reason}'
 
 
-def how_ended(status: int) -> str:
+def describe_exit(status: int) -> str:
     """Format a return code as Go does: `exit status 1` or `signal: killed`."""
     if status >= 0:
         return f"exit status {status}"

@@ -8,8 +8,8 @@ from typing import Any, Final
 
 from cli.errors import CommandError
 from cli.flags import Flag
-from cli.output import hand_over, say
-from svcmesh.lib.phrases import harmless
+from cli.output import echo, print_raw
+from svcmesh.lib.phrases import replace_unprintable
 
 FORMATS: Final = ("pretty", "json")
 
@@ -22,7 +22,7 @@ STYLES: Final = {
 
 def table(header: Sequence[str], rows: Sequence[Sequence[str]]) -> str:
     """Return columns separated by two spaces. The last column is not padded."""
-    lines = [header, *([harmless(cell, keep="") for cell in row] for row in rows)]
+    lines = [header, *([replace_unprintable(cell, keep="") for cell in row] for row in rows)]
     widths = [max(len(line[column]) for line in lines) for column in range(len(header) - 1)]
     return "\n".join(
         "  ".join([*(cell.ljust(w) for cell, w in zip(line, widths, strict=False)), line[-1]])
@@ -33,7 +33,7 @@ def table(header: Sequence[str], rows: Sequence[Sequence[str]]) -> str:
 def print_table(header: Sequence[str], rows: Sequence[Sequence[str]]) -> None:
     """Print a table, in color on a terminal and as plain columns otherwise."""
     if not sys.stdout.isatty() or os.environ.get("TERM") == "dumb":
-        say(table(header, rows))
+        echo(table(header, rows))
         return
     # Lazy import: rich would double the startup time, and is only needed on a terminal.
     from rich.console import Console
@@ -44,7 +44,9 @@ def print_table(header: Sequence[str], rows: Sequence[Sequence[str]]) -> None:
     for name in header:
         grid.add_column(name, overflow="fold")
     for row in rows:
-        grid.add_row(*(Text(harmless(cell, keep=""), style=STYLES.get(cell, "")) for cell in row))
+        grid.add_row(
+            *(Text(replace_unprintable(cell, keep=""), style=STYLES.get(cell, "")) for cell in row)
+        )
     Console(highlight=False).print(grid)
 
 
@@ -75,7 +77,7 @@ def pretty_json(value: object, *, indent: int | str = 4) -> str:
 def print_json(value: object, *, indent: int | str = 4) -> None:
     """Print `value` as indented JSON."""
     # Bytes that are not valid UTF-8 become JSON escapes, which every parser accepts.
-    hand_over(pretty_json(value, indent=indent).encode(errors="backslashreplace"))
+    print_raw(pretty_json(value, indent=indent).encode(errors="backslashreplace"))
 
 
 def show(found: object, print_pretty: Callable[[Any], None], *, as_json: bool) -> None:

@@ -7,7 +7,7 @@ from pathlib import Path
 from cli.client import ACCESS
 from cli.errors import CommandError, FlagError
 from cli.flags import command, flag
-from cli.subprocesses import ENDING_SIGNALS
+from cli.subprocesses import TERMINATING_SIGNALS
 from svcmesh.errors import SvcmeshError
 from svcmesh.net.api_connection import ApiConnection
 
@@ -80,7 +80,7 @@ async def _run(
 
     main = asyncio.current_task()
     assert main is not None
-    for number in ENDING_SIGNALS:
+    for number in TERMINATING_SIGNALS:
         asyncio.get_running_loop().add_signal_handler(number, main.cancel)
     jobs = []
     for text in texts:

@@ -6,14 +6,14 @@ from typing import Final
 _UNITS: Final = ((86400, "d"), (3600, "h"), (60, "m"), (1, "s"))
 
 
-def read_instant(text: str) -> datetime:
+def parse_timestamp(text: str) -> datetime:
     """Parse an RFC 3339 timestamp from the API, and convert it to local time."""
     return datetime.fromisoformat(text).astimezone()
 
 
 def age_s(text: str, *, now: datetime | None = None) -> float:
     """Return the seconds elapsed since the timestamp `text`."""
-    return ((now or datetime.now(UTC)) - read_instant(text)) / timedelta(seconds=1)
+    return ((now or datetime.now(UTC)) - parse_timestamp(text)) / timedelta(seconds=1)
 
 
 def age(text: str, *, now: datetime | None = None) -> str:
@@ -29,7 +29,7 @@ def age(text: str, *, now: datetime | None = None) -> str:
 
 def since(text: str, *, now: datetime | None = None) -> str:
     """Format a timestamp as `since 12:03:11, 2m5s ago`, adding the date unless it is today."""
-    at = read_instant(text)
+    at = parse_timestamp(text)
     today = (now or datetime.now(UTC)).astimezone(at.tzinfo).date()
     shown = f"{at:%H:%M:%S}" if at.date() == today else f"{at:%Y-%m-%d %H:%M:%S}"
     return f"since {shown}, {age(text, now=now)} ago"

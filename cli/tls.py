@@ -11,11 +11,11 @@ from cli.errors import CommandError
 from cli.flags import flag
 from cli.groups import Lazy, LazyGroup
 from cli.inputs import read_file
-from cli.output import say
+from cli.output import echo
 from svcmesh.lib.files import CREDENTIAL_FILE
 
 if TYPE_CHECKING:
-    from svcmesh.net.tls.certificates import Pair, Purpose
+    from svcmesh.net.tls.certificates import CertificatePair, Purpose
 
 DOMAIN: Final = "consul"
 """Consul's default. Agents accept names in `domain` and in `alt_domain`, which is `consul.`."""
@@ -65,14 +65,14 @@ def create_authority(
 
     Anyone with the CA key can issue server certificates. Do not store it on hosts that run agents.
     """
-    from svcmesh.net.tls.certificates import LOCALHOST, make_authority
+    from svcmesh.net.tls.certificates import LOCALHOST, create_ca
 
     certificate, key = (Path(name.format(domain)) for name in (CA, CA_KEY))
     for path in (certificate, key):
         if os.path.exists(path):
             raise CommandError(f"{path} already exists.")
     permitted = (*additional_name_constraint, domain, LOCALHOST) if name_constraint else ()
-    pair = make_authority(days=days, permitted=permitted)
+    pair = create_ca(days=days, permitted=permitted)
     _save(pair, certificate, key)
 
 
@@ -101,10 +101,10 @@ def create_certificate(
     """
     from svcmesh.net.tls.certificates import (
         CertificateError,
-        Pair,
+        CertificatePair,
         Purpose,
         Subject,
-        make_certificate,
+        issue_certificate,
         parse_address,
     )
 
@@ -117,13 +117,13 @@ def create_certificate(
         raise CommandError("-node requires -server")
     ca_path = Path(ca or CA.format(domain))
     key_path = Path(key or CA_KEY.format(domain))
-    authority = Pair(
+    authority = CertificatePair(
         read_file(ca_path, failure="Error reading CA: ", limit=CREDENTIAL_FILE),
         read_file(key_path, failure="Error reading CA key: ", limit=CREDENTIAL_FILE),
     )
     if purpose is Purpose.SERVER:
-        say(SERVER_WARNING)
-    say(f"==> Using {ca_path} and {key_path}")
+        echo(SERVER_WARNING)
+    echo(f"==> Using {ca_path} and {key_path}")
     try:
         subject = Subject(
             purpose=purpose,
@@ -133,7 +133,7 @@ def create_certificate(
             dns_names=additional_dnsname,
             addresses=tuple(map(parse_address, additional_ipaddress)),
         )
-        pair = make_certificate(authority, subject, days=days)
+        pair = issue_certificate(authority, subject, days=days)
     except CertificateError as error:
         raise CommandError(str(error)) from None
     _save(pair, *_unused_paths(purpose, dc, domain))
@@ -149,7 +149,7 @@ def _unused_paths(purpose: "Purpose", dc: str, domain: str) -> tuple[Path, Path]
         number += 1
 
 
-def _save(pair: "Pair", certificate: Path, key: Path) -> None:
+def _save(pair: "CertificatePair", certificate: Path, key: Path) -> None:
     for path, content, mode in (
         (certificate, pair.certificate, CERTIFICATE_MODE),
         (key, pair.key, KEY_MODE),
@@ -160,4 +160,4 @@ def _save(pair: "Pair", certificate: Path, key: Path) -> None:
                 file.write(content)
         except OSError as error:
             raise CommandError(f"{path}: {error.strerror}") from None
-        say(f"==> Saved {path}")
+        echo(f"==> Saved {path}")

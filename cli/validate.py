@@ -5,7 +5,7 @@ from typing import Final
 
 from cli.errors import CommandError
 from cli.flags import command, flag
-from cli.output import say
+from cli.output import echo
 
 EXPIRED_STATUS: Final = 2
 
@@ -40,7 +40,7 @@ def validate(
     except ConfigError as error:
         raise CommandError(f"Config validation failed: {error}") from None
     for warning in config.warnings:
-        say(warning, err=True)
+        echo(warning, err=True)
     now = datetime.now(UTC)
     if expired := [
         certificate.path for certificate in certificates if certificate.expires_utc <= now
@@ -48,4 +48,4 @@ def validate(
         text = f"The agent would start, but peers would reject it. Expired: {', '.join(expired)}"
         raise CommandError(text, status=EXPIRED_STATUS)
     if not quiet:
-        say("Configuration is valid!")
+        echo("Configuration is valid!")

@@ -2,7 +2,7 @@
 
 from cli.errors import CommandError
 from cli.flags import command, flag
-from cli.output import say
+from cli.output import echo
 from svcmesh import __version__
 from svcmesh.revision import revision
 
@@ -24,12 +24,12 @@ def version(
             "Prerelease": "",
             "RPC": {"Default": 2, "Min": 2, "Max": 3},
         }
-        say(json.dumps(about, indent=3))
+        echo(json.dumps(about, indent=3))
         return
-    say(f"svcmesh v{__version__}")
+    echo(f"svcmesh v{__version__}")
     if revision():
-        say(f"Revision {revision()}")
-    say(
+        echo(f"Revision {revision()}")
+    echo(
         "Protocol 2 spoken by default, understands 2 to 3 (agent will automatically use protocol "
         ">2 when speaking to compatible agents)"
     )

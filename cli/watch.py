@@ -10,16 +10,27 @@ from datetime import UTC, datetime
 from types import FrameType
 from typing import Final, NoReturn
 
-from cli.client import READER, Client, Json, NotBuiltError, NotFoundError, agent_itself
+from cli.client import READER, Client, Json, NotFoundError, UnsupportedError, get_agent_self
 from cli.errors import ApiError, CommandError, FlagError
 from cli.flags import command, flag
-from cli.output import say
-from cli.subprocesses import ENDING_SIGNALS, GRACE_S, child_command, how_ended, start_failure
+from cli.output import echo
+from cli.subprocesses import (
+    GRACE_S,
+    TERMINATING_SIGNALS,
+    child_command,
+    describe_exit,
+    start_failure,
+)
 from cli.tables import compact_json, print_json
 from svcmesh.errors import ConfigError
 from svcmesh.lib.golang.formats import duration_string, parse_bool
-from svcmesh.lib.loop.child_reaper import guard, release
-from svcmesh.services.definitions.watches import Parameters, WatchRequest, events_after, question
+from svcmesh.lib.loop.child_reaper import register_child, unregister_child
+from svcmesh.services.definitions.watches import (
+    Parameters,
+    WatchRequest,
+    events_after,
+    watch_request,
+)
 
 RETRY_S: Final = 5.0
 RETRY_S_MAX: Final = 180.0
@@ -66,30 +77,30 @@ def watch(
         "passingonly": _flag(passingonly),
     }  # fmt: skip
     try:
-        request = question(
+        request = watch_request(
             type, Parameters({k: v for k, v in given.items() if v not in (None, "", ())})
         )
     except ConfigError as error:
         raise CommandError(str(error)) from None
-    agent_itself(client)
+    get_agent_self(client)
     child = _Child(args, by_shell=shell) if args else None
 
     def stop(number: int, frame: FrameType | None) -> NoReturn:
         if child is not None:
-            child.end()
+            child.terminate()
         # A signal is the normal way to stop a watch, so exit with 0. Do not raise SystemExit:
         # Python ignores exceptions that are raised while an object is being finalized.
         os._exit(0)
 
-    for number in ENDING_SIGNALS:
+    for number in TERMINATING_SIGNALS:
         signal.signal(number, stop)
     handle = child or _print
-    follow(client, request, handle, kind=type, sleep=time.sleep)
+    run_watch(client, request, handle, kind=type, sleep=time.sleep)
 
 
-def follow(
+def run_watch(
     client: Client,
-    asked: WatchRequest,
+    request: WatchRequest,
     handle: "Callable[[Json, int], bool]",
     *,
     kind: str,
@@ -104,8 +115,8 @@ def follow(
     is_first = True
     while True:
         try:
-            result, new_index = _blocking_query(client, asked, index)
-        except NotBuiltError as error:
+            result, new_index = _blocking_query(client, request, index)
+        except UnsupportedError as error:
             raise CommandError(f"Watch errored: {error}") from None
         except ApiError as error:
             failures += 1
@@ -116,10 +127,10 @@ def follow(
             index = 0
             continue
         failures = 0
-        if asked.is_event:
+        if request.is_event:
             result = events_after(result, index)
         # A lower index means that the agent restarted, so start over. Event indexes are unordered.
-        is_reset = new_index < index and not asked.is_event
+        is_reset = new_index < index and not request.is_event
         index, old_index = (0 if is_reset else new_index), index
         if is_first or (new_index != old_index and result != last):
             is_first, last = False, result
@@ -130,7 +141,7 @@ def follow(
             sleep(POLL_S)
 
 
-def _blocking_query(client: Client, asked: WatchRequest, index: int) -> tuple[Json, int]:
+def _blocking_query(client: Client, request: WatchRequest, index: int) -> tuple[Json, int]:
     """Return the result and its index, blocking for a change if `index` is not 0.
 
     Raises:
@@ -138,13 +149,13 @@ def _blocking_query(client: Client, asked: WatchRequest, index: int) -> tuple[Js
     """
     blocking = [("index", str(index))] if index else []
     try:
-        response = client.read(asked.path, [*asked.query, *blocking], timeout_s=QUERY_TIMEOUT_S)
+        response = client.read(request.path, [*request.query, *blocking], timeout_s=QUERY_TIMEOUT_S)
     except NotFoundError as error:
-        if not asked.path.startswith("/v1/kv/"):
+        if not request.path.startswith("/v1/kv/"):
             raise
         # A missing key is a valid result.
         return None, error.index
-    return asked.shape(response.value), response.index
+    return request.shape(response.value), response.index
 
 
 class _Child:
@@ -164,15 +175,15 @@ class _Child:
         except OSError as error:
             raise CommandError(start_failure(self._command, error)) from None
         self._group = child.pid
-        guard(-child.pid)
+        register_child(-child.pid)
         child.communicate(f"{compact_json(result)}\n".encode())
         self._group = 0
-        release(-child.pid)
+        unregister_child(-child.pid)
         if child.returncode:
-            raise CommandError(f"Error executing handler: {how_ended(child.returncode)}")
+            raise CommandError(f"Error executing handler: {describe_exit(child.returncode)}")
         return True
 
-    def end(self) -> None:
+    def terminate(self) -> None:
         """Terminate the running child and its process group. Called from a signal handler."""
         if not self._group:
             return
@@ -200,7 +211,7 @@ def _flag(passing_only: str | None) -> bool | None:
 
 def _log_failure(kind: str, error: ApiError, pause_s: float) -> None:
     now = datetime.now(UTC).strftime("%Y-%m-%dT%H:%M:%S.%f")[:-3]
-    say(
+    echo(
         f'{now}Z [ERROR] watch.watch: Watch errored: type={kind} error="{error}" '
         f"retry={duration_string(pause_s)}",
         err=True,

@@ -7,10 +7,10 @@ from typing import Final
 from cli.client import CLIENT, Client, Json, NotFoundError, failing
 from cli.errors import CommandError
 from cli.flags import command, flag
-from cli.output import say
+from cli.output import echo
 from cli.problems import problem_lines
 from cli.tables import FORMAT, print_json, show
-from cli.times import age, age_s, read_instant, since
+from cli.times import age, age_s, parse_timestamp, since
 from svcmesh.lib.golang.formats import join_host_port
 from svcmesh.lib.golang.urls import path_segment
 
@@ -53,22 +53,22 @@ def why(
     found = (
         None
         if node
-        else _fetch_explanation(client, f"service/{path_segment(args[0])}", is_last=service)
+        else _fetch_explanation(client, f"service/{path_segment(args[0])}", is_required=service)
     )
     if found is not None:
         lines = list(service_report(found))
     else:
-        found = _fetch_explanation(client, path_segment(args[0]), is_last=True)
+        found = _fetch_explanation(client, path_segment(args[0]), is_required=True)
         lines = node_report(found)
     if problems := found.get("Problems"):
         lines += ["", *problem_lines(problems)]
-    show(found, lambda _: say("\n".join(lines)), as_json=as_json)
+    show(found, lambda _: echo("\n".join(lines)), as_json=as_json)
     return None
 
 
 def _explain_connection(client: Client, source: str, destination: str, *, as_json: bool) -> int:
     """Print whether `source` may connect to `destination` and why. Return the exit code."""
-    from cli.intention import PATH, refused
+    from cli.intention import PATH, describe_denial
 
     with failing("Error retrieving the explanation"):
         query = [("source", source), ("destination", destination)]
@@ -78,23 +78,23 @@ def _explain_connection(client: Client, source: str, destination: str, *, as_jso
         print_json(found)
         return status
     intention = found["Intention"]
-    why = f"no intention {'denies' if found['Allowed'] else 'allows'} it"
+    reason = f"no intention {'denies' if found['Allowed'] else 'allows'} it"
     if intention is not None:
         pair = f"{intention['SourceName']} => {intention['DestinationName']}, {intention['Action']}"
-        why = f"intention {intention['ID']} ({pair}), {since(intention['UpdatedAt'])}"
-    say(f"{source} {'may' if found['Allowed'] else 'may not'} call {destination}: {why}")
+        reason = f"intention {intention['ID']} ({pair}), {since(intention['UpdatedAt'])}"
+    echo(f"{source} {'may' if found['Allowed'] else 'may not'} call {destination}: {reason}")
     for denial in found["Refused"]:
-        say(f"  {refused(denial)}")
+        echo(f"  {describe_denial(denial)}")
     return status
 
 
-def _fetch_explanation(client: Client, path: str, *, is_last: bool) -> Json:
+def _fetch_explanation(client: Client, path: str, *, is_required: bool) -> Json:
     """Return `/v1/agent/why/PATH`. On a 404, return None unless `is_required` is set."""
     with failing("Error retrieving the explanation"):
         try:
             return client.get(f"/v1/agent/why/{path}")
         except NotFoundError:
-            if is_last:
+            if is_required:
                 raise
     return None
 
@@ -112,7 +112,7 @@ def node_report(found: dict[str, Json]) -> list[str]:
 def _timeline(steps: list[dict[str, Json]]) -> Iterator[str]:
     day = ""
     for step in steps:
-        at = read_instant(step["At"])
+        at = parse_timestamp(step["At"])
         if f"{at:%Y-%m-%d}" != day:
             day = f"{at:%Y-%m-%d}"
             yield f"  {day}"
@@ -152,10 +152,12 @@ def service_report(found: dict[str, Json]) -> Iterator[str]:
 def _headline(instance: dict[str, Json]) -> str:
     where = join_host_port(instance["Address"], instance["Port"])
     is_named = instance["ServiceID"] != instance["Service"]
-    what = f"{instance['ServiceID']} ({instance['Service']})" if is_named else instance["Service"]
+    description = (
+        f"{instance['ServiceID']} ({instance['Service']})" if is_named else instance["Service"]
+    )
     node = f"{instance['Node']}, which has no agent," if instance["External"] else instance["Node"]
     verdict = "included in DNS" if instance["Answered"] else "excluded from DNS"
-    return f"{what} on {node} at {where}: {verdict}"
+    return f"{description} on {node} at {where}: {verdict}"
 
 
 def _describe_check(check: dict[str, Json], found: dict[str, Json]) -> str:
@@ -163,15 +165,17 @@ def _describe_check(check: dict[str, Json], found: dict[str, Json]) -> str:
     match check["Kind"]:
         case "member":
             state = "is alive" if status == "passing" else "has failed"
-            what = f"its node {state}, according to {check['SeenBy']}"
+            description = f"its node {state}, according to {check['SeenBy']}"
         case "maintenance":
             subject = "its node" if check["CheckID"] == "_node_maintenance" else "it"
-            what = f"{subject} is in maintenance"
+            description = f"{subject} is in maintenance"
         case kind:
             owner = "a check of its node" if kind == "node" else "its check"
             named = f" ({check['Name']})" if check["Name"] != check["CheckID"] else ""
-            what = f"{owner} {check['CheckID']}{named} is {status}, seen by {check['SeenBy']}"
-    return ", ".join(filter(None, (what, _since(check, found))))
+            description = (
+                f"{owner} {check['CheckID']}{named} is {status}, seen by {check['SeenBy']}"
+            )
+    return ", ".join(filter(None, (description, _since(check, found))))
 
 
 def _since(check: dict[str, Json], found: dict[str, Json]) -> str:
@@ -198,6 +202,6 @@ def is_flapping(check: dict[str, Json]) -> bool:
 def _history(check: dict[str, Json]) -> Iterator[str]:
     """Yield a check's earlier status changes, which reveal flapping."""
     for entry in check["History"][1:]:
-        at = read_instant(entry["At"])
+        at = parse_timestamp(entry["At"])
         came = f"from {entry['From']} to" if entry["From"] else "first seen"
         yield f"{_BODY}before: {at:%Y-%m-%d %H:%M:%S} {came} {entry['To'] or 'removed'}"

@@ -22,7 +22,7 @@ def pack_address(text: str) -> bytes | None:
     return packed[12:] if packed.startswith(_V4_MAPPED) else packed
 
 
-def spell_address(text: str) -> str | None:
+def normalize_address(text: str) -> str | None:
     """Return the canonical text of an IP address, or None if `text` is not an IP address.
 
     `0:0:0:0:0:0:0:1` becomes `::1` and `::ffff:10.0.0.1` becomes `10.0.0.1`, so addresses can be
@@ -84,4 +84,4 @@ def address_of_reverse(labels: tuple[bytes, ...]) -> str | None:
             text = b":".join(digits[at : at + 4] for at in range(0, 32, 4))
         case _:
             return None
-    return spell_address(text.decode("ascii", "replace"))
+    return normalize_address(text.decode("ascii", "replace"))

@@ -14,7 +14,7 @@ class DeferredResolver:
     def __init__(self) -> None:
         self._tasks: set[asyncio.Task[None]] = set()
 
-    def use(self, responder: Responder, recursors: Recursors) -> None:
+    def configure(self, responder: Responder, recursors: Recursors) -> None:
         """Set the responder and recursors, also for pending queries. Call before `finish`."""
         self._responder, self._recursors = responder, recursors
 

@@ -126,7 +126,7 @@ class ReverseAnswer:
 
 
 @runtime_checkable
-class Asking(Protocol):
+class DelegatingDirectory(Protocol):
     """Optional `Directory` methods for delegating lookups in the local datacenter.
 
     While `asks_others` is true, local nodes and services are also looked up through
@@ -144,7 +144,7 @@ class Asking(Protocol):
 
 
 @runtime_checkable
-class Filling(Protocol):
+class SyncingDirectory(Protocol):
     """Optional `Directory` method for a directory that is incomplete until its first sync."""
 
     async def ready(self) -> bool:

@@ -17,15 +17,15 @@ from dnsserver.addresses import address_of_reverse, pack_address, preferred_addr
 from dnsserver.config import DnsConfig, ServiceTtls
 from dnsserver.directory import (
     SERVER_SERVICE,
-    Asking,
+    DelegatingDirectory,
     Directory,
     DottedNames,
-    Filling,
     PendingLookup,
     QueryAnswer,
     RemoteLookupFailure,
     RemoteQuery,
     ReverseAnswer,
+    SyncingDirectory,
 )
 from dnsserver.instances import CacheValidity, NodeAnswer
 from dnsserver.labels import encode_name, label_text, split_labels
@@ -33,7 +33,7 @@ from dnsserver.message import DnsAnswer, SizeLimit
 from dnsserver.names import (
     CONNECT,
     AddressName,
-    InnerName,
+    EmptyNonTerminal,
     NodeName,
     QueryName,
     ServiceName,
@@ -42,7 +42,7 @@ from dnsserver.names import (
 )
 from dnsserver.node_records import meta_records, nameserver_records
 from dnsserver.pool import Encoding, Row, ServicePool, address_encoding, host_encoding
-from dnsserver.records import ASKED, HEADER_BYTES, Record, address_record, record
+from dnsserver.records import HEADER_BYTES, QNAME_POINTER, Record, address_record, record
 from dnsserver.service_records import Target, target_encoding, without_host
 from dnsserver.zones import Zone, Zones
 
@@ -68,14 +68,14 @@ class LookupRequest(Struct):
     name: bytes
     """The query name in wire format, in lowercase."""
     type: int
-    room: SizeLimit
+    size_limit: SizeLimit
     serial: int
     """The serial number for SOA records."""
     client: str = ""
     """The EDNS client subnet address if the query has one, otherwise the client's IP address."""
     is_ready: bool = False
     """Whether the directory has already been found ready."""
-    aliases: tuple[bytes, ...] = ()
+    cname_chain: tuple[bytes, ...] = ()
     """The CNAME targets followed so far, in lowercase."""
     fetched: dict[Hashable, Any] = field(default_factory=dict)
     """Results of the deferred fetches made for this question."""
@@ -93,7 +93,7 @@ class LookupResult(Struct):
     targets: Row[Target] | None = None
     unresolved: tuple[bytes, ...] = ()
     """Hostnames outside the served zones, to be resolved through recursors."""
-    alias_ttl_s: int | None = None
+    cname_ttl_s: int | None = None
     """TTL for the records of CNAME targets. None keeps their original TTL."""
 
 
@@ -101,7 +101,7 @@ class OutOfZone(Struct, frozen=True):
     """Marks a question that this server has no records for and must forward to a recursor."""
 
 
-class NotAtHandError(Exception):
+class FetchRequiredError(Exception):
     """The lookup cannot continue until `fetch` has been awaited. `key` identifies the data."""
 
     def __init__(self, key: Hashable, fetch: Callable[[], Awaitable[object]]) -> None:
@@ -121,27 +121,27 @@ class Lookup:
         self._zones = Zones(config)
         self._ttls = ServiceTtls(config.service_ttl_s)
         self._dotted = directory if isinstance(directory, DottedNames) else None
-        self._syncing = directory if isinstance(directory, Filling) else None
-        self._delegating = directory if isinstance(directory, Asking) else None
+        self._syncing = directory if isinstance(directory, SyncingDirectory) else None
+        self._delegating = directory if isinstance(directory, DelegatingDirectory) else None
 
-    def look_up(self, asked: LookupRequest) -> LookupResult | OutOfZone:
+    def look_up(self, request: LookupRequest) -> LookupResult | OutOfZone:
         """Resolve a question without blocking. Return `OutOfZone` if it needs a recursor.
 
         Raises:
             FetchRequiredError: Some data is not available yet. Pass the error to `fetch`.
         """
-        name = asked.name
-        zone = self._zones.of_services.get(name[1 + name[0] :])
+        name = request.name
+        zone = self._zones.by_service_suffix.get(name[1 + name[0] :])
         try:
-            if zone is not None and asked.type not in _AUTHORITY_TYPES:
+            if zone is not None and request.type not in _AUTHORITY_TYPES:
                 # Fast path for `NAME.service.DOMAIN`, by far the most common query.
-                return self._service(asked, zone, label_text(name[1 : 1 + name[0]]))
+                return self._service(request, zone, label_text(name[1 : 1 + name[0]]))
             labels = split_labels(name)
             zone = self._zones.find(labels)
             if zone is not None:
-                return self._look_up(asked, zone, labels)
+                return self._look_up(request, zone, labels)
             if labels[-1:] == (b"arpa",):
-                return self._reverse(asked, labels)
+                return self._reverse(request, labels)
         except _UnavailableError:
             return LookupResult(DnsAnswer(records.SERVFAIL))
         if self._config.has_recursors:
@@ -149,40 +149,42 @@ class Lookup:
         return LookupResult(DnsAnswer(records.REFUSED, is_authoritative=False, has_edns=False))
 
     async def fetch(
-        self, asked: LookupRequest, missing: NotAtHandError
+        self, request: LookupRequest, missing: FetchRequiredError
     ) -> LookupResult | OutOfZone:
         """Fetch the missing data and retry the lookup. Give SERVFAIL after too many fetches."""
         for _ in range(FETCHES_MAX):
-            asked.fetched[missing.key] = await missing.fetch()
+            request.fetched[missing.key] = await missing.fetch()
             try:
-                return self.look_up(asked)
-            except NotAtHandError as error:
+                return self.look_up(request)
+            except FetchRequiredError as error:
                 missing = error
         return LookupResult(DnsAnswer(records.SERVFAIL))
 
-    def _look_up(self, asked: LookupRequest, zone: Zone, labels: tuple[bytes, ...]) -> LookupResult:
-        if asked.type == records.AXFR:
+    def _look_up(
+        self, request: LookupRequest, zone: Zone, labels: tuple[bytes, ...]
+    ) -> LookupResult:
+        if request.type == records.AXFR:
             return LookupResult(DnsAnswer(records.NOTIMP))
-        if asked.type in _AUTHORITY_TYPES:
-            return self._authority(asked, zone)
-        name = parse_name(labels[: -len(zone.labels)], asked.type)
+        if request.type in _AUTHORITY_TYPES:
+            return self._authority(request, zone)
+        name = parse_name(labels[: -len(zone.labels)], request.type)
         match name:
             case None:
-                return _negative(asked, zone, records.NXDOMAIN, _ALWAYS_VALID)
+                return _negative(request, zone, records.NXDOMAIN, _ALWAYS_VALID)
             case ServiceName(service, tag, datacenter):
-                return self._service(asked, zone, service, tag, datacenter)
+                return self._service(request, zone, service, tag, datacenter)
             case NodeName():
-                return self._node(asked, zone, name)
+                return self._node(request, zone, name)
             case AddressName(packed):
                 ttl_s = self._config.node_ttl_s
-                found = [address_record(ASKED, packed, ttl_s)] if packed else []
+                found = [address_record(QNAME_POINTER, packed, ttl_s)] if packed else []
                 return LookupResult(DnsAnswer(answers=found), _ALWAYS_VALID)
             case QueryName():
-                return self._query(asked, zone, name)
+                return self._query(request, zone, name)
             case UnsupportedName():
-                return self._absent(asked, zone)
-            case InnerName(datacenter):
-                return self._empty_non_terminal(asked, zone, datacenter)
+                return self._absent(request, zone)
+            case EmptyNonTerminal(datacenter):
+                return self._empty_non_terminal(request, zone, datacenter)
             case _:
                 assert_never(name)
 
@@ -190,25 +192,25 @@ class Lookup:
 
     def _service(
         self,
-        asked: LookupRequest,
+        request: LookupRequest,
         zone: Zone,
         service: str,
         tag: str | None = None,
         datacenter: str | None = None,
     ) -> LookupResult:
         datacenter = datacenter or self._directory.datacenter
-        pool = self._pool(asked, datacenter, service, tag)
+        pool = self._pool(request, datacenter, service, tag)
         # Use the zone's SOA, as Consul does: resolvers do not forward `connect` on its own.
         uses_zone_soa = service.startswith(CONNECT)
         if pool is None:
-            return self._absent(asked, zone, is_whole=uses_zone_soa)
+            return self._absent(request, zone, uses_zone_soa=uses_zone_soa)
         stamp = pool.stamp if pool.is_complete else None
         if len(pool):
             ttl_s = self._ttls.ttl_s(service)
-            return self._instances(asked, zone, pool, datacenter, ttl_s, stamp)
+            return self._instances(request, zone, pool, datacenter, ttl_s, stamp)
         if self._is_empty_non_terminal(service, tag, datacenter):
-            return _negative(asked, zone, records.NOERROR, None)
-        return self._absent(asked, zone, stamp, datacenter, is_whole=uses_zone_soa)
+            return _negative(request, zone, records.NOERROR, None)
+        return self._absent(request, zone, stamp, datacenter, uses_zone_soa=uses_zone_soa)
 
     def _is_empty_non_terminal(self, service: str, tag: str | None, datacenter: str) -> bool:
         """Return True if this service name has no instances but longer names end in it."""
@@ -221,85 +223,88 @@ class Lookup:
         )
 
     def _empty_non_terminal(
-        self, asked: LookupRequest, zone: Zone, datacenter: str | None
+        self, request: LookupRequest, zone: Zone, datacenter: str | None
     ) -> LookupResult:
         if datacenter in (None, self._directory.datacenter):
-            return _negative(asked, zone, records.NOERROR, _ALWAYS_VALID)
+            return _negative(request, zone, records.NOERROR, _ALWAYS_VALID)
         try:
             # The name exists if the datacenter does. Every datacenter has the server service.
-            exists = self._pool(asked, datacenter, SERVER_SERVICE, None) is not None
+            exists = self._pool(request, datacenter, SERVER_SERVICE, None) is not None
         except _UnavailableError:
             exists = False
         if not exists:
-            return self._absent(asked, zone)
-        return _negative(asked, zone, records.NOERROR, None)
+            return self._absent(request, zone)
+        return _negative(request, zone, records.NOERROR, None)
 
-    def _query(self, asked: LookupRequest, zone: Zone, name: QueryName) -> LookupResult:
+    def _query(self, request: LookupRequest, zone: Zone, name: QueryName) -> LookupResult:
         if name.datacenter in (None, self._directory.datacenter):
-            self._require_ready(asked)
+            self._require_ready(request)
         key = "query", name.query, name.datacenter
-        if key in asked.fetched:
-            found = asked.fetched[key]
+        if key in request.fetched:
+            found = request.fetched[key]
         else:
-            found = self._directory.prepared_query(name.query, name.datacenter, asked.client)
+            found = self._directory.prepared_query(name.query, name.datacenter, request.client)
             if found is None:
-                return self._absent(asked, zone)
+                return self._absent(request, zone)
             if isinstance(found, RemoteQuery):
-                raise NotAtHandError(key, found.ask)
+                raise FetchRequiredError(key, found.ask)
         if not isinstance(found, QueryAnswer):
             raise _UnavailableError
         pool = found.pool
         stamp = pool.stamp if found.is_kept and pool.is_complete else None
         if not len(pool):
-            return self._absent(asked, zone)
+            return self._absent(request, zone)
         ttl_s = self._ttls.ttl_s(found.service.lower()) if found.ttl_s is None else found.ttl_s
-        result = self._instances(asked, zone, pool, found.datacenter, ttl_s, stamp)
+        result = self._instances(request, zone, pool, found.datacenter, ttl_s, stamp)
         if not result.soa:
             # As in Consul, scope the answer to the client subnet, which can affect the order.
             result.answer.is_for_subnet = True
         return result
 
-    def _node(self, asked: LookupRequest, zone: Zone, name: NodeName) -> LookupResult:
-        if asked.type not in _ADDRESS_TYPES:
+    def _node(self, request: LookupRequest, zone: Zone, name: NodeName) -> LookupResult:
+        if request.type not in _ADDRESS_TYPES:
             return LookupResult(DnsAnswer(), _ALWAYS_VALID)
         datacenter = name.datacenter or self._directory.datacenter
         if not self._is_local(datacenter):
             key = "node", datacenter, name.node
-            remote = self._unwrap(asked, key, self._directory.others.node(datacenter, name.node))
+            remote = self._unwrap(request, key, self._directory.others.node(datacenter, name.node))
             if remote is None:
-                return self._absent(asked, zone)
+                return self._absent(request, zone)
             node, stamp = remote.node, None
         else:
-            self._require_ready(asked)
+            self._require_ready(request)
             node, stamp = self._directory.node(name.node), self._directory.node_stamp(name.node)
             if node is None and self._dotted is not None and self._dotted.has_node_below(name.node):
-                return _negative(asked, zone, records.NOERROR, stamp)
+                return _negative(request, zone, records.NOERROR, stamp)
         if node is None:
             # Do not cache unknown node names, because their number is unbounded.
-            return self._absent(asked, zone, None, datacenter)
-        return self._node_answer(asked, node, stamp)
+            return self._absent(request, zone, None, datacenter)
+        return self._node_answer(request, node, stamp)
 
     def _node_answer(
-        self, asked: LookupRequest, node: NodeAnswer, stamp: CacheValidity | None
+        self, request: LookupRequest, node: NodeAnswer, stamp: CacheValidity | None
     ) -> LookupResult:
-        type_, ttl_s = asked.type, self._config.node_ttl_s
+        type_, ttl_s = request.type, self._config.node_ttl_s
         result = LookupResult(DnsAnswer(), stamp)
         if type_ != records.TXT:
             address = preferred_address(node.address, node.lan_ipv4, node.lan_ipv6, type_)
             packed = pack_address(address)
             host = encode_name(node.address) if packed is None and node.address else None
             if host is not None:
-                self._add_cname(asked, result, host, ttl_s)
+                self._add_cname(request, result, host, ttl_s)
             elif packed and type_ in (records.ANY, records.A if len(packed) == 4 else records.AAAA):
-                result.answer.answers = [address_record(ASKED, packed, ttl_s)]
+                result.answer.answers = [address_record(QNAME_POINTER, packed, ttl_s)]
         if type_ in (records.TXT, records.ANY):
-            result.answer.answers = [*result.answer.answers, *meta_records(node, ASKED, ttl_s)]
+            result.answer.answers = [
+                *result.answer.answers,
+                *meta_records(node, QNAME_POINTER, ttl_s),
+            ]
         elif self._config.enable_additional_node_meta_txt:
-            result.answer.additional = meta_records(node, ASKED, ttl_s)
+            result.answer.additional = meta_records(node, QNAME_POINTER, ttl_s)
         return result
 
-    def _authority(self, asked: LookupRequest, zone: Zone) -> LookupResult:
-        self._require_ready(asked)
+    def _authority(self, request: LookupRequest, zone: Zone) -> LookupResult:
+        self._require_ready(request)
         nameservers, glue = nameserver_records(
             self._directory.servers(),
             zone,
@@ -307,17 +312,19 @@ class Lookup:
             self._config.node_ttl_s,
             self._rng,
         )
-        if asked.type == records.NS:
+        if request.type == records.NS:
             return LookupResult(DnsAnswer(answers=nameservers, additional=glue))
-        soa = Record(zone.name, zone.soa_data(asked.serial, len(asked.name)))
+        soa = Record(zone.name, zone.soa_data(request.serial, len(request.name)))
         return LookupResult(DnsAnswer(answers=[soa], authority=nameservers, additional=glue))
 
-    def _reverse(self, asked: LookupRequest, labels: tuple[bytes, ...]) -> LookupResult | OutOfZone:
+    def _reverse(
+        self, request: LookupRequest, labels: tuple[bytes, ...]
+    ) -> LookupResult | OutOfZone:
         """Resolve a reverse (PTR) name to a node or service name in the primary zone."""
         zone, datacenter = self._zones.primary, self._directory.datacenter
         target, stamp, ttl_s = None, None, self._config.node_ttl_s
         if (address := address_of_reverse(labels)) is not None:
-            owner, stamp = self._owner(asked, address)
+            owner, stamp = self._owner(request, address)
             if owner.node:
                 target = zone.node_name(owner.node, datacenter)
             elif owner.service:
@@ -330,21 +337,23 @@ class Lookup:
             return LookupResult(
                 DnsAnswer(records.SERVFAIL, is_authoritative=False, has_recursion=True)
             )
-        answer = DnsAnswer(answers=[record(ASKED, records.PTR, ttl_s, b"", target)])
-        if asked.type == records.SOA:
-            answer.authority = [Record(zone.name, zone.soa_data(asked.serial))]
+        answer = DnsAnswer(answers=[record(QNAME_POINTER, records.PTR, ttl_s, b"", target)])
+        if request.type == records.SOA:
+            answer.authority = [Record(zone.name, zone.soa_data(request.serial))]
             stamp = None
         return LookupResult(answer, stamp)
 
     def _owner(
-        self, asked: LookupRequest, address: str
+        self, request: LookupRequest, address: str
     ) -> tuple[ReverseAnswer, CacheValidity | None]:
         """Return the node or service that has an address, and a validity marker if cacheable."""
         directory = self._directory
         if self._delegating is not None and self._delegating.asks_others:
-            found = self._unwrap(asked, ("address", address), self._delegating.by_address(address))
+            found = self._unwrap(
+                request, ("address", address), self._delegating.by_address(address)
+            )
             return found or ReverseAnswer(), None
-        self._require_ready(asked)
+        self._require_ready(request)
         if (node := directory.node_by_address(address)) is not None:
             return ReverseAnswer(node.name), directory.node_stamp(node.name.lower())
         instances = directory.services_by_address(address)
@@ -352,7 +361,7 @@ class Lookup:
 
     def _instances(
         self,
-        asked: LookupRequest,
+        request: LookupRequest,
         zone: Zone,
         pool: ServicePool,
         datacenter: str,
@@ -360,63 +369,63 @@ class Lookup:
         stamp: CacheValidity | None,
     ) -> LookupResult:
         """Build the lookup result for a non-empty pool of service instances."""
-        if asked.room.answers_max == 0 and not self._config.enable_truncate:
-            return _negative(asked, zone, records.NOERROR, stamp)
-        type_ = asked.type
-        result = LookupResult(DnsAnswer(is_of_service=True), stamp, alias_ttl_s=ttl_s)
+        if request.size_limit.answers_max == 0 and not self._config.enable_truncate:
+            return _negative(request, zone, records.NOERROR, stamp)
+        type_ = request.type
+        result = LookupResult(DnsAnswer(is_service=True), stamp, cname_ttl_s=ttl_s)
         if type_ in _ADDRESS_TYPES:
             result.addresses = _row(pool, address_encoding(type_, ttl_s))
             if len(result.addresses):
                 return result
             result.addresses = None
         hosts = _row(pool, host_encoding(type_))
-        if len(hosts) and asked.name in map(bytes.lower, hosts):
+        if len(hosts) and request.name in map(bytes.lower, hosts):
             # An instance's address is the queried name itself, so use its node's address. Differs
             # from Consul, which compares case-sensitively and can return a CNAME loop.
-            pool = without_host(pool, asked.name)
-            return self._instances(asked, zone, pool, datacenter, ttl_s, None)
+            pool = without_host(pool, request.name)
+            return self._instances(request, zone, pool, datacenter, ttl_s, None)
         if type_ == records.SRV:
             has_metadata = self._config.enable_additional_node_meta_txt
             encoding = target_encoding(zone, datacenter, ttl_s, has_metadata=has_metadata)
             result.targets = _row(pool, encoding)
             if len(hosts):
-                self._follow_targets(asked, result, result.targets)
+                self._follow_targets(request, result, result.targets)
             if result.targets is None or len(result.targets):
                 return result
         elif len(hosts):
-            self._add_cname(asked, result, hosts.draw(1, self._rng)[0], ttl_s)
+            self._add_cname(request, result, hosts.draw(1, self._rng)[0], ttl_s)
             return result
-        return _negative(asked, zone, records.NOERROR, stamp)
+        return _negative(request, zone, records.NOERROR, stamp)
 
     # -- CNAMEs  ---------------------------------------------------------------------------------
 
     def _add_cname(
-        self, asked: LookupRequest, result: LookupResult, host: bytes, ttl_s: int
+        self, request: LookupRequest, result: LookupResult, host: bytes, ttl_s: int
     ) -> None:
         """Set the answer section to a CNAME for `host`, followed by the target's records."""
-        cname = record(ASKED, records.CNAME, ttl_s, b"", host)
-        result.answer.answers = [cname, *self._follow(asked, result, host)]
+        cname = record(QNAME_POINTER, records.CNAME, ttl_s, b"", host)
+        result.answer.answers = [cname, *self._follow(request, result, host)]
         # Do not cache: the target's records can change independently.
         result.stamp = None
 
     def _follow_targets(
-        self, asked: LookupRequest, result: LookupResult, targets: Row[Target]
+        self, request: LookupRequest, result: LookupResult, targets: Row[Target]
     ) -> None:
         """Select SRV records and add their targets' addresses, resolving hostname targets."""
-        selected = targets.draw(asked.room.targets_useful, self._rng)
+        selected = targets.draw(request.size_limit.targets_needed, self._rng)
         additional: list[Record] = []
         for target in selected:
             if target.address is not None:
                 additional.append(target.address)
                 continue
             # Skip targets that need a fetch. The client can resolve them itself.
-            with suppress(NotAtHandError):
-                additional += self._follow(asked, result, target.srv.target)
+            with suppress(FetchRequiredError):
+                additional += self._follow(request, result, target.srv.target)
         result.answer.answers = [one.srv for one in selected]
         result.answer.additional = additional + [text for one in selected for text in one.metadata]
         result.stamp = result.targets = None
 
-    def _follow(self, asked: LookupRequest, result: LookupResult, host: bytes) -> list[Record]:
+    def _follow(self, request: LookupRequest, result: LookupResult, host: bytes) -> list[Record]:
         """Return the CNAME and address records of a hostname in the served zones.
 
         A hostname outside them yields no records, and is added to `result.unresolved` if there are
@@ -429,10 +438,10 @@ class Lookup:
             if self._config.has_recursors and host not in result.unresolved:
                 result.unresolved += (host,)
             return []
-        if name in asked.aliases or len(asked.aliases) >= CNAME_CHAIN_MAX:
+        if name in request.cname_chain or len(request.cname_chain) >= CNAME_CHAIN_MAX:
             return []
-        aliases = (*asked.aliases, name)
-        inner = replace(asked, name=name, type=records.ANY, aliases=aliases)
+        aliases = (*request.cname_chain, name)
+        inner = replace(request, name=name, type=records.ANY, cname_chain=aliases)
         try:
             found = self._look_up(inner, zone, labels)
         except _UnavailableError:
@@ -441,10 +450,10 @@ class Lookup:
         result.unresolved += found.unresolved
         answers = found.answer.answers
         if found.addresses is not None:
-            selected = found.addresses.draw(asked.room.addresses_useful, self._rng)
-            answers = [Record(ASKED, entry[len(ASKED) :]) for entry in selected]
+            selected = found.addresses.draw(request.size_limit.addresses_needed, self._rng)
+            answers = [Record(QNAME_POINTER, entry[len(QNAME_POINTER) :]) for entry in selected]
         return [
-            one.moved(host if one.owner == ASKED else one.owner, result.alias_ttl_s)
+            one.with_owner(host if one.owner == QNAME_POINTER else one.owner, result.cname_ttl_s)
             for one in answers
             if one.type in _CNAME_CHAIN_TYPES
         ]
@@ -452,18 +461,18 @@ class Lookup:
     # -- data that needs a fetch -----------------------------------------------------------------
 
     def _pool(
-        self, asked: LookupRequest, datacenter: str, service: str, tag: str | None
+        self, request: LookupRequest, datacenter: str, service: str, tag: str | None
     ) -> ServicePool | None:
         """Return the instances of a service, or None if the datacenter is unknown."""
         found: ServicePool | RemoteLookupFailure | PendingLookup[ServicePool]
         if self._is_local(datacenter):
-            self._require_ready(asked)
+            self._require_ready(request)
             found = self._directory.service(service, tag)
             if isinstance(found, ServicePool):
                 return found
         else:
             found = self._directory.others.service(datacenter, service, tag)
-        return self._unwrap(asked, ("service", datacenter, service, tag), found)
+        return self._unwrap(request, ("service", datacenter, service, tag), found)
 
     def _is_local(self, datacenter: str) -> bool:
         """Return True if the directory serves `datacenter` itself, not through `others`."""
@@ -473,37 +482,40 @@ class Lookup:
         )
 
     def _unwrap(
-        self, asked: LookupRequest, key: Hashable, found: T | RemoteLookupFailure | PendingLookup[T]
+        self,
+        request: LookupRequest,
+        key: Hashable,
+        found: T | RemoteLookupFailure | PendingLookup[T],
     ) -> T | None:
         """Return a directory result or its fetched value, or None for an unknown datacenter."""
         if isinstance(found, PendingLookup):
-            if key not in asked.fetched:
-                raise NotAtHandError(key, found.fetch)
-            found = asked.fetched[key]
+            if key not in request.fetched:
+                raise FetchRequiredError(key, found.fetch)
+            found = request.fetched[key]
         if found is RemoteLookupFailure.UNREACHABLE:
             # Respond with SERVFAIL, because resolvers would cache NXDOMAIN.
             raise _UnavailableError
         return None if found is RemoteLookupFailure.UNKNOWN else found
 
-    def _require_ready(self, asked: LookupRequest) -> None:
+    def _require_ready(self, request: LookupRequest) -> None:
         """Raise if the directory has not finished its first sync."""
-        if self._syncing is None or asked.is_ready:
+        if self._syncing is None or request.is_ready:
             return
-        asked.is_ready = self._directory.is_ready
-        if asked.is_ready:
+        request.is_ready = self._directory.is_ready
+        if request.is_ready:
             return
-        if "ready" not in asked.fetched:
-            raise NotAtHandError("ready", self._syncing.ready)
+        if "ready" not in request.fetched:
+            raise FetchRequiredError("ready", self._syncing.ready)
         raise _UnavailableError
 
     def _absent(
         self,
-        asked: LookupRequest,
+        request: LookupRequest,
         zone: Zone,
         stamp: CacheValidity | None = None,
         datacenter: str | None = None,
         *,
-        is_whole: bool = False,
+        uses_zone_soa: bool = False,
     ) -> LookupResult:
         """Return NXDOMAIN for a name that is not in the directory, or raise if it is syncing.
 
@@ -511,36 +523,36 @@ class Lookup:
         """
         # A result from a remote datacenter does not depend on the local sync state.
         is_local_datacenter = datacenter is None or datacenter == self._directory.datacenter
-        if is_local_datacenter and not asked.is_ready and not self._directory.is_ready:
+        if is_local_datacenter and not request.is_ready and not self._directory.is_ready:
             raise _UnavailableError
-        if is_whole:
-            owner_offset = len(asked.name) - len(zone.name)
-            soa = _soa(zone, asked.serial, len(asked.name), owner_offset)
+        if uses_zone_soa:
+            owner_offset = len(request.name) - len(zone.name)
+            soa = _soa(zone, request.serial, len(request.name), owner_offset)
             return LookupResult(_EMPTY_ANSWERS[records.NXDOMAIN], stamp, soa)
-        return _negative(asked, zone, records.NXDOMAIN, stamp)
+        return _negative(request, zone, records.NXDOMAIN, stamp)
 
 
 def _row(pool: ServicePool, encoding: Encoding[T]) -> Row[T]:
     """Return a pool's row of encoded records. Raise `FetchRequiredError` if slow to build."""
     if not pool.has_row(encoding):
-        raise NotAtHandError(encoding.key, partial(pool.make_row, encoding))
+        raise FetchRequiredError(encoding.key, partial(pool.make_row, encoding))
     return pool.row(encoding)
 
 
 def _negative(
-    asked: LookupRequest, zone: Zone, rcode: int, stamp: CacheValidity | None
+    request: LookupRequest, zone: Zone, rcode: int, stamp: CacheValidity | None
 ) -> LookupResult:
-    owner_offset = 0 if rcode == records.NOERROR else 1 + asked.name[0]
+    owner_offset = 0 if rcode == records.NOERROR else 1 + request.name[0]
     return LookupResult(
-        _EMPTY_ANSWERS[rcode], stamp, _soa(zone, asked.serial, len(asked.name), owner_offset)
+        _EMPTY_ANSWERS[rcode], stamp, _soa(zone, request.serial, len(request.name), owner_offset)
     )
 
 
 @lru_cache
-def _soa(zone: Zone, serial: int, name_bytes: int, above: int) -> bytes:
+def _soa(zone: Zone, serial: int, name_bytes: int, owner_offset: int) -> bytes:
     """Return an SOA record whose owner is the query name's suffix at byte `owner_offset`."""
     # Differs from Consul, whose SOA owner is always the domain. If BIND forwards only a subdomain,
     # such as `service.consul`, it rejects a response with an SOA from outside it. So the owner is
     # the query name for NODATA, and its parent for NXDOMAIN.
-    owner = (0xC000 | HEADER_BYTES + above).to_bytes(2, "big")
+    owner = (0xC000 | HEADER_BYTES + owner_offset).to_bytes(2, "big")
     return owner + zone.soa_data(serial, name_bytes)

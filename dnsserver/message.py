@@ -19,7 +19,16 @@ from msgspec import Struct
 from dnsserver.config import DnsConfig
 from dnsserver.pool import Row
 from dnsserver.query import Edns, Query
-from dnsserver.records import ASKED, CNAME, HEADER_BYTES, NOTIMP, OPCODE_QUERY, OPT, A, Record
+from dnsserver.records import (
+    CNAME,
+    HEADER_BYTES,
+    NOTIMP,
+    OPCODE_QUERY,
+    OPT,
+    QNAME_POINTER,
+    A,
+    Record,
+)
 from dnsserver.service_records import Target
 
 UDP_BYTES_DEFAULT: Final = 512
@@ -39,7 +48,7 @@ QUESTION_END_BYTES: Final = 4
 """Type and class."""
 
 ROTATION_MIN: Final = 6
-HELD_MAX: Final = 32
+ROTATION_MAX: Final = 32
 """Size range of the set of cached responses that `rotate_responses` cycles through."""
 
 _HEADER: Final = struct.Struct(">HHHHHH")
@@ -60,7 +69,7 @@ class DnsAnswer(Struct):
     """Whether to set the RA flag even if no recursor is configured."""
     has_edns: bool = True
     """Whether to include an OPT record if the query had one."""
-    is_of_service: bool = False
+    is_service: bool = False
     """Whether this is a service response, to which `SizeLimit.answers_max` applies."""
     is_for_subnet: bool = False
     """Whether the response is scoped to the query's EDNS client subnet, if it has one."""
@@ -74,12 +83,12 @@ class SizeLimit(Struct, frozen=True):
     """Maximum answer records in a service response. If None, only `bytes_max` applies."""
 
     @property
-    def addresses_useful(self) -> int:
+    def addresses_needed(self) -> int:
         """The number of address records to select: one more than can possibly fit."""
         return self._records_needed(IPV4_RECORD_BYTES)
 
     @property
-    def targets_useful(self) -> int:
+    def targets_needed(self) -> int:
         """The number of SRV records to select: one more than can possibly fit."""
         # An SRV record and its target's address record take more than 40 bytes.
         return self._records_needed(40)
@@ -110,7 +119,7 @@ class ResponseTemplate:
 
     def __init__(self, query: Query, config: DnsConfig, *, is_tcp: bool) -> None:
         self.type, self.edns, self.is_tcp, self._config = query.type, query.edns, is_tcp, config
-        self.room = _size_limit_for(query.edns, config, is_tcp=is_tcp)
+        self.size_limit = _size_limit_for(query.edns, config, is_tcp=is_tcp)
         self.subnet = "" if query.edns is None else query.edns.subnet_address
         """The EDNS client subnet address of the queries, or empty if they have none."""
         self._flags = QR | query.flags & 0x7800 | (RA if config.has_recursors else 0)
@@ -122,12 +131,12 @@ class ResponseTemplate:
         self, name: bytes, answer: DnsAnswer, row: Row[bytes], rng: Random
     ) -> Iterator[Response]:
         """Yield A/AAAA responses from a row of encoded records. Valid until the row changes."""
-        config, opt, answers_max = self._config, self._opt_for(answer), self.room.answers_max
+        config, opt, answers_max = self._config, self._opt_for(answer), self.size_limit.answers_max
         start_bytes = HEADER_BYTES + len(name) + QUESTION_END_BYTES
-        bytes_max = self.room.bytes_max - start_bytes - len(opt)
+        bytes_max = self.size_limit.bytes_max - start_bytes - len(opt)
         wanted = count = min(len(row), config.a_record_limit or len(row))
         if answers_max is not None and count > answers_max:
-            unpacked_bytes = len(name) - len(ASKED) + IPV4_RECORD_BYTES
+            unpacked_bytes = len(name) - len(QNAME_POINTER) + IPV4_RECORD_BYTES
             fitting = (SMALL_UNCOMPRESSED_BYTES_MAX - start_bytes) // unpacked_bytes
             count = min(answers_max, max(fitting, 1))
         if count * IPV6_RECORD_BYTES > bytes_max and sum(map(len, row)) > bytes_max:
@@ -148,25 +157,27 @@ class ResponseTemplate:
     def _encode_targets(
         self, name: bytes, answer: DnsAnswer, row: Row[Target], rng: Random
     ) -> Response:
-        opt, answers_max = self._opt_for(answer), self.room.answers_max
+        opt, answers_max = self._opt_for(answer), self.size_limit.answers_max
         start = HEADER_BYTES + len(name) + QUESTION_END_BYTES
-        limit = bytes_max = self.room.bytes_max - start - len(opt)
-        selected = row.draw(self.room.targets_useful, rng)
+        limit = bytes_max = self.size_limit.bytes_max - start - len(opt)
+        selected = row.draw(self.size_limit.targets_needed, rng)
         counts_uncompressed = answers_max is not None and len(selected) > answers_max
         if counts_uncompressed:
             limit = SMALL_UNCOMPRESSED_BYTES_MAX - start
-        pointers = {name: ASKED}
+        pointers = {name: QNAME_POINTER}
         answers, additional = bytearray(), bytearray()
         answer_count = size = 0
         for srv, address, _ in selected[:answers_max]:
             assert address is not None, "hostname targets are resolved during lookup"
-            target, end = srv.target, start + len(answers) + len(ASKED) + len(srv.data)
+            target, end = srv.target, start + len(answers) + len(QNAME_POINTER) + len(srv.data)
             owner = pointers[target] = _pointer_to(target, end - len(target))
-            size += len(name) + len(target) if counts_uncompressed else len(ASKED) + len(owner)
+            size += (
+                len(name) + len(target) if counts_uncompressed else len(QNAME_POINTER) + len(owner)
+            )
             size += len(srv.data) + len(address.data)
             if size > limit and answers:
                 break
-            answers += ASKED + srv.data
+            answers += QNAME_POINTER + srv.data
             # Repeat duplicate addresses, because HAProxy uses each for only one SRV record.
             additional += owner + address.data
             answer_count += 1
@@ -200,15 +211,15 @@ class ResponseTemplate:
 
     def encode(self, name: bytes, answer: DnsAnswer) -> Response:
         """Encode a response within the size limit, dropping records but never reordering them."""
-        opt, answers_max = self._opt_for(answer), self.room.answers_max
+        opt, answers_max = self._opt_for(answer), self.size_limit.answers_max
         answers, authority, additional = answer.answers, answer.authority, answer.additional
-        if answer.is_of_service and answers_max is not None and len(answers) > answers_max:
+        if answer.is_service and answers_max is not None and len(answers) > answers_max:
             answers = limit_answers(answers, answers_max)
             targets = {record.target for record in answers}
             additional = [one for one in additional if one.owner in targets]
         start = HEADER_BYTES + len(name) + QUESTION_END_BYTES
-        bytes_max = self.room.bytes_max - start - len(opt)
-        known = {ASKED: ASKED, name: ASKED}
+        bytes_max = self.size_limit.bytes_max - start - len(opt)
+        known = {QNAME_POINTER: QNAME_POINTER, name: QNAME_POINTER}
         body = _encode(known, start, [*answers, *authority, *additional])
         if len(body) > bytes_max:
             additional = ()
@@ -217,7 +228,7 @@ class ResponseTemplate:
             authority, answers = (), _fitting_answers(name, answers, bytes_max)
             body = _encode(known, start, answers)
         is_truncated = sets_tc = len(answers) < len(answer.answers)
-        if is_truncated and answer.is_of_service and answers and answers[-1].type != CNAME:
+        if is_truncated and answer.is_service and answers and answers[-1].type != CNAME:
             # A partial service response is usable, unlike a partial node response or a bare CNAME.
             # Differs from Consul, which exceeds the client's size limit instead.
             sets_tc = self._config.enable_truncate
@@ -243,7 +254,7 @@ class ResponseTemplate:
         return _HEAD.pack(flags, 1, answers, authority, additional)
 
 
-def in_turn(responses: Iterator[Response], count: int, rng: Random) -> Iterator[Response]:
+def rotate_responses(responses: Iterator[Response], count: int, rng: Random) -> Iterator[Response]:
     """Cycle endlessly through a cache of `responses`, adding a new one after each cycle.
 
     Encoding a response can cost as much as receiving and sending a packet, so each is reused.
@@ -259,10 +270,10 @@ def in_turn(responses: Iterator[Response], count: int, rng: Random) -> Iterator[
         at = int(rng.random() * len(cached))
         yield from cached[at:]
         yield from cached[:at]
-        if len(cached) < HELD_MAX:
+        if len(cached) < ROTATION_MAX:
             cached.append(next(responses))
         else:
-            cached[cycle % HELD_MAX] = next(responses)
+            cached[cycle % ROTATION_MAX] = next(responses)
 
 
 def limit_answers(answers: Sequence[Record], addresses_max: int) -> list[Record]:
@@ -331,11 +342,11 @@ def _fitting_answers(name: bytes, answers: Iterable[Record], bytes_max: int) -> 
     """Return the leading answer records that fit in `bytes_max` bytes after the question."""
     found: list[Record] = []
     size = start = HEADER_BYTES + len(name) + QUESTION_END_BYTES
-    known = {ASKED, name}
+    known = {QNAME_POINTER, name}
     for record in answers:
         # A compression pointer has only 14 bits.
         is_near = record.owner in known and size < _POINTER_REACH
-        size += len(record.data) + (len(ASKED) if is_near else len(record.owner))
+        size += len(record.data) + (len(QNAME_POINTER) if is_near else len(record.owner))
         if size > start + bytes_max:
             break
         known |= {record.owner, record.target}

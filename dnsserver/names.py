@@ -56,13 +56,13 @@ class UnsupportedName(Struct, frozen=True):
     """A name of a recognized but unsupported type, such as `NAME.ingress`. It gets NXDOMAIN."""
 
 
-class InnerName(Struct, frozen=True):
+class EmptyNonTerminal(Struct, frozen=True):
     """A name that has no records but has names under it, such as `service.DOMAIN` (RFC 8020)."""
 
     datacenter: str | None
 
 
-Name = ServiceName | NodeName | AddressName | QueryName | UnsupportedName | InnerName
+Name = ServiceName | NodeName | AddressName | QueryName | UnsupportedName | EmptyNonTerminal
 
 
 def parse_name(labels: Sequence[bytes], type_: int) -> Name | None:
@@ -101,13 +101,13 @@ def _parse_kind(kind: bytes, before: Sequence[bytes], after: Sequence[bytes]) ->
     return UnsupportedName()
 
 
-def _parse_empty_non_terminal(after: Sequence[bytes]) -> InnerName | None:
+def _parse_empty_non_terminal(after: Sequence[bytes]) -> EmptyNonTerminal | None:
     """Parse a name suffix that is at most a datacenter. Return None if it has more labels."""
     if after and after[-1] == b"dc":
         after = after[:-1]
     if len(after) > 1:
         return None
-    return InnerName(label_text(after[0]) if after else None)
+    return EmptyNonTerminal(label_text(after[0]) if after else None)
 
 
 def _parse_service(parts: list[str], datacenter: str | None) -> ServiceName:

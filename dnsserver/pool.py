@@ -13,7 +13,7 @@ from typing import Any, Final, Generic, NamedTuple, TypeVar
 from dnsserver.addresses import pack_address, preferred_address
 from dnsserver.instances import CacheValidity, ServiceAnswer
 from dnsserver.labels import encode_name
-from dnsserver.records import AAAA, ANY, ASKED, A, address_data
+from dnsserver.records import AAAA, ANY, QNAME_POINTER, A, address_data
 
 ROWS_MAX: Final = 16
 """Maximum cached rows per pool. Each combination of query type and TTL needs one."""
@@ -108,7 +108,7 @@ class _RowBuild(NamedTuple):
 
     changes: list[tuple[ServiceAnswer, bool]]
     """Instances added (True) or removed (False) since the build started."""
-    ended: asyncio.Event
+    done: asyncio.Event
     """Set when the build stops, to wake other tasks that need the row."""
 
 
@@ -171,7 +171,7 @@ class ServicePool:
     async def make_row(self, encoding: Encoding[T]) -> None:
         """Build and cache the records for `encoding`, yielding to the event loop in between."""
         while (running := self._making.get(encoding.key)) is not None:
-            await running.ended.wait()
+            await running.done.wait()
         if encoding.key in self._rows:
             return
         build = self._making[encoding.key] = _RowBuild([], asyncio.Event())
@@ -184,10 +184,10 @@ class ServicePool:
                     await asyncio.sleep(0)
             row = self._cache_row(encoding, items)
             for instance, is_added in build.changes:
-                _update_row(encoding, row, instance, has_come=is_added)
+                _update_row(encoding, row, instance, is_added=is_added)
         finally:
             del self._making[encoding.key]
-            build.ended.set()
+            build.done.set()
 
     def _cache_row(self, encoding: Encoding[T], items: list[T]) -> Row[T]:
         if len(self._rows) >= ROWS_MAX:
@@ -217,19 +217,19 @@ class ServicePool:
                 return
             self.discard(key)
         self._instances[key] = instance
-        self._change(instance, has_come=True)
+        self._change(instance, is_added=True)
 
     def discard(self, key: Hashable) -> None:
         """Remove the instance with this key, if present."""
         instance = self._instances.pop(key, None)
         if instance is not None:
-            self._change(instance, has_come=False)
+            self._change(instance, is_added=False)
 
-    def _change(self, instance: ServiceAnswer, *, has_come: bool) -> None:
+    def _change(self, instance: ServiceAnswer, *, is_added: bool) -> None:
         for encoding, row in self._rows.values():
-            _update_row(encoding, row, instance, has_come=has_come)
+            _update_row(encoding, row, instance, is_added=is_added)
         for build in self._making.values():
-            build.changes.append((instance, has_come))
+            build.changes.append((instance, is_added))
         self.renew()
 
     # -- for directories written against release 0.1.0 -------------------------------------------
@@ -260,7 +260,7 @@ def address_encoding(type_: int, ttl_s: int) -> Encoding[bytes]:
 
     def encode(instance: ServiceAnswer) -> bytes | None:
         packed = address_of(instance, type_)
-        return packed and ASKED + address_data(packed, ttl_s)
+        return packed and QNAME_POINTER + address_data(packed, ttl_s)
 
     return Encoding((type_, ttl_s), encode)
 
@@ -295,8 +295,8 @@ def locate(instance: ServiceAnswer, type_: int) -> Location:
 
 
 def _update_row(
-    encoding: Encoding[T], row: Row[T], instance: ServiceAnswer, *, has_come: bool
+    encoding: Encoding[T], row: Row[T], instance: ServiceAnswer, *, is_added: bool
 ) -> None:
     item = encoding.encode(instance)
     if item is not None:
-        (row.add if has_come else row.discard)(item)
+        (row.add if is_added else row.discard)(item)

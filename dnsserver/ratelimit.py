@@ -44,7 +44,7 @@ class RateLimiter:
         """Return the number of tracked networks."""
         return len(self._young) + len(self._old)
 
-    def judge(self, host: str, *, now: float) -> Verdict:
+    def decide(self, host: str, *, now: float) -> Verdict:
         """Decide whether to send, truncate or drop a response to the client IP `host`."""
         bucket = self._bucket(_network(host), now)
         tokens, at, limited = bucket

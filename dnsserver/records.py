@@ -35,7 +35,7 @@ OPCODE_QUERY: Final = 0
 OPCODE_NOTIFY: Final = 4
 
 HEADER_BYTES: Final = 12
-ASKED: Final = (0xC000 | HEADER_BYTES).to_bytes(2, "big")
+QNAME_POINTER: Final = (0xC000 | HEADER_BYTES).to_bytes(2, "big")
 """Compression pointer to the query name, for use as a record's owner."""
 
 TXT_STRING_BYTES_MAX: Final = 255
@@ -59,7 +59,7 @@ class Record(NamedTuple):
     def type(self) -> int:
         return int.from_bytes(self.data[:2], "big")
 
-    def moved(self, owner: bytes, ttl_s: int | None) -> "Record":
+    def with_owner(self, owner: bytes, ttl_s: int | None) -> "Record":
         """Return a copy with a new owner and, unless `ttl_s` is None, a new TTL."""
         data = self.data
         if ttl_s is not None:

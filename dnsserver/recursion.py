@@ -43,9 +43,9 @@ if TYPE_CHECKING:
 
 logger = logging.getLogger("dns.recursor")
 
-TRY_S: Final = 1.0
+PROBE_TIMEOUT_S: Final = 1.0
 """Timeout for a probe of a recursor."""
-TRY_AGAIN_S: Final = 3.0
+PROBE_INTERVAL_S: Final = 3.0
 """Interval between probes of a recursor that is down."""
 
 REPLIES_MAX: Final = 64
@@ -179,19 +179,19 @@ class Recursors:
         id_ = self._rng.getrandbits(16)
         return _UpstreamQuery(id_.to_bytes(2, "big") + packet[2:], id_, question)
 
-    async def _query(self, asked: _UpstreamQuery, *, is_tcp: bool, bytes_max: int) -> bytes | None:
+    async def _query(self, query: _UpstreamQuery, *, is_tcp: bool, bytes_max: int) -> bytes | None:
         if self._in_flight >= self._config.queries_max:
             self._counters.dropped["recursor_limit"] += 1
             return None
         self._in_flight += 1
         self._counters.recursor_queries += 1
-        send = partial(self._query_in_order, asked, is_tcp=is_tcp, bytes_max=bytes_max)
+        send = partial(self._query_in_order, query, is_tcp=is_tcp, bytes_max=bytes_max)
         try:
-            return await self._limit_duplicates(asked.question.lower(), send)
+            return await self._limit_duplicates(query.question.lower(), send)
         finally:
             self._in_flight -= 1
 
-    async def _limit_duplicates(self, question: bytes, ask: _SendInOrder) -> bytes | None:
+    async def _limit_duplicates(self, question: bytes, send: _SendInOrder) -> bytes | None:
         """Call `send`, but first wait for a response if too many duplicates are in flight.
 
         Responses are not shared, because they depend on each query's flags and EDNS options.
@@ -203,11 +203,11 @@ class Recursors:
                 self._counters.dropped["recursor_duplicate"] += 1
                 return None
             # Any other recursor may be the one that sent this query here.
-            return (await ask([duplicates.answered_by]))[0]
+            return (await send([duplicates.answered_by]))[0]
         duplicates.started += 1
         reply = address = None
         try:
-            reply, address = await ask(self._in_order())
+            reply, address = await send(self._in_order())
         finally:
             duplicates.failed += reply is None
             is_decided = reply is not None or duplicates.failed == duplicates.started
@@ -218,11 +218,11 @@ class Recursors:
         return reply
 
     async def _query_in_order(
-        self, asked: _UpstreamQuery, addresses: Sequence[Address], *, is_tcp: bool, bytes_max: int
+        self, query: _UpstreamQuery, addresses: Sequence[Address], *, is_tcp: bool, bytes_max: int
     ) -> tuple[bytes, Address] | tuple[None, None]:
         """Return the first usable response and the recursor that sent it."""
         for address in addresses:
-            reply = await self._query_recursor(asked, address, is_tcp=is_tcp, bytes_max=bytes_max)
+            reply = await self._query_recursor(query, address, is_tcp=is_tcp, bytes_max=bytes_max)
             if reply is not None and rcode_of(reply) in (NOERROR, NXDOMAIN):
                 return reply, address
             self._counters.dropped["recursor_failed"] += 1
@@ -238,26 +238,26 @@ class Recursors:
         return self._rng.sample(addresses, len(addresses)) if self._config.is_random else addresses
 
     async def _query_recursor(
-        self, asked: _UpstreamQuery, address: Address, *, is_tcp: bool, bytes_max: int
+        self, query: _UpstreamQuery, address: Address, *, is_tcp: bool, bytes_max: int
     ) -> bytes | None:
         """Query one recursor. Retry a truncated reply over TCP if `bytes_max` exceeds 512."""
         if is_tcp:
-            return await self._exchange(_query_tcp, asked, address)
-        reply = await self._exchange(_query_udp, asked, address)
+            return await self._exchange(_query_tcp, query, address)
+        reply = await self._exchange(_query_udp, query, address)
         if reply is None or not is_truncated(reply) or bytes_max <= UDP_BYTES_DEFAULT:
             return reply
-        complete = await self._exchange(_query_tcp, asked, address)
+        complete = await self._exchange(_query_tcp, query, address)
         return reply if complete is None or len(complete) > bytes_max else complete
 
     async def _exchange(
         self,
-        ask: Callable[[_UpstreamQuery, Address], Awaitable[bytes]],
-        asked: _UpstreamQuery,
+        send: Callable[[_UpstreamQuery, Address], Awaitable[bytes]],
+        query: _UpstreamQuery,
         address: Address,
     ) -> bytes | None:
         try:
             async with asyncio.timeout(self._config.timeout_s):
-                return await ask(asked, address)
+                return await send(query, address)
         except (OSError, asyncio.IncompleteReadError, ReplyError):
             # Timeout (an OSError), refused or closed connection, or invalid replies.
             if not self._is_closed and address not in self._probe_tasks:
@@ -272,7 +272,7 @@ class Recursors:
             if known is None or known.is_loop != (reason == LOOP_REASON):
                 self._failures[address] = Failure(address, time.time(), reason)
                 logger.warning("recursor %s is not responding: %s", address_text(address), reason)
-            await asyncio.sleep(TRY_AGAIN_S)
+            await asyncio.sleep(PROBE_INTERVAL_S)
         if self._failures.pop(address, None) is not None:
             logger.info("recursor %s is responding again", address_text(address))
 
@@ -294,7 +294,7 @@ class Recursors:
         self._loop_probes[question] = False
         try:
             with suppress(OSError, ReplyError):
-                async with asyncio.timeout(TRY_S):
+                async with asyncio.timeout(PROBE_TIMEOUT_S):
                     query = self._with_random_id(_QUERY_HEADER + question, question)
                     if rcode_of(await _query_udp(query, address)) in (NOERROR, NXDOMAIN):
                         return False
@@ -305,39 +305,39 @@ class Recursors:
     async def _probe_error(self, address: Address) -> str:
         """Send a root NS query to a recursor. Return why it failed, or "" on any reply."""
         try:
-            async with asyncio.timeout(TRY_S):
+            async with asyncio.timeout(PROBE_TIMEOUT_S):
                 await _query_udp(
                     self._with_random_id(_QUERY_HEADER + _ROOT_SERVERS, _ROOT_SERVERS), address
                 )
         except TimeoutError:
-            return f"no reply within {TRY_S:.0f} s"
+            return f"no reply within {PROBE_TIMEOUT_S:.0f} s"
         except (OSError, ReplyError) as error:
             return getattr(error, "strerror", None) or str(error)
         return ""
 
 
-async def _query_udp(asked: _UpstreamQuery, address: Address) -> bytes:
+async def _query_udp(query: _UpstreamQuery, address: Address) -> bytes:
     """Send a query over UDP and return the matching reply. The kernel drops other senders."""
     loop = asyncio.get_running_loop()
     with socket.socket(_family(address), socket.SOCK_DGRAM) as sock:
         sock.setblocking(False)
         sock.connect(address)
-        await loop.sock_sendall(sock, asked.packet)
+        await loop.sock_sendall(sock, query.packet)
         for _ in range(REPLIES_MAX):
             reply = await loop.sock_recv(sock, _RECEIVE_BYTES)
-            if is_reply_untrusted(reply, asked.id, asked.question):
+            if is_reply_untrusted(reply, query.id, query.question):
                 return reply
     raise ReplyError("too many UDP replies with the wrong ID or question (possible spoofing)")
 
 
-async def _query_tcp(asked: _UpstreamQuery, address: Address) -> bytes:
+async def _query_tcp(query: _UpstreamQuery, address: Address) -> bytes:
     reader, writer = await asyncio.open_connection(*address)
     try:
-        writer.write(_LENGTH.pack(len(asked.packet)) + asked.packet)
+        writer.write(_LENGTH.pack(len(query.packet)) + query.packet)
         for _ in range(REPLIES_MAX):
             (length,) = _LENGTH.unpack(await reader.readexactly(_LENGTH.size))
             reply = await reader.readexactly(length)
-            if is_reply_untrusted(reply, asked.id, asked.question):
+            if is_reply_untrusted(reply, query.id, query.question):
                 return reply
         raise ReplyError("too many TCP replies with the wrong ID or question")
     finally:

@@ -18,17 +18,17 @@ from dnsserver.directory import Directory
 from dnsserver.errors import QueryRejectedError
 from dnsserver.instances import CacheValidity
 from dnsserver.labels import is_name_untrusted
-from dnsserver.lookup import Lookup, LookupRequest, LookupResult, NotAtHandError, OutOfZone
+from dnsserver.lookup import FetchRequiredError, Lookup, LookupRequest, LookupResult, OutOfZone
 from dnsserver.message import (
-    HELD_MAX,
     QUESTION_END_BYTES,
+    ROTATION_MAX,
     DnsAnswer,
     Response,
     ResponseTemplate,
     SizeLimit,
     encode_rejection,
     encode_slip,
-    in_turn,
+    rotate_responses,
 )
 from dnsserver.query import Query, decode_query_untrusted
 from dnsserver.records import HEADER_BYTES, SERVFAIL, SRV, Record
@@ -37,7 +37,7 @@ TEMPLATES_MAX: Final = 1024
 """Maximum cached response templates per transport."""
 TEMPLATE_BYTES_MAX: Final = 128
 """A query is not cached if more than this many bytes follow its name."""
-KEPT_BYTES_MAX: Final = 64 * 1024 * 1024
+CACHE_BYTES_MAX: Final = 64 * 1024 * 1024
 """Size limit of the response cache. The whole cache is cleared when it would be exceeded."""
 REPLY_BYTES_MIN: Final = 16_384
 """Minimum size charged for each cached name, which limits the cache to 4,096 names."""
@@ -162,9 +162,9 @@ class Responder:
 
         `found` maps each hostname to its records. A missing hostname adds no records.
         """
-        answer, ttl_s = pending.found.answer, pending.found.alias_ttl_s
+        answer, ttl_s = pending.found.answer, pending.found.cname_ttl_s
         records = [record for target in pending.targets for record in found.get(target, ())]
-        records = [one.moved(one.owner, ttl_s) for one in records]
+        records = [one.with_owner(one.owner, ttl_s) for one in records]
         if pending.query.type == SRV:
             answer.additional = [*answer.additional, *records]
         else:
@@ -206,11 +206,11 @@ class Responder:
             name = query.name.lower()
         template, serial = cached.form, int(now_utc)
         request = LookupRequest(
-            name, template.type, template.room, serial, template.subnet or client
+            name, template.type, template.size_limit, serial, template.subnet or client
         )
         try:
             found = self._lookup.look_up(request)
-        except NotAtHandError as missing:
+        except FetchRequiredError as missing:
             awaited = Awaited(partial(self._lookup.fetch, request, missing))
             return LookUp(packet, template, awaited)
         if isinstance(found, OutOfZone) or found.unresolved:
@@ -220,7 +220,7 @@ class Responder:
         sent = self._assemble(packet[:2], question, found.answer.rcode, responses)
         if found.stamp is not None:
             size = max(cached_count * len(sent), REPLY_BYTES_MIN)
-            if self._cached_bytes + size > KEPT_BYTES_MAX:
+            if self._cached_bytes + size > CACHE_BYTES_MAX:
                 self._clear_cache()
             self._cached_bytes += size
             cached.replies[name] = Reply(
@@ -255,8 +255,8 @@ class Responder:
         self._by_tcp.clear()
         self._cached_bytes = 0
 
-    def _finish(self, query: Query, form: ResponseTemplate, found: LookupResult) -> bytes:
-        responses, _ = _responses(form, query.name.lower(), found, self._rng)
+    def _finish(self, query: Query, template: ResponseTemplate, found: LookupResult) -> bytes:
+        responses, _ = _responses(template, query.name.lower(), found, self._rng)
         return self._assemble(query.id, query.question, found.answer.rcode, responses)
 
     def _assemble(
@@ -270,32 +270,32 @@ class Responder:
 
 
 def _for_recursors(
-    packet: bytes, form: ResponseTemplate, found: LookupResult | OutOfZone
+    packet: bytes, template: ResponseTemplate, found: LookupResult | OutOfZone
 ) -> Forward | Resolve:
     query = decode_query_untrusted(packet)
     if isinstance(found, OutOfZone):
-        return Forward(query, packet, form.is_tcp, form.room)
-    return Resolve(query, form, found, found.unresolved)
+        return Forward(query, packet, template.is_tcp, template.size_limit)
+    return Resolve(query, template, found, found.unresolved)
 
 
 def _responses(
-    form: ResponseTemplate, name: bytes, found: LookupResult, rng: Random
+    template: ResponseTemplate, name: bytes, found: LookupResult, rng: Random
 ) -> tuple[Response | Iterator[Response], int]:
     """Encode a lookup result as one response, or as an iterator of shuffled responses.
 
     Also return the maximum number of responses that this keeps in memory. `name` must be lowercase.
     """
     if found.soa:
-        return form.encode_negative(found.answer.rcode, found.soa), 1
+        return template.encode_negative(found.answer.rcode, found.soa), 1
     if found.addresses is not None:
         count = len(found.addresses)
-        responses = form.addresses(name, found.answer, found.addresses, rng)
+        responses = template.addresses(name, found.answer, found.addresses, rng)
     elif found.targets is not None:
         count = len(found.targets)
-        responses = form.targets(name, found.answer, found.targets, rng)
+        responses = template.targets(name, found.answer, found.targets, rng)
     else:
-        return form.encode(name, found.answer), 1
-    if form.is_tcp or count > HELD_MAX:
+        return template.encode(name, found.answer), 1
+    if template.is_tcp or count > ROTATION_MAX:
         # These responses can be large, so encode each one on demand.
         return responses, 0
-    return in_turn(responses, count, rng), HELD_MAX
+    return rotate_responses(responses, count, rng), ROTATION_MAX

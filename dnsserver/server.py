@@ -63,14 +63,14 @@ class DnsServer:
             if self._recursors is not None:
                 self._recursors.close()
             self._recursors = Recursors(config.recursors, self.counters, SystemRandom())
-        self._deferred.use(self._responder, self._recursors)
+        self._deferred.configure(self._responder, self._recursors)
         self._limiter = (
             RateLimiter(limits.responses_per_s, limits.slip) if limits.responses_per_s else None
         )
         for udp in self._udp:
-            udp.use(self._responder, limits, self._limiter)
+            udp.configure(self._responder, limits, self._limiter)
         for tcp in self._tcp:
-            tcp.use(self._responder, limits)
+            tcp.configure(self._responder, limits)
 
     async def start(self, addresses: Sequence[Address]) -> None:
         """Listen on UDP and TCP at each (IP, port).

@@ -7,7 +7,7 @@ from dnsserver.addresses import hex_label
 from dnsserver.instances import ServiceAnswer
 from dnsserver.node_records import meta_records
 from dnsserver.pool import Encoding, ServicePool, locate
-from dnsserver.records import ANY, ASKED, SRV, Record, address_record, srv_record
+from dnsserver.records import ANY, QNAME_POINTER, SRV, Record, address_record, srv_record
 from dnsserver.zones import Zone
 
 
@@ -29,7 +29,7 @@ def target_encoding(
     The SRV target is the node's name if the instance uses the node's address, a `HEX.addr` name for
     any other IP address, or the instance's hostname. Instances without a valid target are skipped.
     """
-    addresses_end = zone.addresses_end(datacenter)
+    addresses_end = zone.addr_suffix(datacenter)
 
     def encode(instance: ServiceAnswer) -> Target | None:
         packed, target, is_node = locate(instance, SRV)
@@ -42,7 +42,9 @@ def target_encoding(
         if target is None:
             return None
         return Target(
-            srv_record(ASKED, ttl_s, weight=instance.weight, port=instance.port, target=target),
+            srv_record(
+                QNAME_POINTER, ttl_s, weight=instance.weight, port=instance.port, target=target
+            ),
             None if packed is None else address_record(target, packed, ttl_s),
             tuple(meta_records(node, name, ttl_s)) if name and has_metadata and node.meta else (),
         )

@@ -40,12 +40,12 @@ class TcpListener:
         limits: ServerLimits,
         connections: "set[TcpConnection]",
     ) -> None:
-        self.finisher, self.counters, self._connections = deferred, counters, connections
+        self.deferred, self.counters, self._connections = deferred, counters, connections
         self._server: asyncio.Server | None = None
         self._loop = asyncio.get_running_loop()
-        self.use(responder, limits)
+        self.configure(responder, limits)
 
-    def use(self, responder: Responder, limits: ServerLimits) -> None:
+    def configure(self, responder: Responder, limits: ServerLimits) -> None:
         """Use this responder and these limits, starting with the next batch of queries."""
         self.responder, self.limits = responder, limits
 
@@ -84,7 +84,7 @@ class TcpListener:
         self.counters.tcp_connections = len(connections)
         return True
 
-    def forget(self, connection: "TcpConnection") -> None:
+    def unregister(self, connection: "TcpConnection") -> None:
         """Stop tracking a closed connection."""
         self._connections.discard(connection)
         self.counters.tcp_connections = len(self._connections)
@@ -128,7 +128,7 @@ class TcpConnection(asyncio.BufferedProtocol):
         """Unregister the connection, and cancel its idle timer and deferred queries."""
         if exc is not None:
             self._listener.counters.dropped["tcp_reset"] += 1
-        self._listener.forget(self)
+        self._listener.unregister(self)
         if self._timer is not None:
             self._timer.cancel()
         for task in self._pending:
@@ -243,13 +243,13 @@ class TcpConnection(asyncio.BufferedProtocol):
         response = self._listener.responder.respond_tcp(packet, now_utc, self._client)
         if response is None or isinstance(response, bytes):
             return response
-        task = self._listener.finisher.start(self._finish(response))
+        task = self._listener.deferred.start(self._finish(response))
         self._pending.add(task)
         task.add_done_callback(self._on_finished)
         return None
 
     async def _finish(self, pending: Pending) -> None:
-        response = await self._listener.finisher.finish(pending)
+        response = await self._listener.deferred.finish(pending)
         if not self._transport.is_closing():
             self._transport.write(len(response).to_bytes(LENGTH_BYTES, "big") + response)
 

@@ -48,7 +48,7 @@ class UdpListener:
         limiter: RateLimiter | None,
     ) -> None:
         self._sock, self._deferred, self._counters = sock, deferred, counters
-        self.use(responder, limits, limiter)
+        self.configure(responder, limits, limiter)
         host, port = sock.getsockname()[:2]
         self.address: Address = (host, port)
         self._is_wildcard = ip_address(host).is_unspecified
@@ -56,7 +56,9 @@ class UdpListener:
             _enable_pktinfo(sock)
         asyncio.get_running_loop().add_reader(sock, self._read_batch)
 
-    def use(self, responder: Responder, limits: ServerLimits, limiter: RateLimiter | None) -> None:
+    def configure(
+        self, responder: Responder, limits: ServerLimits, limiter: RateLimiter | None
+    ) -> None:
         """Use this responder and these limits, starting with the next batch of queries."""
         self._responder, self._limits, self._limiter = responder, limits, limiter
 
@@ -109,7 +111,7 @@ class UdpListener:
     ) -> bytes | Pending | None:
         """Return the normal response, a TC response or None, as the rate limiter decides."""
         assert self._limiter is not None
-        match self._limiter.judge(host, now=time.monotonic()):
+        match self._limiter.decide(host, now=time.monotonic()):
             case Verdict.SEND:
                 return self._responder.respond_udp(packet, now_utc, host)
             case Verdict.SLIP:

@@ -29,7 +29,7 @@ class Zone:
         """Return `NODE.node.DC.DOMAIN` in wire format, or None if it is not a valid name."""
         return encode_name(f"{node}.node.{datacenter}.{self.domain}")
 
-    def addresses_end(self, datacenter: str) -> bytes | None:
+    def addr_suffix(self, datacenter: str) -> bytes | None:
         """Return `addr.DC.DOMAIN`, the suffix of hex address names, or None if it is invalid."""
         return encode_name(f"addr.{datacenter}.{self.domain}")
 
@@ -59,7 +59,7 @@ class Zones:
         zones = [self.primary]
         if config.alt_domain.strip("."):
             zones.append(Zone(config.alt_domain, config))
-        self.of_services = {b"\x07service" + zone.name: zone for zone in zones}
+        self.by_service_suffix = {b"\x07service" + zone.name: zone for zone in zones}
         """Each zone, keyed by `service.DOMAIN` in wire format."""
         # Match the longer domain first, because one may be a subdomain of the other.
         self._zones = sorted(zones, key=lambda zone: len(zone.labels), reverse=True)

@@ -72,11 +72,11 @@ def wait_until_up(
         time.sleep(0.05)
 
 
-def run(folder: Path, data: Path) -> None:
+def run(directory: Path, data: Path) -> None:
     """Start the agents, print the commands to try, and wait for Ctrl-C."""
     program = [sys.executable, "-m", "cli"]
     executable = Path(sys.executable).with_name("svcmesh")
-    files = {path.stem: path for path in sorted(folder.glob("*.json"))}
+    files = {path.stem: path for path in sorted(directory.glob("*.json"))}
     configs = {name: json.loads(path.read_text()) for name, path in files.items()}
     for config in configs.values():
         # Otherwise the new agent would fail to bind, and the running one would be mistaken for it.
@@ -96,7 +96,7 @@ def run(folder: Path, data: Path) -> None:
                     start_new_session=True,
                 )
         wait_until_up(configs, agents, data)
-        text = (folder / "try.txt").read_text()
+        text = (directory / "try.txt").read_text()
         command = str(executable) if executable.exists() else " ".join(program)
         pids = {name: process.pid for name, process in agents.items()}
         print("\n" + text.format(svcmesh=command, pid=pids))

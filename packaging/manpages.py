@@ -65,18 +65,18 @@ def page(name: str, summary: str, body: str) -> str:
     return f"{title}\n.SH NAME\n{roff(name)} \\- {roff(summary)}\n{body}\n"
 
 
-def main(folder: Path) -> None:
-    folder.mkdir(parents=True, exist_ok=True)
+def main(directory: Path) -> None:
+    directory.mkdir(parents=True, exist_ok=True)
     listed = []
     for name, command in subcommands(ROOT):
         entry = ROOT.entries[name]
         body = "\n".join(
             [*describe(command, f"svcmesh {name}"), ".SH SEE ALSO", r"\fBsvcmesh\fR(1)"]
         )
-        (folder / f"svcmesh-{name}.1").write_text(page(f"svcmesh-{name}", entry.summary, body))
+        (directory / f"svcmesh-{name}.1").write_text(page(f"svcmesh-{name}", entry.summary, body))
         listed.append(f".TP\n\\fBsvcmesh\\-{roff(name)}\\fR(1)\n{roff(entry.summary)}")
     body = "\n".join([".SH DESCRIPTION", OPENING, ".SH COMMANDS", *listed])
-    (folder / "svcmesh.1").write_text(page("svcmesh", "service discovery by gossip", body))
+    (directory / "svcmesh.1").write_text(page("svcmesh", "service discovery by gossip", body))
 
 
 if __name__ == "__main__":

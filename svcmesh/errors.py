@@ -16,7 +16,7 @@ class SvcmeshError(Exception):
 E = TypeVar("E", bound=SvcmeshError)
 
 
-def beyond(bound: str, error: E) -> E:
+def limit_exceeded(bound: str, error: E) -> E:
     """Mark `error` as caused by exceeding the limit named `bound`, and return it."""
     error.bound = bound
     return error
@@ -82,7 +82,7 @@ class JoinError(SvcmeshError):
     http_status = 500
 
 
-class NobodyAnsweredError(JoinError):
+class JoinUnreachableError(JoinError):
     """No join address responded. `failures` lists each address with its error."""
 
     def __init__(self, failures: Sequence[tuple[str, str]]) -> None:

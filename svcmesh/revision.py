@@ -9,7 +9,7 @@ from functools import cache
 from pathlib import Path
 from typing import Final
 
-_WRITTEN: Final = Path(__file__).with_name("REVISION")
+_REVISION_FILE: Final = Path(__file__).with_name("REVISION")
 _ARCHIVED: Final = "$Format:%h$"
 """`git archive` puts the commit here (.gitattributes)."""
 _GIT: Final = ("git", "describe", "--always", "--dirty", "--exclude=*")
@@ -19,10 +19,10 @@ _GIT: Final = ("git", "describe", "--always", "--dirty", "--exclude=*")
 def revision() -> str:
     """Return the commit hash, with `-dirty` for uncommitted changes, or "" if unknown."""
     with suppress(OSError):
-        return _WRITTEN.read_text("ascii").strip()
+        return _REVISION_FILE.read_text("ascii").strip()
     if not _ARCHIVED.startswith("$"):
         return _ARCHIVED
-    root = _WRITTEN.parents[1]
+    root = _REVISION_FILE.parents[1]
     if (root / ".git").exists():
         with suppress(OSError):
             # If git rejects the checkout because another user owns it, stdout is empty.

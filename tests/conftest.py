@@ -9,7 +9,7 @@ import pytest
 from hypothesis import HealthCheck, settings
 
 from tests.networks import enter_own_network
-from tests.patience import DEADLINE_S, have_patience
+from tests.patience import DEADLINE_S, install_patient_loop
 
 settings.register_profile(
     "svcmesh",
@@ -25,7 +25,7 @@ settings.register_profile(
 )
 settings.load_profile("svcmesh")
 
-have_patience()
+install_patient_loop()
 
 SEED_VARIABLE = "SVCMESH_SEED"
 

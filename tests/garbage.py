@@ -6,7 +6,7 @@ from contextlib import contextmanager
 
 
 @contextmanager
-def made_since(*kinds: type) -> Iterator[Callable[[], list[object]]]:
+def track_new_objects(*kinds: type) -> Iterator[Callable[[], list[object]]]:
     """Disable the collector and yield a function that lists new, live instances of `kinds`."""
 
     def found() -> list[object]:

@@ -50,10 +50,10 @@ class StallFreeClock:
     def end_wait(self, timeout_s: float | None) -> None:
         self._advance(float("inf") if timeout_s is None else max(0.0, timeout_s) + LATE_S_MAX)
 
-    def _advance(self, s_max: float) -> None:
+    def _advance(self, max_s: float) -> None:
         # Another thread may have read the clock more recently.
         real_at = max(time.monotonic(), self._real_at)
-        self._own_at += min(real_at - self._real_at, s_max)
+        self._own_at += min(real_at - self._real_at, max_s)
         self._real_at = real_at
 
 
@@ -67,7 +67,7 @@ class PatientLoop(asyncio.SelectorEventLoop):
         return self._clock.now()
 
 
-def have_patience() -> None:
+def install_patient_loop() -> None:
     """Make `asyncio.new_event_loop` return a `PatientLoop` from now on."""
     # Event loop policies are deprecated in Python 3.14, so patch the function instead.
     asyncio.new_event_loop = asyncio.events.new_event_loop = PatientLoop

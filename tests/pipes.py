@@ -4,14 +4,14 @@ import os
 from pathlib import Path
 
 
-class Held:
+class LivenessPipe:
     """A named pipe. `is_held` is True while another process has it open for writing."""
 
     def __init__(self, path: Path) -> None:
         self.path = path
         os.mkfifo(path)
 
-    def __enter__(self) -> "Held":
+    def __enter__(self) -> "LivenessPipe":
         self._reading = os.open(self.path, os.O_RDONLY | os.O_NONBLOCK)
         return self
 

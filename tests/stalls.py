@@ -40,7 +40,9 @@ class CountingSelector(PatientSelector):
         return self.trace
 
 
-def longest_turn(main: Callable[[Callable[[], None]], Coroutine[None, None, None]]) -> int:
+def max_lines_per_iteration(
+    main: Callable[[Callable[[], None]], Coroutine[None, None, None]],
+) -> int:
     """Run `main` and return the most lines executed in one event loop iteration.
 
     `main` receives a function that it calls to start the counting.

@@ -3,7 +3,7 @@
 import subprocess
 import sys
 
-from svcmesh.api.routes import SELDOM
+from svcmesh.api.routes import LAZY_AREAS
 
 LISTENING = """
 import sys, cli.main, cli.agent
@@ -44,7 +44,7 @@ NEEDED_LATER = {
         "svcmesh.diagnostics.findings",
         "svcmesh.diagnostics.instances",
     ),
-    *(f"svcmesh.api.{name}" for name in SELDOM),
+    *(f"svcmesh.api.{name}" for name in LAZY_AREAS),
     # Used only by servers.
     *("svcmesh.store.log", "svcmesh.raft.machine", "svcmesh.store.server.server"),
 }

@@ -5,7 +5,7 @@ from typing import Final
 from cli.client import CLIENT, Client, failing
 from cli.errors import CommandError
 from cli.flags import check_arguments, command
-from cli.output import say
+from cli.output import echo
 
 KINDS: Final = {
     "default": "default",
@@ -37,4 +37,4 @@ def set_agent_token(args: tuple[str, ...], client: Client = CLIENT) -> None:
     kind, secret = args
     with failing(f'Failed to set ACL token "{kind}"'):
         client.send("PUT", f"/v1/agent/token/{KINDS[kind]}", body={"Token": secret})
-    say(f'ACL token "{kind}" set successfully')
+    echo(f'ACL token "{kind}" set successfully')

@@ -8,9 +8,9 @@ from typing import Final
 from cli.client import CLIENT, Client, Json, failing
 from cli.errors import CommandError
 from cli.flags import command, flag
-from cli.output import say
+from cli.output import echo
 from cli.tables import FORMAT, show
-from svcmesh.lib.phrases import counted, first_of
+from svcmesh.lib.phrases import format_count, join_truncated
 
 NAMES_MAX: Final = 10
 """Maximum number of node names to print in a list."""
@@ -43,14 +43,14 @@ def check(args: tuple[str, ...], client: Client = CLIENT) -> int:
             f"Error checking the token: got {len(results)} results for {len(args)} permissions"
         )
     for text, result in zip(args, results, strict=True):
-        say(f"{'yes' if result['Allow'] else 'no '}  {text}  ({_deciding_rule(result)})")
+        echo(f"{'yes' if result['Allow'] else 'no '}  {text}  ({_deciding_rule(result)})")
     return 0 if all(answer["Allow"] for answer in results) else DENIED_STATUS
 
 
-def _deciding_rule(answer: dict[str, Json]) -> str:
-    if "Rule" not in answer:
+def _deciding_rule(result: dict[str, Json]) -> str:
+    if "Rule" not in result:
         return "no matching rule: acl.default_policy applies"
-    return f"policy {answer['Policy']}: {answer['Rule']}" if answer["Policy"] else answer["Rule"]
+    return f"policy {result['Policy']}: {result['Rule']}" if result["Policy"] else result["Rule"]
 
 
 @command()
@@ -98,21 +98,21 @@ def _rows(token: Json) -> list[Json]:
 def _print(found: dict[str, Json]) -> None:
     for token in found["Tokens"]:
         about = f" ({token['Description']})" if token["Description"] else ""
-        say(f"{token['AccessorID']}{about}")
-        times, by = counted(token["Count"], "time"), first_of(token["Nodes"], NAMES_MAX)
-        say(f"  {times} since {token['Since']}, last {token['Last']}, by {by}")
+        echo(f"{token['AccessorID']}{about}")
+        times, by = format_count(token["Count"], "time"), join_truncated(token["Nodes"], NAMES_MAX)
+        echo(f"  {times} since {token['Since']}, last {token['Last']}, by {by}")
         rows = _rows(token)
         width = max(len(row["Rule"]) for row in rows)
         for row in rows:
             line = f"    {row['Rule']:{width}}"
             if "Count" in row:
-                line += f"  # {counted(row['Count'], 'time')}, last {row['Last']}"
-            say(line.rstrip())
-        say()
+                line += f"  # {format_count(row['Count'], 'time')}, last {row['Last']}"
+            echo(line.rstrip())
+        echo()
     if not found["Tokens"]:
-        say("No requests were denied, or would have been")
+        echo("No requests were denied, or would have been")
     if found["Enforced"]:
-        say(f"Already enforced by {first_of(found['Enforced'], NAMES_MAX)}")
+        echo(f"Already enforced by {join_truncated(found['Enforced'], NAMES_MAX)}")
     if found["Unknown"]:
-        why = "older version, unreachable, or no token for their node"
-        say(f"No report from {first_of(found['Unknown'], NAMES_MAX)}: {why}")
+        reason = "older version, unreachable, or no token for their node"
+        echo(f"No report from {join_truncated(found['Unknown'], NAMES_MAX)}: {reason}")

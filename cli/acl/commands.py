@@ -6,16 +6,16 @@ from typing import Final
 
 import click
 
-from cli.acl.kinds import HOLDINGS, POLICY, ROLE, RULE, TOKEN, Flags, RecordKind
-from cli.acl.records import CHANGED, SHOWN, Records
+from cli.acl.kinds import GRANT_FIELDS, POLICY, ROLE, RULE, TOKEN, Flags, RecordKind
+from cli.acl.records import RECORDS, RECORDS_WITH_OUTPUT, Records
 from cli.client import Json, NotFoundError, failing
 from cli.errors import CommandError, FlagError
 from cli.flags import GoCommand, command, only_argument
 from cli.inputs import read_input
-from cli.output import hand_over, say
+from cli.output import echo, print_raw
 from svcmesh.acl.rules import RulesError, parse_policy, translate_rules
 from svcmesh.lib.json_text import parse_json
-from svcmesh.lib.text_decoding import decoded, with_line_feeds
+from svcmesh.lib.text_decoding import decode_text, with_line_feeds
 
 FIELDS: Final = {
     "accessor": "AccessorID",
@@ -40,11 +40,11 @@ FIELDS: Final = {
 def create_command(kind: RecordKind) -> click.Command:
     """Build the `create` subcommand for a kind of ACL record."""
 
-    def run(records: Records = SHOWN, **flags: object) -> None:
+    def run(records: Records = RECORDS_WITH_OUTPUT, **flags: object) -> None:
         if kind is RULE and not flags["bind_name"]:
             raise FlagError("Missing required '-bind-name' flag")
-        given = _given(records, flags)
-        if kind in (ROLE, TOKEN) and not any(given[key] for key in HOLDINGS if key in given):
+        given = _fields_from_flags(records, flags)
+        if kind in (ROLE, TOKEN) and not any(given[key] for key in GRANT_FIELDS if key in given):
             roles = "-role-name, -role-id, " if kind is TOKEN else ""
             raise CommandError(
                 f"Cannot create a {kind.name} without specifying -policy-name, -policy-id, {roles}"
@@ -62,17 +62,17 @@ def create_command(kind: RecordKind) -> click.Command:
 def read_command(kind: RecordKind) -> click.Command:
     """Build the `read` subcommand for a kind of ACL record."""
 
-    def run(records: Records = SHOWN, **flags: object) -> None:
+    def run(records: Records = RECORDS_WITH_OUTPUT, **flags: object) -> None:
         id_ = "self" if flags.get("self") else records.find(kind, flags)
         records.show(kind, _read(records, kind, id_, "reading"))
 
-    return _command(kind, "read", (*kind.one, *kind.read), run)
+    return _command(kind, "read", (*kind.selectors, *kind.read), run)
 
 
 def list_command(kind: RecordKind) -> click.Command:
     """Build the `list` subcommand for a kind of ACL record."""
 
-    def run(records: Records = SHOWN, method: str | None = None) -> None:
+    def run(records: Records = RECORDS_WITH_OUTPUT, method: str | None = None) -> None:
         with failing(f"Failed to retrieve the {kind.name} list"):
             found = records.list(kind, [("authmethod", method)] if method else ())
         records.show_all(kind, found)
@@ -83,13 +83,13 @@ def list_command(kind: RecordKind) -> click.Command:
 def update_command(kind: RecordKind) -> click.Command:
     """Build the `update` subcommand for a kind of ACL record."""
 
-    def run(records: Records = SHOWN, **flags: object) -> None:
+    def run(records: Records = RECORDS_WITH_OUTPUT, **flags: object) -> None:
         id_ = records.find(kind, flags)
-        given = _given(records, flags)
+        given = _fields_from_flags(records, flags)
         before = _retained_fields(kind, _read(records, kind, id_, "updating"), flags)
-        for key in HOLDINGS:
+        for key in GRANT_FIELDS:
             if key in given:
-                given[key] = joined(before.get(key), given[key])
+                given[key] = merge_grants(before.get(key), given[key])
         with failing(f'Error updating {kind.name} "{id_}"'):
             changed = records.send("PUT", f"{kind.path}/{id_}", before | given)
         _show_changed(records, kind, changed)
@@ -100,19 +100,19 @@ def update_command(kind: RecordKind) -> click.Command:
 def delete_command(kind: RecordKind) -> click.Command:
     """Build the `delete` subcommand for a kind of ACL record."""
 
-    def run(records: Records = CHANGED, **flags: object) -> None:
+    def run(records: Records = RECORDS, **flags: object) -> None:
         id_ = records.find(kind, flags)
         with failing(f'Error deleting {kind.name} "{id_}"'):
             records.send("DELETE", f"{kind.path}/{id_}")
-        say(f'{kind.name.capitalize()} "{id_}" deleted successfully')
+        echo(f'{kind.name.capitalize()} "{id_}" deleted successfully')
 
-    return _command(kind, "delete", kind.one, run)
+    return _command(kind, "delete", kind.selectors, run)
 
 
 def read_role_command(kind: RecordKind) -> click.Command:
     """Build `acl role read`, which fetches a role by name in a single request."""
 
-    def run(id: str | None, name: str | None, records: Records = SHOWN) -> None:
+    def run(id: str | None, name: str | None, records: Records = RECORDS_WITH_OUTPUT) -> None:
         if not id and not name:
             raise CommandError("Must specify either the -id or -name parameters")
         path = f"role/{records.find_id(kind, id)}" if id else f"role/name/{name}"
@@ -124,11 +124,11 @@ def read_role_command(kind: RecordKind) -> click.Command:
                 raise CommandError(f"Role not found with {by}") from None
         records.show(kind, found)
 
-    return _command(kind, "read", kind.one, run)
+    return _command(kind, "read", kind.selectors, run)
 
 
 def _command(kind: RecordKind, name: str, flags: Flags, run: Callable[..., None]) -> click.Command:
-    text = kind.summary(name) + kind.more.get(name, ".")
+    text = kind.summary(name) + kind.help_suffixes.get(name, ".")
     return GoCommand(name, callback=run, params=flags, help=text)
 
 
@@ -144,7 +144,7 @@ def _read(records: Records, kind: RecordKind, id_: str, action: str) -> Json:
             raise CommandError(text) from None
 
 
-def _given(records: Records, flags: Mapping[str, object]) -> dict[str, Json]:
+def _fields_from_flags(records: Records, flags: Mapping[str, object]) -> dict[str, Json]:
     """Return the record fields that the flags set, keyed by API field name."""
     given: dict[str, Json] = {name: flags.get(flag) for flag, name in FIELDS.items()}
     given["Name"] = given["Name"] or None
@@ -159,7 +159,7 @@ def _given(records: Records, flags: Mapping[str, object]) -> dict[str, Json]:
 def _read_config(text: str) -> Json:
     config = read_input(text, failure="Error loading configuration file:")
     try:
-        return parse_json(decoded(config, "replace"))
+        return parse_json(decode_text(config, "replace"))
     except ValueError as error:
         raise CommandError(f"Error parsing JSON config: {error}") from None
 
@@ -170,10 +170,10 @@ def _retained_fields(
     """Return the fields of the existing record that an update keeps unless flags override them."""
     if kind is TOKEN:
         merged = [
-            name for name in HOLDINGS if flags[f"merge_{name.replace('Iden', '_iden').lower()}"]
+            name for name in GRANT_FIELDS if flags[f"merge_{name.replace('Iden', '_iden').lower()}"]
         ]
         return {name: before.get(name) for name in ("Description", "Local", *merged)}
-    return {name: before[name] for name in kind.kept} if flags["no_merge"] else before
+    return {name: before[name] for name in kind.retained_fields} if flags["no_merge"] else before
 
 
 def _show_changed(records: Records, kind: RecordKind, changed: Json) -> None:
@@ -200,7 +200,7 @@ def grants_from_flags(records: Records, flags: Mapping[str, object]) -> dict[str
     }
 
 
-def joined(before: Sequence[Json] | None, more: Iterable[Json]) -> list[Json]:
+def merge_grants(before: Sequence[Json] | None, more: Iterable[Json]) -> list[Json]:
     """Return `before`, followed by the items of `more` that it does not already contain."""
     found = list(before or ())
     known = {_grant_key(grant) for grant in found}
@@ -235,10 +235,14 @@ def _node(text: str) -> Json:
     return {"NodeName": name, "Datacenter": datacenter}
 
 
-def _grant_key(one: Json) -> tuple[object, ...]:
+def _grant_key(grant: Json) -> tuple[object, ...]:
     """Return the key by which duplicate links and identities are detected when merging."""
-    name = one.get("Name") or one.get("ServiceName") or (one.get("NodeName"), one.get("Datacenter"))
-    return (name, *one.get("Datacenters", ()))
+    name = (
+        grant.get("Name")
+        or grant.get("ServiceName")
+        or (grant.get("NodeName"), grant.get("Datacenter"))
+    )
+    return (name, *grant.get("Datacenters", ()))
 
 
 # Policy rules on the command line, and `svcmesh acl translate-rules`.
@@ -250,7 +254,7 @@ def read_rules(text: str) -> str:
     Raises:
         CommandError: The input cannot be read.
     """
-    rules = decoded(read_input(text, failure="Error loading rules:"), "replace")
+    rules = decode_text(read_input(text, failure="Error loading rules:"), "replace")
     # A lone CR does not end an HCL comment, which would then swallow the rules after it.
     return rules if rules.count("\r") == rules.count("\r\n") else with_line_feeds(rules)
 
@@ -259,7 +263,7 @@ def warn_of_unknown_rules(policy: Json) -> None:
     """Warn about rules for unknown resources. Consul accepts them, but they may be typos."""
     with suppress(RulesError):
         if unknown := parse_policy(policy.get("Rules") or "").unknown:
-            say(f"Rules for {', '.join(unknown)} have no effect", err=True)
+            echo(f"Rules for {', '.join(unknown)} have no effect", err=True)
 
 
 @command("translate-rules", arguments="RULES")
@@ -270,6 +274,6 @@ def translate(args: tuple[str, ...]) -> None:
     """
     rules = read_rules(only_argument(args, "RULES"))
     try:
-        hand_over(translate_rules(rules).encode(errors="surrogateescape"))
+        print_raw(translate_rules(rules).encode(errors="surrogateescape"))
     except RulesError as error:
         raise CommandError(f"Error translating rules: {error}") from None

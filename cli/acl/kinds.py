@@ -16,7 +16,7 @@ Lines = Iterable[tuple[str, str]]
 """Output lines as (label, value) pairs."""
 Flags = tuple[Flag, ...]
 
-HOLDINGS: Final = ("Policies", "Roles", "ServiceIdentities", "NodeIdentities")
+GRANT_FIELDS: Final = ("Policies", "Roles", "ServiceIdentities", "NodeIdentities")
 """The fields that list the policies, roles and identities of a role or token."""
 
 
@@ -26,7 +26,7 @@ class RecordKind:
 
     name: str
     """Singular name, used in messages and, with hyphens, in API paths."""
-    many: str
+    plural: str
     purpose: str
     """Completes the sentence "Manage ..." in the help of the command group."""
     lines: Callable[[Json], Lines]
@@ -39,18 +39,18 @@ class RecordKind:
     """The field that heads each record in `list`. If empty, `list` uses the format of `read`."""
     key: str = "ID"
     """The field that identifies a record in API paths."""
-    kept: tuple[str, ...] = ("ID", "Name")
+    retained_fields: tuple[str, ...] = ("ID", "Name")
     """Fields that an update keeps even with `-no-merge`."""
-    one: Flags
+    selectors: Flags
     """Flags that select a record for `read` and `delete`."""
     create: Flags
     update: Flags
     read: Flags = ()
     """Flags of `read` in addition to `selectors`."""
     list: Flags = ()
-    deletes: str = "Delete"
+    delete_verb: str = "Delete"
     """The verb in the help of `delete`."""
-    more: Mapping[str, str] = field(default_factory=dict)
+    help_suffixes: Mapping[str, str] = field(default_factory=dict)
     """Text appended to the summary in a subcommand's help, by subcommand."""
 
     @property
@@ -61,8 +61,8 @@ class RecordKind:
     def summary(self, command: str) -> str:
         """Return the one-line help summary of a subcommand."""
         if command == "list":
-            return f"List the {self.many.replace('-', ' ')}"
-        verbs = {"create": "Create", "delete": self.deletes, "read": "Show", "update": "Update"}
+            return f"List the {self.plural.replace('-', ' ')}"
+        verbs = {"create": "Create", "delete": self.delete_verb, "read": "Show", "update": "Update"}
         return f"{verbs[command]} {'an' if self.name.startswith('a') else 'a'} {self.name}"
 
     def group(self, **others: Lazy) -> LazyGroup:
@@ -82,9 +82,9 @@ def _text_flags(*rows: tuple[str, str, str], kind: FlagKind = "text") -> Flags:
 def _grant_flags(holder: str, *linked: str) -> Flags:
     """Return the flags that attach identities and the `linked` kinds to a role or token."""
     rows = [
-        (f"{name}-{what.lower()}", "value", f"{what} of a {name} to attach to the {holder}.")
+        (f"{name}-{field.lower()}", "value", f"{field} of a {name} to attach to the {holder}.")
         for name in linked
-        for what in ("ID", "Name")
+        for field in ("ID", "Name")
     ]
     identities = (
         (
@@ -163,9 +163,9 @@ DATACENTER_HELP: Final = "Datacenter in which the policy is valid. Can be repeat
 
 POLICY: Final = RecordKind(
     name="policy",
-    many="policies",
+    plural="policies",
     purpose="policies: named sets of rules that are attached to roles and tokens.",
-    one=(ID, NAME),
+    selectors=(ID, NAME),
     create=(
         DESCRIPTION,
         NEW_NAME,
@@ -180,7 +180,7 @@ POLICY: Final = RecordKind(
         RULES,
         Flag("valid-datacenter", kind="list", help=DATACENTER_HELP),
     ),
-    more={
+    help_suffixes={
         "delete": ". Roles and tokens that use it lose its permissions.",
         "list": ", without their rules.",
     },
@@ -189,9 +189,9 @@ POLICY: Final = RecordKind(
 )
 ROLE: Final = RecordKind(
     name="role",
-    many="roles",
+    plural="roles",
     purpose="roles: named sets of policies and identities that are attached to tokens.",
-    one=(ID, NAME),
+    selectors=(ID, NAME),
     create=(*_grant_flags("role", "policy"), DESCRIPTION, NEW_NAME),
     update=(
         *_grant_flags("role", "policy"),
@@ -202,7 +202,7 @@ ROLE: Final = RecordKind(
             "no-merge", kind="bool", help="Replace the role's contents instead of adding to them."
         ),
     ),
-    more={
+    help_suffixes={
         "delete": ". Tokens that use it lose its permissions.",
         "update": ". The specified policies and identities are added to the existing ones.",
     },
@@ -210,10 +210,10 @@ ROLE: Final = RecordKind(
 )
 TOKEN: Final = RecordKind(
     name="token",
-    many="tokens",
+    plural="tokens",
     purpose="tokens, which authenticate requests.",
     key="AccessorID",
-    one=(TOKEN_ID,),
+    selectors=(TOKEN_ID,),
     read=(Flag("self", kind="bool", help="Show the token used for this request."),),
     create=(
         *_grant_flags("token", "policy", "role"),
@@ -238,8 +238,8 @@ TOKEN: Final = RecordKind(
             for held in ("node identities", "policies", "roles", "service identities")
         ),
     ),
-    deletes="Revoke",
-    more={
+    delete_verb="Revoke",
+    help_suffixes={
         "delete": ". Requests that use it are denied from then on.",
         "list": ", without their secret IDs.",
         "update": ". Its policies, roles and identities are replaced by those specified, unless "
@@ -257,19 +257,19 @@ RULE_FLAGS: Final = _text_flags(
 )
 RULE: Final = RecordKind(
     name="binding rule",
-    many="binding-rules",
+    plural="binding-rules",
     purpose="binding rules, which assign roles and identities to logins.",
-    one=(ID_REQUIRED,),
+    selectors=(ID_REQUIRED,),
     create=(
         *RULE_FLAGS,
         Flag("method", required=True, help="Auth method that the rule applies to."),
     ),
     update=(*RULE_FLAGS, ID_REQUIRED, NO_MERGE),
     list=(Flag("method", help="List only the rules of this auth method."),),
-    more={"delete": ". Tokens from earlier logins remain valid."},
+    help_suffixes={"delete": ". Tokens from earlier logins remain valid."},
     lines=_labels("ID", "AuthMethod", "Description", "BindType", "BindName", "Selector"),
     title="ID",
-    kept=("AuthMethod",),
+    retained_fields=("AuthMethod",),
 )
 METHOD_FLAGS: Final = _text_flags(
     ("config", "json", "JWT validation settings: JSON, `@FILE`, or `-` for standard input."),
@@ -280,24 +280,24 @@ METHOD_FLAGS: Final = _text_flags(
 )
 METHOD: Final = RecordKind(
     name="auth method",
-    many="auth-methods",
+    plural="auth-methods",
     purpose="auth methods, which exchange JWTs for tokens.",
     key="Name",
-    one=(NAME_REQUIRED,),
+    selectors=(NAME_REQUIRED,),
     create=(
         *METHOD_FLAGS,
         NEW_NAME,
         Flag("type", required=True, help="Type of the auth method. Only `jwt` is supported."),
     ),
     update=(*METHOD_FLAGS, NAME_REQUIRED, NO_MERGE),
-    more={
+    help_suffixes={
         "delete": ", its binding rules, and all tokens created through it.",
         "update": ". Its configuration is replaced as a whole.",
     },
     lines=_method_lines,
     below=_config_below,
     width=15,
-    kept=("Name", "Type"),
+    retained_fields=("Name", "Type"),
 )
 
 policy: Final = POLICY.group()

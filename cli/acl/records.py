@@ -4,11 +4,11 @@ from base64 import b64decode
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Any, Final
 
-from cli.acl.kinds import HOLDINGS, TOKEN, Lines, RecordKind
+from cli.acl.kinds import GRANT_FIELDS, TOKEN, Lines, RecordKind
 from cli.client import READ_FLAGS, Json, client_from_flags, failing
 from cli.errors import ApiError, CommandError
 from cli.flags import Flag, FlagGroup
-from cli.output import say
+from cli.output import echo
 from cli.tables import FORMAT, print_json
 
 ANONYMOUS: Final = "00000000-0000-0000-0000-000000000002"
@@ -28,7 +28,7 @@ class Records:
         Raises:
             ApiError: The request failed.
         """
-        found: list[Json] = self._client.get(f"/v1/acl/{kind.many}", query)
+        found: list[Json] = self._client.get(f"/v1/acl/{kind.plural}", query)
         return found
 
     def get(self, path: str) -> Json:
@@ -99,7 +99,7 @@ class Records:
             return
         self._print(found, kind.lines(found), width=kind.width)
         if below := kind.below(found):
-            say(below)
+            echo(below)
 
     def show_all(self, kind: RecordKind, found: Sequence[Json]) -> None:
         """Print a list of records in the format selected by `-format`."""
@@ -108,26 +108,26 @@ class Records:
             return
         for number, record in enumerate(found):
             if kind.title:
-                say(f"{record[kind.title]}:")
+                echo(f"{record[kind.title]}:")
                 rest = [
                     (label, value) for label, value in kind.lines(record) if label != kind.title
                 ]
                 self._print(record, rest, indent=3)
                 continue
             if number:
-                say()
+                echo()
             self.show(kind, record)
 
     def _print(self, found: Json, lines: Lines, *, indent: int = 0, width: int = 14) -> None:
         """Print labels padded to `width` with their values, then any links and identities."""
         margin = " " * indent
         for label, value in [*lines, *(_meta_lines(found) if self._with_meta else ())]:
-            say(f"{margin}{f'{label}:':<{width}}{value}")
-        for key in HOLDINGS:
+            echo(f"{margin}{f'{label}:':<{width}}{value}")
+        for key in GRANT_FIELDS:
             if grants := found.get(key):
-                say(f"{margin}{key.replace('Identities', ' Identities')}:")
+                echo(f"{margin}{key.replace('Identities', ' Identities')}:")
                 for grant in grants:
-                    say(f"{margin}   {_describe_grant(grant)}")
+                    echo(f"{margin}   {_describe_grant(grant)}")
 
 
 def _meta_lines(found: Json) -> Lines:
@@ -138,17 +138,17 @@ def _meta_lines(found: Json) -> Lines:
     yield "Modify Index", str(found["ModifyIndex"])
 
 
-def _describe_grant(one: Json) -> str:
-    if "ServiceName" in one:
-        where = ", ".join(one.get("Datacenters") or ["all"])
-        return f"{one['ServiceName']} (Datacenters: {where})"
-    if "NodeName" in one:
-        return f"{one['NodeName']} (Datacenter: {one['Datacenter']})"
-    return f"{one['ID']} - {one['Name']}"
+def _describe_grant(grant: Json) -> str:
+    if "ServiceName" in grant:
+        where = ", ".join(grant.get("Datacenters") or ["all"])
+        return f"{grant['ServiceName']} (Datacenters: {where})"
+    if "NodeName" in grant:
+        return f"{grant['NodeName']} (Datacenter: {grant['Datacenter']})"
+    return f"{grant['ID']} - {grant['Name']}"
 
 
 _META: Final = Flag("meta", kind="bool", help="Also show the hash and the Raft indexes.")
-SHOWN: Final[Any] = FlagGroup((*READ_FLAGS, FORMAT, _META), Records)
+RECORDS_WITH_OUTPUT: Final[Any] = FlagGroup((*READ_FLAGS, FORMAT, _META), Records)
 """Parameter default that gives a command a `Records`, with the `-format` and `-meta` flags."""
-CHANGED: Final[Any] = FlagGroup(READ_FLAGS, Records)
+RECORDS: Final[Any] = FlagGroup(READ_FLAGS, Records)
 """Parameter default that gives a `Records` to a command that prints no records."""

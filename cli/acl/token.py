@@ -3,14 +3,14 @@
 import re
 
 from cli.acl.kinds import TOKEN, TOKEN_ID
-from cli.acl.records import SHOWN, Records
+from cli.acl.records import RECORDS_WITH_OUTPUT, Records
 from cli.client import failing
 from cli.errors import ApiError, CommandError
 from cli.flags import command, flag
 
 
 @command()
-def bootstrap(records: Records = SHOWN) -> None:
+def bootstrap(records: Records = RECORDS_WITH_OUTPUT) -> None:
     """Create the initial management token. This can be done only once.
 
     If that token is lost, run this command again: the error explains how to reset the bootstrap
@@ -40,7 +40,7 @@ def _reset_instructions(records: Records, error: ApiError) -> str:
 
 @command(flags=[TOKEN_ID])
 def clone(
-    records: Records = SHOWN,
+    records: Records = RECORDS_WITH_OUTPUT,
     description: str | None = flag(
         "Description of the new token. Default: the original's description."
     ),

@@ -12,17 +12,17 @@ from cli.client import HTTP_FLAGS, Client, Json, access_from_flags
 from cli.errors import ApiError, CommandError
 from cli.flags import command, flag
 from cli.migrate.host_context import (
-    SERVER_S,
+    SERVER_TIMEOUT_S,
     agent_address,
     chains_of,
-    refusal,
+    probe_server,
+    storage_failure,
     tls_files,
-    unusable,
 )
-from cli.output import say
+from cli.output import echo
 from svcmesh.config import AgentConfig
 from svcmesh.config.net_settings import tls_settings
-from svcmesh.config.validation import ValidationReport, examine_files
+from svcmesh.config.validation import ValidationReport, validate_files
 from svcmesh.errors import ConfigError, StorageError
 from svcmesh.lib.golang.formats import join_host_port
 from svcmesh.migration.host.consul_dir import ConsulState, read_consul_dir
@@ -36,12 +36,12 @@ from svcmesh.migration.host.preflight import (
     security_advice,
 )
 from svcmesh.migration.host.sandbox import sandbox_risks
-from svcmesh.migration.host.sidecars import sidecar_losses, to_start_anew
+from svcmesh.migration.host.sidecars import restart_advice, sidecar_losses
 from svcmesh.migration.snapshot.acl import JWT
 from svcmesh.migration.snapshot.oidc import OIDC
 from svcmesh.net.api_connection import TlsFiles
 from svcmesh.net.tls.contexts import TlsMaterial
-from svcmesh.services.definitions.config_entries import NOT_BUILT
+from svcmesh.services.definitions.config_entries import UNSUPPORTED_KINDS
 from svcmesh.services.definitions.services import definition_to_json
 
 _IGNORED: Final = re.compile("is ignored|has no effect")
@@ -85,15 +85,15 @@ def check(
     try:
         persisted = read_consul_dir(consul_dir)
     except StorageError as error:
-        read_error = str(unusable(error))
+        read_error = str(storage_failure(error))
     servers = {} if agent is None else _servers(agent, tls_files(config))
     notes = [warning for warning in report.warnings if _IGNORED.search(warning)]
     changes = [*report.problems, *(warning for warning in report.warnings if warning not in notes)]
     to_do = [
         f"{blocker}: this host cannot be migrated until that is resolved"
-        for blocker in persisted.refusals
+        for blocker in persisted.unsupported
     ]
-    to_do += [f"{where}: {why}" for where, why in servers.items() if why]
+    to_do += [f"{where}: {reason}" for where, reason in servers.items() if reason]
     if any(servers.values()) and not (config is not None and config.server):
         to_do.append(f"The Consul servers must be reachable from this host. {OPEN_HTTP}")
     services = _services(agent, persisted)
@@ -117,13 +117,13 @@ def check(
         )
         _print_section("Security settings to carry over", security_advice(config))
     _print_section("Has no effect in svcmesh", notes)
-    _print_section("Required after migrating", to_start_anew(services.values()))
+    _print_section("Required after migrating", restart_advice(services.values()))
     _print_section(
         "Will be migrated",
         [*_migrated_settings(config, files.given), _registered(persisted, read_error)],
     )
-    say("Keep the other settings, but replace Consul's data_dir with:")
-    say("".join(f"\n  {line}" for line in own_settings(consul_dir, [*servers]).split("\n")))
+    echo("Keep the other settings, but replace Consul's data_dir with:")
+    echo("".join(f"\n  {line}" for line in own_settings(consul_dir, [*servers]).split("\n")))
     return 1 if to_do or report.problems else 0
 
 
@@ -135,7 +135,7 @@ def _examine(paths: Sequence[Path], data_dir: object, flags: Iterable[str]) -> V
     """
     try:
         before = "\n".join([f"data_dir = {json.dumps(str(data_dir))}", *flags])
-        return examine_files(paths, before=before)
+        return validate_files(paths, before=before)
     except ConfigError as error:
         raise CommandError(str(error)) from None
 
@@ -150,7 +150,7 @@ def _expired(config: AgentConfig) -> list[str]:
 def _print_section(title: str, lines: Iterable[str]) -> None:
     lines = [*lines]
     if lines:
-        say("\n".join([f"{title}:", *(f"  {line}" for line in lines), ""]))
+        echo("\n".join([f"{title}:", *(f"  {line}" for line in lines), ""]))
 
 
 def _migrated_settings(config: AgentConfig | None, given: Iterable[str]) -> Iterator[str]:
@@ -162,20 +162,20 @@ def _migrated_settings(config: AgentConfig | None, given: Iterable[str]) -> Iter
         )
 
 
-def _registered(kept: ConsulState, read_error: str) -> str:
+def _registered(persisted: ConsulState, read_error: str) -> str:
     if read_error:
         return f"runtime registrations, if `migrate host` can read them: {read_error}"
-    count = f"services={len(kept.services)} checks={len(kept.checks)}"
+    count = f"services={len(persisted.services)} checks={len(persisted.checks)}"
     return f"registered at runtime: {count}"
 
 
-def _services(agent: Client | None, kept: ConsulState) -> dict[str, Json]:
+def _services(agent: Client | None, persisted: ConsulState) -> dict[str, Json]:
     """Return this host's services from the Consul agent, or else from its data directory."""
     if agent is not None:
         with suppress(ApiError):
             found: dict[str, Json] = agent.get("/v1/agent/services")
             return found
-    return {service.id: definition_to_json(service) for service in kept.services}
+    return {service.id: definition_to_json(service) for service in persisted.services}
 
 
 def _agent(config: AgentConfig | None, http: Mapping[str, object]) -> tuple[Client, Json]:
@@ -189,7 +189,7 @@ def _agent(config: AgentConfig | None, http: Mapping[str, object]) -> tuple[Clie
     if not address and config is not None:
         address = agent_address(config)
     agent = Client(access_from_flags({**http, "http_addr": address}))
-    agent_self = agent.read("/v1/agent/self", timeout_s=SERVER_S).value
+    agent_self = agent.read("/v1/agent/self", timeout_s=SERVER_TIMEOUT_S).value
     if "svcmesh" in agent_self.get("Member", {}).get("Tags", {}):
         raise CommandError("A svcmesh agent is already running on this host")
     return agent, agent_self.get("DebugConfig") or {}
@@ -205,12 +205,12 @@ def _servers(agent: Client, tls: TlsFiles) -> dict[str, str]:
     for server in servers:
         secure = f"https://{join_host_port(server['Address'], HTTPS_PORT)}"
         plain = join_host_port(server["Address"], HTTP_PORT)
-        if refusal(secure, tls) is None:
+        if probe_server(secure, tls) is None:
             found[secure] = ""
-        elif (why := refusal(plain, tls)) is None:
+        elif (reason := probe_server(plain, tls)) is None:
             found[plain] = ""
         else:
-            found[plain] = f"cannot reach this Consul server's HTTP API: {why}"
+            found[plain] = f"cannot reach this Consul server's HTTP API: {reason}"
     return found
 
 
@@ -243,7 +243,7 @@ def _auth_methods(agent: Client) -> Iterator[str]:
 
 def _mesh(agent: Client) -> Iterator[str]:
     """Yield a warning for each unsupported kind of config entry that the cluster uses."""
-    for kind in NOT_BUILT:
+    for kind in UNSUPPORTED_KINDS:
         with suppress(ApiError):
             if count := len(agent.get(f"/v1/config/{kind}") or ()):
                 yield f"config entries {kind}: {count} in this cluster will not be migrated"

@@ -3,24 +3,24 @@
 from cli.client import HTTP_FLAGS
 from cli.errors import CommandError
 from cli.flags import command, flag
-from cli.migrate.host_context import HostContext, site_from_flags, unusable
+from cli.migrate.host_context import HostContext, context_from_flags, storage_failure
 from cli.migrate.migrate_host import (
-    await_own,
-    change_agents,
-    compare,
-    judge,
-    settle,
-    take_vacant,
+    await_svcmesh_agent,
+    check_preconditions,
+    finalize_migration,
+    switch_agents,
+    take_over_vacant_host,
+    verify_migration,
     warn_of_sandbox,
 )
-from cli.migrate.migrate_server import go_with_store
+from cli.migrate.migrate_server import migrate_with_cutover
 from cli.migrate.process_control import ConsulProgram, SystemdUnit, consul_program
-from cli.migrate.rollback_host import go_back
-from cli.migrate.rollback_server import go_back_with_store
+from cli.migrate.rollback_host import roll_back_host
+from cli.migrate.rollback_server import roll_back_with_store
 from svcmesh.errors import StorageError
 from svcmesh.migration.host.ports import PortError
 from svcmesh.migration.host.raft_dir import RaftDir
-from svcmesh.store.state.cutover_component import CONSULS, CutoverPhase
+from svcmesh.store.state.cutover_component import CONSUL_PHASES, CutoverPhase
 
 
 @command(flags=HTTP_FLAGS)
@@ -61,59 +61,61 @@ def host(
     migration. After the store cutover, a rollback requires `svcmesh migrate store -back`. On former
     Consul servers, run this command first: it waits for the store rollback.
     """
-    context, consul = site_from_flags(config_file, http), consul_program(stop, start, unit)
+    context, consul = context_from_flags(config_file, http), consul_program(stop, start, unit)
     try:
         return _roll_back(context, consul) if back else _migrate(context, consul)
     except StorageError as error:
-        raise unusable(error) from None
+        raise storage_failure(error) from None
     except PortError as error:
         raise CommandError(str(error)) from None
 
 
 def _migrate(context: HostContext, consul: ConsulProgram) -> int:
-    if not context.handover.is_over:
+    if not context.handover.is_migrated:
         context.consul_on_disk()  # Fail early: the svcmesh agent would only log this error.
         if isinstance(consul, SystemdUnit):
             warn_of_sandbox(context)
-    await_own(context, consul)
+    await_svcmesh_agent(context, consul)
     is_healthy = True
-    if context.handover.is_over:
+    if context.handover.is_migrated:
         pass
     elif context.is_vacant():
-        take_vacant(context)
-    elif judge(context).is_server and not (
+        take_over_vacant_host(context)
+    elif check_preconditions(context).is_server and not (
         context.config.bootstrap or context.config.bootstrap_expect
     ):
-        is_healthy = go_with_store(context, consul)
+        is_healthy = migrate_with_cutover(context, consul)
     else:
         # Services that Consul's catalog rejected from the Consul agent will be rejected again.
         seen = context.in_catalog()
-        before = change_agents(context, consul)
-        compare(context, consul, before if seen is None else before.within(seen), can_return=True)
-    settle(context, consul)
-    if (raft := RaftDir(context.consul_dir)).is_given:
+        before = switch_agents(context, consul)
+        verify_migration(
+            context, consul, before if seen is None else before.within(seen), can_roll_back=True
+        )
+    finalize_migration(context, consul)
+    if (raft := RaftDir(context.consul_dir)).is_installed:
         # Clean up after the previous store rollback.
-        raft.take_back()
+        raft.revert()
     return 0 if is_healthy else 1
 
 
 def _roll_back(context: HostContext, consul: ConsulProgram) -> int:
-    if not context.handover.is_over:
+    if not context.handover.is_migrated:
         raise CommandError("This host has not been migrated")
-    phase, raft = context.word().phase, RaftDir(context.consul_dir)
-    if phase in (CutoverPhase.SVCMESH, CutoverPhase.RETURNING) and raft.is_there:
-        go_back_with_store(context, consul)
+    phase, raft = context.cutover_state().phase, RaftDir(context.consul_dir)
+    if phase in (CutoverPhase.SVCMESH, CutoverPhase.ROLLING_BACK) and raft.exists:
+        roll_back_with_store(context, consul)
         return 0
-    if phase not in CONSULS:
+    if phase not in CONSUL_PHASES:
         raise CommandError(
             "Consul's store is no longer authoritative and lacks all writes since the cutover: "
             "first run `svcmesh migrate store -back`"
         )
     context.check_operator()
-    if phase is CutoverPhase.RETURNED and raft.is_given:
-        raft.settle()
-    elif phase is CutoverPhase.RETURNED and raft.is_there:
+    if phase is CutoverPhase.ROLLED_BACK and raft.is_installed:
+        raft.commit()
+    elif phase is CutoverPhase.ROLLED_BACK and raft.exists:
         # This server missed the store rollback, and would still consider itself a voter.
-        raft.leave_out()
-    go_back(context, consul)
+        raft.set_aside()
+    roll_back_host(context, consul)
     return 0

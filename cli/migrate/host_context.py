@@ -8,7 +8,14 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Final, NamedTuple
 
-from cli.client import Client, ForbiddenError, Json, NotFoundError, RefusedError, access_from_flags
+from cli.client import (
+    Client,
+    ForbiddenError,
+    HttpStatusError,
+    Json,
+    NotFoundError,
+    access_from_flags,
+)
 from cli.errors import ApiError, CommandError
 from svcmesh.catalog.records import HealthStatus
 from svcmesh.config import AgentConfig, load_config
@@ -22,15 +29,20 @@ from svcmesh.migration.host.compatibility import RunningConsul
 from svcmesh.migration.host.consul_dir import ConsulState, read_consul_dir
 from svcmesh.migration.host.handover import Handover
 from svcmesh.migration.host.ports import are_free, needed_ports
-from svcmesh.migration.host.sidecars import called_by_sidecars
-from svcmesh.net.api_connection import AccessError, ApiConnection, TlsFiles, agent_access
+from svcmesh.migration.host.sidecars import upstream_services
+from svcmesh.net.api_connection import AccessError, ApiConnection, TlsFiles, resolve_api_connection
 from svcmesh.net.http.listeners import TcpAddress
-from svcmesh.store.cutover.cutover_state import COUNTS_FILE, COUNTS_TAG, NOTHING_SAID, CutoverState
+from svcmesh.store.cutover.cutover_state import (
+    CUTOVER_FILE,
+    CUTOVER_TAG,
+    INITIAL_STATE,
+    CutoverState,
+)
 
 DEFAULT_FILES: Final = ("/etc/svcmesh.d",)
 
-ANSWER_S: Final = 5.0
-SERVER_S: Final = 2.0
+AGENT_TIMEOUT_S: Final = 5.0
+SERVER_TIMEOUT_S: Final = 2.0
 """Timeout for checking whether a Consul server or agent is reachable."""
 
 _SEVERITY: Final = {
@@ -67,7 +79,7 @@ class HostContext:
         try:
             return read_consul_dir(self.consul_dir)
         except StorageError as error:
-            raise unusable(error) from None
+            raise storage_failure(error) from None
 
     def check_operator(self) -> None:
         """Check that the agent accepts the operator's token, before any agent is stopped.
@@ -76,7 +88,7 @@ class HostContext:
             CommandError: The agent denies the token.
         """
         try:
-            self.agent.read("/v1/agent/self", timeout_s=ANSWER_S)
+            self.agent.read("/v1/agent/self", timeout_s=AGENT_TIMEOUT_S)
         except ForbiddenError as error:
             raise CommandError(
                 "This requires a Consul management token in CONSUL_HTTP_TOKEN. The Consul agent "
@@ -94,10 +106,10 @@ class HostContext:
         """
         tls, failures = tls_files(self.config), []
         for server in self.config.consul.servers:
-            why = refusal(str(server), tls)
-            if why is None or isinstance(why, RefusedError):
+            reason = probe_server(str(server), tls)
+            if reason is None or isinstance(reason, HttpStatusError):
                 return
-            failures.append(f"\n  {server}: {why}")
+            failures.append(f"\n  {server}: {reason}")
         if failures:
             raise CommandError(
                 "This host was not migrated, because none of consul.servers is reachable. See "
@@ -127,22 +139,22 @@ class HostContext:
         checks = agent.get("/v1/agent/checks")
         return RunningConsul(agent_self, services, checks, chains_of(agent, services))
 
-    def picture(self) -> "NodeState | None":
+    def node_state(self) -> "NodeState | None":
         """Return the node's checks and its services in the catalog, or None if a request fails."""
         try:
-            services = self.agent.read("/v1/agent/services", timeout_s=ANSWER_S).value
-            checks = self.agent.read("/v1/agent/checks", timeout_s=ANSWER_S).value
+            services = self.agent.read("/v1/agent/services", timeout_s=AGENT_TIMEOUT_S).value
+            checks = self.agent.read("/v1/agent/checks", timeout_s=AGENT_TIMEOUT_S).value
         except ApiError:
             return None
         seen, results = self.in_catalog(), self._check_results()
         if seen is None or results is None:
             return None
-        return picture_of(services, checks).within(seen).with_results(results)
+        return node_state_from_api(services, checks).within(seen).with_results(results)
 
     def _check_results(self) -> Mapping[str, str | None] | None:
         """Return the outcome of each check's latest probe, or None if the request fails."""
         try:
-            response = self.agent.read("/v1/agent/check-results", timeout_s=ANSWER_S)
+            response = self.agent.read("/v1/agent/check-results", timeout_s=AGENT_TIMEOUT_S)
         except NotFoundError:
             return {}  # An agent of the previous release does not have the endpoint.
         except ApiError:
@@ -154,29 +166,31 @@ class HostContext:
         path = f"/v1/catalog/node/{path_segment(self.config.node_name)}"
         try:
             # Use a stale read, because Consul may have no leader during the store cutover.
-            node = self.agent.read(path, [("stale", "")], timeout_s=ANSWER_S).value
+            node = self.agent.read(path, [("stale", "")], timeout_s=AGENT_TIMEOUT_S).value
         except ApiError:
             return None
         return frozenset((node or {}).get("Services") or ())
 
-    def word(self) -> CutoverState:
+    def cutover_state(self) -> CutoverState:
         """Return the cutover state from the local agent, or from disk if it does not respond.
 
         Raises:
             CommandError: The state file cannot be read.
         """
         try:
-            tags = self.agent.read("/v1/agent/self", timeout_s=ANSWER_S).value["Member"]["Tags"]
-            return CutoverState.unpack(tags.get(COUNTS_TAG, ""))
+            tags = self.agent.read("/v1/agent/self", timeout_s=AGENT_TIMEOUT_S).value["Member"][
+                "Tags"
+            ]
+            return CutoverState.unpack(tags.get(CUTOVER_TAG, ""))
         except (ApiError, ValueError):
             return self._persisted_cutover_state()
 
     def _persisted_cutover_state(self) -> CutoverState:
-        path = self.data_dir / COUNTS_FILE
+        path = self.data_dir / CUTOVER_FILE
         try:
             return CutoverState.unpack(read_limited(path, STATE_FILE).decode("ascii"))
         except FileNotFoundError:
-            return NOTHING_SAID
+            return INITIAL_STATE
         except (OSError, ValueError) as error:
             raise CommandError(f"cannot read {path}: {error}") from None
 
@@ -188,7 +202,7 @@ class HostContext:
         """Return whether a svcmesh agent is running on this host, active or on standby."""
         return lock_holder(self.data_dir) is not None
 
-    def renew_agent(self) -> None:
+    def reload_standby_agent(self) -> None:
         """Make a svcmesh agent that is on standby reload its configuration."""
         if self.is_agent_ready() and (pid := lock_holder(self.data_dir)) is not None:
             self.handover.begin()
@@ -200,7 +214,7 @@ class HostContext:
         return waiting is not None and waiting.pid == lock_holder(self.data_dir)
 
 
-def unusable(error: StorageError) -> CommandError:
+def storage_failure(error: StorageError) -> CommandError:
     """Convert a storage error to a `CommandError`, suggesting root if permission was denied."""
     is_forbidden = isinstance(error.__cause__, PermissionError)
     return CommandError(f"{error}{': run it as root' if is_forbidden else ''}")
@@ -262,10 +276,10 @@ class NodeState(NamedTuple):
 def chains_of(agent: Client, services: Mapping[str, Json]) -> dict[str, Json]:
     """Return the discovery chains of the sidecars' upstreams, omitting any that fail to load."""
     chains = {}
-    for name in called_by_sidecars(services.values()):
+    for name in upstream_services(services.values()):
         path = f"/v1/discovery-chain/{path_segment(name)}"
         with suppress(ApiError):
-            chains[name] = agent.read(path, timeout_s=ANSWER_S).value["Chain"]
+            chains[name] = agent.read(path, timeout_s=AGENT_TIMEOUT_S).value["Chain"]
     return chains
 
 
@@ -277,25 +291,25 @@ def tls_files(config: AgentConfig | None) -> TlsFiles:
     return TlsFiles(client_cert=tls.cert_file, client_key=tls.key_file, is_verified=False)
 
 
-def refusal(address: str, tls: TlsFiles) -> Exception | None:
+def probe_server(address: str, tls: TlsFiles) -> Exception | None:
     """Query a Consul server's HTTP API. Return the error, or None on success."""
     try:
         # Ignore the environment, which describes the local agent and has the operator's token.
-        server = Client(agent_access(address, tls=tls, environ={}))
-        server.read("/v1/status/leader", timeout_s=SERVER_S)
+        server = Client(resolve_api_connection(address, tls=tls, environ={}))
+        server.read("/v1/status/leader", timeout_s=SERVER_TIMEOUT_S)
     except (ApiError, CommandError, AccessError) as error:
         return error
     return None
 
 
-def picture_of(services: Iterable[str], checks: Mapping[str, Json]) -> NodeState:
+def node_state_from_api(services: Iterable[str], checks: Mapping[str, Json]) -> NodeState:
     """Build a `NodeState` from the responses of `/v1/agent/services` and `/v1/agent/checks`."""
     statuses = {name: HealthStatus(check["Status"]) for name, check in checks.items()}
     outputs = {name: check.get("Output", "") for name, check in checks.items()}
     return NodeState(frozenset(services), statuses, outputs)
 
 
-def site_from_flags(files: Sequence[str], http: Mapping[str, object]) -> HostContext:
+def context_from_flags(files: Sequence[str], http: Mapping[str, object]) -> HostContext:
     """Load the svcmesh configuration into a `HostContext`. `http` has the `HTTP_FLAGS` values.
 
     Raises:

@@ -5,35 +5,35 @@ from contextlib import suppress
 from typing import Final, NoReturn
 
 from cli.errors import ApiError, CommandError
-from cli.migrate.host_context import HostContext, NodeState, picture_of
-from cli.migrate.process_control import SVCMESH_UNIT, ConsulProgram, SystemdUnit, undisturbed
-from cli.migrate.rollback_host import go_back
-from cli.output import say
+from cli.migrate.host_context import HostContext, NodeState, node_state_from_api
+from cli.migrate.process_control import SVCMESH_UNIT, ConsulProgram, SystemdUnit, uninterruptible
+from cli.migrate.rollback_host import roll_back_host
+from cli.output import echo
 from svcmesh.catalog.records import PROXY_KIND, HealthStatus
 from svcmesh.config.net_settings import tls_settings
 from svcmesh.errors import ConfigError, StorageError
 from svcmesh.migration.host.compatibility import RunningConsul, losses
 from svcmesh.migration.host.consul_dir import copied_files
-from svcmesh.migration.host.handover import CheckSaid, Go
+from svcmesh.migration.host.handover import Go, LastCheckResult
 from svcmesh.migration.host.preflight import expired_certificates
 from svcmesh.migration.host.sandbox import sandbox_risks
-from svcmesh.migration.host.sidecars import to_start_anew
+from svcmesh.migration.host.sidecars import restart_advice
 from svcmesh.net.tls.contexts import TlsMaterial
 
-STARTS_S: Final = 10.0
+START_TIMEOUT_S: Final = 10.0
 """How long a starting svcmesh agent may take to lock its data directory."""
 READY_TIMEOUT_S: Final = 60.0
 """How long a starting svcmesh agent may take to reach standby."""
-COMPLETE_S: Final = 30.0
+TAKEOVER_TIMEOUT_S: Final = 30.0
 """How long to wait for svcmesh to take over, and then for all services and checks to reappear."""
 FIRST_PROBE_S: Final = 120.0
 """How long to wait for the first probe of every check, which may have to time out."""
-LOOK_S: Final = 0.05
+POLL_S: Final = 0.05
 FAST_POLL_S: Final = 0.005
 """Poll interval while neither agent is serving."""
 
 
-def await_own(context: HostContext, consul: ConsulProgram) -> None:
+def await_svcmesh_agent(context: HostContext, consul: ConsulProgram) -> None:
     """Wait until a svcmesh agent is on standby or has already taken over this host.
 
     With systemd, start the agent if it is not running.
@@ -45,23 +45,23 @@ def await_own(context: HostContext, consul: ConsulProgram) -> None:
     had_agent = context.has_agent()
     if had_agent:
         # The operator may have fixed the configuration since the last attempt.
-        context.renew_agent()
+        context.reload_standby_agent()
     elif isinstance(consul, SystemdUnit):
         SystemdUnit(SVCMESH_UNIT).start()
     began_at = time.monotonic()
-    while not context.has_agent() or not (context.handover.is_over or context.is_agent_ready()):
+    while not context.has_agent() or not (context.handover.is_migrated or context.is_agent_ready()):
         waited_s = time.monotonic() - began_at
-        if waited_s > STARTS_S and not (had_agent or context.has_agent()):
+        if waited_s > START_TIMEOUT_S and not (had_agent or context.has_agent()):
             raise CommandError(
                 "No svcmesh agent is running on this host. Start one with this configuration: it "
                 "waits on standby next to the Consul agent"
             )
         if waited_s > READY_TIMEOUT_S:
             raise CommandError("The svcmesh agent did not become ready: see its log")
-        time.sleep(LOOK_S)
+        time.sleep(POLL_S)
 
 
-def judge(context: HostContext) -> RunningConsul:
+def check_preconditions(context: HostContext) -> RunningConsul:
     """Check that migrating would lose nothing, and return the running Consul agent's state.
 
     Raises:
@@ -95,11 +95,11 @@ def warn_of_sandbox(context: HostContext) -> None:
     """Print what may stop working if systemd runs the agent in the unmodified sandbox."""
     if SystemdUnit(SVCMESH_UNIT).is_sandboxed():
         for risk in sandbox_risks(context.config, context.consul_on_disk().checks):
-            say(f"Warning: svcmesh runs in a systemd sandbox. {risk}", err=True)
+            echo(f"Warning: svcmesh runs in a systemd sandbox. {risk}", err=True)
 
 
-@undisturbed()
-def change_agents(context: HostContext, consul: ConsulProgram) -> NodeState:
+@uninterruptible()
+def switch_agents(context: HostContext, consul: ConsulProgram) -> NodeState:
     """Stop the Consul agent and wait for svcmesh to take over. Return Consul's last state.
 
     Raises:
@@ -108,28 +108,30 @@ def change_agents(context: HostContext, consul: ConsulProgram) -> NodeState:
     """
     running = context.running_consul()
     check_states = {
-        name: CheckSaid(HealthStatus(check["Status"]), check["Output"])
+        name: LastCheckResult(HealthStatus(check["Status"]), check["Output"])
         for name, check in running.checks.items()
     }
     sidecars = tuple(
         service for service in running.services.values() if service.get("Kind") == PROXY_KIND
     )
-    context.handover.say_go(Go(time.time(), check_states, sidecars))
+    context.handover.set_go(Go(time.time(), check_states, sidecars))
     try:
-        consul.end()
+        consul.kill()
     except CommandError:
-        context.handover.say_go(None)
+        context.handover.set_go(None)
         raise
     try:
-        why = "" if _await_takeover(context) else "the svcmesh agent did not take over: see its log"
+        reason = (
+            "" if _await_takeover(context) else "the svcmesh agent did not take over: see its log"
+        )
     except StorageError as error:
-        why = str(error)
-    if why and _is_consul_running(context):
-        context.handover.say_go(None)
+        reason = str(error)
+    if reason and _is_consul_running(context):
+        context.handover.set_go(None)
         raise CommandError("This host was not migrated: -stop did not stop the Consul agent")
-    if why:
-        _roll_back_and_fail(context, consul, why)
-    return picture_of(running.services, running.checks)
+    if reason:
+        _roll_back_and_fail(context, consul, reason)
+    return node_state_from_api(running.services, running.checks)
 
 
 def _is_consul_running(context: HostContext) -> bool:
@@ -140,13 +142,13 @@ def _is_consul_running(context: HostContext) -> bool:
     return True
 
 
-def take_vacant(context: HostContext) -> None:
+def take_over_vacant_host(context: HostContext) -> None:
     """Activate the svcmesh agent on a host where Consul is not running, using Consul's files.
 
     Raises:
         CommandError: The agent does not take over.
     """
-    context.handover.say_go(Go(time.time()))
+    context.handover.set_go(Go(time.time()))
     if not _await_takeover(context):
         raise CommandError("The svcmesh agent did not take over: see its log")
 
@@ -159,9 +161,9 @@ def _await_takeover(context: HostContext) -> bool:
     Raises:
         StorageError: Consul's files cannot be copied.
     """
-    deadline_at = time.monotonic() + COMPLETE_S
+    deadline_at = time.monotonic() + TAKEOVER_TIMEOUT_S
     has_copied = False
-    while not context.handover.is_over:
+    while not context.handover.is_migrated:
         if context.handover.wants_copy and not has_copied:
             context.handover.put_copy(copied_files(context.consul_dir))
             has_copied = True
@@ -171,9 +173,9 @@ def _await_takeover(context: HostContext) -> bool:
     return True
 
 
-@undisturbed()
-def compare(
-    context: HostContext, consul: ConsulProgram, before: NodeState, *, can_return: bool
+@uninterruptible()
+def verify_migration(
+    context: HostContext, consul: ConsulProgram, before: NodeState, *, can_roll_back: bool
 ) -> bool:
     """Wait until the node has all its services and checks, and svcmesh has run every check.
 
@@ -185,40 +187,42 @@ def compare(
     """
     began_at = time.monotonic()
     while True:
-        now = context.picture()
+        now = context.node_state()
         missing = ["a response from the svcmesh agent"] if now is None else before.missing_in(now)
         worse = [] if now is None else before.worse_in(now)
         unconfirmed = [] if now is None else before.unconfirmed_in(now)
         if not (missing or worse or unconfirmed):
             return True
-        patience_s = COMPLETE_S if missing or worse else FIRST_PROBE_S
-        if time.monotonic() - began_at > patience_s or not context.has_agent():
+        timeout_s = TAKEOVER_TIMEOUT_S if missing or worse else FIRST_PROBE_S
+        if time.monotonic() - began_at > timeout_s or not context.has_agent():
             break
-        time.sleep(LOOK_S)
+        time.sleep(POLL_S)
     if not (missing or worse):
-        say(f"Warning: no result yet from {', '.join(unconfirmed)}: run `svcmesh doctor`", err=True)
+        echo(
+            f"Warning: no result yet from {', '.join(unconfirmed)}: run `svcmesh doctor`", err=True
+        )
         return True
-    why = f"missing on this host: {', '.join(missing)}" if missing else "; ".join(worse)
-    if can_return:
-        _roll_back_and_fail(context, consul, why)
+    reason = f"missing on this host: {', '.join(missing)}" if missing else "; ".join(worse)
+    if can_roll_back:
+        _roll_back_and_fail(context, consul, reason)
     if missing:
-        raise CommandError(why)
-    say(f"{why}. The store cutover is complete, so this host is not rolled back", err=True)
+        raise CommandError(reason)
+    echo(f"{reason}. The store cutover is complete, so this host is not rolled back", err=True)
     return False
 
 
-def settle(context: HostContext, consul: ConsulProgram) -> None:
+def finalize_migration(context: HostContext, consul: ConsulProgram) -> None:
     """Make the migration survive reboots: block Consul's unit and enable svcmesh's, if any."""
-    consul.keep_away(context.handover.over_file)
+    consul.block_start(context.handover.over_file)
     if isinstance(consul, SystemdUnit):
         SystemdUnit(SVCMESH_UNIT).enable()
-    say(f"{context.config.node_name} has been migrated to svcmesh")
+    echo(f"{context.config.node_name} has been migrated to svcmesh")
     with suppress(ApiError):
-        for line in to_start_anew(context.agent.get("/v1/agent/services").values()):
-            say(line)
+        for line in restart_advice(context.agent.get("/v1/agent/services").values()):
+            echo(line)
 
 
-def _roll_back_and_fail(context: HostContext, consul: ConsulProgram, why: str) -> NoReturn:
-    say(f"{why}: rolling back", err=True)
-    go_back(context, consul)
-    raise CommandError(f"This host was rolled back to Consul: {why}")
+def _roll_back_and_fail(context: HostContext, consul: ConsulProgram, reason: str) -> NoReturn:
+    echo(f"{reason}: rolling back", err=True)
+    roll_back_host(context, consul)
+    raise CommandError(f"This host was rolled back to Consul: {reason}")

@@ -10,10 +10,10 @@ from typing import Final
 
 from cli.errors import ApiError, CommandError
 from cli.migrate.host_context import HostContext
-from cli.migrate.migrate_host import change_agents, compare
+from cli.migrate.migrate_host import switch_agents, verify_migration
 from cli.migrate.process_control import ConsulProgram, SystemdUnit
-from cli.migrate.rollback_host import go_back
-from cli.output import say
+from cli.migrate.rollback_host import roll_back_host
+from cli.output import echo
 from svcmesh.errors import DecodeError
 from svcmesh.migration.host.events import (
     HOST_EVENT,
@@ -25,17 +25,17 @@ from svcmesh.migration.host.events import (
     pack,
     unpack_untrusted,
 )
-from svcmesh.store.state.cutover_component import HELD, CutoverPhase
+from svcmesh.store.state.cutover_component import PAUSED_PHASES, CutoverPhase
 
 WAIT_S: Final = 60
 """Timeout of the blocking query for user events."""
 RETRY_S: Final = 0.5
-LOOK_S: Final = 0.1
+POLL_S: Final = 0.1
 OUTCOME_S: Final = 120.0
 """How long to wait for the outcome of a cutover attempt, which normally takes far less."""
 
 
-def go_with_store(context: HostContext, consul: ConsulProgram) -> bool:
+def migrate_with_cutover(context: HostContext, consul: ConsulProgram) -> bool:
     """Wait for the store cutover, and migrate this host with it. Return False if a check got worse.
 
     Raises:
@@ -43,12 +43,12 @@ def go_with_store(context: HostContext, consul: ConsulProgram) -> bool:
             missing afterwards.
     """
     node = context.config.node_name
-    say(f"{node} is a Consul server: waiting for `svcmesh migrate store` to migrate it")
-    event = next(word for word in store_events(context) if _handle_event(context, word))
-    before = change_agents(context, consul)
+    echo(f"{node} is a Consul server: waiting for `svcmesh migrate store` to migrate it")
+    event = next(received for received in store_events(context) if _handle_event(context, received))
+    before = switch_agents(context, consul)
     if event.say is StoreEventType.MOVED or _await_cutover_outcome(context, event.attempt):
-        return compare(context, consul, before, can_return=False)
-    go_back(context, consul)
+        return verify_migration(context, consul, before, can_roll_back=False)
+    roll_back_host(context, consul)
     first = "" if isinstance(consul, SystemdUnit) else "start the svcmesh agent and "
     raise CommandError(f"The store cutover failed. To retry, {first}run this again")
 
@@ -88,14 +88,14 @@ def store_events(context: HostContext) -> Iterator[StoreEvent]:
                 try:
                     yield unpack_untrusted(base64.b64decode(event["Payload"] or ""), StoreEvent)
                 except DecodeError as error:
-                    say(f"cannot decode a {STORE_EVENT} event: {error}", err=True)
+                    echo(f"cannot decode a {STORE_EVENT} event: {error}", err=True)
 
 
 def _send_event(context: HostContext, event: HostEvent) -> None:
     try:
         context.agent.send("PUT", f"/v1/event/fire/{HOST_EVENT}", body=pack(event))
     except ApiError as error:
-        say(f"cannot announce that this host is waiting: {error}", err=True)
+        echo(f"cannot announce that this host is waiting: {error}", err=True)
 
 
 def _await_cutover_outcome(context: HostContext, attempt: int) -> bool:
@@ -107,11 +107,11 @@ def _await_cutover_outcome(context: HostContext, attempt: int) -> bool:
         CommandError: The outcome is still unknown after `OUTCOME_S`.
     """
     deadline_at = time.monotonic() + OUTCOME_S
-    while (state := context.word()).phase in HELD or state.edition <= attempt:
+    while (state := context.cutover_state()).phase in PAUSED_PHASES or state.version <= attempt:
         if time.monotonic() > deadline_at:
             raise CommandError(
                 "The outcome of the store cutover is unknown: run `svcmesh migrate status` to see "
                 "what is missing. The Consul server on this host stays stopped until it is known"
             )
-        time.sleep(LOOK_S)
+        time.sleep(POLL_S)
     return state.phase is CutoverPhase.SVCMESH

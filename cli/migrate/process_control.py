@@ -15,7 +15,7 @@ from pathlib import Path
 from typing import Final, Protocol
 
 from cli.errors import CommandError
-from cli.subprocesses import how_ended
+from cli.subprocesses import describe_exit
 from svcmesh.lib.disk.data_dir import lock_holder
 from svcmesh.lib.loop.sandbox import SANDBOX_VARIABLE
 
@@ -25,7 +25,7 @@ LOCAL_UNITS: Final = Path("/etc/systemd/system")
 SERVICE: Final = ".service"
 SVCMESH_UNIT: Final = "svcmesh.service"
 EXIT_TIMEOUT_S: Final = 20.0
-RETURNS_S: Final = 120.0
+COMMAND_TIMEOUT_S: Final = 120.0
 """Timeout for a command that stops or starts an agent. systemd's own timeout is 90 s."""
 
 _INTERRUPT_SIGNALS: Final = (signal.SIGHUP, signal.SIGINT, signal.SIGTERM)
@@ -49,17 +49,17 @@ ConditionPathExists=!{}
 class ConsulProgram(Protocol):
     """Controls the Consul agent process on this host."""
 
-    def end(self) -> None:
+    def kill(self) -> None:
         """Kill the Consul agent, so that it does not leave the cluster.
 
         Raises:
             CommandError: The agent could not be stopped.
         """
 
-    def keep_away(self, over: Path) -> None:
+    def block_start(self, over: Path) -> None:
         """Prevent the Consul agent from starting while the marker file `over` exists."""
 
-    def admit(self) -> None:
+    def allow_start(self) -> None:
         """Allow the Consul agent to start again once the marker file is removed."""
 
     def start(self) -> None:
@@ -76,14 +76,14 @@ class CommandController:
     def __init__(self, stop: str, start: str) -> None:
         self._stop, self._start = stop, start
 
-    def end(self) -> None:
+    def kill(self) -> None:
         """Run the `-stop` command."""
         _shell(self._stop, "-stop")
 
-    def keep_away(self, over: Path) -> None:
+    def block_start(self, over: Path) -> None:
         """Do nothing: without systemd, the operator must prevent restarts."""
 
-    def admit(self) -> None:
+    def allow_start(self) -> None:
         """Do nothing, because `block_start` changed nothing."""
 
     def start(self) -> None:
@@ -105,7 +105,7 @@ class SystemdUnit:
         self._kill_drop_in = runtime / f"{name}.d" / "svcmesh-migrate.conf"
         self._condition_drop_in = local / f"{name}.d" / "svcmesh-migrate.conf"
 
-    def end(self) -> None:
+    def kill(self) -> None:
         """Stop the unit with SIGKILL. Call `start`, `disable` or `block_start` afterwards.
 
         Raises:
@@ -137,7 +137,7 @@ class SystemdUnit:
         self._remove_drop_ins(self._kill_drop_in)
         _systemctl("disable", self._name)
 
-    def keep_away(self, over: Path) -> None:
+    def block_start(self, over: Path) -> None:
         """Mask the unit, and add a condition that stops it from starting while `over` exists.
 
         Masking makes a manual start fail visibly. It is not enough alone: Puppet unmasks units, and
@@ -148,7 +148,7 @@ class SystemdUnit:
         with suppress(CommandError):
             _systemctl("mask", self._name)
 
-    def admit(self) -> None:
+    def allow_start(self) -> None:
         """Unmask the unit. Its condition still blocks it until the marker file is removed."""
         _systemctl("unmask", self._name)
 
@@ -196,7 +196,7 @@ def consul_program(stop: str | None, start: str | None, unit: str | None) -> Con
 
 
 @contextmanager
-def svcmesh_ended(data_dir: Path) -> Iterator[None]:
+def svcmesh_killed(data_dir: Path) -> Iterator[None]:
     """Kill the svcmesh agent that uses `data_dir`, if any, before entering the context.
 
     If systemd ran the agent, its unit is disabled when the context exits.
@@ -208,7 +208,7 @@ def svcmesh_ended(data_dir: Path) -> Iterator[None]:
     if pid is None:
         yield
     elif RUNTIME_UNITS.is_dir() and unit.main_pid() == pid:
-        unit.end()
+        unit.kill()
         try:
             yield
         finally:
@@ -227,7 +227,7 @@ def svcmesh_ended(data_dir: Path) -> Iterator[None]:
 
 
 @contextmanager
-def undisturbed() -> Iterator[None]:
+def uninterruptible() -> Iterator[None]:
     """Ignore SIGHUP, SIGINT and SIGTERM, which could leave the host with no agent, or two."""
 
     # Use a handler instead of SIG_IGN, which Consul would inherit and then never reload.
@@ -251,7 +251,7 @@ def _systemctl(*args: str) -> str:
             text=True,
             check=False,
             start_new_session=True,
-            timeout=RETURNS_S,
+            timeout=COMMAND_TIMEOUT_S,
         )
     except OSError as error:
         raise CommandError(f"systemctl: {error.strerror}") from None
@@ -270,13 +270,13 @@ def _shell(line: str, flag: str) -> None:
             stdin=subprocess.DEVNULL,
             check=False,
             start_new_session=True,
-            timeout=RETURNS_S,
+            timeout=COMMAND_TIMEOUT_S,
         )
     except subprocess.TimeoutExpired:
         raise _timeout_error(flag) from None
     if status.returncode:
-        raise CommandError(f"{flag}: {how_ended(status.returncode)}")
+        raise CommandError(f"{flag}: {describe_exit(status.returncode)}")
 
 
-def _timeout_error(what: str) -> CommandError:
-    return CommandError(f"{what}: timed out after {RETURNS_S:.0f} s")
+def _timeout_error(description: str) -> CommandError:
+    return CommandError(f"{description}: timed out after {COMMAND_TIMEOUT_S:.0f} s")

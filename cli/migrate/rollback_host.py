@@ -3,40 +3,40 @@
 import time
 from typing import Final
 
-from cli.client import Client, ForbiddenError, RefusedError
+from cli.client import Client, ForbiddenError, HttpStatusError
 from cli.errors import ApiError, CommandError
 from cli.migrate.host_context import HostContext
-from cli.migrate.process_control import ConsulProgram, svcmesh_ended, undisturbed
-from cli.output import say
+from cli.migrate.process_control import ConsulProgram, svcmesh_killed, uninterruptible
+from cli.output import echo
 from svcmesh.errors import StorageError
 from svcmesh.lib.disk.data_dir import DataDir
 from svcmesh.migration.host.handover import as_owner_of
 from svcmesh.migration.host.rollback import ReplayRequest, changes_since
-from svcmesh.services.persistence import REGISTRATIONS, KeptState, load_kept
+from svcmesh.services.persistence import REGISTRATIONS, PersistedState, load_persisted
 
 START_TIMEOUT_S: Final = 60.0
-LOOK_S: Final = 0.05
+POLL_S: Final = 0.05
 SERVERS_S: Final = 15.0
 """How long a newly started Consul agent may take to find a server."""
 
 
-@undisturbed()
-def go_back(context: HostContext, consul: ConsulProgram) -> None:
+@uninterruptible()
+def roll_back_host(context: HostContext, consul: ConsulProgram) -> None:
     """Replace the svcmesh agent with the Consul agent, and replay registration changes.
 
     Raises:
         CommandError: Consul does not start, or some changes could not be replayed.
     """
-    consul.admit()
+    consul.allow_start()
     persisted, read_error = None, ""
-    with svcmesh_ended(context.data_dir):
+    with svcmesh_killed(context.data_dir):
         # A svcmesh agent that never took over has no changes to replay.
-        if context.handover.is_over:
+        if context.handover.is_migrated:
             try:
                 persisted = _load_registrations(context)
             except StorageError as error:
                 read_error = str(error)
-        context.handover.go_back()
+        context.handover.mark_rolled_back()
         try:
             consul.start()
         except CommandError as error:
@@ -49,45 +49,45 @@ def go_back(context: HostContext, consul: ConsulProgram) -> None:
         )
     if persisted is not None:
         _replay_changes(context, persisted)
-    say(f"{context.config.node_name} has been rolled back to Consul")
+    echo(f"{context.config.node_name} has been rolled back to Consul")
 
 
-def _replay_changes(context: HostContext, kept: KeptState) -> None:
+def _replay_changes(context: HostContext, persisted: PersistedState) -> None:
     """Apply the registration changes made under svcmesh to the Consul agent.
 
     Raises:
         CommandError: The Consul agent rejected a required change.
     """
     failures, started_at = list[str](), time.monotonic()
-    for request in changes_since(context.consul_on_disk(), kept, now_utc=time.time()):
+    for request in changes_since(context.consul_on_disk(), persisted, now_utc=time.time()):
         agent = context.agent if request.token is None else context.agent_as(request.token)
-        why = _replay(agent, request, ends_at=started_at + SERVERS_S)
-        if why is not None and request.is_needed:
-            failures.append(f"\n  {request}: {why}")
+        reason = _replay(agent, request, ends_at=started_at + SERVERS_S)
+        if reason is not None and request.is_needed:
+            failures.append(f"\n  {request}: {reason}")
     if failures:
         raise CommandError(
             f"This host was rolled back, but the Consul agent rejected:{''.join(failures)}"
         )
 
 
-def _replay(agent: Client, one: ReplayRequest, *, ends_at: float) -> ApiError | None:
+def _replay(agent: Client, request: ReplayRequest, *, ends_at: float) -> ApiError | None:
     """Send a request to Consul, retrying until `ends_at`. Return the error, or None on success.
 
     Until the Consul agent has found a server, it cannot resolve tokens and denies every request.
     """
     while True:
         try:
-            agent.send("PUT", f"/v1/agent/{one.path}", one.query, one.body or "")
+            agent.send("PUT", f"/v1/agent/{request.path}", request.query, request.body or "")
         except ApiError as error:
-            is_final = isinstance(error, RefusedError) and not isinstance(error, ForbiddenError)
-            if time.monotonic() >= ends_at or (is_final and not one.is_needed):
+            is_final = isinstance(error, HttpStatusError) and not isinstance(error, ForbiddenError)
+            if time.monotonic() >= ends_at or (is_final and not request.is_needed):
                 return error
-            time.sleep(LOOK_S)
+            time.sleep(POLL_S)
         else:
             return None
 
 
-def _load_registrations(context: HostContext) -> KeptState:
+def _load_registrations(context: HostContext) -> PersistedState:
     """Read the registrations that the stopped svcmesh agent persisted.
 
     Raises:
@@ -96,7 +96,7 @@ def _load_registrations(context: HostContext) -> KeptState:
     with as_owner_of(context.data_dir):
         data_dir = DataDir(context.data_dir, journaled=REGISTRATIONS)
         try:
-            return load_kept(data_dir)
+            return load_persisted(data_dir)
         finally:
             data_dir.close()
 
@@ -106,7 +106,7 @@ def _await_consul(context: HostContext) -> None:
     while True:
         try:
             context.agent.read("/v1/agent/self")
-        except RefusedError:
+        except HttpStatusError:
             return  # the agent is running, but may not resolve tokens yet
         except ApiError as error:
             if time.monotonic() > deadline_at:
@@ -114,6 +114,6 @@ def _await_consul(context: HostContext) -> None:
                     "The Consul agent was started but does not respond. Fix the cause shown in "
                     f"its log, and start it again. {error}"
                 ) from None
-            time.sleep(LOOK_S)
+            time.sleep(POLL_S)
         else:
             return

@@ -11,88 +11,88 @@ from typing import Final
 from cli.errors import ApiError, CommandError
 from cli.migrate.host_context import HostContext
 from cli.migrate.process_control import ConsulProgram
-from cli.migrate.rollback_host import go_back
-from cli.output import say
+from cli.migrate.rollback_host import roll_back_host
+from cli.output import echo
 from svcmesh.cluster.lan.tags import SERVER_ROLE
 from svcmesh.migration.host.raft_dir import RaftDir, RaftState
 from svcmesh.store.cutover.cutover_state import CutoverState
-from svcmesh.store.state.cutover_component import CONSULS, CutoverPhase
+from svcmesh.store.state.cutover_component import CONSUL_PHASES, CutoverPhase
 
 PATH: Final = "/v1/agent/store-return"
-ANSWER_S: Final = 10.0
+REQUEST_TIMEOUT_S: Final = 10.0
 RETRY_S: Final = 0.2
 PROPAGATION_TIMEOUT_S: Final = 5.0
 """How long to let the rollback propagate before stopping this agent, which helps to gossip it."""
-LOOK_S: Final = 0.05
+POLL_S: Final = 0.05
 ALIVE: Final = 1
 """The `Status` of an alive member in `/v1/agent/members`."""
 
 
-def go_back_with_store(context: HostContext, consul: ConsulProgram) -> None:
+def roll_back_with_store(context: HostContext, consul: ConsulProgram) -> None:
     """Wait for the store rollback, then restart this host's Consul server with the exported state.
 
     Raises:
         CommandError: The host cannot be rolled back, or the svcmesh agent has exited.
     """
     raft = RaftDir(context.consul_dir)
-    if (refusal := raft.refusal) is not None:
-        raise CommandError(refusal)
-    say(
+    if (incompatibility := raft.incompatibility) is not None:
+        raise CommandError(incompatibility)
+    echo(
         f"{context.config.node_name} was a Consul server: waiting for "
         "`svcmesh migrate store -back` to restart it"
     )
-    if context.word().phase is CutoverPhase.SVCMESH:
+    if context.cutover_state().phase is CutoverPhase.SVCMESH:
         # An earlier attempt may have left files behind.
-        raft.take_back()
+        raft.revert()
     stored_version, last_error = 0, ""
     while True:
         if not context.has_agent():
             raise CommandError("The svcmesh agent on this host has exited: see its log")
-        state = context.word()
-        if state.phase in CONSULS and state.edition > stored_version > 0:
+        state = context.cutover_state()
+        if state.phase in CONSUL_PHASES and state.version > stored_version > 0:
             break
-        if state.phase is CutoverPhase.SVCMESH and state.edition > stored_version > 0:
-            raft.take_back()
+        if state.phase is CutoverPhase.SVCMESH and state.version > stored_version > 0:
+            raft.revert()
             stored_version = 0
-            say("The store was not rolled back: waiting for another attempt")
+            echo("The store was not rolled back: waiting for another attempt")
         try:
             stored_version = _fetch_rollback_state(context, raft, stored_version)
         except ApiError as error:
             if str(error) != last_error:
                 last_error = str(error)
-                say(f"cannot fetch the rollback state from svcmesh: {error}", err=True)
+                echo(f"cannot fetch the rollback state from svcmesh: {error}", err=True)
             time.sleep(RETRY_S)
-    raft.settle()
+    raft.commit()
     _await_propagation(context, state)
-    go_back(context, consul)
+    roll_back_host(context, consul)
 
 
 def _fetch_rollback_state(context: HostContext, raft: RaftDir, stored_version: int) -> int:
     """Write any newer exported state to Consul's Raft directory. Return the version now on disk."""
     query = [("node", context.config.node_name), ("has", str(stored_version))]
-    offer = context.agent.read(f"{PATH}/offer", query, timeout_s=ANSWER_S).value
-    edition: int = offer["Edition"]
-    wanted = CutoverPhase.RETURNING if offer["Voters"] else CutoverPhase.SVCMESH
+    offer = context.agent.read(f"{PATH}/offer", query, timeout_s=REQUEST_TIMEOUT_S).value
+    version: int = offer["Edition"]
+    wanted = CutoverPhase.ROLLING_BACK if offer["Voters"] else CutoverPhase.SVCMESH
     if (
-        edition in (0, stored_version)
+        version in (0, stored_version)
         or offer["After"] not in (0, stored_version)
-        or context.word().phase is not wanted
+        or context.cutover_state().phase is not wanted
     ):
         return stored_version
-    chunks = _download_chunks(context, edition, offer["Bytes"])
+    chunks = _download_chunks(context, version, offer["Bytes"])
     if offer["Voters"]:
         raft_state = RaftState(offer["Index"], offer["Term"], offer["Voters"])
         raft.put(chunks, raft_state, gone=offer["Gone"])
     else:
-        raft.keep_ahead(chunks)
-    return edition
+        raft.stage_keys(chunks)
+    return version
 
 
-def _download_chunks(context: HostContext, edition: int, size_bytes: int) -> Iterator[bytes]:
+def _download_chunks(context: HostContext, version: int, size_bytes: int) -> Iterator[bytes]:
     offset = 0
     while offset < size_bytes:
         chunk = BytesIO()
-        context.agent.download(f"{PATH}/state?edition={edition}&offset={offset}", chunk)
+        context.agent.download(f"{PATH}/state?edition={version}&offset={offset}", chunk)
         if not chunk.tell():
             raise ApiError("the svcmesh servers returned a truncated state export")
         yield chunk.getvalue()
@@ -114,9 +114,9 @@ def _await_propagation(context: HostContext, state: CutoverState) -> None:
         tags = [member["Tags"] for member in members if member["Status"] == ALIVE]
         svcmesh_tags = [member_tags for member_tags in tags if "svcmesh" in member_tags]
         if all(
-            CutoverState.of(member_tags).edition >= state.edition
+            CutoverState.of(member_tags).version >= state.version
             and member_tags.get("role") != SERVER_ROLE
             for member_tags in svcmesh_tags
         ):
             return
-        time.sleep(LOOK_S)
+        time.sleep(POLL_S)

@@ -8,7 +8,7 @@ from typing import Final
 from cli.client import CLIENT, Client, Json, failing
 from cli.errors import ApiError
 from cli.flags import command
-from cli.output import say
+from cli.output import echo
 from cli.tables import print_table
 from gossip.serf.events import Member, MemberStatus
 from gossip.types import Address, Incarnation, MemberName
@@ -26,24 +26,24 @@ from svcmesh.migration.host.events import (
     StoreEvent,
     StoreEventType,
     pack,
-    speaker_untrusted,
+    waiting_node_untrusted,
 )
-from svcmesh.store.cutover.cutover_state import COUNTS_TAG, CutoverState
-from svcmesh.store.state.cutover_component import CONSULS, HELD, CutoverPhase
+from svcmesh.store.cutover.cutover_state import CUTOVER_TAG, CutoverState
+from svcmesh.store.state.cutover_component import CONSUL_PHASES, PAUSED_PHASES, CutoverPhase
 
-ANSWER_S: Final = 3.0
-LOOK_S: Final = 0.1
+REPLY_TIMEOUT_S: Final = 3.0
+POLL_S: Final = 0.1
 SAFE_SERVERS: Final = 3
 """The fewest servers that keep quorum when one fails."""
 
 _STATUSES: Final = (*MemberStatus,)
 _PHASE_SUMMARIES: Final = {
-    CutoverPhase.UNSAID: "Consul's store is authoritative.",
+    CutoverPhase.NOT_STARTED: "Consul's store is authoritative.",
     CutoverPhase.CONSUL: "Consul's store is authoritative. A cutover attempt was aborted.",
-    CutoverPhase.MOVING: "The store cutover is in progress: requests are paused.",
+    CutoverPhase.MIGRATING: "The store cutover is in progress: requests are paused.",
     CutoverPhase.SVCMESH: "svcmesh's store is authoritative.",
-    CutoverPhase.RETURNING: "The store rollback is in progress: requests are paused.",
-    CutoverPhase.RETURNED: "Consul's store is authoritative again.",
+    CutoverPhase.ROLLING_BACK: "The store rollback is in progress: requests are paused.",
+    CutoverPhase.ROLLED_BACK: "Consul's store is authoritative again.",
     CutoverPhase.FORCED: "Consul's store is authoritative, forced by `migrate store -back -force`.",
 }
 
@@ -57,13 +57,13 @@ def status(client: Client = CLIENT) -> None:
     with failing("Error retrieving members"):
         found = [_member(item) for item in client.get("/v1/agent/members")]
     members = [member for member in found if member.status in PRESENT]
-    if any(not _is_svcmesh(member) or COUNTS_TAG in member.tags for member in members):
+    if any(not _is_svcmesh(member) or CUTOVER_TAG in member.tags for member in members):
         phase = max(CutoverState.of(member.tags) for member in members).phase
     else:
         phase = CutoverPhase.SVCMESH  # no Consul agents, and none in coexistence mode
     consul_server_names = consul_servers(members)
     waiting = _waiting_hosts(client, consul_server_names)
-    say(f"{_PHASE_SUMMARIES[phase]}\n")
+    echo(f"{_PHASE_SUMMARIES[phase]}\n")
     print_table(
         ("Node", "Status", "Agent", "Next"),
         [
@@ -72,11 +72,11 @@ def status(client: Client = CLIENT) -> None:
         ],
     )
     if (lost := _quorum_advice(members, phase)) is not None:
-        say(f"\n{lost}")
+        echo(f"\n{lost}")
     elif missing := [*_missing(members, phase, consul_server_names, waiting)]:
-        say("\nMissing:" + "".join(f"\n  {item}" for item in missing))
+        echo("\nMissing:" + "".join(f"\n  {item}" for item in missing))
     elif phase is not CutoverPhase.SVCMESH:
-        say("\nAll hosts are ready. Run `svcmesh migrate store -dry-run` to test the cutover.")
+        echo("\nAll hosts are ready. Run `svcmesh migrate store -dry-run` to test the cutover.")
 
 
 def _member(entry: Json) -> Member:
@@ -120,8 +120,8 @@ def _missing(
         yield from missing_hosts(members, ())
         yield from missing_servers(consul_server_names, consul_server_names, waiting)
     servers = sum(_is_svcmesh(member) and is_server(member.tags) for member in members)
-    if why := missing_store(members):
-        yield why
+    if reason := missing_store(members):
+        yield reason
     elif servers < SAFE_SERVERS:
         few = f"svcmesh has {servers} of {SAFE_SERVERS} servers: its store stops if one fails"
         # It is not known yet whether those hosts will run svcmesh servers.
@@ -134,9 +134,9 @@ def _missing(
 
 def _quorum_advice(members: Sequence[Member], phase: CutoverPhase) -> str | None:
     """Return recovery advice if the servers that `phase` depends on have lost quorum, or None."""
-    if phase in HELD:
+    if phase in PAUSED_PHASES:
         return _svcmesh_quorum_advice(members, phase)
-    return _consul_quorum_advice(members, phase) if phase in CONSULS else None
+    return _consul_quorum_advice(members, phase) if phase in CONSUL_PHASES else None
 
 
 def _svcmesh_quorum_advice(members: Sequence[Member], phase: CutoverPhase) -> str | None:
@@ -154,7 +154,7 @@ def _svcmesh_quorum_advice(members: Sequence[Member], phase: CutoverPhase) -> st
             f"{start} If they are permanently lost, run `svcmesh operator raft recover` on "
             f"{alive[0]}"
         )
-    if phase is CutoverPhase.RETURNING:
+    if phase is CutoverPhase.ROLLING_BACK:
         return start
     return (
         f"{start} If they are permanently lost, run `svcmesh migrate store -back -force` to make "
@@ -170,7 +170,7 @@ def _consul_quorum_advice(members: Sequence[Member], phase: CutoverPhase) -> str
         "KV requests fail because the Consul servers have lost quorum. Start Consul on "
         f"{', '.join(down) or 'their hosts'}, and check its log if it does not start"
     )
-    if phase is CutoverPhase.RETURNED:
+    if phase is CutoverPhase.ROLLED_BACK:
         return (
             f"{start}. If it cannot be started, run `svcmesh migrate store -force` to make "
             "svcmesh's store authoritative again"
@@ -191,15 +191,15 @@ def _waiting_hosts(client: Client, consul_server_names: Sequence[str]) -> set[st
         if consul_server_names:
             body = pack(StoreEvent(StoreEventType.WHO))
             client.send("PUT", f"/v1/event/fire/{STORE_EVENT}", body=body)
-        ends_at = time.monotonic() + ANSWER_S
+        ends_at = time.monotonic() + REPLY_TIMEOUT_S
         while not waiting.issuperset(consul_server_names) and time.monotonic() < ends_at:
-            time.sleep(LOOK_S)
+            time.sleep(POLL_S)
             new = (event for event in _host_events(client) if event["ID"] not in before)
             waiting |= {
-                speaker_untrusted(base64.b64decode(event["Payload"] or "")) for event in new
+                waiting_node_untrusted(base64.b64decode(event["Payload"] or "")) for event in new
             }
     except ApiError as error:
-        say(f"Cannot determine where `svcmesh migrate host` is waiting: {error}", err=True)
+        echo(f"Cannot determine where `svcmesh migrate host` is waiting: {error}", err=True)
     return waiting
 
 

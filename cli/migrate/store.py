@@ -7,7 +7,7 @@ from typing import Final
 from cli.client import CLIENT, Client, Json, NotFoundError
 from cli.errors import ApiError, CommandError, FlagError
 from cli.flags import command, flag
-from cli.output import say
+from cli.output import echo
 
 PATH: Final = "/v1/agent/store-move"
 BACK_PATH: Final = "/v1/agent/store-return"
@@ -77,7 +77,7 @@ def _begin(client: Client, path: str, query: Sequence[tuple[str, str]] = ()) -> 
 
 def _force(client: Client) -> int:
     _begin(client, f"{BACK_PATH}/force")
-    say(
+    echo(
         "Consul's store is authoritative again, and the other agents are being notified. Run "
         "`svcmesh migrate host -back` on hosts whose Consul server was stopped"
     )
@@ -93,7 +93,7 @@ def _print_progress(client: Client, progress: Json) -> None:
     seen, responded_at = 0, time.monotonic()
     while True:
         for line in progress["Lines"]:
-            say(line)
+            echo(line)
         seen += len(progress["Lines"])
         if progress["Over"]:
             break

@@ -63,7 +63,7 @@ class ReachabilityTester:
         self._waiting: dict[SeqNo, asyncio.Future[float]] = {}
         self._last = 0
 
-    def take_ack(self, ack: Ack) -> bool:
+    def consume_ack(self, ack: Ack) -> bool:
         """Return True if the ack belongs to a diagnostic ping, even one that has timed out."""
         if ack.seq_no < _FIRST_SEQ_NO:
             return False

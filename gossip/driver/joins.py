@@ -66,7 +66,7 @@ class Joins:
         errors = tuple(failure for _, failures in results for failure in failures)
         return JoinResult(sum(contacted for contacted, _ in results), errors)
 
-    def note_failure(self, stream_id: int, text: str) -> None:
+    def record_failure(self, stream_id: int, text: str) -> None:
         """Store a join's readable error message, since the state machine reports only a code."""
         if stream_id in self._pending:
             self._details[stream_id] = text

@@ -92,8 +92,10 @@ class KeyReport:
 class KeyManager:
     """Runs pool-wide keyring operations, and applies incoming ones to the local keyring."""
 
-    def __init__(self, keyring: Keyring | None, save: SaveKeys | None, ask: SendKeyQuery) -> None:
-        self._keyring, self._save, self._send_query = keyring, save, ask
+    def __init__(
+        self, keyring: Keyring | None, save: SaveKeys | None, send_query: SendKeyQuery
+    ) -> None:
+        self._keyring, self._save, self._send_query = keyring, save, send_query
         self._lock = asyncio.Lock()
 
     async def change(self, operation: KeyOperation, key: bytes, relay_factor: int) -> KeyReport:
@@ -109,7 +111,7 @@ class KeyManager:
                 return listed
         return await self._collect(operation, key, options)
 
-    async def carry_out(self, operation: KeyOperation, key: bytes) -> KeyResponse:
+    async def apply(self, operation: KeyOperation, key: bytes) -> KeyResponse:
         """Apply an operation to the local keyring and save it. Roll back if saving fails."""
         # Serialize operations, because a failed save restores the previous keys.
         async with self._lock:

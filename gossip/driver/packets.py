@@ -46,7 +46,7 @@ class PacketSocket:
         self._sock, self._family, self._codec = sock, family, codec
         self._receive, self._refused, self._finish_batch = receive, refused, finish_batch
         self._counters, self._drops = counters, drops
-        self.seals = Seals()
+        self.source_keys = SourceKeys()
         """The encryption key last used by each source address."""
         self._buffer = memoryview(bytearray(DATAGRAM_BYTES_MAX))
         self._loop = asyncio.get_running_loop()
@@ -130,7 +130,7 @@ class PacketSocket:
         self._counters["bytes_in"] += len(datagram)
         decoded = self._codec.decode_untrusted(datagram)
         if decoded.messages:
-            self.seals.note(source, decoded.key)
+            self.source_keys.record(source, decoded.key)
         for message in decoded.messages:
             self._receive(message, source)
         if decoded.drops:
@@ -149,13 +149,13 @@ The least recently changed is evicted.
 """
 
 
-class Seals:
+class SourceKeys:
     """The key that decrypted the last packet from each address, or None for plaintext."""
 
     def __init__(self) -> None:
         self._last: OrderedDict[Address, bytes | None] = OrderedDict()
 
-    def note(self, source: Address, key: bytes | None) -> None:
+    def record(self, source: Address, key: bytes | None) -> None:
         """Record the key of a valid packet from `source`."""
         if self._last.get(source, b"") == key:
             return

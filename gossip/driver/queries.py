@@ -80,7 +80,7 @@ class QueryCalls:
         call = self._calls[query] = QueryCall(query, end=self._end)
         return call
 
-    def take(self, event: QueryAcked | QueryAnswered | QueryFinished) -> None:
+    def dispatch(self, event: QueryAcked | QueryAnswered | QueryFinished) -> None:
         """Pass a query event to its `QueryCall`, if the query is still running."""
         call = self._calls.get(event.query)
         if call is None:
@@ -92,4 +92,4 @@ class QueryCalls:
     def close(self) -> None:
         """Finish all running queries."""
         for query in [*self._calls]:
-            self.take(QueryFinished(query))
+            self.dispatch(QueryFinished(query))

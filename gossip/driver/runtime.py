@@ -290,7 +290,7 @@ class Gossip:
 
         Return None if that packet was plaintext or no packet has arrived.
         """
-        return self._packets.seals.key(address)
+        return self._packets.source_keys.key(address)
 
     @property
     def loop_lag_s(self) -> float:
@@ -345,7 +345,7 @@ class Gossip:
         """Restore a member's history from the result of `accusations` before a restart."""
         offset_s = time.time() - self._now()
         earlier = [replace(step, at=at_utc - offset_s) for at_utc, step in steps]
-        self._machine.history.recall(name, earlier)
+        self._machine.history.restore(name, earlier)
 
     def failed(self) -> list[tuple[Member, float]]:
         """Return the failed members and their Unix failure times, to persist across restarts."""
@@ -528,7 +528,7 @@ class Gossip:
 
     def _receive(self, message: PacketMessage, source: Address) -> None:
         """Process one message of a batch. The timer is rearmed when the batch ends."""
-        is_diagnostic = isinstance(message, Ack) and self._reachability.take_ack(message)
+        is_diagnostic = isinstance(message, Ack) and self._reachability.consume_ack(message)
         if self._is_open and not is_diagnostic:
             self._perform(self._machine.handle_message(message, source=source, now=self._now()))
 
@@ -608,7 +608,7 @@ class Gossip:
         elif isinstance(event, LeaveFinished) and not self._left.done():
             self._left.set_result(None)
         elif isinstance(event, QueryAcked | QueryAnswered | QueryFinished):
-            self._queries.take(event)
+            self._queries.dispatch(event)
         elif isinstance(event, KeyQueryReceived):
             spawn(self._answer_key_query(event), self._tasks)
         try:
@@ -624,7 +624,7 @@ class Gossip:
             if not isinstance(reply, PushPull):
                 raise StreamFailedError("unexpected reply", "the reply is not a push/pull")
         except StreamFailedError as error:
-            self._joins.note_failure(request.stream_id, str(error))
+            self._joins.record_failure(request.stream_id, str(error))
             self._fail(request.stream_id, error)
         else:
             now = self._now()
@@ -657,7 +657,7 @@ class Gossip:
         return call, members
 
     async def _answer_key_query(self, event: KeyQueryReceived) -> None:
-        response = await self._keys.carry_out(event.operation, event.key)
+        response = await self._keys.apply(event.operation, event.key)
         now = self._now()
         self._act(self._machine.respond_to_key_query(event.query, response, now=now))
 

@@ -33,7 +33,7 @@ class EventCoalescer:
         self._ends_at = 0.0
         self._end: Deadline | None = None
 
-    def take(self, event: UserEventReceived, *, now: float) -> None:
+    def add(self, event: UserEventReceived, *, now: float) -> None:
         """Buffer a coalescable event and reschedule the flush."""
         if not self._held:
             self._ends_at = now + self._period_s

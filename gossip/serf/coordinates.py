@@ -57,7 +57,7 @@ class Coordinates:
         entry = self._cache.get(name)
         return None if entry is None else decode_coordinate_untrusted(entry[0])
 
-    def news(self, after: int) -> tuple[int, list[MemberName]]:
+    def updates_since(self, after: int) -> tuple[int, list[MemberName]]:
         """Return the update count and the members whose coordinates may have changed.
 
         `after` is the count that the previous call returned. A count above the current one predates

@@ -57,7 +57,7 @@ class EventBuffer:
         """Reject events older than `ltime` from now on."""
         self._ltime_min = max(self._ltime_min, ltime)
 
-    def see(self, event: UserEvent, *, clock: LamportTime) -> DedupResult:
+    def record(self, event: UserEvent, *, clock: LamportTime) -> DedupResult:
         """Store an event if it is new. `clock` must already have witnessed its time."""
         if event.ltime < self._ltime_min or _is_too_old(event.ltime, clock, self._slots):
             return DedupResult(False, drops.EVENT_TOO_OLD)
@@ -96,8 +96,8 @@ class EventBuffer:
         self.ignore_before(LamportTime(self._ring[index].ltime + 1))
         self._drop(index)
 
-    def _drop(self, place: int) -> None:
-        slot = self._ring.pop(place, None)
+    def _drop(self, index: int) -> None:
+        slot = self._ring.pop(index, None)
         if slot is not None:
             self._as_slots = None
             self._bytes -= slot.entries_bytes
@@ -120,7 +120,7 @@ class QueryBuffer:
         """Reject queries older than `ltime` from now on."""
         self._ltime_min = max(self._ltime_min, ltime)
 
-    def see(self, query: Query, *, clock: LamportTime) -> DedupResult:
+    def record(self, query: Query, *, clock: LamportTime) -> DedupResult:
         """Store a query's ID if it is new. `clock` must already have witnessed its time."""
         if query.ltime < self._ltime_min or _is_too_old(query.ltime, clock, self._slots):
             return DedupResult(False, drops.QUERY_TOO_OLD)

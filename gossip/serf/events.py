@@ -7,10 +7,10 @@ from typing import NamedTuple
 from msgspec import Struct
 
 from gossip.swim.effects import (
+    IoRequest,
     MessageDropped,
     NameConflict,
     PushPullFinished,
-    ShellRequest,
     StallNoticed,
 )
 from gossip.types import Address, Incarnation, LamportTime, MemberName, Peer
@@ -192,4 +192,4 @@ Event = (
     | MessageDropped
     | LeaveFinished
 )
-Effect = ShellRequest | Event
+Effect = IoRequest | Event

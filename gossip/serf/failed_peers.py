@@ -14,8 +14,8 @@ from msgspec import Struct
 
 from gossip.types import Address, MemberName, Peer
 
-EAGERNESS_MAX: Final = 20.0
-EAGERNESS_MIN: Final = 0.05
+RECONNECT_RATE_MAX: Final = 20.0
+RECONNECT_RATE_MIN: Final = 0.05
 EAGER_S: Final = 600.0
 """Time after a failure at which the pool-wide reconnect rate reaches one per interval."""
 STEADY_S: Final = 24 * 3600.0
@@ -28,15 +28,17 @@ DIAL_PAUSE_S_MIN: Final = 1.0
 """Minimum average pause between one member's reconnect attempts, however many peers failed."""
 
 
-def eagerness(lost_s: float) -> float:
+def reconnect_rate(lost_s: float) -> float:
     """Return the pool-wide reconnect attempts per interval for a peer lost `lost_s` ago.
 
     The rate starts at 20, since the peer may just be restarting. It is 1 from ten minutes to a day,
     as in Serf, and then falls to a minimum of 0.05.
     """
     if lost_s >= STEADY_S:
-        return max(EAGERNESS_MIN, STEADY_S / lost_s)
-    return max(1.0, EAGERNESS_MAX if lost_s <= 0 else min(EAGERNESS_MAX, EAGER_S / lost_s))
+        return max(RECONNECT_RATE_MIN, STEADY_S / lost_s)
+    return max(
+        1.0, RECONNECT_RATE_MAX if lost_s <= 0 else min(RECONNECT_RATE_MAX, EAGER_S / lost_s)
+    )
 
 
 class FailedPeer(Struct, frozen=True):
@@ -73,7 +75,7 @@ class FailedPeers:
     def get(self, name: MemberName) -> FailedPeer | None:
         return self._peers.get(name)
 
-    def lose(self, name: MemberName, address: Address, *, now: float) -> None:
+    def add(self, name: MemberName, address: Address, *, now: float) -> None:
         """Add a peer that failed, or that was known before a restart and is not yet found."""
         self._drop(name, address)
         self._peers[name] = FailedPeer(name, address, now)
@@ -81,7 +83,7 @@ class FailedPeers:
         if len(self._peers) > self._size_max:
             self.forget(next(iter(self._peers)))
 
-    def find(self, name: MemberName, address: Address, *, now: float) -> bool:
+    def mark_returned(self, name: MemberName, address: Address, *, now: float) -> bool:
         """Remove the entries with this name or address, because a member is alive there.
 
         Return True if `name` was a failed peer and other failed peers remain. Those that failed at
@@ -98,8 +100,8 @@ class FailedPeers:
 
     def _drop(self, name: MemberName, address: Address) -> None:
         self.forget(name)
-        if (former := self._names.get(address)) is not None:
-            self.forget(former)
+        if (previous_name := self._names.get(address)) is not None:
+            self.forget(previous_name)
 
     def forget(self, name: MemberName) -> None:
         """Stop reconnecting to the peer `name`, for example because it left."""
@@ -117,7 +119,7 @@ class FailedPeers:
         if (peer := self._next_in_cohort(now=now)) is not None:
             return peer, DIAL_PAUSE_S_MIN
         peers = list(self._peers.values())
-        weights = [eagerness(now - peer.lost_at) for peer in peers]
+        weights = [reconnect_rate(now - peer.lost_at) for peer in peers]
         dials = sum(weights) / max(1, present)
         pause_s = max(DIAL_PAUSE_S_MIN, interval_s / max(1.0, dials))
         # Add jitter, so that members that start or fail together do not reconnect in lockstep.

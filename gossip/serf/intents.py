@@ -25,7 +25,7 @@ class RecentIntents:
     def __len__(self) -> int:
         return len(self._intents)
 
-    def note(self, intent: JoinIntent | LeaveIntent, *, now: float) -> bool:
+    def record(self, intent: JoinIntent | LeaveIntent, *, now: float) -> bool:
         """Store an intent if it is the newest for its member. Return True if it was stored."""
         known = self._intents.get(intent.node)
         if known is not None:

@@ -49,11 +49,11 @@ class InternalQueries:
         own_name: MemberName,
         *,
         members: Members,
-        answerer: QueryResponder,
+        responder: QueryResponder,
         emit: Callable[[Effect], None],
     ) -> None:
         self._name, self._members = own_name, members
-        self._responder, self._emit = answerer, emit
+        self._responder, self._emit = responder, emit
 
     def handle(self, query: IncomingQuery, *, now: float) -> None:
         """Respond to a conflict query, or emit a key query for the driver."""
@@ -96,7 +96,7 @@ class NameVote(Struct):
     answers: int = 0
     matching: int = 0
 
-    def take_untrusted(self, payload: bytes) -> None:
+    def count_untrusted(self, payload: bytes) -> None:
         """Count one member's vote. Malformed responses are ignored."""
         if payload == _UNKNOWN_MEMBER:
             self.answers += 1
@@ -112,8 +112,8 @@ class NameVote(Struct):
 
     def finish(self) -> NameVoteFinished:
         """Return the result. The local member keeps its name only with a strict majority."""
-        is_ours = self.matching >= self.answers // 2 + 1
-        return NameVoteFinished(is_ours, self.matching, self.answers)
+        is_winner = self.matching >= self.answers // 2 + 1
+        return NameVoteFinished(is_winner, self.matching, self.answers)
 
 
 def _encode_conflict_response(member: Member) -> bytes:

@@ -35,7 +35,7 @@ from gossip.serf.message_handler import MessageHandler
 from gossip.serf.outgoing_queries import OutgoingQueries
 from gossip.serf.queries import INTERNAL_PREFIX, QueryOptions, QueryResponder, QueryTracker
 from gossip.serf.reconnect import Reconnector
-from gossip.serf.restart_grace import away_s
+from gossip.serf.restart_grace import restart_grace_s
 from gossip.swim import Swim, packet_room_bytes, user_rumor_bytes_max
 from gossip.swim.broadcasts import RumorNo
 from gossip.swim.context import U32_MAX, SwimContext
@@ -153,7 +153,7 @@ class Serf:
         )
         for peer in local.known_peers:
             if peer.name != local.name:
-                self._members.lost.lose(peer.name, peer.address, now=now)
+                self._members.lost.add(peer.name, peer.address, now=now)
         self._coordinates = Coordinates(rng=Random(rng.getrandbits(64)), emit=self._emit)
         room_bytes = packet_room_bytes(config, keyring_overhead_bytes=keyring_overhead_bytes)
         self._rumors = SerfBroadcasts(
@@ -163,13 +163,13 @@ class Serf:
             retransmit_mult=config.swim.retransmit_mult,
             member_count=self._members.__len__,
         )
-        self._asker = QueryTracker(
+        self._query_tracker = QueryTracker(
             deadlines=context.deadlines, members_max=config.swim.members_max, emit=self._emit
         )
         self._responder = QueryResponder(
             context,
             members=self._members,
-            asker=self._asker,
+            tracker=self._query_tracker,
             rng=query_rng,
             emit=self._emit,
             now=now,
@@ -178,8 +178,8 @@ class Serf:
             context,
             members=self._members,
             rumors=self._rumors,
-            asker=self._asker,
-            answerer=self._responder,
+            query_tracker=self._query_tracker,
+            responder=self._responder,
             emit=self._emit,
         )
         if local.clocks is not None:
@@ -190,8 +190,8 @@ class Serf:
         self._outgoing_queries = OutgoingQueries(
             context,
             members=self._members,
-            intake=self._handler,
-            asker=self._asker,
+            handler=self._handler,
+            tracker=self._query_tracker,
             rng=query_rng,
             emit=self._emit,
         )
@@ -201,7 +201,7 @@ class Serf:
             ack_payload=self._coordinates.ack_payload if config.serf.coordinates else _no_payload,
             ping_answered=self._handle_ping_answered,
             is_same_host=partial(_is_same_host, local.identity_tag),
-            away_s=away_s,
+            restart_grace_s=restart_grace_s,
             admit=None if admit is None else _node_hook(admit),
         )
         self._swim = Swim(
@@ -262,7 +262,7 @@ class Serf:
 
         `after` is the count that the previous call returned.
         """
-        return self._coordinates.news(after)
+        return self._coordinates.updates_since(after)
 
     def accusations(self, name: MemberName) -> tuple[StateChange, ...]:
         """Return a member's history of suspicions and other state changes, oldest first."""
@@ -282,7 +282,7 @@ class Serf:
 
         They stay listed as failed until they return, are reaped, or a peer no longer lists them.
         """
-        self._members.recall(entry for entry in failed if entry[0].name != self._name)
+        self._members.restore_failed(entry for entry in failed if entry[0].name != self._name)
 
     def peers(self) -> list[Peer]:
         """Return the other alive and failed peers, to persist for rejoining after a restart."""
@@ -395,7 +395,7 @@ class Serf:
         if name.startswith(INTERNAL_PREFIX):
             raise ValueError(f"query names starting with {INTERNAL_PREFIX} are reserved")
         self._require_present("send a query")
-        query = self._outgoing_queries.ask(name, payload, options, now=now)
+        query = self._outgoing_queries.send(name, payload, options, now=now)
         return query, self._drain_effects(now=now)
 
     def key_query(
@@ -408,12 +408,12 @@ class Serf:
         """
         self._require_present("send a key query")
         payload = encode_serf(KeyRequest(key))
-        query = self._outgoing_queries.ask(operation, payload, options, now=now)
+        query = self._outgoing_queries.send(operation, payload, options, now=now)
         return query, self._drain_effects(now=now)
 
     def end_query(self, query: QueryId, *, now: float) -> list[Effect]:
         """Stop waiting for responses. Emits `QueryFinished` if the query was still running."""
-        self._asker.end(query)
+        self._query_tracker.end(query)
         return self._drain_effects(now=now)
 
     def respond(self, query: IncomingQuery, payload: bytes, *, now: float) -> list[Effect]:
@@ -605,9 +605,9 @@ class Serf:
             return tags.get("role", "").encode()
         return encode_tags(tags)
 
-    def _require_present(self, what: str) -> None:
+    def _require_present(self, action: str) -> None:
         if self._leave is not None:
-            raise StateError(f"cannot {what}: this member is leaving or has left")
+            raise StateError(f"cannot {action}: this member is leaving or has left")
 
     def _emit(self, effect: Effect) -> None:
         if isinstance(effect, MemberReaped):

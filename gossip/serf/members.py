@@ -87,7 +87,7 @@ class Members:
         self._failed: dict[MemberName, MemberRecord] = {}
         self._left: dict[MemberName, MemberRecord] = {}
         self._intents = RecentIntents(size_max=config.recent_intents_max)
-        self._recalled: set[MemberName] = set()
+        self._restored: set[MemberName] = set()
         """Failed members restored after a restart and not yet checked against a peer's state."""
 
     def __len__(self) -> int:
@@ -104,18 +104,18 @@ class Members:
         """Return the failed members and their failure times, earliest first."""
         return [(record.member, record.gone_at) for record in self._failed.values()]
 
-    def recall(self, failed: Iterable[tuple[Member, float]]) -> None:
+    def restore_failed(self, failed: Iterable[tuple[Member, float]]) -> None:
         """Restore the result of `failed` after a restart. Call this before joining."""
         for member, gone_at in failed:
             if member.name not in self._records:
                 record = MemberRecord(member, LamportTime(0), gone_at)
                 self._records[member.name] = self._failed[member.name] = record
-                self._recalled.add(member.name)
+                self._restored.add(member.name)
         self.revision += 1
 
-    def confirm_recalled(self, known: Container[MemberName]) -> None:
+    def confirm_restored(self, known: Container[MemberName]) -> None:
         """Reap restored failed members that are not in `known`, a peer's newer member list."""
-        restored, self._recalled = self._recalled, set()
+        restored, self._restored = self._restored, set()
         for name in sorted(restored.intersection(self._failed)):
             if name not in known:
                 self._erase(name)
@@ -136,7 +136,7 @@ class Members:
     def get(self, name: MemberName) -> MemberRecord | None:
         return self._records.get(name)
 
-    def news_of(
+    def newer_ltimes(
         self, ltimes: Mapping[MemberName, LamportTime]
     ) -> list[tuple[MemberName, LamportTime]]:
         """Return the entries of a peer's status times that are newer or for unknown members.
@@ -162,7 +162,7 @@ class Members:
         else:
             ltime = self._intents.join_ltime(node.name) or ltime
         member = self._member_of(node, status)
-        was_missed = self.lost.find(member.name, member.address, now=now)
+        was_missed = self.lost.mark_returned(member.name, member.address, now=now)
         self._records[node.name] = MemberRecord(member, ltime)
         self.revision += 1
         self._emit(MemberJoined(member))
@@ -205,14 +205,14 @@ class Members:
         elif record.member.status == MemberStatus.ALIVE:
             record.member = self._member_of(node, MemberStatus.FAILED)
             self._failed[node.name] = record
-            self.lost.lose(node.name, record.member.address, now=now)
+            self.lost.add(node.name, record.member.address, now=now)
             self._emit(MemberFailed(record.member))
 
     def handle_join_intent(self, intent: JoinIntent, *, now: float) -> bool:
         """Apply a join intent. Return True if it is new and should be rebroadcast (10.5)."""
         record = self._records.get(intent.node)
         if record is None:
-            return self._intents.note(intent, now=now)
+            return self._intents.record(intent, now=now)
         if intent.ltime <= record.status_ltime:
             return False
         record.status_ltime = intent.ltime
@@ -230,7 +230,7 @@ class Members:
         record = self._records.get(intent.node)
         if record is None:
             self.lost.forget(intent.node)
-            return self._intents.note(intent, now=now)
+            return self._intents.record(intent, now=now)
         if intent.ltime <= record.status_ltime:
             return False
         record.status_ltime = intent.ltime
@@ -274,7 +274,7 @@ class Members:
         self._intents.forget_before(now - self._config.recent_intent_timeout_s)
 
     def _record(self, step: Step, member: Member, *, now: float) -> None:
-        self._history.note(
+        self._history.record(
             member.name,
             step,
             by=member.name,

@@ -49,8 +49,8 @@ class MessageHandler:
         *,
         members: Members,
         rumors: SerfBroadcasts,
-        asker: QueryTracker,
-        answerer: QueryResponder,
+        query_tracker: QueryTracker,
+        responder: QueryResponder,
         emit: Callable[[Effect], None],
     ) -> None:
         self.member_clock = LamportClock()
@@ -65,9 +65,9 @@ class MessageHandler:
         self._own_name, self._deadlines = context.name, context.deadlines
         self._is_member_address = context.table.has_address
         self._members, self._rumors, self._emit = members, rumors, emit
-        self._asker, self._responder = asker, answerer
+        self._query_tracker, self._responder = query_tracker, responder
         self._internal = InternalQueries(
-            context.name, members=members, answerer=answerer, emit=emit
+            context.name, members=members, responder=responder, emit=emit
         )
         self._events = EventBuffer(config.event_buffer)
         self._coalescer: EventCoalescer | None = None
@@ -115,26 +115,26 @@ class MessageHandler:
             case JoinIntent():
                 should_broadcast = self._handle_join_intent(message, now=now)
                 self._rebroadcast_if_new(
-                    self._rumors.intents, payload, is_news=should_broadcast, source=source
+                    self._rumors.intents, payload, is_new=should_broadcast, source=source
                 )
             case LeaveIntent():
                 should_broadcast = self._handle_leave_intent(message, now=now)
                 self._rebroadcast_if_new(
-                    self._rumors.intents, payload, is_news=should_broadcast, source=source
+                    self._rumors.intents, payload, is_new=should_broadcast, source=source
                 )
             case UserEvent():
                 should_broadcast = self._handle_event(message, now=now)
                 self._rebroadcast_if_new(
-                    self._rumors.events, payload, is_news=should_broadcast, source=source
+                    self._rumors.events, payload, is_new=should_broadcast, source=source
                 )
             case Query():
                 is_new = self._handle_query(message, now=now)
                 should_broadcast = is_new and not message.flags & NO_REBROADCAST
                 self._rebroadcast_if_new(
-                    self._rumors.queries, payload, is_news=should_broadcast, source=source
+                    self._rumors.queries, payload, is_new=should_broadcast, source=source
                 )
             case QueryResponse():
-                self._asker.handle_response(message)
+                self._query_tracker.handle_response(message)
             case Relay():
                 self._handle_relay(message)
             case _:
@@ -184,10 +184,10 @@ class MessageHandler:
         for name in state.left_members:
             ltime = LamportTime(state.status_ltimes.get(name, 0) + 1)
             self._handle_leave_intent(LeaveIntent(ltime, name), now=now)
-        for name, ltime in self._members.news_of(state.status_ltimes):
+        for name, ltime in self._members.newer_ltimes(state.status_ltimes):
             if name not in left:
                 self._handle_join_intent(JoinIntent(ltime, name), now=now)
-        self._members.confirm_recalled(state.status_ltimes)
+        self._members.confirm_restored(state.status_ltimes)
         is_first, self._has_synced = not self._has_synced, True
         if (ignore_old or is_first) and self.event_clock.allows(state.event_ltime):
             self._events.ignore_before(state.event_ltime)
@@ -198,7 +198,7 @@ class MessageHandler:
                 # Do not report rejected events as drops: a peer may retain older events than we
                 # accept, and resends them in every exchange.
                 event = UserEvent(slot.ltime, entry.name, entry.payload, False)
-                if self._events.see(event, clock=self.event_clock.time).is_new:
+                if self._events.record(event, clock=self.event_clock.time).is_new:
                     self._deliver(event, now=now)
 
     def broadcast_join(self, *, now: float) -> None:
@@ -240,7 +240,7 @@ class MessageHandler:
             )
         return encoded
 
-    def ask(self, query: Query, encoded: bytes, *, now: float) -> None:
+    def send_query(self, query: Query, encoded: bytes, *, now: float) -> None:
         """Process a query locally, then broadcast it. It must have the current query time."""
         self.query_clock.increment()
         self._handle_query(query, now=now)
@@ -288,7 +288,7 @@ class MessageHandler:
     def _handle_event(self, event: UserEvent, *, now: float) -> bool:
         if not self._witness(self.event_clock, event.ltime):
             return False
-        is_new = self._is_new(self._events.see(event, clock=self.event_clock.time), event.name)
+        is_new = self._is_new(self._events.record(event, clock=self.event_clock.time), event.name)
         if is_new:
             self._deliver(event, now=now)
         return is_new
@@ -296,14 +296,14 @@ class MessageHandler:
     def _deliver(self, event: UserEvent, *, now: float) -> None:
         received = UserEventReceived(event.name, event.payload, event.ltime)
         if event.coalesce and self._coalescer is not None:
-            self._coalescer.take(received, now=now)
+            self._coalescer.add(received, now=now)
         else:
             self._emit(received)
 
     def _handle_query(self, query: Query, *, now: float) -> bool:
         if not self._witness(self.query_clock, query.ltime):
             return False
-        is_new = self._is_new(self._queries.see(query, clock=self.query_clock.time), query.name)
+        is_new = self._is_new(self._queries.record(query, clock=self.query_clock.time), query.name)
         if is_new:
             internal = self._responder.handle_query(query, now=now)
             if internal is not None:
@@ -318,7 +318,7 @@ class MessageHandler:
             self._drop(drops.RELAY_UNFIT, str(error))
             return
         if not self._is_member_address(to):
-            self._drop(drops.RELAY_TO_STRANGER, str(to))
+            self._drop(drops.RELAY_TO_NON_MEMBER, str(to))
         elif not self._rumors.fits(relay.inner) or relay.inner[0] >= DIRECT_PAYLOAD_MIN:
             self._drop(drops.RELAY_UNFIT, f"{len(relay.inner)} bytes")
         else:
@@ -337,15 +337,15 @@ class MessageHandler:
         return seen.is_new
 
     def _rebroadcast_if_new(
-        self, queue: BroadcastQueue, payload: bytes, *, is_news: bool, source: Address
+        self, queue: BroadcastQueue, payload: bytes, *, is_new: bool, source: Address
     ) -> None:
         """Queue a new rumor for rebroadcast, and record that `source` already knows it."""
         is_member = self._is_member_address(source)
-        if is_news:
+        if is_new:
             known_by = (source,) if is_member else ()
             self._broadcast(queue, payload, name=payload, known_by=known_by)
         elif is_member:
-            queue.note_known(payload, source)
+            queue.mark_known(payload, source)
 
     def _broadcast(
         self,

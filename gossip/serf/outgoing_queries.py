@@ -25,25 +25,25 @@ class OutgoingQueries:
         context: SwimContext,
         *,
         members: Members,
-        intake: MessageHandler,
-        asker: QueryTracker,
+        handler: MessageHandler,
+        tracker: QueryTracker,
         rng: Random,
         emit: Callable[[Effect], None],
     ) -> None:
         self._config = context.config
         self._name, self._address = context.name, context.address
-        self._members, self._handler, self._asker = members, intake, asker
+        self._members, self._handler, self._tracker = members, handler, tracker
         self._rng, self._emit = rng, emit
         self._name_vote: NameVote | None = None
 
-    def ask(self, name: str, payload: bytes, options: QueryOptions, *, now: float) -> QueryId:
+    def send(self, name: str, payload: bytes, options: QueryOptions, *, now: float) -> QueryId:
         """Send a query whose responses are emitted as events, and return its ID.
 
         Raises:
             TooLargeError: The query exceeds the configured size limit or the packet size.
             StateError: Too many queries are running.
         """
-        return self._send(name, payload, options, listen=self._asker.begin, now=now)
+        return self._send(name, payload, options, listen=self._tracker.begin, now=now)
 
     def hold_name_vote(self, *, now: float) -> None:
         """Start a vote on which member owns the local name, unless one is already running."""
@@ -52,10 +52,10 @@ class OutgoingQueries:
         self._name_vote = vote = NameVote(self._address)
 
         def listen(query: QueryId, ends_at: float) -> None:
-            self._asker.listen(
+            self._tracker.listen(
                 query,
                 ends_at=ends_at,
-                on_answer=lambda _member, payload: vote.take_untrusted(payload),
+                on_answer=lambda _member, payload: vote.count_untrusted(payload),
                 on_end=self._finish_name_vote,
             )
 
@@ -88,13 +88,13 @@ class OutgoingQueries:
             payload,
             options,
             query_id=query_id,
-            asker=self._address,
+            reply_to=self._address,
             source=self._name,
             timeout_s=timeout_s,
         )
         encoded = self._handler.encode_query(query)
         listen(query_id, now + timeout_s)
-        self._handler.ask(query, encoded, now=now)
+        self._handler.send_query(query, encoded, now=now)
         return query_id
 
     def _timeout_s(self) -> float:

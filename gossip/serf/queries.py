@@ -175,7 +175,7 @@ def new_query(
     options: QueryOptions,
     *,
     query_id: QueryId,
-    asker: Address,
+    reply_to: Address,
     source: MemberName,
     timeout_s: float,
 ) -> Query:
@@ -185,8 +185,8 @@ def new_query(
     return Query(
         ltime=query_id.ltime,
         id=query_id.id,
-        addr=asker.packed,
-        port=asker.port,
+        addr=reply_to.packed,
+        port=reply_to.port,
         source_node=source,
         filters=tuple(filters),
         flags=ACK_WANTED if options.wants_acks else 0,
@@ -208,7 +208,7 @@ class QueryResponder:
         context: SwimContext,
         *,
         members: Members,
-        asker: QueryTracker,
+        tracker: QueryTracker,
         rng: Random,
         emit: Callable[[Effect], None],
         now: float,
@@ -216,7 +216,7 @@ class QueryResponder:
         self._config = context.config.serf
         self._name, self._address = context.name, context.address
         self._members, self._is_member_address = members, context.table.has_address
-        self._asker, self._rng, self._emit = asker, rng, emit
+        self._tracker, self._rng, self._emit = tracker, rng, emit
         self._unanswered: dict[QueryId, None] = {}
         self._non_member_responses = TokenBucket(
             rate_per_s=NON_MEMBER_RESPONSES_PER_S, burst=NON_MEMBER_RESPONSES_PER_S, now=now
@@ -299,12 +299,12 @@ class QueryResponder:
                 f"{len(encoded)} encoded"
             )
         if query.asker == self._address:
-            self._asker.handle_response(response)
+            self._tracker.handle_response(response)
             return
-        if not self._is_member_address(query.asker) and not self._non_member_responses.take(
+        if not self._is_member_address(query.asker) and not self._non_member_responses.try_acquire(
             now=now
         ):
-            self._drop(drops.ANSWER_TO_STRANGER, str(query.asker))
+            self._drop(drops.RESPONSE_TO_NON_MEMBER, str(query.asker))
             return
         self._emit(SendPacket(query.asker, (encode_message(UserMessage(encoded)),)))
         self._send_via_relays(query, encoded)

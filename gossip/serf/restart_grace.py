@@ -13,7 +13,7 @@ AWAY_TAG: Final = "away"
 _DIGITS_MAX: Final = 6
 
 
-def away_s(meta: bytes) -> float:
+def restart_grace_s(meta: bytes) -> float:
     """Return the grace period in a member's tags, capped at `AWAY_S_MAX`, or 0 if there is none."""
     try:
         seconds = decode_tags_untrusted(meta).get(AWAY_TAG, "")

@@ -97,8 +97,8 @@ class Vivaldi:
         errors = error + peer_error
         confidence = error / (errors if errors > _ZERO else _ZERO)
         weight = _ERROR_WEIGHT * confidence
-        wrongness = abs(distance - rest_s) / rest_s
-        error = weight * wrongness + error * (1.0 - weight)
+        relative_error = abs(distance - rest_s) / rest_s
+        error = weight * relative_error + error * (1.0 - weight)
         if error > ERROR_MAX:
             error = ERROR_MAX
         force = _FORCE_WEIGHT * confidence * (rest_s - distance)

@@ -16,7 +16,7 @@ from gossip.types import Address
 RumorNo = NewType("RumorNo", int)
 """Sequence number assigned to a rumor when it is queued."""
 
-PASSED_OVER_MAX: Final = 64
+SKIPPED_MAX: Final = 64
 """Maximum rumors skipped per packet because the recipient already knows them.
 
 This bounds the work per packet for a peer that sent us thousands of rumors.
@@ -120,7 +120,7 @@ class BroadcastQueue:
         self._insert(no, rumor)
         return no
 
-    def note_known(self, name: str | bytes, by: Address) -> None:
+    def mark_known(self, name: str | bytes, by: Address) -> None:
         """Record that the member at `by` already knows the queued rumor `name`, if any."""
         if (no := self._by_name.get(name)) is not None:
             self._rumors[no].known_by.add(by)
@@ -152,7 +152,7 @@ class BroadcastQueue:
             while (
                 room_bytes > overhead_bytes
                 and len(selected) < count_max
-                and len(skipped) < PASSED_OVER_MAX
+                and len(skipped) < SKIPPED_MAX
             ):
                 index = bisect_right(tier, (room_bytes - overhead_bytes, self._last_no)) - 1
                 if index < 0:

@@ -43,9 +43,9 @@ class SwimContext:
         self.table: Final = MemberTable(local.node, rng=rng)
         self.tombstones: Final = Tombstones(size_max=swim.members_max)
         self.history: Final = History()
-        self.heeds_refusals = swim.crash_evidence
+        self.uses_crash_evidence = swim.crash_evidence
         """Whether refused connections shorten a suspicion."""
-        self.hearing: Final = LastContact(swim.probe_interval_s, now=now)
+        self.last_contact: Final = LastContact(swim.probe_interval_s, now=now)
         # Without Lifeguard, the health score is always 0.
         self.awareness: Final = Awareness(swim.awareness_max if swim.lifeguard else 1)
         self.backlog: Final = Backlog()
@@ -110,18 +110,18 @@ Even the smallest pool delivers a ping and an ack about every two intervals.
 class LastContact:
     """Tracks when the last message arrived from any peer. `now` is monotonic seconds."""
 
-    __slots__ = ("_heard_at", "_silence_s_min")
+    __slots__ = ("_last_contact_at", "_silence_s_min")
 
     def __init__(self, probe_interval_s: float, *, now: float) -> None:
-        self._heard_at = now
+        self._last_contact_at = now
         self._silence_s_min = SILENCE_INTERVALS * probe_interval_s
 
-    def is_deaf(self, now: float) -> bool:
+    def is_isolated(self, now: float) -> bool:
         """Return True if no message has arrived for over `SILENCE_INTERVALS` probe intervals."""
-        return now - self._heard_at > self._silence_s_min
+        return now - self._last_contact_at > self._silence_s_min
 
-    def hear(self, now: float) -> float:
+    def record_message(self, now: float) -> float:
         """Record a message's arrival. Return the preceding silence, or 0 if it was normal."""
-        silence_s = now - self._heard_at
-        self._heard_at = now
+        silence_s = now - self._last_contact_at
+        self._last_contact_at = now
         return silence_s if silence_s > self._silence_s_min else 0.0

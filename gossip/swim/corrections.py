@@ -22,35 +22,35 @@ CORRECTIONS_BURST: Final = 2048.0
 class Corrections:
     """Sends a member's current state in reply to stale messages, subject to a rate limit."""
 
-    def __init__(self, context: SwimContext, carrier: PacketBuilder, *, now: float) -> None:
-        self._shared, self._packets = context, carrier
+    def __init__(self, context: SwimContext, packets: PacketBuilder, *, now: float) -> None:
+        self._context, self._packets = context, packets
         self._rate_limit = TokenBucket(
             rate_per_s=CORRECTIONS_PER_S, burst=CORRECTIONS_BURST, now=now
         )
 
     def contradict(self, entry: MemberEntry, source: Address | None, *, now: float) -> None:
         """Reply to a stale message about `entry` with the member's current state."""
-        local = self._shared.local
+        local = self._context.local
         if entry.name == local.node:
-            self.tell(source, local, now=now)
+            self.send(source, local, now=now)
         elif entry.state == MemberState.LEFT:
             left = Dead(entry.incarnation, entry.name, entry.name)
-            self.tell(source, left, now=now)
+            self.send(source, left, now=now)
             if source != entry.address:
-                self.tell(entry.address, left, now=now)
+                self.send(entry.address, left, now=now)
         elif entry.state == MemberState.DEAD:
             # Send this only to the dead member, which refutes if it is alive. If it went to
             # `source`, half of a pool returning from a partition would be suspected everywhere
             # before it could refute.
             suspect = Suspect(entry.incarnation, entry.name, local.node)
-            self.tell(entry.address, suspect, now=now)
+            self.send(entry.address, suspect, now=now)
         else:
-            self.tell(source, _as_alive(entry), now=now)
+            self.send(source, _as_alive(entry), now=now)
 
-    def tell(self, to: Address | None, claim: Alive | Suspect | Dead, *, now: float) -> None:
+    def send(self, to: Address | None, message: Alive | Suspect | Dead, *, now: float) -> None:
         """Send a message, unless `to` is None or the rate limit is exceeded."""
-        if to is not None and self._rate_limit.take(now=now):
-            self._packets.send_claim(to, claim)
+        if to is not None and self._rate_limit.try_acquire(now=now):
+            self._packets.send_state(to, message)
 
 
 def _as_alive(entry: MemberEntry) -> Alive:

@@ -67,7 +67,7 @@ class CrashEvidence:
         is_shared = len(self._witnesses) >= REFUSALS_WANTED and self._own_name in self._witnesses
         return self._first_at + self._floor_s if is_shared and not self._is_void else None
 
-    def note(self, witness: MemberName, *, now: float) -> bool:
+    def record(self, witness: MemberName, *, now: float) -> bool:
         """Record a refused connection seen by `witness`. Return True if it was counted."""
         is_own = witness == self._own_name
         if self._is_void or witness in self._witnesses:

@@ -48,6 +48,6 @@ class Delegate(Struct, frozen=True, kw_only=True):
     """
     is_same_host: Callable[[bytes, bytes], bool]
     """Returns True if the metadata of two members with the same name identify the same host."""
-    away_s: Callable[[bytes], float] = lambda _: 0.0
+    restart_grace_s: Callable[[bytes], float] = lambda _: 0.0
     """Returns the restart grace period requested in a member's metadata, or 0 if there is none."""
     admit: Admit | None = None

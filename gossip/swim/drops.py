@@ -14,7 +14,7 @@ NOT_ADMITTED = "claim-not-admitted"
 INCARNATION_ZERO = "claim-incarnation-zero"
 MEMBERS_MAX = "members-max"
 INCARNATION_LIMIT = "accusation-at-incarnation-limit"
-HEARS_NOTHING = "dead-member-does-not-answer"
+REJOIN_PING_FAILED = "dead-member-does-not-answer"
 
 # Probing.
 PING_FOR_ANOTHER_NAME = "ping-for-another-name"

@@ -43,7 +43,7 @@ class OpenTcpPing(Struct, frozen=True):
     deadline_at: float
 
 
-ShellRequest = SendPacket | OpenPushPull | OpenTcpPing
+IoRequest = SendPacket | OpenPushPull | OpenTcpPing
 
 
 @dataclass(frozen=True, slots=True)

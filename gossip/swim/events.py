@@ -5,10 +5,10 @@ from collections.abc import Callable
 from msgspec import Struct
 
 from gossip.swim.effects import (
+    IoRequest,
     MessageDropped,
     NameConflict,
     PushPullFinished,
-    ShellRequest,
     StallNoticed,
 )
 from gossip.types import Address
@@ -47,8 +47,6 @@ class UserStateReceived(Struct, frozen=True):
 
 
 SwimEvent = NodeJoined | NodeUpdated | NodeGone | UserMessageReceived | UserStateReceived
-SwimEffect = (
-    ShellRequest | PushPullFinished | MessageDropped | NameConflict | StallNoticed | SwimEvent
-)
+SwimEffect = IoRequest | PushPullFinished | MessageDropped | NameConflict | StallNoticed | SwimEvent
 
 Emit = Callable[[SwimEffect], None]

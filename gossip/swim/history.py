@@ -71,7 +71,7 @@ class History:
         self.noted = 0
         """Total number of state changes recorded."""
 
-    def note(
+    def record(
         self,
         about: MemberName,
         step: Step,
@@ -96,7 +96,7 @@ class History:
         steps.append(StateChange(now, step, by, reason, incarnation))
         self.noted += 1
 
-    def recall(self, name: MemberName, steps: Iterable[StateChange]) -> None:
+    def restore(self, name: MemberName, steps: Iterable[StateChange]) -> None:
         """Prepend state changes that were saved before a restart to a member's history."""
         known = self._steps.get(name, ())
         self._steps[name] = deque((*steps, *known), maxlen=STEPS_MAX)

@@ -62,11 +62,11 @@ class Swim:
 
         `keyring_overhead_bytes` is what encryption adds to a packet: 29 with a key, otherwise 0.
         """
-        self._shared, self._config = context, context.config.swim
+        self._context, self._config = context, context.config.swim
         self._table, self._rumors, self._backlog = context.table, context.rumors, context.backlog
         self._deadlines, self._last_contact, self._rng = (
             context.deadlines,
-            context.hearing,
+            context.last_contact,
             context.rng,
         )
         self._name, self._ack_payload = context.name, delegate.ack_payload
@@ -83,27 +83,27 @@ class Swim:
         packets = PacketBuilder(context, delegate.rumors, room_bytes=room_bytes, emit=emit)
         tcp_pinger = TcpPinger(context, emit)
         merger = StateMerger(
-            context, delegate, carrier=packets, dialer=tcp_pinger, emit=emit, now=now
+            context, delegate, packets=packets, tcp_pinger=tcp_pinger, emit=emit, now=now
         )
-        self._packets, self._tcp_pinger, self._claims = packets, tcp_pinger, merger
+        self._packets, self._tcp_pinger, self._merger = packets, tcp_pinger, merger
         self._prober = Prober(
-            context, delegate, claims=merger, carrier=packets, dialer=tcp_pinger, emit=emit
+            context, delegate, merger=merger, packets=packets, tcp_pinger=tcp_pinger, emit=emit
         )
-        self._push_pull = PushPullSync(context, delegate, claims=merger, emit=emit)
+        self._push_pull = PushPullSync(context, delegate, merger=merger, emit=emit)
 
     @property
     def health_score(self) -> int:
         """The Lifeguard local health score: 0 is healthy, and higher is worse."""
-        return self._shared.awareness.score
+        return self._context.awareness.score
 
     def heed_refusals(self, *, is_heeded: bool) -> None:
         """Enable or disable crash evidence. It stays off if the configuration disables it."""
-        self._shared.heeds_refusals = is_heeded and self._config.crash_evidence
+        self._context.uses_crash_evidence = is_heeded and self._config.crash_evidence
 
     @property
     def incarnation(self) -> Incarnation:
         """This member's incarnation."""
-        return self._shared.local.incarnation
+        return self._context.local.incarnation
 
     @property
     def others_present(self) -> int:
@@ -135,7 +135,7 @@ class Swim:
 
     def start(self, *, now: float) -> None:
         """Announce the local member and start probing, gossiping and periodic push/pull."""
-        self._claims.announce(self._shared.local.meta, now=now)
+        self._merger.announce(self._context.local.meta, now=now)
         self._gossip_at = now + self._rng.random() * self._config.gossip_interval_s
         self._prober.start(now + self._rng.random() * self._config.probe_interval_s)
         self._push_pull.start(now=now)
@@ -163,7 +163,7 @@ class Swim:
 
     def handle_message(self, message: PacketMessage, *, source: Address, now: float) -> None:
         """Process one message from a datagram sent by `source`."""
-        if silence_s := self._last_contact.hear(now):
+        if silence_s := self._last_contact.record_message(now):
             self._handle_silence(silence_s, now=now)
         # Test the frequent types first, and avoid `match`, which takes three times as long.
         if isinstance(message, Ping):
@@ -184,11 +184,11 @@ class Swim:
         self._record_contact(now)
         self._prober.handle_tcp_ack(stream_id, ack)
         self._tcp_pinger.handle_ack(stream_id, ack, now=now)
-        self._claims.returns.handle_tcp_ack(stream_id, ack, now=now)
+        self._merger.rejoin_check.handle_tcp_ack(stream_id, ack, now=now)
 
     def handle_refused(self, address: Address, *, now: float) -> None:
         """Handle an ICMP port unreachable error for a datagram sent to `address`."""
-        self._claims.handle_refused(address, now=now)
+        self._merger.handle_refused(address, now=now)
 
     def handle_push_pull(
         self, request: PushPull, *, source: Address, now: float
@@ -219,11 +219,11 @@ class Swim:
 
     def set_meta(self, meta: bytes, *, now: float) -> None:
         """Broadcast new local metadata with the next incarnation (8.8)."""
-        self._claims.announce(meta, now=now)
+        self._merger.announce(meta, now=now)
 
     def leave(self, *, now: float) -> None:
         """Broadcast that this member is leaving. `is_leave_spread` reports completion (8.8)."""
-        self._leave_rumor = self._claims.leave(now=now)
+        self._leave_rumor = self._merger.leave(now=now)
 
     def _compensate_for_stall(self, stalled_s: float, *, now: float) -> None:
         """Worsen the local health score, and extend the running probe and suspicions.
@@ -236,18 +236,18 @@ class Swim:
             return
         self._stalled_until = now
         interval_s = self._config.probe_interval_s
-        self._shared.awareness.apply(stall_delta(stalled_s, probe_interval_s=interval_s))
+        self._context.awareness.apply(stall_delta(stalled_s, probe_interval_s=interval_s))
         self._prober.handle_stall(now=now)
-        self._claims.handle_stall(now=now)
+        self._merger.handle_stall(now=now)
         self._emit(StallNoticed(stalled_s))
 
     def _record_contact(self, now: float) -> None:
-        if silence_s := self._last_contact.hear(now):
+        if silence_s := self._last_contact.record_message(now):
             self._handle_silence(silence_s, now=now)
 
     def _handle_silence(self, lasted_s: float, *, now: float) -> None:
         if self._config.fair_hearing:
-            self._claims.handle_silence(lasted_s, now=now)
+            self._merger.handle_silence(lasted_s, now=now)
 
     def _gossip(self, *, now: float) -> None:
         dead_since = now - self._config.gossip_to_the_dead_s
@@ -274,11 +274,11 @@ class Swim:
             case IndirectPing():
                 self._handle_indirect_ping(message, source=source, now=now)
             case Alive():
-                self._claims.handle_alive(message, now=now, source=source)
+                self._merger.handle_alive(message, now=now, source=source)
             case Suspect():
-                self._claims.handle_suspect(message, now=now, source=source)
+                self._merger.handle_suspect(message, now=now, source=source)
             case Dead():
-                self._claims.handle_dead(message, now=now, source=source)
+                self._merger.handle_dead(message, now=now, source=source)
             case _:
                 assert_never(message)
 
@@ -295,7 +295,7 @@ class Swim:
         requester = self._reply_address(
             request.source_node, request.source_addr, request.source_port, source, now=now
         )
-        port = request.port or self._shared.local.port
+        port = request.port or self._context.local.port
         target = Address.from_packed(request.target, port)
         if requester is not None and self._may_send_to(target, now=now):
             self._prober.handle_indirect_ping(request, target=target, requester=requester, now=now)
@@ -315,7 +315,7 @@ class Swim:
         return to if self._may_send_to(to, now=now) else None
 
     def _may_send_to(self, address: Address, *, now: float) -> bool:
-        if self._table.has_address(address) or self._non_member_replies.take(now=now):
+        if self._table.has_address(address) or self._non_member_replies.try_acquire(now=now):
             return True
         self._emit(MessageDropped(drops.ANSWER_RATE, str(address)))
         return False

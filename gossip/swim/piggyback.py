@@ -83,9 +83,9 @@ class PacketBuilder:
         parts = tuple(encode_message(message) for message in messages)
         self._emit(SendPacket(to.address, parts, crc=pmax(to.vsn) >= PMAX_CRC))
 
-    def send_claim(self, to: Address, claim: Alive | Suspect | Dead) -> None:
+    def send_state(self, to: Address, message: Alive | Suspect | Dead) -> None:
         """Send one alive, suspect or dead message. `to` need not be a member's address."""
-        self._emit(SendPacket(to, (encode_message(claim),)))
+        self._emit(SendPacket(to, (encode_message(message),)))
 
     def send_rumors(self, to: MemberEntry) -> None:
         """Send a packet of rumors to a member, if there are any for it."""

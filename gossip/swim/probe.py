@@ -13,7 +13,7 @@ from gossip.types import Incarnation, MemberName, SeqNo
 class ProbeStep(Enum):
     """The next action or the result when a probe round's deadline expires."""
 
-    ASK_OTHERS = auto()
+    PROBE_INDIRECTLY = auto()
     """No ack so far: send indirect pings and try TCP."""
     PASSED_BY_TCP = auto()
     """The member is alive, but responded only over TCP."""
@@ -91,4 +91,4 @@ class ProbeRound:
         # Measure from now rather than from the start of the round. If this process woke up late,
         # the relays still get their full time and the target is not blamed for it (Lifeguard).
         self.deadline_at = now + self._indirect_s
-        return ProbeStep.ASK_OTHERS
+        return ProbeStep.PROBE_INDIRECTLY

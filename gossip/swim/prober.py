@@ -55,16 +55,16 @@ class Prober:
         context: SwimContext,
         delegate: Delegate,
         *,
-        claims: StateMerger,
-        carrier: PacketBuilder,
-        dialer: TcpPinger,
+        merger: StateMerger,
+        packets: PacketBuilder,
+        tcp_pinger: TcpPinger,
         emit: Emit,
     ) -> None:
-        self._shared, self._config = context, context.config.swim
+        self._context, self._config = context, context.config.swim
         self._table, self._tombstones = context.table, context.tombstones
         self._deadlines, self._awareness = context.deadlines, context.awareness
         self._ping_answered = delegate.ping_answered
-        self._claims, self._packets, self._tcp_pinger = claims, carrier, dialer
+        self._merger, self._packets, self._tcp_pinger = merger, packets, tcp_pinger
         self._emit = emit
         self._seq_nos = context.seq_nos
         self._next_tick_at = 0.0
@@ -98,7 +98,7 @@ class Prober:
             self._deadlines.cancel(relayed.deadline)
             self._packets.send(relayed.requester, Ack(relayed.seq_no))
         else:
-            self._claims.returns.handle_ack(seq_no, now=now)
+            self._merger.rejoin_check.handle_ack(seq_no, now=now)
 
     def handle_nack(self, nack: Nack) -> None:
         """Count a nack: a relay was reachable but got no response from the target."""
@@ -174,7 +174,7 @@ class Prober:
             period_s=self._awareness.scaled_s(self._config.probe_interval_s),
             now=now,
         )
-        self._tcp_pinger.get_acquainted(target, now=now)
+        self._tcp_pinger.check_reachability(target, now=now)
         ping = self._ping(probe.seq_no, target.name)
         if target.state is _SUSPECT and self._config.lifeguard:
             # Include the suspect message so that the target can refute immediately (buddy system).
@@ -187,7 +187,7 @@ class Prober:
         probe = self._round
         assert probe is not None
         match probe.handle_timer(now=now):
-            case ProbeStep.ASK_OTHERS:
+            case ProbeStep.PROBE_INDIRECTLY:
                 self._probe_indirectly(probe, now=now)
                 self._deadlines.arm(self._timer, probe.deadline_at, self._handle_round_timer)
             case ProbeStep.PASSED_BY_TCP:
@@ -197,13 +197,13 @@ class Prober:
             case ProbeStep.FAILED:
                 self._failed = probe
                 self._end_round(probe.failure_delta, now=now)
-                self._claims.handle_suspect(self._suspect_message(probe), now=now)
+                self._merger.handle_suspect(self._suspect_message(probe), now=now)
 
     def _probe_indirectly(self, probe: ProbeRound, *, now: float) -> None:
         target = self._table.get(probe.target)
         if target is None:
             return
-        own_name = self._shared.name
+        own_name = self._context.name
 
         def may_relay(entry: MemberEntry) -> bool:
             return entry.state == MemberState.ALIVE and entry.name not in (own_name, probe.target)
@@ -211,7 +211,7 @@ class Prober:
         relays = self._table.sample(self._config.indirect_count, may_relay)
         nackers = [r for r in relays if self._config.lifeguard and pmax(r.vsn) >= PMAX_NACK]
         probe.expect_nacks(len(nackers))
-        local = self._shared.local
+        local = self._context.local
         for relay in relays:
             request = IndirectPing(
                 probe.seq_no,
@@ -225,7 +225,7 @@ class Prober:
             )
             self._packets.send(relay.address, request)
         if self._config.tcp_pings and pmax(target.vsn) >= PMAX_TCP_PING:
-            probe.tcp_stream_id = next(self._shared.stream_ids)
+            probe.tcp_stream_id = next(self._context.stream_ids)
             ping = self._ping(probe.seq_no, target.name)
             self._emit(OpenTcpPing(probe.tcp_stream_id, target.address, ping, probe.deadline_at))
 
@@ -238,13 +238,13 @@ class Prober:
     def _suspect_message(self, probe: ProbeRound) -> Suspect:
         target = self._table.get(probe.target)
         is_refused = (
-            self._shared.heeds_refusals
+            self._context.uses_crash_evidence
             and probe.tcp_refused
             and target is not None
             and target.tcp_reached
         )
-        return Suspect(probe.incarnation, probe.target, self._shared.name, is_refused)
+        return Suspect(probe.incarnation, probe.target, self._context.name, is_refused)
 
     def _ping(self, seq_no: SeqNo, target: MemberName) -> Ping:
-        local = self._shared.local
+        local = self._context.local
         return make(Ping, (seq_no, target, local.addr, local.port, local.node))

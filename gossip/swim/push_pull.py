@@ -40,7 +40,7 @@ ANOTHER_POOL: Final = "the address belongs to a different gossip pool"
 
 class _OpenExchange(Struct, frozen=True):
     to: Address
-    is_look: bool
+    is_pull_only: bool
     """Fetch the peer's state only. The local state follows if the peer is admitted and expected."""
     expects: Expects | None = None
 
@@ -61,18 +61,18 @@ class PushPullSync:
     """Starts, serves and merges push/pulls. The driver must report each stream's result."""
 
     def __init__(
-        self, context: SwimContext, delegate: Delegate, *, claims: StateMerger, emit: Emit
+        self, context: SwimContext, delegate: Delegate, *, merger: StateMerger, emit: Emit
     ) -> None:
-        self._shared, self._config = context, context.config.swim
+        self._context, self._config = context, context.config.swim
         self._table, self._deadlines = context.table, context.deadlines
         self._delegate, self._admit = delegate, delegate.admit
-        self._claims, self._emit = claims, emit
+        self._merger, self._emit = merger, emit
         self._open: dict[int, _OpenExchange] = {}
 
     def start(self, *, now: float) -> None:
         """Start periodic push/pull with random members, after a random initial delay."""
         if self._config.push_pull_interval_s > 0:
-            delay_s = self._shared.rng.random() * self._config.push_pull_interval_s
+            delay_s = self._context.rng.random() * self._config.push_pull_interval_s
             self._deadlines.call_at(now + delay_s, self._tick)
 
     def open(
@@ -88,7 +88,7 @@ class PushPullSync:
 
         `own_join` is True for an explicit join, and False for periodic sync and reconnects.
         """
-        stream_id = next(self._shared.stream_ids)
+        stream_id = next(self._context.stream_ids)
         # Differs from memberlist: with an admission hook or an expected peer, pull before pushing.
         # Otherwise a pool that we reject, or one that took over an old address, would list us as a
         # member.
@@ -118,9 +118,9 @@ class PushPullSync:
         error = self._rejection_reason(reply, source=exchange.to)
         if error is None and exchange.expects is not None and not exchange.expects(reply.nodes):
             error = ANOTHER_POOL
-        if error is None and exchange.is_look:
+        if error is None and exchange.is_pull_only:
             state = self._local_state(join=reply.join)
-            self._start(stream_id, replace(exchange, is_look=False), state, now=now)
+            self._start(stream_id, replace(exchange, is_pull_only=False), state, now=now)
             return
         if error is None:
             error = self._merge(reply, source=exchange.to, stream_id=stream_id, now=now)
@@ -141,7 +141,7 @@ class PushPullSync:
         self._emit(OpenPushPull(stream_id, exchange.to, state, deadline_at))
 
     def _tick(self, now: float) -> None:
-        own_name = self._shared.name
+        own_name = self._context.name
 
         def is_partner(entry: MemberEntry) -> bool:
             return entry.state == MemberState.ALIVE and entry.name != own_name
@@ -152,7 +152,7 @@ class PushPullSync:
         self._deadlines.call_at(now + interval_s, self._tick)
 
     def _local_state(self, *, join: bool, objections_to: Iterable[PushPullNode] = ()) -> PushPull:
-        objections = self._claims.objections(objections_to)
+        objections = self._merger.objections(objections_to)
         nodes = self._table.nodes()
         return PushPull(
             join, (*nodes, *objections) if objections else nodes, self._delegate.local_state()
@@ -170,7 +170,7 @@ class PushPullSync:
     ) -> str | None:
         """Start merging a remote state. Return an error if its versions are incompatible."""
         nodes = remote.nodes
-        if self._claims.has_same(nodes):
+        if self._merger.has_same(nodes):
             nodes = ()
         elif (reason := merge_obstacle(self._table, nodes)) is not None:
             self._emit(MessageDropped(drops.MERGE_INCOMPATIBLE, f"{source}: {reason}"))
@@ -182,7 +182,7 @@ class PushPullSync:
 
     def _merge_batch(self, merge: _Merge, now: float) -> None:
         """Merge one batch of entries and schedule the rest, so that other work can run."""
-        if self._claims.handle_state(merge.nodes, now=now, source=merge.source):
+        if self._merger.handle_state(merge.nodes, now=now, source=merge.source):
             self._deadlines.call_at(now + PAUSE_S, partial(self._merge_batch, merge))
             return
         if merge.user_state:

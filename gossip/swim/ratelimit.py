@@ -13,7 +13,7 @@ class TokenBucket:
         self._rate_per_s, self._burst = rate_per_s, burst
         self._tokens, self._at = burst, now
 
-    def take(self, *, now: float) -> bool:
+    def try_acquire(self, *, now: float) -> bool:
         """Consume one token. Return False if none is available."""
         self._tokens = min(self._burst, self._tokens + (now - self._at) * self._rate_per_s)
         self._at = now

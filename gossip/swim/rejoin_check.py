@@ -43,16 +43,16 @@ class RejoinCheck:
         self,
         context: SwimContext,
         *,
-        carrier: PacketBuilder,
+        packets: PacketBuilder,
         emit: Emit,
         accept: Callable[[Alive, float], None],
     ) -> None:
-        self._shared, self._packets, self._emit, self._accept = context, carrier, emit, accept
+        self._context, self._packets, self._emit, self._accept = context, packets, emit, accept
         self._pending: dict[MemberName, _PendingCheck] = {}
         self._names: dict[SeqNo, MemberName] = {}
         """The member to which each pending ping was sent."""
 
-    def ask(self, alive: Alive, *, now: float) -> bool:
+    def start(self, alive: Alive, *, now: float) -> bool:
         """Start or update a member's check. Return False if too many checks are pending."""
         check = self._pending.get(alive.node)
         if check is not None:
@@ -61,10 +61,10 @@ class RejoinCheck:
             return True
         if len(self._pending) >= PENDING_CHECKS_MAX:
             return False
-        seq_no = next(self._shared.seq_nos)
-        timeout_s = self._shared.config.swim.probe_timeout_s
+        seq_no = next(self._context.seq_nos)
+        timeout_s = self._context.config.swim.probe_timeout_s
         name = alive.node
-        deadline = self._shared.deadlines.call_at(
+        deadline = self._context.deadlines.call_at(
             now + timeout_s, lambda now: self._ping_by_tcp(name, now)
         )
         self._pending[name] = _PendingCheck(alive, seq_no, deadline)
@@ -77,7 +77,7 @@ class RejoinCheck:
         name = self._names.pop(seq_no, None)
         if name is not None:
             check = self._pending.pop(name)
-            self._shared.deadlines.cancel(check.deadline)
+            self._context.deadlines.cancel(check.deadline)
             self._accept(check.alive, now)
 
     def handle_tcp_ack(self, stream_id: int, ack: Ack, *, now: float) -> None:
@@ -87,13 +87,13 @@ class RejoinCheck:
             self.handle_ack(ack.seq_no, now=now)
 
     def _ping_by_tcp(self, name: MemberName, now: float) -> None:
-        check, config = self._pending[name], self._shared.config.swim
+        check, config = self._pending[name], self._context.config.swim
         if not config.tcp_pings or pmax(check.alive.vsn) < PMAX_TCP_PING:
             self._give_up(name, now)
             return
-        check.stream_id = next(self._shared.stream_ids)
+        check.stream_id = next(self._context.stream_ids)
         deadline_at = now + config.probe_timeout_s
-        check.deadline = self._shared.deadlines.call_at(
+        check.deadline = self._context.deadlines.call_at(
             deadline_at, lambda now: self._give_up(name, now)
         )
         ping = self._ping(check.alive, check.seq_no)
@@ -101,10 +101,10 @@ class RejoinCheck:
 
     def _give_up(self, name: MemberName, _now: float) -> None:
         del self._names[self._pending.pop(name).seq_no]
-        self._emit(MessageDropped(drops.HEARS_NOTHING, name))
+        self._emit(MessageDropped(drops.REJOIN_PING_FAILED, name))
 
     def _ping(self, alive: Alive, seq_no: SeqNo) -> Ping:
-        local = self._shared.local
+        local = self._context.local
         return Ping(seq_no, alive.node, local.addr, local.port, local.node)
 
 

@@ -47,7 +47,7 @@ MOVED_S: Final = 60.0
 It is applied if the name becomes free within this time.
 """
 
-NEWS_MAX: Final = 100
+MERGE_BATCH_MAX: Final = 100
 """Changed entries merged per push/pull batch: a few milliseconds of work, including the layers
 above.
 """
@@ -63,44 +63,50 @@ class StateMerger:
         context: SwimContext,
         delegate: Delegate,
         *,
-        carrier: PacketBuilder,
-        dialer: TcpPinger,
+        packets: PacketBuilder,
+        tcp_pinger: TcpPinger,
         emit: Emit,
         now: float,
     ) -> None:
         self.is_leaving = False
-        self._shared, self._config = context, context.config.swim
+        self._context, self._config = context, context.config.swim
         self._table, self._tombstones, self._rumors = (
             context.table,
             context.tombstones,
             context.rumors,
         )
         self._admit, self._is_same_host = delegate.admit, delegate.is_same_host
-        self._packets, self._tcp_pinger, self._emit = carrier, dialer, emit
+        self._packets, self._tcp_pinger, self._emit = packets, tcp_pinger, emit
         self._moved: dict[MemberName, tuple[Alive, float]] = {}
         """Alive messages from a conflicting address, with arrival times, until the name is free."""
-        self._corrections = Corrections(context, carrier, now=now)
-        self.returns = RejoinCheck(context, carrier=carrier, emit=emit, accept=self._handle_proven)
-        self._restart_grace_s = delegate.away_s
+        self._corrections = Corrections(context, packets, now=now)
+        self.rejoin_check = RejoinCheck(
+            context, packets=packets, emit=emit, accept=self._handle_proven
+        )
+        self._restart_grace_s = delegate.restart_grace_s
         self._suspicions = SuspicionTracker(
-            context, carrier=carrier, dialer=dialer, handler=self, away_s=self._restart_grace_s
+            context,
+            packets=packets,
+            tcp_pinger=tcp_pinger,
+            handler=self,
+            restart_grace_s=self._restart_grace_s,
         )
 
     def announce(self, meta: bytes, *, now: float) -> RumorNo | None:
         """Broadcast the local member as alive, with a new incarnation after the first call."""
-        known = self._table.get(self._shared.name)
-        incarnation = self._shared.local.incarnation
+        known = self._table.get(self._context.name)
+        incarnation = self._context.local.incarnation
         if known is not None and incarnation < U32_MAX:
             incarnation = Incarnation(incarnation + 1)
-        self._shared.local = replace(self._shared.local, incarnation=incarnation, meta=meta)
+        self._context.local = replace(self._context.local, incarnation=incarnation, meta=meta)
         if known is None:
-            known = self._add_entry(self._shared.local, now=now)
-        return self._accept_alive(known, self._shared.local, now=now)
+            known = self._add_entry(self._context.local, now=now)
+        return self._accept_alive(known, self._context.local, now=now)
 
     def leave(self, *, now: float) -> RumorNo | None:
         """Broadcast a graceful leave. Return the queued rumor, or None if already left."""
         self.is_leaving = True
-        me = self._shared.local
+        me = self._context.local
         return self.handle_dead(Dead(me.incarnation, me.node, me.node), now=now)
 
     def objections(self, nodes: Iterable[PushPullNode]) -> list[PushPullNode]:
@@ -128,14 +134,14 @@ class StateMerger:
 
         `source` is the sender's listen address, if known.
         """
-        lookup, own_name, rumors = self._table.get, self._shared.name, self._rumors
+        lookup, own_name, rumors = self._table.get, self._context.name, self._rumors
         changed = 0
         for node in nodes:
             entry = lookup(node.name)
             if entry is None or not entry.agrees_with(node) or node.name == own_name:
                 self._handle_node(node, now=now, source=source)
                 changed += 1
-                if changed == NEWS_MAX:
+                if changed == MERGE_BATCH_MAX:
                     return True
             elif rumors.is_about(node.name):
                 self._mark_known(entry, source)
@@ -146,7 +152,7 @@ class StateMerger:
         state = MemberState(node.state)
         # Differs from memberlist, which ignores unknown suspect members. If many members restart
         # together, the first one back would otherwise miss the others.
-        is_new = state is MemberState.SUSPECT and self._recall(node.name) is None
+        is_new = state is MemberState.SUSPECT and self._lookup(node.name) is None
         if state is MemberState.ALIVE or is_new:
             self.handle_alive(
                 Alive(node.incarnation, node.name, node.addr, node.port, node.meta, node.vsn),
@@ -162,7 +168,7 @@ class StateMerger:
                 self.handle_dead(Dead(node.incarnation, node.name, node.name), now=now)
             case MemberState.SUSPECT | MemberState.DEAD:
                 # A dead entry also only starts a suspicion, so that the member can still refute.
-                suspect = Suspect(node.incarnation, node.name, self._shared.name)
+                suspect = Suspect(node.incarnation, node.name, self._context.name)
                 self.handle_suspect(suspect, now=now, is_hearsay=True)
 
     def handle_alive(
@@ -178,15 +184,15 @@ class StateMerger:
         `source` is the sender's listen address, or None if unknown. `is_proven` skips the rejoin
         check for a member that was declared dead.
         """
-        is_local = alive.node == self._shared.name
+        is_local = alive.node == self._context.name
         if is_local and self.is_leaving:
             return
         if alive.port == 0:
-            alive = replace(alive, port=self._shared.local.port)
-        entry = self._recall(alive.node)
-        is_elsewhere = entry is not None and (entry.addr, entry.port) != (alive.addr, alive.port)
+            alive = replace(alive, port=self._context.local.port)
+        entry = self._lookup(alive.node)
+        has_new_address = entry is not None and (entry.addr, entry.port) != (alive.addr, alive.port)
         is_stale = entry is not None and alive.incarnation <= entry.incarnation
-        if entry is not None and is_stale and not is_elsewhere and not is_local:
+        if entry is not None and is_stale and not has_new_address and not is_local:
             # A stale message is never applied, so the admission hook is not called.
             if alive.incarnation < entry.incarnation or entry.is_gone:
                 self._corrections.contradict(entry, source, now=now)
@@ -209,7 +215,7 @@ class StateMerger:
             self._emit(MessageDropped(drops.MEMBERS_MAX, alive.node))
             return
         needs_check = not is_proven and self._needs_rejoin_check(entry, alive, source)
-        if needs_check and self.returns.ask(alive, now=now):
+        if needs_check and self.rejoin_check.start(alive, now=now):
             return
         if entry is None:
             entry = self._add_entry(alive, now=now)
@@ -217,12 +223,12 @@ class StateMerger:
             # A reaped member's name is free, so any address may claim it.
             self._tombstones.remove(alive.node)
             self._table.add(entry)
-        elif is_elsewhere and not self._may_take_over(entry, alive, now=now):
+        elif has_new_address and not self._may_take_over(entry, alive, now=now):
             self._handle_address_conflict(entry, alive, source, now=now)
             return
         if not is_local:
             self._accept_alive(entry, alive, now=now, source=source)
-        elif alive.incarnation >= self._shared.local.incarnation and alive != self._shared.local:
+        elif alive.incarnation >= self._context.local.incarnation and alive != self._context.local:
             self._refute(alive.incarnation, source, now=now)
 
     def _needs_rejoin_check(
@@ -255,7 +261,7 @@ class StateMerger:
         `is_hearsay` marks a suspicion that was inferred, usually from a push/pull, and is broadcast
         in the local member's name.
         """
-        entry = self._recall(suspect.node)
+        entry = self._lookup(suspect.node)
         if entry is None:
             return
         if suspect.incarnation < entry.incarnation:
@@ -265,7 +271,7 @@ class StateMerger:
             self._emit(MessageDropped(drops.BAD_NAME, "accuser"))
             return
         if suspect.node in self._suspicions:
-            if self._suspicions.hear(suspect, now=now):
+            if self._suspicions.confirm(suspect, now=now):
                 self._record(Step.CONFIRMED, suspect, is_hearsay=is_hearsay, now=now)
                 self._broadcast(suspect, suspect.node, known_by=self._members_at(source))
             return
@@ -275,7 +281,7 @@ class StateMerger:
             self._table.set_incarnation(entry, suspect.incarnation)
             return
         self._record(Step.SUSPECTED, suspect, is_hearsay=is_hearsay, now=now)
-        if suspect.node == self._shared.name:
+        if suspect.node == self._context.name:
             self._refute(suspect.incarnation, source, now=now)
             return
         self._broadcast(suspect, suspect.node, known_by=self._members_at(source))
@@ -285,7 +291,7 @@ class StateMerger:
 
     def handle_silence(self, lasted_s: float, *, now: float) -> None:
         """Extend all suspicions by the `lasted_s` seconds in which no message arrived."""
-        self._suspicions.grant(lasted_s, now=now)
+        self._suspicions.extend(lasted_s, now=now)
 
     def handle_stall(self, *, now: float) -> None:
         """Postpone suspicion timeouts after a local stall, since refutations may be unread."""
@@ -294,14 +300,14 @@ class StateMerger:
     def handle_refused(self, address: Address, *, now: float) -> None:
         """Check the members at `address` by TCP after an ICMP port unreachable error."""
         for entry in self._table.at(address):
-            if not entry.is_gone and entry.name != self._shared.name:
+            if not entry.is_gone and entry.name != self._context.name:
                 self._suspicions.investigate(entry, now=now)
 
     def handle_dead(
         self, dead: Dead, *, now: float, source: Address | None = None
     ) -> RumorNo | None:
         """Apply a dead or leave message (8.6). Return the rumor if it is rebroadcast."""
-        entry = self._recall(dead.node)
+        entry = self._lookup(dead.node)
         if entry is None:
             return None
         if dead.incarnation < entry.incarnation:
@@ -312,14 +318,14 @@ class StateMerger:
             return None
         self._suspicions.end(dead.node)
         if entry.is_gone:
-            if dead.incarnation == entry.incarnation and dead.node != self._shared.name:
+            if dead.incarnation == entry.incarnation and dead.node != self._context.name:
                 self._mark_known(entry, source)
             # Differs from memberlist: store a higher incarnation, as for suspect messages.
             self._table.set_incarnation(entry, dead.incarnation)
             return None
         has_left = dead.from_node == dead.node
         self._record(Step.LEFT if has_left else Step.FAILED, dead, now=now)
-        if dead.node == self._shared.name and not self.is_leaving:
+        if dead.node == self._context.name and not self.is_leaving:
             self._refute(dead.incarnation, source, now=now)
             return None
         # A member that is declared dead must receive the message so that it can refute.
@@ -330,7 +336,7 @@ class StateMerger:
         self._emit(NodeGone(entry.as_node()))
         self._apply_pending_move(dead.node, now=now)
         if (reclaim_s := self._config.dead_node_reclaim_s) > 0:
-            self._shared.deadlines.call_at(
+            self._context.deadlines.call_at(
                 now + reclaim_s, lambda now: self._apply_pending_move(dead.node, now=now)
             )
         return rumor
@@ -351,7 +357,7 @@ class StateMerger:
             return drops.BAD_ADDRESS
         if not versions.is_wellformed(alive.vsn):
             return drops.BAD_VSN
-        if not versions.are_compatible(self._shared.local.vsn, alive.vsn):
+        if not versions.are_compatible(self._context.local.vsn, alive.vsn):
             # Differs from memberlist: one such member would block all later push/pull merges.
             return drops.INCOMPATIBLE_VERSIONS
         if alive.incarnation == 0:
@@ -394,19 +400,19 @@ class StateMerger:
             if entry.state == MemberState.DEAD:
                 # Consul agents restart at incarnation 1. Refuting this lets the agent rejoin.
                 new_address = Address.from_packed(alive.addr, alive.port)
-                suspect = Suspect(entry.incarnation, entry.name, self._shared.name)
-                self._corrections.tell(new_address, suspect, now=now)
+                suspect = Suspect(entry.incarnation, entry.name, self._context.name)
+                self._corrections.send(new_address, suspect, now=now)
             else:
                 # The message predates the member's move.
                 self._corrections.contradict(entry, source, now=now)
             return
         self._emit(NameConflict(alive.node, entry.address, alive))
-        if alive.node == self._shared.name:
+        if alive.node == self._context.name:
             return
         self._moved[alive.node] = (alive, now)
         if is_same:
             # The member has moved, unless this is a clone, in which case the original refutes.
-            suspect = Suspect(entry.incarnation, entry.name, self._shared.name)
+            suspect = Suspect(entry.incarnation, entry.name, self._context.name)
             self.handle_suspect(suspect, now=now, is_hearsay=True)
 
     def _accept_alive(
@@ -416,11 +422,11 @@ class StateMerger:
         self._suspicions.end(alive.node)
         if entry.state != MemberState.ALIVE and entry.incarnation > 0:
             step = Step.RETURNED if entry.is_gone else Step.REFUTED
-            self._shared.history.note(
+            self._context.history.record(
                 alive.node, step, by=alive.node, incarnation=alive.incarnation, now=now
             )
         was_gone, old_meta = entry.is_gone, entry.meta
-        self._table.take_over(entry, alive)
+        self._table.update(entry, alive)
         if (entry.addr, entry.port) != (alive.addr, alive.port):
             self._table.move(entry, alive.addr, alive.port)
         rumor = self._broadcast(alive, alive.node, known_by=self._members_at(source, entry.address))
@@ -428,30 +434,30 @@ class StateMerger:
             self._table.set_state(entry, MemberState.ALIVE, now=now)
         if was_gone:
             self._emit(NodeJoined(entry.as_node()))
-            self._tcp_pinger.get_acquainted_soon(entry, now=now)
+            self._tcp_pinger.schedule_reachability_check(entry, now=now)
         elif entry.meta != old_meta:
             self._emit(NodeUpdated(entry.as_node()))
         return rumor
 
     def _record(
-        self, step: Step, claim: Suspect | Dead, *, now: float, is_hearsay: bool = False
+        self, step: Step, message: Suspect | Dead, *, now: float, is_hearsay: bool = False
     ) -> None:
         if step == Step.LEFT:
             reason = Reason.LEAVE
         elif is_hearsay:
             reason = Reason.HEARSAY
         else:
-            reason = Reason.REFUSED if claim.refused else Reason.TIMEOUT
-        self._shared.history.note(
-            claim.node,
+            reason = Reason.REFUSED if message.refused else Reason.TIMEOUT
+        self._context.history.record(
+            message.node,
             step,
-            by=claim.from_node,
+            by=message.from_node,
             reason=reason,
-            incarnation=claim.incarnation,
+            incarnation=message.incarnation,
             now=now,
         )
 
-    def _recall(self, name: MemberName) -> MemberEntry | None:
+    def _lookup(self, name: MemberName) -> MemberEntry | None:
         """Return a member's entry from the member table or the tombstones."""
         return self._table.get(name) or self._tombstones.get(name)
 
@@ -460,26 +466,26 @@ class StateMerger:
 
         The refutation is also sent directly to `source`, in case the broadcast does not reach it.
         """
-        own = self._shared.local.incarnation
+        own = self._context.local.incarnation
         if own == U32_MAX or (accused > own and accused > U32_MAX - INCARNATION_MARGIN):
             self._emit(MessageDropped(drops.INCARNATION_LIMIT, str(accused)))
             return
-        self._shared.local = replace(
-            self._shared.local, incarnation=Incarnation(max(own, accused) + 1)
+        self._context.local = replace(
+            self._context.local, incarnation=Incarnation(max(own, accused) + 1)
         )
-        me = self._table.get(self._shared.name)
+        me = self._table.get(self._context.name)
         assert me is not None
-        self._table.set_incarnation(me, self._shared.local.incarnation)
-        self._shared.awareness.apply(+1)
-        self._shared.history.note(
-            self._shared.name,
+        self._table.set_incarnation(me, self._context.local.incarnation)
+        self._context.awareness.apply(+1)
+        self._context.history.record(
+            self._context.name,
             Step.REFUTED,
-            by=self._shared.name,
-            incarnation=self._shared.local.incarnation,
+            by=self._context.name,
+            incarnation=self._context.local.incarnation,
             now=now,
         )
-        self._broadcast(self._shared.local, self._shared.name, known_by=())
-        self._corrections.tell(source, self._shared.local, now=now)
+        self._broadcast(self._context.local, self._context.name, known_by=())
+        self._corrections.send(source, self._context.local, now=now)
 
     def _members_at(self, *addresses: Address | None) -> list[Address]:
         """Return the `addresses` that belong to members, so that others cannot use up memory."""
@@ -488,17 +494,17 @@ class StateMerger:
     def _mark_known(self, entry: MemberEntry, source: Address | None) -> None:
         """Record that `source` already knows the queued rumor about `entry`."""
         for member in self._members_at(source):
-            self._rumors.note_known(entry.name, member)
+            self._rumors.mark_known(entry.name, member)
 
     def _broadcast(
-        self, claim: Alive | Suspect | Dead, about: MemberName, *, known_by: Iterable[Address]
+        self, message: Alive | Suspect | Dead, about: MemberName, *, known_by: Iterable[Address]
     ) -> RumorNo | None:
-        body = encode_message(claim)
+        body = encode_message(message)
         if len(body) > self._packets.rumor_bytes_max:
             self._emit(MessageDropped(drops.RUMOR_TOO_LARGE, about))
             return None
         # Our own leave precedes all other broadcasts, because the process is about to exit.
-        is_urgent = about == self._shared.name and self.is_leaving
+        is_urgent = about == self._context.name and self.is_leaving
         return self._rumors.queue(body, name=about, known_by=known_by, is_urgent=is_urgent)
 
 

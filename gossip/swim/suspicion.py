@@ -53,7 +53,7 @@ class Suspicion:
         """The deadline that applies without any confirmations."""
         return self._started_at + (self._s_max if self._wanted else self._s_min)
 
-    def grant(self, lost_s: float, *, now: float) -> None:
+    def extend(self, lost_s: float, *, now: float) -> None:
         """Extend the timeout by `lost_s`, but by no more than the suspicion's age."""
         lost_s = min(lost_s, now - self._started_at)
         self._started_at += lost_s

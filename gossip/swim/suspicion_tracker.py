@@ -31,11 +31,11 @@ from gossip.wire.messages import Dead, Suspect
 class _ActiveSuspicion(Struct, eq=False):
     entry: MemberEntry
     suspicion: Suspicion
-    refusals: CrashEvidence
+    evidence: CrashEvidence
     timeout: Deadline | None = None
-    verdict: Deadline | None = None
+    final_ping: Deadline | None = None
     """Armed once the crash evidence is sufficient."""
-    silent_until: float = 0.0
+    postponed_until: float = 0.0
     """The suspicion must not time out before this time, because the local process stalled."""
 
 
@@ -59,17 +59,17 @@ class SuspicionTracker:
         self,
         context: SwimContext,
         *,
-        carrier: PacketBuilder,
-        dialer: TcpPinger,
+        packets: PacketBuilder,
+        tcp_pinger: TcpPinger,
         handler: SuspicionHandler,
-        away_s: Callable[[bytes], float],
+        restart_grace_s: Callable[[bytes], float],
     ) -> None:
         """`restart_grace_s` returns the restart grace period in a member's metadata."""
-        self._restart_grace_s = away_s
+        self._restart_grace_s = restart_grace_s
         self._config, self._own_name = context.config.swim, context.name
-        self._shared, self._table, self._history = context, context.table, context.history
-        self._last_contact, self._deadlines = context.hearing, context.deadlines
-        self._packets, self._tcp_pinger, self._handler = carrier, dialer, handler
+        self._context, self._table, self._history = context, context.table, context.history
+        self._last_contact, self._deadlines = context.last_contact, context.deadlines
+        self._packets, self._tcp_pinger, self._handler = packets, tcp_pinger, handler
         self._active: dict[MemberName, _ActiveSuspicion] = {}
         self._recently_checked: set[MemberName] = set()
 
@@ -84,12 +84,12 @@ class SuspicionTracker:
         self._arm_timeout(case, suspicion.deadline_at)
         self._record_refusal(case, suspect, now=now)
 
-    def hear(self, suspect: Suspect, *, now: float) -> bool:
+    def confirm(self, suspect: Suspect, *, now: float) -> bool:
         """Apply a further suspect message. Return True if it adds a confirmation or evidence."""
         case = self._active[suspect.node]
         confirms = case.suspicion.confirm(suspect.from_node)
         if confirms:
-            at = max(case.suspicion.deadline_at, case.silent_until)
+            at = max(case.suspicion.deadline_at, case.postponed_until)
             if self._config.fair_hearing:
                 # Differs from memberlist, which declares a long-suspected member dead immediately.
                 # Members that were partitioned together would then agree before the suspect learns
@@ -98,23 +98,23 @@ class SuspicionTracker:
             self._arm_timeout(case, at)
         return self._record_refusal(case, suspect, now=now) or confirms
 
-    def grant(self, lost_s: float, *, now: float) -> None:
+    def extend(self, lost_s: float, *, now: float) -> None:
         """Extend every suspicion by `lost_s`, a period in which no refutation could arrive."""
         for case in self._active.values():
-            case.suspicion.grant(lost_s, now=now)
-            self._arm_timeout(case, max(case.suspicion.deadline_at, case.silent_until))
+            case.suspicion.extend(lost_s, now=now)
+            self._arm_timeout(case, max(case.suspicion.deadline_at, case.postponed_until))
 
     def postpone(self, *, until: float) -> None:
         """Prevent all current suspicions from timing out before `until`."""
         for case in self._active.values():
             if case.timeout is not None and case.timeout.at < until:
                 self._arm_timeout(case, until)
-            case.silent_until = until
+            case.postponed_until = until
 
     def end(self, name: MemberName) -> None:
         """Cancel a member's suspicion, if any, because it refuted, died or left."""
         if (case := self._active.pop(name, None)) is not None:
-            for deadline in (case.timeout, case.verdict):
+            for deadline in (case.timeout, case.final_ping):
                 if deadline is not None:
                     self._deadlines.cancel(deadline)
 
@@ -124,8 +124,12 @@ class SuspicionTracker:
         A firewall may reject UDP to a healthy member, so the ICMP error alone proves nothing.
         """
         case = self._active.get(entry.name)
-        is_known = case is not None and not case.refusals.wants_own
-        if not self._shared.heeds_refusals or is_known or entry.name in self._recently_checked:
+        is_known = case is not None and not case.evidence.wants_own
+        if (
+            not self._context.uses_crash_evidence
+            or is_known
+            or entry.name in self._recently_checked
+        ):
             return
         if self._restart_grace_s(entry.meta):
             return
@@ -135,13 +139,13 @@ class SuspicionTracker:
         self._check_for_refusal(entry, now=now)
 
     def _record_refusal(self, case: _ActiveSuspicion, suspect: Suspect, *, now: float) -> bool:
-        if not suspect.refused or not self._shared.heeds_refusals:
+        if not suspect.refused or not self._context.uses_crash_evidence:
             return False
         if self._restart_grace_s(case.entry.meta):
             # The member announced a restart, so refused connections are expected.
             return False
-        is_first = len(case.refusals) == 0
-        if not case.refusals.note(suspect.from_node, now=now):
+        is_first = len(case.evidence) == 0
+        if not case.evidence.record(suspect.from_node, now=now):
             return False
         if is_first:
             self._notify_witnesses(case.entry, suspect, now=now)
@@ -173,19 +177,19 @@ class SuspicionTracker:
         self._tcp_pinger.dial(entry, now=now, then=report)
 
     def _schedule_final_ping(self, case: _ActiveSuspicion, *, now: float) -> None:
-        due_at = case.refusals.due_at
-        if due_at is None or case.verdict is not None:
+        due_at = case.evidence.due_at
+        if due_at is None or case.final_ping is not None:
             return
 
         def handle_result(is_refused: bool, now: float) -> None:
             if self._active.get(case.entry.name) is not case:
                 return
-            if is_refused and self._shared.heeds_refusals:
+            if is_refused and self._context.uses_crash_evidence:
                 self._declare_dead(case.entry, refused=True, now=now)
                 return
-            case.refusals.void()
+            case.evidence.void()
             entry = case.entry
-            self._history.note(
+            self._history.record(
                 entry.name,
                 Step.ANSWERED,
                 by=self._own_name,
@@ -196,7 +200,7 @@ class SuspicionTracker:
         def dial_once_more(now: float) -> None:
             self._tcp_pinger.dial(case.entry, now=now, then=handle_result)
 
-        case.verdict = self._deadlines.call_at(due_at, dial_once_more)
+        case.final_ping = self._deadlines.call_at(due_at, dial_once_more)
 
     def _declare_dead(self, entry: MemberEntry, *, refused: bool, now: float) -> None:
         dead = Dead(entry.incarnation, entry.name, self._own_name, refused)
@@ -225,7 +229,7 @@ class SuspicionTracker:
 
         def expire(now: float) -> None:
             # Beyond Lifeguard: ignore confirmations while isolated, as no refutation could arrive.
-            is_unfair = self._config.fair_hearing and self._last_contact.is_deaf(now)
+            is_unfair = self._config.fair_hearing and self._last_contact.is_isolated(now)
             if is_unfair and at < case.suspicion.latest_at:
                 self._arm_timeout(case, case.suspicion.latest_at)
             else:

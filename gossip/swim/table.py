@@ -173,7 +173,7 @@ class MemberTable:
         self._nodes = None
         entry.incarnation = incarnation
 
-    def take_over(self, entry: MemberEntry, alive: Alive) -> None:
+    def update(self, entry: MemberEntry, alive: Alive) -> None:
         """Copy the versions, metadata and incarnation from `alive`, but not the address."""
         self._nodes = None
         entry.vsn, entry.meta, entry.incarnation = alive.vsn, alive.meta, alive.incarnation

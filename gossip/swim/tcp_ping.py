@@ -43,24 +43,24 @@ class TcpPinger:
     """Sends TCP pings to members. Invariant: at most `DIALS_MAX` are pending."""
 
     def __init__(self, context: SwimContext, emit: Emit) -> None:
-        self._shared, self._emit = context, emit
+        self._context, self._emit = context, emit
         self._config = context.config.swim
         self._open: dict[int, _Dial] = {}
 
-    def get_acquainted_soon(self, entry: MemberEntry, *, now: float) -> None:
+    def schedule_reachability_check(self, entry: MemberEntry, *, now: float) -> None:
         """Schedule a TCP ping to a new member after a short random delay.
 
         Waiting for the member's first probe would take too long, since it may crash before then.
         """
-        if entry.name == self._shared.name:
+        if entry.name == self._context.name:
             return
-        within_s = len(self._shared.table) / REACHABILITY_CHECKS_PER_S
-        self._shared.deadlines.call_at(
-            now + within_s * self._shared.rng.random(),
-            lambda now: self.get_acquainted(entry, now=now),
+        within_s = len(self._context.table) / REACHABILITY_CHECKS_PER_S
+        self._context.deadlines.call_at(
+            now + within_s * self._context.rng.random(),
+            lambda now: self.check_reachability(entry, now=now),
         )
 
-    def get_acquainted(self, entry: MemberEntry, *, now: float) -> None:
+    def check_reachability(self, entry: MemberEntry, *, now: float) -> None:
         """Ping a member by TCP if crash evidence is enabled and no TCP ping has reached it yet.
 
         Refused connections are evidence only after a success, since a firewall may refuse them all.
@@ -81,8 +81,8 @@ class TcpPinger:
             self._emit(MessageDropped(drops.DIALS_MAX, entry.name))
             then(False, now)
             return
-        stream_id = next(self._shared.stream_ids)
-        local = self._shared.local
+        stream_id = next(self._context.stream_ids)
+        local = self._context.local
         seq_no = SeqNo(stream_id & 0xFFFF_FFFF)
         self._open[stream_id] = _Dial(entry, entry.address, entry.incarnation, seq_no, then)
         ping = Ping(seq_no, entry.name, local.addr, local.port, local.node)
@@ -107,7 +107,7 @@ class TcpPinger:
     def _is_current(self, dial: _Dial) -> bool:
         entry = dial.entry
         return (
-            self._shared.table.get(MemberName(entry.name)) is entry
+            self._context.table.get(MemberName(entry.name)) is entry
             and not entry.is_gone
             and entry.tcp_reached
             and (entry.address, entry.incarnation) == (dial.address, dial.incarnation)

@@ -33,11 +33,11 @@ def is_wellformed(vsn: bytes) -> bool:
     return len(vsn) == VSN_BYTES and 0 < vsn[0] <= vsn[1]
 
 
-def are_compatible(own: bytes, theirs: bytes) -> bool:
+def are_compatible(own: bytes, remote: bytes) -> bool:
     """Return True if each side supports the other's current versions. Both must be valid."""
     return all(
         a[low] <= b[low + 2] <= a[low + 1]
-        for a, b in ((own, theirs), (theirs, own))
+        for a, b in ((own, remote), (remote, own))
         for low in (0, 3)
     )
 

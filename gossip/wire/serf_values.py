@@ -17,7 +17,7 @@ _TAG_FILTER: Final = (b"Tag", b"Expr")
 _COORDINATE: Final = (b"Vec", b"Error", b"Adjustment", b"Height")
 _COORDINATE_FRAME: Final = Struct(">14sd7sd8sd6sd" + "cd" * 7)
 """The layout of an eight-dimensional coordinate: fixed msgpack markers alternating with doubles."""
-_COORDINATE_MARKS: Final = (
+_COORDINATE_MARKERS: Final = (
     b"\x01\x84\xaaAdjustment\xcb",
     b"\xa5Error\xcb",
     b"\xa6Height\xcb",
@@ -110,10 +110,10 @@ def decode_coordinate_untrusted(payload: bytes) -> Coordinate:
     """
     if len(payload) == _COORDINATE_FRAME.size:
         # Every ack has a coordinate, and decoding at fixed offsets takes half the time.
-        values_and_marks = _COORDINATE_FRAME.unpack(payload)
-        if values_and_marks[::2] == _COORDINATE_MARKS:
-            adjustment, error, height = values_and_marks[1:6:2]
-            return _finite_coordinate(values_and_marks[7::2], error, adjustment, height)
+        values_and_markers = _COORDINATE_FRAME.unpack(payload)
+        if values_and_markers[::2] == _COORDINATE_MARKERS:
+            adjustment, error, height = values_and_markers[1:6:2]
+            return _finite_coordinate(values_and_markers[7::2], error, adjustment, height)
     if not payload:
         raise DecodeError(reasons.EMPTY)
     if payload[0] != message_types.COORDINATE_VERSION:

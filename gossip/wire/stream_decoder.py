@@ -53,20 +53,20 @@ class Progress(Enum):
 class _Source:
     """A buffer of received bytes, and whether the input is complete."""
 
-    def __init__(self, *, is_whole: bool, data: bytes = b"") -> None:
+    def __init__(self, *, is_complete: bool, data: bytes = b"") -> None:
         self.buffer = bytearray(data)
-        self.is_whole = is_whole
+        self.is_complete = is_complete
 
-    def take(self, count: int) -> Generator[Progress, None, bytes]:
+    def read(self, count: int) -> Generator[Progress, None, bytes]:
         while len(self.buffer) < count:
-            if self.is_whole:
+            if self.is_complete:
                 raise DecodeError(reasons.STREAM_CUT)
             yield Progress.NEED_BYTES
         data = bytes(self.buffer[:count])
         del self.buffer[:count]
         return data
 
-    def take_all(self) -> bytes:
+    def read_all(self) -> bytes:
         data = bytes(self.buffer)
         self.buffer.clear()
         return data
@@ -83,7 +83,7 @@ class StreamDecoder:
         self.skipped_nodes: list[DecodeError] = []
         """Errors for skipped push/pull entries. One invalid entry must not block a join."""
         self._pool, self._keyring, self._dialled = pool, keyring, dialled
-        self._source = _Source(is_whole=False)
+        self._source = _Source(is_complete=False)
         self._received_bytes = 0
         self._expanded_bytes = 0
         self._message: StreamMessage | None = None
@@ -113,7 +113,7 @@ class StreamDecoder:
 
     def feed_end(self) -> None:
         """Signal that the peer has closed its side of the connection."""
-        self._source.is_whole = True
+        self._source.is_complete = True
 
     def advance(self) -> Progress:
         """Continue decoding for at most a few milliseconds.
@@ -133,10 +133,10 @@ class StreamDecoder:
         if not self._dialled:
             yield from self._read_label()
         source = yield from self._decrypted()
-        kind = (yield from source.take(1))[0]
+        kind = (yield from source.read(1))[0]
         if kind == message_types.COMPRESS:
             source = yield from self._expanded(source)
-            kind = (yield from source.take(1))[0]
+            kind = (yield from source.read(1))[0]
         if kind not in (_REPLIES if self._dialled else _REQUESTS):
             detail = _described(kind, source.buffer, f"type {kind} in a stream")
             raise DecodeError(reasons.UNKNOWN_TYPE, detail)
@@ -157,12 +157,12 @@ class StreamDecoder:
         """Consume the label header of an incoming stream, if any, and check the label."""
         found = b""
         source = self._source
-        first = yield from source.take(1)
+        first = yield from source.read(1)
         if first[0] == message_types.LABEL:
-            size = (yield from source.take(1))[0]
+            size = (yield from source.read(1))[0]
             if not size:
                 raise DecodeError(reasons.BAD_LABEL)
-            found = yield from source.take(size)
+            found = yield from source.read(size)
         else:
             source.buffer[:0] = first
         check_label(
@@ -174,7 +174,7 @@ class StreamDecoder:
     def _decrypted(self) -> Generator[Progress, None, _Source]:
         """Return the source of plaintext bytes, decrypting the frame if there is one."""
         source = self._source
-        first = yield from source.take(1)
+        first = yield from source.read(1)
         if first[0] != message_types.ENCRYPT:
             if self._keyring is not None and self._pool.verify_incoming:
                 detail = _described(first[0], source.buffer, "the sender has no gossip key")
@@ -183,10 +183,10 @@ class StreamDecoder:
             return source
         if self._keyring is None:
             raise StreamLayerError(reasons.UNEXPECTEDLY_ENCRYPTED, "the receiver has no gossip key")
-        size = int.from_bytes((yield from source.take(_FRAME_HEADER_BYTES - 1)), "big")
+        size = int.from_bytes((yield from source.read(_FRAME_HEADER_BYTES - 1)), "big")
         if size > limits.FRAME_BYTES_MAX:
             raise StreamLayerError(reasons.FRAME_TOO_LONG, f"{size} bytes")
-        payload = yield from source.take(size)
+        payload = yield from source.read(size)
         aad = frame_header(size) + self._pool.label.encode()
         try:
             plaintext = self._keyring.decrypt_untrusted(payload, aad=aad)
@@ -197,7 +197,7 @@ class StreamDecoder:
                 ) from error
             raise
         yield Progress.BUSY
-        return _Source(is_whole=True, data=plaintext)
+        return _Source(is_complete=True, data=plaintext)
 
     def _expanded(self, source: _Source) -> Generator[Progress, None, _Source]:
         body = yield from _Reader(source).unpack()
@@ -213,7 +213,7 @@ class StreamDecoder:
             raise StreamLayerError(error.reason, "the stream cannot be decompressed") from error
         if not decoder.output:
             raise DecodeError(reasons.EMPTY, "decompressed message is empty")
-        return _Source(is_whole=True, data=bytes(decoder.output))
+        return _Source(is_complete=True, data=bytes(decoder.output))
 
     def _push_pull(self, reader: "_Reader") -> Generator[Progress, None, PushPull]:
         header = fields_untrusted((yield from reader.unpack()), _PUSH_PULL)
@@ -233,7 +233,7 @@ class StreamDecoder:
                 if error.reason not in _SKIPPED_NODE_REASONS:
                     raise
                 self.skipped_nodes.append(error)
-        user_state = yield from reader.take(state_bytes)
+        user_state = yield from reader.read(state_bytes)
         return PushPull(join, tuple(nodes), user_state)
 
 
@@ -271,7 +271,7 @@ def _user_message(reader: "_Reader") -> Generator[Progress, None, UserMessage]:
     size = i64(fields_untrusted((yield from reader.unpack()), _USER_MESSAGE)[0])
     if not 0 <= size <= limits.USER_MESSAGE_BYTES_MAX:
         raise DecodeError(reasons.USER_MESSAGE_TOO_LONG, f"{size} bytes")
-    return UserMessage((yield from reader.take(size)))
+    return UserMessage((yield from reader.read(size)))
 
 
 class _Reader:
@@ -291,16 +291,16 @@ class _Reader:
         while True:
             try:
                 if self._source.buffer:
-                    self._unpacker.feed(self._source.take_all())
+                    self._unpacker.feed(self._source.read_all())
                 return unpack()
             except OutOfData:
-                if self._source.is_whole:
+                if self._source.is_complete:
                     raise DecodeError(reasons.STREAM_CUT) from None
             except Exception as error:  # msgpack's decoding errors have no common base class
                 raise DecodeError(reasons.BAD_BODY, repr(error)) from error
             yield Progress.NEED_BYTES
 
-    def take(self, count: int) -> Generator[Progress, None, bytes]:
+    def read(self, count: int) -> Generator[Progress, None, bytes]:
         data = bytearray(cast("bytes", self._unpacker.read_bytes(count)))
-        data += yield from self._source.take(count - len(data))
+        data += yield from self._source.read(count - len(data))
         return bytes(data)

@@ -60,7 +60,7 @@ class AgentTokenStore:
         self._is_saved = True
         self._configured: dict[str, str] = {}
         if self._is_persistent:
-            disk.data_dir.protect(FILE)
+            disk.data_dir.restrict_permissions(FILE)
             saved = disk.data_dir.load(FILE, _parse) or {}
             self._overrides = {kind: saved[kind] for kind in TokenKind if kind in saved}
             self._configured_digests = {
@@ -126,7 +126,7 @@ class AgentTokenStore:
         self._cancel_active_uses()
         await self._save()
 
-    async def keep(self) -> None:
+    async def run_persistence(self) -> None:
         """Save the overrides after a reload or a failed write, until cancelled."""
         while True:
             pause_s = SAVE_S

@@ -30,7 +30,7 @@ class Resource(StrEnum):
     """Enum's default hash is implemented in Python, which is slow on this hot path."""
 
 
-WHOLE: Final = frozenset({Resource.ACL, Resource.KEYRING, Resource.OPERATOR})
+UNNAMED_RESOURCES: Final = frozenset({Resource.ACL, Resource.KEYRING, Resource.OPERATOR})
 """Resources whose rules have no name, such as `operator = "read"`."""
 
 
@@ -105,7 +105,7 @@ class Authorizer:
 
     def allows(self, resource: Resource, access: AccessLevel, name: str = "") -> bool:
         """Return whether the rules grant at least `access` on the resource called `name`."""
-        rule = self.deciding(resource, name)
+        rule = self.matching_rule(resource, name)
         return (self._default_access(resource) if rule is None else rule.access) >= access
 
     def missing(self, need: RequiredAccess) -> RequiredAccess | None:
@@ -113,13 +113,13 @@ class Authorizer:
         allows = self.allows_tree if isinstance(need, RequiredPrefixAccess) else self.allows
         return None if allows(*need) else need
 
-    def deciding(self, resource: Resource, name: str = "") -> Rule | None:
+    def matching_rule(self, resource: Resource, name: str = "") -> Rule | None:
         """Return the rule that applies to `name`, or None if the default policy applies."""
         table = self._tables.get(resource)
         if table is not None:
-            return table.deciding(name)
+            return table.matching_rule(name)
         if resource is Resource.INTENTION:
-            rule = self.deciding(Resource.SERVICE, name)
+            rule = self.matching_rule(Resource.SERVICE, name)
             return None if rule is None else _implied_intention_rule(rule)
         return None
 
@@ -139,7 +139,7 @@ class Authorizer:
         if table is not None:
             yield from (rule.access for rule in table.rules() if rule.name.startswith(prefix))
 
-    def with_more(self, rules: Iterable[Rule]) -> "Authorizer":
+    def with_rules(self, rules: Iterable[Rule]) -> "Authorizer":
         """Return a new authorizer with `rules` added. For the same name, deny takes precedence."""
         return Authorizer((*self.rules(), *rules), default=self._default, manages=self._manages)
 
@@ -224,7 +224,7 @@ class _Table:
     def rules(self) -> list[Rule]:
         return [*self.exact.values(), *self.prefixes.values()]
 
-    def deciding(self, name: str) -> Rule | None:
+    def matching_rule(self, name: str) -> Rule | None:
         return self.exact.get(name) or self.longest_prefix(name)
 
     def longest_prefix(self, name: str) -> Rule | None:

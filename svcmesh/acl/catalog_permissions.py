@@ -16,12 +16,14 @@ from svcmesh.services.definitions.external import Deregistration, Registration
 from svcmesh.services.external_txn import Operation, node_name
 
 
-def first_missing(rights: Authorizer, needs: Iterator[RequiredAccess]) -> RequiredAccess | None:
+def first_missing(authorizer: Authorizer, needs: Iterator[RequiredAccess]) -> RequiredAccess | None:
     """Return the first permission in `needs` that is denied, or None if all are granted."""
-    return next((need for need in needs if not rights.allows(*need)), None)
+    return next((need for need in needs if not authorizer.allows(*need)), None)
 
 
-def of_registration(registration: Registration, view: CatalogView) -> Iterator[RequiredAccess]:
+def registration_permissions(
+    registration: Registration, view: CatalogView
+) -> Iterator[RequiredAccess]:
     """Yield the permissions that a catalog registration requires.
 
     As in Consul, `node:write` is not required for a node record that stays unchanged.
@@ -35,8 +37,8 @@ def of_registration(registration: Registration, view: CatalogView) -> Iterator[R
     )
     if record is None or not (registration.keeps_node or record == wanted):
         yield from _node_write(registration.node, node)
-        for former in view.external_nodes_with(wanted.id) if wanted.id else ():
-            if (existing := view.external_node(former)) is not None:
+        for renamed_node in view.external_nodes_with(wanted.id) if wanted.id else ():
+            if (existing := view.external_node(renamed_node)) is not None:
                 yield RequiredAccess(Resource.NODE, AccessLevel.WRITE, _name_of(existing))
     service = registration.service
     if service is not None:
@@ -45,8 +47,8 @@ def of_registration(registration: Registration, view: CatalogView) -> Iterator[R
         yield from _check_write(registration.node, check.id, check, node, service)
 
 
-def of_deregistration(
-    deregistration: Deregistration, rights: Authorizer, view: CatalogView
+def deregistration_permission(
+    deregistration: Deregistration, authorizer: Authorizer, view: CatalogView
 ) -> RequiredAccess:
     """Return the permission that a catalog deregistration requires.
 
@@ -56,7 +58,7 @@ def of_deregistration(
     of_node = RequiredAccess(
         Resource.NODE, AccessLevel.WRITE, deregistration.node if node is None else node.name
     )
-    if node is None or rights.allows(*of_node):
+    if node is None or authorizer.allows(*of_node):
         return of_node
     name = ""
     if deregistration.service_id:
@@ -68,7 +70,7 @@ def of_deregistration(
     return RequiredAccess(Resource.SERVICE, AccessLevel.WRITE, name) if name else of_node
 
 
-def of_operation(operation: Operation, view: CatalogView) -> Iterator[RequiredAccess]:
+def operation_permissions(operation: Operation, view: CatalogView) -> Iterator[RequiredAccess]:
     """Yield the permissions that a transaction operation requires if it is a write."""
     name = node_name(operation, view)
     node = _node(name, view)

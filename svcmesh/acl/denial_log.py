@@ -18,7 +18,7 @@ PERIOD_S: Final = 600.0
 """The rate-limiting period. The same denial is logged at most once per period."""
 LINES_MAX: Final = 200
 """Maximum log lines per period in total."""
-LINES_OF_ONE_MAX: Final = 10
+LINES_PER_SUBJECT_MAX: Final = 10
 """Maximum log lines per period for one token, or for one source address if the token is unknown."""
 
 REASON_CHARS_MAX: Final = 400
@@ -37,27 +37,27 @@ class DenialLog:
         """The denials logged in this period, by accessor ID or source address."""
         self._lines = self._suppressed = 0
 
-    def note(self, accessor: str, need: RequiredAccess, what: str, why: str) -> None:
+    def record(self, accessor: str, need: RequiredAccess, operation: str, reason: str) -> None:
         """Record that a token lacks the permission `need`, and log the denial.
 
-        `what` describes the request and its source. `why` is the error text.
+        `operation` describes the request and its source. `reason` is the error text.
         """
-        self._denials.note(accessor, need)
-        self.log(accessor, need, what, why)
+        self._denials.record(accessor, need)
+        self.log(accessor, need, operation, reason)
 
-    def log(self, accessor: str, need: RequiredAccess, what: str, why: str) -> None:
+    def log(self, accessor: str, need: RequiredAccess, operation: str, reason: str) -> None:
         """Count and log a denial without adding it to the token's missing permissions."""
         self.counted[f"refused.{need.resource.value}:{need.access.name.lower()}"] += 1
-        self._log_limited(accessor, what, why)
+        self._log_limited(accessor, operation, reason)
 
-    def note_unknown(self, source: str, what: str, why: str) -> None:
+    def record_unknown_token(self, source: str, operation: str, reason: str) -> None:
         """Count and log a request from `source` that presented an unknown token."""
         self.counted["refused.unknown-token"] += 1
         # Deduplicate by request, not by reason: each may be a different client that needs a new
         # token.
-        self._log_limited(source, what, why, once=what)
+        self._log_limited(source, operation, reason, dedup_key=operation)
 
-    def sum_up(self) -> None:
+    def log_summary(self) -> None:
         """If the period has elapsed, log the count of suppressed denials and reset it."""
         if self._clock() < self._ends_at:
             return
@@ -71,13 +71,15 @@ class DenialLog:
         self._ends_at = self._clock() + PERIOD_S
         self._logged, self._lines, self._suppressed = {}, 0, 0
 
-    def _log_limited(self, subject: str, what: str, why: str, *, once: str = "") -> None:
-        self.sum_up()
-        why = why[:REASON_CHARS_MAX]
-        logged, once = self._logged.get(subject, set()), once or why
-        if once in logged or len(logged) >= LINES_OF_ONE_MAX or self._lines >= LINES_MAX:
+    def _log_limited(
+        self, subject: str, operation: str, reason: str, *, dedup_key: str = ""
+    ) -> None:
+        self.log_summary()
+        reason = reason[:REASON_CHARS_MAX]
+        logged, dedup_key = self._logged.get(subject, set()), dedup_key or reason
+        if dedup_key in logged or len(logged) >= LINES_PER_SUBJECT_MAX or self._lines >= LINES_MAX:
             self._suppressed += 1
             return
-        self._logged[subject] = logged | {once}
+        self._logged[subject] = logged | {dedup_key}
         self._lines += 1
-        logger.warning("%s: %s", what, why)
+        logger.warning("%s: %s", operation, reason)

@@ -11,7 +11,7 @@ from typing import Any, Final, Literal
 from msgspec import Struct
 
 from svcmesh.acl.authorizer import (
-    WHOLE,
+    UNNAMED_RESOURCES,
     AccessLevel,
     Authorizer,
     Readable,
@@ -111,16 +111,16 @@ class Denials:
     def __init__(self, clock: Callable[[], float]) -> None:
         self._clock = clock
         self._denials: BoundedDict[Key, Denial] = BoundedDict(DENIALS_MAX)
-        self.noted = 0
+        self.recorded_count = 0
         """The number of calls to `record`."""
         self.version = 0
         """Incremented when a denial is recorded that no existing entry covers."""
 
-    def note(self, accessor: str, need: RequiredAccess) -> None:
+    def record(self, accessor: str, need: RequiredAccess) -> None:
         """Record that the token with this accessor ID was denied the permission `need`."""
         now_utc, is_tree = self._clock(), isinstance(need, RequiredPrefixAccess)
         denial = self._touch((accessor, need.resource, need.access))
-        self.noted += 1
+        self.recorded_count += 1
         if (found := denial.find(need.name, is_prefix=is_tree)) is None:
             self.version += 1
             denial.add(need.name, DenialStats(is_tree, now_utc, now_utc, 1))
@@ -165,14 +165,14 @@ class Denials:
 
 
 def missing_rules(
-    denials: Iterable[tuple[Resource, AccessLevel, Denial]], rights: Authorizer | None = None
+    denials: Iterable[tuple[Resource, AccessLevel, Denial]], authorizer: Authorizer | None = None
 ) -> list[tuple[str, DenialStats]]:
     """Return the narrowest rules, in policy syntax, that would have allowed the denied requests.
 
     Permissions that `authorizer` already grants are omitted.
     """
     wanted: dict[tuple[Resource, str, bool], tuple[AccessLevel, DenialStats]] = {}
-    for resource, access, name, stats in _still_missing(denials, rights):
+    for resource, access, name, stats in _still_missing(denials, authorizer):
         key = (resource, name, stats.is_prefix)
         highest, merged = wanted.get(
             key, (access, DenialStats(stats.is_prefix, stats.since_utc, stats.last_utc))
@@ -188,12 +188,12 @@ def missing_rules(
 
 
 def _still_missing(
-    denials: Iterable[tuple[Resource, AccessLevel, Denial]], rights: Authorizer | None
+    denials: Iterable[tuple[Resource, AccessLevel, Denial]], authorizer: Authorizer | None
 ) -> Iterator[tuple[Resource, AccessLevel, str, DenialStats]]:
     for resource, access, denial in denials:
         for name, stats in denial.names.items():
-            if rights is not None:
-                allows = rights.allows_tree if stats.is_prefix else rights.allows
+            if authorizer is not None:
+                allows = authorizer.allows_tree if stats.is_prefix else authorizer.allows
                 if allows(resource, access, name):
                     continue
             yield resource, access, name, stats
@@ -202,7 +202,7 @@ def _still_missing(
 def rule_text(rule: Rule) -> str:
     """Format a rule in HCL policy syntax."""
     policy = rule.access.name.lower()
-    if rule.resource in WHOLE:
+    if rule.resource in UNNAMED_RESOURCES:
         return f'{rule.resource.value} = "{policy}"'
     kind = f"{rule.resource.value}_prefix" if rule.is_prefix else rule.resource.value
     return f'{kind} {quote(rule.name)} {{ policy = "{policy}" }}'
@@ -216,16 +216,16 @@ class PermissiveAuthorizer(Authorizer):
     """
 
     def __init__(
-        self, rights: Authorizer, accessor: str, denials: Denials, *, edition: int = 0
+        self, authorizer: Authorizer, accessor: str, denials: Denials, *, version: int = 0
     ) -> None:
         """Wrap the token's real authorizer.
 
-        A different `edition` invalidates cached responses, so that results which enforcement would
+        A different `version` invalidates cached responses, so that results which enforcement would
         filter out are recorded again.
         """
         super().__init__(())
-        self._edition = edition
-        self.strict = rights
+        self._version = version
+        self.strict = authorizer
         """The authorizer that would apply if ACLs were enforced."""
         self._accessor, self._denials = accessor, denials
 
@@ -233,18 +233,18 @@ class PermissiveAuthorizer(Authorizer):
         """Record the access if enforcement would deny it, and allow it unless it is to ACLs."""
         if self.strict.allows(resource, access, name):
             return True
-        self._denials.note(self._accessor, RequiredAccess(resource, access, name))
+        self._denials.record(self._accessor, RequiredAccess(resource, access, name))
         return resource is not Resource.ACL
 
     def allows_tree(self, resource: Resource, access: AccessLevel, prefix: str) -> bool:
         """Return True, and record the access if enforcement would deny it."""
         if not self.strict.allows_tree(resource, access, prefix):
-            self._denials.note(self._accessor, RequiredPrefixAccess(resource, access, prefix))
+            self._denials.record(self._accessor, RequiredPrefixAccess(resource, access, prefix))
         return True
 
-    def deciding(self, resource: Resource, name: str = "") -> Rule | None:
+    def matching_rule(self, resource: Resource, name: str = "") -> Rule | None:
         """Return the rule that would apply to `name` if ACLs were enforced."""
-        return self.strict.deciding(resource, name)
+        return self.strict.matching_rule(resource, name)
 
     def rules(self) -> list[Rule]:
         """Return the rules that would apply if ACLs were enforced."""
@@ -258,13 +258,13 @@ class PermissiveAuthorizer(Authorizer):
         readable = self.strict.readable(resource)
         if self.reads_all(resource):
             return readable
-        return readable | {(f"{self._accessor} {self._edition}", False, True)}
+        return readable | {(f"{self._accessor} {self._version}", False, True)}
 
     def reads_all(self, resource: Resource) -> bool:
         """Return whether every name would be readable if ACLs were enforced."""
         return self.strict.reads_all(resource)
 
 
-def strict(rights: Authorizer) -> Authorizer:
+def strict(authorizer: Authorizer) -> Authorizer:
     """Return the authorizer that applies under enforcement, unwrapping a permissive one."""
-    return rights.strict if isinstance(rights, PermissiveAuthorizer) else rights
+    return authorizer.strict if isinstance(authorizer, PermissiveAuthorizer) else authorizer

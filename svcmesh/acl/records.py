@@ -13,7 +13,7 @@ import msgspec
 from msgspec import Struct
 
 from svcmesh.net.rpc import token_context
-from svcmesh.net.rpc.bodies import decoded_untrusted
+from svcmesh.net.rpc.bodies import decode_untrusted
 
 GLOBAL_MANAGEMENT: Final = "00000000-0000-0000-0000-000000000001"
 ANONYMOUS: Final = "00000000-0000-0000-0000-000000000002"
@@ -206,7 +206,7 @@ def decode_record_untrusted(data: bytes) -> Record:
     Raises:
         DecodeError: `data` is not a valid record.
     """
-    return decoded_untrusted(_DECODER.decode, data, "access-record")
+    return decode_untrusted(_DECODER.decode, data, "access-record")
 
 
 def _texts(holder: Role | Token) -> tuple[str, ...]:

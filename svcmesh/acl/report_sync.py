@@ -10,7 +10,7 @@ from typing import Any, Final
 
 from msgspec import Struct
 
-from svcmesh.acl.rpc_methods import Missing, Offers, RpcMethod, takes_node
+from svcmesh.acl.rpc_methods import PermissionCheck, RpcMethod, RpcMethods, requires_node_write
 from svcmesh.acl.server_sync import ServerSync
 from svcmesh.lib.disk.group_commit import GroupCommitter
 from svcmesh.lib.disk.write_behind import WriteBehindFile
@@ -29,7 +29,7 @@ REPORTS_BYTES_MAX: Final = 64 * 1024 * 1024
 
 
 class _Report(Struct, frozen=True):
-    words: list[Body]
+    fields: list[Body]
     size_bytes: int
     at: float
     """When the report arrived, in event loop time."""
@@ -57,20 +57,20 @@ class AgentReports:
         self._size_bytes = 0
         """The total size of all reports."""
 
-    def methods(self, takes: Missing = takes_node) -> Offers:
+    def methods(self, requires: PermissionCheck = requires_node_write) -> RpcMethods:
         """Return the RPC method by which a server receives reports."""
-        return {self._method: RpcMethod(self._handle, takes)}
+        return {self._method: RpcMethod(self._handle, requires)}
 
     def others(self) -> Mapping[str, list[Body]]:
         """Return the latest report of every other agent by node name, omitting stale reports."""
         self._evict_stale()
-        return {node: report.words for node, report in self._reports.items()}
+        return {node: report.fields for node, report in self._reports.items()}
 
     async def run(
         self,
         version: Callable[[], Hashable],
         fields: Callable[[], list[Body]],
-        kept: Callable[[], bytes],
+        serialize: Callable[[], bytes],
     ) -> None:
         """Send and save this agent's report periodically and after changes, until cancelled.
 
@@ -81,18 +81,18 @@ class AgentReports:
             serialize: Returns the bytes to save to disk.
         """
         sent_version: Hashable = None
-        is_saved, saved, saved_at, sent_at = True, kept(), -SAVE_S, -ALIVE_S
+        is_saved, saved, saved_at, sent_at = True, serialize(), -SAVE_S, -ALIVE_S
         while True:
             now, at = version(), _now()
             if now is not None and (now != sent_version or at - sent_at >= ALIVE_S):
                 sent_version, sent_at, is_saved = now, at, False
                 self._evict_stale()
-                await self._servers.tell(self._method, *fields())
+                await self._servers.send_to_all(self._method, *fields())
             if not is_saved and at - saved_at >= SAVE_S:
                 is_saved, saved_at = True, at
-                if (packed := kept()) != saved:
+                if (packed := serialize()) != saved:
                     saved = packed
-                    await self._file.keep(packed)
+                    await self._file.save(packed)
             await next_tick(POLL_S)
 
     def _evict_stale(self) -> None:

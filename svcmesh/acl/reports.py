@@ -10,7 +10,7 @@ from msgspec import Struct
 from svcmesh.acl.authorizer import Authorizer, RequiredAccess
 from svcmesh.acl.denials import Denials, strict
 from svcmesh.acl.report_sync import AgentReports
-from svcmesh.acl.rpc_methods import Offers, takes_node
+from svcmesh.acl.rpc_methods import RpcMethods, requires_node_write
 from svcmesh.acl.server_sync import ServerSync
 from svcmesh.lib.disk.group_commit import GroupCommitter
 from svcmesh.net.rpc import Body
@@ -29,9 +29,9 @@ class Report(Struct, frozen=True):
     packed: Body
 
 
-def missing_to_report(rights: Authorizer, body: Body) -> RequiredAccess | None:
+def missing_to_report(authorizer: Authorizer, body: Body) -> RequiredAccess | None:
     # While ACLs are not enforced, agents without a token may report too. That is not a denial.
-    return takes_node(rights, body) if rights is strict(rights) else None
+    return requires_node_write(authorizer, body) if authorizer is strict(authorizer) else None
 
 
 class DenialReports:
@@ -55,7 +55,7 @@ class DenialReports:
             logger.warning("failed to load saved ACL denials from %s: %s", FILE, error)
 
     @property
-    def methods(self) -> Offers:
+    def methods(self) -> RpcMethods:
         """The RPC method by which a server receives denial reports."""
         return self._reports.methods(missing_to_report)
 

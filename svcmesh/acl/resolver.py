@@ -35,7 +35,7 @@ class ResolvedToken(Struct, frozen=True):
 
     accessor: str
     """Identifies the token but grants no access."""
-    rights: Authorizer
+    authorizer: Authorizer
 
 
 class UnknownTokenError(SvcmeshError):
@@ -63,18 +63,18 @@ NOT_FOUND_YET: Final = ResolvedToken(ANONYMOUS_ACCESSOR, Authorizer(()))
 LENIENT_MAX: Final = 10_000
 DENIED: Final = "Permission denied"
 NOT_FOUND: Final = "ACL not found"
-REFUSALS: Final = (DENIED, NOT_FOUND)
+DENIAL_PREFIXES: Final = (DENIED, NOT_FOUND)
 """Every ACL denial message starts with one of these. Consul clients match on them."""
 
 
-def denial(accessor: str, need: RequiredAccess) -> str:
+def denial_message(accessor: str, need: RequiredAccess) -> str:
     """Return the "Permission denied" message, in the format of recent Consul releases."""
-    who = f"token with AccessorID '{accessor}'"
+    subject = f"token with AccessorID '{accessor}'"
     if accessor == ANONYMOUS_ACCESSOR:
-        who = "anonymous token"
-    what = f"{need.resource.value}:{need.access.name.lower()}"
+        subject = "anonymous token"
+    permission = f"{need.resource.value}:{need.access.name.lower()}"
     of = f' on "{need.name}"' if need.name else ""
-    return f"{DENIED}: {who} lacks permission '{what}'{of}"
+    return f"{DENIED}: {subject} lacks permission '{permission}'{of}"
 
 
 class TokenSource(Protocol):
@@ -115,7 +115,7 @@ class AgentTokenWatcher:
 
     def __init__(self, find: Callable[[], Awaitable[ResolvedToken]]) -> None:
         self._find = find
-        self.bearer: ResolvedToken | None = None
+        self.token: ResolvedToken | None = None
         """None if the token cannot be resolved now.
 
         `UNKNOWN` if it does not exist or has expired.
@@ -123,33 +123,33 @@ class AgentTokenWatcher:
         self._listeners: list[Callable[[], None]] = []
 
     @property
-    def rights(self) -> Authorizer | None:
+    def authorizer(self) -> Authorizer | None:
         """The token's authorizer, or None if the token cannot be resolved now."""
-        return None if self.bearer is None else self.bearer.rights
+        return None if self.token is None else self.token.authorizer
 
     def listen(self, on_change: Callable[[], None]) -> None:
         """Call `on_change` whenever the token's permissions change."""
         self._listeners.append(on_change)
 
-    async def look(self) -> None:
+    async def refresh(self) -> None:
         """Resolve the token again, and notify the listeners if its permissions changed."""
-        before = self.rights
+        before = self.authorizer
         try:
-            self.bearer = await self._find()
+            self.token = await self._find()
         except UnknownTokenError:
-            self.bearer = UNKNOWN
+            self.token = UNKNOWN
         except AclUnavailableError:
-            self.bearer = None
-        if self.rights is not before:
-            self.tell()
+            self.token = None
+        if self.authorizer is not before:
+            self.notify()
 
-    def forget(self) -> None:
+    def unregister(self) -> None:
         """Mark the token as unresolved until the next refresh, and notify the listeners."""
-        if self.bearer is not None:
-            self.bearer = None
-            self.tell()
+        if self.token is not None:
+            self.token = None
+            self.notify()
 
-    def tell(self) -> None:
+    def notify(self) -> None:
         """Call all listeners."""
         for on_change in self._listeners:
             on_change()
@@ -181,17 +181,17 @@ class AclResolver:
         """
         self.denials = Denials(time.time)
         """The permissions that each token was denied."""
-        self.refusals = DenialLog(self.denials, time.monotonic)
+        self.denial_log = DenialLog(self.denials, time.monotonic)
         self.recall = recall
-        self._is_lenient, self._asks_others = is_lenient, asks_others
+        self._is_lenient, self._needs_remote_decisions = is_lenient, asks_others
         self._lenient: dict[str, ResolvedToken] = {}
         """Permissive wrappers by accessor ID, used while ACLs are not enforced."""
-        self._edition = 0
+        self._version = 0
         """Incremented whenever cached responses are invalidated."""
         self._has_hidden = False
         """Whether results were hidden from a tokenless client since the last invalidation."""
         self.tokens, self._source = tokens, source
-        self._recovery = ResolvedToken("agent-master-token", _recovery_rights(node_name))
+        self._recovery = ResolvedToken("agent-master-token", _recovery_authorizer(node_name))
         self._both = self._recovery, self._recovery
         """Cache: the token that shares the `agent_master` secret, and their combined permissions.
         """
@@ -203,12 +203,12 @@ class AclResolver:
     @property
     def asks_others(self) -> bool:
         """Whether some permissions currently need a remote call to be decided."""
-        return self._asks_others()
+        return self._needs_remote_decisions()
 
     @property
-    def by_default(self) -> Authorizer | None:
+    def default_authorizer(self) -> Authorizer | None:
         """The authorizer for tokenless requests such as DNS queries. None if unresolved."""
-        return self.default.rights
+        return self.default.authorizer
 
     def known(self, secret: str, *, of_agent: bool = False) -> ResolvedToken | None:
         """Resolve a secret ID from local state. Return None if `find` is needed.
@@ -216,13 +216,13 @@ class AclResolver:
         `of_agent` means that the request targets this agent, so `acl.tokens.agent_master` is
         accepted.
         """
-        bearer = self._source.known(secret or ANONYMOUS)
+        token = self._source.known(secret or ANONYMOUS)
         if of_agent and self._is_recovery(secret):
-            if bearer is not None:
-                bearer = self._with_recovery(bearer)
+            if token is not None:
+                token = self._with_recovery(token)
             elif not self.tokens.has_shared_recovery:
-                bearer = self._recovery
-        return self._permissive(bearer) if bearer is not None and self._is_lenient() else bearer
+                token = self._recovery
+        return self._permissive(token) if token is not None and self._is_lenient() else token
 
     async def find(self, secret: str, *, of_agent: bool = False) -> ResolvedToken:
         """Resolve a secret ID, querying a server if needed. "" resolves to the anonymous token.
@@ -235,23 +235,23 @@ class AclResolver:
             return known
         secret = secret or ANONYMOUS
         if of_agent and self._is_recovery(secret):
-            bearer = None
+            token = None
             with suppress(AclUnavailableError):
-                bearer = await self._source.find(secret)
-            found = self._recovery if bearer is None else self._with_recovery(bearer)
+                token = await self._source.find(secret)
+            found = self._recovery if token is None else self._with_recovery(token)
             return self._permissive(found) if self._is_lenient() else found
         return await self._found(self._source.find(secret), is_anonymous=secret == ANONYMOUS)
 
-    def _permissive(self, bearer: ResolvedToken) -> ResolvedToken:
-        known = self._lenient.get(bearer.accessor)
-        if known is not None and strict(known.rights) is bearer.rights:
+    def _permissive(self, token: ResolvedToken) -> ResolvedToken:
+        known = self._lenient.get(token.accessor)
+        if known is not None and strict(known.authorizer) is token.authorizer:
             return known
         authorizer = PermissiveAuthorizer(
-            bearer.rights, bearer.accessor, self.denials, edition=self._edition
+            token.authorizer, token.accessor, self.denials, version=self._version
         )
         if len(self._lenient) >= LENIENT_MAX:
             self._lenient.clear()
-        found = self._lenient[bearer.accessor] = ResolvedToken(bearer.accessor, authorizer)
+        found = self._lenient[token.accessor] = ResolvedToken(token.accessor, authorizer)
         return found
 
     async def find_accessor(self, accessor: str) -> ResolvedToken:
@@ -267,58 +267,60 @@ class AclResolver:
         self, finding: Awaitable[ResolvedToken | None], *, is_anonymous: bool = False
     ) -> ResolvedToken:
         try:
-            bearer = await finding
+            token = await finding
         except AclUnavailableError:
             if not self._is_lenient():
                 raise
-            bearer = None
+            token = None
         if self._is_lenient():
-            return self._permissive(bearer or (NOT_FOUND_YET if is_anonymous else UNKNOWN))
-        if bearer is None:
+            return self._permissive(token or (NOT_FOUND_YET if is_anonymous else UNKNOWN))
+        if token is None:
             raise UnknownTokenError
-        return bearer
+        return token
 
-    def refuse(self, bearer: ResolvedToken, need: RequiredAccess, what: str) -> str:
+    def deny(self, token: ResolvedToken, need: RequiredAccess, operation: str) -> str:
         """Record and log a denial, and return its error message.
 
-        `what` describes the request and its source.
+        `operation` describes the request and its source.
         """
-        why = denial(bearer.accessor, need)
+        reason = denial_message(token.accessor, need)
         # A permissive authorizer records its own denials, and `agent_master` cannot be given rules.
-        is_log_only = isinstance(bearer.rights, PermissiveAuthorizer) or bearer is self._recovery
-        trace = self.refusals.log if is_log_only else self.refusals.note
-        trace(bearer.accessor, need, f"refused {what}", why)
-        return why
+        is_log_only = isinstance(token.authorizer, PermissiveAuthorizer) or token is self._recovery
+        trace = self.denial_log.log if is_log_only else self.denial_log.record
+        trace(token.accessor, need, f"refused {operation}", reason)
+        return reason
 
-    def hide(self, bearer: ResolvedToken, need: RequiredAccess, what: str) -> None:
-        """Record and log that ACL filtering left the query described by `what` with no results."""
-        if not isinstance(bearer.rights, PermissiveAuthorizer):
-            why = denial(bearer.accessor, need)
-            self.refusals.note(bearer.accessor, need, f"found nothing for {what}", why)
+    def hide(self, token: ResolvedToken, need: RequiredAccess, operation: str) -> None:
+        """Record and log that ACL filtering left the query described by `operation` with no results."""
+        if not isinstance(token.authorizer, PermissiveAuthorizer):
+            reason = denial_message(token.accessor, need)
+            self.denial_log.record(token.accessor, need, f"found nothing for {operation}", reason)
 
-    def hide_by_default(self, need: RequiredAccess, what: str) -> None:
+    def hide_by_default(self, need: RequiredAccess, operation: str) -> None:
         """Record that ACLs hid all results from a client that uses the default token."""
         self._has_hidden = True
-        if self.default.bearer is not None:
-            self.hide(self.default.bearer, need, what)
+        if self.default.token is not None:
+            self.hide(self.default.token, need, operation)
 
-    async def hide_from_token(self, secret: str, need: RequiredAccess, what: str) -> None:
+    async def hide_from_token(self, secret: str, need: RequiredAccess, operation: str) -> None:
         """Record that ACLs hid all results from the client whose token has this secret ID."""
         try:
-            self.hide(await self.find(secret), need, what)
+            self.hide(await self.find(secret), need, operation)
         except UnknownTokenError as error:
-            self.refusals.note_unknown(what, f"found nothing for {what}", str(error))
+            self.denial_log.record_unknown_token(
+                operation, f"found nothing for {operation}", str(error)
+            )
         except AclUnavailableError:
             pass  # It is not known which token to attribute this to.
 
-    async def callers_sight(self) -> ResultFilter:
+    async def caller_filter(self) -> ResultFilter:
         """Return the result filter for the token of the current RPC.
 
         An unresolvable token gets a filter that hides everything. Servers of other datacenters are
         filtered by their token too.
         """
         try:
-            return ResultFilter((await self.find(TOKEN.get() or "")).rights)
+            return ResultFilter((await self.find(TOKEN.get() or "")).authorizer)
         except (UnknownTokenError, AclUnavailableError):
             return ResultFilter(Authorizer(()))
 
@@ -334,7 +336,7 @@ class AclResolver:
         """Call `on_change` whenever the default token's permissions change."""
         self.default.listen(on_change)
 
-    async def put_own(self, kind: TokenKind, secret: str) -> None:
+    async def set_agent_token(self, kind: TokenKind, secret: str) -> None:
         """Set an agent token. It is in effect when this returns.
 
         Raises:
@@ -343,21 +345,21 @@ class AclResolver:
         try:
             await self.tokens.put(kind, secret)
         finally:
-            await self.look()
+            await self.refresh()
 
-    async def own_left_s(self) -> dict[TokenKind, float]:
+    async def agent_token_ttls_s(self) -> dict[TokenKind, float]:
         """Return the seconds left for each expiring agent token, and 0 for an unknown token."""
         found = dict[TokenKind, float]()
         for kind in (TokenKind.DEFAULT, TokenKind.AGENT, TokenKind.REPLICATION):
             if not (secret := self.tokens.get(kind)):
                 continue
             try:
-                bearer = await self._source.find(secret)
+                token = await self._source.find(secret)
             except AclUnavailableError:
                 continue
-            left_s = None if bearer is None else self._source.left_s(secret)
+            left_s = None if token is None else self._source.left_s(secret)
             # The replication token may exist only in the primary datacenter.
-            if left_s is not None or (bearer is None and kind is not TokenKind.REPLICATION):
+            if left_s is not None or (token is None and kind is not TokenKind.REPLICATION):
                 found[kind] = left_s or 0.0
         return found
 
@@ -365,35 +367,35 @@ class AclResolver:
         """Refresh the agent tokens' permissions and log denial summaries, until cancelled."""
         while True:
             for _ in range(REFRESHES_PER_INVALIDATION):
-                await self.look()
-                self.refusals.sum_up()
+                await self.refresh()
+                self.denial_log.log_summary()
                 await asyncio.sleep(REFRESH_S)
-            self.note_again()
+            self.invalidate_cached_responses()
 
-    def note_again(self) -> None:
+    def invalidate_cached_responses(self) -> None:
         """Invalidate cached responses, so that ongoing denials are recorded again."""
-        self._lenient, self._edition = {}, self._edition + 1
+        self._lenient, self._version = {}, self._version + 1
         if self._has_hidden:
             self._has_hidden = False
-            self.default.tell()
+            self.default.notify()
 
-    def forget_own(self) -> None:
+    def invalidate_agent_tokens(self) -> None:
         """Mark the agent tokens as unresolved. Call this when the token source changes."""
-        self.default.forget()
-        self.agent.forget()
+        self.default.unregister()
+        self.agent.unregister()
 
-    async def look(self) -> None:
+    async def refresh(self) -> None:
         """Resolve the default token and the agent token again."""
-        await self.default.look()
-        await self.agent.look()
+        await self.default.refresh()
+        await self.agent.refresh()
 
-    def _with_recovery(self, bearer: ResolvedToken) -> ResolvedToken:
-        """Return `bearer` with the permissions of `agent_master`, whose secret it shares, added."""
+    def _with_recovery(self, token: ResolvedToken) -> ResolvedToken:
+        """Return `token` with the permissions of `agent_master`, whose secret it shares, added."""
         known, found = self._both
-        if known is not bearer:
-            rules = self._recovery.rights.rules()
-            found = ResolvedToken(bearer.accessor, bearer.rights.with_more(rules))
-            self._both = bearer, found
+        if known is not token:
+            rules = self._recovery.authorizer.rules()
+            found = ResolvedToken(token.accessor, token.authorizer.with_rules(rules))
+            self._both = token, found
         return found
 
     def _is_recovery(self, secret: str) -> bool:
@@ -402,7 +404,7 @@ class AclResolver:
         return bool(own) and compare_digest(own.encode(), given)
 
 
-def _recovery_rights(node_name: str) -> Authorizer:
+def _recovery_authorizer(node_name: str) -> Authorizer:
     return Authorizer(
         (
             Rule(Resource.AGENT, node_name, False, AccessLevel.WRITE),

@@ -23,10 +23,10 @@ class ResultFilter:
     A predicate is None if the token can read every row.
     """
 
-    def __init__(self, rights: Authorizer) -> None:
-        self._authorizer = rights
-        self._sees_nodes = rights.reads_all(Resource.NODE)
-        self._sees_services = rights.reads_all(Resource.SERVICE)
+    def __init__(self, authorizer: Authorizer) -> None:
+        self._authorizer = authorizer
+        self._sees_nodes = authorizer.reads_all(Resource.NODE)
+        self._sees_services = authorizer.reads_all(Resource.SERVICE)
         self.has_hidden = False
 
     @property
@@ -68,9 +68,9 @@ class ResultFilter:
             return None
         return lambda item: self.may_read(resource, name_of(item))
 
-    def change(self, one: Change) -> bool:
+    def change(self, change: Change) -> bool:
         """Return whether the token can read both the node and the service of a catalog change."""
-        return self.node(one.node) and self.service(one.service)
+        return self.node(change.node) and self.service(change.service)
 
     def by_service(self, found: Mapping[str, T]) -> Mapping[str, T]:
         """Filter a mapping keyed by service name down to the services that the token can read."""

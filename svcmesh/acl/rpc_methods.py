@@ -15,7 +15,7 @@ from svcmesh.net.rpc import Body
 from svcmesh.net.rpc.serving import Reply
 
 Handler = Callable[[Body, float], Awaitable[Body]]
-Missing = Callable[[Authorizer, Body], RequiredAccess | None]
+PermissionCheck = Callable[[Authorizer, Body], RequiredAccess | None]
 """Returns the permission that a call lacks, or None.
 
 Must accept malformed bodies, which the handler rejects.
@@ -34,7 +34,7 @@ class AllowedCallers(Enum):
 class Caller(Protocol):
     """The identity on whose behalf an RPC is made."""
 
-    async def rights(self) -> Authorizer:
+    async def authorizer(self) -> Authorizer:
         """Return the authorizer for the caller's token.
 
         Raises:
@@ -48,7 +48,7 @@ class Caller(Protocol):
             RpcError: The call is denied.
         """
 
-    def refusal(self, need: RequiredAccess) -> str:
+    def record_denial(self, need: RequiredAccess) -> str:
         """Record that the caller was denied `need`, and return the error message."""
 
 
@@ -63,7 +63,7 @@ class RpcMethod(Struct, frozen=True):
     """An RPC method and its access rule. `handler` receives the body and the seconds left."""
 
     handler: Handler
-    takes: AllowedCallers | Missing | SelfAuthorizing
+    requires: AllowedCallers | PermissionCheck | SelfAuthorizing
     direct: Callable[[Body, Reply], bool] | None = None
     """Fast path that responds without creating a task, if it can (`rpc.Methods`)."""
 
@@ -72,28 +72,28 @@ class RpcNotification(Struct, frozen=True):
     """A one-way RPC method, which sends no response."""
 
     handler: Callable[[Body], None]
-    takes: AllowedCallers
+    requires: AllowedCallers
 
 
-Offers = Mapping[str, RpcMethod | RpcNotification]
+RpcMethods = Mapping[str, RpcMethod | RpcNotification]
 """RPC methods by name."""
 
 
-def takes(resource: Resource, access: AccessLevel) -> Missing:
+def requires(resource: Resource, access: AccessLevel) -> PermissionCheck:
     """Return a permission check that requires `access` on `resource`."""
     need = RequiredAccess(resource, access)
     return lambda authorizer, _: authorizer.missing(need)
 
 
-def takes_named(resource: Resource) -> Missing:
+def requires_named_write(resource: Resource) -> PermissionCheck:
     """Return a check that requires write access to the name in the body's first element."""
 
-    def missing(rights: Authorizer, body: Body) -> RequiredAccess | None:
+    def missing(authorizer: Authorizer, body: Body) -> RequiredAccess | None:
         name = body[0] if isinstance(body, list) and body and isinstance(body[0], str) else ""
-        return rights.missing(RequiredAccess(resource, AccessLevel.WRITE, name))
+        return authorizer.missing(RequiredAccess(resource, AccessLevel.WRITE, name))
 
     return missing
 
 
-takes_node: Final = takes_named(Resource.NODE)
+requires_node_write: Final = requires_named_write(Resource.NODE)
 """For calls that an agent makes about its own node."""

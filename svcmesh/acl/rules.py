@@ -10,15 +10,15 @@ from typing import Final
 
 from msgspec import Struct
 
-from svcmesh.acl.authorizer import WHOLE, AccessLevel, Resource, Rule
+from svcmesh.acl.authorizer import UNNAMED_RESOURCES, AccessLevel, Resource, Rule
 from svcmesh.errors import SvcmeshError
-from svcmesh.lib.golang.json_fields import with_marks
+from svcmesh.lib.golang.json_fields import replace_lone_surrogates
 from svcmesh.lib.json_text import common_mistake
 
 NOT_PARSED: Final = "Failed to parse ACL rules"
 
 _ACCESS: Final = {access.name.lower(): access for access in AccessLevel}
-_WITHOUT_PREFIX: Final = WHOLE | {Resource.INTENTION}
+_WITHOUT_PREFIX: Final = UNNAMED_RESOURCES | {Resource.INTENTION}
 _HEADS: Final[Mapping[str, tuple[Resource, bool]]] = {
     **{
         resource.value: (resource, False)
@@ -71,7 +71,7 @@ def parse_policy(text: str, *, policy: str = "") -> PolicyText:
             unknown.append(given)
             continue
         resource, is_prefix = _HEADS[head]
-        if resource in WHOLE:
+        if resource in UNNAMED_RESOURCES:
             if value not in (None, ""):
                 rules.append(Rule(resource, "", False, _access(value, head), policy))
             continue
@@ -91,12 +91,12 @@ def translate_rules(text: str) -> str:
         RulesError: The rules cannot be parsed.
     """
     from svcmesh.lib.golang.hcl import HclError
-    from svcmesh.lib.golang.hcl_layout import lay_out
+    from svcmesh.lib.golang.hcl_layout import format_hcl
 
     if text.lstrip().startswith("{"):
         text = "\n".join(_as_hcl(_parse_json(text)))
     try:
-        return lay_out(text, _PREFIXED)
+        return format_hcl(text, _PREFIXED)
     except HclError as error:
         raise RulesError(f"Failed to parse rules: {error}") from None
 
@@ -153,7 +153,7 @@ def _parse_json(text: str) -> Mapping[str, object]:
     except RecursionError:
         raise RulesError(f"{NOT_PARSED}: nested too deep") from None
     if "\\ud" in text.lower():
-        fields = with_marks(fields)
+        fields = replace_lone_surrogates(fields)
     assert isinstance(fields, dict)
     return fields
 

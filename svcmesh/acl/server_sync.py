@@ -13,7 +13,7 @@ from random import Random
 from typing import Final, Protocol
 
 from svcmesh.acl.agent_tokens import AgentTokenStore, TokenReplacedError
-from svcmesh.acl.token_sync import Edition
+from svcmesh.acl.token_sync import StateRevision
 from svcmesh.errors import SvcmeshError
 from svcmesh.lib.golang.formats import join_host_port
 from svcmesh.lib.loop.bounded_dict import RepeatSuppressor
@@ -29,7 +29,7 @@ JITTER_S: Final = 0.1
 """Maximum random delay, so that agents that got a response together do not query together."""
 RETRY_S: Final = 1.0
 DENIED_RETRY_S: Final = 5.0
-UNTOLD_S: Final = 300.0
+WARN_AFTER_S: Final = 300.0
 """A warning is logged if sending to a server has failed for this long."""
 REPEAT_LOG_S: Final = 3600.0
 
@@ -38,17 +38,17 @@ class Replicated(Protocol):
     """A local replica of state that the servers own."""
 
     @property
-    def edition(self) -> Edition:
+    def revision(self) -> StateRevision:
         """The version of the replicated state."""
 
-    async def take_untrusted(self, answer: Body) -> None:
+    async def apply_untrusted(self, answer: Body) -> None:
         """Apply an update from a server.
 
         Raises:
             DecodeError: The update is malformed. The replica is unchanged.
         """
 
-    def miss(self, error: SvcmeshError, *, is_refused: bool) -> None:
+    def handle_error(self, error: SvcmeshError, *, is_refused: bool) -> None:
         """Handle a failed update. `is_refused` means that the server denied this agent access."""
 
 
@@ -74,7 +74,7 @@ class ServerSync:
         """For each method, the servers whose last call failed and when the failures started."""
         self._warnings = RepeatSuppressor(REPEAT_LOG_S)
 
-    async def tell(self, method: str, *fields: Body) -> None:
+    async def send_to_all(self, method: str, *fields: Body) -> None:
         """Call `method` on every live server with [node name, *fields]. Failures are only logged.
 
         If this agent is a server, it is trusted without a token.
@@ -90,7 +90,7 @@ class ServerSync:
             except SvcmeshError as error:
                 logger.debug("%s: failed to send report to a server: %s", method, error)
                 since = failing[server] = before.get(server, now)
-                if now - since >= UNTOLD_S and self._warnings.is_due(method, now=now):
+                if now - since >= WARN_AFTER_S and self._warnings.is_due(method, now=now):
                     minutes, at = (now - since) / 60, join_host_port(*server)
                     logger.warning(
                         "the server at %s has not accepted this agent's reports (%s) for %d "
@@ -119,13 +119,13 @@ class ServerSync:
                     if server not in alive:
                         server = self.rng.choice(alive) if alive else None
                     try:
-                        await replica.take_untrusted(
+                        await replica.apply_untrusted(
                             await self._query(server, method, replica, wait_s)
                         )
                     except SvcmeshError as error:
                         logger.debug("%s: failed to fetch updates from a server: %s", method, error)
                         is_refused = isinstance(error, RpcError) and error.code == "refused"
-                        replica.miss(error, is_refused=is_refused)
+                        replica.handle_error(error, is_refused=is_refused)
                         server, pause_s = None, DENIED_RETRY_S if is_refused else RETRY_S
                     rest_s = max(0.0, sent_at + pause_s - clock())
                     await asyncio.sleep(rest_s + self.rng.uniform(0.0, JITTER_S))
@@ -136,5 +136,5 @@ class ServerSync:
         if server is None:
             raise SvcmeshError("no server is alive")
         TOKEN.set(self._tokens.agent or ANONYMOUS)
-        request = [self.node_name, *replica.edition]
+        request = [self.node_name, *replica.revision]
         return await self.calls.call(server, method, request, timeout_s=wait_s + RESPONSE_GRACE_S)

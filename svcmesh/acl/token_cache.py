@@ -19,7 +19,7 @@ from svcmesh.errors import DecodeError, SvcmeshError
 from svcmesh.lib.loop.bounded_dict import BoundedDict
 from svcmesh.lib.loop.tasks import SharedTasks
 from svcmesh.net.rpc import Address, Body, RpcPool
-from svcmesh.net.rpc.packing import pack, reader_of
+from svcmesh.net.rpc.packing import pack, typed_decoder
 
 METHOD: Final = "acl.bearer"
 """RPC to a server.
@@ -35,7 +35,7 @@ The body is [accessor, ...], and the response is [secret or None, ...].
 """
 SECRET, ACCESSOR = "secret", "accessor"
 FRESH_S: Final = 0.5
-AWAY_S: Final = 2.0
+STALE_RETRY_S: Final = 2.0
 """How long a stale entry is served without retrying after no server responded."""
 ENTRIES_MAX: Final = 10_000
 """Maximum cached tokens. The least recently used are evicted first."""
@@ -45,17 +45,17 @@ SERVERS_TRIED_MAX: Final = 3
 """Maximum number of servers to try, one at a time."""
 
 
-_read_rules: Final = reader_of(list[Rule])
+_read_rules: Final = typed_decoder(list[Rule])
 
 _Key = tuple[str, str]
 """`SECRET` or `ACCESSOR`, and the corresponding ID."""
 
 
 class _CacheEntry(Struct):
-    bearer: ResolvedToken | None = None
+    token: ResolvedToken | None = None
     rules: bytes = b""
-    """The packed rules from which `bearer` was built."""
-    ends_at: float = inf
+    """The packed rules from which `token` was built."""
+    expires_at: float = inf
     """When the token expires, in `boot_time` seconds."""
     fresh_until: float = 0.0
 
@@ -95,7 +95,7 @@ class TokenCache:
         entry = self._entries.get((SECRET, secret))
         if entry is None or entry.fresh_until <= self._loop.time():
             return None
-        return entry.bearer
+        return entry.token
 
     async def find(self, secret: str) -> ResolvedToken | None:
         """Resolve a secret ID. If no server responds, fall back to a stale cache entry.
@@ -113,10 +113,10 @@ class TokenCache:
         """
         return await self._find((ACCESSOR, accessor))
 
-    def forget(self, accessors: Collection[str]) -> None:
+    def evict(self, accessors: Collection[str]) -> None:
         """Evict the tokens with these accessor IDs, because they were changed or deleted."""
         for key, entry in [*self._entries.items()]:
-            if entry.bearer is not None and entry.bearer.accessor in accessors:
+            if entry.token is not None and entry.token.accessor in accessors:
                 del self._entries[key]
 
     async def find_secrets(self, accessors: Collection[str]) -> Mapping[str, str]:
@@ -137,13 +137,13 @@ class TokenCache:
     def left_s(self, secret: str) -> float | None:
         """Return the seconds until a cached token expires, or None if no expiration is known."""
         entry = self._entries.get((SECRET, secret))
-        return None if entry is None or entry.ends_at == inf else entry.ends_at - boot_time()
+        return None if entry is None or entry.expires_at == inf else entry.expires_at - boot_time()
 
     async def _find(self, key: _Key) -> ResolvedToken | None:
         entry = self._entries.get(key)
         if entry is not None and entry.fresh_until > self._loop.time():
-            return entry.bearer
-        return await asyncio.shield(self._in_flight.begin(key, lambda: self._query(key)))
+            return entry.token
+        return await asyncio.shield(self._in_flight.get_or_start(key, lambda: self._query(key)))
 
     async def _query(self, key: _Key) -> ResolvedToken | None:
         if not self._servers():
@@ -158,30 +158,30 @@ class TokenCache:
                 # This server is unreachable or cannot resolve tokens now. Try the next.
                 continue
         entry = self._entries.get(key)
-        if entry is None or entry.bearer is None or boot_time() >= entry.ends_at:
+        if entry is None or entry.token is None or boot_time() >= entry.expires_at:
             raise AclUnavailableError
-        entry.fresh_until = self._loop.time() + AWAY_S
-        return entry.bearer
+        entry.fresh_until = self._loop.time() + STALE_RETRY_S
+        return entry.token
 
     def _store_untrusted(self, key: _Key, answer: Body) -> ResolvedToken | None:
         entry = self._entries.get(key) or _CacheEntry()
         match answer:
             case None:
-                entry.bearer = None
+                entry.token = None
             case [str() as accessor, bytes() as rules, int() as left_ms]:
                 # Reuse the object if the rules are unchanged, so that watchers see no change.
-                if entry.bearer is None or (entry.bearer.accessor, entry.rules) != (
+                if entry.token is None or (entry.token.accessor, entry.rules) != (
                     accessor,
                     rules,
                 ):
                     authorizer = Authorizer(unpack_rules_untrusted(rules), default=self._default)
-                    entry.bearer, entry.rules = ResolvedToken(accessor, authorizer), rules
-                entry.ends_at = boot_time() + left_ms / 1000 if left_ms else inf
+                    entry.token, entry.rules = ResolvedToken(accessor, authorizer), rules
+                entry.expires_at = boot_time() + left_ms / 1000 if left_ms else inf
             case _:
                 raise DecodeError("acl-bearer", "expected [accessor, rules, milliseconds left]")
         entry.fresh_until = self._loop.time() + FRESH_S
         self._entries[key] = entry
-        return entry.bearer
+        return entry.token
 
 
 INTENTIONS: Final = "\0intentions "

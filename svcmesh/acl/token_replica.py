@@ -23,7 +23,7 @@ from svcmesh.acl.authorizer import AccessLevel, Authorizer
 from svcmesh.acl.resolver import ResolvedToken
 from svcmesh.acl.server_sync import ServerSync
 from svcmesh.acl.token_cache import TokenCache, boot_time, unpack_rules_untrusted
-from svcmesh.acl.token_sync import METHOD, NOTHING, WAIT_S, TokenUpdate, Told, hash_of
+from svcmesh.acl.token_sync import METHOD, NOTHING, WAIT_S, ReplicatedToken, TokenUpdate, hash_of
 from svcmesh.errors import DecodeError, SvcmeshError
 from svcmesh.lib.disk.group_commit import GroupCommitter
 from svcmesh.lib.disk.write_behind import WriteBehindFile
@@ -63,27 +63,27 @@ class ReplicaClock:
 class _Entry(Struct):
     accessor: str
     rules: bytes
-    ends_at: float
+    expires_at: float
     """0 if the token never expires."""
-    bearer: ResolvedToken | None = None
+    token: ResolvedToken | None = None
     """Built on first use."""
 
 
-class _Kept(Struct, frozen=True, array_like=True):
+class _SavedReplica(Struct, frozen=True, array_like=True):
     """The on-disk format of the token replica."""
 
     latest: float
     """When the file was written. Remaining token lifetimes are relative to this time."""
     datacenter: str
     """The rules are valid only in this datacenter."""
-    news: TokenUpdate
+    update: TokenUpdate
 
     def pack(self) -> bytes:
         packed = msgspec.msgpack.encode(self)
         return crc32(packed).to_bytes(4) + packed
 
     @classmethod
-    def unpack(cls, raw: bytes) -> "_Kept":
+    def unpack(cls, raw: bytes) -> "_SavedReplica":
         """Decode the content of the replica file.
 
         Raises:
@@ -99,7 +99,7 @@ class TokenReplica:
 
     def __init__(
         self,
-        asked: TokenCache,
+        cache: TokenCache,
         servers: ServerSync,
         disk: GroupCommitter,
         *,
@@ -115,10 +115,10 @@ class TokenReplica:
             datacenter: This agent's datacenter.
             default: The default policy, for names that match no rule.
         """
-        self._cache, self._servers, self._file = asked, servers, WriteBehindFile(disk, FILE)
+        self._cache, self._servers, self._file = cache, servers, WriteBehindFile(disk, FILE)
         self._datacenter, self._default = datacenter, default
         self._loop = asyncio.get_running_loop()
-        self.edition = NOTHING
+        self.revision = NOTHING
         """The version of the replicated tokens."""
         self._entries: dict[bytes, _Entry] = {}
         self._accessors: dict[str, bytes] = {}
@@ -128,11 +128,11 @@ class TokenReplica:
         self._is_saved, self._saved_at = True, 0.0
         self._is_refused = False
         """Whether the servers deny this agent access to token replication."""
-        saved = disk.data_dir.load(FILE, _Kept.unpack)
+        saved = disk.data_dir.load(FILE, _SavedReplica.unpack)
         if saved is not None and saved.datacenter == datacenter:
             self._clock = ReplicaClock(saved.latest)
-            self.edition = saved.news.edition
-            self._entries = dict(self._read(saved.news, now=saved.latest))
+            self.revision = saved.update.revision
+            self._entries = dict(self._read(saved.update, now=saved.latest))
             self._accessors = {entry.accessor: digest for digest, entry in self._entries.items()}
 
     # -- looking up -----------------------------------------------------------------------------
@@ -145,7 +145,7 @@ class TokenReplica:
             if entry is None:
                 return self._cache.known(secret)
             self._found[secret] = entry
-        return self._bearer(entry)
+        return self._resolved_token(entry)
 
     async def find(self, secret: str) -> ResolvedToken | None:
         """Resolve a secret ID, querying a server if needed. Return None if no such token exists.
@@ -162,8 +162,8 @@ class TokenReplica:
             AclUnavailableError: No server is reachable.
         """
         digest = self._accessors.get(accessor)
-        bearer = None if digest is None else self._bearer(self._entries[digest])
-        return bearer or await self._cache.find_accessor(accessor)
+        token = None if digest is None else self._resolved_token(self._entries[digest])
+        return token or await self._cache.find_accessor(accessor)
 
     def secret_of(self, accessor: str) -> str | None:
         """Return None, because the replica stores no secret IDs."""
@@ -178,19 +178,19 @@ class TokenReplica:
         entry = self._entries.get(hash_of(secret))
         if entry is None:
             return self._cache.left_s(secret)
-        return entry.ends_at - self._clock() if entry.ends_at else None
+        return entry.expires_at - self._clock() if entry.expires_at else None
 
-    def _bearer(self, entry: _Entry) -> ResolvedToken | None:
-        if entry.ends_at and self._clock() >= entry.ends_at:
+    def _resolved_token(self, entry: _Entry) -> ResolvedToken | None:
+        if entry.expires_at and self._clock() >= entry.expires_at:
             return None
-        if entry.bearer is None:
+        if entry.token is None:
             try:
                 rules = unpack_rules_untrusted(entry.rules)
             except DecodeError:
                 # The rules were encoded by a newer release.
                 return None
-            entry.bearer = ResolvedToken(entry.accessor, Authorizer(rules, default=self._default))
-        return entry.bearer
+            entry.token = ResolvedToken(entry.accessor, Authorizer(rules, default=self._default))
+        return entry.token
 
     # -- replication ----------------------------------------------------------------------------
 
@@ -209,7 +209,7 @@ class TokenReplica:
         """Replicate token updates from the servers, until cancelled."""
         await self._servers.follow(METHOD, self, wait_s=WAIT_S, interval_s=INTERVAL_S)
 
-    async def take_untrusted(self, answer: Body) -> None:
+    async def apply_untrusted(self, answer: Body) -> None:
         """Apply a token update from a server.
 
         Raises:
@@ -219,11 +219,11 @@ class TokenReplica:
         found, slices = dict[bytes, _Entry](), TimeSlicer()
         for digest, entry in self._read(update, now=self._clock()):
             found[digest] = entry
-            if slices.is_over:
+            if slices.should_pause:
                 await slices.pause()
-        changed = {*update.gone, *(entry.accessor for entry in found.values())}
-        if update.is_whole:
-            if self.edition != NOTHING:
+        changed = {*update.removed, *(entry.accessor for entry in found.values())}
+        if update.is_full:
+            if self.revision != NOTHING:
                 logger.info("replacing the token replica: the servers sent a full set of tokens")
             changed |= self._accessors.keys()
         for accessor in changed:
@@ -231,9 +231,9 @@ class TokenReplica:
                 del self._entries[known]
         self._entries |= found
         self._accessors |= {entry.accessor: digest for digest, entry in found.items()}
-        self._cache.forget(changed)
+        self._cache.evict(changed)
         self._found.clear()
-        self.edition, self._is_refused = update.edition, False
+        self.revision, self._is_refused = update.revision, False
         self._is_saved = self._is_saved and not changed
 
     def _read(self, update: TokenUpdate, *, now: float) -> Iterator[tuple[bytes, _Entry]]:
@@ -243,10 +243,10 @@ class TokenReplica:
             before = self._entries.get(digest)
             # Reuse the object if the rules are unchanged, so that watchers see no change.
             if before and (before.accessor, before.rules) == (accessor, entry.rules):
-                entry.bearer = before.bearer
+                entry.token = before.token
             yield digest, entry
 
-    def miss(self, error: SvcmeshError, *, is_refused: bool) -> None:
+    def handle_error(self, error: SvcmeshError, *, is_refused: bool) -> None:
         """Clear the replica if the server denied this agent access. Ignore other errors."""
         if not is_refused:
             return
@@ -256,9 +256,9 @@ class TokenReplica:
         if self._entries:
             self._entries, self._accessors, self._found = {}, {}, {}
             self._is_saved = False
-        self.edition = NOTHING
+        self.revision = NOTHING
 
-    async def keep(self) -> None:
+    async def run_persistence(self) -> None:
         """Periodically save the replica to disk, until cancelled."""
         while True:
             await asyncio.sleep(max(SAVE_S, len(self._entries) / SAVED_PER_S))
@@ -269,15 +269,17 @@ class TokenReplica:
     async def save(self) -> None:
         """Write the replica and the current time to disk."""
         self._is_saved, self._saved_at = True, self._loop.time()
-        now, edition = self._clock(), self.edition
+        now, revision = self._clock(), self.revision
         rules: dict[bytes, int] = {}
-        tokens, slices = list[Told](), TimeSlicer()
+        tokens, slices = list[ReplicatedToken](), TimeSlicer()
         for digest, entry in [*self._entries.items()]:
-            left_ms = max(1, int(1000 * (entry.ends_at - now))) if entry.ends_at else 0
+            left_ms = max(1, int(1000 * (entry.expires_at - now))) if entry.expires_at else 0
             tokens.append(
                 (digest, entry.accessor, rules.setdefault(entry.rules, len(rules)), left_ms)
             )
-            if slices.is_over:
+            if slices.should_pause:
                 await slices.pause()
-        saved = _Kept(now, self._datacenter, TokenUpdate(edition, True, [*rules], tokens, []))
-        await self._file.keep(saved.pack() if tokens else None)
+        saved = _SavedReplica(
+            now, self._datacenter, TokenUpdate(revision, True, [*rules], tokens, [])
+        )
+        await self._file.save(saved.pack() if tokens else None)

@@ -13,7 +13,7 @@ from msgspec import Struct
 
 from svcmesh.errors import DecodeError
 from svcmesh.net.rpc import Body
-from svcmesh.net.rpc.bodies import decoded_untrusted
+from svcmesh.net.rpc.bodies import decode_untrusted
 
 METHOD: Final = "acl.book"
 """Blocking RPC to a server.
@@ -42,28 +42,28 @@ _TYPED: Final = (
 One random UUID in a million starts and ends with four such digits.
 """
 
-Edition = tuple[int, int]
+StateRevision = tuple[int, int]
 """A version of the ACL state: the Raft index and wall-clock time (ms) of the last change.
 
 The time keeps versions distinct after a snapshot restore, on servers started from old disks, and
 across Raft clusters.
 """
-NOTHING: Final[Edition] = (-1, 0)
+NOTHING: Final[StateRevision] = (-1, 0)
 """The version of a replica that has received no update yet."""
-Told = tuple[bytes, str, int, int]
+ReplicatedToken = tuple[bytes, str, int, int]
 """Hash of the secret ID, accessor ID, index into `rules`, and milliseconds left (0: no expiry)."""
 
 
 class TokenUpdate(Struct, frozen=True, array_like=True):
     """The token changes since an earlier version, or the full set of tokens."""
 
-    edition: Edition
-    is_whole: bool
+    revision: StateRevision
+    is_full: bool
     """Whether this is the full set, which replaces the replica's content."""
     rules: list[bytes]
     """Packed rule sets, deduplicated because many tokens share them."""
-    tokens: list[Told]
-    gone: list[str]
+    tokens: list[ReplicatedToken]
+    removed: list[str]
     """Accessor IDs of tokens to remove from the replica."""
 
     def pack(self) -> bytes:
@@ -76,7 +76,7 @@ class TokenUpdate(Struct, frozen=True, array_like=True):
         Raises:
             DecodeError: `packed` is malformed.
         """
-        update = decoded_untrusted(_DECODER.decode, packed, "acl-news")
+        update = decode_untrusted(_DECODER.decode, packed, "acl-news")
         if any(not 0 <= rules_index < len(update.rules) for _, _, rules_index, _ in update.tokens):
             raise DecodeError("acl-news", "a token refers to a missing rule set")
         return update

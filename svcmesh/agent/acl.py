@@ -12,18 +12,18 @@ from typing import TYPE_CHECKING, Final
 from svcmesh.acl.agent_tokens import AgentTokenStore
 from svcmesh.acl.reports import DenialReports
 from svcmesh.acl.resolver import AclResolver, TokenSource
-from svcmesh.acl.rpc_methods import Offers
+from svcmesh.acl.rpc_methods import RpcMethods
 from svcmesh.acl.server_sync import ServerSync
 from svcmesh.acl.token_cache import TokenCache
 from svcmesh.acl.token_replica import TokenReplica
-from svcmesh.agent.acl_replication import AclReplicator, failing_copy
+from svcmesh.agent.acl_replication import AclReplicator, fetch_replication_failure
 from svcmesh.agent.settings import default_access
-from svcmesh.api.components import CopyStatus
+from svcmesh.api.components import AclReplicationStatus
 from svcmesh.catalog.readiness import Readiness
 from svcmesh.cluster.lan.servers import Servers
 from svcmesh.cluster.wan.rpc import DatacenterRpc
 from svcmesh.config import AgentConfig
-from svcmesh.diagnostics.detectors.acl import CopyFacts
+from svcmesh.diagnostics.detectors.acl import AclReplicationFailure
 from svcmesh.lib.disk.group_commit import GroupCommitter
 from svcmesh.net.rpc import RpcPool
 from svcmesh.net.rpc.token_context import ANONYMOUS, TOKEN
@@ -49,7 +49,7 @@ class AccessControl:
         remote: DatacenterRpc,
         tokens: AgentTokenStore,
         readiness: Readiness,
-        guest: "Coexistence | None",
+        coexistence: "Coexistence | None",
     ) -> None:
         """Create the components. `config` returns the current configuration.
 
@@ -57,11 +57,11 @@ class AccessControl:
         `coexistence` is set in coexistence mode, where Consul servers resolve tokens.
         """
         at_start = config()
-        self.tokens, self._coexistence = tokens, guest
+        self.tokens, self._coexistence = tokens, coexistence
         self._store_changed = asyncio.Event()
-        self._uses_own_store = not self.asks_consul
+        self._uses_own_store = not self.is_consul_authoritative
         self._store, self._config = store, config
-        self.judge: AclResolver | None = None
+        self.resolver: AclResolver | None = None
         self.denied: DenialReports | None = None
         self._replica: TokenReplica | None = None
         self._replicator: AclReplicator | None = None
@@ -90,33 +90,35 @@ class AccessControl:
                 datacenter=at_start.datacenter,
                 default=default,
             )
-        if guest is not None:
-            source = guest.token_source(source, at_start.acl)
+        if coexistence is not None:
+            source = coexistence.token_source(source, at_start.acl)
         recall = (lambda _: None) if store.tokens is None else store.tokens.recall
-        self.judge = judge = AclResolver(
+        self.resolver = resolver = AclResolver(
             self.tokens,
             source,
             node_name=name,
             is_lenient=is_lenient,
             recall=recall,
-            asks_others=lambda: self.asks_consul,
+            asks_others=lambda: self.is_consul_authoritative,
         )
-        if guest is not None:
-            guest.counting.listen(self._on_store_change)
-        self.denied = DenialReports(judge.denials, to_servers, disk, is_lenient=is_lenient)
-        if at_start.server and at_start.copies_access:
+        if coexistence is not None:
+            coexistence.active_store.listen(self._on_store_change)
+        self.denied = DenialReports(resolver.denials, to_servers, disk, is_lenient=is_lenient)
+        if at_start.server and at_start.replicates_acls:
             primary = at_start.primary_datacenter
-            self._replicator = AclReplicator(store, remote, judge, primary=primary)
+            self._replicator = AclReplicator(store, remote, resolver, primary=primary)
 
     @property
-    def copied(self) -> CopyStatus | None:
+    def replication_status(self) -> AclReplicationStatus | None:
         """ACL replication status, or None unless this is a server in a secondary datacenter."""
         return None if self._replicator is None else self._replicator.status
 
     @property
     def problems(self) -> list[str]:
         """Descriptions of problems with this agent's token replica, for diagnostics."""
-        return [] if self._replica is None or self.asks_consul else self._replica.problems
+        return (
+            [] if self._replica is None or self.is_consul_authoritative else self._replica.problems
+        )
 
     def _on_store_change(self) -> None:
         """Re-resolve the agent tokens when the authoritative store changes (cutover or rollback).
@@ -124,24 +126,24 @@ class AccessControl:
         The cached results are dropped immediately, so that a stale denial cannot cause an empty
         response.
         """
-        if self.judge is not None and self._uses_own_store is self.asks_consul:
-            self._uses_own_store = not self.asks_consul
-            self.judge.forget_own()
+        if self.resolver is not None and self._uses_own_store is self.is_consul_authoritative:
+            self._uses_own_store = not self.is_consul_authoritative
+            self.resolver.invalidate_agent_tokens()
             self._store_changed.set()
 
-    async def _refresh_after_store_change(self, judge: AclResolver) -> None:
+    async def _refresh_after_store_change(self, resolver: AclResolver) -> None:
         while True:
             await self._store_changed.wait()
             self._store_changed.clear()
-            await judge.look()
+            await resolver.refresh()
 
     @property
-    def asks_consul(self) -> bool:
+    def is_consul_authoritative(self) -> bool:
         """Whether the Consul servers hold the authoritative store, including ACL tokens."""
-        return self._coexistence is not None and self._coexistence.asks_consul
+        return self._coexistence is not None and self._coexistence.uses_consul
 
     @property
-    def methods(self) -> Offers:
+    def methods(self) -> RpcMethods:
         """The ACL RPC methods that this agent serves to other agents."""
         reports = {} if self.denied is None else self.denied.methods
         return {**reports, **({} if self._replicator is None else self._replicator.methods)}
@@ -157,37 +159,39 @@ class AccessControl:
             return []
         return [name for name, report in self.denied.reports().items() if report.is_lenient]
 
-    async def failing_copy(self) -> CopyFacts | None:
+    async def replication_failure(self) -> AclReplicationFailure | None:
         """Return why ACL replication from the primary datacenter fails, or None if it works.
 
         On a follower, this also reports that the server would be unable to replicate as leader.
         """
         config = self._config()
-        if self.judge is None or not config.copies_access:
+        if self.resolver is None or not config.replicates_acls:
             return None
-        is_failing, status = self._store.access.is_here, self.copied
+        is_failing, status = self._store.access.is_leader, self.replication_status
         if status is not None and (is_failing or status.failure):
-            why, since_utc = status.failure, status.failing_since_ns_utc / 1e9
+            reason, since_utc = status.failure, status.failing_since_ns_utc / 1e9
         else:
-            why, since_utc = await failing_copy(self._store)
+            reason, since_utc = await fetch_replication_failure(self._store)
             is_failing = True
-        if not why:
+        if not reason:
             return None
-        return CopyFacts(config.primary_datacenter, why, since_utc, is_copied=not is_failing)
+        return AclReplicationFailure(
+            config.primary_datacenter, reason, since_utc, is_replicated=not is_failing
+        )
 
     def work(self) -> Iterator[Coroutine[None, None, None]]:
         """Yield the background coroutines to run for the lifetime of the agent."""
-        yield self.tokens.keep()
-        if self.judge is not None:
-            yield self.judge.run()
+        yield self.tokens.run_persistence()
+        if self.resolver is not None:
+            yield self.resolver.run()
             if self._coexistence is not None:
-                yield self._refresh_after_store_change(self.judge)
+                yield self._refresh_after_store_change(self.resolver)
         if self._replicator is not None:
             yield self._replicator.run()
         # These tasks talk to svcmesh servers, so in coexistence mode they wait for the cutover.
         if self._replica is not None:
             yield self._after_cutover(self._replica.run)
-            yield self._replica.keep()
+            yield self._replica.run_persistence()
         if self.denied is not None:
             yield self._after_cutover(self.denied.run)
 
@@ -195,4 +199,4 @@ class AccessControl:
         if self._coexistence is None:
             await work()
         else:
-            await self._coexistence.afterwards(work)
+            await self._coexistence.run_after_cutover(work)

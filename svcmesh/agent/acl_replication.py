@@ -29,11 +29,11 @@ from svcmesh.acl.records import (
     kind_of,
 )
 from svcmesh.acl.resolver import AclResolver, AclUnavailableError, UnknownTokenError
-from svcmesh.acl.rpc_methods import AllowedCallers, Offers, RpcMethod
-from svcmesh.api.components import CopyStatus
+from svcmesh.acl.rpc_methods import AllowedCallers, RpcMethod, RpcMethods
+from svcmesh.api.components import AclReplicationStatus
 from svcmesh.cluster.wan.rpc import DatacenterRpc
 from svcmesh.errors import DecodeError, SvcmeshError
-from svcmesh.lib.loop.time_slicing import in_turns
+from svcmesh.lib.loop.time_slicing import run_sliced
 from svcmesh.net.rpc import Body, RpcError, seconds_untrusted
 from svcmesh.net.rpc.bodies import read_call_untrusted, read_untrusted
 from svcmesh.store.forwarding.acl import AclStore
@@ -83,8 +83,8 @@ Key = tuple[str, str]
 class AclReplicationEndpoint:
     """Serves ACL records from the primary datacenter to the servers of secondary datacenters."""
 
-    def __init__(self, access: AclStore, judge: AclResolver) -> None:
-        self._access, self._resolver = access, judge
+    def __init__(self, access: AclStore, resolver: AclResolver) -> None:
+        self._access, self._resolver = access, resolver
 
     @property
     def methods(self) -> dict[str, Callable[[Body, float], Awaitable[Body]]]:
@@ -94,7 +94,7 @@ class AclReplicationEndpoint:
     async def digests(self, body: Body, _: float) -> Body:
         """Handle the `DIGESTS` RPC: wait for a change, then list the global records' digests."""
         secret, index, wait_s = read_call_untrusted(body, tuple[str, int, float], DIGESTS)
-        wait_s = seconds_untrusted(wait_s, most_s=WAIT_S)
+        wait_s = seconds_untrusted(wait_s, max_s=WAIT_S)
         await self._check(secret)
         try:
             part = await self._access.wait(lambda now: now.global_index != index, wait_s=wait_s)
@@ -103,7 +103,7 @@ class AclReplicationEndpoint:
         await self._check(secret)
         # Read the index first, so that concurrent changes are reported by the next request.
         index = part.global_index
-        found = await in_turns(_digests(part))
+        found = await run_sliced(_digests(part))
         return [index, [[kind, id_, digest] for (kind, id_), digest in found.items()]]
 
     async def records(self, body: Body, _: float) -> Body:
@@ -122,7 +122,9 @@ class AclReplicationEndpoint:
         await check_secret(self._resolver, secret, REQUIRED_ACCESS, OPERATION)
 
 
-async def check_secret(judge: AclResolver, secret: str, need: RequiredAccess, what: str) -> None:
+async def check_secret(
+    resolver: AclResolver, secret: str, need: RequiredAccess, operation: str
+) -> None:
     """Check that the token presented by another datacenter has the permission `need`.
 
     `operation` describes the request in the log.
@@ -131,31 +133,33 @@ async def check_secret(judge: AclResolver, secret: str, need: RequiredAccess, wh
         RpcError: The token is unknown, cannot be resolved, or lacks the permission.
     """
     try:
-        token = await judge.find(secret)
+        token = await resolver.find(secret)
     except UnknownTokenError as error:
-        judge.refusals.note_unknown("another datacenter", f"denied {what}", str(error))
+        resolver.denial_log.record_unknown_token(
+            "another datacenter", f"denied {operation}", str(error)
+        )
         raise RpcError("refused", str(error)) from error
     except AclUnavailableError as error:
         raise RpcError("refused", str(error)) from error
-    if not token.rights.allows(*need):
-        raise RpcError("refused", judge.refuse(token, need, what))
+    if not token.authorizer.allows(*need):
+        raise RpcError("refused", resolver.deny(token, need, operation))
 
 
 class AclReplicator:
     """Replicates ACL records from the primary datacenter while this server is the leader."""
 
     def __init__(
-        self, store: ConsistentStore, remote: DatacenterRpc, judge: AclResolver, *, primary: str
+        self, store: ConsistentStore, remote: DatacenterRpc, resolver: AclResolver, *, primary: str
     ) -> None:
         """`primary` is the name of the primary datacenter."""
-        self._store, self._remote, self._resolver, self._primary = store, remote, judge, primary
-        self.status = CopyStatus()
+        self._store, self._remote, self._resolver, self._primary = store, remote, resolver, primary
+        self.status = AclReplicationStatus()
         self._failures = 0
         """Number of consecutive failed attempts."""
         self._tried_at = -CHECK_S
 
     @property
-    def methods(self) -> Offers:
+    def methods(self) -> RpcMethods:
         """The RPC methods that agents in the local datacenter may call."""
         return {COPIED: RpcMethod(self._handle_status, AllowedCallers.ALL)}
 
@@ -166,8 +170,8 @@ class AclReplicator:
             pause_s = PAUSE_S
             try:
                 async with self._resolver.tokens.in_use():
-                    if self._store.access.is_here:
-                        index = await self._copy(index)
+                    if self._store.access.is_leader:
+                        index = await self._replicate(index)
                         self.status.index, self.status.succeeded_ns_utc = index, time.time_ns()
                         self._record_success()
                     else:
@@ -177,7 +181,7 @@ class AclReplicator:
                 # The replication token changed, so check again with the new one.
                 self._tried_at = -CHECK_S
             except SvcmeshError as error:
-                if self._store.access.is_here:
+                if self._store.access.is_leader:
                     logger.warning("ACL replication from %s failed: %s", self._primary, error)
                 self._record_failure(str(error))
                 index, pause_s = 0, RETRY_S
@@ -198,7 +202,7 @@ class AclReplicator:
     def _record_success(self) -> None:
         self.status.failure, self._failures = "", 0
 
-    def _record_failure(self, why: str) -> None:
+    def _record_failure(self, reason: str) -> None:
         status = self.status
         status.failed_ns_utc = time.time_ns()
         self._failures += 1
@@ -206,14 +210,14 @@ class AclReplicator:
             status.failing_since_ns_utc = status.failed_ns_utc
         else:
             # Report only repeated failures. A single one may be a server that just stopped.
-            status.failure = why
+            status.failure = reason
 
     async def _handle_status(self, body: Body, _: float) -> Body:
         """Handle the `COPIED` RPC, forwarding it if this server is not the leader."""
         _, hops = read_call_untrusted(body, tuple[None, int], COPIED)
-        if self._store.access.is_here:
+        if self._store.access.is_leader:
             return [self.status.failure, self.status.failing_since_ns_utc]
-        return await for_rpc(self._store.access.pass_on(COPIED, None, hops=hops, is_write=False))
+        return await for_rpc(self._store.access.forward(COPIED, None, hops=hops, is_write=False))
 
     async def _call_primary(
         self, method: str, *body: Body, timeout_s: float, waits_s: float = 0.0
@@ -233,7 +237,7 @@ class AclReplicator:
             self._primary, method, [secret, *body], timeout_s=timeout_s, waits_s=waits_s
         )
 
-    async def _copy(self, known_index: int) -> int:
+    async def _replicate(self, known_index: int) -> int:
         """Wait for a change after `known_index`, apply it locally, and return the new index.
 
         Raises:
@@ -244,7 +248,7 @@ class AclReplicator:
         )
         index, remote = _digests_untrusted(answer)
         part = await self._store.access.read()
-        local = await in_turns(_digests(part))
+        local = await run_sliced(_digests(part))
         deleted = [key for key in local if key not in remote]
         for kind in KINDS:
             if ids := [id_ for record_kind, id_ in deleted if record_kind == kind]:
@@ -285,13 +289,13 @@ class AclReplicator:
             await self._store.service.write(CommandKind.ACCESS_SET, body)
 
 
-async def failing_copy(store: ConsistentStore) -> tuple[str, float]:
+async def fetch_replication_failure(store: ConsistentStore) -> tuple[str, float]:
     """Ask the leader why ACL replication fails. Return the error ("" if none) and its start time.
 
     Raises:
         SvcmeshError: The leader did not respond.
     """
-    answer = await store.access.pass_on(COPIED, None, hops=0, is_write=False)
+    answer = await store.access.forward(COPIED, None, hops=0, is_write=False)
     failure, since_ns_utc = read_untrusted(answer, tuple[str, int], "access-copy")
     return failure, since_ns_utc / 1e9
 

@@ -22,7 +22,9 @@ POLL_S: Final = 10.0
 """Interval between address checks while no other agent is reachable."""
 
 
-async def moved(is_alone: Callable[[], bool], config: Callable[[], AgentConfig]) -> None:
+async def wait_for_address_change(
+    is_alone: Callable[[], bool], config: Callable[[], AgentConfig]
+) -> None:
     """Return once the host's address has changed and no other agent is reachable."""
     address = ""
     while not address:
@@ -49,7 +51,7 @@ def new_address(
     if config.advertise_addr in current:
         return ""
     try:
-        fresh = load_config(
+        reloaded = load_config(
             config.origin.flags,
             config.origin.files,
             addresses_of_host=addresses_of_host,
@@ -58,5 +60,5 @@ def new_address(
     except ConfigError:
         return ""  # A restart would fail.
     # Do not restart if the files were edited: that would apply changes prematurely.
-    is_same = fresh.values == config.values
-    return fresh.advertise_addr if is_same and fresh.advertise_addr in current else ""
+    is_same = reloaded.values == config.values
+    return reloaded.advertise_addr if is_same and reloaded.advertise_addr in current else ""

@@ -18,18 +18,18 @@ from svcmesh import __version__
 from svcmesh.acl.agent_tokens import AgentTokenStore
 from svcmesh.acl.authorizer import EVERYTHING
 from svcmesh.acl.result_filter import ResultFilter
-from svcmesh.acl.rpc_methods import AllowedCallers, Offers, RpcMethod
+from svcmesh.acl.rpc_methods import AllowedCallers, RpcMethod, RpcMethods
 from svcmesh.agent.acl import AccessControl
 from svcmesh.agent.acl_replication import AclReplicationEndpoint
-from svcmesh.agent.address_change import moved
+from svcmesh.agent.address_change import wait_for_address_change
 from svcmesh.agent.api_extensions import convert_consul_snapshot, cutover_routes
 from svcmesh.agent.auto_reload import reload_on_change
 from svcmesh.agent.backups import DeniedBackups
 from svcmesh.agent.diagnostics import DiagnosticsCollector, hardening_facts, pool_facts
 from svcmesh.agent.integrations import integrations
 from svcmesh.agent.joining import Joining
-from svcmesh.agent.mesh import mesh_facts, mesh_of, primary_methods, shared_records
-from svcmesh.agent.notify import host_ends, is_managed, keep_told
+from svcmesh.agent.mesh import create_mesh, mesh_facts, mesh_record_tasks, primary_methods
+from svcmesh.agent.notify import is_host_shutting_down, is_managed, notify_service_manager
 from svcmesh.agent.persistent_state import OwnState
 from svcmesh.agent.reload_handlers import ReloadHandlers
 from svcmesh.agent.reloading import CurrentConfig, Reloading
@@ -46,7 +46,7 @@ from svcmesh.agent.watches import Watches
 from svcmesh.api import HttpApi
 from svcmesh.api.common import forwarding, leader
 from svcmesh.catalog.catalog import Catalog
-from svcmesh.catalog.view.coordinates import PICTURE_S, NodeCoordinates
+from svcmesh.catalog.view.coordinates import SNAPSHOT_INTERVAL_S, NodeCoordinates
 from svcmesh.cluster.lan.events import UserEvents
 from svcmesh.cluster.lan.lan import LanPool, gossip_config
 from svcmesh.cluster.lan.servers import FailedServers, Servers
@@ -73,7 +73,7 @@ from svcmesh.lib.loop.ticks import next_tick
 from svcmesh.net.http.listeners import TcpAddress
 from svcmesh.net.http.messages import Response
 from svcmesh.net.rpc import RpcPool
-from svcmesh.net.tls.contexts import CallInsight, TlsMaterial
+from svcmesh.net.tls.contexts import RpcStatus, TlsMaterial
 from svcmesh.queries.execution import QueryEngine
 from svcmesh.queries.failover import QueryFailover
 from svcmesh.queries.prepared import PreparedQueries
@@ -81,7 +81,7 @@ from svcmesh.queries.remote_methods import QueryMethods
 from svcmesh.queries.session_bound import BoundQueries
 from svcmesh.queries.token_accessors import TokenAccessorRewriter
 from svcmesh.services.local import LocalState
-from svcmesh.services.persistence import load_kept
+from svcmesh.services.persistence import load_persisted
 from svcmesh.store.forwarding.rate import CallRate
 from svcmesh.store.server_connectivity import ConnectivityMonitor
 from svcmesh.store.store import ConsistentStore
@@ -130,7 +130,7 @@ class Agent:
         self.stopped = asyncio.Event()
         self.failure: str | None = None
         """The error that made the agent stop itself, or None."""
-        self.begins_anew = False
+        self.should_restart = False
         """Whether the agent stopped in order to be restarted."""
         self._leaving: asyncio.Task[None] | None = None
         self._tasks = BackgroundTasks()
@@ -186,15 +186,17 @@ class Agent:
 
         # ACLs and coexistence mode.
         tokens = AgentTokenStore(config.acl, disk)
-        self.guest: Coexistence | None = None
+        self.coexistence: Coexistence | None = None
         self.upstream: Upstream | None = None
-        if config.consul.is_guest or config.consul.datacenters:
+        if config.consul.is_coexisting or config.consul.datacenters:
             # Imported lazily, like all migration code.
-            from svcmesh.agent.coexistence import guest_of
+            from svcmesh.agent.coexistence import create_coexistence
             from svcmesh.migration.coexistence.api_upstream import ConsulUpstream
 
-            self.guest = guest_of(lambda: self.config, tokens, tls, lan, catalog, local.running)
-            self.upstream = ConsulUpstream(self.guest, config.consul)
+            self.coexistence = create_coexistence(
+                lambda: self.config, tokens, tls, lan, catalog, local.running
+            )
+            self.upstream = ConsulUpstream(self.coexistence, config.consul)
         self._access = access = AccessControl(
             lambda: self.config,
             disk,
@@ -204,16 +206,20 @@ class Agent:
             remote,
             tokens,
             catalog.readiness,
-            self.guest,
+            self.coexistence,
         )
-        self.judge, self.denied, self.copied_access = access.judge, access.denied, access.copied
-        self.store_move: Cutover | None = None
-        if self.guest is not None and config.consul.is_guest:
-            from svcmesh.agent import cutover as store_move
+        self.acl_resolver, self.denied, self.acl_replication = (
+            access.resolver,
+            access.denied,
+            access.replication_status,
+        )
+        self.cutover: Cutover | None = None
+        if self.coexistence is not None and config.consul.is_coexisting:
+            from svcmesh.agent import cutover as cutover_setup
 
-            self.store_move = store_move.Cutover(
+            self.cutover = cutover_setup.Cutover(
                 lambda: self.config,
-                self.guest.counting,
+                self.coexistence.active_store,
                 data_dir,
                 disk,
                 lan,
@@ -221,14 +227,19 @@ class Agent:
                 self.events,
                 store,
                 tls,
-                self._read_here,
+                self._read_locally,
             )
-        self.mesh = mesh_of(config, store, access.to_servers, disk, tls, self.guest)
+        self.mesh = create_mesh(config, store, access.to_servers, disk, tls, self.coexistence)
 
         # Remote commands, sent and received.
-        executor = CommandExecutor(local, self.judge, node_name=name)
-        self.errands = Delivery(
-            executor, calls, servers.alive, self.judge, node_name=name, is_server=config.server
+        executor = CommandExecutor(local, self.acl_resolver, node_name=name)
+        self.remote_commands = Delivery(
+            executor,
+            calls,
+            servers.alive,
+            self.acl_resolver,
+            node_name=name,
+            is_server=config.server,
         )
         self._command_poller = CommandPoller(
             executor, calls, servers.addresses, access.act_as_agent, Random(), node_name=name
@@ -236,32 +247,32 @@ class Agent:
 
         # Prepared queries and DNS.
         self.coordinates = NodeCoordinates(view, moves=lan.moves)
-        if self.guest is None:
+        if self.coexistence is None:
             self._failover = QueryFailover(remote, wan.places)
         else:
-            from svcmesh.agent.coexistence import failover_of
+            from svcmesh.agent.coexistence import create_failover
 
-            self._failover = failover_of(remote, wan.places, self.guest)
+            self._failover = create_failover(remote, wan.places, self.coexistence)
         engine = QueryEngine(view, self.coordinates, node_name=name, rng=Random())
         self.queries = queries = PreparedQueries(
-            engine, catalog, store.service, self._failover, self.judge
+            engine, catalog, store.service, self._failover, self.acl_resolver
         )
         has_dns = config.ports.dns > 0
         self._dns = None
         if has_dns:
             external = None
-            if self.guest is not None:
+            if self.coexistence is not None:
                 from svcmesh.migration.coexistence.dns_source import ConsulDnsSource
 
-                external = ConsulDnsSource(self.guest)
-            self._dns = DnsRuntime(config, catalog, queries, remote, self.judge, external)
+                external = ConsulDnsSource(self.coexistence)
+            self._dns = DnsRuntime(config, catalog, queries, remote, self.acl_resolver, external)
         others = None if self._dns is None else self._dns.others
-        self._integrations = tuple(integrations(self, others, tls.grpc, self.guest))
+        self._integrations = tuple(integrations(self, others, tls.grpc, self.coexistence))
 
         # History, diagnostics and telemetry.
         self.changes = catalog.change_log
         self._history = HistoryRecorder(
-            self.changes, view, self.readiness, node=name, folder=data_dir.root
+            self.changes, view, self.readiness, node=name, data_dir=data_dir.root
         )
         self.consistency = CatalogConsistency(catalog.replica, view, clock=time.monotonic)
         server_addresses = None if config.server else servers.addresses
@@ -274,7 +285,7 @@ class Agent:
             tls=tls,
             store=store,
             access=access,
-            guest=self.guest,
+            coexistence=self.coexistence,
             consistency=self.consistency,
             reloading=lambda: self.reloading.facts,
             hardening=lambda: hardening_facts(self.config, lan, local.running.table),
@@ -283,15 +294,15 @@ class Agent:
             clock_drift_s=lambda: catalog.replica.clock_drift_s,
             pool=lambda: pool_facts(lan, self._wan_pool, catalog),
             dns=lambda: None if self._dns is None else self._dns.facts(),
-            mesh=lambda: mesh_facts(self.mesh, has_access_control=self.judge is not None),
+            mesh=lambda: mesh_facts(self.mesh, has_access_control=self.acl_resolver is not None),
             datacenters=dc_health.all,
             services=local.running.service_records,
         )
         self._denied_backups = DeniedBackups(lan.pool.set_tag)
         self._connectivity = ConnectivityMonitor(
             calls,
-            store.missed_servers,
-            announce=lambda why: lan.pool.set_tag(CUT_OFF_TAG, why),
+            store.servers_to_probe,
+            announce=lambda reason: lan.pool.set_tag(CUT_OFF_TAG, reason),
             agents=lan.pool.present_count,
             rng=Random(),
         )
@@ -301,37 +312,37 @@ class Agent:
         # The HTTP API and the RPC methods.
         page = Page().answer if config.ui_config.enabled else None
         self.convert_snapshot = convert_consul_snapshot
-        cutover = cutover_routes(None if self.store_move is None else self.store_move.calls)
+        cutover = cutover_routes(None if self.cutover is None else self.cutover.calls)
         self._http = HttpApi(self, tls=tls.https, page=page, extra_routes=[cutover])
         names = RemoteDnsEndpoint(
-            view, is_ready=lambda: catalog.is_ready, rng=Random(), judge=self.judge
+            view, is_ready=lambda: catalog.is_ready, rng=Random(), resolver=self.acl_resolver
         )
         remote_methods = {
             forwarding.METHOD: self._http.serve_datacenter,
             leader.PRIMARY: self._http.serve_secondary,
             **(
                 {}
-                if self.judge is None
-                else AclReplicationEndpoint(store.access, self.judge).methods
+                if self.acl_resolver is None
+                else AclReplicationEndpoint(store.access, self.acl_resolver).methods
             ),
-            **primary_methods(store, self.mesh, self.judge),
+            **primary_methods(store, self.mesh, self.acl_resolver),
             **QueryMethods(queries, lambda: catalog.is_ready).methods,
             **names.methods,
         }
         self._serving = RemoteServing(remote, remote_methods)
-        self.offers: Offers = {
+        self.offers: RpcMethods = {
             **store.methods,
             **wan.methods,
             **dc_health.methods,
             **self._serving.methods,
             leader.METHOD: RpcMethod(self._http.serve_agent, AllowedCallers.ALL),
             **access.methods,
-            **({} if self.store_move is None else self.store_move.methods),
-            **self.errands.methods,
+            **({} if self.cutover is None else self.cutover.methods),
+            **self.remote_commands.methods,
             **self.mesh.methods,
         }
-        self._calls.offer(self.offers, self.judge)
-        self.calls = CallInsight(tls, self._calls.server.callers)
+        self._calls.create_server(self.offers, self.acl_resolver)
+        self.calls = RpcStatus(tls, self._calls.server.callers)
 
         appliers = ReloadHandlers(
             self,
@@ -360,39 +371,41 @@ class Agent:
         # Publish before gossip starts: loading thousands of definitions would delay probe acks.
         self._publish()
         catalog.has_published = True
-        self.lan.listen_for_twins(self.store.meet_twin)
+        self.lan.listen_for_duplicate_ids(self.store.report_duplicate_id)
         await self.lan.start(catalog, self.events)
         self.coordinates.refresh()
-        if self._wan_pool is not None and not config.consul.is_guest:
+        if self._wan_pool is not None and not config.consul.is_coexisting:
             await self._wan_pool.start()
         if config.server:
             await self._calls.server.start(config.bind_addr, config.ports.server)
         self.store.start()
-        if self.store_move is not None:
-            self.store_move.start()
+        if self.cutover is not None:
+            self.cutover.start()
         if self.store.server is not None:
             bound = BoundQueries(self.view, catalog, self.store.service, self.store.server)
             self._tasks.spawn(bound.run())
-            if self.judge is not None:
+            if self.acl_resolver is not None:
                 consensus = self.store.server.consensus
-                names = TokenAccessorRewriter(catalog, self.judge, lambda: consensus.is_leader)
+                names = TokenAccessorRewriter(
+                    catalog, self.acl_resolver, lambda: consensus.is_leader
+                )
                 self._tasks.spawn(names.run())
-        shared = shared_records(config, self.store, self.remote, self.judge)
+        shared = mesh_record_tasks(config, self.store, self.remote, self.acl_resolver)
         for work in chain(self._access.work(), self.mesh.work(), shared):
             self._tasks.spawn(work)
-        if (acl_facts := self._facts.access_at_once()) is not None:
+        if (acl_facts := self._facts.local_acl_facts()) is not None:
             from svcmesh.diagnostics.detectors.acl import access_problems
-            from svcmesh.diagnostics.problems import sentence
+            from svcmesh.diagnostics.problems import format_problem
 
             for problem in access_problems(acl_facts, ResultFilter(EVERYTHING), config.node_name):
-                logger.warning("%s", sentence(problem))
+                logger.warning("%s", format_problem(problem))
         self._tasks.spawn(self.remote.run())
         if not config.server:
             self._tasks.spawn(self._command_poller.run())
         if self._dns is not None:
             await self._dns.start()
-        if self.guest is not None:
-            self.guest.start(self._set_wan_membership)
+        if self.coexistence is not None:
+            self.coexistence.start(self._set_wan_membership)
         await self._start_http()
         for integration in self._integrations:
             await integration.start()
@@ -402,7 +415,7 @@ class Agent:
         except JoinError as error:
             self._stop(f"joining failed: {error}")
         self._joining.retry_join(config)
-        self._tasks.spawn(keep_told(self._joining.has_searched))
+        self._tasks.spawn(notify_service_manager(self._joining.has_searched))
         self._watches.run(config)
         if config.auto_reload_config:
             self._tasks.spawn(reload_on_change(self._current, self.reloading))
@@ -410,8 +423,8 @@ class Agent:
         self._history.start()
         self._tasks.spawn(self._restart_on_address_change())
         self._tasks.spawn(self._refresh_coordinates())
-        self._tasks.spawn(self._facts.count_minutes())
-        self._tasks.spawn(self._connectivity.keep_told())
+        self._tasks.spawn(self._facts.sample_health())
+        self._tasks.spawn(self._connectivity.run())
 
     async def close(self) -> None:
         """Stop serving, release sockets and the data directory, and cancel a leave in progress."""
@@ -421,40 +434,40 @@ class Agent:
             # Runs in reverse order, and continues if a component raises.
             ending.callback(self._data_dir.close)
             ending.callback(self._denied_backups.close)
-            for part in self._parts():
+            for part in self._components():
                 ending.push_async_callback(part.close)
-            ending.push_async_callback(self._tasks.end)
+            ending.push_async_callback(self._tasks.cancel_all)
             ending.push_async_callback(self._drain)
 
     async def _drain(self) -> None:
         """Transfer Raft leadership, and let in-flight RPCs from other agents finish."""
-        await self.store.hand_over()
-        self.errands.close()
+        await self.store.transfer_leadership()
+        self.remote_commands.close()
         await self._calls.server.drain(within_s=DRAIN_S)
 
-    def _parts(self) -> Iterator[Closable]:
+    def _components(self) -> Iterator[Closable]:
         """Yield the components to close. They are closed in reverse order."""
         yield from (self._own, self.catalog, self.local)
-        yield from (part for name, part in vars(self).items() if name in ("findings", "insight"))
+        yield from (part for name, part in vars(self).items() if name in ("findings", "doctor"))
         yield from (self.lan, self._calls.pool)
         # Close the store before the RPC server, so that blocked callers get a response.
         yield from (self._calls.server, self._failed, self.store)
         if self._wan_pool is not None:
             yield self._wan_pool
         yield from (self._serving, self._failover)
-        if self.guest is not None:
-            yield self.guest
+        if self.coexistence is not None:
+            yield self.coexistence
         if self._dns is not None:
             yield self._dns
         yield from self._integrations
-        if self.store_move is not None:
-            yield self.store_move
+        if self.cutover is not None:
+            yield self.cutover
         yield from (self._http, self._metrics_runtime, self._watches, self._history)
 
     def _publish(self) -> None:
         """Publish this node, with its persisted and configured services and checks."""
         config, catalog = self.config, self.catalog
-        persisted = load_kept(self._data_dir)
+        persisted = load_persisted(self._data_dir)
         catalog.member_alive(config.node_name, self.node_id, is_peer=True)
         catalog.put_own(node_record(config))
         if config.server:
@@ -481,7 +494,7 @@ class Agent:
     async def _leave(self) -> None:
         logger.info("leaving the cluster")
         # Transfer leadership before announcing the leave.
-        await self.store.hand_over()
+        await self.store.transfer_leadership()
         # Leaving removes local services from the catalog. Clients should keep their cached data.
         self.readiness.change(is_ready=False, is_alone=False)
         await self._joining.leave()
@@ -490,26 +503,26 @@ class Agent:
         logger.info("Graceful leave complete")
         self._stop(None)
 
-    async def ask_to_wait(self) -> None:
+    async def announce_restart(self) -> None:
         """Ask peers to wait for this agent to restart, unless the host is shutting down."""
-        if not await host_ends():
+        if not await is_host_shutting_down():
             wait_s = restart_wait_s(self.config, is_managed=is_managed())
-            await self._joining.ask_to_wait(wait_s)
+            await self._joining.announce_restart(wait_s)
 
     async def _restart_on_address_change(self) -> None:
-        await moved(lambda: self.readiness.is_alone, lambda: self.config)
-        self.begins_anew = True
+        await wait_for_address_change(lambda: self.readiness.is_alone, lambda: self.config)
+        self.should_restart = True
         self._stop(None)
 
     def _stop(self, failure: str | None) -> None:
         self.failure = self.failure or failure
         self.stopped.set()
 
-    async def _set_wan_membership(self, is_in: bool) -> None:
+    async def _set_wan_membership(self, is_member: bool) -> None:
         """Join or leave the WAN pool. Servers stay out of it while Consul is authoritative."""
-        if self._wan_pool is None or self._wan_pool.pool.is_started is is_in:
+        if self._wan_pool is None or self._wan_pool.pool.is_started is is_member:
             return
-        if not is_in:
+        if not is_member:
             await self._wan_pool.leave()
             return
         await self._wan_pool.start()
@@ -517,11 +530,11 @@ class Agent:
 
     async def _refresh_coordinates(self) -> None:
         while True:
-            await next_tick(PICTURE_S)
+            await next_tick(SNAPSHOT_INTERVAL_S)
             self.coordinates.refresh()
 
-    async def _read_here(self, target: str, token: str) -> Response:
-        return await self._http.read_here(target, token)
+    async def _read_locally(self, target: str, token: str) -> Response:
+        return await self._http.read_locally(target, token)
 
     # -- diagnostics ----------- -------------------------------------------------------------
 
@@ -541,18 +554,18 @@ class Agent:
         )
 
     @cached_property
-    def insight(self) -> "Doctor":
+    def doctor(self) -> "Doctor":
         """Diagnoses the health of the gossip pool."""
         from svcmesh.diagnostics.doctor import Doctor
 
-        return Doctor(self.lan.pool, gossip_config(self.config), self._facts.of_agent)
+        return Doctor(self.lan.pool, gossip_config(self.config), self._facts.agent_facts)
 
     @cached_property
     def findings(self) -> "Findings":
         """The list of current problems."""
         from svcmesh.diagnostics.findings import Findings
 
-        return Findings(self.explainer, self.insight.verdict, self._facts.gather)
+        return Findings(self.explainer, self.doctor.verdict, self._facts.gather)
 
     @property
     def config(self) -> AgentConfig:
@@ -564,8 +577,8 @@ class Agent:
         found = self.local.running.failures | self._watches.failures | log_failures()
         for integration in self._integrations:
             found |= integration.failures
-        if self.guest is not None:
-            found |= self.guest.failures
+        if self.coexistence is not None:
+            found |= self.coexistence.failures
         if self._data_dir.losses:
             found["data_dir"] = "; ".join(self._data_dir.losses)
         return found
@@ -577,12 +590,12 @@ class Agent:
     def counters(self) -> Mapping[str, Mapping[str, int]]:
         """Return the counters of each subsystem since startup, grouped by subsystem."""
         return {
-            "acl": {} if self.judge is None else self.judge.refusals.counted,
+            "acl": {} if self.acl_resolver is None else self.acl_resolver.denial_log.counted,
             "catalog": self.catalog.replica.metrics,
             "client": {} if self.config.server else self.store.forwarder.counters,
             "dns": {} if self._dns is None else self._dns.counters(),
             "gossip": self.lan.pool.gossip.counters,
-            "guest": {} if self.guest is None else self.guest.counters(),
+            "guest": {} if self.coexistence is None else self.coexistence.counters(),
             "gossip_wan": {} if self._wan_pool is None else self._wan_pool.counters(),
             "http": self._http.counters(),
             "raft": self.store.counters(),

@@ -11,7 +11,7 @@ from svcmesh.config import AgentConfig
 from svcmesh.config.stamps import Stamps, take_stamps, tls_paths
 from svcmesh.errors import ConfigError
 from svcmesh.lib.loop.threads import in_thread
-from svcmesh.lib.phrases import first_of
+from svcmesh.lib.phrases import join_truncated
 
 logger = logging.getLogger("agent")
 
@@ -21,7 +21,7 @@ POLL_S: Final = 1.0
 A change is loaded once two polls in a row agree, because related files may be written one after
 another and a large file takes time to write.
 """
-GONE_LOOKS: Final = 60
+MISSING_POLLS: Final = 60
 """Polls to wait if files were only deleted.
 
 Reloading would deregister their services, but a deployment may be about to rewrite the files, or a
@@ -34,24 +34,24 @@ NAMES_MAX: Final = 3
 
 
 async def reload_on_change(
-    current: CurrentConfig, reloading: Reloading, *, look_s: float = POLL_S
+    current: CurrentConfig, reloading: Reloading, *, poll_s: float = POLL_S
 ) -> None:
     """Poll the configuration and TLS files, and reload when they change. Runs until cancelled."""
     known = seen = current.config.origin.stamps
     stable_polls = 0
     while True:
-        await asyncio.sleep(look_s)
+        await asyncio.sleep(poll_s)
         before, seen = seen, await in_thread(partial(stamps, current.config))
         stable_polls = stable_polls + 1 if seen == before else 0
         # Ignore paths that the configuration no longer refers to.
         old = {stamp for path in seen for stamp in known.get(path, ())}
         new = {stamp for path in seen for stamp in seen[path]}
-        is_retry = new == old and bool(reloading.facts.refusal) and stable_polls >= RETRY_POLLS
+        is_retry = new == old and bool(reloading.facts.error) and stable_polls >= RETRY_POLLS
         if not is_retry and (new == old or not stable_polls):
             continue
-        if new < old and stable_polls < GONE_LOOKS:
+        if new < old and stable_polls < MISSING_POLLS:
             if stable_polls == 1:
-                gone = first_of(sorted(stamp.path for stamp in old - new), NAMES_MAX)
+                gone = join_truncated(sorted(stamp.path for stamp in old - new), NAMES_MAX)
                 logger.warning(
                     "reload: %s missing; its definitions will be removed in a minute", gone
                 )

@@ -5,7 +5,7 @@ from functools import partial
 
 from svcmesh.acl.agent_tokens import AgentTokenStore
 from svcmesh.agent.settings import node_record
-from svcmesh.api.common.rows import definition_json, own_check_json
+from svcmesh.api.common.rows import definition_json, local_check_json
 from svcmesh.api.coordinates import coordinate_json
 from svcmesh.catalog.catalog import Catalog
 from svcmesh.cluster.lan.lan import LanPool
@@ -16,14 +16,14 @@ from svcmesh.migration.coexistence.active_store import ActiveStore, ActiveStoreT
 from svcmesh.migration.coexistence.catalog_sync import Agent
 from svcmesh.migration.coexistence.coexistence import Coexistence
 from svcmesh.migration.coexistence.queries import query_methods
-from svcmesh.migration.coexistence.reads import GuestCalls
+from svcmesh.migration.coexistence.reads import CoexistenceCalls
 from svcmesh.net.tls.contexts import TlsMaterial
 from svcmesh.queries.failover import QueryFailover
 from svcmesh.services.active import ActiveServices
 from svcmesh.services.checks.alias import CatalogNodes
 
 
-def guest_of(
+def create_coexistence(
     config: Callable[[], AgentConfig],
     tokens: AgentTokenStore,
     tls: TlsMaterial,
@@ -51,22 +51,24 @@ def guest_of(
         others=CatalogNodes(catalog.view, catalog.readiness, own_name=at_start.node_name),
         node=node,
         service=definition_json,
-        check=lambda record: own_check_json(at_start.node_name, record),
+        check=lambda record: local_check_json(at_start.node_name, record),
         agent_token=lambda: at_start.consul.token or tokens.agent,
         default_token=lambda: tokens.default,
         place=lambda: coordinate_json(lan.pool.gossip.coordinate()),
         members=lan.pool.present_count,
-        expect_nobody=partial(catalog.expect_nobody, any_more=True),
+        expect_no_peers=partial(catalog.expect_no_peers, any_more=True),
     )
     active_store = ActiveStoreTracker(
-        ActiveStore.CONSUL if at_start.consul.is_guest else ActiveStore.SVCMESH
+        ActiveStore.CONSUL if at_start.consul.is_coexisting else ActiveStore.SVCMESH
     )
-    return Coexistence(at_start, active_store, agent, tls.consul_rules, lan)
+    return Coexistence(at_start, active_store, agent, tls.consul_policy, lan)
 
 
-def failover_of(
-    remote: DatacenterRpc, places: Callable[[], Awaitable[Sequence[DcPlace]]], guest: Coexistence
+def create_failover(
+    remote: DatacenterRpc,
+    places: Callable[[], Awaitable[Sequence[DcPlace]]],
+    coexistence: Coexistence,
 ) -> QueryFailover:
     """Create prepared query failover that also reaches datacenters that still run Consul."""
-    calls = GuestCalls(remote, guest.reads, query_methods(guest.reads))
-    return QueryFailover(calls, lambda: all_places(places, guest.datacenters))
+    calls = CoexistenceCalls(remote, coexistence.reads, query_methods(coexistence.reads))
+    return QueryFailover(calls, lambda: all_places(places, coexistence.datacenters))

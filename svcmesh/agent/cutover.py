@@ -5,7 +5,7 @@ from functools import partial
 from typing import Final
 
 from svcmesh.acl.authorizer import AccessLevel, Resource
-from svcmesh.acl.rpc_methods import AllowedCallers, Offers, RpcMethod, takes
+from svcmesh.acl.rpc_methods import AllowedCallers, RpcMethod, RpcMethods, requires
 from svcmesh.catalog.catalog import Catalog
 from svcmesh.cluster.lan.events import UserEvents
 from svcmesh.cluster.lan.lan import LanPool
@@ -22,13 +22,18 @@ from svcmesh.migration.coexistence.active_store import ActiveStoreTracker
 from svcmesh.migration.cutover.coordinator import CutoverCoordinator
 from svcmesh.migration.cutover.preflight import missing_store
 from svcmesh.migration.cutover.request import CutoverContext
-from svcmesh.migration.cutover.rpc import BACK_METHOD, METHOD, CutoverRpc
+from svcmesh.migration.cutover.rpc import METHOD, ROLLBACK_METHOD, CutoverRpc
 from svcmesh.migration.cutover.survey import AgentReport, SurveyResponder, survey
 from svcmesh.migration.host.preflight import expired_certificates
 from svcmesh.migration.host.protections import protections
 from svcmesh.net.http.messages import Response
 from svcmesh.net.tls.contexts import TlsMaterial
-from svcmesh.store.cutover.cutover_state import COUNTS_FILE, COUNTS_TAG, NOTHING_SAID, CutoverState
+from svcmesh.store.cutover.cutover_state import (
+    CUTOVER_FILE,
+    CUTOVER_TAG,
+    INITIAL_STATE,
+    CutoverState,
+)
 from svcmesh.store.store import ConsistentStore
 
 DEBOUNCE_S: Final = 0.1
@@ -63,20 +68,20 @@ class Cutover:
         self._config, self._lan, self._store, self._tls = config, lan, store, tls
         self._responder = SurveyResponder(lambda: lan.pool.gossip, self._report)
         self._tasks = BackgroundTasks()
-        self._member_scan = Coalesced(self._look, delay_s=DEBOUNCE_S)
-        active_store.begin(data_dir.load(COUNTS_FILE, _decode_state) or NOTHING_SAID)
+        self._member_scan = Coalesced(self._scan_members, delay_s=DEBOUNCE_S)
+        active_store.begin(data_dir.load(CUTOVER_FILE, _decode_state) or INITIAL_STATE)
         self._coordinator = None
         if store.server is not None:
             self._coordinator = CutoverCoordinator(
                 CutoverContext(
                     config,
                     store.server,
-                    store.attendance,
+                    store.pause_tracker,
                     catalog,
                     events,
                     lan.members,
-                    tls.consul_rules,
-                    tls.dial_rules,
+                    tls.consul_policy,
+                    tls.outgoing_policy,
                     read,
                     lambda nodes: survey(lan.pool.gossip, nodes),
                 )
@@ -86,14 +91,16 @@ class Cutover:
         )
 
     @property
-    def methods(self) -> Offers:
+    def methods(self) -> RpcMethods:
         """The cutover RPC methods that this agent serves. Empty on a client agent."""
         if self._coordinator is None:
             return {}
         return {
             # The Consul servers authorize the token in the request.
             METHOD: RpcMethod(self.calls.handle, AllowedCallers.ALL),
-            BACK_METHOD: RpcMethod(self.calls.handle_back, takes(Resource.ACL, AccessLevel.WRITE)),
+            ROLLBACK_METHOD: RpcMethod(
+                self.calls.handle_rollback, requires(Resource.ACL, AccessLevel.WRITE)
+            ),
         }
 
     def start(self) -> None:
@@ -101,7 +108,7 @@ class Cutover:
 
         Call after gossip starts.
         """
-        self._lan.listen(self._member_scan.soon)
+        self._lan.listen(self._member_scan.schedule)
         self._lan.on_query = self._responder.handle
         self._tasks.spawn(self._active_store.run(self._query_servers, self._save, self._advertise))
         if self._coordinator is not None:
@@ -114,14 +121,14 @@ class Cutover:
         await self._responder.close()
         if self._coordinator is not None:
             await self._coordinator.close()
-        await self._tasks.end()
+        await self._tasks.cancel_all()
         self._active_store.close()
 
     async def _no_leader_reason(self) -> str | None:
         """Return why the svcmesh servers have no leader, or None if no reason is known."""
-        if (why := missing_store(self._lan.members())) is not None:
-            return why
-        found = await self._store.outlook()
+        if (reason := missing_store(self._lan.members())) is not None:
+            return reason
+        found = await self._store.diagnose_no_leader()
         return None if found is None else f"svcmesh servers: {found.text}"
 
     async def _report(self) -> AgentReport:
@@ -133,25 +140,29 @@ class Cutover:
             faults.append(f"cannot write to data_dir: {disk.error}")
         elif disk is not None and config.server and disk.free_bytes < FREE_BYTES_MIN:
             faults.append(f"only {disk.free_bytes // 2**20} MB are free in data_dir")
-        if why := self._lan.pool.gossip.local.tags.get(CUT_OFF_TAG):
-            faults.append(f"cannot reach svcmesh servers ({why}): run `svcmesh doctor` on the node")
+        if reason := self._lan.pool.gossip.local.tags.get(CUT_OFF_TAG):
+            faults.append(
+                f"cannot reach svcmesh servers ({reason}): run `svcmesh doctor` on the node"
+            )
         return AgentReport(config.server, protections(config), tuple(faults))
 
     async def _query_servers(self, known: CutoverState, is_held: bool) -> CutoverState:
-        return await self._store.attendance.ask(self._name, known, is_held=is_held)
+        return await self._store.pause_tracker.poll(self._name, known, is_held=is_held)
 
     async def _save(self, state: CutoverState) -> bool:
         try:
-            await self._disk.commit({COUNTS_FILE: state.pack().encode()})
+            await self._disk.commit({CUTOVER_FILE: state.pack().encode()})
         except StorageError:
             return False
         return True
 
     def _advertise(self, state: CutoverState) -> None:
-        self._lan.pool.set_tag(COUNTS_TAG, state.pack())
+        self._lan.pool.set_tag(CUTOVER_TAG, state.pack())
 
-    def _look(self) -> None:
-        self._active_store.hear({CutoverState.of(member.tags) for member in self._lan.members()})
+    def _scan_members(self) -> None:
+        self._active_store.handle_gossip(
+            {CutoverState.of(member.tags) for member in self._lan.members()}
+        )
 
 
 def _decode_state(raw: bytes) -> CutoverState:

@@ -27,7 +27,7 @@ from svcmesh.config import AgentConfig
 from svcmesh.config.security import gossip_gaps, server_tls_gaps
 from svcmesh.diagnostics.consistency import CatalogConsistency
 from svcmesh.diagnostics.detectors.acl import AclFacts
-from svcmesh.diagnostics.detectors.agent import AgentFacts, Minutes
+from svcmesh.diagnostics.detectors.agent import AgentFacts, UnhealthyMinutes
 from svcmesh.diagnostics.detectors.backups import is_unregistered
 from svcmesh.diagnostics.detectors.certificates import CertificateFacts
 from svcmesh.diagnostics.detectors.config import ConfigFacts
@@ -37,11 +37,11 @@ from svcmesh.diagnostics.detectors.host import DiskFacts, HostFacts, measure
 from svcmesh.diagnostics.detectors.mesh import MeshFacts
 from svcmesh.diagnostics.detectors.pool import DuplicateName, JoinFacts, PoolFacts
 from svcmesh.diagnostics.detectors.store import StoreFacts
-from svcmesh.diagnostics.member_summary import MemberSummary, take_census
+from svcmesh.diagnostics.member_summary import MemberSummary, summarize_members
 from svcmesh.errors import SvcmeshError
 from svcmesh.lib.loop.sandbox import sandbox_drop_in
 from svcmesh.lib.loop.threads import in_thread
-from svcmesh.lib.loop.time_slicing import in_turns
+from svcmesh.lib.loop.time_slicing import run_sliced
 from svcmesh.net.rpc import RpcPool
 from svcmesh.net.tls.contexts import TlsMaterial
 from svcmesh.services.checks.table import CheckTable
@@ -69,21 +69,23 @@ DISK_S_MAX: Final = 5.0
 """A disk that takes longer than this to write a few bytes is considered stalled."""
 
 
-async def store_facts(store: ConsistentStore, guest: "Coexistence | None") -> StoreFacts:
+async def store_facts(store: ConsistentStore, coexistence: "Coexistence | None") -> StoreFacts:
     """Collect the state of the Raft cluster by querying all servers and the leader."""
     found = StoreFacts(store.known_servers())
-    if guest is not None:
-        counts = not guest.asks_consul
+    if coexistence is not None:
+        is_authoritative = not coexistence.uses_consul
         found = replace(
             found,
-            counts=counts,
-            is_missed=counts or guest.is_stranded,
-            lost_consul=await guest.lost_consul(),
+            is_authoritative=is_authoritative,
+            is_required=is_authoritative or coexistence.is_stranded,
+            consul_outage=await coexistence.consul_outage(),
         )
     if not found.servers or await store.find_leader() is None:
-        return replace(found, outlook=await store.outlook() if found.servers else None)
-    said, unreached, health = await asyncio.gather(
-        store.problems(), store.unreached(), _health(store)
+        return replace(
+            found, no_leader_diagnosis=await store.diagnose_no_leader() if found.servers else None
+        )
+    messages, unreached, health = await asyncio.gather(
+        store.problems(), store.unreachable_servers(), _health(store)
     )
     leader = next(
         (server["name"] for server in health.get("servers", ()) if server["is_leader"]), ""
@@ -93,8 +95,8 @@ async def store_facts(store: ConsistentStore, guest: "Coexistence | None") -> St
         has_leader=True,
         leader=leader,
         spare=health.get("tolerance"),
-        said=said,
-        unreached=unreached,
+        messages=messages,
+        unreachable_servers=unreached,
     )
 
 
@@ -120,12 +122,14 @@ def pool_facts(lan: LanPool, wan: WanPool | None, catalog: Catalog) -> PoolFacts
             for joiner in joiners
             if joiner.failure is not None
         ],
-        namesakes=[
+        duplicate_names=[
             DuplicateName(claim.name, str(claim.holder), str(claim.claimant), claim.since_utc)
             for claim in lan.name_claims()
         ],
-        name_is_at=lan.namesake(holder) if lost is not None and lost.what == "name" else "",
-        id_is_of=holder if lost is not None and lost.what == "id" else "",
+        name_holder_address=lan.describe_name_conflict(holder)
+        if lost is not None and lost.what == "name"
+        else "",
+        id_holder_name=holder if lost is not None and lost.what == "id" else "",
     )
 
 
@@ -152,7 +156,7 @@ class DiagnosticsCollector:
     tls: TlsMaterial
     store: ConsistentStore
     access: AccessControl
-    guest: "Coexistence | None"
+    coexistence: "Coexistence | None"
     consistency: CatalogConsistency
     reloading: Callable[[], ConfigFacts]
     hardening: Callable[[], HardeningFacts]
@@ -171,7 +175,7 @@ class DiagnosticsCollector:
     """Returns the health of each datacenter, the local one first."""
     services: Callable[[], Sequence[ServiceRecord]]
     """The services that are registered with this agent."""
-    _minutes: Minutes = field(default_factory=Minutes)
+    _minutes: UnhealthyMinutes = field(default_factory=UnhealthyMinutes)
     _host: HostFacts | None = None
     _measured_at: float = 0.0
 
@@ -181,20 +185,20 @@ class DiagnosticsCollector:
 
         # The result is shared by all requests, so it must not depend on this caller's token.
         self.access.act_as_agent()
-        census = await in_turns(take_census(self.lan.members()))
+        member_summary = await run_sliced(summarize_members(self.lan.members()))
         store, access, host, datacenters = await asyncio.gather(
-            _try_collect(store_facts(self.store, self.guest), "the store"),
-            _try_collect(self._access(census), "ACLs"),
+            _try_collect(store_facts(self.store, self.coexistence), "the store"),
+            _try_collect(self._access(member_summary), "ACLs"),
             _try_collect(self._measured_host(), "the host"),
             _try_collect(self.datacenters(), "datacenters"),
         )
         return Facts(
             node=self.node,
             at_utc=time.time(),
-            census=census,
+            members=member_summary,
             store=store,
             access=access,
-            agent=_try_collect_sync(self.of_agent, "the agent"),
+            agent=_try_collect_sync(self.agent_facts, "the agent"),
             pool=_try_collect_sync(self.pool, "the gossip pool"),
             host=host,
             datacenters=datacenters or (),
@@ -208,36 +212,36 @@ class DiagnosticsCollector:
             is_snapshot_agent_unregistered=is_unregistered(self.services()),
         )
 
-    def access_at_once(self, census: MemberSummary = ALONE) -> AclFacts | None:
+    def local_acl_facts(self, member_summary: MemberSummary = ALONE) -> AclFacts | None:
         """Return the ACL facts that need no RPC, or None if ACLs are disabled."""
-        if self.access.judge is None:
+        if self.access.resolver is None:
             return None
         tokens = self.store.tokens
         others = (server for server in self.store.known_servers() if server.name != self.node)
         return AclFacts(
-            census=census,
+            members=member_summary,
             older_servers=older_servers(others),
             guessable_tokens=() if tokens is None else tokens.guessable(),
             has_gossip_key=self.lan.pool.keys is not None,
-            checks_names=bool(self.tls.accept_rules().server_names),
+            verifies_server_names=bool(self.tls.incoming_policy().server_names),
             # Older agents report this only to servers, not in a gossip tag.
-            lenient={*census.lenient, *self.access.lenient()},
-            lacks=self.access.problems,
+            not_enforcing={*member_summary.not_enforcing, *self.access.lenient()},
+            token_errors=self.access.problems,
         )
 
-    async def _access(self, census: MemberSummary) -> AclFacts | None:
-        facts, resolver = self.access_at_once(census), self.access.judge
+    async def _access(self, member_summary: MemberSummary) -> AclFacts | None:
+        facts, resolver = self.local_acl_facts(member_summary), self.access.resolver
         if facts is None or resolver is None:
             return None
-        left_s, now_utc = await resolver.own_left_s(), time.time()
-        copying = await _try_collect(self.access.failing_copy(), "ACL replication")
+        left_s, now_utc = await resolver.agent_token_ttls_s(), time.time()
+        copying = await _try_collect(self.access.replication_failure(), "ACL replication")
         return replace(
             facts,
-            failing_copy=copying,
-            own_end_utc={kind: left and now_utc + left for kind, left in left_s.items()},
+            replication_failure=copying,
+            token_expiry_utc={kind: left and now_utc + left for kind, left in left_s.items()},
         )
 
-    def of_agent(self) -> AgentFacts:
+    def agent_facts(self) -> AgentFacts:
         """Return this agent's event loop lag, clock drift and gossip health score."""
         gossip, minutes = self.lan.pool.gossip, self._minutes
         return AgentFacts(
@@ -245,15 +249,15 @@ class DiagnosticsCollector:
             self.clock_drift_s(),
             int(gossip.stats()["health_score"]),
             minutes.late,
-            minutes.doubted,
+            minutes.unhealthy,
         )
 
-    async def count_minutes(self) -> None:
+    async def sample_health(self) -> None:
         """Sample event loop lag and health score every minute, to detect persistent problems."""
         while True:
             await asyncio.sleep(MINUTE_S)
-            now = self.of_agent()
-            self._minutes.note(loop_lag_s=now.loop_lag_s, health_score=now.health_score)
+            now = self.agent_facts()
+            self._minutes.record(loop_lag_s=now.loop_lag_s, health_score=now.health_score)
 
     def _certificates(self) -> list[CertificateFacts]:
         """Return the expiry of this agent's certificates and of those presented by servers."""
@@ -265,7 +269,7 @@ class DiagnosticsCollector:
             )
             for cert in self.tls.certificates
         ]
-        ends = self.calls.certificate_ends()
+        ends = self.calls.peer_certificate_expiries()
         return local + [
             CertificateFacts(
                 server.name, "its certificate", datetime.fromtimestamp(end_utc, tz=UTC)

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Protocol
 
 from svcmesh.api.components import AgentComponents
 from svcmesh.config import AgentConfig
-from svcmesh.net.http.limits import ConnectionBounds
+from svcmesh.net.http.limits import ConnectionLimiter
 
 if TYPE_CHECKING:
     from svcmesh.dns.remote import RemoteNames
@@ -40,19 +40,19 @@ class Integration(Protocol):
 
 def integrations(
     agent: AgentComponents,
-    others: "RemoteNames | None",
+    remote_names: "RemoteNames | None",
     tls: ssl.SSLContext | None,
-    guest: "Coexistence | None",
+    coexistence: "Coexistence | None",
 ) -> Iterator[Integration]:
     """Yield the integrations that the agent's configuration enables.
 
     `remote_names` resolves services in other datacenters, and is None if DNS is disabled. `tls` is
     the TLS context for xDS clients.
     """
-    config, resolver, readiness = agent.config, agent.judge, agent.readiness
+    config, resolver, readiness = agent.config, agent.acl_resolver, agent.readiness
 
-    def bounds() -> ConnectionBounds:
-        return ConnectionBounds(
+    def bounds() -> ConnectionLimiter:
+        return ConnectionLimiter(
             per_client_max=lambda: agent.config.limits.http_max_conns_per_client
         )
 
@@ -63,12 +63,14 @@ def integrations(
         from svcmesh.integrations.xds.server import XdsServer
 
         external = None
-        if guest is not None:
+        if coexistence is not None:
             from svcmesh.migration.coexistence.xds_catalog import ConsulXdsCatalog
 
-            external = ConsulXdsCatalog(guest.reads)
+            external = ConsulXdsCatalog(coexistence.reads)
         view = agent.view
-        instances = Instances(config, view, resolver, readiness, agent.queries, others, external)
+        instances = Instances(
+            config, view, resolver, readiness, agent.queries, remote_names, external
+        )
         endpoints = ServiceEndpoints(config, view, instances)
         proxies = Proxies(
             agent.local.running, view, agent.mesh, resolver, instances, node_name=config.node_name

@@ -98,9 +98,9 @@ class Joining:
                 on_exhausted=lambda: self._give_up("max join -wan retry exhausted, exiting"),
             )
 
-    async def ask_to_wait(self, seconds: float) -> None:
+    async def announce_restart(self, seconds: float) -> None:
         """Ask the members of both pools to wait `seconds` for this agent to restart."""
-        await asyncio.gather(*(pool.ask_to_wait(seconds) for pool in self._pools))
+        await asyncio.gather(*(pool.announce_restart(seconds) for pool in self._pools))
 
     @property
     def _pools(self) -> list[GossipPool]:

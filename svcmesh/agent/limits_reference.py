@@ -15,7 +15,7 @@ from svcmesh.api.txn import OPERATIONS_MAX
 from svcmesh.catalog.records import RECORD_BYTES_MAX
 from svcmesh.catalog.view.change_log import CHANGES_MAX, DETAILED
 from svcmesh.diagnostics.history.log_file import FILE_BYTES_MAX as HISTORY_BYTES_MAX
-from svcmesh.diagnostics.history.recorder import KEPT_S, WRITE_S
+from svcmesh.diagnostics.history.recorder import RETENTION_S, WRITE_S
 from svcmesh.dns.remote_codec import INSTANCES_MAX
 from svcmesh.integrations.xds.calls import MESSAGE_BYTES_MAX, UNSENT_BYTES_MAX
 from svcmesh.integrations.xds.endpoints import FOLLOWED_MAX
@@ -121,7 +121,7 @@ Snapshots are processed in chunks; their limit is listed above.
 
 ## Change history on disk
 
-The change history is retained for {KEPT_S / 86_400:.0f} days in the file `changes` in `data_dir`. \
+The change history is retained for {RETENTION_S / 86_400:.0f} days in the file `changes` in `data_dir`. \
 It uses at most {format_size(2 * HISTORY_BYTES_MAX)}
 and holds the last {CHANGES_MAX:,} changes. For a check, node or instance that flaps, it keeps \
 the last {DETAILED} changes,

@@ -25,19 +25,19 @@ CA_WAIT_S: Final = 60.0
 """Timeout of each blocking wait for the CA to exist."""
 
 
-def mesh_of(
+def create_mesh(
     config: AgentConfig,
     store: ConsistentStore,
     servers: ServerSync,
     disk: GroupCommitter,
     tls: TlsMaterial,
-    guest: "Coexistence | None",
+    coexistence: "Coexistence | None",
 ) -> Mesh:
     names = (domain.strip(".") for domain in (config.domain, config.alt_domain))
     domains = [*dict.fromkeys(filter(None, names))]
     host = None
-    if guest is not None and config.consul.is_guest:
-        host = guest.mesh(disk, tls.dial_rules, domains)
+    if coexistence is not None and config.consul.is_coexisting:
+        host = coexistence.mesh(disk, tls.outgoing_policy, domains)
     is_strict = config.acl.enabled and config.acl.default_policy == "deny"
     policy = config.connect.default_policy or ("deny" if is_strict else "allow")
     return Mesh(
@@ -53,15 +53,15 @@ def mesh_of(
     )
 
 
-def primary_methods(store: ConsistentStore, mesh: Mesh, judge: AclResolver | None) -> Methods:
+def primary_methods(store: ConsistentStore, mesh: Mesh, resolver: AclResolver | None) -> Methods:
     """Return the mesh RPC methods that servers in secondary datacenters may call."""
     if store.mesh is None or mesh.offer is None:
         return {}
-    return PrimaryMesh(store.mesh, mesh.offer, judge).methods
+    return PrimaryMesh(store.mesh, mesh.offer, resolver).methods
 
 
-def shared_records(
-    config: AgentConfig, store: ConsistentStore, remote: DatacenterRpc, judge: AclResolver | None
+def mesh_record_tasks(
+    config: AgentConfig, store: ConsistentStore, remote: DatacenterRpc, resolver: AclResolver | None
 ) -> Iterator[Coroutine[None, None, None]]:
     """Yield a server's background task for cluster-wide mesh records.
 
@@ -75,7 +75,7 @@ def shared_records(
         yield write_missing(store.mesh, config.entries)
     else:
         replicator = MeshReplicator(
-            store.mesh, remote, judge, primary=primary, datacenter=datacenter
+            store.mesh, remote, resolver, primary=primary, datacenter=datacenter
         )
         yield _replicate_when_enabled(replicator, store.mesh, is_enabled=config.connect.enabled)
 
@@ -98,7 +98,7 @@ def mesh_facts(mesh: Mesh, *, has_access_control: bool) -> MeshFacts:
             for cert in mesh.leaves.all
             if cert.renew_s_utc + OVERDUE_S < now
         ],
-        root_ends_s_utc=0 if root is None or root.is_ours else root.ends_s_utc,
+        root_expires_s_utc=0 if root is None or root.is_ours else root.ends_s_utc,
         age_s=0.0 if authority is None else mesh.known.age_s,
         is_open=authority is not None and not has_access_control,
     )

@@ -16,7 +16,7 @@ from msgspec.structs import replace
 from svcmesh.acl.agent_tokens import TokenKind
 from svcmesh.acl.authorizer import AccessLevel, RequiredAccess, Resource
 from svcmesh.acl.resolver import AclResolver
-from svcmesh.acl.token_sync import NOTHING, Edition
+from svcmesh.acl.token_sync import NOTHING, StateRevision
 from svcmesh.agent.acl_replication import check_secret
 from svcmesh.cluster.wan.rpc import DatacenterRpc
 from svcmesh.errors import SvcmeshError
@@ -28,8 +28,8 @@ from svcmesh.mesh.records import (
     key_of,
     unpack_records_untrusted,
 )
-from svcmesh.mesh.replica import WAIT_S, unpack_news_untrusted
-from svcmesh.mesh.serving import MeshEndpoint, MeshStore, packed_news
+from svcmesh.mesh.replica import WAIT_S, unpack_update_untrusted
+from svcmesh.mesh.serving import MeshEndpoint, MeshStore, packed_update
 from svcmesh.mesh.state import wait_for
 from svcmesh.mesh.table import MeshTable
 from svcmesh.net.rpc import Body, RpcError
@@ -54,8 +54,10 @@ Methods = Mapping[str, Callable[[Body, float], Awaitable[Body]]]
 class PrimaryMesh:
     """Serves mesh records and signs intermediate CAs for secondary datacenters."""
 
-    def __init__(self, store: MeshStore, endpoint: MeshEndpoint, judge: AclResolver | None) -> None:
-        self._store, self._endpoint, self._resolver = store, endpoint, judge
+    def __init__(
+        self, store: MeshStore, endpoint: MeshEndpoint, resolver: AclResolver | None
+    ) -> None:
+        self._store, self._endpoint, self._resolver = store, endpoint, resolver
 
     @property
     def methods(self) -> Methods:
@@ -65,13 +67,13 @@ class PrimaryMesh:
     async def _copy(self, body: Body, _: float) -> Body:
         secret, index, changed_ms = read_call_untrusted(body, tuple[str, int, int], COPY)
         await self._check(secret)
-        edition: Edition = (index, changed_ms)
+        revision: StateRevision = (index, changed_ms)
         try:
             await self._endpoint.authority()
         except SvcmeshError as error:
             raise RpcError("unsigned", str(error)) from error
-        await wait_for(self._store, lambda table: table.edition != edition, wait_s=WAIT_S)
-        return await packed_news(self._store, edition)
+        await wait_for(self._store, lambda table: table.edition != revision, wait_s=WAIT_S)
+        return await packed_update(self._store, revision)
 
     async def _certify(self, body: Body, _: float) -> Body:
         secret, datacenter, key = read_call_untrusted(body, tuple[str, str, bytes], CERTIFY)
@@ -96,13 +98,13 @@ class MeshReplicator:
         self,
         store: MeshStore,
         remote: DatacenterRpc,
-        judge: AclResolver | None,
+        resolver: AclResolver | None,
         *,
         primary: str,
         datacenter: str,
     ) -> None:
         """`primary` names the primary datacenter, and `datacenter` the local one."""
-        self._store, self._remote, self._resolver = store, remote, judge
+        self._store, self._remote, self._resolver = store, remote, resolver
         self._primary, self._datacenter = primary, datacenter
 
     async def run(self) -> None:
@@ -110,9 +112,9 @@ class MeshReplicator:
         version, last_error = NOTHING, ""
         while True:
             pause_s = PAUSE_S
-            if self._store.leads:
+            if self._store.is_leader:
                 try:
-                    version, last_error = await self._copy(version), ""
+                    version, last_error = await self._replicate(version), ""
                 except SvcmeshError as error:
                     version, pause_s = NOTHING, RETRY_S
                     if str(error) != last_error:
@@ -130,16 +132,18 @@ class MeshReplicator:
             self._primary, method, [secret, *body], timeout_s=TIMEOUT_S + waits_s, waits_s=waits_s
         )
 
-    async def _copy(self, edition: Edition) -> Edition:
+    async def _replicate(self, version: StateRevision) -> StateRevision:
         """Wait for changes after `version`, apply them locally, and return the new version.
 
         Raises:
             SvcmeshError: The changes cannot be fetched or written.
         """
-        found = unpack_news_untrusted(await self._call_primary(COPY, *edition, waits_s=WAIT_S))
+        found = unpack_update_untrusted(await self._call_primary(COPY, *version, waits_s=WAIT_S))
         remote = {key_of(record): record for record in unpack_records_untrusted(found.records)}
         local = await self._store.read()
-        written = [one for key, one in remote.items() if key != AUTHORITY and _differs(local, one)]
+        written = [
+            record for key, record in remote.items() if key != AUTHORITY and _differs(local, record)
+        ]
         deleted: list[Key] = [key for key in found.gone if local.get(key) is not None]
         if found.is_whole:
             known = map(key_of, local.every())
@@ -151,17 +155,17 @@ class MeshReplicator:
                 written.append(changed)
         if written or deleted:
             await self._store.change(written, deleted)
-        return found.edition
+        return found.revision
 
     async def _intermediate_ca(
-        self, ours: CertificateAuthority | None, theirs: CertificateAuthority
+        self, local: CertificateAuthority | None, primary: CertificateAuthority
     ) -> CertificateAuthority:
         """Return the local CA record, with a new intermediate if the primary's root changed."""
         from svcmesh.mesh.certificates import make_key, public_key
 
-        changed = replace(theirs, create_index=0, modify_index=0)
-        if ours is not None and ours.intermediate and ours.roots[:1] == theirs.roots[:1]:
-            return replace(changed, key=ours.key, intermediate=ours.intermediate)
+        changed = replace(primary, create_index=0, modify_index=0)
+        if local is not None and local.intermediate and local.roots[:1] == primary.roots[:1]:
+            return replace(changed, key=local.key, intermediate=local.intermediate)
         key = make_key()
         answer = await self._call_primary(CERTIFY, self._datacenter, public_key(key))
         return replace(changed, key=key, intermediate=read_untrusted(answer, str, "mesh-certify"))

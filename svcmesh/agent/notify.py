@@ -16,7 +16,7 @@ from typing import Final
 from svcmesh.lib.loop.children import start_child
 
 VARIABLE: Final = "NOTIFY_SOCKET"
-LOOK_S: Final = 0.1
+POLL_S: Final = 0.1
 RETRY_S_MAX: Final = 1.0
 """Upper limit of the retry delay, which doubles after each failed notification."""
 SYSTEMCTL_TIMEOUT_S: Final = 1.0
@@ -31,12 +31,12 @@ def is_managed() -> bool:
     return bool(os.environ.get(VARIABLE))
 
 
-async def keep_told(is_ready: Callable[[], bool]) -> None:
+async def notify_service_manager(is_ready: Callable[[], bool]) -> None:
     """Send READY=1 once `is_ready` returns True, then send watchdog pings if they are enabled."""
     if not is_managed():
         return
     while not is_ready():  # noqa: ASYNC110  # time alone may change the answer
-        await asyncio.sleep(LOOK_S)
+        await asyncio.sleep(POLL_S)
     await _notify("READY=1")
     every_s = watchdog_s(os.environ)
     while every_s is not None:
@@ -44,7 +44,7 @@ async def keep_told(is_ready: Callable[[], bool]) -> None:
         await asyncio.sleep(every_s)
 
 
-async def host_ends() -> bool:
+async def is_host_shutting_down() -> bool:
     """Return whether systemd reports that the host is shutting down."""
     if not is_managed():
         return False
@@ -65,22 +65,22 @@ def watchdog_s(environment: Mapping[str, str]) -> float | None:
     return int(time_us) / 2e6 if is_this_process and time_us.isdecimal() and int(time_us) else None
 
 
-async def _notify(what: str) -> None:
+async def _notify(message: str) -> None:
     """Send a notification, retrying until it succeeds. The socket can be full during boot."""
     address = os.environ[VARIABLE]
     # An abstract address is written with an @.
     path = "\0" + address[1:] if address.startswith("@") else address
-    last_error, pause_s = "", LOOK_S
+    last_error, pause_s = "", POLL_S
     with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as sock:
         sock.setblocking(False)
         while True:
             try:
-                sock.sendto(what.encode(), path)
+                sock.sendto(message.encode(), path)
             except OSError as error:
-                why = error.strerror or str(error)
-                if why != last_error:
-                    logger.warning("%s %s: %s; trying again", VARIABLE, address, why)
-                    last_error = why
+                reason = error.strerror or str(error)
+                if reason != last_error:
+                    logger.warning("%s %s: %s; trying again", VARIABLE, address, reason)
+                    last_error = reason
             else:
                 return
             await asyncio.sleep(pause_s)

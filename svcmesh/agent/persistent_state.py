@@ -16,8 +16,8 @@ from gossip.types import Incarnation
 from svcmesh.cluster.lan.peers import LAN_FILES, WAN_FILES, PoolState
 from svcmesh.config import AgentConfig
 from svcmesh.errors import StorageError
-from svcmesh.lib.disk.data_dir import DataDir, Plan
-from svcmesh.lib.disk.durable import is_for_want_of_room
+from svcmesh.lib.disk.data_dir import DataDir, FileChanges
+from svcmesh.lib.disk.durable import is_out_of_space
 from svcmesh.lib.disk.group_commit import GroupCommitter
 from svcmesh.lib.loop.bounded_dict import RepeatSuppressor
 from svcmesh.lib.loop.tasks import BackgroundTasks
@@ -60,7 +60,7 @@ class StatePersister:
         self._saved: dict[str, bytes | None] = {}
         self._error_log = RepeatSuppressor(REPEAT_LOG_S)
 
-    async def keep(self, wanted: Mapping[str, bytes | None]) -> bool:
+    async def persist(self, wanted: Mapping[str, bytes | None]) -> bool:
         """Write the changed files in `wanted` durably. Return False if the write fails.
 
         The next call retries a failed write.
@@ -76,7 +76,7 @@ class StatePersister:
                 logger.error("%s; the agent keeps running and will retry", error)
             return False
         self._saved |= plan
-        if self._error_log.take_back():
+        if self._error_log.reset():
             logger.info("data_dir is writable again: no state was lost")
         return True
 
@@ -137,7 +137,7 @@ class OwnState:
 
     async def close(self) -> None:
         """Stop the background task and save any remaining changes."""
-        await self._tasks.end()
+        await self._tasks.cancel_all()
         await self.save()
 
     async def _run(self) -> None:
@@ -181,7 +181,7 @@ class OwnState:
     async def save(self) -> None:
         """Write the current state to disk. If that fails, the next call retries."""
         counted, self._saved_counters = self._counters(), None
-        wanted: Plan = {"epoch": b"%d" % self.epoch}
+        wanted: FileChanges = {"epoch": b"%d" % self.epoch}
         for pool in (self.lan, self.wan):
             wanted |= pool.plan(has_left=self.has_left)
         incarnations = [counters[1] for counters in counted if counters is not None]
@@ -191,7 +191,7 @@ class OwnState:
         if self._needs_index():
             reserved += INDEX_BLOCK
         wanted["index"] = b"%d" % reserved
-        if await self._persister.keep(wanted):
+        if await self._persister.persist(wanted):
             self._index_reserved, self._saved_counters = reserved, counted
 
 
@@ -237,7 +237,7 @@ def _reserve(data_dir: DataDir, name: str, number: int) -> bool:
     try:
         data_dir.commit({name: b"%d" % number})
     except StorageError as error:
-        if not is_for_want_of_room(error.__cause__):
+        if not is_out_of_space(error.__cause__):
             raise
         return False
     return True

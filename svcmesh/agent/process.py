@@ -15,14 +15,14 @@ from gossip import WatchedEventLoop
 from gossip.errors import GossipError
 from svcmesh import __version__
 from svcmesh.agent.agent import Agent
-from svcmesh.agent.notify import is_managed, keep_told
-from svcmesh.agent.startup_error import refusal_status, refusal_text
+from svcmesh.agent.notify import is_managed, notify_service_manager
+from svcmesh.agent.startup_error import startup_error_text, startup_exit_code
 from svcmesh.config import AgentConfig
 from svcmesh.diagnostics.ports import port_uses, taken_ports
 from svcmesh.errors import ConfigError, SvcmeshError
 from svcmesh.lib.disk.data_dir import DataDir
 from svcmesh.lib.loop.children import raise_descriptor_limit
-from svcmesh.lib.loop.gc_tuning import CollectorWatch
+from svcmesh.lib.loop.gc_tuning import GcTuner
 from svcmesh.net.tls.buffers import use_small_buffers
 from svcmesh.revision import revision
 from svcmesh.services.persistence import REGISTRATIONS
@@ -47,30 +47,30 @@ def run(config: AgentConfig) -> int:
     78 (see `startup_exit_code`).
     """
     console = AsyncLogSink(StandardOutput())
-    console.say("==> Starting svcmesh agent...")
+    console.write_text("==> Starting svcmesh agent...")
     try:
         set_up_logging(config, console)
         with asyncio.Runner(loop_factory=WatchedEventLoop) as runner:
             return runner.run(_Process(config, console).run())
     except (OSError, SvcmeshError, GossipError, DnsServerError) as error:
         system = error if isinstance(error, OSError) else error.__cause__
-        why = error.strerror if isinstance(error, OSError) else None
+        reason = error.strerror if isinstance(error, OSError) else None
         is_port_in_use = isinstance(system, OSError) and system.errno == EADDRINUSE
         port_owners = taken_ports(port_uses(config.ports)) if is_port_in_use else []
-        _report_startup_error("; ".join([why or str(error), *port_owners]))
-        return refusal_status(error)
+        _report_startup_error("; ".join([reason or str(error), *port_owners]))
+        return startup_exit_code(error)
     except Exception:
         # Operators look for the cause in the log.
         logger.critical("agent stopped because of an internal error", exc_info=True)
         raise
 
 
-def _report_startup_error(why: str) -> None:
+def _report_startup_error(reason: str) -> None:
     # Also log the error, because stderr may not be captured.
-    logger.error("Error starting agent: %s", why)
+    logger.error("Error starting agent: %s", reason)
     for handler in logging.getLogger().handlers:
         handler.flush()
-    print(refusal_text(f"Error starting agent: {why}"), file=sys.stderr)
+    print(startup_error_text(f"Error starting agent: {reason}"), file=sys.stderr)
 
 
 class _Process:
@@ -90,17 +90,17 @@ class _Process:
         if config.consul.data_dir is not None and not await self._replace_consul_agent(data_dir):
             return 0
         agent = Agent(config, data_dir)
-        self._console.say(banner(agent))
+        self._console.write_text(banner(agent))
         for warning in config.warnings:
             logger.warning("%s", warning)
         if config.pid_file:
             write_pid_file(config.pid_file)
         loop = self._catch_signals()
-        collector = CollectorWatch(loop.call_soon_threadsafe)
+        collector = GcTuner(loop.call_soon_threadsafe)
         try:
             await agent.start()
             collector.start()
-            self._console.say("==> svcmesh agent running!")
+            self._console.write_text("==> svcmesh agent running!")
             status = await self._run_until_stopped(agent)
         finally:
             # Restore default signal handling for the rest of the shutdown.
@@ -110,7 +110,7 @@ class _Process:
             await agent.close()
             if config.pid_file:
                 config.pid_file.unlink(missing_ok=True)
-        if agent.begins_anew:
+        if agent.should_restart:
             self._restart()
         return status
 
@@ -148,7 +148,7 @@ class _Process:
             await dry_run.close()
         finally:
             logging.disable(logging.NOTSET)
-        notifying = asyncio.ensure_future(keep_told(lambda: True))
+        notifying = asyncio.ensure_future(notify_service_manager(lambda: True))
         waiting = asyncio.ensure_future(standby.wait())
         number = await self._next_signal(waiting)
         notifying.cancel()
@@ -162,7 +162,7 @@ class _Process:
             logger.info("Caught: signal=%s. Exiting; the Consul agent keeps running", number.name)
             return False
         waiting.result()
-        standby.take()
+        standby.take_over()
         return True
 
     async def _run_until_stopped(self, agent: Agent) -> int:
@@ -185,7 +185,7 @@ class _Process:
             logger.info("Caught: signal=%s", number.name)
             if not leaves:
                 logger.info("Graceful shutdown disabled. Exiting")
-                await agent.ask_to_wait()
+                await agent.announce_restart()
                 # Consul exits with 1 here, but a service manager would treat that as a failure.
                 return 0 if is_managed() else 1
             leaving = asyncio.ensure_future(agent.leave())
@@ -266,7 +266,9 @@ def banner(agent: Agent) -> str:
         "Server": f"{str(config.server).lower()} (Bootstrap: {str(config.bootstrap).lower()})",
         "Client Addr": f"[{clients}] (HTTP: {ports.http}, HTTPS: {ports.https}, DNS: {ports.dns})",
         "Cluster Addr": f"{config.advertise_addr} (LAN: {ports.serf_lan}{wan})",
-        "Encrypt": ", ".join(f"{what}: {str(is_so).lower()}" for what, is_so in encrypted.items()),
+        "Encrypt": ", ".join(
+            f"{label}: {str(is_so).lower()}" for label, is_so in encrypted.items()
+        ),
     }
     lines = [f"{label:>18}: {value}" for label, value in rows.items()]
     return "\n".join([*lines, "", "==> Log data will now stream in as it occurs:", ""])

@@ -72,7 +72,7 @@ class ReloadHandlers(Struct, frozen=True):
             **dict.fromkeys(ACL_TOKENS, lambda new: self.tokens.reconfigure(new.acl)),
             "log_level": lambda new: self.agent.logs.set_own_level(new.log_level),
             **dict.fromkeys(DNS_SETTINGS, self._reconfigure_dns),
-            "acl.enforce": self.agent.lan.tell_enforced,
+            "acl.enforce": self.agent.lan.advertise_acl_enforcement,
             **dict.fromkeys(READ_AT_USE, read_at_use),
             **dict.fromkeys(TLS_SETTINGS, applied_with_files),
         }
@@ -94,4 +94,4 @@ class ReloadHandlers(Struct, frozen=True):
         certificates = await self.calls.prepare(config)
         await self.agent.local.reconfigure(config.services, config.checks)
         self.watches.run(config)
-        return self.calls.take_up(config, certificates)
+        return self.calls.apply_tls(config, certificates)

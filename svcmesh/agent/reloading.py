@@ -56,7 +56,7 @@ class Reloading:
         assert not unserved, f"declared reloadable, or applied, but not both: {unserved}"
         self._current = current
         self._appliers, self._apply_files, self._read = appliers, apply_files, read
-        self._turn = asyncio.Lock()
+        self._lock = asyncio.Lock()
         self._reloads = self._failures = 0
         self._needs_restart: tuple[str, ...] = ()
         self._last_error, self._failed_utc = "", 0.0
@@ -70,7 +70,7 @@ class Reloading:
             ConfigError: The new configuration is invalid. Nothing has changed.
         """
         # Serialize reloads, so that the most recently read configuration wins.
-        async with self._turn:
+        async with self._lock:
             return await self._reload(is_retry=is_retry)
 
     async def _reload(self, *, is_retry: bool) -> Reload:
@@ -97,7 +97,7 @@ class Reloading:
         # A reload can log thousands of lines, so yield to the event loop.
         for level, line in _lines(result):
             logger.log(level, "reload: %s", line)
-            if slices.is_over:
+            if slices.should_pause:
                 await slices.pause()
         return result
 
@@ -115,11 +115,11 @@ class Reloading:
         }
 
 
-def _lines(found: Reload) -> Iterator[tuple[int, str]]:
+def _lines(result: Reload) -> Iterator[tuple[int, str]]:
     """Yield the log level and text of each line to log for a reload."""
-    for warning in found.config.warnings:
+    for warning in result.config.warnings:
         yield logging.WARNING, warning
-    applied, restart = found.applied_lines(), found.restart_lines()
+    applied, restart = result.applied_lines(), result.restart_lines()
     for line in applied:
         yield logging.INFO, line
     for line in restart:

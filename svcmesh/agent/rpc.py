@@ -9,9 +9,9 @@ from typing import Final
 from msgspec.structs import replace
 
 from svcmesh.acl.resolver import AclResolver
-from svcmesh.acl.rpc_methods import Offers
+from svcmesh.acl.rpc_methods import RpcMethods
 from svcmesh.agent.reloading import CurrentConfig
-from svcmesh.agent.rpc_authorization import served
+from svcmesh.agent.rpc_authorization import authorized_methods
 from svcmesh.cluster.lan.pool import GossipPool
 from svcmesh.cluster.lan.servers import KnownServer, ServerLiveness
 from svcmesh.config import AgentConfig
@@ -46,11 +46,11 @@ class AgentRpc:
             lambda: () if pool.keys is None else pool.keys.keys,
             can_all_prove=lambda: not self._older_servers(),
         )
-        self.pool = RpcPool(rules=self._dial_rules())
+        self.pool = RpcPool(policy=self._dial_rules())
 
-    def offer(self, offers: Offers, judge: AclResolver | None) -> None:
+    def create_server(self, offers: RpcMethods, resolver: AclResolver | None) -> None:
         """Create the RPC server for the methods in `offers`, authorized by `resolver`."""
-        self.server = RpcServer(served(offers, judge), rules=self._accept_rules())
+        self.server = RpcServer(authorized_methods(offers, resolver), policy=self._accept_rules())
 
     async def prepare(self, config: AgentConfig) -> Contexts:
         """Load the certificates of a new configuration without activating them.
@@ -68,9 +68,9 @@ class AgentRpc:
             )
         return await in_thread(partial(self._tls.prepare, tls_settings(config)))
 
-    def take_up(self, config: AgentConfig, prepared: Contexts) -> Sequence[str]:
+    def apply_tls(self, config: AgentConfig, prepared: Contexts) -> Sequence[str]:
         """Activate prepared TLS contexts. Return log lines for the certificates if they changed."""
-        if not self._tls.take_up(tls_settings(config), prepared):
+        if not self._tls.apply(tls_settings(config), prepared):
             return ()
         self.pool.reconfigure(self._dial_rules())
         self.server.reconfigure(self._accept_rules())
@@ -81,11 +81,11 @@ class AgentRpc:
         return older_servers(server for server in self._known_servers() if server.name != own)
 
     def _dial_rules(self) -> OutgoingTlsPolicy:
-        rules, is_server = self._tls.dial_rules(), self._current.config.server
+        rules, is_server = self._tls.outgoing_policy(), self._current.config.server
         return replace(rules, prove=self._authenticator.answer) if is_server else rules
 
     def _accept_rules(self) -> IncomingTlsPolicy:
-        rules, has_tokens = self._tls.accept_rules(), self._current.config.acl.enabled
+        rules, has_tokens = self._tls.incoming_policy(), self._current.config.acl.enabled
         return replace(rules, proofs=self._authenticator.expected) if has_tokens else rules
 
 
@@ -109,16 +109,16 @@ class ServerAuthenticator:
         """`can_all_prove` returns whether every server's version supports this authentication."""
         self._keys, self._can_all_prove = keys, can_all_prove
 
-    def answer(self, question: str) -> str:
+    def answer(self, challenge: str) -> str:
         """Return the response to `challenge` using the primary key, or "" if there is no key."""
-        return next((_sign(key, question) for key in self._keys()), "")
+        return next((_sign(key, challenge) for key in self._keys()), "")
 
-    def expected(self, question: str) -> list[str]:
+    def expected(self, challenge: str) -> list[str]:
         """Return the valid responses, one per key. An empty list means that none is required."""
         if not self._can_all_prove():
             return []
-        return [_sign(key, question) for key in self._keys()]
+        return [_sign(key, challenge) for key in self._keys()]
 
 
-def _sign(key: bytes, question: str) -> str:
-    return hmac(key, _PURPOSE + question.encode(), sha256).hexdigest()
+def _sign(key: bytes, challenge: str) -> str:
+    return hmac(key, _PURPOSE + challenge.encode(), sha256).hexdigest()

@@ -13,14 +13,14 @@ from svcmesh.acl.resolver import (
     AclUnavailableError,
     ResolvedToken,
     UnknownTokenError,
-    denial,
+    denial_message,
 )
 from svcmesh.acl.rpc_methods import (
     AllowedCallers,
     Handler,
-    Missing,
-    Offers,
+    PermissionCheck,
     RpcMethod,
+    RpcMethods,
     RpcNotification,
     SelfAuthorizing,
 )
@@ -31,20 +31,26 @@ from svcmesh.store.forwarding.batches import NO_LEADER
 from svcmesh.store.forwarding.forwarder import REFUSED
 
 
-def served(offers: Offers, judge: AclResolver | None) -> Methods:
+def authorized_methods(offers: RpcMethods, resolver: AclResolver | None) -> Methods:
     """Wrap the RPC methods with ACL checks.
 
     If ACLs are disabled (`resolver` is None), only the restriction of server-only methods applies.
     """
     calls = {name: method for name, method in offers.items() if isinstance(method, RpcMethod)}
     return Methods(
-        {name: _guarded(judge, one) for name, one in calls.items()},
-        {name: one.handler for name, one in offers.items() if isinstance(one, RpcNotification)},
-        frozenset(name for name, one in offers.items() if one.takes is AllowedCallers.SERVERS),
+        {name: _guarded(resolver, method) for name, method in calls.items()},
         {
-            name: one.direct if judge is None else partial(_handle_directly, judge, one)
-            for name, one in calls.items()
-            if one.direct is not None
+            name: method.handler
+            for name, method in offers.items()
+            if isinstance(method, RpcNotification)
+        },
+        frozenset(
+            name for name, method in offers.items() if method.requires is AllowedCallers.SERVERS
+        ),
+        {
+            name: method.direct if resolver is None else partial(_handle_directly, resolver, method)
+            for name, method in calls.items()
+            if method.direct is not None
         },
     )
 
@@ -52,43 +58,41 @@ def served(offers: Offers, judge: AclResolver | None) -> Methods:
 class _Caller:
     """Implements the `Caller` protocol for an RPC that carries an ACL token."""
 
-    def __init__(self, judge: AclResolver, token: str) -> None:
-        self._resolver, self._token = judge, token
+    def __init__(self, resolver: AclResolver, token: str) -> None:
+        self._resolver, self._token = resolver, token
         self._resolved: ResolvedToken | None = None
 
-    async def rights(self) -> Authorizer:
+    async def authorizer(self) -> Authorizer:
         try:
             self._resolved = await self._resolver.find(self._token)
         except UnknownTokenError as error:
             message = f"denied an RPC from the agent at {CALLER.get()}"
-            self._resolver.refusals.note_unknown(CALLER.get(), message, str(error))
+            self._resolver.denial_log.record_unknown_token(CALLER.get(), message, str(error))
             raise RpcError(REFUSED, str(error)) from error
         except AclUnavailableError as error:
             # Another server may be able to resolve the token.
             raise RpcError(NO_LEADER, str(error)) from error
-        return self._resolved.rights
+        return self._resolved.authorizer
 
     def check(self, need: RequiredAccess | None) -> None:
         if need is not None:
-            raise RpcError(REFUSED, self.refusal(need))
+            raise RpcError(REFUSED, self.record_denial(need))
 
-    def refusal(self, need: RequiredAccess) -> str:
+    def record_denial(self, need: RequiredAccess) -> str:
         assert self._resolved is not None
-        return self._resolver.refuse(
-            self._resolved, need, f"an RPC from the agent at {CALLER.get()}"
-        )
+        return self._resolver.deny(self._resolved, need, f"an RPC from the agent at {CALLER.get()}")
 
 
-def _guarded(judge: AclResolver | None, method: RpcMethod) -> Handler:
-    handler, requirement = method.handler, method.takes
-    if judge is None or isinstance(requirement, AllowedCallers):
+def _guarded(resolver: AclResolver | None, method: RpcMethod) -> Handler:
+    handler, requirement = method.handler, method.requires
+    if resolver is None or isinstance(requirement, AllowedCallers):
         return handler
 
     async def guarded(body: Body, timeout_s: float) -> Body:
         token = TOKEN.get()
         if token is None:
             return await handler(body, timeout_s)
-        if not judge.asks_others:
+        if not resolver.asks_others:
             return await authorize_and_call(token, body, timeout_s)
         try:
             return await decided(lambda: authorize_and_call(token, body, timeout_s))
@@ -96,36 +100,38 @@ def _guarded(judge: AclResolver | None, method: RpcMethod) -> Handler:
             raise RpcError(NO_LEADER, str(error)) from error
 
     async def authorize_and_call(token: str, body: Body, timeout_s: float) -> Body:
-        caller = _Caller(judge, token)
+        caller = _Caller(resolver, token)
         if isinstance(requirement, SelfAuthorizing):
             return await requirement.handler(caller, body, timeout_s)
-        caller.check(requirement(await caller.rights(), body))
+        caller.check(requirement(await caller.authorizer(), body))
         return await handler(body, timeout_s)
 
     return guarded
 
 
-def _handle_directly(judge: AclResolver, method: RpcMethod, body: Body, reply: Reply) -> bool:
+def _handle_directly(resolver: AclResolver, method: RpcMethod, body: Body, reply: Reply) -> bool:
     """Handle an RPC without creating a task. Return False to fall back to the regular handler.
 
     This fast path requires a token that can be resolved without waiting.
     """
-    token, requirement, begin = TOKEN.get(), method.takes, method.direct
+    token, requirement, begin = TOKEN.get(), method.requires, method.direct
     assert begin is not None
     if token is None or isinstance(requirement, AllowedCallers):
         return begin(body, reply)
-    if judge.asks_others or isinstance(requirement, SelfAuthorizing):
+    if resolver.asks_others or isinstance(requirement, SelfAuthorizing):
         return False
-    if _denial(judge, token, requirement, body) is not None:
+    if _denial(resolver, token, requirement, body) is not None:
         return False
     # The call may block for a long time, so authorize it again before replying.
-    return begin(body, lambda answer: reply(_denial(judge, token, requirement, body) or answer))
+    return begin(body, lambda answer: reply(_denial(resolver, token, requirement, body) or answer))
 
 
-def _denial(judge: AclResolver, token: str, missing: Missing, body: Body) -> RpcError | None:
-    resolved = judge.known(token)
+def _denial(
+    resolver: AclResolver, token: str, missing: PermissionCheck, body: Body
+) -> RpcError | None:
+    resolved = resolver.known(token)
     if resolved is None:
         return RpcError(REFUSED, NOT_FOUND)
-    need = missing(resolved.rights, body)
+    need = missing(resolved.authorizer, body)
     # Do not log here: a request that is denied on the fast path is denied again by `_guarded`.
-    return None if need is None else RpcError(REFUSED, denial(resolved.accessor, need))
+    return None if need is None else RpcError(REFUSED, denial_message(resolved.accessor, need))

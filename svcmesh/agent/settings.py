@@ -10,7 +10,7 @@ from svcmesh.catalog.catalog import LocalNode
 from svcmesh.catalog.records import NodeRecord, ServiceRecord
 from svcmesh.cluster.lan.pool import AWAY_ALONE_S, AWAY_S
 from svcmesh.config import AgentConfig
-from svcmesh.services.checks.runner import most_probes
+from svcmesh.services.checks.runner import concurrent_probes_max
 from svcmesh.services.checks.table import CheckConfig
 from svcmesh.services.local import LocalSettings
 from svcmesh.services.validation import ScriptPolicy
@@ -31,7 +31,7 @@ def local_node(config: AgentConfig, own: OwnState) -> LocalNode:
         index_start=own.index_start,
         expects_peers=bool(config.start_join or config.retry_join or own.lan.known_peers),
         known=[peer.name for peer in own.lan.known_peers],
-        folder=config.data_dir if config.server else None,
+        directory=config.data_dir if config.server else None,
     )
 
 
@@ -72,7 +72,7 @@ def local_settings(config: AgentConfig) -> LocalSettings:
             output_bytes_max=config.check_output_max_size,
             discards_output=config.discard_check_output,
             update_interval_s=config.check_update_interval_s,
-            probes_max=most_probes(),
+            probes_max=concurrent_probes_max(),
         ),
         ScriptPolicy(
             configured=config.enable_script_checks or config.enable_local_script_checks,
@@ -94,7 +94,7 @@ def server_settings(
     from svcmesh.store.server.server import ServerSettings
 
     autopilot = config.autopilot
-    creates_token = config.acl.enabled and not config.copies_access
+    creates_token = config.acl.enabled and not config.replicates_acls
     return ServerSettings(
         expects=config.bootstrap_expect or int(config.bootstrap or config.dev),
         data_dir=config.data_dir,

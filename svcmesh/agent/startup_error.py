@@ -6,20 +6,20 @@ from typing import Final
 
 from svcmesh.agent.notify import is_managed
 from svcmesh.errors import ConfigError
-from svcmesh.lib.phrases import harmless
+from svcmesh.lib.phrases import replace_unprintable
 from svcmesh.telemetry.logs import is_read_by_journal, with_priority
 
 CONFIG_STATUS: Final = 78
 """EX_CONFIG from sysexits.h: restarting cannot help until the configuration is fixed."""
 
 
-def refusal_text(why: str) -> str:
+def startup_error_text(reason: str) -> str:
     """Format a startup error for stderr, with a priority prefix if stderr is the journal."""
-    text = harmless(f"==> {why}")
+    text = replace_unprintable(f"==> {reason}")
     return with_priority(text, logging.ERROR) if is_read_by_journal(sys.stderr) else text
 
 
-def refusal_status(error: Exception) -> int:
+def startup_exit_code(error: Exception) -> int:
     """Return the exit code for a startup error: 1, as in Consul, or `CONFIG_STATUS`.
 
     `CONFIG_STATUS` tells a service manager not to restart after a configuration error. Errors

@@ -22,7 +22,7 @@ from svcmesh.config import AgentConfig
 from svcmesh.config.net_settings import http_listeners
 from svcmesh.lib.golang.formats import join_host_port
 from svcmesh.lib.loop.backoff import retry_delays_s
-from svcmesh.lib.loop.children import running
+from svcmesh.lib.loop.children import managed_child
 from svcmesh.lib.loop.sandbox import with_sandbox_hint
 from svcmesh.lib.loop.tasks import BackgroundTasks
 from svcmesh.lib.loop.time_slicing import collect
@@ -60,23 +60,26 @@ ReportFailure = Callable[..., None]
 """Called with a watch's current error, or with "" or no argument to clear it."""
 
 
-async def follow(
-    watch: WatchDefinition, config: AgentConfig, handlers: BackgroundTasks, note: ReportFailure
+async def run_watch(
+    watch: WatchDefinition,
+    config: AgentConfig,
+    handlers: BackgroundTasks,
+    report_failure: ReportFailure,
 ) -> None:
     """Run a watch until cancelled. Handlers run in `handlers`, so they survive the cancellation."""
-    access = own_access(config)
+    access = local_api_connection(config)
     if access is None:
         logger.error("type=%s: watch needs the HTTP API, which is disabled", watch.type)
-        note("needs the HTTP API, which is disabled")
+        report_failure("needs the HTTP API, which is disabled")
         return
-    transport = Transport(access, decoded)
+    transport = Transport(access, decode_json)
     try:
-        await _watch_loop(watch, transport, handlers, note)
+        await _watch_loop(watch, transport, handlers, report_failure)
     finally:
         await transport.close()
 
 
-def own_access(config: AgentConfig) -> ApiConnection | None:
+def local_api_connection(config: AgentConfig) -> ApiConnection | None:
     """Return the connection settings for this agent's own HTTP API, or None if it is disabled."""
     # Prefer TCP, because a Unix socket may be owned by another user.
     listeners = sorted(
@@ -102,9 +105,9 @@ async def _watch_loop(
     watch: WatchDefinition,
     transport: Transport,
     handlers: BackgroundTasks,
-    note: ReportFailure,
+    report_failure: ReportFailure,
 ) -> None:
-    request = watch.question
+    request = watch.request
     query = BlockingQuery(
         transport,
         request.path,
@@ -126,18 +129,18 @@ async def _watch_loop(
             return
         except ClientError as error:
             logger.error("type=%s: %s", watch.type, error)
-            note(str(error))
+            report_failure(str(error))
             continue
         except TimeoutError:
             pass
         else:
-            note(failure)
+            report_failure(failure)
             if request.is_event:
                 result = events_after(result, before)
             before = index
             if request.is_event and (result or not last):
                 result = undelivered = [*undelivered, *(result or ())][-EVENTS_MAX:]
-            body = await encoded(result, request.shape)
+            body = await encode_result(result, request.shape)
             is_new = bool(result) if request.is_event else body != last
             if last and not is_new:
                 continue
@@ -145,14 +148,14 @@ async def _watch_loop(
         failure, is_delivered = await asyncio.shield(
             handlers.spawn(_invoke_handler(watch, last, before))
         )
-        note(failure)
+        report_failure(failure)
         if is_delivered:
             undelivered, retry_at, delays_s = [], None, retry_delays_s()
         else:
             retry_at = asyncio.get_running_loop().time() + next(delays_s)
 
 
-async def decoded(content: bytes) -> Json:
+async def decode_json(content: bytes) -> Json:
     """Decode JSON. Lists are decoded incrementally, so that large ones do not block the loop."""
     text = content.decode()
     return await collect(_elements(text)) if text.startswith("[") else json.loads(text)
@@ -168,7 +171,7 @@ def _elements(text: str) -> Iterator[Json]:
     raise ValueError("unterminated JSON list")
 
 
-async def encoded(result: Json, shape: Callable[[Json], Json]) -> bytes:
+async def encode_result(result: Json, shape: Callable[[Json], Json]) -> bytes:
     """Encode a result as JSON for the handler, after applying `shape`. Lists are incremental."""
     if isinstance(result, list) and len(result) > 1:
         each = await collect(_text(shape([item]))[1:-1] for item in result)
@@ -193,17 +196,17 @@ async def _invoke_handler(watch: WatchDefinition, body: bytes, index: int) -> tu
             case HttpHandler() as handler:
                 await _request(handler, body, index)
     except (OSError, ValueError, ProbeError) as error:
-        why = redact_text(str(error)) or "timed out"
+        reason = redact_text(str(error)) or "timed out"
         if isinstance(watch.handler, ScriptHandler):
-            why = with_sandbox_hint(why)
-        logger.error("type=%s: handler failed: %s", watch.type, why)
+            reason = with_sandbox_hint(reason)
+        logger.error("type=%s: handler failed: %s", watch.type, reason)
         has_run = isinstance(error, _ExitStatusError)
-        return f"handler failed: {why}", has_run and watch.question.is_event
+        return f"handler failed: {reason}", has_run and watch.request.is_event
     return "", True
 
 
 async def _run(args: Sequence[str], body: bytes, index: int) -> None:
-    async with running(
+    async with managed_child(
         args,
         grace_s=GRACE_S,
         stdin=PIPE,

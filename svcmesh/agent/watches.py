@@ -6,8 +6,8 @@ from functools import partial
 from typing import Final
 
 from svcmesh.config import AgentConfig
-from svcmesh.lib.loop.tasks import BackgroundTasks, end_all
-from svcmesh.lib.loop.threads import imported
+from svcmesh.lib.loop.tasks import BackgroundTasks, cancel_and_wait
+from svcmesh.lib.loop.threads import import_in_thread
 from svcmesh.services.definitions.watches import WatchDefinition
 
 GAP_S: Final = 0.05
@@ -47,27 +47,27 @@ class Watches:
             if watch in self._failed
         }
 
-    def _set_failure(self, watch: WatchDefinition, why: str = "") -> None:
-        if why and watch in self._running:
-            self._failed[watch] = why
+    def _set_failure(self, watch: WatchDefinition, reason: str = "") -> None:
+        if reason and watch in self._running:
+            self._failed[watch] = reason
         else:
             self._failed.pop(watch, None)
 
     async def close(self) -> None:
         """Stop all watches and their running handlers."""
-        await end_all(self._running.values())
-        await self._handlers.end()
+        await cancel_and_wait(self._running.values())
+        await self._handlers.cancel_all()
 
 
 async def _run_watch(
     watch: WatchDefinition,
     config: AgentConfig,
     handlers: BackgroundTasks,
-    note: Callable[..., None],
+    report_failure: Callable[..., None],
     *,
     after_s: float,
 ) -> None:
     # Most agents have no watches, and loading the client for them takes half a second.
-    watch_loop = await imported("svcmesh.agent.watch_loop")
+    watch_loop = await import_in_thread("svcmesh.agent.watch_loop")
     await asyncio.sleep(after_s)
-    await watch_loop.follow(watch, config, handlers, note)
+    await watch_loop.run_watch(watch, config, handlers, report_failure)

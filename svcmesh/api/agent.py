@@ -10,18 +10,18 @@ from typing import Final
 
 from gossip.serf.events import Member, MemberStatus
 from svcmesh.acl.authorizer import Resource
-from svcmesh.api.common.authorization import sight_of
+from svcmesh.api.common.authorization import result_filter_of
 from svcmesh.api.common.endpoints import DcForwarding, Endpoints
-from svcmesh.api.common.hash_blocking import waiting
+from svcmesh.api.common.hash_blocking import with_hash_blocking
 from svcmesh.api.common.parameters import all_of, row_filter
-from svcmesh.api.common.permissions import AGENT_READ, AGENT_WRITE, asks
+from svcmesh.api.common.permissions import AGENT_READ, AGENT_WRITE, checked_by_handler
 from svcmesh.api.components import AgentComponents, Call
 from svcmesh.api.coordinates import coordinate_json
 from svcmesh.api.debug_config import debug_config
 from svcmesh.api.status import leader_address
 from svcmesh.cluster.lan.servers import server_address
 from svcmesh.cluster.lan.tags import is_server
-from svcmesh.errors import ConfigError, NobodyAnsweredError
+from svcmesh.errors import ConfigError, JoinUnreachableError
 from svcmesh.lib.filters.schema import Number, Schema, Text, ValueMap
 from svcmesh.lib.golang.formats import error_list
 from svcmesh.net.http.lists import Rows
@@ -61,34 +61,42 @@ Groups = dict[str, dict[str, str]]
 
 
 def add_routes(endpoints: Endpoints) -> None:
-    list_members = waiting(endpoints.reads, members)
-    endpoints.add("GET", "/v1/agent/self", self_, AGENT_READ, DcForwarding.OURS)
-    endpoints.add("GET", "/v1/agent/members", list_members, asks(Resource.NODE), DcForwarding.OURS)
-    endpoints.add("PUT", "/v1/agent/join/", join, AGENT_WRITE, DcForwarding.OURS)
-    endpoints.add("PUT", "/v1/agent/leave", leave, AGENT_WRITE, DcForwarding.OURS)
-    endpoints.add("PUT", "/v1/agent/reload", reload, AGENT_WRITE, DcForwarding.OURS)
+    list_members = with_hash_blocking(endpoints.reads, members)
+    endpoints.add("GET", "/v1/agent/self", self_, AGENT_READ, DcForwarding.LOCAL)
+    endpoints.add(
+        "GET",
+        "/v1/agent/members",
+        list_members,
+        checked_by_handler(Resource.NODE),
+        DcForwarding.LOCAL,
+    )
+    endpoints.add("PUT", "/v1/agent/join/", join, AGENT_WRITE, DcForwarding.LOCAL)
+    endpoints.add("PUT", "/v1/agent/leave", leave, AGENT_WRITE, DcForwarding.LOCAL)
+    endpoints.add("PUT", "/v1/agent/reload", reload, AGENT_WRITE, DcForwarding.LOCAL)
 
 
 async def self_(call: Call) -> Response:
     """Return this agent's configuration, gossip member entry and statistics."""
-    parts = call.parts
-    config = parts.config
-    coordinate = parts.coordinates.of(config.node_name)
+    components = call.components
+    config = components.config
+    coordinate = components.coordinates.of(config.node_name)
     return await json_response(
         call,
         {
             "Config": {
                 "Datacenter": config.datacenter,
                 "NodeName": config.node_name,
-                "NodeID": parts.node_id,
+                "NodeID": components.node_id,
                 "Revision": revision(),
                 "Server": config.server,
-                "Version": f"{CONSUL_VERSION}+svcmesh.{parts.version}",
+                "Version": f"{CONSUL_VERSION}+svcmesh.{components.version}",
             },
-            "DebugConfig": debug_config(config, node_id=parts.node_id, version=parts.version),
+            "DebugConfig": debug_config(
+                config, node_id=components.node_id, version=components.version
+            ),
             "Coord": None if coordinate is None else coordinate_json(coordinate),
-            "Member": member_json(parts.lan.pool.gossip.local),
-            "Stats": stats(parts),
+            "Member": member_json(components.lan.pool.gossip.local),
+            "Stats": stats(components),
             "Meta": {**config.node_meta, "consul-network-segment": ""},
         },
     )
@@ -98,12 +106,12 @@ async def members(call: Call) -> Response:
     """List LAN members by name, or with `?wan` the WAN members (none on a client agent)."""
     if call.param("segment") not in (None, "", "_all"):
         raise ApiError(500, "Network segments are not supported")
-    parts = call.parts
-    found = parts.wan.members() if call.param("wan") else parts.lan.members()
+    components = call.components
+    found = components.wan.members() if call.param("wan") else components.lan.members()
     table = sorted(found, key=lambda member: member.name)
     matches = row_filter(call, _MEMBER)
     keep = all_of(
-        sight_of(call).named(Resource.NODE, lambda member: member.name),
+        result_filter_of(call).named(Resource.NODE, lambda member: member.name),
         None if matches is None else lambda member: matches(member_json(member)),
     )
     return await json_response(call, Rows(table, member_json, keep=keep))
@@ -113,26 +121,30 @@ async def join(call: Call) -> Response:
     """Join the LAN pool via the address in the path, or the WAN pool with `?wan`."""
     if not call.rest:
         raise ApiError(500, "Missing address to join")
-    parts = call.parts
-    joined = parts.wan.join(call.rest) if call.param("wan") else parts.lan.joiner.join([call.rest])
+    components = call.components
+    joined = (
+        components.wan.join(call.rest)
+        if call.param("wan")
+        else components.lan.joiner.join([call.rest])
+    )
     try:
         await asyncio.shield(joined)
-    except NobodyAnsweredError as error:
-        failed = [f"Failed to join {target}: {why}" for target, why in error.failures]
+    except JoinUnreachableError as error:
+        failed = [f"Failed to join {target}: {reason}" for target, reason in error.failures]
         raise ApiError(500, f"{error_list(failed)}\n\n") from error
     return empty_response()
 
 
 async def leave(call: Call) -> Response:
     """Leave the cluster gracefully. The agent stops after responding."""
-    await asyncio.shield(call.parts.leave())
+    await asyncio.shield(call.components.leave())
     return empty_response()
 
 
 async def reload(call: Call) -> Response:
     """Reload the configuration. With `?report`, list what was applied and what needs a restart."""
     try:
-        result = await asyncio.shield(call.parts.reloading.reload())
+        result = await asyncio.shield(call.components.reloading.reload())
     except ConfigError as error:
         raise ApiError(500, str(error)) from error
     if call.param("report") is None:
@@ -160,44 +172,44 @@ def member_json(member: Member) -> dict[str, object]:
     }
 
 
-def stats(parts: AgentComponents) -> Groups:
+def stats(components: AgentComponents) -> Groups:
     """Return the statistics that `svcmesh info` prints, by section, with string values."""
-    table = parts.lan.members()
-    view, leader = parts.view, leader_address(parts.store)
-    local = parts.lan.pool.gossip.local
+    table = components.lan.members()
+    view, leader = components.view, leader_address(components.store)
+    local = components.lan.pool.gossip.local
     is_leader = is_server(local.tags) and leader == server_address(local)
-    counters, checks = parts.counters(), parts.local.running.table
-    upstream = {} if parts.upstream is None else parts.upstream.stats()
+    counters, checks = components.counters(), components.local.running.table
+    upstream = {} if components.upstream is None else components.upstream.stats()
     groups: dict[str, dict[str, object]] = {
         "agent": {
             "check_monitors": checks.count(ScriptProbe),
             "check_ttls": checks.count(Ttl),
             "checks": len(checks),
             **checks.counters,
-            "services": len(parts.local.running.services),
+            "services": len(components.local.running.services),
         },
-        "build": {"prerelease": "", "revision": revision(), "version": parts.version},
+        "build": {"prerelease": "", "revision": revision(), "version": components.version},
         "catalog": {
             **counters["catalog"],
-            "agrees": "unknown" if (agrees := parts.consistency.agrees) is None else agrees,
-            "lag_ms": round(parts.consistency.lag_s * 1000),
+            "agrees": "unknown" if (agrees := components.consistency.agrees) is None else agrees,
+            "lag_ms": round(components.consistency.lag_s * 1000),
             "index": view.index,
             "nodes": len(view.nodes()),
-            "ready": parts.readiness.is_ready,
+            "ready": components.readiness.is_ready,
         },
-        "config": {**parts.reloading.stats()},
+        "config": {**components.reloading.stats()},
         "consul": {
-            "acl": "disabled" if parts.judge is None else "enabled",
-            "known_datacenters": len(parts.wan.datacenters()),
+            "acl": "disabled" if components.acl_resolver is None else "enabled",
+            "known_datacenters": len(components.wan.datacenters()),
             "leader": is_leader,
             "leader_addr": leader,
-            "server": parts.config.server,
+            "server": components.config.server,
         },
         "dns": {**counters["dns"]},
         "gossip": {**counters["gossip"]},
         **{name: {**group} for name, group in upstream.items()},
-        **({"raft": {**raft}} if (raft := parts.store.stats()) else {}),
-        "rpc": {**counters["rpc"], **_rpc_connection_stats(parts)},
+        **({"raft": {**raft}} if (raft := components.store.stats()) else {}),
+        "rpc": {**counters["rpc"], **_rpc_connection_stats(components)},
         "runtime": {
             "arch": _ARCHITECTURES.get(platform.machine(), platform.machine()),
             "cpu_count": os.cpu_count() or 1,
@@ -205,13 +217,13 @@ def stats(parts: AgentComponents) -> Groups:
             "version": f"python{platform.python_version()}",
         },
         "serf_lan": {
-            **parts.lan.pool.gossip.stats(),
-            "encrypted": parts.lan.pool.keys is not None,
+            **components.lan.pool.gossip.stats(),
+            "encrypted": components.lan.pool.keys is not None,
             **_counts(table),
         },
     }
-    if wan_stats := parts.wan.stats():
-        groups["serf_wan"] = {**wan_stats, **_counts(parts.wan.members())}
+    if wan_stats := components.wan.stats():
+        groups["serf_wan"] = {**wan_stats, **_counts(components.wan.members())}
     return {
         name: {key: _text(value) for key, value in sorted(group.items())}
         for name, group in groups.items()
@@ -226,9 +238,9 @@ def _counts(table: Sequence[Member]) -> dict[str, int]:
     }
 
 
-def _rpc_connection_stats(parts: AgentComponents) -> dict[str, object]:
+def _rpc_connection_stats(components: AgentComponents) -> dict[str, object]:
     """Return inbound RPC connection counts, including plaintext ones, to track a TLS rollout."""
-    callers, expires = parts.calls.callers(), parts.calls.certificate_expires_utc
+    callers, expires = components.calls.callers(), components.calls.certificate_expires_utc
     hosts = Counter(callers.plain_hosts).most_common(HOSTS_MAX)
     return {
         "connections": callers.connections,

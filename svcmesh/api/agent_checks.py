@@ -4,12 +4,12 @@ import asyncio
 from typing import NamedTuple
 
 from svcmesh.api.common import selectors
-from svcmesh.api.common.agent_permissions import demand_check, with_token
-from svcmesh.api.common.authorization import sight_of
+from svcmesh.api.common.agent_permissions import require_check_write, with_token
+from svcmesh.api.common.authorization import result_filter_of
 from svcmesh.api.common.endpoints import DcForwarding, Endpoints
 from svcmesh.api.common.parameters import all_of, row_filter
 from svcmesh.api.common.permissions import AGENT_READ, CATALOG
-from svcmesh.api.common.rows import own_check_json
+from svcmesh.api.common.rows import local_check_json
 from svcmesh.api.components import Call, Handler
 from svcmesh.catalog.records import CheckRecord, HealthStatus
 from svcmesh.errors import UnknownServiceError
@@ -33,20 +33,20 @@ class _Row(NamedTuple):
 
 
 def add_routes(endpoints: Endpoints) -> None:
-    endpoints.add("GET", "/v1/agent/checks", checks, CATALOG, DcForwarding.OURS)
-    endpoints.add("GET", "/v1/agent/check-results", check_results, AGENT_READ, DcForwarding.OURS)
-    endpoints.add("PUT", "/v1/agent/check/register", register, CATALOG, DcForwarding.OURS)
-    endpoints.add("PUT", "/v1/agent/check/deregister/", deregister, CATALOG, DcForwarding.OURS)
-    endpoints.add("PUT", "/v1/agent/check/update/", update, CATALOG, DcForwarding.OURS)
+    endpoints.add("GET", "/v1/agent/checks", checks, CATALOG, DcForwarding.LOCAL)
+    endpoints.add("GET", "/v1/agent/check-results", check_results, AGENT_READ, DcForwarding.LOCAL)
+    endpoints.add("PUT", "/v1/agent/check/register", register, CATALOG, DcForwarding.LOCAL)
+    endpoints.add("PUT", "/v1/agent/check/deregister/", deregister, CATALOG, DcForwarding.LOCAL)
+    endpoints.add("PUT", "/v1/agent/check/update/", update, CATALOG, DcForwarding.LOCAL)
     passing, warning, critical = map(_reporter, HealthStatus)
-    endpoints.add("PUT", "/v1/agent/check/pass/", passing, CATALOG, DcForwarding.OURS)
-    endpoints.add("PUT", "/v1/agent/check/warn/", warning, CATALOG, DcForwarding.OURS)
-    endpoints.add("PUT", "/v1/agent/check/fail/", critical, CATALOG, DcForwarding.OURS)
+    endpoints.add("PUT", "/v1/agent/check/pass/", passing, CATALOG, DcForwarding.LOCAL)
+    endpoints.add("PUT", "/v1/agent/check/warn/", warning, CATALOG, DcForwarding.LOCAL)
+    endpoints.add("PUT", "/v1/agent/check/fail/", critical, CATALOG, DcForwarding.LOCAL)
 
 
 async def checks(call: Call) -> Response:
     """Return this agent's health checks, keyed by check ID."""
-    acl_filter = sight_of(call)
+    acl_filter = result_filter_of(call)
 
     def is_readable(row: _Row) -> bool:
         of_service = row.record.service_name
@@ -59,14 +59,14 @@ async def checks(call: Call) -> Response:
     keep = all_of(
         None if acl_filter.instances is None else is_readable, row_filter(call, selectors.CHECK)
     )
-    running, node = call.parts.local.running, _Node(call.parts.config.node_name)
+    running, node = call.components.local.running, _Node(call.components.config.node_name)
     records = await collect(map(running.find_check, sorted(running.table)))
     rows = [_Row(node, record) for record in records if record is not None]
     return await json_response(
         call,
         Rows(
             rows,
-            lambda row: own_check_json(row.node.name, row.record),
+            lambda row: local_check_json(row.node.name, row.record),
             keep=keep,
             key=lambda row: row.record.id,
         ),
@@ -78,7 +78,7 @@ async def check_results(call: Call) -> Response:
 
     A check's status can predate the agent's start, and lags behind its probes if it has thresholds.
     """
-    table = call.parts.local.running.table
+    table = call.components.local.running.table
     states = await collect(table[check_id] for check_id in [*table] if check_id in table)
     probed = (state for state in states if state.definition.probe is not None)
     return await json_response(call, {state.definition.id: state.last_result for state in probed})
@@ -96,16 +96,16 @@ async def register(call: Call) -> Response:
 
 async def _register(call: Call, body: object) -> None:
     definition = with_token(call, parse_check_definition(body, where="", strict=True))
-    demand_check(call, definition.id, definition)
-    await call.parts.local.register_check(definition)
+    require_check_write(call, definition.id, definition)
+    await call.components.local.register_check(definition)
 
 
 async def deregister(call: Call) -> Response:
     """Deregister a health check. As in Consul, a missing check is not an error."""
     if not call.rest:
         raise ApiError(500, "CheckID missing")
-    demand_check(call, call.rest)
-    await asyncio.shield(call.parts.local.deregister_check(call.rest))
+    require_check_write(call, call.rest)
+    await asyncio.shield(call.components.local.deregister_check(call.rest))
     return empty_response()
 
 
@@ -118,8 +118,8 @@ async def update(call: Call) -> Response:
         status = HealthStatus(given)
     except ValueError:
         raise ApiError(400, f"Invalid check status: '{given}'") from None
-    demand_check(call, call.rest)
-    await asyncio.shield(call.parts.local.report(call.rest, status, output))
+    require_check_write(call, call.rest)
+    await asyncio.shield(call.components.local.report(call.rest, status, output))
     return empty_response()
 
 
@@ -127,8 +127,8 @@ def _reporter(status: HealthStatus) -> Handler:
     async def report(call: Call) -> Response:
         """Set a TTL check's status, with `?note=` as its output."""
         note = call.param("note") or ""
-        demand_check(call, call.rest)
-        await asyncio.shield(call.parts.local.report(call.rest, status, note))
+        require_check_write(call, call.rest)
+        await asyncio.shield(call.components.local.report(call.rest, status, note))
         return empty_response()
 
     return report

@@ -8,10 +8,10 @@ from collections.abc import Iterator
 from typing import Final
 
 from svcmesh.acl.authorizer import AccessLevel, Resource
-from svcmesh.api.common.authorization import demand
+from svcmesh.api.common.authorization import require
 from svcmesh.api.common.endpoints import DcForwarding, Endpoints
 from svcmesh.api.common.permissions import CATALOG, SERVICE_READ
-from svcmesh.api.common.rows import Json, definition_json, own_check_json
+from svcmesh.api.common.rows import Json, definition_json, local_check_json
 from svcmesh.api.components import AgentComponents, Call
 from svcmesh.catalog.records import NODE_MAINTENANCE, CheckRecord, HealthStatus
 from svcmesh.net.http.encoding import BASE_HEADERS
@@ -35,22 +35,24 @@ _BEST_TO_WORST: Final = list(_CODES)
 
 
 def add_routes(endpoints: Endpoints) -> None:
-    endpoints.add("GET", "/v1/agent/health/service/id/", by_id, CATALOG, DcForwarding.OURS)
-    endpoints.add("GET", "/v1/agent/health/service/name/", by_name, SERVICE_READ, DcForwarding.OURS)
+    endpoints.add("GET", "/v1/agent/health/service/id/", by_id, CATALOG, DcForwarding.LOCAL)
+    endpoints.add(
+        "GET", "/v1/agent/health/service/name/", by_name, SERVICE_READ, DcForwarding.LOCAL
+    )
 
 
 async def by_id(call: Call) -> Response:
     """Return the aggregated health of the local service instance whose ID is in the path."""
     if not call.rest:
         raise ApiError(500, "Bad request: Missing serviceID")
-    definition = call.parts.local.running.services.get(call.rest)
+    definition = call.components.local.running.services.get(call.rest)
     if definition is None:
         reason = f"ServiceId {call.rest} not found"
         nothing = {"AggregatedStatus": "critical", "Service": None, "Checks": None}
         # As in Consul, the error for an unknown ID is JSON-encoded even in text format.
         return await _json(call, reason if _wants_text(call) else nothing, 404, reason)
-    demand(call, Resource.SERVICE, AccessLevel.READ, definition.name)
-    status, value = _health(call.parts, definition)
+    require(call, Resource.SERVICE, AccessLevel.READ, definition.name)
+    status, value = _health(call.components, definition)
     return await _respond(call, value, _CODES[status], status)
 
 
@@ -59,8 +61,8 @@ async def by_name(call: Call) -> Response:
     if not call.rest:
         raise ApiError(500, "Bad request: Missing service Name")
     found = [
-        _health(call.parts, definition)
-        for definition in call.parts.local.running.services.values()
+        _health(call.components, definition)
+        for definition in call.components.local.running.services.values()
         if definition.name == call.rest
     ]
     if not found:
@@ -69,8 +71,8 @@ async def by_name(call: Call) -> Response:
     return await _respond(call, [value for _, value in found], _CODES[worst], worst)
 
 
-def _health(parts: AgentComponents, definition: ServiceDefinition) -> tuple[str, Json]:
-    checks = list(_checks(parts, definition.id))
+def _health(components: AgentComponents, definition: ServiceDefinition) -> tuple[str, Json]:
+    checks = list(_checks(components, definition.id))
     ids = {check.id for check in checks}
     if NODE_MAINTENANCE in ids or maintenance_id(definition.id) in ids:
         status = MAINTENANCE
@@ -80,20 +82,20 @@ def _health(parts: AgentComponents, definition: ServiceDefinition) -> tuple[str,
     return status, {
         "AggregatedStatus": status,
         "Service": definition_json(definition),
-        "Checks": [_check_json(parts, check) for check in checks],
+        "Checks": [_check_json(components, check) for check in checks],
     }
 
 
-def _checks(parts: AgentComponents, service_id: str) -> Iterator[CheckRecord]:
+def _checks(components: AgentComponents, service_id: str) -> Iterator[CheckRecord]:
     for owner in (service_id, ""):
-        for check_id in parts.local.running.check_ids(owner):
-            yield parts.local.running.check_record(check_id)
+        for check_id in components.local.running.check_ids(owner):
+            yield components.local.running.check_record(check_id)
 
 
-def _check_json(parts: AgentComponents, check: CheckRecord) -> Json:
+def _check_json(components: AgentComponents, check: CheckRecord) -> Json:
     """Render a check as Consul does for this endpoint, with a blank type and definition."""
     return {
-        **own_check_json(parts.config.node_name, check),
+        **local_check_json(components.config.node_name, check),
         "ServiceTags": check.service_tags or None,
         "Type": "",
         "Definition": NO_DEFINITION,

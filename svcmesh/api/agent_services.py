@@ -9,12 +9,12 @@ from typing import Final
 
 from svcmesh.acl.authorizer import AccessLevel, Resource
 from svcmesh.api.common import selectors
-from svcmesh.api.common.agent_permissions import demand_service, with_token
-from svcmesh.api.common.authorization import demand, judge_again, sight_of
+from svcmesh.api.common.agent_permissions import require_service_write, with_token
+from svcmesh.api.common.authorization import reauthorize, require, result_filter_of
 from svcmesh.api.common.blocking import ReadService
 from svcmesh.api.common.endpoints import DcForwarding, Endpoints
-from svcmesh.api.common.parameters import all_of, begins_maintenance, row_filter, wait_options
-from svcmesh.api.common.permissions import CATALOG, own_node, takes
+from svcmesh.api.common.parameters import all_of, enables_maintenance, row_filter, wait_options
+from svcmesh.api.common.permissions import CATALOG, local_node_name, requires
 from svcmesh.api.common.rows import definition_json
 from svcmesh.api.components import Call
 from svcmesh.catalog.view.topics import node_topic
@@ -22,7 +22,7 @@ from svcmesh.errors import UnknownServiceError
 from svcmesh.net.http.bodies import read_json
 from svcmesh.net.http.encoding import json_bytes
 from svcmesh.net.http.lists import Rows, RowTest
-from svcmesh.net.http.messages import Answer, ApiError, Response
+from svcmesh.net.http.messages import ApiError, HandlerResult, Response
 from svcmesh.net.http.responses import empty_response, json_response
 from svcmesh.services.definitions.services import (
     ServiceDefinition,
@@ -34,19 +34,19 @@ HASH_BYTES: Final = 8
 
 
 def add_routes(endpoints: Endpoints) -> None:
-    own_node_write = takes(Resource.NODE, AccessLevel.WRITE, own_node)
+    own_node_write = requires(Resource.NODE, AccessLevel.WRITE, local_node_name)
 
-    endpoints.add("GET", "/v1/agent/services", ServiceList().answer, CATALOG, DcForwarding.OURS)
+    endpoints.add("GET", "/v1/agent/services", ServiceList().answer, CATALOG, DcForwarding.LOCAL)
     endpoints.add(
-        "GET", "/v1/agent/service/", partial(service, endpoints.reads), CATALOG, DcForwarding.OURS
+        "GET", "/v1/agent/service/", partial(service, endpoints.reads), CATALOG, DcForwarding.LOCAL
     )
-    endpoints.add("PUT", "/v1/agent/service/register", register, CATALOG, DcForwarding.OURS)
-    endpoints.add("PUT", "/v1/agent/service/deregister/", deregister, CATALOG, DcForwarding.OURS)
+    endpoints.add("PUT", "/v1/agent/service/register", register, CATALOG, DcForwarding.LOCAL)
+    endpoints.add("PUT", "/v1/agent/service/deregister/", deregister, CATALOG, DcForwarding.LOCAL)
     endpoints.add(
-        "PUT", "/v1/agent/service/maintenance/", service_maintenance, CATALOG, DcForwarding.OURS
+        "PUT", "/v1/agent/service/maintenance/", service_maintenance, CATALOG, DcForwarding.LOCAL
     )
     endpoints.add(
-        "PUT", "/v1/agent/maintenance", node_maintenance, own_node_write, DcForwarding.OURS
+        "PUT", "/v1/agent/maintenance", node_maintenance, own_node_write, DcForwarding.LOCAL
     )
 
 
@@ -57,19 +57,19 @@ class ServiceList:
         self._definitions: list[ServiceDefinition] = []
         self._answers: dict[tuple[bool, bool], Response] = {}
 
-    def answer(self, call: Call) -> Answer | Awaitable[Answer]:
+    def answer(self, call: Call) -> HandlerResult | Awaitable[HandlerResult]:
         """Return this agent's services, keyed by service ID."""
         keep = all_of(
-            sight_of(call).named(Resource.SERVICE, lambda definition: definition.name),
+            result_filter_of(call).named(Resource.SERVICE, lambda definition: definition.name),
             row_filter(call, selectors.AGENT_SERVICE),
         )
-        services = call.parts.local.running.services
+        services = call.components.local.running.services
         if keep is not None:
             return json_response(call, _by_id(services, keep))
         definitions = list(services.values())
         if definitions != self._definitions:
             self._definitions, self._answers = definitions, {}
-        key = ("pretty" in call.params, call.request.takes_gzip)
+        key = ("pretty" in call.params, call.request.accepts_gzip)
         answers = self._answers
         if key in answers:
             return answers[key]
@@ -94,13 +94,13 @@ def _by_id(services: Mapping[str, ServiceDefinition], keep: RowTest | None = Non
 async def service(reads: ReadService, call: Call) -> Response:
     """Return a local service. With `?hash=`, block until its content hash differs."""
     _, wait_s = wait_options(call)
-    parts = call.parts
+    components = call.components
     value, content_hash = _definition(call)
     if known_hash := call.param("hash"):
         deadline_at = asyncio.get_running_loop().time() + wait_s
-        topics = (node_topic(parts.config.node_name),)
+        topics = (node_topic(components.config.node_name),)
         while content_hash == known_hash and await reads.waiting.next_change(topics, deadline_at):
-            await judge_again(call)
+            await reauthorize(call)
             value, content_hash = _definition(call)
     return await json_response(
         call, {**value, "ContentHash": content_hash}, {"X-Consul-ContentHash": content_hash}
@@ -108,10 +108,10 @@ async def service(reads: ReadService, call: Call) -> Response:
 
 
 def _definition(call: Call) -> tuple[dict[str, object], str]:
-    definition = call.parts.local.running.services.get(call.rest)
+    definition = call.components.local.running.services.get(call.rest)
     if definition is None:
         raise ApiError(404, f"unknown service ID: {call.rest}")
-    demand(call, Resource.SERVICE, AccessLevel.READ, definition.name)
+    require(call, Resource.SERVICE, AccessLevel.READ, definition.name)
     value = definition_json(definition)
     return value, hashlib.blake2b(json_bytes(value), digest_size=HASH_BYTES).hexdigest()
 
@@ -130,19 +130,19 @@ async def register(call: Call) -> Response:
 
 async def _register(call: Call, body: object, *, replaces_checks: bool) -> None:
     definition = with_token(call, parse_service_definition(body, where="", strict=True))
-    demand_service(call, definition.id, definition)
+    require_service_write(call, definition.id, definition)
     if (sidecar := sidecar_of(definition, port=1)) is not None:
-        demand_service(call, sidecar.id, sidecar)
-    await call.parts.local.register_service(definition, replaces_checks=replaces_checks)
+        require_service_write(call, sidecar.id, sidecar)
+    await call.components.local.register_service(definition, replaces_checks=replaces_checks)
 
 
 async def deregister(call: Call) -> Response:
     """Deregister a service and its checks. As in Consul, a missing service is not an error."""
     if not call.rest:
         raise ApiError(500, "ServiceID missing")
-    demand_service(call, call.rest)
+    require_service_write(call, call.rest)
     with suppress(UnknownServiceError):
-        await asyncio.shield(call.parts.local.deregister_service(call.rest))
+        await asyncio.shield(call.components.local.deregister_service(call.rest))
     return empty_response()
 
 
@@ -152,9 +152,9 @@ async def service_maintenance(call: Call) -> Response:
     if not service_id:
         raise ApiError(400, "Missing service ID")
     reason = _maintenance_reason(call)
-    demand_service(call, service_id)
+    require_service_write(call, service_id)
     try:
-        await asyncio.shield(call.parts.local.set_maintenance(service_id, reason))
+        await asyncio.shield(call.components.local.set_maintenance(service_id, reason))
     except UnknownServiceError:
         raise ApiError(404, f'No service registered with ID "{service_id}"') from None
     return empty_response()
@@ -162,10 +162,10 @@ async def service_maintenance(call: Call) -> Response:
 
 async def node_maintenance(call: Call) -> Response:
     """Enable or disable maintenance mode for this node, which affects all its services."""
-    await asyncio.shield(call.parts.local.set_maintenance("", _maintenance_reason(call)))
+    await asyncio.shield(call.components.local.set_maintenance("", _maintenance_reason(call)))
     return empty_response()
 
 
 def _maintenance_reason(call: Call) -> str | None:
     """Return the reason (possibly empty) when enabling maintenance, or None when disabling."""
-    return (call.param("reason") or "") if begins_maintenance(call) else None
+    return (call.param("reason") or "") if enables_maintenance(call) else None

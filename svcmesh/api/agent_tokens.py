@@ -5,9 +5,9 @@ from typing import Final
 from svcmesh.acl.agent_tokens import TokenKind
 from svcmesh.acl.authorizer import AccessLevel, Resource
 from svcmesh.acl.denials import strict
-from svcmesh.api.common.authorization import Permission, denied, rights_of
+from svcmesh.api.common.authorization import Permission, authorizer_of, denied
 from svcmesh.api.common.endpoints import DcForwarding, Endpoints
-from svcmesh.api.common.permissions import own_node
+from svcmesh.api.common.permissions import local_node_name
 from svcmesh.api.components import Call
 from svcmesh.net.http.bodies import read_fields
 from svcmesh.net.http.messages import ApiError, Response
@@ -25,18 +25,20 @@ _KINDS: Final = {
 
 
 def add_routes(endpoints: Endpoints) -> None:
-    endpoints.add("PUT", "/v1/agent/token/", put, Permission(_check), DcForwarding.OURS)
+    endpoints.add("PUT", "/v1/agent/token/", put, Permission(_check), DcForwarding.LOCAL)
 
 
 def _check(call: Call) -> None:
     """Require `agent:write` even if ACLs are not enforced, since the token grants access later."""
-    if not strict(rights_of(call)).allows(Resource.AGENT, AccessLevel.WRITE, own_node(call)):
-        raise denied(call, Resource.AGENT, AccessLevel.WRITE, own_node(call))
+    if not strict(authorizer_of(call)).allows(
+        Resource.AGENT, AccessLevel.WRITE, local_node_name(call)
+    ):
+        raise denied(call, Resource.AGENT, AccessLevel.WRITE, local_node_name(call))
 
 
 async def put(call: Call) -> Response:
     """Set one of the agent's ACL tokens. An empty value clears it."""
-    resolver = call.parts.judge
+    resolver = call.components.acl_resolver
     if resolver is None:
         raise ApiError(401, "ACL support disabled")
     kind = _KINDS.get(call.rest)
@@ -45,5 +47,5 @@ async def put(call: Call) -> Response:
     fields = await read_fields(call.request)
     secret = fields.string("Token")
     fields.finish()
-    await resolver.put_own(kind, secret)
+    await resolver.set_agent_token(kind, secret)
     return empty_response()

@@ -11,11 +11,11 @@ from dnsserver.names import CONNECT
 from svcmesh.acl import catalog_permissions
 from svcmesh.acl.authorizer import Resource
 from svcmesh.api.common import selectors
-from svcmesh.api.common.authorization import demand_all, rights_of, sight_of
+from svcmesh.api.common.authorization import authorizer_of, require_all, result_filter_of
 from svcmesh.api.common.blocking import CACHED, Read
 from svcmesh.api.common.endpoints import DcForwarding, Endpoints
 from svcmesh.api.common.external import publish, withdraw
-from svcmesh.api.common.forwarding import elsewhere, forward_write
+from svcmesh.api.common.forwarding import forward_write, remote_datacenter
 from svcmesh.api.common.instances import instances
 from svcmesh.api.common.parameters import all_of, near, node_meta, row_filter
 from svcmesh.api.common.permissions import (
@@ -26,7 +26,7 @@ from svcmesh.api.common.permissions import (
     SERVICE_READ,
     list_of,
 )
-from svcmesh.api.common.readiness import whole_catalog
+from svcmesh.api.common.readiness import wait_for_catalog_sync
 from svcmesh.api.common.rows import (
     catalog_service_json,
     has_shown_node,
@@ -43,7 +43,7 @@ from svcmesh.cluster.wan.summaries.listing import GlobalService
 from svcmesh.cluster.wan.topology import all_places
 from svcmesh.net.http.bodies import read_json
 from svcmesh.net.http.lists import IncrementalJson, Rows, RowTest
-from svcmesh.net.http.messages import Answer, ApiError, Response
+from svcmesh.net.http.messages import ApiError, HandlerResult, Response
 from svcmesh.net.http.responses import json_response
 from svcmesh.services.definitions.external import (
     Deregistration,
@@ -56,7 +56,7 @@ from svcmesh.services.external import plan_deregistration, plan_registration, re
 def add_routes(endpoints: Endpoints) -> None:
     reads, some_service = endpoints.reads, list_of(Resource.SERVICE)
 
-    def all_services(call: Call) -> Answer | Awaitable[Answer]:
+    def all_services(call: Call) -> HandlerResult | Awaitable[HandlerResult]:
         return global_services(call) if "global" in call.params else reads.answer(call, services)
 
     endpoints.add_read("/v1/catalog/nodes", nodes, list_of(Resource.NODE))
@@ -67,21 +67,23 @@ def add_routes(endpoints: Endpoints) -> None:
     endpoints.add_read(gateway, gateway_services, SERVICE_READ, "gateway name")
     endpoints.add_read("/v1/catalog/node/", node, ONE_NODE, "node name")
     endpoints.add_read("/v1/catalog/node-services/", node_services, ONE_NODE, "node name")
-    endpoints.add("GET", "/v1/catalog/datacenters", datacenters, OPEN, DcForwarding.OURS)
+    endpoints.add("GET", "/v1/catalog/datacenters", datacenters, OPEN, DcForwarding.LOCAL)
     endpoints.add("PUT", "/v1/catalog/register", register, CATALOG, DcForwarding.IN_BODY)
     endpoints.add("PUT", "/v1/catalog/deregister", deregister, CATALOG, DcForwarding.IN_BODY)
 
 
 def nodes(call: Call) -> Read:
     """List the nodes in the catalog."""
-    keep = all_of(is_shown, sight_of(call).nodes, node_meta(call), row_filter(call, selectors.NODE))
-    distance, view = near(call, attrgetter("name")), call.parts.view
+    keep = all_of(
+        is_shown, result_filter_of(call).nodes, node_meta(call), row_filter(call, selectors.NODE)
+    )
+    distance, view = near(call, attrgetter("name")), call.components.view
     return Read((NODES,), lambda: Rows(view.nodes(), node_json, keep=keep, distance=distance))
 
 
 def services(call: Call) -> Read:
     """List service names with their tags."""
-    has_meta, view, acl_filter = node_meta(call), call.parts.view, sight_of(call)
+    has_meta, view, acl_filter = node_meta(call), call.components.view, result_filter_of(call)
     matches = row_filter(call, selectors.CATALOG_SERVICE)
     if has_meta is None and matches is None:
         return Read((SERVICES,), lambda: acl_filter.by_service(view.service_tags()))
@@ -133,7 +135,7 @@ def node_services(call: Call) -> Read:
 
 
 def _node(call: Call, *, as_list: bool) -> Read:
-    name, view, acl_filter = call.rest, call.parts.view, sight_of(call)
+    name, view, acl_filter = call.rest, call.components.view, result_filter_of(call)
     keep = all_of(acl_filter.instances, row_filter(call, selectors.NODE_SERVICE))
     by_name = view.node(name)
     by_id = view.node_by_id(name.lower()) if by_name is None else None
@@ -145,7 +147,7 @@ def _node(call: Call, *, as_list: bool) -> Read:
         return Rows(
             [row for _, row in sorted(found.services.items())],
             node_service_json,
-            is_of_row=True,
+            is_cacheable=True,
             keep=all_of(has_shown_node, keep),
             key=None if as_list else lambda row: row.record.id,
             head={"Node": node_json(found)},
@@ -153,17 +155,19 @@ def _node(call: Call, *, as_list: bool) -> Read:
         )
 
     # Do not cache lookups by ID prefix: no topic signals another node with the same prefix.
-    return Read((node_topic(by_id.name if by_id else name),), build, is_kept=by_name is not None)
+    return Read(
+        (node_topic(by_id.name if by_id else name),), build, is_cacheable=by_name is not None
+    )
 
 
 async def datacenters(call: Call) -> Response:
     """List the known datacenters: the local one first, then the others by round-trip time."""
     # Until the catalog is in sync, a client agent knows no server to query.
-    await whole_catalog(call)
+    await wait_for_catalog_sync(call)
     headers = CACHED if "cached" in call.params else None
-    upstream = call.parts.upstream
+    upstream = call.components.upstream
     found = await all_places(
-        call.parts.wan.places, () if upstream is None else upstream.datacenters
+        call.components.wan.places, () if upstream is None else upstream.datacenters
     )
     return await json_response(call, [place.name for place in found], headers)
 
@@ -171,39 +175,42 @@ async def datacenters(call: Call) -> Response:
 async def register(call: Call) -> Response:
     """Register or update an external node, with an optional service and checks."""
     body = await read_json(call.request)
-    view = call.parts.view
+    view = call.components.view
     registration = parse_registration(body)
-    if (datacenter := elsewhere(call, registration.datacenter)) is not None:
+    if (datacenter := remote_datacenter(call, registration.datacenter)) is not None:
         return await forward_write(call, datacenter)
-    await whole_catalog(call)
-    demand_all(call, catalog_permissions.of_registration(registration, view))
+    await wait_for_catalog_sync(call)
+    require_all(call, catalog_permissions.registration_permissions(registration, view))
     bodies = plan_registration(registration, view)
     with view.one_step():
-        for former in renamed_nodes(registration, view):
-            keys = plan_deregistration(Deregistration(former), view)
-            withdraw(call.parts.catalog, former, keys)
-        publish(call.parts.catalog, registration.node, bodies)
-    await asyncio.shield(call.parts.catalog.saved())
+        for renamed_node in renamed_nodes(registration, view):
+            keys = plan_deregistration(Deregistration(renamed_node), view)
+            withdraw(call.components.catalog, renamed_node, keys)
+        publish(call.components.catalog, registration.node, bodies)
+    await asyncio.shield(call.components.catalog.saved())
     return await json_response(call, True)
 
 
 async def deregister(call: Call) -> Response:
     """Deregister an external node or its service or check, or the node of a failed agent."""
     body = await read_json(call.request)
-    view = call.parts.view
+    view = call.components.view
     deregistration = parse_deregistration(body)
-    if (datacenter := elsewhere(call, deregistration.datacenter)) is not None:
+    if (datacenter := remote_datacenter(call, deregistration.datacenter)) is not None:
         return await forward_write(call, datacenter)
-    await whole_catalog(call)
-    demand_all(call, [catalog_permissions.of_deregistration(deregistration, rights_of(call), view)])
+    await wait_for_catalog_sync(call)
+    require_all(
+        call,
+        [catalog_permissions.deregistration_permission(deregistration, authorizer_of(call), view)],
+    )
     if (failed := _failed_agent(deregistration, view)) is not None:
         # A failed agent cannot deregister itself. As in Consul, it reappears if it comes back.
-        call.parts.lan.pool.force_leave(failed.name, prune=True)
+        call.components.lan.pool.force_leave(failed.name, prune=True)
         return await json_response(call, True)
     with view.one_step():
         keys = plan_deregistration(deregistration, view)
-        withdraw(call.parts.catalog, deregistration.node, keys)
-    await asyncio.shield(call.parts.catalog.saved())
+        withdraw(call.components.catalog, deregistration.node, keys)
+    await asyncio.shield(call.components.catalog.saved())
     return await json_response(call, True)
 
 
@@ -222,11 +229,11 @@ async def global_services(call: Call) -> Response:
     The data comes from summaries that datacenters gossip, so no remote datacenter is queried. A
     client agent fetches it from a local server.
     """
-    await whole_catalog(call)
-    found = await call.parts.wan.services()
+    await wait_for_catalog_sync(call)
+    found = await call.components.wan.services()
     if found is None:
         raise ApiError(500, "No known Consul servers")
-    keep = sight_of(call).named(Resource.SERVICE, lambda service: service.name)
+    keep = result_filter_of(call).named(Resource.SERVICE, lambda service: service.name)
     return await json_response(call, Rows(found, _service_json, keep=keep))
 
 

@@ -24,7 +24,7 @@ from svcmesh.config.reloading import Reload
 from svcmesh.diagnostics.consistency import CatalogConsistency
 from svcmesh.mesh.mesh import Mesh
 from svcmesh.net.http import routing
-from svcmesh.net.tls.contexts import CallInsight
+from svcmesh.net.tls.contexts import RpcStatus
 from svcmesh.queries.prepared import PreparedQueries
 from svcmesh.services.local import LocalState
 from svcmesh.store.store import ConsistentStore
@@ -51,7 +51,7 @@ class Reloads(Protocol):
         """Return reload counts and settings awaiting a restart, for `svcmesh info`."""
 
 
-class CopyStatus(Struct):
+class AclReplicationStatus(Struct):
     """The leader's progress in replicating ACLs from the primary datacenter."""
 
     index: int = 0
@@ -84,9 +84,9 @@ class AgentComponents(Protocol):
     logs: LogStreams
     changes: ChangeLog
     consistency: CatalogConsistency
-    errands: Delivery
+    remote_commands: Delivery
     """Sends maintenance and deregistration commands to the agent that owns a node."""
-    calls: CallInsight
+    calls: RpcStatus
     metrics: Metrics
     mesh: Mesh
     """The service mesh: leaf certificates and intentions."""
@@ -106,14 +106,14 @@ class AgentComponents(Protocol):
     def findings(self) -> "Findings": ...
 
     @property
-    def insight(self) -> "Doctor": ...
+    def doctor(self) -> "Doctor": ...
 
     denied: DenialReports | None
     """The agents' reports of ACL denials. None if ACLs are disabled."""
 
-    copied_access: CopyStatus | None
+    acl_replication: AclReplicationStatus | None
     """ACL replication status, on a server in a secondary datacenter."""
-    judge: AclResolver | None
+    acl_resolver: AclResolver | None
     """Resolves ACL tokens to permissions. None if ACLs are disabled."""
 
     @property

@@ -5,27 +5,27 @@ from collections.abc import Callable
 
 from msgspec.structs import replace
 
-from svcmesh.api.common.authorization import sight_of
+from svcmesh.api.common.authorization import result_filter_of
 from svcmesh.api.common.endpoints import DcForwarding, Endpoints
-from svcmesh.api.common.hash_blocking import INDEX, index_of, waiting
+from svcmesh.api.common.hash_blocking import INDEX, index_of, with_hash_blocking
 from svcmesh.api.common.permissions import AGENT_READ
 from svcmesh.api.components import Call
 from svcmesh.catalog.replica.peer_consistency import Version
 from svcmesh.diagnostics.consistency import NamedDifference, PeerReport, Report
-from svcmesh.lib.golang.formats import instant_string
+from svcmesh.lib.golang.formats import format_rfc3339
 from svcmesh.net.http.messages import Response
 from svcmesh.net.http.responses import json_response
 
 
 def add_routes(endpoints: Endpoints) -> None:
-    handler = waiting(endpoints.reads, consistency)
-    endpoints.add("GET", "/v1/agent/consistency", handler, AGENT_READ, DcForwarding.OURS)
+    handler = with_hash_blocking(endpoints.reads, consistency)
+    endpoints.add("GET", "/v1/agent/consistency", handler, AGENT_READ, DcForwarding.LOCAL)
 
 
 async def consistency(call: Call) -> Response:
     """Report the latest catalog comparison with each peer, omitting nodes that ACLs hide."""
-    acl_filter = sight_of(call)
-    report = call.parts.consistency.report()
+    acl_filter = result_filter_of(call)
+    report = call.components.consistency.report()
     peers = [
         replace(
             peer, differences=tuple(diff for diff in peer.differences if acl_filter.node(diff.node))
@@ -34,7 +34,7 @@ async def consistency(call: Call) -> Response:
         if acl_filter.node(peer.name)
     ]
     report = replace(report, peers=tuple(peers))
-    node = call.parts.config.node_name
+    node = call.components.config.node_name
     # Leave comparison times out of the index, so that they do not wake blocking queries.
     summary = [
         (peer.name, peer.agrees, [diff.node for diff in peer.differences]) for peer in report.peers
@@ -48,7 +48,7 @@ def report_json(report: Report, *, node: str, now_utc: float) -> dict[str, objec
     """Render a consistency report as JSON, converting ages to timestamps using `now_utc`."""
 
     def timestamp(ago_s: float) -> str:
-        return instant_string(now_utc - ago_s)
+        return format_rfc3339(now_utc - ago_s)
 
     return {
         "Node": node,
@@ -73,14 +73,14 @@ def _peer_json(peer: PeerReport, timestamp: Callable[[float], str]) -> dict[str,
     }
 
 
-def _difference_json(one: NamedDifference, timestamp: Callable[[float], str]) -> dict[str, object]:
+def _difference_json(diff: NamedDifference, timestamp: Callable[[float], str]) -> dict[str, object]:
     return {
-        "Node": one.node,
-        "External": one.is_external,
-        "Ours": _version_json(one.ours),
-        "Theirs": _version_json(one.theirs),
-        "WeLack": one.we_lack,
-        "Since": timestamp(one.age_s),
+        "Node": diff.node,
+        "External": diff.is_external,
+        "Ours": _version_json(diff.local),
+        "Theirs": _version_json(diff.remote),
+        "WeLack": diff.is_missing_locally,
+        "Since": timestamp(diff.age_s),
     }
 
 

@@ -5,13 +5,13 @@ from msgspec.structs import replace
 from gossip.serf import is_believable
 from gossip.wire.messages import Coordinate
 from svcmesh.acl.authorizer import AccessLevel, Resource
-from svcmesh.api.common.authorization import demand, sight_of
+from svcmesh.api.common.authorization import require, result_filter_of
 from svcmesh.api.common.blocking import Read
 from svcmesh.api.common.endpoints import DcForwarding, Endpoints
 from svcmesh.api.common.external import publish
-from svcmesh.api.common.forwarding import elsewhere, forward_write
+from svcmesh.api.common.forwarding import forward_write, remote_datacenter
 from svcmesh.api.common.permissions import CATALOG, NODE_READ, OPEN
-from svcmesh.api.common.readiness import whole_catalog
+from svcmesh.api.common.readiness import wait_for_catalog_sync
 from svcmesh.api.components import Call
 from svcmesh.catalog.view.topics import COORDINATES
 from svcmesh.lib.golang.json_fields import JsonFields
@@ -24,15 +24,15 @@ from svcmesh.net.http.responses import empty_response, json_response
 def add_routes(endpoints: Endpoints) -> None:
     endpoints.add_read("/v1/coordinate/nodes", nodes, CATALOG)
     endpoints.add_read("/v1/coordinate/node/", node, NODE_READ)
-    endpoints.add("GET", "/v1/coordinate/datacenters", datacenters, OPEN, DcForwarding.OURS)
+    endpoints.add("GET", "/v1/coordinate/datacenters", datacenters, OPEN, DcForwarding.LOCAL)
     endpoints.add("PUT", "/v1/coordinate/update", update, CATALOG, DcForwarding.IN_BODY)
 
 
 def nodes(call: Call) -> Read:
     """List all known node coordinates. The list is empty if `?segment=` is set."""
     _check_enabled(call)
-    coordinates, segment = call.parts.coordinates, call.param("segment")
-    keep = sight_of(call).named(Resource.NODE, lambda entry: entry[0])
+    coordinates, segment = call.components.coordinates, call.param("segment")
+    keep = result_filter_of(call).named(Resource.NODE, lambda entry: entry[0])
     return Read(
         (COORDINATES,),
         lambda: Rows(() if segment else coordinates.all(), _entry_json, keep=keep),
@@ -42,13 +42,13 @@ def nodes(call: Call) -> Read:
 def node(call: Call) -> Read:
     """Return one node's coordinate, or 404 if it is unknown or `?segment=` is set."""
     _check_enabled(call)
-    parts, name, segment = call.parts, call.rest, call.param("segment")
+    components, name, segment = call.components, call.rest, call.param("segment")
 
     def build() -> object:
-        coordinate = parts.coordinates.of(name)
+        coordinate = components.coordinates.of(name)
         if coordinate is None or segment:
             raise ApiError(404, "")
-        row = parts.view.node(name)
+        row = components.view.node(name)
         return [_entry_json((name if row is None else row.name, coordinate))]
 
     return Read((COORDINATES,), build)
@@ -57,7 +57,7 @@ def node(call: Call) -> Read:
 async def datacenters(call: Call) -> Response:
     """List the WAN coordinates of the servers in each datacenter."""
     _check_enabled(call)
-    found = await call.parts.wan.places()
+    found = await call.components.wan.places()
     return await json_response(
         call,
         [
@@ -82,33 +82,33 @@ async def update(call: Call) -> Response:
     fields.finish()
     if segment:
         raise ApiError(500, "Network segments are not supported")
-    if (remote := elsewhere(call, datacenter)) is not None:
+    if (remote := remote_datacenter(call, datacenter)) is not None:
         return await forward_write(call, remote)
-    await whole_catalog(call)
-    view = call.parts.view
+    await wait_for_catalog_sync(call)
+    view = call.components.view
     row = view.node(name)
-    demand(call, Resource.NODE, AccessLevel.WRITE, name if row is None else row.name)
+    require(call, Resource.NODE, AccessLevel.WRITE, name if row is None else row.name)
     if row is None:
         # As in Consul, an update for an unregistered node is ignored.
         return empty_response()
     if row.is_own:
         raise ApiError(500, f'node "{row.name}" has an agent, which sets its own coordinate')
     # Do not wait for the disk write, because the next measurement will arrive soon.
-    publish(call.parts.catalog, row.name, [replace(row.body, coordinate=coordinate)])
+    publish(call.components.catalog, row.name, [replace(row.body, coordinate=coordinate)])
     return empty_response()
 
 
 def _check_enabled(call: Call) -> None:
-    if call.parts.config.disable_coordinates:
+    if call.components.config.disable_coordinates:
         raise ApiError(401, "Coordinate support disabled")
 
 
-def coordinate_json(where: Coordinate) -> dict[str, object]:
+def coordinate_json(coordinate: Coordinate) -> dict[str, object]:
     return {
-        "Vec": list(where.vec),
-        "Error": where.error,
-        "Adjustment": where.adjustment,
-        "Height": where.height,
+        "Vec": list(coordinate.vec),
+        "Error": coordinate.error,
+        "Adjustment": coordinate.adjustment,
+        "Height": coordinate.height,
     }
 
 

@@ -6,11 +6,11 @@ from collections.abc import Sequence
 from functools import partial
 
 from svcmesh.acl.authorizer import AccessLevel, Authorizer, RequiredAccess, Resource
-from svcmesh.api.common.authorization import judge_again, sight_of
+from svcmesh.api.common.authorization import reauthorize, result_filter_of
 from svcmesh.api.common.blocking import ReadService
 from svcmesh.api.common.endpoints import DcForwarding, Endpoints
 from svcmesh.api.common.parameters import read_options
-from svcmesh.api.common.permissions import asks, in_path, takes
+from svcmesh.api.common.permissions import checked_by_handler, in_path, requires
 from svcmesh.api.components import Call
 from svcmesh.cluster.lan.events import UserEvent
 from svcmesh.net.http.lists import Rows
@@ -19,19 +19,21 @@ from svcmesh.net.http.responses import json_response
 
 
 def add_routes(endpoints: Endpoints) -> None:
-    write = takes(Resource.EVENT, AccessLevel.WRITE, in_path)
-    read = asks(Resource.EVENT, unseen=_missing_read_access)
+    write = requires(Resource.EVENT, AccessLevel.WRITE, in_path)
+    read = checked_by_handler(Resource.EVENT, hidden_target=_missing_read_access)
     endpoints.add("PUT", "/v1/event/fire/", fire, write, DcForwarding.ANY, argument="name")
-    endpoints.add("GET", "/v1/event/list", partial(list_, endpoints.reads), read, DcForwarding.OURS)
+    endpoints.add(
+        "GET", "/v1/event/list", partial(list_, endpoints.reads), read, DcForwarding.LOCAL
+    )
 
 
-def _missing_read_access(call: Call, rights: Authorizer) -> RequiredAccess | None:
+def _missing_read_access(call: Call, authorizer: Authorizer) -> RequiredAccess | None:
     """Return the missing permission if `?name=` is unreadable, so that the denial is recorded.
 
     Without a record, a watch on that event would block forever with no explanation.
     """
     name = call.param("name")
-    if not name or rights.allows(Resource.EVENT, AccessLevel.READ, name):
+    if not name or authorizer.allows(Resource.EVENT, AccessLevel.READ, name):
         return None
     return RequiredAccess(Resource.EVENT, AccessLevel.READ, name)
 
@@ -39,7 +41,7 @@ def _missing_read_access(call: Call, rights: Authorizer) -> RequiredAccess | Non
 async def fire(call: Call) -> Response:
     """Fire a user event to all nodes, or to those matching the node, service and tag filters."""
     payload = await call.request.read()
-    event = call.parts.events.fire(
+    event = call.components.events.fire(
         call.rest,
         payload,
         node_filter=call.param("node") or "",
@@ -53,7 +55,7 @@ async def fire(call: Call) -> Response:
 async def list_(reads: ReadService, call: Call) -> Response:
     """List recent user events, optionally by `?name=`. A blocking query awaits a new one."""
     options = read_options(call)
-    name, events = call.param("name") or "", call.parts.events
+    name, events = call.param("name") or "", call.components.events
     recent = events.recent(name)
     deadline_at = asyncio.get_running_loop().time() + options.wait_s
     # The index is a hash of the last event's ID, so compare it for equality, not order.
@@ -62,8 +64,8 @@ async def list_(reads: ReadService, call: Call) -> Response:
             break
         recent = events.recent(name)
     if options.index:
-        await judge_again(call)
-    keep = sight_of(call).named(Resource.EVENT, lambda event: event.name)
+        await reauthorize(call)
+    keep = result_filter_of(call).named(Resource.EVENT, lambda event: event.name)
     headers = {"X-Consul-Index": str(_index(recent))}
     return await json_response(call, Rows(recent, _event_json, keep=keep), headers)
 

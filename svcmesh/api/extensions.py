@@ -3,7 +3,7 @@
 from collections.abc import Awaitable, Callable, Collection, Iterable, Mapping
 from typing import TYPE_CHECKING, Protocol
 
-from svcmesh.net.http.messages import Answer, Handle, Request
+from svcmesh.net.http.messages import HandlerResult, Request, RequestHandler
 
 if TYPE_CHECKING:
     from svcmesh.store.forwarding.archive import SnapshotArchive
@@ -30,8 +30,8 @@ class Upstream(Protocol):
         path: str,
         params: Mapping[str, list[str]],
         secret: str,
-        handle_locally: Handle,
-    ) -> Awaitable[Answer] | None:
+        handle_locally: RequestHandler,
+    ) -> Awaitable[HandlerResult] | None:
         """Start forwarding `request`, or return None if this agent should handle it.
 
         `secret` is the request's ACL token. The upstream calls `handle_locally` if it stops being

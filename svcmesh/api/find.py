@@ -5,16 +5,16 @@ from typing import Final
 from msgspec import to_builtins
 
 from svcmesh.acl.authorizer import Resource
-from svcmesh.api.common.authorization import rights_of, sight_of
+from svcmesh.api.common.authorization import authorizer_of, result_filter_of
 from svcmesh.api.common.endpoints import DcForwarding, Endpoints
 from svcmesh.api.common.parameters import limit
-from svcmesh.api.common.permissions import asks
+from svcmesh.api.common.permissions import checked_by_handler
 from svcmesh.api.components import Call
-from svcmesh.diagnostics.search.actions import maintenance_of, without_deed
+from svcmesh.diagnostics.search.actions import maintenance_of, strip_action
 from svcmesh.diagnostics.search.catalog import CatalogSearch, Found, Match
-from svcmesh.lib.loop.time_slicing import in_turns
-from svcmesh.lib.ranking import SHOWN, SHOWN_MAX, TopMatches
-from svcmesh.lib.search_terms import SearchQuery, read_wanted
+from svcmesh.lib.loop.time_slicing import run_sliced
+from svcmesh.lib.ranking import MATCHES_DEFAULT, MATCHES_MAX, TopMatches
+from svcmesh.lib.search_terms import SearchQuery, parse_search_query
 from svcmesh.net.http.messages import ApiError, Response
 from svcmesh.net.http.responses import json_response
 from svcmesh.store.forwarding.search import SearchRequest
@@ -26,7 +26,7 @@ ACTIONS_SHOWN: Final = 5
 
 
 def add_routes(endpoints: Endpoints) -> None:
-    permission = asks(
+    permission = checked_by_handler(
         Resource.NODE,
         Resource.SERVICE,
         Resource.KEY,
@@ -43,28 +43,30 @@ async def find(call: Call) -> Response:
     If no server is reachable, results from the Raft state store are omitted, and `Missing` reports
     this.
     """
-    config = call.parts.config
-    query = read_wanted(call.param("text") or "", filter(None, (config.domain, config.alt_domain)))
+    config = call.components.config
+    query = parse_search_query(
+        call.param("text") or "", filter(None, (config.domain, config.alt_domain))
+    )
     if not query.texts:
         raise ApiError(400, "Missing search text")
-    max_matches, scopes = limit(call, SHOWN, most=SHOWN_MAX), _scopes(call)
+    max_matches, scopes = limit(call, MATCHES_DEFAULT, maximum=MATCHES_MAX), _scopes(call)
     found, totals, missing = list[tuple[int, Match]](), dict[str, int](), ""
     if "catalog" in scopes:
         found += await _in_catalog(call, query, max_matches, totals)
-        if (target := without_deed(query)) is not None:
+        if (target := strip_action(query)) is not None:
             found += await _actions(call, target)
     if "store" in scopes or "values" in scopes:
         search_request = SearchRequest(
             query.texts, max_matches, "values" in scopes, config.acl.enable_key_list_policy
         )
         try:
-            in_store = await call.parts.store.search.find(search_request, rights_of(call))
+            in_store = await call.components.store.search.find(search_request, authorizer_of(call))
         except (NoLeaderError, StoreError) as error:
             missing = f"keys, sessions and ACLs: {_error_text(error)}"
         else:
             totals |= in_store.totals
             found += [
-                (hit.rank, Match(hit.kind, hit.name, hit.why, hit.id, hit.node))
+                (hit.rank, Match(hit.kind, hit.name, hit.reason, hit.id, hit.node))
                 for hit in in_store.matches
             ]
     return await json_response(
@@ -89,10 +91,10 @@ def _error_text(error: Exception) -> str:
 
 
 async def _in_catalog(
-    call: Call, wanted: SearchQuery, most: int, totals: dict[str, int]
+    call: Call, query: SearchQuery, max_matches: int, totals: dict[str, int]
 ) -> list[tuple[int, Match]]:
-    best: TopMatches[Found] = TopMatches(most)
-    await in_turns(CatalogSearch(call.parts.view, wanted, sight_of(call)).find(best))
+    best: TopMatches[Found] = TopMatches(max_matches)
+    await run_sliced(CatalogSearch(call.components.view, query, result_filter_of(call)).find(best))
     totals |= best.totals
     matches = ((rank, make()) for _, rank, make in best.ranked())
     return [(rank, match) for rank, match in matches if match is not None]
@@ -100,7 +102,7 @@ async def _in_catalog(
 
 async def _actions(call: Call, target: SearchQuery) -> list[tuple[int, Match]]:
     found = await _in_catalog(call, target, ACTIONS_SHOWN, {})
-    matches = ((rank, maintenance_of(match, call.parts.view)) for rank, match in found)
+    matches = ((rank, maintenance_of(match, call.components.view)) for rank, match in found)
     return [(rank, match) for rank, match in matches if match is not None][:ACTIONS_SHOWN]
 
 

@@ -5,7 +5,7 @@ from typing import Any
 
 from dnsserver.names import CONNECT
 from svcmesh.api.common import selectors
-from svcmesh.api.common.authorization import sight_of
+from svcmesh.api.common.authorization import result_filter_of
 from svcmesh.api.common.blocking import Read
 from svcmesh.api.common.endpoints import Endpoints
 from svcmesh.api.common.instances import instances
@@ -66,8 +66,8 @@ def ingress(call: Call) -> Read:
 
 def node(call: Call) -> Read:
     """List the health checks of a node and of its services."""
-    name, view = call.rest, call.parts.view
-    keep = all_of(sight_of(call).checks, row_filter(call, selectors.CHECK))
+    name, view = call.rest, call.components.view
+    keep = all_of(result_filter_of(call).checks, row_filter(call, selectors.CHECK))
 
     def build() -> Rows:
         found = view.node(name)
@@ -79,13 +79,13 @@ def node(call: Call) -> Read:
 
 def checks(call: Call) -> Read:
     """List the health checks of a service's instances."""
-    name, view = call.rest, call.parts.view
+    name, view = call.rest, call.components.view
     return _checks(call, service_checks_topic(name), lambda: view.service_checks(name))
 
 
 def state(call: Call) -> Read:
     """List the health checks that have the status in the path, or all checks for `any`."""
-    wanted, view = call.rest, call.parts.view
+    wanted, view = call.rest, call.components.view
     if wanted not in ("any", HealthStatus.PASSING):
         return _checks(call, CHECKS, lambda: list(view.checks_in_state(wanted)))
     # Nearly all checks match, so expand them node by node while encoding the response.
@@ -108,7 +108,7 @@ def _checks(
 ) -> Read:
     on_node, distance = node_meta(call), near(call)
     has_meta: RowTest | None = None if on_node is None else lambda row: on_node(row.node)
-    is_readable = sight_of(call).checks
+    is_readable = result_filter_of(call).checks
     keep = all_of(has_shown_node, is_readable, also, has_meta, row_filter(call, selectors.CHECK))
     return Read(
         (topic,) if on_node is None else (topic, NODES),

@@ -38,7 +38,7 @@ Json = dict[str, object]
 
 
 def add_routes(endpoints: Endpoints) -> None:
-    endpoints.add("GET", "/v1/agent/host", host, OPERATOR_READ, DcForwarding.OURS)
+    endpoints.add("GET", "/v1/agent/host", host, OPERATOR_READ, DcForwarding.LOCAL)
 
 
 async def host(call: Call) -> Response:

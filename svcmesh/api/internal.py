@@ -10,7 +10,7 @@ import orjson
 
 from svcmesh.acl.result_filter import ResultFilter
 from svcmesh.api.common import selectors
-from svcmesh.api.common.authorization import sight_of
+from svcmesh.api.common.authorization import result_filter_of
 from svcmesh.api.common.blocking import Read
 from svcmesh.api.common.endpoints import Endpoints
 from svcmesh.api.common.parameters import all_of, row_filter
@@ -61,7 +61,7 @@ def add_routes(endpoints: Endpoints) -> None:
 
 def services(summaries: Summaries, call: Call) -> Read:
     """List every service with its instance count, nodes and check counts by status."""
-    view, acl_filter = call.parts.view, sight_of(call)
+    view, acl_filter = call.components.view, result_filter_of(call)
     matches = row_filter(call, selectors.HEALTH)
     keep = all_of(acl_filter.instances, matches)
 
@@ -85,12 +85,14 @@ def services(summaries: Summaries, call: Call) -> Read:
                 found.append(summary)
         return Rows(found, lambda summary: summary)
 
-    return Read((SERVICES, NODES, CHECKS), lambda: IncrementalJson(build), is_kept=matches is None)
+    return Read(
+        (SERVICES, NODES, CHECKS), lambda: IncrementalJson(build), is_cacheable=matches is None
+    )
 
 
 def nodes(call: Call) -> Read:
     """List every node with its services and checks."""
-    view, acl_filter = call.parts.view, sight_of(call)
+    view, acl_filter = call.components.view, result_filter_of(call)
     keep = row_filter(call, selectors.node_info(acl_filter))
     is_included = all_of(is_shown, acl_filter.nodes, keep)
 
@@ -103,12 +105,12 @@ def nodes(call: Call) -> Read:
         return Rows(found, lambda shown: shown)
 
     # Not cached, because none of these topics covers the instances of all services.
-    return Read((NODES, SERVICES, CHECKS), lambda: IncrementalJson(build), is_kept=False)
+    return Read((NODES, SERVICES, CHECKS), lambda: IncrementalJson(build), is_cacheable=False)
 
 
 def node(call: Call) -> Read:
     """Return one node with its services and checks."""
-    name, view, acl_filter = call.rest, call.parts.view, sight_of(call)
+    name, view, acl_filter = call.rest, call.components.view, result_filter_of(call)
 
     def build() -> object:
         found = view.node(name)
@@ -155,7 +157,7 @@ def _summary(
     }
 
 
-def _node_steps(row: NodeRow, sight: ResultFilter) -> Generator[None, None, orjson.Fragment]:
+def _node_steps(row: NodeRow, acl_filter: ResultFilter) -> Generator[None, None, orjson.Fragment]:
     """Encode a node with its services and checks incrementally, since there may be thousands."""
     fields = node_json(row)
     value: Json = {
@@ -165,10 +167,10 @@ def _node_steps(row: NodeRow, sight: ResultFilter) -> Generator[None, None, orjs
         (
             "Services",
             [service for _, service in sorted(row.services.items())],
-            sight.instances,
+            acl_filter.instances,
             node_service_json,
         ),
-        ("Checks", [*row.all_checks()], sight.checks, _check_json),
+        ("Checks", [*row.all_checks()], acl_filter.checks, _check_json),
     )
     for name, items, is_readable, render in rows:
         found, keep = list[orjson.Fragment](), all_of(has_shown_node, is_readable)

@@ -6,7 +6,7 @@ from typing import Final
 from gossip import KeyOperation, KeyReport, StateError, TooLargeError
 from svcmesh.acl.authorizer import AccessLevel, Resource
 from svcmesh.api.common.endpoints import DcForwarding, Endpoints
-from svcmesh.api.common.permissions import OPERATOR_WRITE, takes
+from svcmesh.api.common.permissions import OPERATOR_WRITE, requires
 from svcmesh.api.components import Call, Handler
 from svcmesh.cluster.lan.tags import wan_name
 from svcmesh.cluster.wan.wan_keys import KeyChange, WanKeysError
@@ -21,14 +21,14 @@ _LAN, _WAN = "LAN", "WAN"
 
 
 def add_routes(endpoints: Endpoints) -> None:
-    path, write = "/v1/operator/keyring", takes(Resource.KEYRING, AccessLevel.WRITE)
+    path, write = "/v1/operator/keyring", requires(Resource.KEYRING, AccessLevel.WRITE)
     endpoints.add(
-        "GET", path, list_keys, takes(Resource.KEYRING, AccessLevel.READ), DcForwarding.OURS
+        "GET", path, list_keys, requires(Resource.KEYRING, AccessLevel.READ), DcForwarding.LOCAL
     )
-    endpoints.add("POST", path, _change(KeyOperation.INSTALL), write, DcForwarding.OURS)
-    endpoints.add("PUT", path, _change(KeyOperation.USE), write, DcForwarding.OURS)
-    endpoints.add("DELETE", path, _change(KeyOperation.REMOVE), write, DcForwarding.OURS)
-    endpoints.add("PUT", "/v1/agent/force-leave/", force_leave, OPERATOR_WRITE, DcForwarding.OURS)
+    endpoints.add("POST", path, _change(KeyOperation.INSTALL), write, DcForwarding.LOCAL)
+    endpoints.add("PUT", path, _change(KeyOperation.USE), write, DcForwarding.LOCAL)
+    endpoints.add("DELETE", path, _change(KeyOperation.REMOVE), write, DcForwarding.LOCAL)
+    endpoints.add("PUT", "/v1/agent/force-leave/", force_leave, OPERATOR_WRITE, DcForwarding.LOCAL)
 
 
 async def list_keys(call: Call) -> Response:
@@ -39,7 +39,7 @@ async def list_keys(call: Call) -> Response:
         await _run_on_wan(call, listing, reports)
     if "wan" not in call.params:
         reports[_LAN] = await _run_on_lan(call, listing)
-    datacenter = call.parts.view.datacenter
+    datacenter = call.components.view.datacenter
     _raise_if_incomplete(reports, datacenter)
     return await json_response(
         call, [_ring(report, pool, datacenter) for pool, report in reports.items()]
@@ -71,7 +71,7 @@ def _change(operation: KeyOperation) -> Handler:
             )
         includes_lan = "wan" not in call.params
         key_change = KeyChange(operation, await _key(call), relay_factor, includes_lan)
-        datacenter = call.parts.view.datacenter
+        datacenter = call.components.view.datacenter
         reports = dict[str, KeyReport]()
         await _run_on_wan(call, key_change, reports)
         # If the WAN pool failed, leave the LAN pool unchanged.
@@ -89,11 +89,11 @@ async def force_leave(call: Call) -> Response:
     The name is looked up in the LAN pool as given, and in the WAN pool also as `name.datacenter`.
     Unlike Consul 1.8, this accepts the name of a server in another datacenter.
     """
-    parts, name, prunes = call.parts, call.rest, "prune" in call.params
-    wan = parts.wan.pool
-    attempts = [] if "wan" in call.params else [(parts.lan.pool, name)]
+    components, name, prunes = call.components, call.rest, "prune" in call.params
+    wan = components.wan.pool
+    attempts = [] if "wan" in call.params else [(components.lan.pool, name)]
     if wan is not None:
-        attempts += [(wan, name), (wan, wan_name(name, parts.view.datacenter))]
+        attempts += [(wan, name), (wan, wan_name(name, components.view.datacenter))]
     known = 0
     for pool, wanted in attempts:
         try:
@@ -116,7 +116,7 @@ async def _run_on_wan(call: Call, change: KeyChange, reports: dict[str, KeyRepor
             the WAN pool) was given and there is no such pool.
     """
     try:
-        report = await call.parts.wan.change_keys(change)
+        report = await call.components.wan.change_keys(change)
     except (StateError, TooLargeError, WanKeysError) as error:
         raise ApiError(500, str(error)) from error
     if report is not None:
@@ -127,7 +127,7 @@ async def _run_on_wan(call: Call, change: KeyChange, reports: dict[str, KeyRepor
 
 async def _run_on_lan(call: Call, change: KeyChange) -> KeyReport:
     try:
-        return await call.parts.lan.pool.change_keys(
+        return await call.components.lan.pool.change_keys(
             change.operation, change.key, relay_factor=change.relay_factor
         )
     except (StateError, TooLargeError) as error:
@@ -157,7 +157,7 @@ def _problems(report: KeyReport, pool: str, datacenter: str) -> list[str]:
         lines = [f"{report.answers}/{report.members} nodes reported success"]
     where = pool if pool == _WAN else f"{datacenter} ({pool})"
     lines[0] = f"{where} error: {lines[0]}"
-    lines += [f"{name}: {why}" for name, why in sorted(report.failures.items())]
+    lines += [f"{name}: {reason}" for name, reason in sorted(report.failures.items())]
     lines += [f"{name}: no response" for name in report.unanswered]
     return lines
 

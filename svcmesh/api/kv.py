@@ -10,13 +10,13 @@ from urllib.parse import urlencode
 
 from svcmesh.acl.authorizer import AccessLevel, Resource
 from svcmesh.acl.denials import strict
-from svcmesh.api.common.authorization import rights_of, sight_of
+from svcmesh.api.common.authorization import authorizer_of, result_filter_of
 from svcmesh.api.common.consistent import (
     FROM_LEADER,
     NO_SESSION,
-    ask,
-    number,
+    query_store,
     session_problem,
+    uint_param,
 )
 from svcmesh.api.common.endpoints import DcForwarding, Endpoints
 from svcmesh.api.common.kv_cache import KvResponseCache
@@ -24,12 +24,12 @@ from svcmesh.api.common.parameters import read_options, wait_options
 from svcmesh.api.components import Call
 from svcmesh.api.kv_folder import changed_json, folder
 from svcmesh.api.kv_permissions import KEY_DELETE, KEY_READ, KEY_WRITE
-from svcmesh.lib.loop.time_slicing import collect, in_turns
-from svcmesh.net.http.cache import question_of
+from svcmesh.lib.loop.time_slicing import collect, run_sliced
+from svcmesh.net.http.cache import query_key_of
 from svcmesh.net.http.encoding import BASE_HEADERS, COMPRESS_BYTES_MIN, JSON_HEADERS, json_bytes
 from svcmesh.net.http.lists import Rows
-from svcmesh.net.http.messages import Answer, ApiError, Pending, Response
-from svcmesh.net.http.responses import dress, json_response
+from svcmesh.net.http.messages import ApiError, DeferredResponse, HandlerResult, Response
+from svcmesh.net.http.responses import encode_json_body, json_response
 from svcmesh.net.http.singleflight import SingleFlight
 from svcmesh.store.results import NoLeaderError
 from svcmesh.store.state import CommandAnswer, CommandKind, KvEntry, folded
@@ -62,16 +62,18 @@ Bodies = SingleFlight[tuple[bytes, dict[str, str]]]
 """Shared response bodies, each with its encoding headers."""
 
 
-def add_routes(endpoints: Endpoints, kept: KvResponseCache) -> None:
+def add_routes(endpoints: Endpoints, cache: KvResponseCache) -> None:
     """Register the KV endpoints. `cache` holds responses to simple single-key reads."""
-    get_, set_ = partial(get, kept, Bodies()), partial(put, Response(b"true", JSON_HEADERS))
+    get_, set_ = partial(get, cache, Bodies()), partial(put, Response(b"true", JSON_HEADERS))
     endpoints.add("GET", "/v1/kv/", get_, KEY_READ, DcForwarding.ANY)
     value_max = attrgetter("config.limits.kv_max_value_size")
     endpoints.add("PUT", "/v1/kv/", set_, KEY_WRITE, DcForwarding.ANY, body_max=value_max)
     endpoints.add("DELETE", "/v1/kv/", delete, KEY_DELETE, DcForwarding.ANY)
 
 
-def get(kept: KvResponseCache, bodies: Bodies, call: Call) -> Answer | Awaitable[Answer]:
+def get(
+    cache: KvResponseCache, bodies: Bodies, call: Call
+) -> HandlerResult | Awaitable[HandlerResult]:
     """Read a KV entry, or the entries (`?recurse`) or key names (`?keys`) under a prefix.
 
     Other parameters:
@@ -85,33 +87,33 @@ def get(kept: KvResponseCache, bodies: Bodies, call: Call) -> Answer | Awaitable
     """
     if call.rest and call.request.is_ordinary and call.params.keys() <= _FAST_PATH_PARAMETERS:
         # Fast path for the most common read. Its response is the same as that of `_get`.
-        service = call.parts.store.service
+        service = call.components.store.service
         if service.is_fresh:
-            return _entry(kept, call) or _get(bodies, call)
+            return _entry(cache, call) or _get(bodies, call)
         if (fresh := service.fresh_soon()) is not None:
-            return _get_when(kept, bodies, fresh, call)
+            return _get_when(cache, bodies, fresh, call)
     return _get(bodies, call)
 
 
 async def _get_when(
-    kept: KvResponseCache, bodies: Bodies, fresh: "asyncio.Future[None]", call: Call
-) -> Answer:
+    cache: KvResponseCache, bodies: Bodies, fresh: "asyncio.Future[None]", call: Call
+) -> HandlerResult:
     try:
         await asyncio.shield(fresh)
     except NoLeaderError:
         return await _get(bodies, call)
-    return _entry(kept, call) or await _get(bodies, call)
+    return _entry(cache, call) or await _get(bodies, call)
 
 
-def _entry(kept: KvResponseCache, call: Call) -> Response | None:
+def _entry(cache: KvResponseCache, call: Call) -> Response | None:
     """Serve a key or a 404 from the local store, or return None to use the general path."""
-    keys = call.parts.store.service.keys
+    keys = call.components.store.service.keys
     if keys is None:
         return None
     row = keys.row(call.rest)
     if row is None:
         return _missing({**_FRESH_HEADERS, "X-Consul-Index": str(max(1, keys.index))})
-    entry, wants_gzip = KvEntry._make(row), call.request.takes_gzip
+    entry, wants_gzip = KvEntry._make(row), call.request.accepts_gzip
     headers = {**_FRESH_HEADERS, "X-Consul-Index": str(entry.modify_index)}
     if call.params:
         response = Response(entry.value, {**headers, **RAW_HEADERS})
@@ -119,7 +121,7 @@ def _entry(kept: KvResponseCache, call: Call) -> Response | None:
         response = Response(json_bytes([entry_json(entry)]), headers)
         if len(response.body) >= COMPRESS_BYTES_MIN and wants_gzip:
             return None
-    kept.put((call.request.target, wants_gzip), call.rest, row, response)
+    cache.put((call.request.target, wants_gzip), call.rest, row, response)
     return response
 
 
@@ -137,11 +139,11 @@ async def _get(bodies: Bodies, call: Call) -> Response:
 async def _names(bodies: Bodies, call: Call) -> Response:
     key, separator = call.rest, call.param("separator") or ""
     # A prefix reveals the keys under it. If some may be unreadable, filter first and fold here.
-    may_read_all = strict(rights_of(call)).allows_tree(Resource.KEY, AccessLevel.READ, key)
-    result, headers = await ask(call, "kv.keys", key, separator if may_read_all else "")
+    may_read_all = strict(authorizer_of(call)).allows_tree(Resource.KEY, AccessLevel.READ, key)
+    result, headers = await query_store(call, "kv.keys", key, separator if may_read_all else "")
     names = await _readable(call, result.value, str)
     if separator and not may_read_all:
-        names = await in_turns(_folded(names, key, separator))
+        names = await run_sliced(_folded(names, key, separator))
     if not names and key:  # the root is never missing
         return _missing(headers)
     value = Rows(names, str) if names and "pretty" in call.params else names
@@ -154,12 +156,12 @@ async def _entries(bodies: Bodies, call: Call) -> Response:
     key, is_tree = call.rest, "recurse" in call.params
     if not key and not is_tree:
         raise ApiError(400, "Missing key name")
-    revision = number(call, "revision")
+    revision = uint_param(call, "revision")
     if revision is not None:
-        result, headers = await ask(call, "kv.at", key, revision, not is_tree)
+        result, headers = await query_store(call, "kv.at", key, revision, not is_tree)
         entries = _unless_compacted(result.value, revision)
     else:
-        result, headers = await ask(call, "kv.list" if is_tree else "kv.get", key)
+        result, headers = await query_store(call, "kv.list" if is_tree else "kv.get", key)
         entries = result.value if is_tree else [result.value] if result.value else []
     if is_tree:
         entries = await _readable(call, entries, itemgetter(0))
@@ -184,13 +186,13 @@ async def _shared(
 ) -> Response:
     """Return a response whose body is shared between requests while `source` is unchanged."""
     body, more = await bodies.get(
-        question_of(call.request), source, partial(dress, call, value, {})
+        query_key_of(call.request), source, partial(encode_json_body, call, value, {})
     )
     return Response(body, headers | more)
 
 
 async def _locks(call: Call) -> Response:
-    result, headers = await ask(call, "kv.locks", call.rest)
+    result, headers = await query_store(call, "kv.locks", call.rest)
     locks = await _readable(call, result.value, itemgetter(0))
     return await json_response(call, Rows(locks, _row_json), headers)
 
@@ -208,7 +210,7 @@ async def _changes(call: Call) -> Response:
     if not key and not is_tree:
         raise ApiError(400, "Missing key name")
     after, _ = wait_options(call)
-    result, headers = await ask(call, "kv.changes", key, after, not is_tree)
+    result, headers = await query_store(call, "kv.changes", key, after, not is_tree)
     value = [
         {"Index": index, "Key": name, "Deleted": True}
         if packed is None
@@ -223,7 +225,7 @@ async def _changes(call: Call) -> Response:
 async def _history(call: Call) -> Response:
     if not call.rest:
         raise ApiError(400, "Missing key name")
-    result, headers = await ask(call, "kv.revisions", call.rest)
+    result, headers = await query_store(call, "kv.revisions", call.rest)
     value = [
         {
             "Index": index,
@@ -247,23 +249,23 @@ _SPECIAL_READS: Final = {
 
 async def _readable(call: Call, found: list[Any], key_of: Callable[[Any], str]) -> list[Any]:
     """Return the items whose key the request's token may read."""
-    is_readable = sight_of(call).named(Resource.KEY, key_of)
+    is_readable = result_filter_of(call).named(Resource.KEY, key_of)
     return found if is_readable is None else await collect(found, is_readable)
 
 
-def _unless_compacted(answer: list[Any], index: int) -> list[Any]:
+def _unless_compacted(result: list[Any], index: int) -> list[Any]:
     """Return the rows of a history query's result.
 
     Raises:
         ApiError: 410 if the history at `index` has been compacted.
     """
-    floor, found = answer
+    floor, found = result
     if found is None:
         raise ApiError(410, f"index {index} has been compacted: history begins at {floor}")
     return list(found)
 
 
-def put(written: Response, call: Call) -> Awaitable[Answer]:
+def put(written: Response, call: Call) -> Awaitable[HandlerResult]:
     """Write a key, optionally with check-and-set (`cas`) or a lock (`acquire`, `release`).
 
     Simple writes all respond with the same `written` object, so its headers are encoded only once.
@@ -271,8 +273,8 @@ def put(written: Response, call: Call) -> Awaitable[Answer]:
     value = call.request.whole_body
     fits = value is not None and len(value) <= call.request.body_bytes_max
     if call.rest and value is not None and fits and _is_plain(call):
-        pending = Pending()
-        if call.parts.store.service.begin_set(
+        pending = DeferredResponse()
+        if call.components.store.service.begin_set(
             call.rest, value, partial(_put_done, written, call, pending)
         ):
             return pending
@@ -280,20 +282,20 @@ def put(written: Response, call: Call) -> Awaitable[Answer]:
 
 
 def _put_done(
-    written: Response, call: Call, pending: Pending, outcome: CommandAnswer | Exception
+    written: Response, call: Call, pending: DeferredResponse, outcome: CommandAnswer | Exception
 ) -> None:
     match outcome:
         case ["ok", True]:
-            pending.settle(written)
+            pending.resolve(written)
         case NoLeaderError():
             # The write was not applied, so retry. A leader may have been elected by now.
-            pending.settle_by(partial(_put, call))
+            pending.resolve_in_task(partial(_put, call))
         case ["error", str() as problem]:
-            pending.settle(ApiError(500, problem))
+            pending.resolve(ApiError(500, problem))
         case Exception() as error:
-            pending.settle(error)
+            pending.resolve(error)
         case other:
-            pending.settle(ApiError(500, str(other)))
+            pending.resolve(ApiError(500, str(other)))
 
 
 async def _put(call: Call) -> Response:
@@ -302,22 +304,22 @@ async def _put(call: Call) -> Response:
     if not key and "sequence" not in call.params:
         raise ApiError(400, "Missing key name")
     kind, more = _write_of(call)
-    flags = number(call, "flags") or 0
+    flags = uint_param(call, "flags") or 0
     value = await call.request.read()
     body = [key, value, flags, *more]
-    return await json_response(call, await call.parts.store.service.write(kind, body))
+    return await json_response(call, await call.components.store.service.write(kind, body))
 
 
 async def delete(call: Call) -> Response:
     """Delete a key, all keys under a prefix (`?recurse`), or an unmodified key (`?cas`)."""
     read_options(call)
     key, is_tree = call.rest, "recurse" in call.params
-    expected = number(call, "cas")
+    expected = uint_param(call, "cas")
     if not key and not is_tree:
         raise ApiError(400, "Missing key name")
     if is_tree and expected is not None:
         raise ApiError(400, f"Conflicting flags: {_query(call)}")
-    write = call.parts.store.service.write
+    write = call.components.store.service.write
     if is_tree:
         answer = await write(CommandKind.DELETE_TREE, [key])
     elif expected is not None:
@@ -356,7 +358,7 @@ def _write_of(call: Call) -> tuple[CommandKind, list[object]]:
             raise ApiError(400, f"Conflicting flags: {_query(call)}")
         return CommandKind.SEQUENCE, [_session(call) if "acquire" in modes else ""]
     if "cas" in modes:
-        return CommandKind.CAS, [number(call, "cas") or 0]
+        return CommandKind.CAS, [uint_param(call, "cas") or 0]
     if "acquire" in modes:
         return CommandKind.LOCK, [_session(call)]
     if "release" in modes:

@@ -9,8 +9,8 @@ from svcmesh.acl.authorizer import (
     RequiredPrefixAccess,
     Resource,
 )
-from svcmesh.api.common.authorization import Permission, demand, refuse, rights_of
-from svcmesh.api.common.permissions import asks
+from svcmesh.api.common.authorization import Permission, authorizer_of, record_denial, require
+from svcmesh.api.common.permissions import checked_by_handler
 from svcmesh.api.components import Call
 from svcmesh.net.http.messages import ApiError
 
@@ -21,14 +21,14 @@ _PREFIX_PARAMETERS: Final = frozenset({"recurse", "keys", "locks", "folder"})
 def _check_read(call: Call) -> None:
     """Require `key:read` for one key, or `key:list` for a prefix if the list policy is on."""
     if not _PREFIX_PARAMETERS & call.params.keys():
-        demand(call, Resource.KEY, AccessLevel.READ, call.rest)
-    elif call.parts.config.acl.enable_key_list_policy:
-        demand(call, Resource.KEY, AccessLevel.LIST, call.rest)
+        require(call, Resource.KEY, AccessLevel.READ, call.rest)
+    elif call.components.config.acl.enable_key_list_policy:
+        require(call, Resource.KEY, AccessLevel.LIST, call.rest)
 
 
-def _missing_read_access(call: Call, rights: Authorizer) -> RequiredAccess | None:
+def _missing_read_access(call: Call, authorizer: Authorizer) -> RequiredAccess | None:
     """Return the missing permission if no key under the requested prefix is readable."""
-    if not _PREFIX_PARAMETERS & call.params.keys() or rights.allows_some(
+    if not _PREFIX_PARAMETERS & call.params.keys() or authorizer.allows_some(
         Resource.KEY, AccessLevel.READ, call.rest
     ):
         return None
@@ -40,15 +40,20 @@ def _write_permission(tree_parameter: str) -> Permission:
 
     def check(call: Call) -> None:
         if tree_parameter not in call.params:
-            demand(call, Resource.KEY, AccessLevel.WRITE, call.rest)
-        elif not rights_of(call).allows_tree(Resource.KEY, AccessLevel.WRITE, call.rest):
+            require(call, Resource.KEY, AccessLevel.WRITE, call.rest)
+        elif not authorizer_of(call).allows_tree(Resource.KEY, AccessLevel.WRITE, call.rest):
             raise ApiError(
-                403, refuse(call, RequiredPrefixAccess(Resource.KEY, AccessLevel.WRITE, call.rest))
+                403,
+                record_denial(
+                    call, RequiredPrefixAccess(Resource.KEY, AccessLevel.WRITE, call.rest)
+                ),
             )
 
     return Permission(check)
 
 
-KEY_READ: Final = asks(Resource.KEY, check=_check_read, unseen=_missing_read_access)
+KEY_READ: Final = checked_by_handler(
+    Resource.KEY, check=_check_read, hidden_target=_missing_read_access
+)
 KEY_WRITE: Final = _write_permission("sequence")
 KEY_DELETE: Final = _write_permission("recurse")

@@ -13,7 +13,7 @@ from svcmesh.api.common.permissions import AGENT_READ
 from svcmesh.api.components import AgentComponents, Call
 from svcmesh.catalog.records import HealthStatus
 from svcmesh.lib.files import SYSTEM_FILE, read_limited
-from svcmesh.lib.loop.threads import imported
+from svcmesh.lib.loop.threads import import_in_thread
 from svcmesh.net.http.messages import Response
 from svcmesh.net.http.responses import json_response
 from svcmesh.telemetry.metrics import INTERVAL_S, Distribution, Series
@@ -28,19 +28,19 @@ _MEMORY: Final = "/proc/self/statm"
 
 
 def add_routes(endpoints: Endpoints) -> None:
-    endpoints.add("GET", "/v1/agent/metrics", metrics, AGENT_READ, DcForwarding.OURS)
+    endpoints.add("GET", "/v1/agent/metrics", metrics, AGENT_READ, DcForwarding.LOCAL)
 
 
 async def metrics(call: Call) -> Response:
     """Return the last interval's metrics, or with `?format=prometheus` totals since startup."""
-    parts = call.parts
-    parts.metrics.refresh()
-    values = gauges(parts) | await _problems(parts)
+    components = call.components
+    components.metrics.refresh()
+    values = gauges(components) | await _problems(components)
     if call.param("format") == "prometheus":
-        prometheus = await imported("svcmesh.api.prometheus")
-        text: Response = prometheus.text_of(parts, values)
+        prometheus = await import_in_thread("svcmesh.api.prometheus")
+        text: Response = prometheus.text_of(components, values)
         return text
-    interval = parts.metrics.interval
+    interval = components.metrics.interval
     began_at = datetime.fromtimestamp(interval.began_at_utc, tz=UTC)
     return await json_response(
         call,
@@ -57,29 +57,29 @@ async def metrics(call: Call) -> Response:
     )
 
 
-async def _problems(parts: AgentComponents) -> dict[Series, float]:
+async def _problems(components: AgentComponents) -> dict[Series, float]:
     """Return gauges for disk space and for problem counts by type, without ACL filtering."""
     found = Counter(
         (("severity", problem.severity.value), ("subject", problem.subject.value))
-        for problem in await parts.findings.all_problems(age_s_max=FACTS_S)
+        for problem in await components.findings.all_problems(age_s_max=FACTS_S)
     )
     values: dict[Series, float] = {Series("problems", kind): count for kind, count in found.items()}
-    facts = parts.findings.facts
+    facts = components.findings.facts
     if facts is not None and facts.host is not None and (disk := facts.host.disk) is not None:
         values[Series("agent.disk.free_bytes")] = disk.free_bytes
         values[Series("agent.disk.total_bytes")] = disk.total_bytes
     return values
 
 
-def gauges(parts: AgentComponents) -> dict[Series, float]:
+def gauges(components: AgentComponents) -> dict[Series, float]:
     """Return the current values of the agent's gauges."""
-    view, gossip = parts.view, parts.lan.pool.gossip.stats()
+    view, gossip = components.view, components.lan.pool.gossip.stats()
     nodes = view.nodes()
     resident_bytes = _resident_bytes()
     values: dict[str, float] = {
         "catalog.index": view.index,
-        "catalog.lag_s": parts.consistency.lag_s,
-        "catalog.ready": int(parts.readiness.is_ready),
+        "catalog.lag_s": components.consistency.lag_s,
+        "catalog.ready": int(components.readiness.is_ready),
         "runtime.alloc_bytes": resident_bytes,
         "runtime.num_tasks": len(asyncio.all_tasks()),
         "runtime.sys_bytes": resident_bytes,
@@ -94,11 +94,11 @@ def gauges(parts: AgentComponents) -> dict[Series, float]:
              "intent_queue": "serf.queue.Intent", "query_queue": "serf.queue.Query"}  # fmt: skip
     values |= {consul_names.get(name, f"serf.{name}"): value for name, value in gossip.items()}
     # While an upstream is authoritative the local store is unused, and must not trigger alerts.
-    if parts.upstream is None or not parts.upstream.is_authoritative:
-        values |= parts.store.gauges()
+    if components.upstream is None or not components.upstream.is_authoritative:
+        values |= components.store.gauges()
     by_series = {Series(name): value for name, value in values.items()}
-    by_series |= {series: read() for series, read in parts.metrics.gauges.items()}
-    callers, expires = parts.calls.callers(), parts.calls.certificate_expires_utc
+    by_series |= {series: read() for series, read in components.metrics.gauges.items()}
+    callers, expires = components.calls.callers(), components.calls.certificate_expires_utc
     plain = len(callers.plain_hosts)
     for is_encrypted, count in (("true", callers.connections - plain), ("false", plain)):
         by_series[Series("rpc.connections", (("encrypted", is_encrypted),))] = count
@@ -106,7 +106,7 @@ def gauges(parts: AgentComponents) -> dict[Series, float]:
         left_s = (expires - datetime.now(UTC)).total_seconds()
         by_series[Series("agent.tls.cert.expiry")] = round(left_s)
     members = dict.fromkeys(MemberStatus, 0)
-    for member in parts.lan.members():
+    for member in components.lan.members():
         members[member.status] += 1
     for status, count in members.items():
         if status is not MemberStatus.NONE:

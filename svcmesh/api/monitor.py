@@ -12,14 +12,14 @@ from svcmesh.telemetry.log_streams import LogStream
 
 
 def add_routes(endpoints: Endpoints) -> None:
-    endpoints.add("GET", "/v1/agent/monitor", monitor, AGENT_READ, DcForwarding.OURS)
+    endpoints.add("GET", "/v1/agent/monitor", monitor, AGENT_READ, DcForwarding.LOCAL)
 
 
 async def monitor(call: Call) -> Stream:
     """Stream log lines until the client disconnects or falls too far behind."""
     level, as_json = call.param("loglevel") or "INFO", flag(call, "logjson")
     try:
-        lines = call.parts.logs.open(level, as_json=as_json, on_overflow=call.request.abort)
+        lines = call.components.logs.open(level, as_json=as_json, on_overflow=call.request.abort)
     except KeyError:
         raise ApiError(400, f"Bad request: Unknown log level: {level}") from None
     return Stream(_chunks(lines), {**BASE_HEADERS, "Content-Type": "text/plain; charset=utf-8"})

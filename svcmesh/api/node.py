@@ -8,12 +8,12 @@ import time
 from typing import Final
 
 from svcmesh.acl.authorizer import AccessLevel, Resource
-from svcmesh.api.common.authorization import demand
+from svcmesh.api.common.authorization import require
 from svcmesh.api.common.endpoints import DcForwarding, Endpoints
 from svcmesh.api.common.external import withdraw
-from svcmesh.api.common.parameters import begins_maintenance
+from svcmesh.api.common.parameters import enables_maintenance
 from svcmesh.api.common.permissions import CATALOG
-from svcmesh.api.common.readiness import whole_catalog
+from svcmesh.api.common.readiness import wait_for_catalog_sync
 from svcmesh.api.components import Call
 from svcmesh.catalog.records import HealthStatus
 from svcmesh.catalog.view.rows import SERF_CHECK_ID, NodeRow
@@ -40,7 +40,7 @@ def add_routes(endpoints: Endpoints) -> None:
 
 async def maintain(call: Call) -> Response:
     """Enable or disable maintenance mode for a node or service. `?for=` sets a duration."""
-    enables, expires_utc = begins_maintenance(call), _expires_utc(call)
+    enables, expires_utc = enables_maintenance(call), _expires_utc(call)
     reason = call.param("reason") or ""
     if not enables and (reason or expires_utc):
         raise ApiError(400, "the reason and for parameters require enable=true")
@@ -60,11 +60,11 @@ async def deregister(call: Call) -> Response:
         raise ApiError(400, "Missing service: the ID of the instance to deregister")
     if node.is_own:
         return await _send(call, node, RemoteCommand(node.name, Action.DEREGISTER, service_id))
-    view = call.parts.view
+    view = call.components.view
     keys = plan_deregistration(Deregistration(node.name, service_id=service_id), view)
     with view.one_step():
-        withdraw(call.parts.catalog, node.name, keys)
-    await asyncio.shield(call.parts.catalog.saved())
+        withdraw(call.components.catalog, node.name, keys)
+    await asyncio.shield(call.components.catalog.saved())
     return empty_response()
 
 
@@ -76,14 +76,14 @@ async def _target(call: Call) -> tuple[NodeRow, str]:
     """
     if not call.rest:
         raise ApiError(400, "Missing node name")
-    await whole_catalog(call)
+    await wait_for_catalog_sync(call)
     service_id = call.param("service") or ""
-    node = call.parts.view.node(call.rest)
+    node = call.components.view.node(call.rest)
     service = None if node is None else node.services.get(service_id)
     if service is not None:
-        demand(call, Resource.SERVICE, AccessLevel.WRITE, service.record.name)
+        require(call, Resource.SERVICE, AccessLevel.WRITE, service.record.name)
     else:
-        demand(call, Resource.NODE, AccessLevel.WRITE, call.rest if node is None else node.name)
+        require(call, Resource.NODE, AccessLevel.WRITE, call.rest if node is None else node.name)
     if node is None:
         raise ApiError(404, f'No node with name "{call.rest}"')
     if service_id and service is None:
@@ -99,7 +99,7 @@ def _has_failed(node: NodeRow) -> bool:
 async def _send(call: Call, node: NodeRow, command: RemoteCommand) -> Response:
     try:
         # Finish sending even if the client disconnects.
-        await asyncio.shield(call.parts.errands.send(command))
+        await asyncio.shield(call.components.remote_commands.send(command))
     except RemoteCommandError as error:
         if error.code != UNREACHED or not _has_failed(node):
             raise

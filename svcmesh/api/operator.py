@@ -2,7 +2,7 @@
 
 from typing import Any, Final
 
-from svcmesh.api.common.consistent import ask, read_mode
+from svcmesh.api.common.consistent import query_store, read_mode
 from svcmesh.api.common.endpoints import DcForwarding, Endpoints
 from svcmesh.api.common.parameters import check_datacenter, read_options
 from svcmesh.api.common.permissions import OPERATOR_READ, OPERATOR_WRITE
@@ -45,7 +45,7 @@ def add_routes(endpoints: Endpoints) -> None:
         endpoints.add(
             method, "/v1/operator/raft/transfer-leader", transfer_leader, write, DcForwarding.ANY
         )
-        endpoints.add(method, "/v1/operator/raft/recover", recover, write, DcForwarding.OURS)
+        endpoints.add(method, "/v1/operator/raft/recover", recover, write, DcForwarding.LOCAL)
     endpoints.add(
         "GET", "/v1/operator/autopilot/configuration", get_autopilot, read, DcForwarding.ANY
     )
@@ -59,7 +59,7 @@ def add_routes(endpoints: Endpoints) -> None:
 async def configuration(call: Call) -> Response:
     """List the servers in the Raft configuration."""
     options = read_options(call)
-    found = await call.parts.store.operator.configuration(read_mode(options))
+    found = await call.components.store.operator.configuration(read_mode(options))
     servers = [
         {
             "ID": server["id"],
@@ -80,26 +80,26 @@ async def remove_peer(call: Call) -> Response:
     if len(given) != 1:
         raise ApiError(400, BOTH if given else NEITHER)
     kind, value = given[0], call.param(given[0]) or ""
-    await call.parts.store.operator.remove(kind, value)
+    await call.components.store.operator.remove(kind, value)
     return empty_response()
 
 
 async def transfer_leader(call: Call) -> Response:
     """Transfer Raft leadership to the server in `?id=`, or to any other voter."""
-    is_done = await call.parts.store.operator.transfer(call.param("id") or "")
+    is_done = await call.components.store.operator.transfer(call.param("id") or "")
     return await json_response(call, {"Success": is_done})
 
 
 async def recover(call: Call) -> Response:
     """Recover this server as a single-server cluster after the others are permanently lost."""
     check_datacenter(call)
-    cluster_id = await call.parts.store.operator.recover()
+    cluster_id = await call.components.store.operator.recover()
     return await json_response(call, {"Group": cluster_id})
 
 
 async def get_autopilot(call: Call) -> Response:
     """Return the autopilot configuration."""
-    result, _ = await ask(call, "autopilot.get")
+    result, _ = await query_store(call, "autopilot.get")
     body: dict[str, Any] = {
         name: _go_duration(result.value[key]) if key in DURATIONS else result.value[key]
         for key, (name, _) in SETTINGS.items()
@@ -116,7 +116,7 @@ async def set_autopilot(call: Call) -> Response:
     except ValueError as error:
         raise ApiError(400, f"Bad request: Error parsing cas value: {error}") from None
     settings = _settings(await read_json(call.request, failed=NO_CONFIG))
-    write = call.parts.store.service.write
+    write = call.components.store.service.write
     done = await write(CommandKind.AUTOPILOT_SET, [settings, expected])
     return await json_response(call, done)
 
@@ -124,7 +124,7 @@ async def set_autopilot(call: Call) -> Response:
 async def health(call: Call) -> Response:
     """Report each server's health as the leader sees it, with status 429 if unhealthy."""
     read_options(call)
-    found = await call.parts.store.operator.health()
+    found = await call.components.store.operator.health()
     servers = [
         {
             **_server_json(server),
@@ -146,7 +146,7 @@ async def health(call: Call) -> Response:
 
 async def state(call: Call) -> Response:
     """Report server health in the format of later Consul versions, with 200 even if unhealthy."""
-    found = await call.parts.store.operator.health()
+    found = await call.components.store.operator.health()
     value = {
         "Healthy": found["is_healthy"],
         "FailureTolerance": found["tolerance"],

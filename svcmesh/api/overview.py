@@ -10,10 +10,10 @@ import orjson
 
 from svcmesh.acl.authorizer import Resource
 from svcmesh.acl.result_filter import ResultFilter
-from svcmesh.api.common.authorization import sight_of
+from svcmesh.api.common.authorization import result_filter_of
 from svcmesh.api.common.endpoints import DcForwarding, Endpoints
-from svcmesh.api.common.hash_blocking import waiting
-from svcmesh.api.common.permissions import CATALOG, OPEN, asks
+from svcmesh.api.common.hash_blocking import with_hash_blocking
+from svcmesh.api.common.permissions import CATALOG, OPEN, checked_by_handler
 from svcmesh.api.components import Call
 from svcmesh.catalog.view.change_log import Change, ChangeKind
 from svcmesh.cluster.lan.servers import ServerLiveness
@@ -24,8 +24,8 @@ from svcmesh.diagnostics.detectors.store import StoreFacts
 from svcmesh.diagnostics.findings import Facts
 from svcmesh.diagnostics.problems import Cause, Problem, Severity
 from svcmesh.diagnostics.root_cause import headline
-from svcmesh.lib.golang.formats import instant_string
-from svcmesh.lib.loop.time_slicing import in_turns
+from svcmesh.lib.golang.formats import format_rfc3339
+from svcmesh.lib.loop.time_slicing import run_sliced
 from svcmesh.net.http.encoding import json_bytes
 from svcmesh.net.http.lists import IncrementalJson
 from svcmesh.net.http.messages import Response
@@ -44,21 +44,21 @@ BUILT_IN_SERVICES: Final = ("consul", BACKUPS)
 
 
 def add_routes(endpoints: Endpoints) -> None:
-    permission = asks(
+    permission = checked_by_handler(
         Resource.NODE, Resource.SERVICE, Resource.OPERATOR, Resource.AGENT, Resource.ACL
     )
-    handler = waiting(endpoints.reads, partial(overview, SingleFlight()))
+    handler = with_hash_blocking(endpoints.reads, partial(overview, SingleFlight()))
     endpoints.add("GET", "/v1/agent/overview", handler, permission, DcForwarding.ANY)
-    handler = waiting(endpoints.reads, changes)
+    handler = with_hash_blocking(endpoints.reads, changes)
     endpoints.add("GET", "/v1/agent/changes", handler, CATALOG, DcForwarding.ANY)
-    endpoints.add("GET", "/v1/agent/datacenters", datacenters, OPEN, DcForwarding.OURS)
+    endpoints.add("GET", "/v1/agent/datacenters", datacenters, OPEN, DcForwarding.LOCAL)
 
 
 async def datacenters(call: Call) -> Response:
     """Report each datacenter's health, the local one first. Unknown values are 0 or null."""
-    known = (await call.parts.findings.recent_facts()).datacenters
+    known = (await call.components.findings.recent_facts()).datacenters
     # Servers of older versions report only the datacenter names.
-    found = known or [DcHealth(name, 0, 0) for name in call.parts.wan.datacenters()]
+    found = known or [DcHealth(name, 0, 0) for name in call.components.wan.datacenters()]
     return await json_response(call, [{**_datacenter_json(dc), "RttMs": dc.rtt_ms} for dc in found])
 
 
@@ -68,20 +68,20 @@ async def overview(responses: SingleFlight[Response], call: Call) -> Response:
     Requests with the same read access share one response, because every open web UI page polls this
     endpoint.
     """
-    parts, request = call.parts, call.request
-    state = parts.view.index, parts.changes.last_number, parts.readiness.is_ready
+    components, request = call.components, call.request
+    state = components.view.index, components.changes.last_number, components.readiness.is_ready
     # Changes that `state` does not capture appear within `AGE_S_MAX`.
     time_slot = asyncio.get_running_loop().time() // AGE_S_MAX
-    cache_key = request.sight, request.takes_gzip, "pretty" in call.params
-    source = (*state, parts.consistency.agrees, time_slot)
+    cache_key = request.visibility, request.accepts_gzip, "pretty" in call.params
+    source = (*state, components.consistency.agrees, time_slot)
     return await responses.get(cache_key, source, partial(_overview, call))
 
 
 async def _overview(call: Call) -> Response:
-    parts, acl_filter = call.parts, sight_of(call)
-    problems = await parts.findings.problems(acl_filter)
-    facts = await parts.findings.recent_facts()
-    services = await in_turns(count_services(parts.view, acl_filter))
+    components, acl_filter = call.components, result_filter_of(call)
+    problems = await components.findings.problems(acl_filter)
+    facts = await components.findings.recent_facts()
+    services = await run_sliced(count_services(components.view, acl_filter))
     single = [
         service.name
         for service in services
@@ -89,14 +89,14 @@ async def _overview(call: Call) -> Response:
     ]
     # The per-service list is sent only while there are no problems other than maintenance.
     is_healthy = all(problem.severity is Severity.MAINTENANCE for problem in problems)
-    view, name = parts.view, parts.config.node_name
-    changes = filter(acl_filter.change, parts.changes.latest())
+    view, name = components.view, components.config.node_name
+    changes = filter(acl_filter.change, components.changes.latest())
     body = {
         "Node": name if acl_filter.node(name) else "",
         "Datacenter": view.datacenter,
-        "Ready": parts.readiness.is_ready,
-        "RemembersSince": instant_string(parts.explainer.remembers_since_utc),
-        "Agrees": parts.consistency.agrees,
+        "Ready": components.readiness.is_ready,
+        "RemembersSince": format_rfc3339(components.explainer.remembers_since_utc),
+        "Agrees": components.consistency.agrees,
         "SeesAll": acl_filter.checks is None,
         "Nodes": sum(1 for _ in filter(acl_filter.nodes, view.nodes())),
         "Services": len(acl_filter.by_service(view.service_tags())),
@@ -115,40 +115,43 @@ async def _overview(call: Call) -> Response:
         },
         "Problems": [problem_json(problem) for problem in problems[:PROBLEMS_SHOWN]],
         "Changes": [_change_json(change) for change in islice(changes, CHANGES_SHOWN)],
-        "ChangesSince": instant_string(parts.changes.whole_since_utc),
+        "ChangesSince": format_rfc3339(components.changes.whole_since_utc),
     }
     return await json_response(call, body)
 
 
-def _store_json(store: StoreFacts | None, sight: ResultFilter) -> dict[str, object] | None:
-    if store is None or not (store.servers and store.counts):
+def _store_json(store: StoreFacts | None, acl_filter: ResultFilter) -> dict[str, object] | None:
+    if store is None or not (store.servers and store.is_authoritative):
         return None
     alive = sum(server.presence is ServerLiveness.ALIVE for server in store.servers)
     known = sum(server.presence is not ServerLiveness.LEFT for server in store.servers)
-    leader = store.leader if sight.node(store.leader) else ""
+    leader = store.leader if acl_filter.node(store.leader) else ""
     return {
         "Servers": known,
         "Alive": alive,
         "HasLeader": store.has_leader,
-        "Unreached": store.outlook is not None and store.outlook.may_be_well_elsewhere,
+        "Unreached": store.no_leader_diagnosis is not None
+        and store.no_leader_diagnosis.may_have_leader_elsewhere,
         "Leader": leader,
         "Spare": store.spare,
     }
 
 
-def _datacenter_json(one: DcHealth) -> dict[str, object]:
+def _datacenter_json(dc: DcHealth) -> dict[str, object]:
     """Render a datacenter's health, without the round-trip time, which changes constantly."""
     return {
-        "Name": one.name,
-        "Servers": one.servers,
-        "Alive": one.alive,
-        "Lost": one.is_lost and one.servers > 0,
+        "Name": dc.name,
+        "Servers": dc.servers,
+        "Alive": dc.alive,
+        "Lost": dc.is_lost and dc.servers > 0,
     }
 
 
-def _earliest_expiry(facts: Facts, sight: ResultFilter) -> str | None:
+def _earliest_expiry(facts: Facts, acl_filter: ResultFilter) -> str | None:
     """Return the earliest known certificate expiry, or None if there is none or ACLs hide it."""
-    if not (sight.may_read(Resource.OPERATOR) or sight.may_read(Resource.AGENT, facts.node)):
+    if not (
+        acl_filter.may_read(Resource.OPERATOR) or acl_filter.may_read(Resource.AGENT, facts.node)
+    ):
         return None
     expiries = [cert.expires_utc.timestamp() for cert in facts.certificates]
     return _timestamp(min(expiries, default=None))
@@ -157,22 +160,22 @@ def _earliest_expiry(facts: Facts, sight: ResultFilter) -> str | None:
 async def changes(call: Call) -> Response:
     """List recent changes, optionally for `?node=`, or for `?service=` and the nodes it runs on."""
     service, node = (call.param(name) or "" for name in ("service", "node"))
-    acl_filter = sight_of(call)
-    instances = filter(acl_filter.instances, call.parts.view.service_rows(service))
+    acl_filter = result_filter_of(call)
+    instances = filter(acl_filter.instances, call.components.view.service_rows(service))
     hosts = {row.node.name for row in instances}
 
-    def is_wanted(one: Change) -> bool:
-        if one.what is ChangeKind.AWAY:
+    def is_wanted(change: Change) -> bool:
+        if change.what is ChangeKind.AWAY:
             return False
-        if node and one.node.lower() != node.lower():
+        if node and change.node.lower() != node.lower():
             return False
         return not service or (
-            one.service.lower() == service.lower() if one.service else one.node in hosts
+            change.service.lower() == service.lower() if change.service else change.node in hosts
         )
 
     def steps() -> Generator[None, None, list[orjson.Fragment]]:
         found = list[orjson.Fragment]()
-        for change in [*call.parts.changes.latest()]:
+        for change in [*call.components.changes.latest()]:
             if is_wanted(change) and acl_filter.change(change):
                 found.append(_change_json(change))
             if len(found) == CHANGES_MAX:
@@ -183,58 +186,60 @@ async def changes(call: Call) -> Response:
     return await json_response(call, IncrementalJson(steps))
 
 
-def problem_json(one: Problem) -> dict[str, object]:
+def problem_json(problem: Problem) -> dict[str, object]:
     return {
-        "Severity": one.severity,
-        "Subject": one.subject,
-        "Name": one.name,
-        "Text": one.text,
-        "Since": _timestamp(one.since_utc),
-        "Causes": [_cause_json(cause) for cause in one.causes],
-        "CauseCount": one.cause_count,
-        "Services": list(one.services),
-        "Advice": one.advice,
-        "About": one.about,
-        "Changes": one.changes,
-        "Repeats": one.repeats,
-        "Under": None if one.under is None else {"Subject": one.under[0], "Name": one.under[1]},
+        "Severity": problem.severity,
+        "Subject": problem.subject,
+        "Name": problem.name,
+        "Text": problem.text,
+        "Since": _timestamp(problem.since_utc),
+        "Causes": [_cause_json(cause) for cause in problem.causes],
+        "CauseCount": problem.cause_count,
+        "Services": list(problem.services),
+        "Advice": problem.advice,
+        "About": problem.about,
+        "Changes": problem.changes,
+        "Repeats": problem.repeats,
+        "Under": None
+        if problem.under is None
+        else {"Subject": problem.under[0], "Name": problem.under[1]},
     }
 
 
-def _cause_json(one: Cause) -> dict[str, object]:
+def _cause_json(cause: Cause) -> dict[str, object]:
     return {
-        "Text": one.text,
-        "Node": one.node,
-        "Service": one.service,
-        "ServiceID": one.service_id,
-        "Check": one.check,
-        "Since": _timestamp(one.since_utc),
-        "Count": one.count,
-        "Names": one.names,
+        "Text": cause.text,
+        "Node": cause.node,
+        "Service": cause.service,
+        "ServiceID": cause.service_id,
+        "Check": cause.check,
+        "Since": _timestamp(cause.since_utc),
+        "Count": cause.count,
+        "Names": cause.names,
     }
 
 
 @lru_cache(CHANGES_MAX)
-def _change_json(one: Change) -> orjson.Fragment:
+def _change_json(change: Change) -> orjson.Fragment:
     """Encode a change as JSON. Cached, because watchers refetch the whole list on each change."""
-    is_health = one.what is ChangeKind.HEALTH
+    is_health = change.what is ChangeKind.HEALTH
     fields = {
-        "At": instant_string(one.at_utc),
-        "Began": instant_string(one.first_utc),
-        "What": one.what,
-        "Node": one.node,
-        "Service": one.service,
-        "ServiceID": one.service_id,
-        "CheckID": one.check_id if is_health else "",
-        "Check": one.check,
-        "From": one.old if is_health else "",
-        "To": one.new if is_health else "",
-        "VersionBefore": "" if one.check_id else one.old,
-        "Version": "" if one.check_id else one.new,
-        "Text": one.text,
+        "At": format_rfc3339(change.at_utc),
+        "Began": format_rfc3339(change.first_utc),
+        "What": change.what,
+        "Node": change.node,
+        "Service": change.service,
+        "ServiceID": change.service_id,
+        "CheckID": change.check_id if is_health else "",
+        "Check": change.check,
+        "From": change.old if is_health else "",
+        "To": change.new if is_health else "",
+        "VersionBefore": "" if change.check_id else change.old,
+        "Version": "" if change.check_id else change.new,
+        "Text": change.text,
     }
     return orjson.Fragment(json_bytes(fields))
 
 
 def _timestamp(at_utc: float | None) -> str | None:
-    return None if at_utc is None else instant_string(at_utc)
+    return None if at_utc is None else format_rfc3339(at_utc)

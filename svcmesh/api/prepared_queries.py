@@ -11,12 +11,12 @@ from msgspec.structs import replace
 from svcmesh.acl.authorizer import AccessLevel, RequiredAccess, Resource
 from svcmesh.acl.denials import strict
 from svcmesh.acl.resolver import AclUnavailableError, UnknownTokenError
-from svcmesh.api.common.authorization import demand, hide, rights_of, sight_of
+from svcmesh.api.common.authorization import authorizer_of, record_hidden, require, result_filter_of
 from svcmesh.api.common.blocking import Read, read_headers
 from svcmesh.api.common.endpoints import DcForwarding, Endpoints
 from svcmesh.api.common.parameters import ReadOptions, agent_name, read_options
-from svcmesh.api.common.permissions import asks
-from svcmesh.api.common.readiness import contact, contact_json, whole_catalog
+from svcmesh.api.common.permissions import checked_by_handler
+from svcmesh.api.common.readiness import contact, contact_json, wait_for_catalog_sync
 from svcmesh.api.common.rows import selected_json
 from svcmesh.api.common.wan_addresses import prefer_wan
 from svcmesh.api.components import Call
@@ -27,7 +27,7 @@ from svcmesh.lib.golang.formats import parse_bool
 from svcmesh.net.http.bodies import read_json
 from svcmesh.net.http.encoding import JSON_HEADERS
 from svcmesh.net.http.lists import Rows
-from svcmesh.net.http.messages import Answer, ApiError, Response, awaited
+from svcmesh.net.http.messages import ApiError, HandlerResult, Response, await_result
 from svcmesh.net.http.responses import empty_response, json_response
 from svcmesh.queries.definition import (
     HIDDEN_TOKEN,
@@ -37,7 +37,7 @@ from svcmesh.queries.definition import (
 )
 from svcmesh.queries.execution import QueryNotFoundError, QuerySource
 from svcmesh.queries.failover import QueryResult
-from svcmesh.queries.prepared import BY_ACCESSOR, secret_inside, with_named_token
+from svcmesh.queries.prepared import BY_ACCESSOR, query_token_secret, with_token_accessor
 from svcmesh.queries.selection import NEAR_AGENT
 
 _EXECUTE: Final = "/execute"
@@ -49,37 +49,37 @@ _LIMIT_END: Final = 2**63
 def add_routes(endpoints: Endpoints) -> None:
     reads = endpoints.reads
 
-    async def list_(call: Call) -> Answer:
-        await whole_catalog(call)
-        return await awaited(reads.answer(call, partial(list_queries, await _secrets(call))))
+    async def list_(call: Call) -> HandlerResult:
+        await wait_for_catalog_sync(call)
+        return await await_result(reads.answer(call, partial(list_queries, await _secrets(call))))
 
-    async def get(call: Call) -> Answer:
-        await whole_catalog(call)
+    async def get(call: Call) -> HandlerResult:
+        await wait_for_catalog_sync(call)
         if _has_suffix(call.rest, _EXECUTE):
             return await execute(call)
         if _has_suffix(call.rest, _EXPLAIN):
             return await explain(call)
-        return await awaited(reads.answer(call, partial(get_query, await _secrets(call))))
+        return await await_result(reads.answer(call, partial(get_query, await _secrets(call))))
 
     query_only, permission = (
-        asks(Resource.QUERY),
-        asks(Resource.QUERY, Resource.NODE, Resource.SERVICE),
+        checked_by_handler(Resource.QUERY),
+        checked_by_handler(Resource.QUERY, Resource.NODE, Resource.SERVICE),
     )
     endpoints.add("GET", "/v1/query", list_, query_only, DcForwarding.CATALOG)
     endpoints.add("POST", "/v1/query", create, query_only, DcForwarding.CATALOG)
     endpoints.add("GET", "/v1/query/", get, permission, DcForwarding.CATALOG)
     endpoints.add("PUT", "/v1/query/", update, permission, DcForwarding.CATALOG)
     endpoints.add("DELETE", "/v1/query/", delete, permission, DcForwarding.CATALOG)
-    endpoints.router.refuse_others("/v1/query/", _method_error)
+    endpoints.router.set_method_error("/v1/query/", _method_error)
 
 
 def list_queries(secrets: Mapping[str, str], call: Call) -> Read:
     """List the prepared queries that the token may read."""
-    queries, is_readable = call.parts.view.queries, sight_of(call).queries
+    queries, is_readable = call.components.view.queries, result_filter_of(call).queries
     return Read(
         (QUERIES,),
         lambda: Rows(tuple(queries), lambda row: _row_json(call, row, secrets), keep=is_readable),
-        is_kept=call.asker is None,
+        is_cacheable=call.identity is None,
     )
 
 
@@ -90,22 +90,22 @@ def get_query(secrets: Mapping[str, str], call: Call) -> Read:
     def build() -> list[JsonObject]:
         if problem := uuid_problem(query_id):
             raise ApiError(500, f"failed prepared query lookup: index error: {problem}")
-        row = call.parts.view.queries.get(query_id)
+        row = call.components.view.queries.get(query_id)
         if row is None:
             raise QueryNotFoundError
         _require_access(call, row.record, AccessLevel.READ)
         return [_row_json(call, row, secrets)]
 
-    return Read((QUERIES,), build, is_kept=call.asker is None)
+    return Read((QUERIES,), build, is_cacheable=call.identity is None)
 
 
 async def create(call: Call) -> Response:
     """Create a prepared query and return its ID. With `?preview`, only execute it."""
     body = await read_json(call.request)
-    await whole_catalog(call)
+    await wait_for_catalog_sync(call)
     if "preview" in call.params:
         name = call.param("preview") or ""
-        work = call.parts.queries.preview(
+        work = call.components.queries.preview(
             body,
             name,
             _query_source(call),
@@ -113,7 +113,7 @@ async def create(call: Call) -> Response:
             admit=partial(_with_named_token, call),
         )
         return await _result_response(call, read_options(call), await work)
-    query_id = await call.parts.queries.create(body, partial(_admit, call))
+    query_id = await call.components.queries.create(body, partial(_admit, call))
     return await json_response(call, {"ID": query_id})
 
 
@@ -121,18 +121,18 @@ async def update(call: Call) -> Response:
     """Replace the prepared query whose ID is in the path."""
     _reject_write_method(call)
     body = await read_json(call.request) if await call.request.read() else None
-    await whole_catalog(call)
+    await wait_for_catalog_sync(call)
     _require_stored_write(call)
-    await call.parts.queries.update(call.rest, body, partial(_admit, call))
+    await call.components.queries.update(call.rest, body, partial(_admit, call))
     return empty_response()
 
 
 async def delete(call: Call) -> Response:
     """Delete the prepared query whose ID is in the path."""
     _reject_write_method(call)
-    await whole_catalog(call)
+    await wait_for_catalog_sync(call)
     _require_stored_write(call)
-    await call.parts.queries.delete(call.rest)
+    await call.components.queries.delete(call.rest)
     return empty_response()
 
 
@@ -141,12 +141,12 @@ async def execute(call: Call) -> Response:
     options = read_options(call)
     limit, is_connect = _limit(call), _flag(call, "connect")
     name = call.rest.removesuffix(_EXECUTE)
-    outcome = await call.parts.queries.execute(
+    outcome = await call.components.queries.execute(
         name, _query_source(call), limit=limit, is_connect=is_connect
     )
     need = RequiredAccess(Resource.SERVICE, AccessLevel.READ, outcome.service)
-    if not (outcome.rows or outcome.query.token or strict(rights_of(call)).allows(*need)):
-        hide(call, need)
+    if not (outcome.rows or outcome.query.token or strict(authorizer_of(call)).allows(*need)):
+        record_hidden(call, need)
     return await _result_response(call, options, outcome)
 
 
@@ -154,13 +154,13 @@ def _query_source(call: Call) -> QuerySource:
     near = call.param("near") or ""
     # In a forwarded request, `_agent` still means the agent that the client contacted.
     near = agent_name(call) if near == NEAR_AGENT else near
-    authorizer = None if call.asker is None else rights_of(call)
-    return QuerySource(near=near, address=_client_address(call), rights=authorizer)
+    authorizer = None if call.identity is None else authorizer_of(call)
+    return QuerySource(near=near, address=_client_address(call), authorizer=authorizer)
 
 
 async def _result_response(call: Call, options: ReadOptions, outcome: QueryResult) -> Response:
-    is_local = outcome.datacenter == call.parts.view.datacenter
-    translates = call.parts.config.translate_wan_addrs and not is_local
+    is_local = outcome.datacenter == call.components.view.datacenter
+    translates = call.components.config.translate_wan_addrs and not is_local
     value = Rows(
         outcome.rows,
         (lambda row: prefer_wan(selected_json(row))) if translates else selected_json,
@@ -180,7 +180,7 @@ async def explain(call: Call) -> Response:
     """Return the prepared query that a name resolves to, with any template expanded."""
     options = read_options(call)
     _limit(call)
-    record, row = call.parts.queries.resolve(call.rest.removesuffix(_EXPLAIN))
+    record, row = call.components.queries.resolve(call.rest.removesuffix(_EXPLAIN))
     _require_access(call, row.record, AccessLevel.READ)
     record = replace(record, token=_visible_token(call, record, await _secrets(call)))
     shown = query_json(record, create_index=row.create_index, modify_index=row.modify_index)
@@ -197,17 +197,17 @@ def _is_named(record: QueryRecord) -> bool:
 
 
 def _manages_acls(call: Call) -> bool:
-    return rights_of(call).allows(Resource.ACL, AccessLevel.WRITE)
+    return authorizer_of(call).allows(Resource.ACL, AccessLevel.WRITE)
 
 
 def _require_access(call: Call, record: QueryRecord, access: AccessLevel) -> None:
     """Require `access` to a prepared query. For an unnamed query, knowing its ID is enough."""
     if _is_named(record) and not (access is AccessLevel.READ and _manages_acls(call)):
-        demand(call, Resource.QUERY, access, record.name)
+        require(call, Resource.QUERY, access, record.name)
 
 
 def _require_stored_write(call: Call) -> None:
-    row = call.parts.view.queries.get(call.rest)
+    row = call.components.view.queries.get(call.rest)
     if row is not None:
         _require_access(call, row.record, AccessLevel.WRITE)
 
@@ -228,25 +228,25 @@ async def _with_named_token(call: Call, record: QueryRecord) -> QueryRecord:
     Raises:
         ApiError: 403 if the token does not exist.
     """
-    resolver, token = call.parts.judge, record.token
+    resolver, token = call.components.acl_resolver, record.token
     if resolver is None or not token or token == HIDDEN_TOKEN:
         return record
     if token.startswith(BY_ACCESSOR):
         # Callers with `acl:write` may receive the token in this form and send it back.
-        demand(call, Resource.ACL, AccessLevel.WRITE)
+        require(call, Resource.ACL, AccessLevel.WRITE)
         return record
     try:
-        return await with_named_token(record, resolver)
+        return await with_token_accessor(record, resolver)
     except (UnknownTokenError, AclUnavailableError) as error:
         raise ApiError(error.http_status, f"Token: {error}") from error
 
 
 async def _secrets(call: Call) -> Mapping[str, str]:
     """Fetch the uncached secret IDs of query tokens, by accessor. Empty without `acl:write`."""
-    resolver = call.parts.judge
+    resolver = call.components.acl_resolver
     if resolver is None or not _manages_acls(call):
         return {}
-    tokens = (row.record.token for row in call.parts.view.queries)
+    tokens = (row.record.token for row in call.components.view.queries)
     accessors = {
         token.removeprefix(BY_ACCESSOR) for token in tokens if token.startswith(BY_ACCESSOR)
     }
@@ -256,18 +256,20 @@ async def _secrets(call: Call) -> Mapping[str, str]:
 
 def _visible_token(call: Call, record: QueryRecord, secrets: Mapping[str, str]) -> str:
     """Return a prepared query's token, or a placeholder if the caller lacks `acl:write`."""
-    resolver, token = call.parts.judge, record.token
+    resolver, token = call.components.acl_resolver, record.token
     if resolver is None or not token:
         return token
     if not _manages_acls(call):
         return HIDDEN_TOKEN
-    return secret_inside(record, resolver) or secrets.get(token.removeprefix(BY_ACCESSOR), token)
+    return query_token_secret(record, resolver) or secrets.get(
+        token.removeprefix(BY_ACCESSOR), token
+    )
 
 
 def _row_json(call: Call, row: QueryRow, secrets: Mapping[str, str]) -> JsonObject:
     holder = None
     if row.name_key is not None:
-        holder = call.parts.view.queries.holder(row.name_key)
+        holder = call.components.view.queries.holder(row.name_key)
     return query_json(
         replace(row.record, token=_visible_token(call, row.record, secrets)),
         create_index=row.create_index,
@@ -281,9 +283,9 @@ def _query_meta(call: Call, options: ReadOptions) -> JsonObject:
     return contact_json(has_leader, last_contact_ms, options.consistency)
 
 
-def _has_suffix(rest: str, what: str) -> bool:
+def _has_suffix(rest: str, suffix: str) -> bool:
     # As in Consul, `/v1/query/execute` executes the query with an empty name.
-    return f"/{rest}".endswith(what)
+    return f"/{rest}".endswith(suffix)
 
 
 def _reject_write_method(call: Call) -> None:

@@ -28,23 +28,23 @@ _NOT_IN_A_NAME: Final = re.compile(r"[^a-zA-Z0-9_]")
 
 
 class _AgentCollector(Collector):
-    def __init__(self, parts: AgentComponents, gauges: Mapping[Series, float]) -> None:
-        self._parts, self._gauges = parts, gauges
+    def __init__(self, components: AgentComponents, gauges: Mapping[Series, float]) -> None:
+        self._components, self._gauges = components, gauges
 
     def collect(self) -> Iterator[Metric]:
-        return _families(self._parts, self._gauges)
+        return _families(self._components, self._gauges)
 
 
-def text_of(parts: AgentComponents, gauges: Mapping[Series, float]) -> Response:
+def text_of(components: AgentComponents, gauges: Mapping[Series, float]) -> Response:
     """Return a Prometheus response with the totals since startup and the current `gauges`."""
     registry = CollectorRegistry()
-    registry.register(_AgentCollector(parts, gauges))
+    registry.register(_AgentCollector(components, gauges))
     headers = {**BASE_HEADERS, "Content-Type": CONTENT_TYPE_PLAIN_0_0_4}
     return Response(generate_latest(registry), headers)
 
 
-def _families(parts: AgentComponents, gauges: Mapping[Series, float]) -> Iterator[Metric]:
-    metrics = parts.metrics
+def _families(components: AgentComponents, gauges: Mapping[Series, float]) -> Iterator[Metric]:
+    metrics = components.metrics
     measured = {series: (value,) for series, value in gauges.items()}
     counted = {series: (count,) for series, count in metrics.counted.items()}
     # Also export Consul's counters without the `_total` suffix, as Consul does.

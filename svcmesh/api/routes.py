@@ -28,13 +28,13 @@ from svcmesh.api import (
     unsupported,
 )
 from svcmesh.api.common import forwarding
-from svcmesh.api.common.acl_middleware import question
+from svcmesh.api.common.acl_middleware import response_cache_key
 from svcmesh.api.common.authorization import TOKEN_HEADER, secret_in
 from svcmesh.api.common.blocking import ReadService
 from svcmesh.api.common.endpoints import DcForwarding, Endpoint, Endpoints
 from svcmesh.api.common.kv_cache import KvResponseCache
 from svcmesh.api.common.leader import METHOD
-from svcmesh.api.common.parameters import HEADERS_OF_OTHERS
+from svcmesh.api.common.parameters import TENANCY_HEADERS
 from svcmesh.api.common.permissions import OPEN
 from svcmesh.api.common.readiness import NotReadyError
 from svcmesh.api.components import AgentComponents, Call, Handler
@@ -44,11 +44,18 @@ from svcmesh.errors import SvcmeshError
 from svcmesh.net.http.cache import ResponseCache
 from svcmesh.net.http.dispatch import Dispatcher
 from svcmesh.net.http.encoding import TEXT_HEADERS, error_response
-from svcmesh.net.http.guard import RequestGuard, names_of_host
-from svcmesh.net.http.limits import ConnectionBounds
-from svcmesh.net.http.listeners import Listen
-from svcmesh.net.http.messages import Answer, ApiError, Handle, Request, Response, awaited
-from svcmesh.net.http.reader import Asked
+from svcmesh.net.http.guard import RequestGuard, local_host_names
+from svcmesh.net.http.limits import ConnectionLimiter
+from svcmesh.net.http.listeners import ListenAddress
+from svcmesh.net.http.messages import (
+    ApiError,
+    HandlerResult,
+    Request,
+    RequestHandler,
+    Response,
+    await_result,
+)
+from svcmesh.net.http.reader import FastPathKey
 from svcmesh.net.http.routing import split_target
 from svcmesh.net.http.server import HttpServer
 from svcmesh.net.rpc import RpcError
@@ -61,7 +68,7 @@ AREAS: Final = (
     health, metrics, sessions, status, unsupported,
 )  # fmt: skip
 
-SELDOM: Final = {
+LAZY_AREAS: Final = {
     "acl": ("/v1/acl/", "/v1/internal/acl/"),
     "consistency": ("/v1/agent/consistency",),
     "find": ("/v1/agent/find",),
@@ -89,7 +96,7 @@ LEADERLESS_S: Final = 7.0
 LEADERLESS_PAUSE_S: Final = 0.1
 
 
-CACHE_BYPASS_HEADERS: Final = frozenset({"cache-control", *HEADERS_OF_OTHERS})
+CACHE_BYPASS_HEADERS: Final = frozenset({"cache-control", *TENANCY_HEADERS})
 """Request headers, other than `Accept-Encoding`, that affect catalog reads."""
 
 
@@ -107,9 +114,9 @@ class HttpApi:
 
     def __init__(
         self,
-        parts: AgentComponents,
+        components: AgentComponents,
         *,
-        bounds: ConnectionBounds | None = None,
+        bounds: ConnectionLimiter | None = None,
         tls: ssl.SSLContext | None = None,
         page: Handler | None = None,
         extra_routes: Sequence[LazyRoutes] = (),
@@ -118,47 +125,47 @@ class HttpApi:
 
         `tls` is for HTTPS addresses, and `page` serves `/ui/`.
         """
-        config = parts.config
-        self._parts = parts
-        self._catalog_cache = ResponseCache(parts.view)
-        self._kv_cache = KvResponseCache(parts.store.service)
-        self._reads = ReadService(parts.view, self._catalog_cache, Random())
+        config = components.config
+        self._components = components
+        self._catalog_cache = ResponseCache(components.view)
+        self._kv_cache = KvResponseCache(components.store.service)
+        self._reads = ReadService(components.view, self._catalog_cache, Random())
         self._run_id = secrets.token_hex(6)
         """Identifies this process as the issuer of the catalog indexes in forwarded responses."""
         self.endpoints = self._endpoints(page or _no_page, extra_routes)
         self._router = self.endpoints.router
-        guard = RequestGuard(guard_settings(config), hosts=names_of_host())
-        upstream = None if parts.upstream is None else self._forward_upstream
-        self._dispatcher = Dispatcher(parts, self._router, guard, parts.metrics, upstream)
-        self._bounds = bounds or ConnectionBounds(
-            per_client_max=lambda: parts.config.limits.http_max_conns_per_client
+        guard = RequestGuard(guard_settings(config), hosts=local_host_names())
+        upstream = None if components.upstream is None else self._forward_upstream
+        self._dispatcher = Dispatcher(components, self._router, guard, components.metrics, upstream)
+        self._bounds = bounds or ConnectionLimiter(
+            per_client_max=lambda: components.config.limits.http_max_conns_per_client
         )
         self._server = HttpServer(
             self._dispatcher.handle,
-            self._recall,
-            minded=CACHE_BYPASS_HEADERS
-            if parts.judge is None
+            self._cached_response,
+            slow_path_headers=CACHE_BYPASS_HEADERS
+            if components.acl_resolver is None
             else CACHE_BYPASS_HEADERS | {"authorization"},
             hosts=guard.known_hosts,
-            has_tokens=parts.judge is not None,
-            bounds=self._bounds,
+            has_tokens=components.acl_resolver is not None,
+            limiter=self._bounds,
             headers=guard.headers,
             unix_sockets=unix_socket_settings(config),
             tls=tls,
             handshake_timeout_s=config.limits.https_handshake_timeout_s,
         )
-        parts.metrics.gauges[Series("http.blocking_queries")] = self._count_blocking
+        components.metrics.gauges[Series("http.blocking_queries")] = self._count_blocking
 
     def counters(self) -> dict[str, int]:
         """Return the counts of cache hits and rejected connections since startup."""
-        return {"hot_answers": self._catalog_cache.recalled, **self._bounds.refused}
+        return {"hot_answers": self._catalog_cache.fast_hits, **self._bounds.rejections}
 
     def _count_blocking(self) -> int:
         # There may be thousands of requests, so search the URLs instead of parsing them.
-        targets = [request.target for request in self._server.under_way()]
+        targets = [request.target for request in self._server.active_requests()]
         return sum("index=" in target or "hash=" in target for target in targets)
 
-    async def start(self, addresses: Sequence[Listen]) -> list[tuple[str, int]]:
+    async def start(self, addresses: Sequence[ListenAddress]) -> list[tuple[str, int]]:
         """Listen on all `addresses`, and return the host and bound port of each TCP listener.
 
         After an error, nothing is listening.
@@ -174,7 +181,7 @@ class HttpApi:
         self._reads.close()
         await self._server.close()
 
-    async def read_here(self, target: str, secret: str) -> Response:
+    async def read_locally(self, target: str, secret: str) -> Response:
         """Handle an internal GET request locally, without forwarding it to the upstream.
 
         Raises:
@@ -183,7 +190,9 @@ class HttpApi:
         path, query, params = split_target(target)
         route, rest = await self._router.find("GET", path, query)
         request = Request("GET", target, {TOKEN_HEADER: secret} if secret else {})
-        answer = await awaited(route.handler(Call(self._parts, request, route, rest, params)))
+        answer = await await_result(
+            route.handler(Call(self._components, request, route, rest, params))
+        )
         assert isinstance(answer, Response)
         return answer
 
@@ -205,11 +214,11 @@ class HttpApi:
         """
         match body:
             case [[str() as method, *_] as request, int() as hops]:
-                access = self._parts.store.access
-                if access.is_here:
+                access = self._components.store.access
+                if access.is_leader:
                     return await self._serve(request, _is_leader_endpoint, timeout_s)
                 is_write = method != "GET"
-                passed = access.pass_on(METHOD, request, hops=hops, is_write=is_write)
+                passed = access.forward(METHOD, request, hops=hops, is_write=is_write)
                 return await for_rpc(passed)
             case _:
                 raise RpcError("refused", f"{METHOD}: expected [request, hops]")
@@ -222,7 +231,7 @@ class HttpApi:
             UnreachableError: The catalog is not in sync yet, so the caller should try another
                 server.
         """
-        config = self._parts.config
+        config = self._components.config
         if config.followed_datacenter:
             text = f"{config.datacenter} is not the primary datacenter: check primary_datacenter"
             raise RpcError("refused", text)
@@ -239,18 +248,18 @@ class HttpApi:
         forwarded = forwarding.unpack_request_untrusted(body)
         request = forwarded.request
         deadline_at = asyncio.get_running_loop().time() + min(timeout_s, LEADERLESS_S)
-        answer: Answer
+        answer: HandlerResult
         try:
             path, query, params = split_target(request.target)
             route, rest = await self._router.find(request.method, path, query)
-            endpoint = self.endpoints.said[request.method, route.path]
+            endpoint = self.endpoints.declared[request.method, route.path]
             if not is_offered(endpoint):
                 raise RpcError("refused", f"{route.path} cannot be forwarded by other agents")
-            request.body_bytes_max = route.body_max(self._parts)
+            request.body_bytes_max = route.body_max(self._components)
             if forwarded.run != self._run_id and endpoint.dc is DcForwarding.CATALOG:
                 # The index was issued by a different server, so respond without blocking.
                 params.pop("index", None)
-            call = Call(self._parts, request, route, rest, params, origin=forwarded.origin)
+            call = Call(self._components, request, route, rest, params, origin=forwarded.origin)
             answer = await self._answer_with_leader(call, deadline_at)
         except NotReadyError as error:
             raise UnreachableError from error
@@ -261,7 +270,7 @@ class HttpApi:
         assert isinstance(answer, Response)
         return forwarding.pack_response(answer, self._run_id)
 
-    async def _answer_with_leader(self, call: Call, ends_at: float) -> Answer:
+    async def _answer_with_leader(self, call: Call, deadline_at: float) -> HandlerResult:
         """Run the handler, retrying until `deadline_at` while there is no leader.
 
         Retrying is safe because a request that fails for lack of a leader has no effect.
@@ -275,37 +284,43 @@ class HttpApi:
                 return await answer if isinstance(answer, Awaitable) else answer
             except SvcmeshError as error:
                 is_leaderless = NoLeaderError in (type(error), type(error.__cause__))
-                left_s = ends_at - asyncio.get_running_loop().time()
+                left_s = deadline_at - asyncio.get_running_loop().time()
                 if not is_leaderless or left_s <= LEADERLESS_PAUSE_S:
                     raise
             await asyncio.sleep(LEADERLESS_PAUSE_S)
 
     def _forward_upstream(
-        self, request: Request, path: str, params: Mapping[str, list[str]], here: Handle
-    ) -> Awaitable[Answer] | None:
-        assert self._parts.upstream is not None
+        self,
+        request: Request,
+        path: str,
+        params: Mapping[str, list[str]],
+        handle_locally: RequestHandler,
+    ) -> Awaitable[HandlerResult] | None:
+        assert self._components.upstream is not None
         secret = secret_in(request.headers, params)
-        return self._parts.upstream.forward(request, path, params, secret, here)
+        return self._components.upstream.forward(request, path, params, secret, handle_locally)
 
-    def _recall(self, asked: Asked) -> Response | None:
-        parts = self._parts
-        if not parts.readiness.is_whole or (parts.upstream and parts.upstream.is_authoritative):
+    def _cached_response(self, request_key: FastPathKey) -> Response | None:
+        components = self._components
+        if not components.readiness.is_whole or (
+            components.upstream and components.upstream.is_authoritative
+        ):
             return None
-        if parts.judge is None:
-            return self._catalog_cache.recall(asked) or self._kv_cache.recall(asked)
-        cache_key = question(parts.judge, *asked)
-        return None if cache_key is None else self._catalog_cache.recall(cache_key)
+        if components.acl_resolver is None:
+            return self._catalog_cache.get_fast(request_key) or self._kv_cache.recall(request_key)
+        cache_key = response_cache_key(components.acl_resolver, *request_key)
+        return None if cache_key is None else self._catalog_cache.get_fast(cache_key)
 
     def _endpoints(self, page: Handler, extra_routes: Sequence[LazyRoutes]) -> Endpoints:
-        endpoints = Endpoints(self._reads, self._parts.judge)
-        endpoints.add("GET", "/ui/", page, OPEN, DcForwarding.OURS)
-        endpoints.add("HEAD", "/ui/", page, OPEN, DcForwarding.OURS)
+        endpoints = Endpoints(self._reads, self._components.acl_resolver)
+        endpoints.add("GET", "/ui/", page, OPEN, DcForwarding.LOCAL)
+        endpoints.add("HEAD", "/ui/", page, OPEN, DcForwarding.LOCAL)
         for area in AREAS:
             area.add_routes(endpoints)
         kv.add_routes(endpoints, self._kv_cache)
-        for routes in (*(_lazy_area(*area) for area in SELDOM.items()), *extra_routes):
+        for routes in (*(_lazy_area(*area) for area in LAZY_AREAS.items()), *extra_routes):
             load = partial(_load, routes, endpoints)
-            endpoints.router.add_later(routes.prefixes, routes.module, load)
+            endpoints.router.add_lazy(routes.prefixes, routes.module, load)
         return endpoints
 
 
@@ -325,7 +340,7 @@ def _load(routes: LazyRoutes, endpoints: Endpoints) -> None:
 
 
 def _is_datacenter_wide(endpoint: Endpoint) -> bool:
-    return endpoint.dc is not DcForwarding.OURS
+    return endpoint.dc is not DcForwarding.LOCAL
 
 
 def _is_leader_endpoint(endpoint: Endpoint) -> bool:

@@ -6,12 +6,12 @@ from typing import Any, Final
 from uuid import UUID
 
 from svcmesh.acl.authorizer import AccessLevel, Resource
-from svcmesh.api.common.authorization import demand, sight_of
-from svcmesh.api.common.consistent import ask, uuid_problem
+from svcmesh.api.common.authorization import require, result_filter_of
+from svcmesh.api.common.consistent import query_store, uuid_problem
 from svcmesh.api.common.endpoints import DcForwarding, Endpoints
 from svcmesh.api.common.parameters import agent_name, read_options
-from svcmesh.api.common.permissions import asks
-from svcmesh.api.common.readiness import whole_catalog
+from svcmesh.api.common.permissions import checked_by_handler
+from svcmesh.api.common.readiness import wait_for_catalog_sync
 from svcmesh.api.components import Call
 from svcmesh.catalog.view.rows import SERF_CHECK_ID, NodeRow
 from svcmesh.lib.golang.formats import duration_string, parse_duration
@@ -33,7 +33,7 @@ BEHAVIORS: Final = ("release", "delete")
 
 
 def add_routes(endpoints: Endpoints) -> None:
-    permission = asks(Resource.SESSION)
+    permission = checked_by_handler(Resource.SESSION)
     endpoints.add("PUT", "/v1/session/create", create, permission, DcForwarding.ANY)
     endpoints.add(
         "PUT", "/v1/session/destroy/", destroy, permission, DcForwarding.ANY, argument="session"
@@ -55,7 +55,7 @@ async def create(call: Call) -> Response:
     # The request body is optional.
     body = await read_json(call.request) if await call.request.read() else None
     session = await _session(call, JsonFields(body))
-    write = call.parts.store.service.write
+    write = call.components.store.service.write
     session_id = await write(CommandKind.SESSION_CREATE, session.pack())
     return await json_response(call, {"ID": session_id})
 
@@ -64,7 +64,7 @@ async def destroy(call: Call) -> Response:
     """Destroy a session. A missing session is not an error."""
     session_id = _id(call)
     await _require_write(call, session_id)
-    write = call.parts.store.service.write
+    write = call.components.store.service.write
     await write(CommandKind.SESSION_DESTROY, [session_id, True])
     return await json_response(call, True)
 
@@ -74,7 +74,7 @@ async def renew(call: Call) -> Response:
     read_options(call)
     session_id = _id(call)
     await _require_write(call, session_id)
-    packed = await call.parts.store.service.renew(session_id)
+    packed = await call.components.store.service.renew(session_id)
     if packed is None:
         raise ApiError(404, f"Session id '{session_id}' not found")
     return await json_response(call, [session_json(Session.unpack(packed))])
@@ -83,19 +83,19 @@ async def renew(call: Call) -> Response:
 async def info(call: Call) -> Response:
     """Return a session as a one-element list, or an empty list if it does not exist."""
     session_id = _id(call)
-    result, headers = await ask(call, "session.get", session_id)
+    result, headers = await query_store(call, "session.get", session_id)
     return await _sessions_response(call, [result.value] if result.value else [], headers)
 
 
 async def node(call: Call) -> Response:
     """List the sessions of the node named in the path."""
-    result, headers = await ask(call, "session.node", call.rest)
+    result, headers = await query_store(call, "session.node", call.rest)
     return await _sessions_response(call, result.value, headers)
 
 
 async def list_(call: Call) -> Response:
     """List all sessions."""
-    result, headers = await ask(call, "session.list")
+    result, headers = await query_store(call, "session.list")
     return await _sessions_response(call, result.value, headers)
 
 
@@ -123,15 +123,15 @@ async def _require_write(call: Call, session_id: str) -> None:
     Raises:
         ApiError: 403 if the permission is missing.
     """
-    if call.asker is None:
+    if call.identity is None:
         return
-    result = await call.parts.store.service.query("session.get", session_id)
+    result = await call.components.store.service.query("session.get", session_id)
     if result.value:
-        demand(call, Resource.SESSION, AccessLevel.WRITE, Session.unpack(result.value).node)
+        require(call, Resource.SESSION, AccessLevel.WRITE, Session.unpack(result.value).node)
 
 
 async def _sessions_response(call: Call, packed: list[Any], headers: dict[str, str]) -> Response:
-    keep = sight_of(call).named(Resource.SESSION, lambda row: Session(*row).node)
+    keep = result_filter_of(call).named(Resource.SESSION, lambda row: Session(*row).node)
     sessions = Rows(packed, lambda row: session_json(Session(*row)), keep=keep)
     return await json_response(call, sessions, headers)
 
@@ -149,7 +149,7 @@ async def _session(call: Call, fields: JsonFields) -> Session:
         FieldError: A field has the wrong type.
         ApiError: 403 if denied, or 500 if the session is invalid or the catalog is not in sync.
     """
-    node_name = fields.given_string("Node")
+    node_name = fields.optional_string("Node")
     fields.string("ID")  # ignored: the ID is generated
     behavior = fields.string("Behavior") or "release"
     ttl = fields.string("TTL")
@@ -170,13 +170,13 @@ async def _session(call: Call, fields: JsonFields) -> Session:
     if behavior not in BEHAVIORS:
         raise ApiError(500, f"Invalid Behavior setting '{behavior}'")
     if ttl:
-        _check_ttl(ttl, least_s=call.parts.config.session_ttl_min_s)
-    found = call.parts.view.node(session.node)
+        _check_ttl(ttl, least_s=call.components.config.session_ttl_min_s)
+    found = call.components.view.node(session.node)
     if found is None:
-        await whole_catalog(call)
-        found = call.parts.view.node(session.node)
+        await wait_for_catalog_sync(call)
+        found = call.components.view.node(session.node)
     node = session.node if found is None else found.name
-    demand(call, Resource.SESSION, AccessLevel.WRITE, node)
+    require(call, Resource.SESSION, AccessLevel.WRITE, node)
     _check_health(found, session)
     return session
 

@@ -19,21 +19,21 @@ from svcmesh.store.forwarding.archive import ArchiveError, SnapshotArchive
 
 FILE_BYTES_MAX: Final = 4 * 1024 * 1024 * 1024
 """The maximum size of a snapshot to restore."""
-WRITTEN_BYTES: Final = 1024 * 1024
+WRITE_CHUNK_BYTES: Final = 1024 * 1024
 """How much of an upload is buffered before each disk write."""
 
 
 def add_routes(endpoints: Endpoints) -> None:
     # Saving also requires `acl:write`, because a snapshot contains all secrets.
-    endpoints.add("GET", "/v1/snapshot", save, ACL_WRITE, DcForwarding.OURS)
-    endpoints.add("PUT", "/v1/snapshot", restore, ACL_WRITE, DcForwarding.OURS)
+    endpoints.add("GET", "/v1/snapshot", save, ACL_WRITE, DcForwarding.LOCAL)
+    endpoints.add("PUT", "/v1/snapshot", restore, ACL_WRITE, DcForwarding.LOCAL)
 
 
 async def save(call: Call) -> Stream:
     """Stream a snapshot from the leader, or with `?stale` from any server."""
     check_datacenter(call)
     options = read_options(call)
-    saved = await call.parts.store.snapshots.save(read_mode(options))
+    saved = await call.components.store.snapshots.save(read_mode(options))
     headers = {
         **BASE_HEADERS,
         "Content-Type": "application/x-gzip",
@@ -53,8 +53,8 @@ async def restore(call: Call) -> Response:
     try:
         with tempfile.TemporaryFile() as file:
             await _receive(call, file)
-            convert = partial(_convert, call.parts.convert_snapshot, skipped, notes)
-            await call.parts.store.snapshots.restore(file, convert)
+            convert = partial(_convert, call.components.convert_snapshot, skipped, notes)
+            await call.components.store.snapshots.restore(file, convert)
     except OSError as error:
         raise ApiError(500, f"failed to store the uploaded snapshot: {error.strerror}") from error
     return Response("".join(f"{note}\n" for note in notes).encode(), BASE_HEADERS)
@@ -63,13 +63,13 @@ async def restore(call: Call) -> Response:
 async def _receive(call: Call, file: IO[bytes]) -> None:
     """Write the request body to `file` and rewind it."""
     size_bytes, buffer = 0, bytearray()
-    async for chunk in call.request.pieces():
+    async for chunk in call.request.chunks():
         size_bytes += len(chunk)
         if size_bytes > FILE_BYTES_MAX:
             text = f"The snapshot is larger than {FILE_BYTES_MAX} bytes"
             raise ApiError(413, text, bound="snapshot")
         buffer += chunk
-        if len(buffer) >= WRITTEN_BYTES:
+        if len(buffer) >= WRITE_CHUNK_BYTES:
             # Batch writes, because a thread handoff per small chunk costs more than the write.
             await in_thread(partial(file.write, buffer))
             buffer = bytearray()
@@ -80,7 +80,7 @@ async def _receive(call: Call, file: IO[bytes]) -> None:
 def _convert(
     convert: SnapshotConverter, skipped: Collection[str], notes: list[str], given: SnapshotArchive
 ) -> SnapshotArchive:
-    if given.meta.is_ours:
+    if given.meta.is_svcmesh:
         if skipped:
             raise ArchiveError("skip applies only to Consul snapshots, not to svcmesh snapshots")
         return given

@@ -19,14 +19,14 @@ def add_routes(endpoints: Endpoints) -> None:
 async def leader(call: Call) -> Response:
     """Return the leader's address, or "" if there is none. A client agent queries a server."""
     read_options(call)
-    store = call.parts.store
+    store = call.components.store
     if store.is_server or not store.known_servers():
         return await json_response(call, leader_address(store))
     leader_id = await store.find_leader()
     address = next(
         (
             server_address(member)
-            for member in call.parts.lan.members()
+            for member in call.components.lan.members()
             if leader_id is not None and member.tags.get("id") == leader_id
         ),
         "",
@@ -37,7 +37,7 @@ async def leader(call: Call) -> Response:
 async def peers(call: Call) -> Response:
     """List the RPC addresses of the servers that are alive."""
     read_options(call)
-    return await json_response(call, list(_alive_servers(call.parts.store).values()))
+    return await json_response(call, list(_alive_servers(call.components.store).values()))
 
 
 def leader_address(store: ConsistentStore) -> str:

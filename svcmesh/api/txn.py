@@ -21,15 +21,20 @@ from svcmesh.api.common.external import publish, withdraw
 from svcmesh.api.common.key_txn import (
     GET_OR_EMPTY,
     KeyOperation,
-    KeysDone,
+    KvTxnResult,
     Problems,
     result_count,
     run_keys,
 )
-from svcmesh.api.common.permissions import asks
-from svcmesh.api.common.readiness import contact, contact_headers, contact_json, whole_catalog
+from svcmesh.api.common.permissions import checked_by_handler
+from svcmesh.api.common.readiness import (
+    contact,
+    contact_headers,
+    contact_json,
+    wait_for_catalog_sync,
+)
 from svcmesh.api.common.rows import check_json, node_json, node_service_json
-from svcmesh.api.common.txn_permissions import judge_operations, result_test
+from svcmesh.api.common.txn_permissions import authorize_operations, result_test
 from svcmesh.api.components import AgentComponents, Call
 from svcmesh.api.kv import entry_json
 from svcmesh.catalog.records import Kind
@@ -77,30 +82,30 @@ class _KvOperation(Struct, forbid_unknown_fields=True):
 
 
 def add_routes(endpoints: Endpoints) -> None:
-    permission = asks(Resource.KEY, Resource.NODE, Resource.SERVICE)
+    permission = checked_by_handler(Resource.KEY, Resource.NODE, Resource.SERVICE)
     endpoints.add("PUT", "/v1/txn", run, permission, DcForwarding.ANY, body_max=_body_bytes_max)
 
 
-def _body_bytes_max(parts: AgentComponents) -> int:
-    limits = parts.config.limits
+def _body_bytes_max(components: AgentComponents) -> int:
+    limits = components.config.limits
     return max(limits.txn_max_req_len, limits.kv_max_value_size)
 
 
 async def run(call: Call) -> Response:
     """Run a transaction. If any operation fails, change nothing and return 409 with the errors."""
-    value_bytes_max = call.parts.config.limits.kv_max_value_size
+    value_bytes_max = call.components.config.limits.kv_max_value_size
     requested = _operations(await read_json(call.request, failed=PARSE_FAILED), value_bytes_max)
-    allowed, denied = judge_operations(call, requested)
+    allowed, denied = authorize_operations(call, requested)
     if denied:
         errors = [{"OpIndex": number, "What": DENIED} for number in denied]
         return await json_response(call, {"Results": None, "Errors": errors}, status=409)
     operations = [requested[number] for number in allowed]
     if any(isinstance(op, Operation) for op in operations):
-        await whole_catalog(call)
-    steps, problems = _draft(operations, call.parts.view)
+        await wait_for_catalog_sync(call)
+    steps, problems = _draft(operations, call.components.view)
     only_reads = all(_is_read(op) for op in operations)
     has_leader, last_contact_ms, _ = contact(call)
-    done = KeysDone(has_leader=has_leader, last_contact_ms=last_contact_ms)
+    done = KvTxnResult(has_leader=has_leader, last_contact_ms=last_contact_ms)
     results: Sequence[object] | None = None
     if not any(message == NO_KEY for _, message in problems):
         execution = _execute(call, operations, steps, problems, done)
@@ -132,7 +137,7 @@ def _draft(
     for number, operation in enumerate(operations):
         if isinstance(operation, Operation):
             try:
-                steps[number] = draft.take(operation)
+                steps[number] = draft.apply(operation)
             except RegistrationError as error:
                 problems.append((number, str(error)))
         elif problem := _key_problem(operation):
@@ -153,8 +158,8 @@ async def _execute(
     operations: Sequence[KeyOperation | Operation],
     steps: dict[int, CatalogStep],
     problems: Problems,
-    done: KeysDone,
-) -> tuple[KeysDone, Sequence[object] | None]:
+    done: KvTxnResult,
+) -> tuple[KvTxnResult, Sequence[object] | None]:
     """Commit the KV operations, then write the catalog. Do neither if any operation fails.
 
     The KV operations are evaluated even after an earlier error, so that all errors are reported.
@@ -165,7 +170,7 @@ async def _execute(
         rejected = [place for place, (number, _) in enumerate(keys) if number in failed]
         key_operations = [op for _, op in keys]
         done = await run_keys(
-            call, key_operations, refused=rejected, fails=len(failed) > len(rejected)
+            call, key_operations, rejected=rejected, fails=len(failed) > len(rejected)
         )
     if done.problems or problems:
         return done, None
@@ -176,13 +181,13 @@ async def _results(
     call: Call,
     operations: Sequence[KeyOperation | Operation],
     steps: dict[int, CatalogStep],
-    done: KeysDone,
+    done: KvTxnResult,
 ) -> list[object]:
     """Apply the catalog steps, and return all results in operation order for `_result_json`."""
     key_results = iter(done.results)
     singles = sum(result_count(op) or 0 for op in operations if isinstance(op, list))
     results: list[object] = []
-    with call.parts.view.one_step():
+    with call.components.view.one_step():
         for number, operation in enumerate(operations):
             if isinstance(operation, list):
                 count = result_count(operation)
@@ -191,25 +196,25 @@ async def _results(
                 results += islice(key_results, count)
             else:
                 results += _apply(call, steps[number])
-    await asyncio.shield(call.parts.catalog.saved())
+    await asyncio.shield(call.components.catalog.saved())
     return results
 
 
-def _result_json(one: Any) -> object:  # noqa: ANN401 -- see below
+def _result_json(result: Any) -> object:  # noqa: ANN401 -- see below
     # `result` is a rendered catalog record, or a packed KV entry from the store.
-    if isinstance(one, dict):
-        return one
-    packed, with_value = one
+    if isinstance(result, dict):
+        return result
+    packed, with_value = result
     return {"KV": entry_json(KvEntry(*packed), with_value=with_value)}
 
 
 def _apply(call: Call, step: CatalogStep) -> list[object]:
-    parts = call.parts
+    components = call.components
     if step.bodies:
-        publish(parts.catalog, step.node, step.bodies)
+        publish(components.catalog, step.node, step.bodies)
     if step.keys:
-        withdraw(parts.catalog, step.node, step.keys)
-    return [] if step.shows is None else _record_json(parts.view, step.node, *step.shows)
+        withdraw(components.catalog, step.node, step.keys)
+    return [] if step.shows is None else _record_json(components.view, step.node, *step.shows)
 
 
 def _record_json(view: CatalogView, node: str, kind: Kind, record_id: str) -> list[object]:

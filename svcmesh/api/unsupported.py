@@ -10,7 +10,7 @@ from svcmesh.api.common.permissions import OPEN
 from svcmesh.api.components import Call, Handler
 from svcmesh.net.http.messages import ApiError, Response
 
-UNBUILT: Final = {
+UNSUPPORTED: Final = {
     "/v1/discovery-chain/": ("GET POST", "discovery chains are not supported"),
     "/v1/internal/ui/gateway-intentions/": ("GET", "gateways are not supported"),
 }
@@ -18,9 +18,9 @@ UNBUILT: Final = {
 
 
 def add_routes(endpoints: Endpoints) -> None:
-    for path, (methods, message) in UNBUILT.items():
+    for path, (methods, message) in UNSUPPORTED.items():
         for method in methods.split():
-            endpoints.add(method, path, _not_implemented(message), OPEN, DcForwarding.OURS)
+            endpoints.add(method, path, _not_implemented(message), OPEN, DcForwarding.LOCAL)
 
 
 def _not_implemented(text: str) -> Handler:

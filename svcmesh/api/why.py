@@ -14,9 +14,9 @@ from msgspec.structs import replace
 from gossip.serf.events import MemberStatus
 from gossip.swim.history import StateChange
 from svcmesh.acl.result_filter import ResultFilter
-from svcmesh.api.common.authorization import is_in_need, sight_of
+from svcmesh.api.common.authorization import is_token_unresolved, result_filter_of
 from svcmesh.api.common.endpoints import DcForwarding, Endpoints
-from svcmesh.api.common.hash_blocking import waiting
+from svcmesh.api.common.hash_blocking import with_hash_blocking
 from svcmesh.api.common.permissions import AGENT_READ, NODE_READ, ONE_SERVICE
 from svcmesh.api.components import Call
 from svcmesh.api.overview import PROBLEMS_SHOWN, problem_json
@@ -25,10 +25,10 @@ from svcmesh.catalog.view.queries import QueryRow
 from svcmesh.cluster.lan import suspicion_text
 from svcmesh.diagnostics.doctor import MemberReport, MemberStatusReport
 from svcmesh.diagnostics.instances import ExplainedCheck, ExplainedInstance
-from svcmesh.diagnostics.problems import Problem, Ref, Severity, Subject, sentence
-from svcmesh.diagnostics.redaction import node_called
-from svcmesh.diagnostics.root_cause import headline, story_of
-from svcmesh.lib.golang.formats import instant_string
+from svcmesh.diagnostics.problems import Problem, Ref, Severity, Subject, format_problem
+from svcmesh.diagnostics.redaction import redact_node
+from svcmesh.diagnostics.root_cause import causal_chain, headline
+from svcmesh.lib.golang.formats import format_rfc3339
 from svcmesh.lib.loop.time_slicing import collect
 from svcmesh.net.http.lists import Rows
 from svcmesh.net.http.messages import ApiError, Response
@@ -41,21 +41,23 @@ QUERIES_SHOWN: Final = 20
 
 
 def add_routes(endpoints: Endpoints) -> None:
-    member, service = (waiting(endpoints.reads, handler) for handler in (why_member, why_service))
-    doctor_permission = replace(AGENT_READ, helps_in_need=True)
-    endpoints.add("GET", "/v1/agent/why/", member, NODE_READ, DcForwarding.OURS)
-    endpoints.add("GET", "/v1/agent/why/service/", service, ONE_SERVICE, DcForwarding.OURS)
-    endpoints.add("GET", "/v1/agent/doctor", doctor, doctor_permission, DcForwarding.OURS)
+    member, service = (
+        with_hash_blocking(endpoints.reads, handler) for handler in (why_member, why_service)
+    )
+    doctor_permission = replace(AGENT_READ, runs_without_servers=True)
+    endpoints.add("GET", "/v1/agent/why/", member, NODE_READ, DcForwarding.LOCAL)
+    endpoints.add("GET", "/v1/agent/why/service/", service, ONE_SERVICE, DcForwarding.LOCAL)
+    endpoints.add("GET", "/v1/agent/doctor", doctor, doctor_permission, DcForwarding.LOCAL)
 
 
 async def why_member(call: Call) -> Response:
     """Return a member's status and its history: each change, its source, time and reason."""
     name = call.rest
-    report = call.parts.insight.why(name)
+    report = call.components.doctor.why(name)
     if report is None:
         raise ApiError(404, f'No current or former member named "{name}" is known')
-    problems = await call.parts.findings.problems(sight_of(call))
-    body = member_status_json(name, report, sight_of(call))
+    problems = await call.components.findings.problems(result_filter_of(call))
+    body = member_status_json(name, report, result_filter_of(call))
     body["Problems"] = [problem_json(problem) for problem in about_nodes(problems, {name.lower()})]
     return await json_response(call, body)
 
@@ -75,10 +77,12 @@ def about_nodes(problems: Iterable[Problem], names: Collection[str]) -> list[Pro
 
 async def doctor(call: Call) -> Response:
     """Report the cluster's problems and this agent's connectivity to every other member."""
-    parts, acl_filter = call.parts, sight_of(call)
+    components, acl_filter = call.components, result_filter_of(call)
     report, problems = await asyncio.gather(
-        parts.insight.examine(),
-        parts.findings.problems(acl_filter, age_s_max=0.0, in_need=is_in_need(call)),
+        components.doctor.examine(),
+        components.findings.problems(
+            acl_filter, age_s_max=0.0, is_token_unresolved=is_token_unresolved(call)
+        ),
     )
     members = [member for member in report.members if acl_filter.node(member.diagnosis.name)]
     # Unhealthy services and nodes do not make the cluster itself unhealthy.
@@ -88,10 +92,10 @@ async def doctor(call: Call) -> Response:
         for problem in problems
     )
     body = {
-        "Node": parts.config.node_name,
+        "Node": components.config.node_name,
         "Summary": headline(problems),
         "Healthy": is_healthy and not any(member.problems for member in members),
-        "Problems": [sentence(problem) for problem in problems[:PROBLEMS_SHOWN]],
+        "Problems": [format_problem(problem) for problem in problems[:PROBLEMS_SHOWN]],
         "Details": [problem_json(problem) for problem in problems[:PROBLEMS_SHOWN]],
         "ProblemCount": len(problems),
         "LoopLagMs": _ms(report.own.loop_lag_s),
@@ -115,7 +119,7 @@ def _member_json(report: MemberReport) -> dict[str, object]:
         "DatagramBytes": found.datagram_bytes,
         "TcpRttMs": None if found.tcp_rtt_s is None else _ms(found.tcp_rtt_s),
         "TcpError": found.tcp_error,
-        "Encryption": report.seal,
+        "Encryption": report.key,
         "Problems": list(report.problems),
     }
 
@@ -125,7 +129,7 @@ def _ms(duration_s: float) -> float:
 
 
 def member_status_json(
-    name: str, report: MemberStatusReport, sight: ResultFilter
+    name: str, report: MemberStatusReport, acl_filter: ResultFilter
 ) -> dict[str, object]:
     """Render a member's status and timeline, hiding node names that `acl_filter` excludes."""
     member = report.member
@@ -135,39 +139,39 @@ def member_status_json(
         "Status": status,
         "Address": str(member.address) if member is not None else "",
         "Incarnation": int(member.incarnation) if member is not None else 0,
-        "Timeline": [_step_json(at_utc, step, sight) for at_utc, step in report.timeline],
+        "Timeline": [_step_json(at_utc, step, acl_filter) for at_utc, step in report.timeline],
     }
 
 
-def _step_json(at_utc: float, step: StateChange, sight: ResultFilter) -> dict[str, object]:
+def _step_json(at_utc: float, step: StateChange, acl_filter: ResultFilter) -> dict[str, object]:
     return {
-        "At": instant_string(at_utc),
+        "At": format_rfc3339(at_utc),
         "Step": step.step.value,
-        "By": step.by if sight.node(step.by) else "",
+        "By": step.by if acl_filter.node(step.by) else "",
         "Reason": step.reason.value if step.reason is not None else "",
         "Incarnation": int(step.incarnation),
-        "Text": suspicion_text.sentence(step, partial(node_called, sight=sight)),
+        "Text": suspicion_text.sentence(step, partial(redact_node, result_filter=acl_filter)),
     }
 
 
 async def why_service(call: Call) -> Response:
     """Explain the health of the service instances whose ID or service name is in the path."""
-    parts, acl_filter = call.parts, sight_of(call)
-    found = await parts.explainer.instances(call.rest, acl_filter)
+    components, acl_filter = call.components, result_filter_of(call)
+    found = await components.explainer.instances(call.rest, acl_filter)
     if not found:
         raise ApiError(404, f'No service has the instance ID or name "{call.rest}"')
-    problems = await parts.findings.problems(acl_filter)
+    problems = await components.findings.problems(acl_filter)
     is_readable = acl_filter.queries
     queries = await collect(
-        parts.queries.engine.asking_for(found[0].service),
+        components.queries.engine.queries_for_service(found[0].service),
         None if is_readable is None else lambda entry: is_readable(entry[1]),
     )
     nodes = {instance.node.lower() for instance in found}
-    related = story_of(problems, Ref(Subject.SERVICE, found[0].service.lower()))
+    related = causal_chain(problems, Ref(Subject.SERVICE, found[0].service.lower()))
     related += [problem for problem in about_nodes(problems, nodes) if problem not in related]
     head = {
-        "AskedOf": node_called(parts.config.node_name, acl_filter),
-        "RemembersSince": instant_string(parts.explainer.remembers_since_utc),
+        "AskedOf": redact_node(components.config.node_name, acl_filter),
+        "RemembersSince": format_rfc3339(components.explainer.remembers_since_utc),
         "Problems": [problem_json(problem) for problem in related],
     }
     return await json_response(
@@ -176,40 +180,40 @@ async def why_service(call: Call) -> Response:
 
 
 def _instance_json(
-    call: Call, queries: Sequence[tuple[str, QueryRow, Selection]], one: ExplainedInstance
+    call: Call, queries: Sequence[tuple[str, QueryRow, Selection]], instance: ExplainedInstance
 ) -> dict[str, object]:
-    acl_filter = sight_of(call)
-    report = None if one.is_external else call.parts.insight.why(one.node)
-    node = call.parts.view.node(one.node)
-    row = None if node is None else node.services.get(one.service_id)
+    acl_filter = result_filter_of(call)
+    report = None if instance.is_external else call.components.doctor.why(instance.node)
+    node = call.components.view.node(instance.node)
+    row = None if node is None else node.services.get(instance.service_id)
     matching = (
         {"ID": query.record.id, "Name": name}
         for name, query, selection in queries
-        if row is not None and selection.is_for(row)
+        if row is not None and selection.matches_ignoring_health(row)
     )
     return {
-        "Node": one.node,
-        "ServiceID": one.service_id,
-        "Service": one.service,
-        "Address": one.address,
-        "Port": one.port,
-        "External": one.is_external,
-        "Answered": one.is_answered,
-        "Checks": [_check_json(check, acl_filter) for check in one.checks],
+        "Node": instance.node,
+        "ServiceID": instance.service_id,
+        "Service": instance.service,
+        "Address": instance.address,
+        "Port": instance.port,
+        "External": instance.is_external,
+        "Answered": instance.is_answered,
+        "Checks": [_check_json(check, acl_filter) for check in instance.checks],
         "Queries": [*islice(matching, QUERIES_SHOWN)],
         "MoreQueries": any(matching),
-        "Member": None if report is None else member_status_json(one.node, report, acl_filter),
+        "Member": None if report is None else member_status_json(instance.node, report, acl_filter),
     }
 
 
-def _check_json(check: ExplainedCheck, sight: ResultFilter) -> dict[str, object]:
+def _check_json(check: ExplainedCheck, acl_filter: ResultFilter) -> dict[str, object]:
     return {
         "Kind": check.kind.value,
         "CheckID": check.id,
         "Name": check.name,
         "Status": check.status,
-        "Since": None if check.since_utc is None else instant_string(check.since_utc),
-        "SeenBy": node_called(check.seen_by, sight),
+        "Since": None if check.since_utc is None else format_rfc3339(check.since_utc),
+        "SeenBy": redact_node(check.seen_by, acl_filter),
         "Output": check.output,
         "Excludes": check.excludes,
         "History": [_entry_json(entry) for entry in check.history],
@@ -218,9 +222,9 @@ def _check_json(check: ExplainedCheck, sight: ResultFilter) -> dict[str, object]
 
 def _entry_json(entry: Change) -> dict[str, object]:
     return {
-        "At": instant_string(entry.at_utc),
+        "At": format_rfc3339(entry.at_utc),
         "From": entry.old,
         "To": entry.new,
         "Output": entry.text,
-        "WasThere": entry.was_there,
+        "WasThere": entry.was_present,
     }

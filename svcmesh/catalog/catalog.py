@@ -42,7 +42,7 @@ from svcmesh.catalog.replica.replica import Replica
 from svcmesh.catalog.view.change_log import ChangeLog
 from svcmesh.catalog.view.view import CatalogView
 from svcmesh.errors import NameReservedError
-from svcmesh.lib.loop.gc_tuning import HeldBack, paused
+from svcmesh.lib.loop.gc_tuning import GcDisabled, freezing_new_objects
 from svcmesh.lib.loop.timer import DeadlineTimer
 
 logger = logging.getLogger("agent.catalog")
@@ -116,7 +116,7 @@ class LocalNode(Struct, frozen=True):
     """Whether the agent expects to sync the catalog from other agents."""
     known: Sequence[str] = ()
     """Names of the peers known before the last restart."""
-    folder: Path | None = None
+    directory: Path | None = None
     """Directory in which a server persists external records. None keeps them in memory only."""
 
 
@@ -160,7 +160,7 @@ class Catalog:
         self.change_log = ChangeLog(started_utc=time.time())
         self.has_published = False
         """Whether the initial local records are published. Republishing them is not a change."""
-        self._file = None if node.folder is None else ExternalFile(node.folder, self.replica)
+        self._file = None if node.directory is None else ExternalFile(node.directory, self.replica)
         self._outbox = Outbox(send)
         self.lost_identity: IdentityContested | None = None
         """The current conflict, if another agent holds this node's name or ID."""
@@ -174,7 +174,7 @@ class Catalog:
             StorageError: The journal cannot be read.
         """
         if self._file is not None:
-            with paused():
+            with freezing_new_objects():
                 records, versions = self._file.load()
                 effects = self.replica.restore_external(records, versions, now=self._loop.time())
                 self._apply_effects(effects)
@@ -183,7 +183,7 @@ class Catalog:
 
     async def close(self) -> None:
         """Stop sending to other agents and persist any unsaved external records."""
-        self._timer.end()
+        self._timer.close()
         self._outbox.close()
         if self._file is not None:
             await self._file.close()
@@ -193,13 +193,13 @@ class Catalog:
         """Whether the catalog has synced with its peers, or has no peer to wait for."""
         return self.readiness.is_ready
 
-    def expect_nobody(self, *, any_more: bool = False) -> None:
+    def expect_no_peers(self, *, any_more: bool = False) -> None:
         """Stop waiting for peers, because all join addresses point to this agent.
 
         If the agent is in contact with a peer, this has no effect unless `any_more` is set, which
         means that earlier peers will not return.
         """
-        self._apply_effects(self.replica.expect_nobody(any_more=any_more, now=self._loop.time()))
+        self._apply_effects(self.replica.expect_no_peers(any_more=any_more, now=self._loop.time()))
 
     def check_identity(self) -> None:
         """Check that no other node holds this agent's node name or ID.
@@ -230,12 +230,12 @@ class Catalog:
 
     def put_own(self, body: Body) -> None:
         """Publish a record of the local node."""
-        self._apply_effects(self.replica.put_own(body, now=self._loop.time()), is_ours=True)
+        self._apply_effects(self.replica.put_own(body, now=self._loop.time()), is_local=True)
 
     def delete_own(self, kind: Kind, record_id: str) -> None:
         """Delete a record of the local node."""
         effects = self.replica.delete_own(kind, record_id, now=self._loop.time())
-        self._apply_effects(effects, is_ours=True)
+        self._apply_effects(effects, is_local=True)
 
     def put_external(self, node_name: str, body: Body) -> None:
         """Publish a record of a node without an agent."""
@@ -289,7 +289,7 @@ class Catalog:
 
     def receive(self, payload: bytes, source: Address) -> None:
         """Process a catalog message from another agent."""
-        with HeldBack():
+        with GcDisabled():
             effects = self.replica.handle_message_untrusted(
                 payload, now=self._loop.time(), wall_ms=_wall_ms()
             )
@@ -300,19 +300,19 @@ class Catalog:
         effects: Sequence[CatalogEffect],
         source: Address | None = None,
         *,
-        is_ours: bool = False,
+        is_local: bool = False,
     ) -> None:
         changes = [effect for effect in effects if isinstance(effect, VIEW_CHANGES)]
         if changes:
             self.view.apply(*changes)
             is_synced = self.replica.is_ready
-            if is_synced and any(map(self._former.is_in, changes)):
+            if is_synced and any(map(self._former.is_written_by, changes)):
                 self._loop.call_soon(self._delete_former_records)
             # Changes that arrive with the initial sync happened earlier, so are not reported.
             is_local_reportable = self.has_published or not self.change_log.is_continued
             is_reportable = self.readiness.is_ready and is_local_reportable
             # A change to the local node is always new.
-            is_reportable |= is_ours and self.has_published
+            is_reportable |= is_local and self.has_published
             # A new agent can receive hundreds of thousands of healthy records; skip those.
             loggable = (
                 changes
@@ -377,17 +377,17 @@ class Catalog:
         except CatalogFullError as error:
             logger.error("cannot delete the external records of this node: %s", error)
 
-    def _change_readiness(self, now: ReadinessChanged) -> None:
-        if now.is_alone:
+    def _change_readiness(self, change: ReadinessChanged) -> None:
+        if change.is_alone:
             logger.warning(
                 "no other agent is reachable: serving the local catalog until one responds"
             )
-        elif now.is_ready:
+        elif change.is_ready:
             count = len(self.view.nodes())
             logger.info("synced: %d node%s", count, "" if count == 1 else "s")
             self._loop.call_soon(self._delete_former_records)
         self.readiness.change(
-            is_ready=now.is_ready, is_alone=now.is_alone, heard_at=self.replica.heard_at
+            is_ready=change.is_ready, is_alone=change.is_alone, heard_at=self.replica.heard_at
         )
 
     def _on_timer(self) -> None:
@@ -416,7 +416,7 @@ class FormerNode:
     def __init__(self, name: str, node_id: NodeId, view: CatalogView) -> None:
         self._name, self._id, self._view = name.lower(), node_id, view
 
-    def is_in(self, change: ViewChange) -> bool:
+    def is_written_by(self, change: ViewChange) -> bool:
         """Return whether the change writes an external record with the local name or ID."""
         if not isinstance(change, RecordChanged) or not isinstance(change.owner, ExternalNode):
             return False

@@ -15,7 +15,7 @@ from svcmesh.catalog.replica.entries import Entry, Origin
 from svcmesh.catalog.replica.persistence import SavedVersion, unpack_untrusted
 from svcmesh.catalog.replica.replica import Replica
 from svcmesh.errors import StorageError
-from svcmesh.lib.disk.group_commit import answer
+from svcmesh.lib.disk.group_commit import resolve_write_waiters
 from svcmesh.lib.disk.journal import Journal
 from svcmesh.lib.loop.bounded_dict import RepeatSuppressor
 from svcmesh.lib.loop.events import is_set_within
@@ -36,8 +36,8 @@ REPEAT_LOG_S: Final = 60.0
 class ExternalFile:
     """Writes changes to a replica's external records to a journal, from `start` to `close`."""
 
-    def __init__(self, folder: Path, replica: Replica) -> None:
-        self._journal = Journal(folder / FILE_NAME, contents="copies of external records")
+    def __init__(self, directory: Path, replica: Replica) -> None:
+        self._journal = Journal(directory / FILE_NAME, contents="copies of external records")
         self._replica = replica
         self._unwritten: dict[str, bytes | None] = {}
         """Values whose write failed; they are retried with the next changes."""
@@ -133,9 +133,9 @@ class ExternalFile:
             has_more = self._replica.external.has_unsaved
             problem = await self._write(changes)
         is_done = problem is None and await self._drop_past()
-        if is_done and self._error_suppressor.take_back():
+        if is_done and self._error_suppressor.reset():
             logger.info("%s can be written again: nothing is lost", FILE_NAME)
-        answer(waiting, problem)
+        resolve_write_waiters(waiting, problem)
         return is_done
 
     def _next_batch(self) -> dict[str, bytes | None]:
@@ -166,7 +166,7 @@ class ExternalFile:
         # Clear the flag first, so that a concurrent request is not lost.
         self._is_past_unwanted = False
         try:
-            await in_thread(self._journal.forget_past)
+            await in_thread(self._journal.compact)
         except OSError as error:
             self._is_past_unwanted = True
             self._is_changed.set()
@@ -177,7 +177,9 @@ class ExternalFile:
     def _on_task_done(self, task: asyncio.Task[None]) -> None:
         if not task.cancelled() and (error := task.exception()) is not None:
             logger.error("%s is no longer being written", FILE_NAME, exc_info=error)
-        answer(self._waiting, StorageError(f"{FILE_NAME} is no longer being written"))
+        resolve_write_waiters(
+            self._waiting, StorageError(f"{FILE_NAME} is no longer being written")
+        )
 
     def _log_error(self, text: str) -> None:
         if self._error_suppressor.is_due(now=asyncio.get_running_loop().time()):

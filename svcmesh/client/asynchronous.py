@@ -22,7 +22,7 @@ from svcmesh.client.registrations import Registration, ServiceRegistration
 from svcmesh.client.transport import Transport
 from svcmesh.client.watches import ServiceWatch, WatchConfig
 from svcmesh.lib.golang.urls import path_segment
-from svcmesh.net.api_connection import ApiConnection, TlsFiles, agent_access
+from svcmesh.net.api_connection import ApiConnection, TlsFiles, resolve_api_connection
 
 
 @dataclass(frozen=True, kw_only=True, slots=True)
@@ -68,7 +68,7 @@ class AsyncClient:
         """
         self._config = config
         if not isinstance(address, ApiConnection):
-            address = agent_access(address, token=token, tls=tls)
+            address = resolve_api_connection(address, token=token, tls=tls)
         self._transport = Transport(address)
         self._rng = Random(config.seed)
 

@@ -24,7 +24,7 @@ VERSION: Final = 1
 
 
 @dataclass(frozen=True, slots=True)
-class Kept:
+class CachedInstances:
     """Service instances loaded from a cache file, with the time they were saved."""
 
     instances: tuple[Instance, ...]
@@ -35,20 +35,20 @@ class Kept:
 class CacheFile:
     """The cache file for one service query. Both methods block: call them in a worker thread."""
 
-    def __init__(self, folder: Path, query: ServiceQuery) -> None:
+    def __init__(self, directory: Path, query: ServiceQuery) -> None:
         fields = json.dumps(asdict(query), sort_keys=True).encode()
         readable = "".join(c if c.isalnum() or c in "-_" else "_" for c in query.service)[:64]
-        self.path = folder / f"{readable}-{hashlib.sha256(fields).hexdigest()[:16]}.json"
+        self.path = directory / f"{readable}-{hashlib.sha256(fields).hexdigest()[:16]}.json"
         self._query: Json = json.loads(fields)
 
-    def load(self) -> Kept | None:
+    def load(self) -> CachedInstances | None:
         """Return the saved instances, or None if the file is missing, invalid or mismatched."""
         try:
             content = json.loads(read_limited(self.path, STATE_FILE))
             if content["version"] != VERSION or content["query"] != self._query:
                 return None
             # Validate every field, because the file may have been edited.
-            return convert(content, Kept)
+            return convert(content, CachedInstances)
         except FileNotFoundError:
             return None
         except (OSError, ValueError, TypeError, KeyError, ValidationError) as error:
@@ -60,7 +60,7 @@ class CacheFile:
         content = {
             "version": VERSION,
             "query": self._query,
-            **to_builtins(Kept(tuple(instances), saved_utc)),
+            **to_builtins(CachedInstances(tuple(instances), saved_utc)),
         }
         temporary = self.path.with_name(f".{self.path.name}.{os.getpid()}")
         try:

@@ -155,14 +155,14 @@ class Coordinate:
         return adjusted_s if adjusted_s > 0 else raw_s
 
 
-def read_coordinates(answer: Json) -> dict[str, Coordinate]:
+def read_coordinates(response: Json) -> dict[str, Coordinate]:
     """Parse a `/v1/coordinate/nodes` response into coordinates by node name.
 
     Raises:
         InvalidResponseError: The response is malformed.
     """
     try:
-        return {str(entry["Node"]): _coordinate(entry["Coord"]) for entry in answer}
+        return {str(entry["Node"]): _coordinate(entry["Coord"]) for entry in response}
     except (TypeError, KeyError, ValueError) as error:
         raise InvalidResponseError(
             f"agent response is not a list of coordinates: {error!r}"

@@ -175,7 +175,7 @@ class SemaphoreKeys:
 
     def __init__(self, kv: Kv, prefix: str, limit: int, value: bytes = b"") -> None:
         self.path = f"{prefix.rstrip('/')}/.lock"
-        self._folder = f"{prefix.rstrip('/')}/"
+        self._prefix = f"{prefix.rstrip('/')}/"
         self._kv, self._limit, self._value = kv, limit, value
 
     async def attempt(self, session: str) -> Attempt:
@@ -184,7 +184,7 @@ class SemaphoreKeys:
         Raises:
             LockConflictError: The `.lock` key is not a semaphore, or has a different limit.
         """
-        contender_key = f"{self._folder}{session}"
+        contender_key = f"{self._prefix}{session}"
         by_key, index = await self._read()
         if contender_key not in by_key:
             acquire = ("acquire", session), ("flags", str(SEMAPHORE_FLAGS))
@@ -221,7 +221,7 @@ class SemaphoreKeys:
                 [holder for holder in holders if holder != session], modify_index
             ):
                 break
-        await self._kv.delete(f"{self._folder}{session}")
+        await self._kv.delete(f"{self._prefix}{session}")
         if not removes:
             return False
         by_key, _ = await self._read()
@@ -232,7 +232,7 @@ class SemaphoreKeys:
 
     async def _read(self, *, index: int = 0, wait_s: float = 0.0) -> tuple[dict[str, KvEntry], int]:
         """Return the entries under the prefix by key, and the KV index."""
-        entries, index = await self._kv.read(self._folder, recurse=True, index=index, wait_s=wait_s)
+        entries, index = await self._kv.read(self._prefix, recurse=True, index=index, wait_s=wait_s)
         return {entry.key: entry for entry in entries}, index
 
     async def _write(self, holders: list[str], modify_index: int) -> bool:
@@ -257,7 +257,7 @@ class SemaphoreKeys:
         alive = {
             contender.session
             for key, contender in by_key.items()
-            if contender.session and key == f"{self._folder}{contender.session}"
+            if contender.session and key == f"{self._prefix}{contender.session}"
         }
         return [holder for holder in content["Holders"] if holder in alive], entry.modify_index
 

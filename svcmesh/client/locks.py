@@ -290,9 +290,9 @@ class Lock:
                 if not is_held:
                     self._mark_lost("the session no longer holds the key")
 
-    def _mark_lost(self, why: str) -> None:
+    def _mark_lost(self, reason: str) -> None:
         if not self._lost_reason:
-            self._lost_reason = why
+            self._lost_reason = reason
             if self._token is not None:
                 self.lost.set()
 
@@ -349,8 +349,8 @@ class Lock:
             with suppress(asyncio.CancelledError):
                 await task
 
-    def _start(self, coroutine: Coroutine[object, object, T], what: str) -> asyncio.Task[T]:
-        return asyncio.create_task(coroutine, name=f"svcmesh: {what} {self.key}")
+    def _start(self, coroutine: Coroutine[object, object, T], label: str) -> asyncio.Task[T]:
+        return asyncio.create_task(coroutine, name=f"svcmesh: {label} {self.key}")
 
     def _retry_s(self, failures: int) -> float:
         return retry_pause_s(

@@ -73,7 +73,7 @@ class _Record:
     candidate: Candidate
     calls: int = 0
     failures: int = 0
-    aside_until_at: float = 0.0
+    ejected_until_at: float = 0.0
     failed_after: int = 0
     """Sequence number of the last call that had started when a failure ejected the instance."""
 
@@ -155,7 +155,7 @@ class Picker:
                     record.candidate.pending,
                     record.calls,
                     record.failures,
-                    max(0.0, record.aside_until_at - now),
+                    max(0.0, record.ejected_until_at - now),
                 )
                 for record in self._records.values()
             ]
@@ -189,7 +189,7 @@ class Picker:
         """
         with self._lock:
             record = self._choose(avoid)
-            call = self._begin(record)
+            call = self._start_call(record)
         try:
             yield record.candidate.instance
         except failures:
@@ -225,19 +225,19 @@ class Picker:
             others = [
                 record
                 for key, record in self._records.items()
-                if key not in avoided and record.aside_until_at <= now
+                if key not in avoided and record.ejected_until_at <= now
             ]
             if others:
                 return self._rng.choice(others)
         return self._records[chosen.instance.key]
 
-    def _begin(self, record: _Record) -> int:
+    def _start_call(self, record: _Record) -> int:
         self._calls += 1
         record.candidate.pending += 1
         record.calls += 1
         if record.failures >= self._config.failures_to_set_aside:
             # This is the trial call. Eject the instance again so other calls avoid it meanwhile.
-            record.aside_until_at = self._clock() + self._ejection_s(record.failures)
+            record.ejected_until_at = self._clock() + self._ejection_s(record.failures)
             self._refresh_candidates(self._clock())
         return self._calls
 
@@ -249,7 +249,7 @@ class Picker:
             if call <= record.failed_after and record.failures:
                 return
             if is_success and record.failures:
-                record.failures, record.aside_until_at = 0, 0.0
+                record.failures, record.ejected_until_at = 0, 0.0
                 self._refresh_candidates(self._clock())
             elif is_success is False:
                 self._record_failure(record, self._calls)
@@ -258,7 +258,7 @@ class Picker:
         record.failures += 1
         if record.failures >= self._config.failures_to_set_aside:
             record.failed_after = latest_call
-            record.aside_until_at = self._clock() + self._ejection_s(record.failures)
+            record.ejected_until_at = self._clock() + self._ejection_s(record.failures)
             self._refresh_candidates(self._clock())
 
     def _ejection_s(self, failures: int) -> float:
@@ -267,11 +267,11 @@ class Picker:
         return longest_s * self._rng.uniform(1 - JITTER, 1)
 
     def _refresh_candidates(self, now: float) -> None:
-        ejected = [record for record in self._records.values() if record.aside_until_at > now]
-        self._refresh_at = min((one.aside_until_at for one in ejected), default=float("inf"))
-        usable = [one for one in self._records.values() if one.aside_until_at <= now]
+        ejected = [record for record in self._records.values() if record.ejected_until_at > now]
+        self._refresh_at = min((one.ejected_until_at for one in ejected), default=float("inf"))
+        usable = [one for one in self._records.values() if one.ejected_until_at <= now]
         if not usable and ejected:
-            usable = [min(ejected, key=lambda one: one.aside_until_at)]
+            usable = [min(ejected, key=lambda one: one.ejected_until_at)]
         if usable:
             self._policy.replace([one.candidate for one in usable])
 

@@ -40,7 +40,7 @@ class QueryOutcome:
     """How many other datacenters were tried because the first had no matching instance."""
 
 
-def read_outcome(answer: Json) -> QueryOutcome:
+def read_outcome(response: Json) -> QueryOutcome:
     """Parse a `/v1/query/NAME/execute` response.
 
     Raises:
@@ -48,10 +48,10 @@ def read_outcome(answer: Json) -> QueryOutcome:
     """
     try:
         return QueryOutcome(
-            instances=read_instances(answer["Nodes"] or []),
-            service=str(answer["Service"]),
-            datacenter=str(answer["Datacenter"]),
-            failovers=int(answer["Failovers"]),
+            instances=read_instances(response["Nodes"] or []),
+            service=str(response["Service"]),
+            datacenter=str(response["Datacenter"]),
+            failovers=int(response["Failovers"]),
         )
     except (TypeError, KeyError, ValueError) as error:
         raise InvalidResponseError(

@@ -30,7 +30,7 @@ logger = logging.getLogger("svcmesh.client")
 HEARTBEATS_PER_TTL: Final = 3
 """Two heartbeats can be lost before the agent marks the service critical."""
 
-SIGN_S_MAX: Final = 5.0
+HEARTBEAT_S_MAX: Final = 5.0
 """Maximum heartbeat interval, which bounds the time to notice a lost registration."""
 
 RETRY_S_MIN: Final = 0.25
@@ -87,7 +87,9 @@ class Registration:
     def sign_s(self) -> float:
         """The interval between heartbeats, in seconds."""
         return (
-            SIGN_S_MAX if self.ttl_s is None else min(SIGN_S_MAX, self.ttl_s / HEARTBEATS_PER_TTL)
+            HEARTBEAT_S_MAX
+            if self.ttl_s is None
+            else min(HEARTBEAT_S_MAX, self.ttl_s / HEARTBEATS_PER_TTL)
         )
 
     def body(self, status: str, output: str) -> dict[str, object]:
@@ -124,10 +126,10 @@ class Registration:
 class RegistrationState:
     """Tracks whether a service is registered, and when its next request to the agent is due."""
 
-    def __init__(self, sign_s: float, *, now: float, rng: Random) -> None:
+    def __init__(self, heartbeat_s: float, *, now: float, rng: Random) -> None:
         self.is_registered = False
         self.due_at = now
-        self._heartbeat_s, self._rng = sign_s, rng
+        self._heartbeat_s, self._rng = heartbeat_s, rng
         self._failures = 0
 
     def handle_done(self, *, now: float) -> None:

@@ -35,12 +35,12 @@ ALONE_HEADER: Final = "X-Svcmesh-Alone"
 
 
 @dataclass(frozen=True, slots=True)
-class JsonAnswer:
+class JsonResponse:
     """A decoded JSON response and its `X-Consul-Index`, which is 0 if the header is missing."""
 
     value: Json
     index: int
-    is_whole: bool = True
+    is_complete: bool = True
     """False if the agent has not finished syncing the catalog."""
 
 
@@ -73,7 +73,7 @@ class Transport:
 
     async def get(
         self, path: str, query: Sequence[tuple[str, str]] = (), *, timeout_s: float
-    ) -> JsonAnswer:
+    ) -> JsonResponse:
         """Send a GET request and return the decoded JSON response.
 
         Raises:
@@ -92,7 +92,7 @@ class Transport:
         # A 0.1.0 agent that has just started reports an incomplete catalog with this header. Later
         # versions respond only once they have synced, or if they are alone.
         is_whole = headers.get("X-Consul-KnownLeader") != "false" or ALONE_HEADER in headers
-        return JsonAnswer(value, index, is_whole=is_whole)
+        return JsonResponse(value, index, is_complete=is_whole)
 
     async def put(self, path: str, body: object = None, *, timeout_s: float) -> None:
         """Send a PUT request with `body` encoded as JSON, or with no body if it is None.

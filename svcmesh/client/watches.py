@@ -25,7 +25,7 @@ from svcmesh.client.errors import (
     RequestRefusedError,
 )
 from svcmesh.client.instances import Instance, ServiceQuery
-from svcmesh.client.transport import JsonAnswer, Transport
+from svcmesh.client.transport import JsonResponse, Transport
 from svcmesh.lib.golang.urls import path_segment
 
 logger = logging.getLogger("svcmesh.client")
@@ -77,32 +77,32 @@ class WatchState:
     def __init__(self, config: WatchConfig, *, now: float, rng: Random) -> None:
         self.index = 0
         """Index to block on. With 0, the agent responds immediately."""
-        self.ask_at = now
+        self.request_at = now
         self.failures = 0
         """Number of consecutive failures."""
         self._config, self._rng = config, rng
         self._sent_at = now
 
-    def handle_asked(self, *, now: float) -> None:
+    def handle_sent(self, *, now: float) -> None:
         """Record that a request was sent."""
         self._sent_at = now
 
-    def handle_answer(self, index: int, *, now: float) -> None:
+    def handle_response(self, index: int, *, now: float) -> None:
         """Schedule the next request after a response. `index` is 0 if the response had none."""
         self.failures = 0
         if index <= 0:
             self.index = 0
-            self.ask_at = now + self._config.poll_s * self._rng.uniform(0.9, 1.1)
+            self.request_at = now + self._config.poll_s * self._rng.uniform(0.9, 1.1)
             return
         self.index = 0 if index < self.index else index
-        self.ask_at = max(now, self._sent_at + self._config.pace_s)
+        self.request_at = max(now, self._sent_at + self._config.pace_s)
 
     def handle_failure(self, *, now: float) -> None:
         """Reset the index and schedule a retry with backoff after a failed request."""
         self.failures += 1
         # The agent may be restarted or replaced, which would invalidate the index.
         self.index = 0
-        self.ask_at = now + retry_pause_s(
+        self.request_at = now + retry_pause_s(
             self.failures,
             least_s=self._config.retry_s_min,
             most_s=self._config.retry_s_max,
@@ -118,7 +118,7 @@ class BlockingQuery(Generic[T]):
         transport: Transport,
         path: str,
         query: Sequence[tuple[str, str]],
-        read: Callable[[JsonAnswer], T],
+        read: Callable[[JsonResponse], T],
         config: WatchConfig,
         *,
         call_timeout_s: float,
@@ -138,9 +138,9 @@ class BlockingQuery(Generic[T]):
         """
         clock, config = asyncio.get_running_loop().time, self._config
         state = self._state = self._state or WatchState(config, now=clock(), rng=self._rng)
-        if (pause_s := state.ask_at - clock()) > 0:
+        if (pause_s := state.request_at - clock()) > 0:
             await self._transport.pause(pause_s)
-        state.handle_asked(now=clock())
+        state.handle_sent(now=clock())
         query, timeout_s = [*self._query], self._call_timeout_s
         if state.index:
             query += [("index", str(state.index)), ("wait", f"{config.wait_s:g}s")]
@@ -152,17 +152,17 @@ class BlockingQuery(Generic[T]):
         except ClientError:
             state.handle_failure(now=clock())
             raise
-        state.handle_answer(response.index, now=clock())
+        state.handle_response(response.index, now=clock())
         return value, response.index
 
-    async def _get(self, query: Sequence[tuple[str, str]], timeout_s: float) -> JsonAnswer:
+    async def _get(self, query: Sequence[tuple[str, str]], timeout_s: float) -> JsonResponse:
         try:
             return await self._transport.get(self._path, query, timeout_s=timeout_s)
         except RequestRefusedError as error:
             # A 404 on any other path means that the server is not an agent.
             if error.status != NOT_FOUND or not self._path.startswith(KV_PATH):
                 raise
-            return JsonAnswer(None, 0)
+            return JsonResponse(None, 0)
 
 
 class ServiceWatch:
@@ -186,7 +186,7 @@ class ServiceWatch:
         self.query = query
         self.failure: ClientError | None = None
         """The error from the last request to the agent, or None if it succeeded."""
-        self._question = BlockingQuery(
+        self._blocking_query = BlockingQuery(
             transport,
             f"/v1/health/service/{path_segment(query.service)}",
             query.parameters(),
@@ -233,7 +233,7 @@ class ServiceWatch:
             ClientClosedError: The client is closed.
         """
         try:
-            instances, _ = await self._question.ask()
+            instances, _ = await self._blocking_query.ask()
         except (AgentUnreachableError, InvalidResponseError, RequestRefusedError) as error:
             if self.failure is None:
                 logger.warning("error watching service %s: %s", self.query.service, error)

@@ -138,51 +138,55 @@ def _stage(words: Sequence[str], addresses: Addresses) -> Addresses | str:
             raise _TemplateError(f"unsupported function or arguments: {' '.join(words)}")
 
 
-def _matches(one: InterfaceAddress, selector: str, wanted: str) -> bool:
+def _matches(address: InterfaceAddress, selector: str, wanted: str) -> bool:
     try:
         match selector.lower():
             case "name":
-                return re.search(wanted, one.name) is not None
+                return re.search(wanted, address.name) is not None
             case "address":
-                return re.search(wanted, str(one.ip)) is not None
+                return re.search(wanted, str(address.ip)) is not None
             case "flag" | "flags":
-                return all(_has_flag(one, flag.strip().lower()) for flag in wanted.split("|"))
+                return all(_has_flag(address, flag.strip().lower()) for flag in wanted.split("|"))
             case "network":
                 network = ipaddress.ip_network(wanted, strict=False)
-                return one.ip.version == network.version and one.ip in network
+                return address.ip.version == network.version and address.ip in network
             case "rfc":
-                return _is_in_rfc_network(one, wanted)
+                return _is_in_rfc_network(address, wanted)
             case "size":
-                return one.network.prefixlen == int(wanted.removeprefix("/"))
+                return address.network.prefixlen == int(wanted.removeprefix("/"))
             case "type":
-                return wanted.lower() in ("ip", f"ipv{one.ip.version}")
+                return wanted.lower() in ("ip", f"ipv{address.ip.version}")
             case _:
                 raise _TemplateError(f"unsupported selector {selector!r}")
     except (ValueError, re.error) as error:
         raise _TemplateError(f"{selector} {wanted!r}: {error}") from None
 
 
-def _has_flag(one: InterfaceAddress, flag: str) -> bool:
+def _has_flag(address: InterfaceAddress, flag: str) -> bool:
     match flag:
         case "forwardable":
-            return one.is_forwardable
+            return address.is_forwardable
         case "global unicast":
-            return not (one.ip.is_multicast or one.ip.is_link_local or one.ip.is_loopback)
+            return not (
+                address.ip.is_multicast or address.ip.is_link_local or address.ip.is_loopback
+            )
         case "link-local unicast":
-            return one.ip.is_link_local
+            return address.ip.is_link_local
         case "loopback":
-            return one.ip.is_loopback
+            return address.ip.is_loopback
         case _:
-            return flag in one.flags
+            return flag in address.flags
 
 
-def _is_in_rfc_network(one: InterfaceAddress, number: str) -> bool:
+def _is_in_rfc_network(address: InterfaceAddress, number: str) -> bool:
     if number == "6890":
-        return not one.ip.is_global
+        return not address.ip.is_global
     if number not in _PRIVATE:
         raise _TemplateError(f"unsupported RFC number {number}")
     networks = [ipaddress.ip_network(text) for text in _PRIVATE[number]]
-    return any(one.ip in network for network in networks if network.version == one.ip.version)
+    return any(
+        address.ip in network for network in networks if network.version == address.ip.version
+    )
 
 
 def _sorted_by(addresses: Addresses, key: str) -> Addresses:
@@ -202,18 +206,18 @@ def _sorted_by(addresses: Addresses, key: str) -> Addresses:
     return sorted(addresses, key=keys[name], reverse=descending)  # type: ignore[arg-type]  # comparable with its like
 
 
-def _attribute(one: InterfaceAddress, selector: str) -> str:
+def _attribute(address: InterfaceAddress, selector: str) -> str:
     match selector.lower():
         case "address":
-            return str(one.ip)
+            return str(address.ip)
         case "name":
-            return one.name
+            return address.name
         case "network":
-            return str(one.network)
+            return str(address.network)
         case "size":
-            return str(one.network.num_addresses)
+            return str(address.network.num_addresses)
         case "type":
-            return f"IPv{one.ip.version}"
+            return f"IPv{address.ip.version}"
         case _:
             raise _TemplateError(f"unsupported address attribute {selector!r}")
 
@@ -222,8 +226,8 @@ def _interface_addresses(addresses: Addresses, name: str) -> Addresses:
     return [address for address in addresses if address.name == name and address.is_forwardable]
 
 
-def _is_up(one: InterfaceAddress) -> bool:
-    return "up" in one.flags
+def _is_up(address: InterfaceAddress) -> bool:
+    return "up" in address.flags
 
 
 def _ordered(addresses: Addresses) -> Addresses:

@@ -13,10 +13,10 @@ from typing import Final
 from msgspec import Struct
 
 from svcmesh.errors import ConfigError
-from svcmesh.lib.disk.config_dir import files_of
+from svcmesh.lib.disk.config_dir import list_config_files
 from svcmesh.lib.files import CONFIG_FILE, read_limited
 from svcmesh.lib.golang.formats import os_reason
-from svcmesh.lib.golang.json_fields import with_marks
+from svcmesh.lib.golang.json_fields import replace_lone_surrogates
 from svcmesh.lib.json_text import parse_json
 from svcmesh.lib.text_decoding import decode_strictly, with_line_feeds
 
@@ -125,7 +125,7 @@ def _format(path: Path) -> Format | None:
 
 def _list_directory(path: Path) -> list[Path]:
     try:
-        return files_of(path)
+        return list_config_files(path)
     except OSError as error:
         raise _open_failed(path, error) from error
 
@@ -164,7 +164,7 @@ def _decode_json(text: str, *, name: str) -> Document:
     except ValueError as error:
         raise ConfigError(f"failed to parse {name}: {error}") from None
     if "\\ud" in text.lower():
-        obj = with_marks(obj)
+        obj = replace_lone_surrogates(obj)
     if not isinstance(obj, dict):
         raise ConfigError(f"failed to parse {name}: expected a JSON object")
     return Document(name, _unwrapped(obj), tuple(dict.fromkeys(repeated)))
@@ -192,7 +192,7 @@ def _unwrapped(value: dict[str, object], at: str = "") -> dict[str, object]:
 
 
 def _open_failed(path: Path, error: OSError) -> ConfigError:
-    why = os_reason(error)
+    reason = os_reason(error)
     if os.path.islink(path):
-        why += f" (it is a link to {os.readlink(path)})"
-    return ConfigError(f"config: Open failed on {path}. open {os.fspath(path)}: {why}")
+        reason += f" (it is a link to {os.readlink(path)})"
+    return ConfigError(f"config: Open failed on {path}. open {os.fspath(path)}: {reason}")

@@ -25,7 +25,12 @@ from svcmesh.config.stamps import take_stamps, tls_paths
 from svcmesh.config.values import Kind, Value, value_from_flag
 from svcmesh.errors import ConfigError
 from svcmesh.services.definitions.checks import SCRIPTS_DISABLED, CheckDefinition
-from svcmesh.services.definitions.services import CheckIds, ServiceDefinition, are_two, with_id
+from svcmesh.services.definitions.services import (
+    CheckIds,
+    ServiceDefinition,
+    are_different_services,
+    with_id,
+)
 
 
 def load_config(
@@ -151,7 +156,7 @@ def _definitions(
     for source in sources:
         for service in source.services:
             existing = services.get(service.id)
-            if existing is not None and are_two(existing, service):
+            if existing is not None and are_different_services(existing, service):
                 service = with_id(service, f"{service.id}:{service.name}")
                 warnings.append(
                     f'service id "{existing.id}" is defined for "{existing.name}" and '
@@ -163,7 +168,7 @@ def _definitions(
     ids = CheckIds()
 
     def own(check: CheckDefinition) -> CheckDefinition:
-        found = ids.own(check)
+        found = ids.claim(check)
         if found.id != check.id:
             warnings.append(
                 f'check id "{check.id}" is defined for different services; the check of '
@@ -183,5 +188,5 @@ def _definitions(
     return tuple(complete), tuple(checks.values())
 
 
-def _duplicate_warning(what: str, name: str) -> str:
-    return f'{what} id "{name}" is defined more than once; the last definition is used'
+def _duplicate_warning(kind: str, name: str) -> str:
+    return f'{kind} id "{name}" is defined more than once; the last definition is used'

@@ -5,15 +5,15 @@ from pathlib import Path
 from svcmesh.config.network import UNIX
 from svcmesh.config.settings.agent import AgentConfig
 from svcmesh.config.settings.tls import TlsFiles
-from svcmesh.net.http.listeners import Listen, TcpAddress, UnixAddress
+from svcmesh.net.http.listeners import ListenAddress, TcpAddress, UnixAddress
 from svcmesh.net.http.settings import GuardSettings, UnixSocketSettings
 from svcmesh.net.tls.settings import TlsProfile, TlsSettings
 
 
-def http_listeners(config: AgentConfig) -> list[Listen]:
+def http_listeners(config: AgentConfig) -> list[ListenAddress]:
     """Return every address on which the HTTP API listens."""
     ports = config.ports
-    found: list[Listen] = [
+    found: list[ListenAddress] = [
         UnixAddress(Path(address.removeprefix(UNIX)))
         for address in config.http_addrs
         if address.startswith(UNIX)

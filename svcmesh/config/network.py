@@ -102,17 +102,17 @@ def choose_advertise_address(
             for address in host_addresses()
             if address.ip.version == 6 and address.ip.is_global
         ]
-        kind, what = "public", "IPv6"
+        kind, family = "public", "IPv6"
     else:
         addresses = [address for address in host_addresses() if address.ip.version == 4]
         found = [str(address.ip) for address in addresses if address.is_private]
         if all(address.ip.is_loopback for address in addresses):
             # As in Consul, a host with only loopback runs as a single-node cluster.
             found = [str(address.ip) for address in addresses]
-        kind, what = "private", "IPv4"
+        kind, family = "private", "IPv4"
     if len(found) == 1:
         return found[0]
-    text = f"Multiple {kind} {what} addresses" if found else f"No {kind} {what} address"
+    text = f"Multiple {kind} {family} addresses" if found else f"No {kind} {family} address"
     listed = f" Found: {', '.join(found)}" if found else ""
     raise ConfigError(f"{text} found. Please configure one with 'bind' and/or 'advertise'.{listed}")
 

@@ -12,9 +12,9 @@ from svcmesh.config.join_sources import COMMANDS, Arguments
 from svcmesh.config.setting import Setting
 from svcmesh.config.settings.agent import SETTINGS
 from svcmesh.config.sources import DEFINITIONS
-from svcmesh.config.unsupported import FOREIGN
-from svcmesh.services.definitions.check_parsing import NOT_BUILT as CHECK_FEATURES
-from svcmesh.services.definitions.services import NOT_BUILT as SERVICE_FEATURES
+from svcmesh.config.unsupported import UNSUPPORTED
+from svcmesh.services.definitions.check_parsing import UNSUPPORTED as CHECK_FEATURES
+from svcmesh.services.definitions.services import UNSUPPORTED as SERVICE_FEATURES
 
 _OPENING: Final = """\
 # Configuration reference
@@ -146,9 +146,9 @@ def _rows() -> Iterator[str]:
     yield f"| All settings above, {_names(DEFINITIONS)} | supported | |\n"
     for status, is_rejected in (("ignored", False), ("**rejected**", True)):
         reasons: dict[str, list[str]] = {}
-        for key in FOREIGN:
+        for key in UNSUPPORTED:
             if bool(key.instead) is is_rejected:
-                reason = f"{key.about}: {key.instead}" if is_rejected else key.about
+                reason = f"{key.reason}: {key.instead}" if is_rejected else key.reason
                 reasons.setdefault(reason, []).append(key.path)
         for reason, paths in reasons.items():
             yield f"| {_names(paths)} | {status} | {reason} |\n"

@@ -32,7 +32,7 @@ class DefinitionChanges(Struct, frozen=True):
     def lines(self, kind: str) -> list[str]:
         """Return one log line per change, such as `service web: added`."""
         groups = (("added", self.added), ("changed", self.changed), ("removed", self.removed))
-        return [f"{kind} {key}: {what}" for what, ids in groups for key in ids]
+        return [f"{kind} {key}: {change}" for change, ids in groups for key in ids]
 
 
 @dataclass(frozen=True, slots=True)
@@ -45,7 +45,7 @@ class Reload:
     needs_restart: tuple[SettingChange, ...]
     services: DefinitionChanges = DefinitionChanges()
     checks: DefinitionChanges = DefinitionChanges()
-    has_other_watches: bool = False
+    watches_changed: bool = False
     files: tuple[str, ...] = ()
     """Descriptions of changes in files that settings refer to, such as a new certificate."""
 
@@ -55,7 +55,7 @@ class Reload:
             *map(str, self.applied),
             *self.services.lines("service"),
             *self.checks.lines("check"),
-            *(["watches: changed"] if self.has_other_watches else []),
+            *(["watches: changed"] if self.watches_changed else []),
             *self.files,
         ]
 
@@ -75,7 +75,7 @@ def reload_config(
         ConfigError: The new configuration is invalid.
     """
     origin = running.origin
-    fresh = load_config(
+    reloaded = load_config(
         origin.flags,
         origin.files,
         addresses_of_host=addresses_of_host,
@@ -84,27 +84,28 @@ def reload_config(
     changes = [
         SettingChange(setting, setting.show(before), setting.show(after))
         for setting in SETTINGS
-        if (before := running.values.get(setting.path)) != (after := fresh.values.get(setting.path))
+        if (before := running.values.get(setting.path))
+        != (after := reloaded.values.get(setting.path))
     ]
     values = {
         setting.path: value
         for setting in SETTINGS
-        if (value := (fresh if setting.reloadable else running).values.get(setting.path))
+        if (value := (reloaded if setting.reloadable else running).values.get(setting.path))
         is not None
     }
     return Reload(
-        config=replace(merged(running, fresh), values=values),
+        config=replace(merged(running, reloaded), values=values),
         applied=tuple(change for change in changes if change.setting.reloadable),
         needs_restart=tuple(change for change in changes if not change.setting.reloadable),
         services=_definition_changes(
             {service.id: service for service in running.services},
-            {service.id: service for service in fresh.services},
+            {service.id: service for service in reloaded.services},
         ),
         checks=_definition_changes(
             {check.id: check for check in running.checks},
-            {check.id: check for check in fresh.checks},
+            {check.id: check for check in reloaded.checks},
         ),
-        has_other_watches=running.watches != fresh.watches,
+        watches_changed=running.watches != reloaded.watches,
     )
 
 

@@ -331,10 +331,10 @@ class Resolver:
         names = ("master", "agent_master", "agent", "default", "replication")
         secrets = {name: self._values.text(f"acl.tokens.{name}") for name in names}
         for name in ("master", "agent_master"):
-            alike = [other for other in names if secrets[other] == secrets[name]]
-            if secrets[name] and len(alike) > 1:
+            duplicates = [other for other in names if secrets[other] == secrets[name]]
+            if secrets[name] and len(duplicates) > 1:
                 self._warnings.append(
-                    f"acl.tokens: {', '.join(alike)} have the same secret, so each grants the "
+                    f"acl.tokens: {', '.join(duplicates)} have the same secret, so each grants the "
                     "permissions of the others. Use a different secret for each"
                 )
                 return
@@ -342,17 +342,17 @@ class Resolver:
     @staticmethod
     def _check_acl_replication(config: AgentConfig) -> None:
         """Reject a server in a secondary datacenter that is unable to replicate ACL tokens."""
-        if not (config.server and config.copies_access):
+        if not (config.server and config.replicates_acls):
             return
-        why = f"because primary_datacenter is {config.primary_datacenter}"
+        reason = f"because primary_datacenter is {config.primary_datacenter}"
         if not config.acl.enable_token_replication:
             raise ConfigError(
-                f"acl.enable_token_replication must be true {why}: resolving each token in the "
+                f"acl.enable_token_replication must be true {reason}: resolving each token in the "
                 "primary datacenter is not supported"
             )
         if not config.tls.verifies_outgoing:
             raise ConfigError(
-                f"verify_outgoing must be true {why}: ACL tokens are replicated between "
+                f"verify_outgoing must be true {reason}: ACL tokens are replicated between "
                 "datacenters only over TLS"
             )
 
@@ -425,11 +425,11 @@ class Resolver:
         `start_join_wan` is then an error. `retry_join_wan` is only a warning, because client agents
         may share a configuration file with servers.
         """
-        why = "only a server with ports.serf_wan joins the WAN pool"
+        reason = "only a server with ports.serf_wan joins the WAN pool"
         if self._values.texts("start_join_wan") and not server:
-            raise ConfigError(f"start_join_wan: {why}")
+            raise ConfigError(f"start_join_wan: {reason}")
         if self._values.texts("retry_join_wan") and not server:
-            self._warnings.append(f"retry_join_wan has no effect: {why}")
+            self._warnings.append(f"retry_join_wan has no effect: {reason}")
 
     def _recursors(
         self, own_addrs: tuple[str, ...], advertise_addr: str, own_port: int

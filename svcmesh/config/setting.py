@@ -157,9 +157,11 @@ def settings_of(cls: type) -> Iterator[Setting]:
                 yield _override_of(inner, place) if place else inner
 
 
-def _override_of(one: Setting, place: str) -> Setting:
-    doc = f"Overrides `{one.path}` for `{place}` only."
-    return structs.replace(one, path=f"{place}.{one.path}", default=None, doc=doc, aliases=())
+def _override_of(original: Setting, place: str) -> Setting:
+    doc = f"Overrides `{original.path}` for `{place}` only."
+    return structs.replace(
+        original, path=f"{place}.{original.path}", default=None, doc=doc, aliases=()
+    )
 
 
 def build(cls: type, values: Mapping[str, Value], known: Mapping[str, object]) -> Any:  # noqa: ANN401 -- an instance of `cls`
@@ -189,19 +191,19 @@ def build(cls: type, values: Mapping[str, Value], known: Mapping[str, object]) -
     return cls(**arguments)
 
 
-def of_same_names(kind: type, source: object) -> dict[str, Any]:
+def matching_fields(cls: type, source: object) -> dict[str, Any]:
     """Return the attributes of `source` whose names match fields of the dataclass `cls`."""
     return {
         attribute.name: getattr(source, attribute.name)
-        for attribute in fields(kind)
+        for attribute in fields(cls)
         if hasattr(source, attribute.name)
     }
 
 
-def merged(running: C, fresh: C) -> C:
-    """Return `fresh` with every non-reloadable setting reset to its value in `running`.
+def merged(running: C, reloaded: C) -> C:
+    """Return `reloaded` with every non-reloadable setting reset to its value in `running`.
 
-    Fields that are not settings, such as service definitions, come from `fresh`.
+    Fields that are not settings, such as service definitions, come from `reloaded`.
     """
     overrides: dict[str, object] = {}
     for attribute in fields(running):
@@ -210,5 +212,5 @@ def merged(running: C, fresh: C) -> C:
         if declared and not declared.reloadable:
             overrides[attribute.name] = before
         elif _GROUP in attribute.metadata:
-            overrides[attribute.name] = merged(before, getattr(fresh, attribute.name))
-    return replace(fresh, **overrides)
+            overrides[attribute.name] = merged(before, getattr(reloaded, attribute.name))
+    return replace(reloaded, **overrides)

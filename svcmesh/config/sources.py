@@ -14,9 +14,9 @@ from svcmesh.config.setting import Setting
 from svcmesh.config.settings.agent import BY_FLAG, BY_KEY
 from svcmesh.config.settings.agent import GROUPS as OWN_GROUPS
 from svcmesh.config.unsupported import (
-    FOREIGN_BY_FLAG,
-    FOREIGN_BY_PATH,
-    FOREIGN_GROUPS,
+    UNSUPPORTED_BY_FLAG,
+    UNSUPPORTED_BY_PATH,
+    UNSUPPORTED_GROUPS,
     UnsupportedSetting,
 )
 from svcmesh.config.values import Kind, Value, value_from_flag, value_from_json
@@ -39,7 +39,7 @@ PROCESS_FLAGS: Final = frozenset({"dev", "config-format", "hcl"})
 
 
 ENTRIES: Final = "config_entries"
-GROUPS: Final = OWN_GROUPS | FOREIGN_GROUPS | {ENTRIES}
+GROUPS: Final = OWN_GROUPS | UNSUPPORTED_GROUPS | {ENTRIES}
 """Paths of the objects that contain other keys."""
 
 DEFINITIONS: Final = ("service", "services", "check", "checks", "watches", ENTRIES)
@@ -109,7 +109,7 @@ def read_flags(flags: Mapping[str, object]) -> ConfigSource:
             source.values[setting.path] = value_from_flag(
                 setting.kind, raw, flag=flag, at=setting.path
             )
-        elif unsupported := FOREIGN_BY_FLAG.get(flag):
+        elif unsupported := UNSUPPORTED_BY_FLAG.get(flag):
             _check_unsupported_flag(unsupported, raw, source)
         else:
             raise ConfigError(f"flag provided but not defined: -{flag}")
@@ -166,7 +166,7 @@ class _FileReader:
         for key, raw in obj.items():
             path = f"{prefix}{key.lower()}"
             if raw is None:
-                if not (path in BY_KEY or path in GROUPS or path in FOREIGN_BY_PATH):
+                if not (path in BY_KEY or path in GROUPS or path in UNSUPPORTED_BY_PATH):
                     self._unknown(prefix, key, path)
             elif setting := BY_KEY.get(path):
                 self._setting(setting, raw, at=path)
@@ -187,7 +187,7 @@ class _FileReader:
                 self._each(raw, self._watch, where=path)
             elif path == f"{ENTRIES}.bootstrap":
                 self._each(raw, self._entry, where=path)
-            elif unsupported := FOREIGN_BY_PATH.get(path):
+            elif unsupported := UNSUPPORTED_BY_PATH.get(path):
                 if problem := unsupported.error(raw, name=path):
                     self.problems.append(problem)
                 else:
@@ -218,7 +218,7 @@ class _FileReader:
             return
         from difflib import get_close_matches  # rarely needed
 
-        known = [*BY_KEY, *GROUPS, *FOREIGN_BY_PATH, *DEFINITIONS]
+        known = [*BY_KEY, *GROUPS, *UNSUPPORTED_BY_PATH, *DEFINITIONS]
         close = get_close_matches(path, known, n=1, cutoff=0.8)
         hint = f" (did you mean {close[0]}?)" if close else ""
         self.problems.append(f"invalid config key {prefix}{key}{hint}")
@@ -259,7 +259,7 @@ class _FileReader:
         self.source.watches.append(parse_watch_definition(raw, where=where))
 
     def _entry(self, raw: object, *, where: str) -> None:
-        options = DecodeOptions(where=where, takes_snake_case=True)
+        options = DecodeOptions(where=where, accepts_snake_case=True)
         try:
             self.source.entries.append(parse_entry(JsonFields(raw, options)))
         except (FieldError, IntentionError) as error:

@@ -10,7 +10,7 @@ from stat import S_ISREG
 from typing import NamedTuple
 
 from svcmesh.config.settings.tls import TlsConfig
-from svcmesh.lib.disk.config_dir import files_of
+from svcmesh.lib.disk.config_dir import list_config_files
 
 
 class Stamp(NamedTuple):
@@ -45,7 +45,7 @@ def tls_paths(tls: TlsConfig) -> list[Path]:
 def _files(path: Path) -> list[Path]:
     try:
         # The directory itself is not stamped, because editors' temporary files change it.
-        return files_of(path) if path.is_dir() else [path]
+        return list_config_files(path) if path.is_dir() else [path]
     except OSError:
         return []
 

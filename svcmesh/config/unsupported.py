@@ -20,24 +20,24 @@ class UnsupportedSetting(Struct, frozen=True):
     """A Consul setting or flag that svcmesh ignores or rejects."""
 
     path: str
-    about: str
+    reason: str
     """Why the setting is not supported."""
     instead: str
     """What the operator should do instead. If empty, the setting is ignored and never rejected."""
-    asks: FeatureTest
+    is_requested: FeatureTest
     """Returns True for the values that must be rejected."""
     flag: str
     flag_is_bool: bool
 
     def error(self, value: object, *, name: str) -> str | None:
         """Return an error message if `value` must be rejected, or None."""
-        if not self.instead or not self.asks(value):
+        if not self.instead or not self.is_requested(value):
             return None
-        return f"{name}: {self.about}: {self.instead}"
+        return f"{name}: {self.reason}: {self.instead}"
 
     def warning(self, *, name: str) -> str:
         """Return the warning to log when the setting is ignored."""
-        return f"{name} is ignored: {self.about}"
+        return f"{name} is ignored: {self.reason}"
 
 
 def _is_set(value: object) -> bool:
@@ -54,15 +54,15 @@ def _is_other_than(*harmless: str) -> FeatureTest:
     return lambda value: not is_empty(value) and value not in harmless
 
 
-def _ignored(about: str, *paths: str, flags: str = "") -> list[UnsupportedSetting]:
-    return _rejected(about, "", *paths, flags=flags)
+def _ignored(reason: str, *paths: str, flags: str = "") -> list[UnsupportedSetting]:
+    return _rejected(reason, "", *paths, flags=flags)
 
 
 def _rejected(
-    about: str,
+    reason: str,
     instead: str,
     *paths: str,
-    asks: FeatureTest = _is_set,
+    is_requested: FeatureTest = _is_set,
     flags: str = "",
     bools: str = "",
 ) -> list[UnsupportedSetting]:
@@ -74,13 +74,13 @@ def _rejected(
     names = flags.split() + [""] * (len(paths) - len(flags.split()))
     return [
         UnsupportedSetting(
-            path, about, instead, asks, "" if flag == "." else flag, flag in bools.split()
+            path, reason, instead, is_requested, "" if flag == "." else flag, flag in bools.split()
         )
         for path, flag in zip(paths, names, strict=True)
     ]
 
 
-FOREIGN: Final = (
+UNSUPPORTED: Final = (
     # -- ignored with a warning --------------------- ---------------------------------------
     *_ignored("the web UI is built in and always served at /ui/", "ui_dir",
               "ui_content_path", "ui_config.dir", "ui_config.content_path",
@@ -144,25 +144,25 @@ FOREIGN: Final = (
                "create one for this agent with 'svcmesh tls cert create -client', and set "
                "ca_file, cert_file and key_file", "auto_encrypt.tls"),
     *_rejected("servers do not distribute configuration", "put the settings in this agent's files",
-               "auto_config", asks=_is_enabled),
+               "auto_config", is_requested=_is_enabled),
     *_rejected("audit logs are not supported", "remove it, and log in a proxy in front of the API",
-               "audit", asks=_is_enabled),
+               "audit", is_requested=_is_enabled),
     *_rejected("gossip cannot be restricted by network", "set encrypt, or use a firewall",
                "serf_lan_allowed_cidrs", "serf_wan_allowed_cidrs",
                flags="serf-lan-allowed-cidrs serf-wan-allowed-cidrs"),
     *_rejected("there is no managed control plane", "remove it", "cloud"),
     # -- rejected: different behavior -------------------------------------------------------
     *_rejected("only the built-in CA is supported", "remove it",
-               "connect.ca_provider", asks=_is_other_than("consul")),
+               "connect.ca_provider", is_requested=_is_other_than("consul")),
     *_rejected("WAN federation through gateways is not supported", "set retry_join_wan",
                "primary_gateways", "connect.enable_mesh_gateway_wan_federation",
                flags="primary-gateway"),
     *_rejected("network segments are not supported", "remove it; all agents must reach each other",
                "segments"),
     *_rejected("network segments are not supported", "remove it; all agents must reach each other",
-               "segment", asks=_is_other_than("<default>"), flags="segment"),
+               "segment", is_requested=_is_other_than("<default>"), flags="segment"),
     *_rejected("admin partitions are not supported", "use one datacenter per partition",
-               "partition", asks=_is_other_than("default"), flags="partition"),
+               "partition", is_requested=_is_other_than("default"), flags="partition"),
     *_rejected("non-voting servers are not supported", "remove it, or run a client agent",
                "non_voting_server", "read_replica", flags="non-voting-server read-replica",
                bools="non-voting-server read-replica"),
@@ -177,13 +177,13 @@ FOREIGN: Final = (
     # Only `true` matches the behavior of svcmesh.
     *_rejected("the node ID is random and never derived from the host",
                "remove it, and set node_id if you need a fixed ID", "disable_host_node_id",
-               asks=lambda value: value is False or value == "false",
+               is_requested=lambda value: value is False or value == "false",
                flags="disable-host-node-id", bools="disable-host-node-id"),
 )  # fmt: skip
 
-FOREIGN_BY_PATH: Final = {key.path: key for key in FOREIGN}
-FOREIGN_BY_FLAG: Final = {key.flag: key for key in FOREIGN if key.flag}
-FOREIGN_GROUPS: Final = frozenset(
-    path.rpartition(".")[0] for path in FOREIGN_BY_PATH if "." in path
+UNSUPPORTED_BY_PATH: Final = {key.path: key for key in UNSUPPORTED}
+UNSUPPORTED_BY_FLAG: Final = {key.flag: key for key in UNSUPPORTED if key.flag}
+UNSUPPORTED_GROUPS: Final = frozenset(
+    path.rpartition(".")[0] for path in UNSUPPORTED_BY_PATH if "." in path
 )
 """Paths of the objects that contain at least one unsupported key."""

@@ -27,7 +27,7 @@ class ValidationReport(Struct, frozen=True):
     """The configuration without the invalid settings, or None if it still cannot be built."""
 
 
-def examine_files(
+def validate_files(
     paths: Sequence[Path],
     *,
     before: str = "",

@@ -95,9 +95,9 @@ def value_from_json(kind: Kind, raw: object, *, at: str) -> Value:
             return _duration(raw, at=at)
         case Kind.STRINGS, list():
             return _strings(raw, at=at)
-        case Kind.STRING | Kind.BOOLEAN | Kind.INTEGER | Kind.DURATION, [str() | int() as one]:
+        case Kind.STRING | Kind.BOOLEAN | Kind.INTEGER | Kind.DURATION, [str() | int() as scalar]:
             # As in Consul: `client_addr = ["127.0.0.1"]`.
-            return value_from_json(kind, one, at=at)
+            return value_from_json(kind, scalar, at=at)
         case Kind.STRING_MAP, dict():
             return {key: _string(item, at=f"{at}.{key}") for key, item in raw.items()}
         case Kind.DURATION_MAP, dict():

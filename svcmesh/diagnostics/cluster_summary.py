@@ -28,16 +28,20 @@ class ServiceCount(NamedTuple):
 
 
 def count_services(
-    view: CatalogView, sight: ResultFilter
+    view: CatalogView, result_filter: ResultFilter
 ) -> Generator[None, None, list[ServiceCount]]:
     """Count the instances of each visible service, in time slices (`lib/loop/time_slicing.py`)."""
     out = Counter(row.record.name for row in _critical_instances(view))
     found = []
-    for number, name in enumerate(sight.by_service(view.service_tags())):
+    for number, name in enumerate(result_filter.by_service(view.service_tags())):
         if number % STEP == 0:
             yield
         rows = view.service_rows(name)
-        visible = len(rows) if sight.instances is None else sum(map(sight.instances, rows))
+        visible = (
+            len(rows)
+            if result_filter.instances is None
+            else sum(map(result_filter.instances, rows))
+        )
         if visible:
             found.append(ServiceCount(name, visible, min(visible, out[name])))
     return found
@@ -54,11 +58,11 @@ def _critical_instances(view: CatalogView) -> set[ServiceRow]:
     return rows
 
 
-def last_backup_utc(view: CatalogView, sight: ResultFilter) -> float | None:
+def last_backup_utc(view: CatalogView, result_filter: ResultFilter) -> float | None:
     """Return the time of the latest snapshot that a snapshot agent reports, or None."""
     found = [
         datetime.strptime(match[1], "%Y-%m-%dT%H%M%S").replace(tzinfo=UTC).timestamp()
-        for row in filter(sight.instances, view.service_rows(BACKUPS))
+        for row in filter(result_filter.instances, view.service_rows(BACKUPS))
         for check in row.checks
         for match in _FILE.finditer(check.record.output)
     ]

@@ -16,9 +16,9 @@ class NamedDifference(Struct, frozen=True):
     node: str
     """The node that owns the records, or wrote them if external; its ID if the name is unknown."""
     is_external: bool
-    ours: Version
-    theirs: Version
-    we_lack: bool
+    local: Version
+    remote: Version
+    is_missing_locally: bool
     age_s: float
 
 
@@ -104,8 +104,8 @@ class CatalogConsistency:
         return NamedDifference(
             node=self._view.node_name(NodeId(item.node_id)) or item.node_id,
             is_external=item.is_external,
-            ours=difference.ours,
-            theirs=difference.theirs,
-            we_lack=difference.we_lack,
+            local=difference.ours,
+            remote=difference.theirs,
+            is_missing_locally=difference.we_lack,
             age_s=now - difference.since_at,
         )

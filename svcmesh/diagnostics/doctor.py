@@ -20,8 +20,8 @@ from gossip.types import MemberName
 from svcmesh.acl.result_filter import ResultFilter
 from svcmesh.cluster.lan.pool import GossipPool
 from svcmesh.diagnostics.detectors.agent import AgentFacts
-from svcmesh.diagnostics.failure_cause import FailureCause, verdict_of
-from svcmesh.lib.loop.tasks import SharedTasks, end_all
+from svcmesh.diagnostics.failure_cause import FailureCause, explain_failure
+from svcmesh.lib.loop.tasks import SharedTasks, cancel_and_wait
 
 CONCURRENCY_MAX: Final = 16
 """Number of members that are tested concurrently."""
@@ -41,7 +41,7 @@ class MemberReport(Struct, frozen=True):
     diagnosis: Diagnosis
     is_failed: bool
     """Whether gossip has declared the member failed."""
-    seal: str
+    key: str
     """Fingerprint of the gossip key that the member encrypts with, or `PLAIN` or `UNKNOWN`."""
     problems: tuple[str, ...]
 
@@ -76,38 +76,40 @@ def fingerprint(key: bytes | None) -> str:
     return PLAIN if key is None else sha256(key).hexdigest()[:8]
 
 
-def network_problems(found: Diagnosis, *, datagram_bytes: int) -> list[str]:
+def network_problems(diagnosis: Diagnosis, *, datagram_bytes: int) -> list[str]:
     """Return a message for each problem with the network path to a member."""
     problems = []
-    port = found.address.port
-    if found.udp_rtt_s is None and found.tcp_rtt_s is None:
-        return [f"does not answer at all ({found.tcp_error})"]
-    if found.udp_rtt_s is None:
+    port = diagnosis.address.port
+    if diagnosis.udp_rtt_s is None and diagnosis.tcp_rtt_s is None:
+        return [f"does not answer at all ({diagnosis.tcp_error})"]
+    if diagnosis.udp_rtt_s is None:
         problems.append(f"answers over TCP but not UDP: check whether UDP port {port} is blocked")
-    elif found.udp_lost:
-        problems.append(f"{found.udp_lost} of {PINGS} UDP pings were lost")
-    if found.tcp_rtt_s is None:
-        problems.append(f"no answer over TCP: {found.tcp_error}")
+    elif diagnosis.udp_lost:
+        problems.append(f"{diagnosis.udp_lost} of {PINGS} UDP pings were lost")
+    if diagnosis.tcp_rtt_s is None:
+        problems.append(f"no answer over TCP: {diagnosis.tcp_error}")
     # If small datagrams are lost too, losing all large ones does not indicate a size limit.
-    is_measured = found.udp_rtt_s is not None and not (found.udp_lost and not found.datagram_bytes)
-    if is_measured and found.datagram_bytes < datagram_bytes:
+    is_measured = diagnosis.udp_rtt_s is not None and not (
+        diagnosis.udp_lost and not diagnosis.datagram_bytes
+    )
+    if is_measured and diagnosis.datagram_bytes < datagram_bytes:
         problems.append(
-            f"datagrams above {found.datagram_bytes} bytes do not arrive: "
+            f"datagrams above {diagnosis.datagram_bytes} bytes do not arrive: "
             f"this agent sends up to {datagram_bytes} (udp_buffer_bytes)"
         )
-    if found.udp_rtt_s is not None and found.udp_rtt_s > SLOW_RTT_S:
-        problems.append(f"slow: {found.udp_rtt_s * 1000:.0f} ms for a round trip")
+    if diagnosis.udp_rtt_s is not None and diagnosis.udp_rtt_s > SLOW_RTT_S:
+        problems.append(f"slow: {diagnosis.udp_rtt_s * 1000:.0f} ms for a round trip")
     return problems
 
 
-def failed_problems(found: Diagnosis, problems: list[str]) -> list[str]:
+def failed_problems(diagnosis: Diagnosis, problems: list[str]) -> list[str]:
     """Return the messages for a member that gossip has declared failed, given its `problems`."""
-    if found.udp_rtt_s is None and found.tcp_rtt_s is None:
-        return [f"has failed, and does not answer at all ({found.tcp_error})"]
+    if diagnosis.udp_rtt_s is None and diagnosis.tcp_rtt_s is None:
+        return [f"has failed, and does not answer at all ({diagnosis.tcp_error})"]
     return ["is listed as failed, but answers this agent", *problems]
 
 
-def seal_problems(key: str, *, own: str) -> list[str]:
+def encryption_problems(key: str, *, own: str) -> list[str]:
     """Return a message if a member's gossip key fingerprint differs from this agent's (`own`).
 
     A difference means that a key rotation is in progress or has missed a member.
@@ -141,21 +143,21 @@ class Doctor:
         timeline = tuple(gossip.accusations(MemberName(name)))
         return MemberStatusReport(member, timeline) if member is not None or timeline else None
 
-    def verdict(self, name: str, sight: ResultFilter) -> FailureCause:
+    def verdict(self, name: str, result_filter: ResultFilter) -> FailureCause:
         """Return why a member was declared failed, hiding nodes that the caller cannot read."""
         steps = self._pool.gossip.accusations(MemberName(name))
-        return verdict_of([step for _, step in steps], sight)
+        return explain_failure([step for _, step in steps], result_filter)
 
     async def examine(self) -> DoctorReport:
         """Test the network path to every other member that has not left.
 
         This takes seconds if some members do not respond, and longer in large pools.
         """
-        return await asyncio.shield(self._examining.begin(None, self._examine))
+        return await asyncio.shield(self._examining.get_or_start(None, self._examine))
 
     async def close(self) -> None:
         """Cancel the test run in progress, if any."""
-        await end_all(self._examining.values())
+        await cancel_and_wait(self._examining.values())
 
     async def _examine(self) -> DoctorReport:
         gossip = self._pool.gossip
@@ -189,7 +191,7 @@ class Doctor:
             key = fingerprint(self._pool.gossip.seal_key(diagnosis.address))
         problems = network_problems(diagnosis, datagram_bytes=self._datagram_bytes)
         if self._pool.keys is not None and key != UNKNOWN:
-            problems += seal_problems(key, own=fingerprint(self._own_key))
+            problems += encryption_problems(key, own=fingerprint(self._own_key))
         if is_failed:
             problems = failed_problems(diagnosis, problems)
         return MemberReport(diagnosis, is_failed, key, tuple(problems))

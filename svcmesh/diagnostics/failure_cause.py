@@ -9,7 +9,7 @@ from msgspec import Struct
 from gossip.swim.history import Reason, StateChange, Step
 from svcmesh.acl.result_filter import ResultFilter
 from svcmesh.cluster.lan.suspicion_text import sentence
-from svcmesh.diagnostics.redaction import node_called
+from svcmesh.diagnostics.redaction import redact_node
 
 RECOVERIES_MIN: Final = 2
 """A member that has recovered this many times gets advice about flapping, not about being down."""
@@ -38,14 +38,14 @@ class FailureCause(Struct, frozen=True):
     advice: str = f"Check that its host is up and its agent is running. {FORCE_LEAVE_ADVICE}"
 
 
-def verdict_of(steps: Sequence[StateChange], sight: ResultFilter) -> FailureCause:
+def explain_failure(steps: Sequence[StateChange], result_filter: ResultFilter) -> FailureCause:
     """Explain a member's failure from its state changes, given oldest first.
 
     Nodes that the caller cannot read are hidden in the text.
     """
     if not steps:
         return FailureCause("reason not recorded: too many members failed")
-    text = sentence(steps[-1], partial(node_called, sight=sight))
+    text = sentence(steps[-1], partial(redact_node, result_filter=result_filter))
     if sum(change.step is Step.RETURNED for change in steps) >= RECOVERIES_MIN:
         return FailureCause(
             text,

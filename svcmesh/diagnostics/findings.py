@@ -34,9 +34,9 @@ from svcmesh.diagnostics.failure_cause import FailureCause
 from svcmesh.diagnostics.instances import Explainer
 from svcmesh.diagnostics.member_summary import MemberSummary
 from svcmesh.diagnostics.problems import Cause, Problem, Ref, Severity, Subject
-from svcmesh.diagnostics.root_cause import arranging
-from svcmesh.lib.loop.tasks import SharedTasks, end_all
-from svcmesh.lib.loop.time_slicing import in_turns
+from svcmesh.diagnostics.root_cause import arrange_problems
+from svcmesh.lib.loop.tasks import SharedTasks, cancel_and_wait
+from svcmesh.lib.loop.time_slicing import run_sliced
 
 FRESH_S: Final = 2.0
 """Facts older than this are refreshed in the background. The web UI polls every second."""
@@ -51,7 +51,7 @@ class Facts(Struct, frozen=True, kw_only=True):
     """The name of the agent's own node."""
     at_utc: float = 0.0
     """When the facts were gathered."""
-    census: MemberSummary = MemberSummary()
+    members: MemberSummary = MemberSummary()
     store: StoreFacts | None = None
     access: AclFacts | None = None
     """None if ACLs are disabled."""
@@ -72,30 +72,32 @@ class Facts(Struct, frozen=True, kw_only=True):
 
 
 def problems_of(
-    facts: Facts, sight: ResultFilter, failures: Callable[[Iterable[str]], list[Cause]]
+    facts: Facts, result_filter: ResultFilter, failures: Callable[[Iterable[str]], list[Cause]]
 ) -> Iterator[Problem]:
     """Yield all problems except those of services and nodes, unordered.
 
     `failures` returns the causes of the given nodes' failures that the caller is allowed to see.
     """
     if facts.store is not None:
-        for problem in store_problems(facts.store, sight, failures):
+        for problem in store_problems(facts.store, result_filter, failures):
             yield replace(problem, blames=_cut_off_in(problem, facts))
-    is_store_authoritative = facts.store is None or facts.store.counts
-    yield from contact_problems(facts.census.cut_off, sight, store_counts=is_store_authoritative)
+    is_store_authoritative = facts.store is None or facts.store.is_authoritative
+    yield from contact_problems(
+        facts.members.cut_off, result_filter, is_store_authoritative=is_store_authoritative
+    )
     yield from backup_problems(
-        facts.census.backups_denied,
-        sight,
+        facts.members.backups_denied,
+        result_filter,
         facts.node,
         is_unregistered=facts.is_snapshot_agent_unregistered,
     )
     yield from datacenter_problems(facts.datacenters)
     if facts.access is not None:
-        yield from access_problems(facts.access, sight, facts.node)
+        yield from access_problems(facts.access, result_filter, facts.node)
     if facts.agent is not None:
         yield from agent_problems(facts.agent, facts.node)
     if facts.pool is not None:
-        yield from pool_problems(facts.pool, facts.node, sight)
+        yield from pool_problems(facts.pool, facts.node, result_filter)
     if facts.host is not None:
         yield from host_problems(facts.host, facts.node)
     if facts.dns is not None:
@@ -107,8 +109,8 @@ def problems_of(
     yield from failure_problems(facts.failures, facts.node)
     yield from certificate_problems(facts.certificates, now_utc=facts.at_utc)
     if facts.mesh is not None:
-        yield from mesh_problems(facts.mesh, sight, facts.node, now_utc=facts.at_utc)
-    yield from version_problems(facts.census.builds, sight)
+        yield from mesh_problems(facts.mesh, result_filter, facts.node, now_utc=facts.at_utc)
+    yield from version_problems(facts.members.builds, result_filter)
     if facts.agreement is not None:
         yield from disagreements(facts.agreement, now_utc=facts.at_utc)
 
@@ -122,7 +124,7 @@ def _cut_off_in(problem: Problem, facts: Facts) -> tuple[Ref, ...]:
     words = {word.strip(",.:;") for text in texts for word in text.split()}
     return tuple(
         Ref(Subject.AGENT, name.lower())
-        for name in facts.census.cut_off
+        for name in facts.members.cut_off
         if name == facts.node or name in words
     )
 
@@ -136,7 +138,11 @@ AGENT_MASTER_ADVICE: Final = (
 
 
 def is_visible(
-    problem: Problem, sight: ResultFilter, own_name: str, *, in_need: bool = False
+    problem: Problem,
+    result_filter: ResultFilter,
+    own_name: str,
+    *,
+    is_token_unresolved: bool = False,
 ) -> bool:
     """Return whether the caller is allowed to see a problem that `problems_of` found.
 
@@ -146,17 +152,17 @@ def is_visible(
     """
     return (
         problem.severity is Severity.OUTAGE
-        or (in_need and problem.name == own_name)
-        or sight.may_read(Resource.OPERATOR)
-        or sight.may_read(Resource.AGENT, own_name)
+        or (is_token_unresolved and problem.name == own_name)
+        or result_filter.may_read(Resource.OPERATOR)
+        or result_filter.may_read(Resource.AGENT, own_name)
     )
 
 
-def _redact(problem: Problem, sight: ResultFilter) -> Problem:
+def _redact(problem: Problem, result_filter: ResultFilter) -> Problem:
     """Return the problem with unreadable nodes removed from its `name` and `node` fields."""
 
     def visible_name(name: str) -> str:
-        return name if name and sight.node(name) else ""
+        return name if name and result_filter.node(name) else ""
 
     if problem.subject is Subject.DATACENTER:
         return problem
@@ -186,7 +192,11 @@ class Findings:
         self._renewing = SharedTasks[None, None]()
 
     async def problems(
-        self, sight: ResultFilter, *, age_s_max: float = STALE_S, in_need: bool = False
+        self,
+        result_filter: ResultFilter,
+        *,
+        age_s_max: float = STALE_S,
+        is_token_unresolved: bool = False,
     ) -> list[Problem]:
         """Return the problems that the caller is allowed to see, the most severe first.
 
@@ -194,15 +204,17 @@ class Findings:
         that no server is available to resolve the caller's token.
         """
         facts = await self._latest(age_s_max)
-        catalog = self._explainer.problems(self._verdict, sight, now_utc=facts.at_utc)
+        catalog = self._explainer.problems(self._verdict, result_filter, now_utc=facts.at_utc)
         found = [as_backups(problem) for problem in await catalog.find()]
         found += [
-            problem if in_need else _redact(problem, sight)
-            for problem in problems_of(facts, sight, catalog.failures)
-            if is_visible(problem, sight, facts.node, in_need=in_need)
+            problem if is_token_unresolved else _redact(problem, result_filter)
+            for problem in problems_of(facts, result_filter, catalog.failures)
+            if is_visible(
+                problem, result_filter, facts.node, is_token_unresolved=is_token_unresolved
+            )
         ]
-        found = await in_turns(arranging(found))
-        if in_need:
+        found = await run_sliced(arrange_problems(found))
+        if is_token_unresolved:
             found.append(
                 Problem(
                     Severity.WARNING,
@@ -229,12 +241,12 @@ class Findings:
 
     async def close(self) -> None:
         """Cancel the refresh in progress, if any."""
-        await end_all(self._renewing.values())
+        await cancel_and_wait(self._renewing.values())
 
     async def _latest(self, age_s_max: float) -> Facts:
         age_s = asyncio.get_running_loop().time() - self._gathered_at
         if self._facts is None or age_s > min(FRESH_S, age_s_max):
-            renewing = self._renewing.begin(None, self._renew)
+            renewing = self._renewing.get_or_start(None, self._renew)
             if self._facts is None or age_s > age_s_max:
                 await asyncio.shield(renewing)
         assert self._facts is not None

@@ -16,7 +16,7 @@ from svcmesh.catalog.records import CheckRecord, HealthStatus, is_maintenance
 from svcmesh.catalog.view.change_log import Change, ChangeLog
 from svcmesh.catalog.view.rows import CheckRow, ServiceRow
 from svcmesh.catalog.view.view import CatalogView
-from svcmesh.diagnostics.detectors.services import CatalogProblems, is_member, known_since
+from svcmesh.diagnostics.detectors.services import CatalogProblems, is_serf_check, known_since
 from svcmesh.diagnostics.failure_cause import FailureCause
 from svcmesh.lib.loop.time_slicing import collect
 
@@ -99,7 +99,7 @@ class Explainer:
     def problems(
         self,
         verdict: Callable[[str, ResultFilter], FailureCause],
-        sight: ResultFilter,
+        result_filter: ResultFilter,
         *,
         now_utc: float,
     ) -> CatalogProblems:
@@ -111,19 +111,19 @@ class Explainer:
             self._view,
             self._log,
             verdict=verdict,
-            sight=sight,
+            result_filter=result_filter,
             now_utc=now_utc,
             only_passing=self._only_passing(),
         )
 
-    async def instances(self, name: str, sight: ResultFilter) -> list[ExplainedInstance]:
+    async def instances(self, name: str, result_filter: ResultFilter) -> list[ExplainedInstance]:
         """Explain the instances with service ID `name` or, if none, with service name `name`.
 
         Instances that are excluded from DNS come first.
         """
         by_id = [row for node in self._view.nodes() if (row := node.services.get(name))]
         rows: Sequence[ServiceRow] = by_id or self._view.service(name)
-        visible = filter(sight.instances, rows)
+        visible = filter(result_filter.instances, rows)
         # A node can be removed while other instances are being explained.
         found = await collect(self._instance(row) for row in visible if row.node.is_shown)
         return sorted(
@@ -168,7 +168,7 @@ class Explainer:
 
 
 def _kind(row: CheckRow) -> CheckKind:
-    if is_member(row):
+    if is_serf_check(row):
         return CheckKind.MEMBER
     if is_maintenance(row.record.id):
         return CheckKind.MAINTENANCE

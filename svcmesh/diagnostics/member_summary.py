@@ -17,11 +17,11 @@ class MemberSummary(Struct, frozen=True, kw_only=True):
 
     builds: Mapping[str, Sequence[str]] = {}
     """Agent names by build version."""
-    unguarded: Sequence[str] = ()
+    acls_disabled: Sequence[str] = ()
     """Agents with ACLs disabled."""
-    guarded: frozenset[str] = frozenset()
+    acls_enabled: frozenset[str] = frozenset()
     """Agents with ACLs enabled."""
-    lenient: Sequence[str] = ()
+    not_enforcing: Sequence[str] = ()
     """Agents that have ACLs enabled but do not enforce them."""
     cut_off: Mapping[str, str] = {}
     """Agents that cannot reach any server, each with a reason code."""
@@ -29,7 +29,7 @@ class MemberSummary(Struct, frozen=True, kw_only=True):
     """Agents that deny the requests of a snapshot agent."""
 
 
-def take_census(members: Iterable[Member]) -> Generator[None, None, MemberSummary]:
+def summarize_members(members: Iterable[Member]) -> Generator[None, None, MemberSummary]:
     """Summarize the alive members' tags, in time slices (`lib/loop/time_slicing.py`)."""
     builds: dict[str, list[str]] = {}
     acls_disabled, acls_enabled, not_enforcing = list[str](), set[str](), list[str]()
@@ -55,9 +55,9 @@ def take_census(members: Iterable[Member]) -> Generator[None, None, MemberSummar
                 not_enforcing.append(name)
     return MemberSummary(
         builds=builds,
-        unguarded=acls_disabled,
-        guarded=frozenset(acls_enabled),
-        lenient=not_enforcing,
+        acls_disabled=acls_disabled,
+        acls_enabled=frozenset(acls_enabled),
+        not_enforcing=not_enforcing,
         cut_off=cut_off,
         backups_denied=backups_denied,
     )

@@ -11,9 +11,9 @@ from collections.abc import Iterator
 from functools import lru_cache
 from typing import Any, Final
 
-from svcmesh.lib.phrases import first_of
+from svcmesh.lib.phrases import join_truncated
 
-GIST_LETTERS_MAX: Final = 300
+SUMMARY_CHARS_MAX: Final = 300
 _DEPTH_MAX: Final = 8
 _PARTS_MAX: Final = 5
 
@@ -46,7 +46,7 @@ _VARYING: Final = re.compile(r"\b(?=[a-f]*\d)[0-9a-f]+(?:[:.-]+[0-9a-f]+)*\b|\d+
 
 
 @lru_cache(1024)
-def gist(output: str) -> str:
+def summarize_output(output: str) -> str:
     """Return a one-line summary of a check's output, or an empty string if there is none."""
     text = _REQUEST_LINE.sub("", output.strip()).replace(" Output: ", ": ", 1)
     json_start = text.find("{")
@@ -55,11 +55,11 @@ def gist(output: str) -> str:
         head = text[:json_start].rstrip(": \n")
         text = ": ".join(filter(None, (head, summary))) if summary else text
     text = _MARKUP.sub("", _SPACE.sub(" ", text)).strip(": ")
-    return text if len(text) <= GIST_LETTERS_MAX else f"{text[: GIST_LETTERS_MAX - 1]}…"
+    return text if len(text) <= SUMMARY_CHARS_MAX else f"{text[: SUMMARY_CHARS_MAX - 1]}…"
 
 
 @lru_cache(2048)
-def alike(text: str) -> str:
+def normalize_cause(text: str) -> str:
     """Lowercase the text and mask numbers and addresses, so that equivalent causes are equal."""
     return _VARYING.sub("#", text.lower())
 
@@ -71,7 +71,7 @@ def _summarize_json(text: str) -> str:
         found = _TRUNCATED_MESSAGE.search(text)
         return "" if found is None else found[1].replace('\\"', '"')
     parts = list(dict.fromkeys(_unhealthy_components(value, "", _DEPTH_MAX)))
-    return first_of(parts, _PARTS_MAX, joint="; ")
+    return join_truncated(parts, _PARTS_MAX, separator="; ")
 
 
 def _unhealthy_components(part: Any, name: str, depth: int) -> Iterator[str]:  # noqa: ANN401 -- arbitrary JSON

@@ -144,14 +144,14 @@ class ProblemSource(NamedTuple):
         return self.problem(Severity.WARNING, text, advice, **more)
 
 
-def called(subject: str, name: str) -> str:
+def subject_label(subject: str, name: str) -> str:
     """Return a label for a problem's subject, such as `DNS on n1`. It may be empty."""
     return " on ".join(filter(None, (_SUBJECT_LABELS.get(subject, ""), name)))
 
 
-def sentence(problem: Problem) -> str:
+def format_problem(problem: Problem) -> str:
     """Format a problem with its causes and advice as one line, for logs and older CLI versions."""
-    label = called(problem.subject, problem.name)
+    label = subject_label(problem.subject, problem.name)
     causes = [_format_cause(cause) for cause in problem.causes]
     if problem.more_causes:
         causes.append(f"and {problem.more_causes} more")

@@ -12,8 +12,8 @@ from typing import Final
 from msgspec.structs import replace
 
 from svcmesh.diagnostics.detectors.services import NO_REASON
-from svcmesh.diagnostics.output_summary import alike
-from svcmesh.diagnostics.problems import Problem, Ref, Severity, Subject, called
+from svcmesh.diagnostics.output_summary import normalize_cause
+from svcmesh.diagnostics.problems import Problem, Ref, Severity, Subject, subject_label
 from svcmesh.diagnostics.redaction import HIDDEN
 
 _UNAVAILABLE: Final = (Severity.OUTAGE, Severity.DEGRADED)
@@ -27,7 +27,7 @@ _ONLY: Final = "its only instance "
 _SOME: Final = " instances "
 
 
-def arranging(problems: Iterable[Problem]) -> Generator[None, None, list[Problem]]:
+def arrange_problems(problems: Iterable[Problem]) -> Generator[None, None, list[Problem]]:
     """Order problems by severity, each followed by the problems that it caused (`Problem.under`).
 
     A group is as severe as its worst member. Ties go to the group with more outages and
@@ -53,15 +53,15 @@ def arranging(problems: Iterable[Problem]) -> Generator[None, None, list[Problem
         else:
             effects[cause].append(problem)
 
-    def group(one: Problem) -> Iterator[Problem]:
-        yield one
-        if by_ref[one.ref] is one:
-            inner = [list(group(effect)) for effect in effects[one.ref]]
+    def group(problem: Problem) -> Iterator[Problem]:
+        yield problem
+        if by_ref[problem.ref] is problem:
+            inner = [list(group(effect)) for effect in effects[problem.ref]]
             for nested in _group_repeats(inner):
-                yield from (replace(nested[0], under=one.ref), *nested[1:])
+                yield from (replace(nested[0], under=problem.ref), *nested[1:])
 
     yield
-    groups = [list(group(one)) for (one,) in groups]
+    groups = [list(group(problem)) for (problem,) in groups]
     yield
     groups.sort(key=_group_order)
     yield
@@ -73,19 +73,21 @@ def _group_repeats(groups: Iterable[list[Problem]]) -> Iterator[list[Problem]]:
     by_reasons: dict[object, list[list[Problem]]] = {}
     for group in groups:
         problem, *others = group
-        reasons = tuple(alike(cause.text) for cause in problem.causes)
+        reasons = tuple(normalize_cause(cause.text) for cause in problem.causes)
         is_known = (
-            problem.subject is Subject.SERVICE and reasons and alike(NO_REASON) not in reasons
+            problem.subject is Subject.SERVICE
+            and reasons
+            and normalize_cause(NO_REASON) not in reasons
         )
-        what = "" if problem.severity is Severity.OUTAGE else problem.text
-        key = (problem.severity, what, reasons) if is_known and not others else id(group)
+        text = "" if problem.severity is Severity.OUTAGE else problem.text
+        key = (problem.severity, text, reasons) if is_known and not others else id(group)
         by_reasons.setdefault(key, []).append(group)
     for same in by_reasons.values():
         yield same[0]
         yield from ([replace(group[0], repeats=True)] for group in same[1:])
 
 
-def story_of(problems: Sequence[Problem], ref: Ref) -> list[Problem]:
+def causal_chain(problems: Sequence[Problem], ref: Ref) -> list[Problem]:
     """Return the problems from the root cause down to `ref`; empty if `ref` has no problem."""
     chain: list[Problem] = []
     at: Ref | None = ref
@@ -108,9 +110,9 @@ _SEVERITIES: Final = {severity: rank for rank, severity in enumerate(Severity)}
 _SUBJECTS: Final = {subject: rank for rank, subject in enumerate(Subject)}
 
 
-def _order(one: Problem) -> tuple[object, ...]:
-    rank = _SEVERITIES[one.severity]
-    return rank, _SUBJECTS[one.subject], -(one.since_utc or 0.0), one.name
+def _order(problem: Problem) -> tuple[object, ...]:
+    rank = _SEVERITIES[problem.severity]
+    return rank, _SUBJECTS[problem.subject], -(problem.since_utc or 0.0), problem.name
 
 
 def _causes(problems: Mapping[Ref, Problem]) -> dict[Ref, Ref]:
@@ -173,9 +175,9 @@ def _blamed_healthy_services(problems: Sequence[Problem]) -> Iterator[Problem]:
         )
 
 
-def _is_mentioned_as_address(name: str, one: Problem) -> bool:
+def _is_mentioned_as_address(name: str, problem: Problem) -> bool:
     """Return whether the causes mention service `name` as an address, not as a plain word."""
-    texts = [cause.text.lower() for cause in one.causes]
+    texts = [cause.text.lower() for cause in problem.causes]
     return any(f"{name}:" in text or f"{name}.service" in text for text in texts) or not any(
         name in text for text in texts
     )
@@ -233,30 +235,30 @@ def _describe_first(problems: Sequence[Problem], same: Sequence[Problem]) -> str
     return f"{text}, taking down {_names(down)}"
 
 
-def _describe(one: Problem) -> str:
+def _describe(problem: Problem) -> str:
     """Describe a problem in one clause, without its causes."""
-    name, text = one.name, one.text
-    if one.subject is Subject.SERVICE:
-        if one.severity is Severity.OUTAGE:
+    name, text = problem.name, problem.text
+    if problem.subject is Subject.SERVICE:
+        if problem.severity is Severity.OUTAGE:
             return f"{name} is down"
         if text.startswith(_ONLY):
             return f"{name} {text.removeprefix(_ONLY)}"
         if _SOME in text:
             return text.replace(_SOME, f"{_SOME}of {name} ", 1)
-    if one.subject is Subject.STORE:
+    if problem.subject is Subject.STORE:
         text, *_ = text.split(": ")
         return f"The store {text}" if text.split(" ")[0] in _VERBS else text
-    return _with_subject(one)
+    return _with_subject(problem)
 
 
-def _with_subject(one: Problem) -> str:
+def _with_subject(problem: Problem) -> str:
     """Join a problem's subject and text into a sentence."""
-    label, text = called(one.subject, one.name), one.text
+    label, text = subject_label(problem.subject, problem.name), problem.text
     starts_with_verb = text.split(" ", 1)[0] in _VERBS
     if not label and not starts_with_verb:
         return text[:1].upper() + text[1:]
     label, separator = label or HIDDEN, " " if starts_with_verb else ": "
-    if not one.name or not label.startswith(one.name):
+    if not problem.name or not label.startswith(problem.name):
         label = label[:1].upper() + label[1:]
     return f"{label}{separator}{text}"
 
@@ -267,7 +269,9 @@ def _in_maintenance(problems: Sequence[Problem]) -> str:
 
 
 def _names(problems: Sequence[Problem]) -> str:
-    names = list(dict.fromkeys(problem.name or called(problem.subject, "") for problem in problems))
+    names = list(
+        dict.fromkeys(problem.name or subject_label(problem.subject, "") for problem in problems)
+    )
     if len(names) <= _NAMES_MAX:
         return " and ".join(names)
     return f"{len(names)} {'services' if _are_services(problems) else 'others'}"

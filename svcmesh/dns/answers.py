@@ -32,14 +32,14 @@ def node_answer(node: NodeRow, *, prefers_wan: bool = False) -> NodeAnswer:
 def instance_answer(row: ServiceRow, *, prefers_wan: bool = False) -> ServiceAnswer:
     """Return a service instance's DNS data, regardless of its health."""
     weight = health_weight(row, instance_status(row))
-    answer = weighed_answer(row, node_answer(row.node, prefers_wan=prefers_wan), weight)
+    answer = weighted_answer(row, node_answer(row.node, prefers_wan=prefers_wan), weight)
     wan = row.record.tagged_addresses.get(WAN) if prefers_wan else None
     if wan is None:
         return answer
     return replace(answer, address=wan.address, port=wan.port, lan_ipv4="", lan_ipv6="")
 
 
-def weighed_answer(row: ServiceRow, node: NodeAnswer, weight: int) -> ServiceAnswer:
+def weighted_answer(row: ServiceRow, node: NodeAnswer, weight: int) -> ServiceAnswer:
     """Return a service instance's DNS data, with the given node data and SRV weight."""
     record = row.record
     tagged = record.tagged_addresses

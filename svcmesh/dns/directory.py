@@ -29,9 +29,9 @@ from svcmesh.catalog.view.health import has_tags, instance_status, is_passing
 from svcmesh.catalog.view.rows import NodeRow, ServiceRow, group_keys
 from svcmesh.catalog.view.topics import QUERIES
 from svcmesh.catalog.view.view import CatalogView
-from svcmesh.dns.answers import health_weight, node_answer, weighed_answer
+from svcmesh.dns.answers import health_weight, node_answer, weighted_answer
 from svcmesh.dns.queries import QueryNames
-from svcmesh.lib.loop.time_slicing import in_turns
+from svcmesh.lib.loop.time_slicing import run_sliced
 from svcmesh.queries.prepared import PreparedQueries
 from svcmesh.queries.selection import Selection
 
@@ -62,7 +62,7 @@ class _TrackedPool:
 
     async def fill(self) -> ServicePool:
         """Load the remaining instances, yielding to the event loop, and return the full pool."""
-        await in_turns(self._steps())
+        await run_sliced(self._steps())
         return self.pool
 
     def _steps(self) -> Generator[None]:
@@ -100,7 +100,7 @@ class CatalogDirectory:
         when_ready: Callable[[], Awaitable[bool]] | None = None,
         rng: Random,
         only_passing: bool = False,
-        rights: Authorizer = EVERYTHING,
+        authorizer: Authorizer = EVERYTHING,
         queries: PreparedQueries | None = None,
         others: RemoteDirectory | None = None,
         token: Callable[[], str] | None = None,
@@ -126,7 +126,7 @@ class CatalogDirectory:
         self._view, self._is_ready, self._rng = view, is_ready, rng
         self._when_ready = when_ready
         self._only_passing, self._on_hidden = only_passing, on_hidden
-        self._filter = ResultFilter(rights)
+        self._filter = ResultFilter(authorizer)
         self._may_read = self._filter.instances
         self.datacenter = view.datacenter.lower()
         self._pools: dict[str, dict[_Selector, _TrackedPool]] = {}
@@ -149,10 +149,10 @@ class CatalogDirectory:
             self._watch_queries()
         view.listen(self._on_change)
 
-    def reconfigure(self, *, only_passing: bool, rights: Authorizer = EVERYTHING) -> None:
+    def reconfigure(self, *, only_passing: bool, authorizer: Authorizer = EVERYTHING) -> None:
         """Change the health and ACL filters. The caller must discard cached responses."""
         self._only_passing = only_passing
-        self._filter = ResultFilter(rights)
+        self._filter = ResultFilter(authorizer)
         self._may_read = self._filter.instances
         self._node_suffixes = None
         self._pools.clear()
@@ -251,7 +251,7 @@ class CatalogDirectory:
     def services_by_address(self, address: str) -> tuple[ServiceAnswer, ...]:
         """Return the instances with this service address, regardless of their health."""
         return tuple(
-            weighed_answer(row, self._node_answer(row.node), row.record.weight_passing)
+            weighted_answer(row, self._node_answer(row.node), row.record.weight_passing)
             for row in filter(self._may_read, self._view.services_by_address(address))
         )
 
@@ -296,7 +296,7 @@ class CatalogDirectory:
     def _answer_selected(self, selection: Selection) -> _ToAnswer:
         def answer(row: ServiceRow) -> ServiceAnswer | None:
             return (
-                self._readable_answer(row, instance_status(row)) if selection.takes(row) else None
+                self._readable_answer(row, instance_status(row)) if selection.matches(row) else None
             )
 
         return answer
@@ -312,7 +312,7 @@ class CatalogDirectory:
     ) -> ServiceAnswer | None:
         if self._may_read is not None and not self._may_read(row):
             return None
-        return weighed_answer(row, self._node_answer(row.node), health_weight(row, status))
+        return weighted_answer(row, self._node_answer(row.node), health_weight(row, status))
 
     def _node_answer(self, row: NodeRow) -> NodeAnswer:
         answer = self._node_answers.get(row)

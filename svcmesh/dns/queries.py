@@ -25,14 +25,14 @@ from svcmesh.dns.answers import instance_answer
 from svcmesh.errors import SvcmeshError
 from svcmesh.lib.golang.formats import parse_duration
 from svcmesh.lib.loop.bounded_dict import BoundedDict
-from svcmesh.lib.loop.time_slicing import in_turns
+from svcmesh.lib.loop.time_slicing import run_sliced
 from svcmesh.net.rpc.token_context import ANONYMOUS, TOKEN
 from svcmesh.queries.definition import QueryError
 from svcmesh.queries.execution import QueryNotFoundError, QuerySource
 from svcmesh.queries.failover import QueryResult, has_failover
 from svcmesh.queries.prepared import PreparedQueries
 from svcmesh.queries.selection import Selection, nearest_first
-from svcmesh.store.state.steps import at_once
+from svcmesh.store.state.steps import run_to_completion
 
 SORTED_MAX: Final = 64
 """Size of the LRU cache of pools that are sorted by round-trip time."""
@@ -123,10 +123,10 @@ class QueryNames:
             return answer(cached[2])
         steps = self._sort(pool, key, coordinates_index)
         if len(pool) <= DIRECT_MAX:
-            return answer(at_once(steps))
+            return answer(run_to_completion(steps))
 
         async def ask() -> QueryAnswer:
-            return answer(await in_turns(steps))
+            return answer(await run_sliced(steps))
 
         return RemoteQuery(ask)
 
@@ -136,8 +136,8 @@ class QueryNames:
         """Return the pool sorted by round-trip time, as a generator that yields between steps."""
         (_, near), stamp = key, pool.stamp
         # Shuffle first, so that equally distant instances are in random order.
-        instances = self._engine.drawn(pool.instances(), len(pool))
-        is_placed, distances = self._engine.is_placed(near), [0.0] * len(instances)
+        instances = self._engine.sample(pool.instances(), len(pool))
+        is_placed, distances = self._engine.has_coordinate(near), [0.0] * len(instances)
         if is_placed:
             distance = lru_cache(None)(self._engine.distance(near))
             for position, instance in enumerate(instances):
@@ -151,13 +151,13 @@ class QueryNames:
         return ordered
 
     def _execute_with_query_token(
-        self, query: QueryRecord, name: str, asker: QuerySource
+        self, query: QueryRecord, name: str, source: QuerySource
     ) -> RemoteQuery:
         """Execute a query with its own stored ACL token instead of the agent's default token."""
 
         async def ask() -> QueryAnswer | None:
             try:
-                outcome = await self._queries.execute(name, asker)
+                outcome = await self._queries.execute(name, source)
             except (QueryError, QueryNotFoundError):
                 return None
             return self._to_answer(query, outcome, rng=None)

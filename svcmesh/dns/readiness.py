@@ -11,7 +11,7 @@ WAIT_S: Final = 2.0
 
 A client with a shorter timeout gets the response to its retry.
 """
-PATIENCE_S: Final = 10.0
+UNREADY_S_MAX: Final = 10.0
 """After being unready this long, for example without an ACL server, queries fail immediately."""
 WAITING_MAX: Final = 1024
 """Maximum number of waiting queries. Further queries fail immediately."""
@@ -20,9 +20,9 @@ WAITING_MAX: Final = 1024
 class DnsReadiness:
     """Tracks whether the catalog has synced and the ACL permissions for DNS are known."""
 
-    def __init__(self, catalog: Readiness, judge: AclResolver | None) -> None:
+    def __init__(self, catalog: Readiness, resolver: AclResolver | None) -> None:
         """Create the tracker. `resolver` is None if ACLs are disabled."""
-        self._catalog, self._resolver = catalog, judge
+        self._catalog, self._resolver = catalog, resolver
         self._waiting = 0
         self._acl_changed = asyncio.Event()
         """Set when the permissions of the agent's default token may have changed."""
@@ -36,7 +36,7 @@ class DnsReadiness:
         """
         resolver = self._resolver
         is_ready = self._catalog.is_ready and (
-            resolver is None or resolver.by_default not in (None, UNKNOWN.rights)
+            resolver is None or resolver.default_authorizer not in (None, UNKNOWN.authorizer)
         )
         if is_ready:
             self._unready_since = None
@@ -47,7 +47,7 @@ class DnsReadiness:
         now = asyncio.get_running_loop().time()
         if self._unready_since is None:
             self._unready_since = now
-        if self._waiting >= WAITING_MAX or now - self._unready_since > PATIENCE_S:
+        if self._waiting >= WAITING_MAX or now - self._unready_since > UNREADY_S_MAX:
             return False
         self._waiting += 1
         try:
@@ -61,7 +61,7 @@ class DnsReadiness:
             self._waiting -= 1
         return self.is_ready()
 
-    def note_judged(self) -> None:
+    def notify_acl_change(self) -> None:
         """Wake waiting queries because the ACL permissions may have changed."""
         self._acl_changed.set()
         self._acl_changed = asyncio.Event()

@@ -25,7 +25,7 @@ from svcmesh.cluster.wan.errors import NoPathError, UnreachableError
 from svcmesh.cluster.wan.rpc import Calls
 from svcmesh.dns.remote_codec import NODE, SERVICE, unpack_node_untrusted, unpack_service_untrusted
 from svcmesh.errors import DecodeError
-from svcmesh.lib.loop.tasks import SharedTasks, end_all
+from svcmesh.lib.loop.tasks import SharedTasks, cancel_and_wait
 from svcmesh.net.rpc import RpcError
 from svcmesh.net.rpc.token_context import ANONYMOUS, TOKEN
 
@@ -37,13 +37,13 @@ FRESH_S: Final = 2.0
 """How long the result for an unwatched name is cached."""
 FAILURE_TTL_S: Final = 1.0
 """How long a failed lookup is cached."""
-FOLLOW_WAIT_S: Final = 30.0
+WATCH_WAIT_S: Final = 30.0
 """Wait time of one blocking query. A name that is not queried for twice this long is dropped."""
 RETRY_S: Final = 2.0
 """Retry interval while a remote datacenter is unreachable."""
 
-FOLLOWED_MAX: Final = 64
-KEPT_MAX: Final = 1024
+WATCHED_MAX: Final = 64
+CACHED_MAX: Final = 1024
 INSTANCES_MAX: Final = 65_536
 """Maximum total instances across all cached names."""
 FETCHING_MAX: Final = 256
@@ -71,22 +71,22 @@ RemoteResult = ServicePool | RemoteNode
 
 
 class _Entry(Struct):
-    finding: RemoteResult | RemoteLookupFailure
+    result: RemoteResult | RemoteLookupFailure
     version: str
-    good_until: float
+    expires_at: float
     """Ignored while the name is watched and its datacenter is reachable."""
-    asked_at: float
-    following: "asyncio.Task[None] | None" = None
-    lost_at: float | None = None
+    queried_at: float
+    watch_task: "asyncio.Task[None] | None" = None
+    failed_at: float | None = None
 
     @property
     def instances(self) -> int:
-        return len(self.finding) if isinstance(self.finding, ServicePool) else 1
+        return len(self.result) if isinstance(self.result, ServicePool) else 1
 
-    def is_good(self, now: float) -> bool:
-        if self.following is not None and self.lost_at is None:
+    def is_valid(self, now: float) -> bool:
+        if self.watch_task is not None and self.failed_at is None:
             return True
-        return now < self.good_until
+        return now < self.expires_at
 
 
 class RemoteNames:
@@ -125,26 +125,26 @@ class RemoteNames:
     def reconfigure(self, *, only_passing: bool, max_stale_s: float) -> None:
         """Apply new settings, clearing the cache if `only_passing` changed."""
         if only_passing != self._only_passing:
-            self.forget()
+            self.clear()
         self._only_passing, self._max_stale_s = only_passing, max_stale_s
 
-    def forget(self) -> None:
+    def clear(self) -> None:
         """Clear the cache and stop all watches, for example after an ACL change."""
         for name in list(self._cache):
             self._drop(name)
 
     def counters(self) -> Mapping[str, int]:
         """Return the fetch counters and the numbers of cached, watched and stale names."""
-        followed = sum(entry.following is not None for entry in self._cache.values())
-        stale = sum(entry.lost_at is not None for entry in self._cache.values())
+        followed = sum(entry.watch_task is not None for entry in self._cache.values())
+        stale = sum(entry.failed_at is not None for entry in self._cache.values())
         return {**self._counters, "kept": len(self._cache), "followed": followed, "stale": stale}
 
     async def close(self) -> None:
         """Cancel all fetches and watches."""
         following = [
-            cached.following for cached in self._cache.values() if cached.following is not None
+            cached.watch_task for cached in self._cache.values() if cached.watch_task is not None
         ]
-        await end_all([*self._fetching.values(), *following])
+        await cancel_and_wait([*self._fetching.values(), *following])
 
     # -- for DNS --------------------------------------------------------------------------------
 
@@ -172,13 +172,13 @@ class RemoteNames:
         entry, now = self._cache.get(key), self._loop.time()
         if entry is None:
             return PendingLookup(lambda: self._fetch(key))
-        entry.asked_at = now
+        entry.queried_at = now
         self._cache.move_to_end(key)
-        if not entry.is_good(now):
+        if not entry.is_valid(now):
             return PendingLookup(lambda: self._fetch(key))
-        if entry.lost_at is not None:
+        if entry.failed_at is not None:
             self._counters["answered_stale"] += 1
-        return entry.finding
+        return entry.result
 
     # -- fetching -------------------------------------------------------------------------------
 
@@ -192,7 +192,7 @@ class RemoteNames:
         self._waiting[datacenter] += 1
         try:
             return await asyncio.shield(
-                self._fetching.begin(key, lambda: self._fetch_and_cache(key))
+                self._fetching.get_or_start(key, lambda: self._fetch_and_cache(key))
             )
         finally:
             self._waiting[datacenter] -= 1
@@ -216,9 +216,9 @@ class RemoteNames:
         self._record_success(key)
         entry = _Entry(result, version, self._loop.time() + FRESH_S, now)
         self._store(key, entry)
-        watched = sum(cached.following is not None for cached in self._cache.values())
-        if _has_any(result) and watched < FOLLOWED_MAX:
-            entry.following = self._loop.create_task(self._watch(key, entry))
+        watched = sum(cached.watch_task is not None for cached in self._cache.values())
+        if _has_any(result) and watched < WATCHED_MAX:
+            entry.watch_task = self._loop.create_task(self._watch(key, entry))
         else:
             self._loop.call_later(FRESH_S, self._expire, key, entry)
         return result
@@ -256,7 +256,7 @@ class RemoteNames:
     async def _watch(self, key: _Name, entry: _Entry) -> None:
         """Keep a cached name up to date until it is unused, empty or unreachable for too long."""
         while True:
-            wait_s = FOLLOW_WAIT_S if entry.lost_at is None else 0.0
+            wait_s = WATCH_WAIT_S if entry.failed_at is None else 0.0
             try:
                 version, result = await self._request(
                     key, entry.version, wait_s, timeout_s=wait_s + FETCH_S
@@ -264,20 +264,20 @@ class RemoteNames:
             except FAILURES as error:
                 now = self._loop.time()
                 self._record_failure(key, error)
-                if entry.lost_at is None:
-                    entry.lost_at = now
-                    entry.good_until = now + self._max_stale_s
-                if now >= entry.good_until or isinstance(error, NoPathError):
+                if entry.failed_at is None:
+                    entry.failed_at = now
+                    entry.expires_at = now + self._max_stale_s
+                if now >= entry.expires_at or isinstance(error, NoPathError):
                     break
                 await asyncio.sleep(RETRY_S)
                 continue
             self._record_success(key)
-            entry.lost_at = None
+            entry.failed_at = None
             self._update(entry, version, result)
-            is_idle = self._loop.time() - entry.asked_at > FOLLOW_WAIT_S * 2
+            is_idle = self._loop.time() - entry.queried_at > WATCH_WAIT_S * 2
             if is_idle or not _has_any(result):
                 break
-        entry.following = None
+        entry.watch_task = None
         if self._cache.get(key) is entry:
             self._drop(key)
 
@@ -286,7 +286,7 @@ class RemoteNames:
             return
         self._counters["changes"] += 1
         self._instances -= entry.instances
-        entry.version, entry.finding = version, result
+        entry.version, entry.result = version, result
         self._instances += entry.instances
 
     # -- caching --------------------------------------------------------------------------------
@@ -295,7 +295,7 @@ class RemoteNames:
         self._drop(key)
         self._cache[key] = entry
         self._instances += entry.instances
-        while len(self._cache) > KEPT_MAX or (
+        while len(self._cache) > CACHED_MAX or (
             self._instances > INSTANCES_MAX and len(self._cache) > 1
         ):
             self._drop(next(iter(self._cache)))
@@ -305,8 +305,8 @@ class RemoteNames:
         if entry is None:
             return
         self._instances -= entry.instances
-        if entry.following is not None:
-            entry.following.cancel()
+        if entry.watch_task is not None:
+            entry.watch_task.cancel()
 
     def _expire(self, key: _Name, entry: _Entry) -> None:
         if self._cache.get(key) is entry:

@@ -22,7 +22,7 @@ from svcmesh.dns.remote_codec import (
     pack_instance,
     pack_node,
 )
-from svcmesh.lib.loop.events import holds_within
+from svcmesh.lib.loop.events import is_true_within
 from svcmesh.lib.loop.time_slicing import collect
 from svcmesh.net.rpc import Body, RpcError, seconds_untrusted
 from svcmesh.net.rpc.token_context import TOKEN
@@ -40,10 +40,10 @@ class RemoteDnsEndpoint:
         *,
         is_ready: Callable[[], bool],
         rng: Random,
-        judge: AclResolver | None = None,
+        resolver: AclResolver | None = None,
     ) -> None:
         """Create the endpoint. `resolver` resolves callers' tokens; None if ACLs are disabled."""
-        self._view, self._is_ready, self._rng, self._resolver = view, is_ready, rng, judge
+        self._view, self._is_ready, self._rng, self._resolver = view, is_ready, rng, resolver
         self._run_id = secrets.token_hex(6)
         """Version prefix, so that versions from other servers or earlier runs never match."""
 
@@ -65,7 +65,7 @@ class RemoteDnsEndpoint:
         await self._wait(topics, version, min(wait_s, timeout_s))
         row = self._view.node(name)
         if row is not None and self._resolver is not None:
-            row = row if (await self._resolver.callers_sight()).node(row.name) else None
+            row = row if (await self._resolver.caller_filter()).node(row.name) else None
         self._check_ready(is_found=row is not None)
         return [
             self._version(topics),
@@ -76,7 +76,7 @@ class RemoteDnsEndpoint:
         wanted = () if tag is None else (tag.lower(),)
         may_read = None
         if self._resolver is not None:
-            result_filter = await self._resolver.callers_sight()
+            result_filter = await self._resolver.caller_filter()
             may_read = result_filter.instances
             if missing := result_filter.missing_for_all(self._view.service_rows(name.lower())):
                 what = f"a lookup of {name} from another datacenter"
@@ -112,7 +112,7 @@ class RemoteDnsEndpoint:
         def watch(on_change: Callable[[], None]) -> Callable[[], object]:
             return partial(self._view.cancel_watch, self._view.watch(topics, on_change))
 
-        await holds_within(lambda: version != self._version(topics), wait_s, watch)
+        await is_true_within(lambda: version != self._version(topics), wait_s, watch)
 
 
 def _parse_request_untrusted(body: Body) -> tuple[str, str | None, str, float, bool]:
@@ -120,7 +120,7 @@ def _parse_request_untrusted(body: Body) -> tuple[str, str | None, str, float, b
         case [
             str() as name, None | str() as tag, str() as version, int() | float() as wait_s, *more,
         ] if len(name) <= NAME_LENGTH_MAX and len(tag or "") <= NAME_LENGTH_MAX:  # fmt: skip
-            wait_s = seconds_untrusted(wait_s, most_s=WAIT_S_MAX)
+            wait_s = seconds_untrusted(wait_s, max_s=WAIT_S_MAX)
             return name, tag, version, wait_s, more == [True]
         case _:
             raise RpcError(REFUSED, "expected [name, tag, version, seconds to wait]")

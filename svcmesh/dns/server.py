@@ -45,7 +45,7 @@ class DnsRuntime:
         catalog: Catalog,
         queries: PreparedQueries,
         remote: Calls,
-        judge: AclResolver | None = None,
+        resolver: AclResolver | None = None,
         external: ExternalSource | None = None,
     ) -> None:
         """Create the DNS server without listening.
@@ -58,9 +58,9 @@ class DnsRuntime:
             resolver: Resolves the default ACL token. None if ACLs are disabled.
             external: Resolves some names instead of the catalog.
         """
-        self._config, self._resolver = config, judge
-        self._readiness = DnsReadiness(catalog.readiness, judge)
-        token = None if judge is None else lambda: judge.tokens.default
+        self._config, self._resolver = config, resolver
+        self._readiness = DnsReadiness(catalog.readiness, resolver)
+        token = None if resolver is None else lambda: resolver.tokens.default
         if external is not None:
             remote = external.wrap_calls(remote)
         self.others = RemoteNames(
@@ -79,7 +79,7 @@ class DnsRuntime:
             only_passing=config.dns.only_passing,
             queries=queries,
             others=self.others,
-            rights=self._authorizer or Authorizer(()),
+            authorizer=self._authorizer or Authorizer(()),
             token=token,
             prefers_wan=config.translate_wan_addrs,
             on_hidden=self._report_denial,
@@ -95,12 +95,12 @@ class DnsRuntime:
             limits=config.dns_server_limits(),
         )
         self._addresses = [Address(host, config.ports.dns) for host in config.dns_addrs]
-        if judge is not None:
-            judge.listen(self._invalidate_caches)
+        if resolver is not None:
+            resolver.listen(self._invalidate_caches)
 
     def _invalidate_caches(self) -> None:
-        self._readiness.note_judged()
-        self.others.forget()
+        self._readiness.notify_acl_change()
+        self.others.clear()
         self.reconfigure(self._config)
 
     def _report_denial(self, missing: RequiredAccess) -> None:
@@ -110,7 +110,7 @@ class DnsRuntime:
     @property
     def _authorizer(self) -> Authorizer | None:
         """The permissions for all DNS queries: the default token's, or None if unresolved."""
-        return EVERYTHING if self._resolver is None else self._resolver.by_default
+        return EVERYTHING if self._resolver is None else self._resolver.default_authorizer
 
     async def start(self) -> None:
         """Listen on the configured DNS addresses, over UDP and TCP.
@@ -131,7 +131,7 @@ class DnsRuntime:
         """Apply reloaded settings and clear the response cache."""
         self._config = config
         self._directory.reconfigure(
-            only_passing=config.dns.only_passing, rights=self._authorizer or Authorizer(())
+            only_passing=config.dns.only_passing, authorizer=self._authorizer or Authorizer(())
         )
         self.others.reconfigure(
             only_passing=config.dns.only_passing, max_stale_s=_max_stale_s(config)

@@ -4,23 +4,23 @@ from collections.abc import Sequence
 from unicodedata import category
 
 
-def first_of(
-    names: Sequence[str], most: int, *, count: int | None = None, joint: str = ", "
+def join_truncated(
+    names: Sequence[str], most: int, *, count: int | None = None, separator: str = ", "
 ) -> str:
     """Join the first `most` names, and append "and N more" if any were omitted.
 
     `count` is the total number of items, if `names` holds only some of them.
     """
     more = (len(names) if count is None else count) - len(names[:most])
-    return joint.join(names[:most]) + (f" and {more} more" if more else "")
+    return separator.join(names[:most]) + (f" and {more} more" if more else "")
 
 
-def counted(count: int, what: str) -> str:
+def format_count(count: int, noun: str) -> str:
     """Format a count with its noun in singular or plural: `1 node`, `2 nodes`."""
-    return f"{count} {what}{'' if count == 1 else 's'}"
+    return f"{count} {noun}{'' if count == 1 else 's'}"
 
 
-def harmless(text: str, *, keep: str = "\n\t") -> str:
+def replace_unprintable(text: str, *, keep: str = "\n\t") -> str:
     """Replace unprintable characters, such as control codes, with `?`, except those in `keep`."""
     if text.isprintable():
         return text

@@ -5,8 +5,8 @@ from typing import Final, Generic, TypeVar
 
 T = TypeVar("T")
 
-SHOWN: Final = 10
-SHOWN_MAX: Final = 200
+MATCHES_DEFAULT: Final = 10
+MATCHES_MAX: Final = 200
 """Maximum number of matches returned for each kind."""
 
 SortKey = tuple[int, int, str]
@@ -15,8 +15,8 @@ SortKey = tuple[int, int, str]
 class TopMatches(Generic[T]):
     """Retains the best `limit` search matches of each kind, and counts all matches."""
 
-    def __init__(self, most: int) -> None:
-        self._limit = min(most, SHOWN_MAX)
+    def __init__(self, limit: int) -> None:
+        self._limit = min(limit, MATCHES_MAX)
         self._matches: dict[str, list[tuple[SortKey, int, T]]] = {}
         self.totals: dict[str, int] = {}
         """The total number of matches of each kind, including discarded ones."""

@@ -10,7 +10,7 @@ from msgspec import Struct
 QUERY_CHARS_MAX: Final = 256
 WORDS_MAX: Final = 8
 
-WHOLE, BEGINS, WITHIN = 0, 1, 2
+EXACT_MATCH, PREFIX_MATCH, SUBSTRING_MATCH = 0, 1, 2
 """Ranks of a match between a string and a search term. Lower is better."""
 
 _URL: Final = re.compile(r"[a-z][a-z0-9+.-]*://(?:[^/@]*@)?([^/?#]+)")
@@ -40,7 +40,7 @@ class SearchQuery(Struct, frozen=True):
     """The lowercase words before that splitting, because KV keys and IDs can have any form."""
 
 
-def read_wanted(text: str, domains: Iterable[str] = ()) -> SearchQuery:
+def parse_search_query(text: str, domains: Iterable[str] = ()) -> SearchQuery:
     """Parse a search query. `domains` are the DNS domains that the agent serves."""
     texts = text.lower()[:QUERY_CHARS_MAX].split()[:WORDS_MAX]
     texts = [word.strip(_PUNCTUATION) or word for word in texts]
@@ -79,7 +79,7 @@ def _parse_term(text: str) -> SearchTerm:
         return SearchTerm(text, address=text if is_address_prefix else "")
 
 
-def place_in(text: str, word: str) -> int | None:
+def match_rank(text: str, word: str) -> int | None:
     """Return how well the lowercase `word` matches `text`, or None if it does not occur.
 
     The result is `EXACT_MATCH`, `PREFIX_MATCH` or `SUBSTRING_MATCH`. Case is ignored in `text`.
@@ -88,4 +88,4 @@ def place_in(text: str, word: str) -> int | None:
     at = folded.find(word)
     if at < 0:
         return None
-    return WITHIN if at else WHOLE if len(folded) == len(word) else BEGINS
+    return SUBSTRING_MATCH if at else EXACT_MATCH if len(folded) == len(word) else PREFIX_MATCH

@@ -3,7 +3,7 @@
 from codecs import BOM_UTF16_BE, BOM_UTF16_LE
 
 
-def decoded(content: bytes, errors: str = "strict") -> str:
+def decode_text(content: bytes, errors: str = "strict") -> str:
     """Decode UTF-8 or UTF-16 file content and strip its byte order mark (BOM).
 
     Windows shells redirect output as UTF-16 with a BOM, and Windows editors often add a BOM to
@@ -28,11 +28,11 @@ def decode_strictly(content: bytes) -> str:
         ValueError: The file is in another encoding. The message names the first such line.
     """
     try:
-        return decoded(content)
+        return decode_text(content)
     except UnicodeDecodeError as error:
         before = error.object[: error.start]
         encoding = "UTF-8"
         if content.startswith((BOM_UTF16_LE, BOM_UTF16_BE)):
-            encoding, before = "UTF-16", decoded(before, "replace").encode()
+            encoding, before = "UTF-16", decode_text(before, "replace").encode()
         line = len((before + b".").splitlines())
         raise ValueError(f"line {line} is not in {encoding}") from None

@@ -21,14 +21,14 @@ class AffectedServices:
         self._edition = NOTHING
         self._destinations: dict[Key, str] = {}
         """Each intention's destination at the last notification."""
-        self._look()
+        self._on_mesh_change()
 
     def watch(self, service: str, on_change: Callable[[], None]) -> Callable[[], object]:
         """Call `on_change` once, at the next change that may concern calls to a service."""
         return self._watches.watch((service.lower(), _ALL_SERVICES), on_change)
 
-    def _look(self) -> None:
-        self._known.watch(self._look)
+    def _on_mesh_change(self) -> None:
+        self._known.watch(self._on_mesh_change)
         table = self._known.table
         if table.edition == self._edition:
             # The table may have been replaced, or may have become unavailable.

@@ -7,7 +7,7 @@ from collections.abc import Sequence
 from typing import Final
 
 from svcmesh.errors import SvcmeshError
-from svcmesh.mesh.entries import as_kept, kept_as
+from svcmesh.mesh.entries import entry_changes, entry_keys
 from svcmesh.mesh.records import Record, key_of
 from svcmesh.mesh.serving import MeshStore
 from svcmesh.services.definitions.config_entries import EntryDefinition
@@ -25,8 +25,8 @@ async def write_missing(store: MeshStore, entries: Sequence[EntryDefinition]) ->
     """
     has_written = False
     while entries:
-        if has_written or not store.leads:
-            has_written = store.leads
+        if has_written or not store.is_leader:
+            has_written = store.is_leader
             await asyncio.sleep(POLL_S)
             continue
         try:
@@ -40,7 +40,7 @@ async def write_missing(store: MeshStore, entries: Sequence[EntryDefinition]) ->
 async def _write(store: MeshStore, entries: Sequence[EntryDefinition]) -> None:
     table, missing = await store.read(), list[Record]()
     for entry in entries:
-        if not kept_as(table, entry.kind, entry.name):
-            missing += as_kept(entry, table, now_ns=time.time_ns())[0]
+        if not entry_keys(table, entry.kind, entry.name):
+            missing += entry_changes(entry, table, now_ns=time.time_ns())[0]
     if missing:
         await store.change(missing, seen=[(key_of(one), 0) for one in missing])

@@ -23,7 +23,7 @@ from msgspec.structs import replace
 from svcmesh.errors import SvcmeshError
 from svcmesh.mesh.records import CertificateAuthority, Leaf, Root
 from svcmesh.net.tls.signing import (
-    SIGNS,
+    CA_KEY_USAGES,
     PrivateKey,
     PublicKey,
     common_name,
@@ -109,9 +109,9 @@ def with_root(
         issuer,
         name=subject.subject,
         serial=_new_serial(),
-        begins=datetime.fromtimestamp(int(now_utc), UTC) - SKEW,
-        ends=min(issuer.not_valid_after_utc, subject.not_valid_after_utc),
-        uses=SIGNS,
+        not_before=datetime.fromtimestamp(int(now_utc), UTC) - SKEW,
+        not_after=min(issuer.not_valid_after_utc, subject.not_valid_after_utc),
+        key_usages=CA_KEY_USAGES,
         key_id=key_id_of(subject),
     )
     former = replace(former, last_leaf_ends_s_utc=int(now_utc + leaf_life_s))
@@ -166,10 +166,10 @@ def sign_leaf(
         issuer,
         name=_name(service),
         serial=_new_serial(),
-        begins=begins,
-        ends=ends,
-        uses=("digital_signature", "key_agreement"),
-        also=(names, x509.ExtendedKeyUsage(usages)),
+        not_before=begins,
+        not_after=ends,
+        key_usages=("digital_signature", "key_agreement"),
+        extensions=(names, x509.ExtendedKeyUsage(usages)),
     )
     return _leaf(certificate, _pem(certificate) + authority.intermediate + root.bridge, root.id)
 
@@ -215,10 +215,10 @@ def certify_authority(
         issuer,
         name=_name(f"svcmesh mesh {datacenter}"),
         serial=_new_serial(),
-        begins=datetime.fromtimestamp(int(now_utc), UTC) - SKEW,
-        ends=issuer.not_valid_after_utc,
-        uses=SIGNS,
-        also=[_uri(f"spiffe://{authority.trust_domain}")],
+        not_before=datetime.fromtimestamp(int(now_utc), UTC) - SKEW,
+        not_after=issuer.not_valid_after_utc,
+        key_usages=CA_KEY_USAGES,
+        extensions=[_uri(f"spiffe://{authority.trust_domain}")],
         path_length=0,
     )
     return _pem(certificate)
@@ -293,10 +293,10 @@ def _make_root(cluster_id: str, key: PrivateKey, *, now_utc: float) -> x509.Cert
         key,
         name=_name(f"svcmesh mesh {cluster_id[:8]}"),
         serial=_new_serial(),
-        begins=begins,
-        ends=begins + timedelta(days=ROOT_DAYS),
-        uses=SIGNS,
-        also=[_uri(f"spiffe://{cluster_id}.consul")],
+        not_before=begins,
+        not_after=begins + timedelta(days=ROOT_DAYS),
+        key_usages=CA_KEY_USAGES,
+        extensions=[_uri(f"spiffe://{cluster_id}.consul")],
     )
 
 

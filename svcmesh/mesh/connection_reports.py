@@ -6,11 +6,11 @@ from collections.abc import Generator
 from typing import Final
 
 from svcmesh.acl.report_sync import AgentReports
-from svcmesh.acl.rpc_methods import Offers
+from svcmesh.acl.rpc_methods import RpcMethods
 from svcmesh.acl.server_sync import ServerSync
 from svcmesh.errors import DecodeError
 from svcmesh.lib.disk.group_commit import GroupCommitter
-from svcmesh.lib.loop.time_slicing import in_turns
+from svcmesh.lib.loop.time_slicing import run_sliced
 from svcmesh.mesh.connection_stats import ConnectionStatsTable
 
 logger = logging.getLogger("mesh")
@@ -37,13 +37,13 @@ class ConnectionReports:
                 logger.warning("%s: %s", FILE, error)
 
     @property
-    def methods(self) -> Offers:
+    def methods(self) -> RpcMethods:
         """The RPC method through which agents report to a server."""
         return self._reports.methods()
 
     async def all(self) -> ConnectionStatsTable:
         """Return the merged statistics of all agents, except those whose reports have expired."""
-        return await in_turns(self._merge())
+        return await run_sliced(self._merge())
 
     def _merge(self) -> Generator[None, None, ConnectionStatsTable]:
         together = ConnectionStatsTable()

@@ -8,13 +8,13 @@ from msgspec import Struct, field
 from msgspec.structs import replace
 
 from svcmesh.lib.loop.bounded_dict import BoundedDict
-from svcmesh.net.rpc.bodies import decoded_untrusted
+from svcmesh.net.rpc.bodies import decode_untrusted
 
 PAIRS_MAX: Final = 10_000
 """The least recently observed pairs are evicted first."""
 DENIAL_REASONS_MAX: Final = 20
 """The maximum number of distinct denial reasons per pair."""
-KEPT_S: Final = 7 * 86400.0
+RETENTION_S: Final = 7 * 86400.0
 TEXT_MAX: Final = 200
 
 Pair = tuple[str, str]
@@ -98,7 +98,9 @@ class ConnectionStatsTable:
 
     def pack(self, *, now_utc: float) -> bytes:
         """Encode the pairs observed in the last seven days as msgpack."""
-        return msgspec.msgpack.encode([[*pair, one] for pair, one in self.since(now_utc - KEPT_S)])
+        return msgspec.msgpack.encode(
+            [[*pair, one] for pair, one in self.since(now_utc - RETENTION_S)]
+        )
 
     def merge_untrusted(
         self,
@@ -109,6 +111,6 @@ class ConnectionStatsTable:
         Raises:
             DecodeError: `packed` is malformed.
         """
-        for source, destination, seen in decoded_untrusted(_DECODER.decode, packed, "mesh-seen"):
+        for source, destination, seen in decode_untrusted(_DECODER.decode, packed, "mesh-seen"):
             self.note(source, destination, seen)
             yield

@@ -99,7 +99,7 @@ class Drains:
                 proxy_id: (proxy.generations, [*proxy.reported_at])
                 for proxy_id, proxy in self._proxies.items()
             }
-            await self._file.keep(msgspec.msgpack.encode(state))
+            await self._file.save(msgspec.msgpack.encode(state))
             await asyncio.sleep(SAVE_INTERVAL_S)
 
     def _proxy(self, proxy_id: str) -> _Proxy:

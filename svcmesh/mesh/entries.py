@@ -12,7 +12,7 @@ from svcmesh.mesh.table import MeshTable
 from svcmesh.services.definitions.config_entries import INTENTIONS, EntryDefinition
 
 
-def as_kept(
+def entry_changes(
     entry: EntryDefinition, table: MeshTable, *, now_ns: int
 ) -> tuple[list[Record], list[Key]]:
     """Return the records to write and the keys to delete in order to store `entry`."""
@@ -39,17 +39,19 @@ def as_kept(
         )
         if not is_same:
             written.append(intention)
-    return written, [key_of(one) for one in to(table, entry.name) if one.id not in retained_ids]
+    return written, [
+        key_of(one) for one in intentions_to(table, entry.name) if one.id not in retained_ids
+    ]
 
 
-def kept_as(table: MeshTable, kind: str, name: str) -> list[Key]:
+def entry_keys(table: MeshTable, kind: str, name: str) -> list[Key]:
     """Return the keys of the records that store a configuration entry."""
     if kind == INTENTIONS:
-        return [key_of(one) for one in to(table, name)]
+        return [key_of(one) for one in intentions_to(table, name)]
     return [key_of(one) for one in table.entry_spellings(kind, name)]
 
 
-def to(table: MeshTable, destination: str) -> list[Intention]:
+def intentions_to(table: MeshTable, destination: str) -> list[Intention]:
     """Return the intentions with exactly this destination, without wildcard matching."""
     found = table.about(destination=destination)
     return [one for one in found if one.destination.lower() == destination.lower()]

@@ -22,9 +22,9 @@ from svcmesh.errors import SvcmeshError
 from svcmesh.lib.disk.group_commit import GroupCommitter
 from svcmesh.lib.disk.write_behind import WriteBehindFile
 from svcmesh.lib.loop.bounded_dict import RepeatSuppressor
-from svcmesh.lib.loop.events import holds_within
+from svcmesh.lib.loop.events import is_true_within
 from svcmesh.lib.loop.tasks import SharedTasks
-from svcmesh.lib.loop.threads import imported
+from svcmesh.lib.loop.threads import import_in_thread
 from svcmesh.lib.loop.ticks import next_tick
 from svcmesh.lib.loop.watches import WatchRegistry
 from svcmesh.mesh.records import Leaf
@@ -108,7 +108,7 @@ class LeafCertManager:
         self._warnings = RepeatSuppressor(REPEAT_LOG_S)
         self._is_unsaved = False
         """Whether a certificate was renewed since the last write."""
-        disk.data_dir.protect(FILE)
+        disk.data_dir.restrict_permissions(FILE)
         stored = disk.data_dir.load(FILE, _DECODER.decode) or []
         self._leaves = {one.service: one for one in stored if one.expires_s_utc > time.time()}
 
@@ -132,7 +132,7 @@ class LeafCertManager:
             one = self._leaves.get(service)
             return one is None or one.index != index
 
-        await holds_within(is_other, wait_s, partial(self.watch, service))
+        await is_true_within(is_other, wait_s, partial(self.watch, service))
 
     async def find(self, service: str, token: str) -> ServiceLeaf:
         """Return a service's leaf certificate, requesting one if none is cached and valid.
@@ -155,12 +155,12 @@ class LeafCertManager:
     def _renew(
         self, service: str, token: str, *, is_for_root: bool = False
     ) -> "asyncio.Task[ServiceLeaf]":
-        return self._requests.begin(
-            service, lambda: self._make(service, token, is_for_root=is_for_root)
+        return self._requests.get_or_start(
+            service, lambda: self._issue(service, token, is_for_root=is_for_root)
         )
 
-    async def _make(self, service: str, token: str, *, is_for_root: bool) -> ServiceLeaf:
-        await imported("svcmesh.mesh.certificates")
+    async def _issue(self, service: str, token: str, *, is_for_root: bool) -> ServiceLeaf:
+        await import_in_thread("svcmesh.mesh.certificates")
         from svcmesh.mesh.certificates import make_key
 
         await self._known.use()
@@ -191,9 +191,9 @@ class LeafCertManager:
         """Renew certificates as they become due, until canceled."""
         while True:
             await next_tick(CHECK_INTERVAL_S)
-            await self._look(time.time())
+            await self._renew_due(time.time())
 
-    async def _look(self, now: float) -> None:
+    async def _renew_due(self, now: float) -> None:
         authority = self._known.table.authority
         signing = "" if authority is None else authority.roots[0].id
         for cached in self.all:
@@ -223,16 +223,16 @@ class LeafCertManager:
         if self._is_unsaved:
             await self._save()
 
-    async def _drop(self, one: ServiceLeaf, why: str) -> None:
+    async def _drop(self, cached: ServiceLeaf, why: str) -> None:
         if why:
-            logger.warning("dropped the certificate of %s: %s", one.service, why)
-        if self._leaves.pop(one.service, None) is not None:
-            self._tried_at.pop(one.service, None)
+            logger.warning("dropped the certificate of %s: %s", cached.service, why)
+        if self._leaves.pop(cached.service, None) is not None:
+            self._tried_at.pop(cached.service, None)
             await self._save()
-            self._watches.fire((one.service,))
+            self._watches.fire((cached.service,))
 
     async def _save(self) -> None:
         packed = msgspec.msgpack.encode(self.all) if self._leaves else None
         self._is_unsaved = False
         with suppress(asyncio.CancelledError):
-            await self._file.keep(packed)
+            await self._file.save(packed)

@@ -4,7 +4,7 @@ from collections.abc import Coroutine, Iterable, Iterator
 from random import Random
 from typing import Protocol
 
-from svcmesh.acl.rpc_methods import Offers
+from svcmesh.acl.rpc_methods import RpcMethods
 from svcmesh.acl.server_sync import ServerSync
 from svcmesh.lib.disk.group_commit import GroupCommitter
 from svcmesh.mesh.connection_reports import ConnectionReports
@@ -56,7 +56,7 @@ class Mesh:
             host: The Consul cluster in coexistence mode; otherwise None.
         """
         self.store, self.allows_by_default = store, allows_by_default
-        self._copy: MeshReplica | None = None
+        self._replica: MeshReplica | None = None
         self.offer: MeshEndpoint | None = None
         self.known: MeshState
         """The mesh state used for authorization decisions."""
@@ -70,9 +70,9 @@ class Mesh:
                 primary=primary,
             )
         else:
-            self.known = self._copy = MeshReplica(servers, disk)
+            self.known = self._replica = MeshReplica(servers, disk)
         signer: Signer = OwnServers(self.offer, servers)
-        self._is_guest = host is not None
+        self._is_coexisting = host is not None
         if host is not None:
             self.known, signer = host.known(self.known), host.signer(signer)
         self.seen = ConnectionReports(servers, disk)
@@ -83,17 +83,17 @@ class Mesh:
     def is_enabled(self) -> bool:
         """False only on a server that has no CA and is not allowed to create one."""
         # Other agents learn from the signer's error that the mesh is disabled.
-        return self.offer is None or self._is_guest or self.offer.is_enabled
+        return self.offer is None or self._is_coexisting or self.offer.is_enabled
 
     @property
-    def methods(self) -> Offers:
+    def methods(self) -> RpcMethods:
         """The mesh RPC methods that a server offers. Empty on a client agent."""
         return {} if self.offer is None else {**self.offer.methods, **self.seen.methods}
 
     def work(self) -> Iterator[Coroutine[None, None, None]]:
         """Yield the background coroutines that must run for the agent's lifetime."""
-        if self._copy is not None:
-            yield self._copy.run()
+        if self._replica is not None:
+            yield self._replica.run()
         if self.offer is not None:
             yield self.offer.run()
         yield self.leaves.run()

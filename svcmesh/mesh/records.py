@@ -12,7 +12,7 @@ import msgspec
 from msgspec import Struct
 
 from svcmesh.lib.golang.formats import parse_duration
-from svcmesh.net.rpc.bodies import decoded_untrusted
+from svcmesh.net.rpc.bodies import decode_untrusted
 from svcmesh.services.definitions.config_entries import ALL
 
 SETTINGS: Final[Mapping[str, str]] = {
@@ -171,4 +171,4 @@ def pack_records(records: list[Record]) -> bytes:
 
 def unpack_records_untrusted(data: bytes) -> list[Record]:
     """Decode the output of `pack_records` from any version, or raise DecodeError."""
-    return decoded_untrusted(_DECODER.decode, data, "mesh-records")
+    return decode_untrusted(_DECODER.decode, data, "mesh-records")

@@ -12,7 +12,7 @@ import msgspec
 from msgspec import Struct
 
 from svcmesh.acl.server_sync import ServerSync
-from svcmesh.acl.token_sync import NOTHING, Edition
+from svcmesh.acl.token_sync import NOTHING, StateRevision
 from svcmesh.errors import SvcmeshError
 from svcmesh.lib.disk.group_commit import GroupCommitter
 from svcmesh.lib.disk.write_behind import WriteBehindFile
@@ -21,7 +21,7 @@ from svcmesh.mesh.records import Key, pack_records, unpack_records_untrusted
 from svcmesh.mesh.state import MeshUnknownError, wait_for
 from svcmesh.mesh.table import MeshTable
 from svcmesh.net.rpc import Body
-from svcmesh.net.rpc.bodies import decoded_untrusted
+from svcmesh.net.rpc.bodies import decode_untrusted
 
 METHOD: Final = "mesh.copy"
 """The long-poll RPC for changes: [node, *edition]. Returns a packed `MeshUpdate`."""
@@ -35,7 +35,7 @@ FILE: Final = "mesh"
 class MeshUpdate(Struct, frozen=True, array_like=True):
     """The changes since an earlier revision, or the full state if `is_whole` is set."""
 
-    edition: Edition
+    revision: StateRevision
     is_whole: bool
     records: bytes
     gone: list[Key]
@@ -44,9 +44,9 @@ class MeshUpdate(Struct, frozen=True, array_like=True):
 _DECODER: Final = msgspec.msgpack.Decoder(MeshUpdate)
 
 
-def unpack_news_untrusted(packed: Body) -> MeshUpdate:
+def unpack_update_untrusted(packed: Body) -> MeshUpdate:
     """Decode a mesh update from a server. Raise DecodeError if it is malformed."""
-    return decoded_untrusted(_DECODER.decode, packed, "mesh-news")
+    return decode_untrusted(_DECODER.decode, packed, "mesh-news")
 
 
 class MeshReplica:
@@ -98,39 +98,39 @@ class MeshReplica:
         await self._servers.follow(METHOD, self, wait_s=WAIT_S)
 
     @property
-    def edition(self) -> Edition:
+    def revision(self) -> StateRevision:
         """The replica's current revision."""
         return self.table.edition
 
-    def miss(self, error: SvcmeshError, *, is_refused: bool) -> None:
+    def handle_error(self, error: SvcmeshError, *, is_refused: bool) -> None:
         """Record a failed replication request. The existing records remain in effect."""
         self._why, self._is_denied = str(error), is_refused
         if is_refused:
             self._watches.fire(("",))  # Wake waiters so that they fail immediately.
 
-    async def take_untrusted(self, answer: Body) -> None:
+    async def apply_untrusted(self, answer: Body) -> None:
         """Apply and persist an update from a server.
 
         Raises:
             DecodeError: The update is malformed. The replica is unchanged.
         """
-        update = unpack_news_untrusted(answer)
+        update = unpack_update_untrusted(answer)
         records = unpack_records_untrusted(update.records)
         self._heard_at, self._is_denied = asyncio.get_running_loop().time(), False
-        if update.edition == self.edition:
+        if update.revision == self.revision:
             return
         if update.is_whole:
-            self.table = MeshTable(update.edition, records)
+            self.table = MeshTable(update.revision, records)
         else:
-            self.table.change(update.edition, records, update.gone)
+            self.table.change(update.revision, records, update.gone)
         self._watches.fire(("",))
         await self._save()
 
     async def _save(self) -> None:
         snapshot = MeshUpdate(self.table.edition, True, pack_records(self.table.every()), [])
-        await self._file.keep(msgspec.msgpack.encode(snapshot))
+        await self._file.save(msgspec.msgpack.encode(snapshot))
 
 
 def _unpack_stored(raw: bytes) -> MeshTable:
-    update = unpack_news_untrusted(raw)
-    return MeshTable(update.edition, unpack_records_untrusted(update.records))
+    update = unpack_update_untrusted(raw)
+    return MeshTable(update.revision, unpack_records_untrusted(update.records))

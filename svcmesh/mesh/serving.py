@@ -14,9 +14,9 @@ import msgspec
 from msgspec.structs import replace
 
 from svcmesh.acl.authorizer import Resource
-from svcmesh.acl.rpc_methods import Offers, RpcMethod, takes_named, takes_node
+from svcmesh.acl.rpc_methods import RpcMethod, RpcMethods, requires_named_write, requires_node_write
 from svcmesh.errors import SvcmeshError
-from svcmesh.lib.loop.threads import imported
+from svcmesh.lib.loop.threads import import_in_thread
 from svcmesh.mesh import replica
 from svcmesh.mesh.records import (
     AUTHORITY,
@@ -56,7 +56,7 @@ class MeshStore(MeshState, Protocol):
         """
 
     @property
-    def leads(self) -> bool:
+    def is_leader(self) -> bool:
         """Whether this server is the Raft leader."""
 
     async def change(
@@ -106,11 +106,11 @@ class MeshEndpoint:
         return self._may_make or self._store.table.authority is not None
 
     @property
-    def methods(self) -> Offers:
+    def methods(self) -> RpcMethods:
         """The mesh RPC methods offered to other agents."""
         return {
-            replica.METHOD: RpcMethod(self._handle_replication, takes_node),
-            SIGN: RpcMethod(self._sign, takes_named(Resource.SERVICE)),
+            replica.METHOD: RpcMethod(self._handle_replication, requires_node_write),
+            SIGN: RpcMethod(self._sign, requires_named_write(Resource.SERVICE)),
         }
 
     async def authority(self) -> CertificateAuthority:
@@ -132,7 +132,7 @@ class MeshEndpoint:
         async with self._making:
             while (found := self._store.table.authority) is None:
                 # Import in the background, because the first import would block the event loop.
-                await imported("svcmesh.mesh.certificates")
+                await import_in_thread("svcmesh.mesh.certificates")
                 from svcmesh.mesh.certificates import make_authority
 
                 authority = make_authority(dict(SETTINGS), now_utc=time.time())
@@ -146,7 +146,7 @@ class MeshEndpoint:
         """Replace a root that expired while the cluster was off, without waiting for `run`."""
         async with self._making:
             if self._store.table.authority == expired:
-                await imported("svcmesh.mesh.certificates")
+                await import_in_thread("svcmesh.mesh.certificates")
                 await self._renew(expired, time.time())
                 await wait_for(self._store, lambda table: table.authority != expired, wait_s=1.0)
         return self._store.table.authority or expired
@@ -158,7 +158,7 @@ class MeshEndpoint:
             SvcmeshError: No CA is available, or the service name or key is invalid.
         """
         authority = await self.authority()
-        await imported("svcmesh.mesh.certificates")
+        await import_in_thread("svcmesh.mesh.certificates")
         from svcmesh.mesh.certificates import sign_leaf
 
         leaf = sign_leaf(
@@ -177,7 +177,7 @@ class MeshEndpoint:
         while True:
             await asyncio.sleep(ROOT_CHECK_INTERVAL_S)
             authority = self._store.table.authority
-            if authority is None or self._primary or not self._store.leads:
+            if authority is None or self._primary or not self._store.is_leader:
                 continue
             try:
                 await self._renew(authority, time.time())
@@ -226,7 +226,7 @@ class MeshEndpoint:
                 raise RpcError("unsigned", str(error)) from error
         await wait_for(self._store, _is_other(edition), wait_s=replica.WAIT_S)
         await asyncio.sleep(GATHER_S)
-        return await packed_news(self._store, edition)
+        return await packed_update(self._store, edition)
 
 
 class NotEnabledError(SvcmeshError):
@@ -236,23 +236,23 @@ class NotEnabledError(SvcmeshError):
         super().__init__("Connect must be enabled in order to use this endpoint")
 
 
-def _is_other(edition: tuple[int, int]) -> Callable[[MeshTable], bool]:
-    return lambda table: table.edition != edition
+def _is_other(revision: tuple[int, int]) -> Callable[[MeshTable], bool]:
+    return lambda table: table.edition != revision
 
 
-async def packed_news(store: MeshStore, edition: tuple[int, int]) -> bytes:
-    """Encode the update for a replica at `edition`, without taking it back to an older state.
+async def packed_update(store: MeshStore, revision: tuple[int, int]) -> bytes:
+    """Encode the update for a replica at `revision`, without taking it back to an older state.
 
     Raises:
         RpcError: This server may be behind, and cannot confirm its state with a leader.
     """
     try:
         table = await store.use()
-        if edition[0] > table.index:
+        if revision[0] > table.index:
             table = await store.read()
     except SvcmeshError as error:
         raise RpcError("no-leader", str(error)) from error
-    return msgspec.msgpack.encode(update_since(table, edition))
+    return msgspec.msgpack.encode(update_since(table, revision))
 
 
 def update_since(table: MeshTable, edition: tuple[int, int]) -> replica.MeshUpdate:

@@ -4,7 +4,7 @@ from collections.abc import Callable
 from typing import Protocol
 
 from svcmesh.errors import SvcmeshError
-from svcmesh.lib.loop.events import holds_within
+from svcmesh.lib.loop.events import is_true_within
 from svcmesh.mesh.table import MeshTable
 
 
@@ -41,7 +41,7 @@ class MeshState(Protocol):
 
 
 async def wait_for(
-    known: MeshState, is_news: Callable[[MeshTable], bool], *, wait_s: float
+    known: MeshState, condition: Callable[[MeshTable], bool], *, wait_s: float
 ) -> None:
     """Wait up to `wait_s` until `condition` is true of the mesh table."""
-    await holds_within(lambda: is_news(known.table), wait_s, known.watch)
+    await is_true_within(lambda: condition(known.table), wait_s, known.watch)

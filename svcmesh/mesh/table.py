@@ -15,7 +15,7 @@ from typing import Final, TypeVar
 
 from msgspec import Struct
 
-from svcmesh.acl.token_sync import Edition
+from svcmesh.acl.token_sync import StateRevision
 from svcmesh.lib.loop.bounded_dict import BoundedDict
 from svcmesh.mesh.records import (
     AUTHORITY,
@@ -45,14 +45,14 @@ class Decision(Struct, frozen=True):
 class MeshTable:
     """Mesh records by key, with intentions also indexed by destination and source."""
 
-    def __init__(self, edition: Edition = (0, 0), records: Iterable[Record] = ()) -> None:
+    def __init__(self, edition: StateRevision = (0, 0), records: Iterable[Record] = ()) -> None:
         self.edition = edition
         self._records: dict[Key, Record] = {}
         self._by_pair: dict[str, dict[str, list[Intention]]] = {}
         """By lowercase destination and source: every spelling, in order of precedence."""
         self._entries: dict[str, list[ConfigEntry]] = {}
         """By lowercase ID: every spelling, sorted by name."""
-        self._changes: BoundedDict[Edition, list[Key]] = BoundedDict(CHANGES_MAX)
+        self._changes: BoundedDict[StateRevision, list[Key]] = BoundedDict(CHANGES_MAX)
         """The keys changed by each revision, starting with the initial revision."""
         self._changes[edition] = []
         for record in records:
@@ -129,7 +129,7 @@ class MeshTable:
         found = (one for one in self._records.values() if isinstance(one, ConfigEntry))
         return sorted((one for one in found if one.kind == kind), key=lambda one: one.name)
 
-    def changed_since(self, edition: Edition) -> set[Key] | None:
+    def changed_since(self, edition: StateRevision) -> set[Key] | None:
         """Return the keys changed since `edition`, or None if that revision is not retained."""
         if edition not in self._changes:
             return None
@@ -138,7 +138,9 @@ class MeshTable:
 
     # -- changing -------------------------------------------------------------------------------
 
-    def change(self, edition: Edition, written: Iterable[Record], gone: Iterable[Key]) -> None:
+    def change(
+        self, edition: StateRevision, written: Iterable[Record], gone: Iterable[Key]
+    ) -> None:
         """Delete the keys in `gone`, store `written`, and advance the table to `edition`."""
         changed = self._changes.setdefault(edition, [])
         for key in gone:
@@ -176,9 +178,15 @@ def _remove(index: dict[str, list[_R]], name: str, record: _R) -> None:
         del index[name]
 
 
-def _rank(one: Intention) -> tuple[int, str, str, bool, str]:
+def _rank(intention: Intention) -> tuple[int, str, str, bool, str]:
     """Return a sort key that puts the intention that takes precedence first."""
-    return -one.precedence, one.destination.lower(), one.source.lower(), one.action == ALLOW, one.id
+    return (
+        -intention.precedence,
+        intention.destination.lower(),
+        intention.source.lower(),
+        intention.action == ALLOW,
+        intention.id,
+    )
 
 
 def _ordered(groups: Iterable[Iterable[Intention]]) -> list[Intention]:

@@ -16,7 +16,7 @@ from svcmesh.errors import ConfigError
 from svcmesh.lib.files import CREDENTIAL_FILE, check_size, read_limited
 from svcmesh.lib.golang.formats import os_reason, parse_bool
 from svcmesh.lib.redaction import redact_url
-from svcmesh.lib.text_decoding import decoded
+from svcmesh.lib.text_decoding import decode_text
 
 if TYPE_CHECKING:
     import ssl
@@ -158,7 +158,7 @@ class ApiConnection:
         return headers
 
 
-def agent_access(
+def resolve_api_connection(
     address: str | None = None,
     *,
     token: str | None = None,
@@ -174,7 +174,7 @@ def agent_access(
     Raises:
         AccessError: The address is invalid, or a configured file cannot be read.
     """
-    variables = Variables(os.environ if environ is None else environ)
+    variables = PrefixedEnvironment(os.environ if environ is None else environ)
     connection = parse_address(
         address or variables.text("HTTP_ADDR") or DEFAULT_ADDRESS,
         is_https=variables.flag("HTTP_SSL", default=False),
@@ -237,7 +237,7 @@ def parse_address(text: str, *, is_https: bool = False) -> ApiConnection:
     )
 
 
-class Variables:
+class PrefixedEnvironment:
     """Looks up environment variables under the `SVCMESH_` prefix, then under `CONSUL_`."""
 
     def __init__(self, environ: Mapping[str, str]) -> None:
@@ -261,7 +261,7 @@ class Variables:
 
 
 def _token(
-    token: str | None, token_file: str | None, variables: Variables
+    token: str | None, token_file: str | None, variables: PrefixedEnvironment
 ) -> tuple[str, TokenFile | None]:
     """Resolve the ACL token. Return it with the file to reread it from, if any.
 
@@ -281,7 +281,7 @@ def _token(
 
 def _read_token(path: str) -> str:
     try:
-        return _validate_token(decoded(read_limited(path, CREDENTIAL_FILE)).strip())
+        return _validate_token(decode_text(read_limited(path, CREDENTIAL_FILE)).strip())
     except OSError as error:
         raise AccessError(f"Error loading token file: open {path}: {os_reason(error)}") from error
     except UnicodeDecodeError as error:

@@ -9,7 +9,7 @@ import httptools
 from svcmesh.errors import SvcmeshError
 
 
-class NoAnswerError(SvcmeshError):
+class InvalidResponseError(SvcmeshError):
     """The received data is not a valid HTTP response."""
 
 
@@ -39,7 +39,7 @@ class ResponseReader:
         self.status, self.reason = 0, b""
         self.fields: list[tuple[bytes, bytes]] = []
         """The header fields, with their original case and order."""
-        self.has_header = self.is_whole = self.keeps_alive = False
+        self.has_header = self.is_complete = self.keeps_alive = False
         self.body = bytearray()
 
     def feed(self, data: bytes) -> None:
@@ -52,22 +52,22 @@ class ResponseReader:
         try:
             self._parser.feed_data(data)
         except httptools.HttpParserUpgrade:
-            self.is_whole = True
+            self.is_complete = True
         except httptools.HttpParserError as error:
-            if not self.is_whole:
-                raise NoAnswerError(str(error)) from error
+            if not self.is_complete:
+                raise InvalidResponseError(str(error)) from error
             self.keeps_alive = False
 
-    def end(self) -> None:
+    def feed_eof(self) -> None:
         """Handle the end of the stream, which completes a body that has no declared length."""
-        self.is_whole = self.is_whole or (self.has_header and not self._is_framed)
+        self.is_complete = self.is_complete or (self.has_header and not self._is_framed)
 
     # -- httptools callbacks -----------------------------------------------------------------
 
     def on_message_begin(self) -> None:
         """Reject a second response, so that it cannot modify the completed one."""
-        if self.is_whole:
-            raise NoAnswerError("unexpected data after the HTTP response")
+        if self.is_complete:
+            raise InvalidResponseError("unexpected data after the HTTP response")
 
     def on_status(self, reason: bytes) -> None:
         self.reason += reason
@@ -93,5 +93,5 @@ class ResponseReader:
 
     def on_message_complete(self) -> None:
         """Mark the response as complete, unless it was an interim (1xx) response."""
-        if self.has_header and not self.is_whole:
-            self.is_whole, self.keeps_alive = True, self._parser.should_keep_alive()
+        if self.has_header and not self.is_complete:
+            self.is_complete, self.keeps_alive = True, self._parser.should_keep_alive()

@@ -104,8 +104,8 @@ def _unpack_row(packed: object) -> ServiceRow:
     return row
 
 
-def _record(kind: Kind, record_id: str, raw: bytes, form: type[R]) -> R:
+def _record(kind: Kind, record_id: str, raw: bytes, record_type: type[R]) -> R:
     record = decode_body_untrusted(kind, record_id, raw)
-    if not isinstance(record, form):
+    if not isinstance(record, record_type):
         raise DecodeError(REASON, f"expected a {kind.name.lower()} record")
     return record

@@ -147,7 +147,7 @@ def _with_template(record: QueryRecord, fields: JsonFields) -> QueryRecord:
 
 def _with_service(record: QueryRecord, fields: JsonFields) -> QueryRecord:
     failover = fields.nested("Failover") or JsonFields({})
-    nearest_n, datacenters = failover.integer("NearestN"), failover.given_strings("Datacenters")
+    nearest_n, datacenters = failover.integer("NearestN"), failover.optional_strings("Datacenters")
     targets = [_target(target) for target in failover.nested_list("Targets") if target is not None]
     failover.finish()
     if abs(nearest_n) > NEAREST_MAX:
@@ -162,11 +162,11 @@ def _with_service(record: QueryRecord, fields: JsonFields) -> QueryRecord:
         datacenters=tuple(targets) if targets else datacenters,
         are_targets=bool(targets),
         only_passing=fields.boolean("OnlyPassing"),
-        ignored_checks=fields.given_strings("IgnoreCheckIDs"),
+        ignored_checks=fields.optional_strings("IgnoreCheckIDs"),
         near=fields.string("Near"),
-        tags=fields.given_strings("Tags"),
-        node_meta=_pairs(fields.given_strings_map("NodeMeta")),
-        service_meta=_pairs(fields.given_strings_map("ServiceMeta")),
+        tags=fields.optional_strings("Tags"),
+        node_meta=_pairs(fields.optional_strings_map("NodeMeta")),
+        service_meta=_pairs(fields.optional_strings_map("ServiceMeta")),
     )
     _reject_if_set(fields, ("Connect",), "execute it with ?connect=true instead")
     _reject_if_set(fields, ("SamenessGroup", "Peer"), _NO_PEERINGS)
@@ -183,9 +183,9 @@ def _target(fields: JsonFields) -> str:
     return datacenter
 
 
-def _reject_if_set(fields: JsonFields, keys: tuple[str, ...], why: str) -> None:
-    if key := fields.asking(*keys):
-        raise QueryError(f"Invalid prepared query: {key}: {why}")
+def _reject_if_set(fields: JsonFields, keys: tuple[str, ...], reason: str) -> None:
+    if key := fields.first_nonempty(*keys):
+        raise QueryError(f"Invalid prepared query: {key}: {reason}")
 
 
 def _pairs(given: Mapping[str, str] | None) -> tuple[tuple[str, str], ...] | None:

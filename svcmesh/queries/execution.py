@@ -41,7 +41,7 @@ class QuerySource(Struct, frozen=True):
     """A node name, `_agent` or `_ip` to sort by distance from. Overrides the query's `Near`."""
     address: str = ""
     """The client's address, for `_ip`."""
-    rights: Authorizer | None = None
+    authorizer: Authorizer | None = None
     """The client's permissions. None: use the request's token (`net/rpc/token_context.py`)."""
 
 
@@ -77,7 +77,7 @@ class QueryEngine:
         except TemplateError as error:
             raise QueryError(str(error)) from None
 
-    def asking_for(self, service: str) -> Iterator[tuple[str, QueryRow, Selection]]:
+    def queries_for_service(self, service: str) -> Iterator[tuple[str, QueryRow, Selection]]:
         """Yield the lookup name, row and selection of each query that targets `service`.
 
         A template is tried with its prefix followed by the service name.
@@ -92,17 +92,17 @@ class QueryEngine:
                 if found is row and selection.service == service.lower():
                     yield name, row, selection
 
-    def near_node(self, query: QueryRecord, asker: QuerySource) -> str:
+    def near_node(self, query: QueryRecord, source: QuerySource) -> str:
         """Return the node to sort results by distance from, or "" if unset or unknown."""
-        near = asker.near or query.near
+        near = source.near or query.near
         if near == NEAR_AGENT:
             return self._node_name
         if near == NEAR_IP:
-            found = self.view.nodes_by_address(asker.address) if asker.address else ()
+            found = self.view.nodes_by_address(source.address) if source.address else ()
             return found[0].name if found else ""
         return near
 
-    def drawn(self, rows: Sequence[T], count_max: int) -> list[T]:
+    def sample(self, rows: Sequence[T], count_max: int) -> list[T]:
         """Return up to `count_max` of `rows`, in random order."""
         return self._rng.sample(rows, min(len(rows), count_max))
 
@@ -110,6 +110,6 @@ class QueryEngine:
         """Return a function that maps a node name to its estimated RTT from node `near`."""
         return distance_key(self._coordinates.of, near)
 
-    def is_placed(self, node: str) -> bool:
+    def has_coordinate(self, node: str) -> bool:
         """Return whether the node's network coordinate is known."""
         return self._coordinates.of(node) is not None

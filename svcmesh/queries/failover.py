@@ -25,7 +25,7 @@ from svcmesh.cluster.wan.rpc import Calls
 from svcmesh.cluster.wan.topology import DcPlace
 from svcmesh.errors import SvcmeshError
 from svcmesh.lib.loop.bounded_dict import BoundedDict
-from svcmesh.lib.loop.tasks import end_all
+from svcmesh.lib.loop.tasks import cancel_and_wait
 from svcmesh.lib.loop.time_slicing import collect
 from svcmesh.net.rpc import RpcError
 from svcmesh.net.rpc.bodies import read_untrusted
@@ -40,9 +40,9 @@ EXECUTE, NAMED = "query.execute", "query.named"
 
 TIMEOUT_S: Final = 3.0
 """Timeout of an RPC to one datacenter."""
-PATIENCE_S: Final = 0.3
+HEDGE_DELAY_S: Final = 0.3
 """How long to wait for a datacenter before also querying the next one."""
-KEEP_S: Final = 1.0
+CACHE_TTL_S: Final = 1.0
 """How long a failover result is reused."""
 CACHE_ENTRIES_MAX: Final = 256
 """Maximum number of cached and in-flight failover results."""
@@ -140,16 +140,16 @@ class QueryFailover:
         # Other clients may share the task, so it must survive this client's cancellation.
         return await asyncio.shield(task)
 
-    def _is_reusable(self, task: _FailoverTask, asked_at: float) -> bool:
+    def _is_reusable(self, task: _FailoverTask, started_at: float) -> bool:
         """Return whether a finished task's result is recent, non-empty and small enough."""
-        if task.cancelled() or self._loop.time() - asked_at > KEEP_S:
+        if task.cancelled() or self._loop.time() - started_at > CACHE_TTL_S:
             return False
         outcome = task.result()
         return outcome is not None and 0 < len(outcome.rows) <= CACHED_ROWS_MAX
 
     def _on_done(self, key: _CacheKey, task: _FailoverTask) -> None:
         if not task.cancelled() and self._is_reusable(task, self._loop.time()):
-            self._loop.call_later(KEEP_S, self._evict, key, task)
+            self._loop.call_later(CACHE_TTL_S, self._evict, key, task)
         else:
             self._evict(key, task)
 
@@ -159,7 +159,7 @@ class QueryFailover:
 
     async def close(self) -> None:
         """Cancel all in-flight failovers."""
-        await end_all(task for _, task in self._cache.values())
+        await cancel_and_wait(task for _, task in self._cache.values())
 
     async def execute_named(self, datacenter: str, name: str, *, client: str) -> QueryResult:
         """Execute the query stored as `name` in `datacenter`, for the IP address `client`.
@@ -208,7 +208,7 @@ class QueryFailover:
                     in_flight[self._loop.create_task(work)] = count
                 done, _ = await asyncio.wait(
                     in_flight,
-                    timeout=PATIENCE_S if waiting else None,
+                    timeout=HEDGE_DELAY_S if waiting else None,
                     return_when=asyncio.FIRST_COMPLETED,
                 )
                 for task in sorted(done, key=in_flight.__getitem__):

@@ -60,7 +60,7 @@ class PreparedQueries:
         records: Catalog,
         sessions: StoreClient,
         failover: QueryFailover,
-        judge: AclResolver | None = None,
+        acl: AclResolver | None = None,
     ) -> None:
         """Create the prepared query service.
 
@@ -69,7 +69,7 @@ class PreparedQueries:
         """
         self.engine = engine
         self._records, self._sessions = records, sessions
-        self.failover, self._acl = failover, judge
+        self.failover, self._acl = failover, acl
 
     # -- storing ----------------------------------------------------------------------------
 
@@ -167,7 +167,7 @@ class PreparedQueries:
     # -- executing --------------------------------------------------------------------------
 
     async def execute(
-        self, name: str, asker: QuerySource, *, limit: int = 0, is_connect: bool = False
+        self, name: str, source: QuerySource, *, limit: int = 0, is_connect: bool = False
     ) -> QueryResult:
         """Execute the query with this name or ID. A positive `limit` caps the instances.
 
@@ -181,13 +181,13 @@ class PreparedQueries:
         if is_connect:
             # Fail over with the modified query, because its name does not convey `is_connect`.
             query, name = replace(query, service=CONNECT + query.service), ""
-        return await self._execute(query, asker, limit=limit, name=name)
+        return await self._execute(query, source, limit=limit, name=name)
 
     async def preview(
         self,
         body: object,
         name: str,
-        asker: QuerySource,
+        source: QuerySource,
         *,
         limit: int = 0,
         admit: Admit = _admit_unchanged,
@@ -207,52 +207,52 @@ class PreparedQueries:
                 query = compiled(query).render(name)
             except TemplateError as error:
                 raise QueryError(str(error)) from None
-        return await self._execute(query, asker, limit=limit)
+        return await self._execute(query, source, limit=limit)
 
     async def _execute(
-        self, query: QueryRecord, asker: QuerySource, *, limit: int, name: str = ""
+        self, query: QueryRecord, source: QuerySource, *, limit: int, name: str = ""
     ) -> QueryResult:
         """Execute a rendered query locally, and fail over if no instance matches.
 
         `name` is the name or ID that a stored query was requested by, otherwise empty.
         """
-        outcome = await self.execute_here(query, asker, limit=limit)
+        outcome = await self.execute_local(query, source, limit=limit)
         if outcome.rows or not has_failover(query):
             return outcome
-        secret = secret_inside(query, self._acl)
+        secret = query_token_secret(query, self._acl)
         if secret is not None or not name:
             return await self.failover.execute(query, limit=limit, token=secret) or outcome
         # Only servers know the secret ID of the query's token, so a local server must fail over.
         with suppress(SvcmeshError):
-            client = asker.address
+            client = source.address
             return await self.failover.execute_named(outcome.datacenter, name, client=client)
         return outcome
 
-    async def execute_here(
-        self, query: QueryRecord, asker: QuerySource, *, limit: int = 0
+    async def execute_local(
+        self, query: QueryRecord, source: QuerySource, *, limit: int = 0
     ) -> QueryResult:
         """Execute a rendered query in the local datacenter, without failover."""
         engine, selection = self.engine, Selection.of(query)
-        acl_filter = await self._result_filter(query, asker)
+        acl_filter = await self._result_filter(query, source)
         can_read = None if acl_filter is None else acl_filter.instances
         rows = await collect(
             tuple(engine.view.service_rows(selection.service)),
             lambda row: (
-                row.node.is_shown and (can_read is None or can_read(row)) and selection.takes(row)
+                row.node.is_shown and (can_read is None or can_read(row)) and selection.matches(row)
             ),
         )
         if acl_filter is not None and not rows:
             missing = acl_filter.missing_for_all(engine.view.service_rows(selection.service))
             if missing is not None:
                 await self._record_filtered(query, missing)
-        rows = engine.drawn(rows, len(rows))
-        if near := engine.near_node(query, asker):
+        rows = engine.sample(rows, len(rows))
+        if near := engine.near_node(query, source):
             rows = await self._nearest_first(rows, near)
         if limit > 0:
             rows = rows[:limit]
         return QueryResult(query, engine.view.datacenter, rows)
 
-    async def _result_filter(self, query: QueryRecord, asker: QuerySource) -> ResultFilter | None:
+    async def _result_filter(self, query: QueryRecord, source: QuerySource) -> ResultFilter | None:
         """Return the ACL filter for the query's token, or for the client's if it has none.
 
         Return None if ACLs are disabled.
@@ -266,12 +266,12 @@ class PreparedQueries:
         try:
             if query.token:
                 token = await resolve_query_token(query, acl)
-                authorizer = token.rights
+                authorizer = token.authorizer
             else:
-                authorizer = asker.rights or (await acl.find(TOKEN.get() or "")).rights
+                authorizer = source.authorizer or (await acl.find(TOKEN.get() or "")).authorizer
         except UnknownTokenError as error:
             what = f"found nothing for the prepared query {query.name or query.id}, by its token"
-            acl.refusals.note_unknown(query.id, what, str(error))
+            acl.denial_log.record_unknown_token(query.id, what, str(error))
             authorizer = Authorizer(())
         except AclUnavailableError as error:
             raise QueryError(str(error)) from error
@@ -293,7 +293,7 @@ class PreparedQueries:
         return nearest_first(rows, distances, near)
 
 
-async def with_named_token(query: QueryRecord, judge: AclResolver) -> QueryRecord:
+async def with_token_accessor(query: QueryRecord, acl: AclResolver) -> QueryRecord:
     """Return the query with its token's secret ID replaced by the accessor ID.
 
     Queries are replicated to every agent, so they should not contain secrets. While ACLs are not
@@ -302,30 +302,30 @@ async def with_named_token(query: QueryRecord, judge: AclResolver) -> QueryRecor
     Raises:
         UnknownTokenError, AclUnavailableError: See `AclResolver.find`.
     """
-    token = await judge.find(query.token)
+    token = await acl.find(query.token)
     if token.accessor == UNKNOWN.accessor:
         return query
     return replace(query, token=f"{BY_ACCESSOR}{token.accessor}")
 
 
-def secret_inside(query: QueryRecord, judge: AclResolver | None) -> str | None:
+def query_token_secret(query: QueryRecord, acl: AclResolver | None) -> str | None:
     """Return the secret ID of the query's token, or None if this agent does not know it.
 
     Return "" if the query has no token.
     """
     accessor = query.token.removeprefix(BY_ACCESSOR)
-    if accessor == query.token or judge is None:
+    if accessor == query.token or acl is None:
         return query.token
-    return judge.secret_of(accessor)
+    return acl.secret_of(accessor)
 
 
-async def resolve_query_token(query: QueryRecord, judge: AclResolver) -> ResolvedToken:
+async def resolve_query_token(query: QueryRecord, acl: AclResolver) -> ResolvedToken:
     """Resolve the ACL token stored in a prepared query.
 
     Raises:
         UnknownTokenError, AclUnavailableError: See `AclResolver.find`.
     """
     if query.token.startswith(BY_ACCESSOR):
-        return await judge.find_accessor(query.token.removeprefix(BY_ACCESSOR))
+        return await acl.find_accessor(query.token.removeprefix(BY_ACCESSOR))
     # A secret ID, stored by an older version or before ACLs were enabled.
-    return await judge.find(query.token)
+    return await acl.find(query.token)

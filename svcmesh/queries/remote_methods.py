@@ -38,7 +38,7 @@ class QueryMethods:
         # The caller could put any accessor ID in the query, so use only the RPC's token.
         query = replace(_query_untrusted(packed), token="")
         self._check_ready()
-        outcome = await self._queries.execute_here(query, QuerySource(), limit=_bounded(limit))
+        outcome = await self._queries.execute_local(query, QuerySource(), limit=_bounded(limit))
         return await collect(pack_rows(outcome.rows))
 
     async def _handle_named(self, body: Body, _: float) -> Body:

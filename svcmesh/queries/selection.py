@@ -46,14 +46,14 @@ class Selection(Struct, frozen=True):
             service_meta=query.service_meta or (),
         )
 
-    def takes(self, row: ServiceRow) -> bool:
+    def matches(self, row: ServiceRow) -> bool:
         """Return whether an instance meets the health, tag and metadata criteria.
 
         The service name is not compared.
         """
         return self._is_healthy(row) and self._has_tags(row) and self._has_metadata(row)
 
-    def is_for(self, row: ServiceRow) -> bool:
+    def matches_ignoring_health(self, row: ServiceRow) -> bool:
         """Return whether an instance has the right service name, tags and metadata."""
         is_of_service = row.record.name.lower() == self.service
         return is_of_service and self._has_tags(row) and self._has_metadata(row)

@@ -17,7 +17,7 @@ if TYPE_CHECKING:
 
 logger = logging.getLogger("agent.queries")
 
-LOOK_S: Final = 1.0
+SCAN_INTERVAL_S: Final = 1.0
 """Interval between scans for queries whose session was invalidated under another leader."""
 
 
@@ -42,13 +42,13 @@ class BoundQueries:
         while True:
             if self._consensus.is_leader:
                 try:
-                    await self._look()
+                    await self._scan()
                 except SvcmeshError as error:
                     # Leadership was lost. The next leader repeats the scan.
                     logger.debug(
                         "cannot clean up prepared queries of invalidated sessions: %s", error
                     )
-            await asyncio.sleep(LOOK_S)
+            await asyncio.sleep(SCAN_INTERVAL_S)
 
     def _watch_sessions(self) -> None:
         self._store.watch((SESSIONS,), self._on_session_change)
@@ -67,7 +67,7 @@ class BoundQueries:
         self._watch_queries()
         self._seen |= {q.session for q in self._bound() if not self._is_missing(q.session)}
 
-    async def _look(self) -> None:
+    async def _scan(self) -> None:
         bound = self._bound()
         self._seen &= {query.session for query in bound}
         for query in bound:

@@ -10,7 +10,7 @@ from typing import Final
 from svcmesh.acl.resolver import AclResolver, AclUnavailableError, UnknownTokenError
 from svcmesh.catalog.catalog import Catalog
 from svcmesh.catalog.view.queries import QueryRow
-from svcmesh.queries.prepared import BY_ACCESSOR, with_named_token
+from svcmesh.queries.prepared import BY_ACCESSOR, with_token_accessor
 
 SCAN_INTERVAL_S: Final = 5.0
 PENDING_SCAN_INTERVAL_S: Final = 1.0
@@ -24,8 +24,8 @@ class TokenAccessorRewriter:
     from its disk.
     """
 
-    def __init__(self, catalog: Catalog, judge: AclResolver, is_leader: Callable[[], bool]) -> None:
-        self._catalog, self._acl, self._is_leader = catalog, judge, is_leader
+    def __init__(self, catalog: Catalog, acl: AclResolver, is_leader: Callable[[], bool]) -> None:
+        self._catalog, self._acl, self._is_leader = catalog, acl, is_leader
 
     async def run(self) -> None:
         """Periodically scan for queries that contain a secret ID, until canceled."""
@@ -38,14 +38,14 @@ class TokenAccessorRewriter:
                 self._catalog.forget_past()
             before = secrets
             if secrets and self._is_leader() and self._catalog.is_ready:
-                await self.look()
+                await self.rewrite_all()
             await asyncio.sleep(PENDING_SCAN_INTERVAL_S if secrets else SCAN_INTERVAL_S)
 
-    async def look(self) -> None:
+    async def rewrite_all(self) -> None:
         """Replace the secret ID with the accessor ID in each query whose token resolves."""
         for row in self._with_secret():
             try:
-                rewritten = await with_named_token(row.record, self._acl)
+                rewritten = await with_token_accessor(row.record, self._acl)
             except (UnknownTokenError, AclUnavailableError):
                 # The token does not exist, or cannot be resolved yet.
                 continue

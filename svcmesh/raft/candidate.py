@@ -18,7 +18,7 @@ class CandidateState:
         """Return the vote request to send to the other voters."""
         return VoteRequest(self.term, log.last_index, log.last_term, self.is_pre, self._is_transfer)
 
-    def takes(self, reply: VoteReply) -> bool:
+    def is_granted_by(self, reply: VoteReply) -> bool:
         """Return True if `reply` grants a vote in this election."""
         return reply.is_granted and (reply.term, reply.is_pre) == (self.term, self.is_pre)
 

@@ -23,35 +23,37 @@ from msgspec.msgpack import Decoder
 from svcmesh.errors import DecodeError
 from svcmesh.net.rpc.bodies import read_untrusted
 
-GroupId = NewType("GroupId", Annotated[str, Meta(max_length=64)])
-Level = Annotated[int, Meta(ge=0, le=2**31 - 1)]
+ClusterId = NewType("ClusterId", Annotated[str, Meta(max_length=64)])
+ClusterVersion = Annotated[int, Meta(ge=0, le=2**31 - 1)]
 
 PREDECESSORS_MAX: Final = 8
 """Maximum number of predecessor cluster IDs to retain. The oldest are dropped."""
 
-NO_GROUP: Final = GroupId("")
+NO_CLUSTER_ID: Final = ClusterId("")
 
 
 class ClusterMeta(Struct, frozen=True):
     """The ID and version of a Raft cluster."""
 
-    group: GroupId = NO_GROUP
+    cluster_id: ClusterId = NO_CLUSTER_ID
     """The cluster ID, generated at bootstrap. Empty if the cluster predates cluster IDs."""
-    level: int = 0
+    version: int = 0
     """The cluster version, which limits entries, snapshots and messages to formats that every
     member can read.
     """
-    former: tuple[GroupId, ...] = ()
+    predecessors: tuple[ClusterId, ...] = ()
     """IDs of the clusters that this one replaced through outage recovery, oldest first."""
 
-    def succeeded_by(self, group: GroupId, *, level: int) -> "ClusterMeta":
+    def succeeded_by(self, cluster_id: ClusterId, *, version: int) -> "ClusterMeta":
         """Return the metadata of a cluster that replaces this one after outage recovery."""
-        former = (*self.former, self.group) if self.group else self.former
-        return ClusterMeta(group, level, former[-PREDECESSORS_MAX:])
+        predecessors = (
+            (*self.predecessors, self.cluster_id) if self.cluster_id else self.predecessors
+        )
+        return ClusterMeta(cluster_id, version, predecessors[-PREDECESSORS_MAX:])
 
     def encode(self) -> bytes:
         """Serialize the metadata as the data of a log entry."""
-        return bytes(msgpack.packb([self.group, self.level, self.former]))
+        return bytes(msgpack.packb([self.cluster_id, self.version, self.predecessors]))
 
     @classmethod
     def decode_untrusted(cls, data: bytes) -> "ClusterMeta":
@@ -67,10 +69,14 @@ class ClusterMeta(Struct, frozen=True):
 
 
 _decode_cluster_meta: Final = Decoder(
-    tuple[GroupId, Level, Annotated[tuple[GroupId, ...], Meta(max_length=PREDECESSORS_MAX)]]
+    tuple[
+        ClusterId,
+        ClusterVersion,
+        Annotated[tuple[ClusterId, ...], Meta(max_length=PREDECESSORS_MAX)],
+    ]
 ).decode
 
-NAMELESS: Final = ClusterMeta()
+NO_CLUSTER_META: Final = ClusterMeta()
 
 
 class ClusterHeader(NamedTuple):
@@ -79,8 +85,8 @@ class ClusterHeader(NamedTuple):
     A message without a header comes from a cluster that has no ID.
     """
 
-    group: Annotated[GroupId, Meta(min_length=1)]
-    level: Level
+    cluster_id: Annotated[ClusterId, Meta(min_length=1)]
+    version: ClusterVersion
     invites: bool
     """True if the receiver is a learner in a committed membership, so it may accept entries into an
     empty log.
@@ -88,7 +94,7 @@ class ClusterHeader(NamedTuple):
 
     def pack(self) -> list[object]:
         """Return the header as a list for msgpack encoding."""
-        return [self.group, self.level, self.invites]
+        return [self.cluster_id, self.version, self.invites]
 
     @classmethod
     def unpack_untrusted(cls, packed: object) -> "ClusterHeader":
@@ -101,11 +107,11 @@ class ClusterHeader(NamedTuple):
         return header
 
 
-def is_heard(own: ClusterMeta, heading: ClusterHeader | None) -> bool:
+def accepts_header(own: ClusterMeta, header: ClusterHeader | None) -> bool:
     """Return True if a server with the metadata `own` accepts a message with this header.
 
     The module docstring lists the rules.
     """
-    if own.level:
-        return heading is not None and heading.group == own.group
-    return heading is None or not heading.level or heading.group == own.group
+    if own.version:
+        return header is not None and header.cluster_id == own.cluster_id
+    return header is None or not header.version or header.cluster_id == own.cluster_id

@@ -50,7 +50,7 @@ def unpack_message_untrusted(packed: object) -> Message:
     for _, _, kind, data in entries:
         if kind is EntryKind.MEMBERS:
             Membership.decode_untrusted(data)
-        elif kind is EntryKind.CHARTER:
+        elif kind is EntryKind.CLUSTER_META:
             ClusterMeta.decode_untrusted(data)
     return AppendRequest(
         message.term, message.prev_index, message.prev_term, entries, message.commit

@@ -45,7 +45,7 @@ class Send(Struct, frozen=True):
 
     to: ServerId
     message: Message
-    heading: ClusterHeader | None = None
+    header: ClusterHeader | None = None
     """None sends the message in the format of versions that predate cluster headers."""
 
 
@@ -58,7 +58,7 @@ class SendSnapshot(Struct, frozen=True):
 
     to: ServerId
     term: Term
-    heading: ClusterHeader | None = None
+    header: ClusterHeader | None = None
 
 
 class Committed(Struct, frozen=True):
@@ -94,11 +94,11 @@ class MembersChanged(Struct, frozen=True):
     members: Membership
 
 
-class StrangerHeard(Struct, frozen=True):
+class ClusterMismatchDetected(Struct, frozen=True):
     """A message was dropped because its cluster ID is different or missing."""
 
     sender: ServerId
-    heading: ClusterHeader | None
+    header: ClusterHeader | None
 
 
 class SnapshotInstalled(Struct, frozen=True):
@@ -121,5 +121,5 @@ Effect = (
     | RoleChanged
     | MembersChanged
     | SnapshotInstalled
-    | StrangerHeard
+    | ClusterMismatchDetected
 )

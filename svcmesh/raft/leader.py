@@ -36,7 +36,7 @@ Replies to older rounds do not renew the lease.
 
 
 class _Read(Struct):
-    asker: ServerId
+    requester: ServerId
     id: ReadId
     index: LogIndex
     round: int
@@ -57,13 +57,13 @@ class LeaderState:
         log: RaftLog,
         *,
         send: Callable[[ServerId, Message], None],
-        ask_snapshot: Callable[[ServerId], None],
+        send_snapshot: Callable[[ServerId], None],
         now: float,
     ) -> None:
         self.transferring_to: ServerId | None = None
         self.heartbeat_at = now
         self._config, self._id, self._term, self._log = config, own_id, term, log
-        self._send, self._send_snapshot = send, ask_snapshot
+        self._send, self._send_snapshot = send, send_snapshot
         self.first_own_index = LogIndex(log.last_index + 1)
         """Index of this term's first entry.
 
@@ -76,7 +76,7 @@ class LeaderState:
         self._began_at = now
         self._transfer_ends_at = 0.0
         self._has_sent_timeout_now = self._has_no_lease = False
-        self.follow_members(now=now)
+        self.sync_members(now=now)
 
     # -- queries ------------------------------------------------------------------------------
 
@@ -103,8 +103,8 @@ class LeaderState:
 
     def has_lost_quorum(self, now: float) -> bool:
         """Return True if no quorum has responded within an election timeout (thesis, 6.2)."""
-        heard_at = self._majority(lambda p: p.heard_at, own=now)
-        return now - heard_at > self._config.election_timeout_s
+        last_contact_at = self._majority(lambda p: p.last_contact_at, own=now)
+        return now - last_contact_at > self._config.election_timeout_s
 
     def match_of(self, server: ServerId) -> LogIndex | None:
         """Return a follower's match index, or None if `server` is not another member."""
@@ -115,10 +115,10 @@ class LeaderState:
         """Return True if every other member has persisted the log up to `index`."""
         return all(progress.match >= index for progress in self._progress.values())
 
-    def heard_at(self, server: ServerId) -> float | None:
+    def last_contact_at(self, server: ServerId) -> float | None:
         """Return when a follower last responded, or None if `server` is not another member."""
         progress = self._progress.get(server)
-        return None if progress is None else progress.heard_at
+        return None if progress is None else progress.last_contact_at
 
     def committable(self, saved_index: LogIndex) -> LogIndex:
         """Return the index that the leader can commit, given its own durable `saved_index`.
@@ -136,7 +136,7 @@ class LeaderState:
 
     # -- inputs -------------------------------------------------------------------------------
 
-    def follow_members(self, *, now: float) -> None:
+    def sync_members(self, *, now: float) -> None:
         """Update the tracked followers to match the log's current membership."""
         others = [s for s in self._log.members.servers if s != self._id]
         next_index = LogIndex(self._log.last_index + 1)
@@ -174,14 +174,14 @@ class LeaderState:
         progress = self._progress.get(sender)
         if progress is None:
             return
-        progress.heard_at = now
+        progress.last_contact_at = now
         if reply.is_ok:
             if reply.index > self._log.last_index:
                 return
-            progress.note_accepted(reply.index)
+            progress.record_accepted(reply.index)
         else:
             next_index = LogIndex(self._last_common(reply) + 1)
-            progress.note_refused(reply.index, next_index)
+            progress.record_rejected(reply.index, next_index)
         self._replicate_to(sender)
         self._maybe_send_timeout_now()
 
@@ -192,26 +192,26 @@ class LeaderState:
         progress = self._progress.get(sender)
         if progress is None or reply.round > self._round:
             return []
-        progress.heard_at = now
+        progress.last_contact_at = now
         sent_at = self._round_sent_at.get(reply.round)
         if sent_at is not None:
             progress.acked_sent_at = max(progress.acked_sent_at, sent_at)
         progress.acked_round = max(progress.acked_round, reply.round)
-        progress.note_heartbeat()
+        progress.record_heartbeat_reply()
         if progress.match < self._log.last_index:
-            self._replicate_to(sender, looks_for_gaps=True)
+            self._replicate_to(sender, should_probe=True)
         return list(self._confirmed_reads())
 
     def handle_snapshot_sent(self, to: ServerId, index: LogIndex, *, is_ok: bool) -> None:
         """Record the outcome of a snapshot transfer, and resume replication if it succeeded."""
         progress = self._progress.get(to)
         if progress is not None:
-            progress.note_snapshot_sent(index, is_ok=is_ok)
+            progress.record_snapshot_finished(index, is_ok=is_ok)
             if is_ok:
                 self._replicate_to(to)
 
     def read(
-        self, asker: ServerId, id_: ReadId, *, by_lease: bool, now: float
+        self, requester: ServerId, id_: ReadId, *, by_lease: bool, now: float
     ) -> list[ConfirmedRead]:
         """Start a read for the leader or a follower, and return the reads that are now confirmed.
 
@@ -219,8 +219,8 @@ class LeaderState:
         confirmed when a quorum acknowledges a heartbeat sent from now on.
         """
         if by_lease and self.has_committed and now < self.lease_ends_at(now):
-            return [(asker, id_, self._log.commit)]
-        self._reads.append(_Read(asker, id_, self._log.commit, self.send_heartbeats(now=now)))
+            return [(requester, id_, self._log.commit)]
+        self._reads.append(_Read(requester, id_, self._log.commit, self.send_heartbeats(now=now)))
         return list(self._confirmed_reads())
 
     def handle_commit(self) -> list[ConfirmedRead]:
@@ -231,7 +231,7 @@ class LeaderState:
 
     def open_reads(self) -> list[ReadId]:
         """Return the IDs of the leader's own unconfirmed reads."""
-        return [read.id for read in self._reads if read.asker == self._id]
+        return [read.id for read in self._reads if read.requester == self._id]
 
     def transfer(self, to: ServerId, *, now: float) -> bool:
         """Start a leadership transfer. Return False if `to` is not another voter.
@@ -257,7 +257,7 @@ class LeaderState:
         values.sort()
         return values[-self._log.members.quorum]
 
-    def _replicate_to(self, server: ServerId, *, looks_for_gaps: bool = False) -> None:
+    def _replicate_to(self, server: ServerId, *, should_probe: bool = False) -> None:
         """Send `server` as many append requests as flow control allows, or a snapshot.
 
         With `should_probe`, send an empty append even if all entries were sent, to detect loss.
@@ -266,12 +266,12 @@ class LeaderState:
         config, log = self._config, self._log
         while progress.may_send(config.inflight_max):
             is_caught_up = progress.next > log.last_index
-            if is_caught_up and progress.flow is Flow.REPLICATE and not looks_for_gaps:
+            if is_caught_up and progress.flow is Flow.REPLICATE and not should_probe:
                 return
             prev_index = LogIndex(progress.next - 1)
             prev_term = log.term(prev_index)
             if prev_term is None or progress.next < log.first_index or self._is_nameless(progress):
-                progress.note_snapshot_sending()
+                progress.record_snapshot_started()
                 self._send_snapshot(server)
                 return
             entries = log.slice(
@@ -279,9 +279,9 @@ class LeaderState:
                 bytes_max=config.append_bytes_max,
                 entries_max=config.append_entries_max,
             )
-            looks_for_gaps = False
+            should_probe = False
             last_index = entries[-1].index if entries else prev_index
-            progress.note_sent(last_index, has_entries=bool(entries))
+            progress.record_sent(last_index, has_entries=bool(entries))
             request = AppendRequest(self._term, prev_index, prev_term, entries, log.commit)
             self._send(server, request)
 
@@ -291,7 +291,9 @@ class LeaderState:
         If it were sent entries instead, replication could stop before the entry with the ID.
         """
         log = self._log
-        return bool(progress.next == 1 and log.charter.level and not log.is_named_from_the_start)
+        return bool(
+            progress.next == 1 and log.cluster_meta.version and not log.starts_with_cluster_meta
+        )
 
     def _last_common(self, reply: AppendReply) -> LogIndex:
         """Return the highest index at which the follower's log may match, based on its hint."""
@@ -311,7 +313,7 @@ class LeaderState:
             read = self._reads.popleft()
             # A read that started before this term's first commit must also see the entries that it
             # commits.
-            yield read.asker, read.id, max(read.index, self.first_own_index)
+            yield read.requester, read.id, max(read.index, self.first_own_index)
 
     def _maybe_send_timeout_now(self) -> None:
         to = self.transferring_to

@@ -35,7 +35,7 @@ class ConfigHistory(Generic[T]):
         self._history.append((index, value))
         self.value = value
 
-    def cut(self, first: LogIndex) -> None:
+    def truncate(self, first: LogIndex) -> None:
         """Discard the values of entries at or after index `first`."""
         while len(self._history) > 1 and self._history[-1][0] >= first:
             self._history.pop()
@@ -47,7 +47,9 @@ class ConfigHistory(Generic[T]):
         self._history = [(index, covered[-1][1]), *self._history[len(covered) :]]
 
 
-def of_log(snapshot: SnapshotMeta, entries: Iterable[LogEntry]) -> list[LogEntry]:
+def entries_matching_snapshot(
+    snapshot: SnapshotMeta, entries: Iterable[LogEntry]
+) -> list[LogEntry]:
     """Return all stored `entries` if they are consistent with `snapshot`, otherwise none.
 
     A snapshot received from a leader may conflict with the local log or extend past its end.
@@ -79,7 +81,7 @@ class RaftLog:
         """Index and term of the entry just before `first_index`."""
         self._entries: list[LogEntry] = []
         self._reset_config(snapshot)
-        stored = of_log(snapshot, entries)
+        stored = entries_matching_snapshot(snapshot, entries)
         if stored and stored[0].index <= snapshot.index:
             # These trailing entries are retained for lagging followers.
             self._base_index, self._base_term = LogIndex(stored[0].index - 1), Term(0)
@@ -109,12 +111,12 @@ class RaftLog:
         return self._members.index
 
     @property
-    def charter(self) -> ClusterMeta:
+    def cluster_meta(self) -> ClusterMeta:
         """The latest cluster metadata, committed or not."""
         return self._cluster_metas.value
 
     @property
-    def charter_index(self) -> LogIndex:
+    def cluster_meta_index(self) -> LogIndex:
         """The log index at which the current cluster metadata took effect."""
         return self._cluster_metas.index
 
@@ -124,12 +126,12 @@ class RaftLog:
         return not self.last_index and not self.members.servers
 
     @property
-    def is_named_from_the_start(self) -> bool:
+    def starts_with_cluster_meta(self) -> bool:
         """Whether entry 1 is still retained and contains the cluster metadata."""
         return bool(
             self._entries
             and self._entries[0].index == 1
-            and self._entries[0].kind == EntryKind.CHARTER
+            and self._entries[0].kind == EntryKind.CLUSTER_META
         )
 
     def meta_at(self, index: LogIndex) -> SnapshotMeta:
@@ -182,15 +184,15 @@ class RaftLog:
         assert first > self.commit or not self._entries, "committed entries are never replaced"
         if first <= self.last_index:
             del self._entries[first - self._base_index - 1 :]
-            self._members.cut(first)
-            self._cluster_metas.cut(first)
+            self._members.truncate(first)
+            self._cluster_metas.truncate(first)
         self._entries.extend(entries)
         for entry in entries:
             if entry.index <= self.snapshot.index:
                 continue
             if entry.kind == EntryKind.MEMBERS:
                 self._members.add(entry.index, Membership.decode_untrusted(entry.data))
-            elif entry.kind == EntryKind.CHARTER:
+            elif entry.kind == EntryKind.CLUSTER_META:
                 self._cluster_metas.add(entry.index, ClusterMeta.decode_untrusted(entry.data))
 
     def conflict(self, entries: Sequence[LogEntry]) -> int:
@@ -236,4 +238,4 @@ class RaftLog:
 
     def _reset_config(self, snapshot: SnapshotMeta) -> None:
         self._members = ConfigHistory(snapshot.index, snapshot.members)
-        self._cluster_metas = ConfigHistory(snapshot.index, snapshot.charter)
+        self._cluster_metas = ConfigHistory(snapshot.index, snapshot.cluster_meta)

@@ -22,10 +22,11 @@ from typing import assert_never
 from msgspec import Struct
 
 from svcmesh.raft.candidate import CandidateState
-from svcmesh.raft.cluster_meta import ClusterHeader, ClusterMeta, is_heard
+from svcmesh.raft.cluster_meta import ClusterHeader, ClusterMeta, accepts_header
 from svcmesh.raft.config import RaftConfig
 from svcmesh.raft.durability import Durability
 from svcmesh.raft.effects import (
+    ClusterMismatchDetected,
     Committed,
     Effect,
     MembersChanged,
@@ -37,9 +38,8 @@ from svcmesh.raft.effects import (
     Send,
     SendSnapshot,
     SnapshotInstalled,
-    StrangerHeard,
 )
-from svcmesh.raft.follower import Accepted, AskedReads, FollowerState, Refused
+from svcmesh.raft.follower import Accepted, FollowerState, PendingReads, Rejected
 from svcmesh.raft.leader import ConfirmedRead, LeaderState
 from svcmesh.raft.log import RaftLog
 from svcmesh.raft.messages import (
@@ -78,7 +78,7 @@ class NotLeader(Struct, frozen=True):
 class Busy(Struct, frozen=True):
     """Result of an operation that the leader cannot perform now, with the reason."""
 
-    why: str
+    reason: str
 
 
 READ_ID_BITS = 62
@@ -131,10 +131,10 @@ class Raft:
         self._follower_state = FollowerState(self._term, self.log)
         # Start at a random ID, so that replies to reads from before a restart match no new read.
         self._read_id = ReadId(rng.getrandbits(READ_ID_BITS))
-        self._pending_reads = AskedReads(now=now)
+        self._pending_reads = PendingReads(now=now)
         # Before the restart, this server may have acknowledged a leader whose lease relies on it
         # not voting for an election timeout.
-        self._heard_at = now if self._term else now - config.election_timeout_s
+        self._last_contact_at = now if self._term else now - config.election_timeout_s
         self._election_at = self._next_election_at(now)
 
     # -- state ----------------------------------------------------------------------------------
@@ -163,9 +163,9 @@ class Raft:
         return self.log.members
 
     @property
-    def charter(self) -> ClusterMeta:
+    def cluster_meta(self) -> ClusterMeta:
         """The current cluster ID and version, which may not be committed yet."""
-        return self.log.charter
+        return self.log.cluster_meta
 
     @property
     def next_deadline_at(self) -> float:
@@ -179,9 +179,9 @@ class Raft:
         return self._durability.saved_index
 
     @property
-    def leader_heard_at(self) -> float:
+    def leader_contact_at(self) -> float:
         """The monotonic time of the last contact from a leader."""
-        return self._heard_at
+        return self._last_contact_at
 
     def has_lease(self, applied: LogIndex, *, now: float) -> bool:
         """Return True if this server holds the leader lease and can serve reads locally.
@@ -205,9 +205,9 @@ class Raft:
             return self.saved_index
         return None if self._leader_state is None else self._leader_state.match_of(server)
 
-    def heard_at(self, server: ServerId) -> float | None:
+    def last_contact_at(self, server: ServerId) -> float | None:
         """Return when a follower last responded, or None if this server is not its leader."""
-        return None if self._leader_state is None else self._leader_state.heard_at(server)
+        return None if self._leader_state is None else self._leader_state.last_contact_at(server)
 
     # -- inputs ---------------------------------------------------------------------------------
 
@@ -228,7 +228,7 @@ class Raft:
                 self._stand(is_pre=True, now=now)
         return self._drain_effects()
 
-    def stand_aside(self, *, now: float) -> list[Effect]:
+    def step_down(self, *, now: float) -> list[Effect]:
         """Become a follower with no known leader, and restart the election timer."""
         self._become_follower(self._term, None, now=now)
         return self._drain_effects()
@@ -237,12 +237,12 @@ class Raft:
         self,
         sender: ServerId,
         message: Message,
-        heading: ClusterHeader | None = None,
+        header: ClusterHeader | None = None,
         *,
         now: float,
     ) -> list[Effect]:
         """Process a message from another server, unless it belongs to a different cluster."""
-        if self._hears(sender, heading) and self._admits(message, now=now):
+        if self._accepts_header(sender, header) and self._admits(message, now=now):
             self._dispatch(sender, message, now=now)
         return self._drain_effects()
 
@@ -290,8 +290,8 @@ class Raft:
         self._append_own([entry], now=now)
         return index, self._drain_effects()
 
-    def amend(
-        self, charter: ClusterMeta, *, now: float
+    def change_cluster_meta(
+        self, cluster_meta: ClusterMeta, *, now: float
     ) -> tuple[LogIndex | NotLeader | Busy, list[Effect]]:
         """Propose new cluster metadata, to assign the cluster ID or raise the cluster version.
 
@@ -303,13 +303,13 @@ class Raft:
             return rejection, []
         leadership, log = self._leader_state, self.log
         assert leadership is not None
-        assert charter.level >= log.charter.level, "cluster version cannot decrease"
-        if log.charter_index > log.commit or not leadership.has_committed:
+        assert cluster_meta.version >= log.cluster_meta.version, "cluster version cannot decrease"
+        if log.cluster_meta_index > log.commit or not leadership.has_committed:
             return Busy("the previous cluster metadata is not committed yet"), []
-        if not leadership.have_all(log.charter_index):
+        if not leadership.have_all(log.cluster_meta_index):
             return Busy("not every member has the previous cluster metadata"), []
         index = LogIndex(log.last_index + 1)
-        entry = LogEntry(index, self._term, EntryKind.CHARTER, charter.encode())
+        entry = LogEntry(index, self._term, EntryKind.CLUSTER_META, cluster_meta.encode())
         self._append_own([entry], now=now)
         return index, self._drain_effects()
 
@@ -348,11 +348,11 @@ class Raft:
             self._leader_state.handle_snapshot_sent(to, index, is_ok=is_ok)
         return self._drain_effects()
 
-    def takes_snapshot(
-        self, sender: ServerId, heading: ClusterHeader | None
+    def accepts_snapshot(
+        self, sender: ServerId, header: ClusterHeader | None
     ) -> tuple[bool, list[Effect]]:
         """Check that a snapshot's sender is in this cluster, before the snapshot is written."""
-        return self._hears(sender, heading), self._drain_effects()
+        return self._accepts_header(sender, header), self._drain_effects()
 
     def handle_snapshot(
         self, sender: ServerId, term: Term, snapshot: SnapshotMeta, *, now: float
@@ -393,37 +393,37 @@ class Raft:
 
     # -- messages -------------------------------------------------------------------------------
 
-    def _hears(self, sender: ServerId, heading: ClusterHeader | None) -> bool:
+    def _accepts_header(self, sender: ServerId, header: ClusterHeader | None) -> bool:
         """Return True if a message with this cluster header should be processed.
 
         A server with an empty log adopts the cluster of the first leader that invites it.
         """
         log, invitation = self.log, self._invitation
         if not log.is_blank:
-            if is_heard(log.charter, heading):
+            if accepts_header(log.cluster_meta, header):
                 return True
-            self._effects.append(StrangerHeard(sender, heading))
+            self._effects.append(ClusterMismatchDetected(sender, header))
             return False
         if invitation is not None:
-            return heading is not None and heading.group == invitation.group
-        if heading is not None and heading.invites:
-            self._invitation = heading
+            return header is not None and header.cluster_id == invitation.cluster_id
+        if header is not None and header.invites:
+            self._invitation = header
         # A voter that lost its log must rejoin as a learner before it votes again. Otherwise it
         # could elect a leader that lacks entries it had acknowledged.
-        return heading is None or heading.invites or not heading.level
+        return header is None or header.invites or not header.version
 
     def _header_for(self, to: ServerId) -> ClusterHeader | None:
         """Return the cluster header for a message to `to`, or None if there is no cluster ID."""
         log = self.log
-        cluster_meta = log.charter
-        if not cluster_meta.group:
+        cluster_meta = log.cluster_meta
+        if not cluster_meta.cluster_id:
             return self._invitation and self._invitation._replace(invites=False)
         invites = (
             self._leader_state is not None
             and to in log.members.learners
             and log.members_index <= log.commit
         )
-        return ClusterHeader(cluster_meta.group, cluster_meta.level, invites)
+        return ClusterHeader(cluster_meta.cluster_id, cluster_meta.version, invites)
 
     def _admits(self, message: Message, *, now: float) -> bool:
         """Return True if the message should be handled, first adopting its term if required."""
@@ -433,7 +433,7 @@ class Raft:
             # depends on this, and it keeps a server that rejoins after a partition from deposing
             # the leader.
             has_leader = self._leader_state is not None or (
-                now < self._heard_at + self._config.election_timeout_s
+                now < self._last_contact_at + self._config.election_timeout_s
             )
             if has_leader and message.term > self._term:
                 return False
@@ -475,17 +475,17 @@ class Raft:
             case _:
                 assert_never(message)
 
-    def _handle_vote_request(self, sender: ServerId, ask: VoteRequest, *, now: float) -> None:
-        if ask.is_pre:
-            can_vote = ask.term > self._term
+    def _handle_vote_request(self, sender: ServerId, request: VoteRequest, *, now: float) -> None:
+        if request.is_pre:
+            can_vote = request.term > self._term
         else:
-            can_vote = ask.term == self._term and self._voted_for in (None, sender)
-        is_granted = can_vote and self.log.accepts(ask.last_index, ask.last_term)
+            can_vote = request.term == self._term and self._voted_for in (None, sender)
+        is_granted = can_vote and self.log.accepts(request.last_index, request.last_term)
         if not is_granted:
-            self._send(sender, VoteReply(self._term, False, ask.is_pre))
+            self._send(sender, VoteReply(self._term, False, request.is_pre))
             return
-        if ask.is_pre:
-            self._send(sender, VoteReply(ask.term, True, True))
+        if request.is_pre:
+            self._send(sender, VoteReply(request.term, True, True))
             return
         if self._voted_for is None:
             self._voted_for = sender
@@ -495,7 +495,7 @@ class Raft:
 
     def _handle_vote_reply(self, sender: ServerId, reply: VoteReply, *, now: float) -> None:
         candidacy = self._candidate_state
-        if candidacy is not None and candidacy.takes(reply):
+        if candidacy is not None and candidacy.is_granted_by(reply):
             candidacy.add(sender)
             self._count_votes(now=now)
 
@@ -505,14 +505,14 @@ class Raft:
             return
         if not self._accept_leader(sender, append.term, now=now):
             return
-        match self._follower_state.judge(append):
-            case Refused(reply):
+        match self._follower_state.check_append(append):
+            case Rejected(reply):
                 self._send(sender, reply)
             case Accepted(new_entries, matched, reply):
                 if new_entries:
                     self._append(new_entries, now=now)
                 if matched is not None:
-                    self._follower_state.note_matched(matched)
+                    self._follower_state.record_match(matched)
                     self._commit(self._follower_state.committable(append.commit))
                 self._send_when_saved(sender, reply, now=now)
 
@@ -530,17 +530,21 @@ class Raft:
             hint = self.log.hint(heartbeat.commit, heartbeat.term)
             self._send(sender, AppendReply(self._term, False, heartbeat.commit, *hint))
         self._send(sender, HeartbeatReply(self._term, heartbeat.round))
-        for request in self._pending_reads.due_again(now=now, every_s=self._config.heartbeat_s):
+        for request in self._pending_reads.due_for_resend(
+            now=now, every_s=self._config.heartbeat_s
+        ):
             self._send(sender, request)
 
-    def _handle_read_request(self, sender: ServerId, ask: ReadRequest, *, now: float) -> None:
-        if ask.term != self._term or self._leader_state is None:
-            self._send(sender, ReadReply(self._term, ask.id, LogIndex(0)))
+    def _handle_read_request(self, sender: ServerId, request: ReadRequest, *, now: float) -> None:
+        if request.term != self._term or self._leader_state is None:
+            self._send(sender, ReadReply(self._term, request.id, LogIndex(0)))
             return
-        self._report_reads(self._leader_state.read(sender, ask.id, by_lease=ask.by_lease, now=now))
+        self._report_reads(
+            self._leader_state.read(sender, request.id, by_lease=request.by_lease, now=now)
+        )
 
     def _handle_read_reply(self, sender: ServerId, reply: ReadReply) -> None:
-        if reply.term != self._term or not self._pending_reads.take(reply.id):
+        if reply.term != self._term or not self._pending_reads.remove(reply.id):
             return
         if reply.index:
             self._commit(self._follower_state.committable(reply.index))
@@ -554,7 +558,7 @@ class Raft:
         """Follow `sender` as leader of `term`. Return False if this server leads that term."""
         if term == self._term and self._leader_state is not None:
             return False
-        self._heard_at = now
+        self._last_contact_at = now
         if term > self._term or self.role is not Role.FOLLOWER or self.leader != sender:
             self._become_follower(term, sender, now=now)
         else:
@@ -613,7 +617,7 @@ class Raft:
             self._term,
             self.log,
             send=self._send,
-            ask_snapshot=self._send_snapshot,
+            send_snapshot=self._send_snapshot,
             now=now,
         )
         self._become(Role.LEADER, self._id)
@@ -630,7 +634,7 @@ class Raft:
         before = (self.role, self.leader)
         self.role, self.leader = role, leader
         if before != (role, leader):
-            self._effects += [ReadFailed(id_) for id_ in self._pending_reads.take_all()]
+            self._effects += [ReadFailed(id_) for id_ in self._pending_reads.remove_all()]
             self._effects.append(RoleChanged(role, self._term, leader))
 
     # -- the log --------------------------------------------------------------------------------
@@ -646,7 +650,7 @@ class Raft:
         self._save(tuple(entries))
         if self.log.members != before:
             if self._leader_state is not None:
-                self._leader_state.follow_members(now=now)
+                self._leader_state.sync_members(now=now)
             self._effects.append(MembersChanged(self.log.members))
 
     def _commit_as_leader(self, *, now: float) -> None:

@@ -30,7 +30,7 @@ class Progress:
         self.next = next_index
         """The index of the next entry to send."""
         self.flow = Flow.PROBE
-        self.heard_at = now
+        self.last_contact_at = now
         """When the follower last replied in this term. Initially, when tracking started."""
         self.acked_sent_at = -inf
         """The send time of the latest heartbeat that the follower acknowledged."""
@@ -44,7 +44,7 @@ class Progress:
             return not self._is_waiting
         return self.flow is Flow.REPLICATE and self._inflight < inflight_max
 
-    def note_sent(self, last_index: LogIndex, *, has_entries: bool) -> None:
+    def record_sent(self, last_index: LogIndex, *, has_entries: bool) -> None:
         """Record that an append request ending at `last_index` was sent."""
         if self.flow is Flow.PROBE:
             self._is_waiting = True
@@ -52,7 +52,7 @@ class Progress:
             self._inflight += 1
             self.next = LogIndex(last_index + 1)
 
-    def note_accepted(self, index: LogIndex) -> bool:
+    def record_accepted(self, index: LogIndex) -> bool:
         """Record that the follower has the log up to `index`. Return True if `match` advanced."""
         self._inflight = max(0, self._inflight - 1)
         has_advanced = index > self.match
@@ -62,7 +62,7 @@ class Progress:
             self._enter(Flow.REPLICATE)
         return has_advanced
 
-    def note_refused(self, prev_index: LogIndex, next_index: LogIndex) -> bool:
+    def record_rejected(self, prev_index: LogIndex, next_index: LogIndex) -> bool:
         """Go back to probing after a rejected append. Return False if the rejection is stale."""
         if self.flow is Flow.SNAPSHOT:
             return False
@@ -76,16 +76,16 @@ class Progress:
         self._enter(Flow.PROBE)
         return True
 
-    def note_heartbeat(self) -> None:
+    def record_heartbeat_reply(self) -> None:
         """Allow one more append after a heartbeat reply, in case an earlier append was lost."""
         self._is_waiting = False
         self._inflight = max(0, self._inflight - 1)
 
-    def note_snapshot_sending(self) -> None:
+    def record_snapshot_started(self) -> None:
         """Pause appends while a snapshot is being sent."""
         self._enter(Flow.SNAPSHOT)
 
-    def note_snapshot_sent(self, index: LogIndex, *, is_ok: bool) -> None:
+    def record_snapshot_finished(self, index: LogIndex, *, is_ok: bool) -> None:
         """Resume probing after a snapshot transfer, starting after `index` if it succeeded."""
         if self.flow is not Flow.SNAPSHOT:
             return

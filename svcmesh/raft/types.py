@@ -8,7 +8,7 @@ from msgspec import Meta, Struct
 from msgspec.msgpack import Decoder
 
 from svcmesh.errors import DecodeError
-from svcmesh.raft.cluster_meta import NAMELESS, ClusterMeta
+from svcmesh.raft.cluster_meta import NO_CLUSTER_META, ClusterMeta
 
 Number = Annotated[int, Meta(ge=0, le=2**63 - 1)]
 
@@ -34,7 +34,7 @@ class EntryKind(IntEnum):
     """A new leader's first entry, which commits entries from earlier terms (thesis, 3.6.2, 6.4)."""
     MEMBERS = 2
     """A `Membership`, which takes effect as soon as it is appended (thesis, 4.1)."""
-    CHARTER = 3
+    CLUSTER_META = 3
     """A `ClusterMeta`.
 
     Versions that predate this type stop at such an entry instead of diverging.
@@ -110,4 +110,4 @@ class SnapshotMeta(Struct, frozen=True):
     index: LogIndex
     term: Term
     members: Membership
-    charter: ClusterMeta = NAMELESS
+    cluster_meta: ClusterMeta = NO_CLUSTER_META

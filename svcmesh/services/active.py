@@ -17,8 +17,8 @@ from svcmesh.catalog.records import Body, CheckRecord, HealthStatus, Kind, Servi
 from svcmesh.catalog.replica.bodies import body_key
 from svcmesh.catalog.replica.errors import CatalogFullError, RecordTooLargeError
 from svcmesh.services.checks.alias import AliasFollower, CatalogNodes, OtherNodes
-from svcmesh.services.checks.publishing import check_record, log_turn
-from svcmesh.services.checks.runner import CheckRunner, Fact
+from svcmesh.services.checks.publishing import check_record, log_status_change
+from svcmesh.services.checks.runner import CheckEvent, CheckRunner
 from svcmesh.services.checks.table import CheckChanged, CheckConfig, CheckTable, ServiceExpired
 from svcmesh.services.definitions.checks import CheckDefinition
 from svcmesh.services.definitions.services import ServiceDefinition
@@ -72,9 +72,9 @@ class ActiveServices:
         nodes = CatalogNodes(catalog.view, catalog.readiness, own_name=node_name)
         self._aliases = AliasFollower(self, self._runner, nodes)
 
-    def follow_by(self, nodes: OtherNodes) -> None:
+    def set_node_source(self, nodes: OtherNodes) -> None:
         """Use `nodes` to evaluate alias checks that target other nodes."""
-        self._aliases.follow_by(nodes)
+        self._aliases.set_node_source(nodes)
 
     async def close(self) -> None:
         """Cancel all probes and alias watches."""
@@ -179,7 +179,7 @@ class ActiveServices:
         _mark(self.configured_checks, check_id, is_configured)
         effects = self.table.put(definition, now=self._loop.time(), state=state)
         self._aliases.check_put(definition)
-        self._runner.carry_out(effects)
+        self._runner.apply_effects(effects)
 
     def drop_check(self, check_id: str) -> None:
         """Remove a check. Do nothing if it does not exist."""
@@ -188,19 +188,21 @@ class ActiveServices:
         service_id = self._unlist(check_id)
         self.configured_checks.discard(check_id)
         del self._service_at_registration[check_id]
-        self._runner.carry_out(self.table.remove(check_id))
+        self._runner.apply_effects(self.table.remove(check_id))
         self._catalog.delete_own(Kind.CHECK, check_id)
         self.failed.pop((Kind.CHECK, check_id), None)
         self._aliases.check_dropped(check_id, service_id)
 
-    def hurry(self, check_id: str) -> None:
+    def run_soon(self, check_id: str) -> None:
         """Run a newly added check early, because its restored state may be stale."""
-        self.table.hurry(check_id)
-        self._runner.carry_out(())
+        self.table.run_soon(check_id)
+        self._runner.apply_effects(())
 
     def report(self, check_id: str, status: HealthStatus, output: str) -> None:
         """Update a TTL check's status and output, and restart its TTL."""
-        self._runner.carry_out(self.table.report(check_id, status, output, now=self._loop.time()))
+        self._runner.apply_effects(
+            self.table.report(check_id, status, output, now=self._loop.time())
+        )
 
     def _unlist(self, check_id: str) -> str:
         service_id = self.table[check_id].definition.service_id
@@ -210,12 +212,12 @@ class ActiveServices:
             del self._checks_of[service_id]
         return service_id
 
-    def _on_fact(self, fact: Fact) -> None:
+    def _on_fact(self, fact: CheckEvent) -> None:
         match fact:
             case CheckChanged():
                 state = self.table[fact.check_id]
-                if fact.has_turned:
-                    log_turn(state)
+                if fact.is_status_change:
+                    log_status_change(state)
                 if state.checked_at is not None:
                     self._on_checked(fact.check_id)
                 service = self.services.get(state.definition.service_id)

@@ -11,14 +11,14 @@ from itertools import chain
 
 from msgspec.structs import replace
 
-from svcmesh.lib.disk.data_dir import Plan
+from svcmesh.lib.disk.data_dir import FileChanges
 from svcmesh.lib.disk.group_commit import GroupCommitter
 from svcmesh.services.active import NO_STATES, ActiveServices
 from svcmesh.services.definitions.checks import CheckDefinition
 from svcmesh.services.definitions.services import CheckIds, ServiceDefinition
 from svcmesh.services.persistence import check_plan, check_removal, service_plan, service_removal
 from svcmesh.services.probes.kind import ProbeResult
-from svcmesh.services.validation import ScriptPolicy, refuse_configured
+from svcmesh.services.validation import ScriptPolicy, validate_configured_check
 
 logger = logging.getLogger("agent.checks")
 
@@ -54,16 +54,16 @@ class Configured:
             }
         )
         wanted = {
-            service.id: replace(service, checks=tuple(map(ids.own, service.checks)))
+            service.id: replace(service, checks=tuple(map(ids.claim, service.checks)))
             for service in services
         }
-        checks = [*map(ids.own, checks)]
+        checks = [*map(ids.claim, checks)]
         wanted_checks = {check.id: check for service in wanted.values() for check in service.checks}
         wanted_checks |= {check.id: check for check in checks}
         registered = running.services.keys() - running.configured_services
         for check in wanted_checks.values():
             has_service = check.service_id in wanted or check.service_id in registered
-            refuse_configured(check, self._scripts, has_service=has_service)
+            validate_configured_check(check, self._scripts, has_service=has_service)
         checks_of: dict[str, list[CheckDefinition]] = {}
         for check in checks:
             checks_of.setdefault(check.service_id, []).append(check)
@@ -82,26 +82,26 @@ class Configured:
             plan = service_plan(service.id, None)
             for check in complete.checks:
                 plan |= check_plan(check.id, None)
-            self.forget(plan)
+            self.delete_persisted(plan)
             running.put_service(complete, states, is_configured=True)
             # Do this in the same step, so that clients never see zero instances, or old and new.
             self._drop(old_of.pop(service.name, ()))
             yield
         for check in chain.from_iterable(checks_of.values()):
             if not check.service_id or check.service_id in running.services:
-                self.forget(check_plan(check.id, None))
+                self.delete_persisted(check_plan(check.id, None))
                 running.put_check(check, states.get(check.id), is_configured=True)
             yield
         # Remove old checks last, because an instance without checks appears healthy.
         for check_id in running.configured_checks - wanted_checks.keys():
             if check_id in running.configured_checks:
                 running.drop_check(check_id)
-                self.forget(check_removal(check_id))
+                self.delete_persisted(check_removal(check_id))
             yield
 
-    def forget(self, plan: Plan) -> None:
+    def delete_persisted(self, plan: FileChanges) -> None:
         """Delete the files named in `plan` from the data directory, in the background."""
-        if deletions := {name: None for name in plan if self._committer.data_dir.holds(name)}:
+        if deletions := {name: None for name in plan if self._committer.data_dir.has_entry(name)}:
             self._committer.submit(deletions).add_done_callback(_log_failure)
 
     def _drop(self, service_ids: Iterable[str]) -> None:
@@ -110,9 +110,9 @@ class Configured:
             if service_id in self._running.configured_services:
                 plan = service_removal(service_id, self._running.check_ids(service_id))
                 self._running.drop_service(service_id)
-                self.forget(plan)
+                self.delete_persisted(plan)
 
 
-def _log_failure(forgotten: "asyncio.Future[None]") -> None:
-    if not forgotten.cancelled() and (error := forgotten.exception()) is not None:
+def _log_failure(deletion: "asyncio.Future[None]") -> None:
+    if not deletion.cancelled() and (error := deletion.exception()) is not None:
         logger.error("%s", error)

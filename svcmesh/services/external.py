@@ -9,7 +9,7 @@ from msgspec.structs import replace
 from svcmesh.catalog.records import Body, CheckRecord, Kind, NodeRecord, ServiceRecord
 from svcmesh.catalog.replica.bodies import replication_problem
 from svcmesh.catalog.view.view import CatalogView
-from svcmesh.errors import beyond
+from svcmesh.errors import limit_exceeded
 from svcmesh.services.definitions.external import (
     Deregistration,
     Registration,
@@ -26,7 +26,7 @@ def plan_registration(registration: Registration, view: CatalogView) -> list[Bod
         RegistrationError: The node has an agent, or a service or check is invalid.
     """
     name = registration.node
-    refuse_agents(name, view)
+    require_external_node(name, view)
     node, bodies = NodeDraft(view.external_node(name)), list[Body]()
     if _writes_node(registration, view):
         record = registration.node_record
@@ -44,7 +44,7 @@ def plan_registration(registration: Registration, view: CatalogView) -> list[Bod
     bodies += [_with_service(check, node, name) for check in registration.checks]
     for body in bodies:
         if (problem := replication_problem(body)) is not None:
-            raise beyond("record", RegistrationError(f"a record {problem}"))
+            raise limit_exceeded("record", RegistrationError(f"a record {problem}"))
     return bodies
 
 
@@ -70,7 +70,7 @@ def plan_deregistration(deregistration: Deregistration, view: CatalogView) -> tu
     Raises:
         RegistrationError: The node has an agent.
     """
-    refuse_agents(deregistration.node, view)
+    require_external_node(deregistration.node, view)
     key: ItemKey = (Kind.NODE, "")
     if deregistration.service_id:
         key = (Kind.SERVICE, deregistration.service_id)
@@ -99,7 +99,7 @@ def _with_service(check: CheckRecord, node: NodeDraft, name: str) -> CheckRecord
     return replace(check, service_name=service.name, service_tags=service.tags)
 
 
-def refuse_agents(name: str, view: CatalogView) -> None:
+def require_external_node(name: str, view: CatalogView) -> None:
     """Raise `RegistrationError` if the named node has an agent."""
     node = view.node(name)
     if node is not None and node.is_own:

@@ -22,7 +22,7 @@ from svcmesh.services.definitions.external import (
     parse_service,
     read_empty_maps,
 )
-from svcmesh.services.external import refuse_agents
+from svcmesh.services.external import require_external_node
 from svcmesh.services.external_draft import ItemKey, NodeDraft, WrittenRecord
 
 READ: Final = "get"
@@ -102,7 +102,7 @@ def parse_operation(kind: NodeKind, value: object) -> Operation:
                 of_node = inner.string("Node")
                 if writes:
                     # As in Consul, a transaction does not infer a missing check type.
-                    record = parse_check(inner, of_node, finds_type=False)
+                    record = parse_check(inner, of_node, infers_type=False)
                     item_id = record.id
                 else:
                     check_id, named = inner.string("CheckID"), inner.string("Name")
@@ -128,7 +128,7 @@ class CatalogDraft:
         self._view = view
         self._nodes: dict[str, NodeDraft] = {}
 
-    def take(self, operation: Operation) -> CatalogStep:
+    def apply(self, operation: Operation) -> CatalogStep:
         """Validate an operation, apply it to the draft, and return the resulting changes.
 
         Raises:
@@ -148,7 +148,7 @@ class CatalogDraft:
             return CatalogStep(name, shows=key)
         if not name:
             raise RegistrationError("Must provide node")
-        refuse_agents(name, self._view)
+        require_external_node(name, self._view)
         # As in Consul, `delete-cas` of a missing record fails for every index.
         if (verb == "cas" and index != operation.index) or (
             verb == "delete-cas" and (found is None or index != operation.index)

@@ -12,7 +12,7 @@ from pathlib import Path
 from typing import Final
 
 from svcmesh.errors import StorageError
-from svcmesh.lib.disk.data_dir import Plan
+from svcmesh.lib.disk.data_dir import FileChanges
 from svcmesh.lib.disk.group_commit import GroupCommitter
 from svcmesh.lib.files import SYSTEM_FILE, read_limited
 from svcmesh.lib.loop.backoff import RETRY_S_MAX
@@ -32,13 +32,13 @@ unknown, so within the same boot the result is restored and the check is run ear
 SAVE_PAUSE_S: Final = 2.0
 """Delay before the states passed to `save_soon` are written."""
 
-SAVED_AT_ONCE: Final = 250
+SAVE_BATCH_SIZE: Final = 250
 """States written per commit. A thousand would block the event loop for 20 ms."""
 
 BOOT_ID: Final = Path("/proc/sys/kernel/random/boot_id")
 
 
-class LastStateKeeper:
+class LastStatePersister:
     """Saves the states of a `CheckTable`'s checks to the data directory."""
 
     def __init__(self, committer: GroupCommitter, table: CheckTable) -> None:
@@ -62,7 +62,7 @@ class LastStateKeeper:
             await self._saving
         await self._save_renewed()
 
-    def still_holds(self, state: LastState, *, now_utc: float) -> bool:
+    def is_valid(self, state: LastState, *, now_utc: float) -> bool:
         """Return whether a state saved before the restart is still valid and can be restored."""
         return state.expires_utc > now_utc or bool(state.boot and state.boot == self._boot)
 
@@ -84,16 +84,16 @@ class LastStateKeeper:
     async def _save_renewed(self) -> None:
         renewed, self._renewed = [*self._renewed], {}
         try:
-            for at in range(0, len(renewed), SAVED_AT_ONCE):
-                await self._committer.commit(self._plan(renewed[at : at + SAVED_AT_ONCE]))
+            for at in range(0, len(renewed), SAVE_BATCH_SIZE):
+                await self._committer.commit(self._plan(renewed[at : at + SAVE_BATCH_SIZE]))
         except StorageError as error:
             logger.error("%s", error)
             self._renewed |= dict.fromkeys(renewed)
             if self._timer is None and not self._is_closed:
                 self._timer = self._loop.call_later(RETRY_S_MAX, self._on_timer)
 
-    def _plan(self, check_ids: Iterable[str]) -> Plan:
-        plan: Plan = {}
+    def _plan(self, check_ids: Iterable[str]) -> FileChanges:
+        plan: FileChanges = {}
         for check_id in check_ids:
             # The state of a removed check was already deleted along with its definition.
             if (state := self._state(check_id)) is not None:

@@ -26,10 +26,10 @@ from msgspec import Struct, field
 from svcmesh.catalog.catalog import Catalog
 from svcmesh.catalog.records import HealthStatus, Kind
 from svcmesh.errors import StorageError, UnknownCheckError, UnknownServiceError
-from svcmesh.lib.disk.data_dir import Plan
+from svcmesh.lib.disk.data_dir import FileChanges
 from svcmesh.lib.disk.group_commit import GroupCommitter
 from svcmesh.lib.loop.tasks import BackgroundTasks
-from svcmesh.lib.loop.time_slicing import in_turns
+from svcmesh.lib.loop.time_slicing import run_sliced
 from svcmesh.services.active import ActiveServices
 from svcmesh.services.checks.maintenance import maintenance_check, maintenance_id
 from svcmesh.services.checks.table import CheckConfig
@@ -37,9 +37,9 @@ from svcmesh.services.configured import Configured
 from svcmesh.services.definitions.checks import SCRIPTS_DISABLED, CheckDefinition, Maintenance, Ttl
 from svcmesh.services.definitions.mesh import SIDECAR
 from svcmesh.services.definitions.services import ServiceDefinition, definition_warnings
-from svcmesh.services.last_states import LastStateKeeper
+from svcmesh.services.last_states import LastStatePersister
 from svcmesh.services.persistence import (
-    KeptState,
+    PersistedState,
     check_plan,
     check_removal,
     last_state_plan,
@@ -48,7 +48,7 @@ from svcmesh.services.persistence import (
 )
 from svcmesh.services.probes.kind import ProbeResult
 from svcmesh.services.sidecars import Sidecars
-from svcmesh.services.validation import ScriptPolicy, refuse_check, refuse_service
+from svcmesh.services.validation import ScriptPolicy, validate_check, validate_service
 
 logger = logging.getLogger("agent.checks")
 services_logger = logging.getLogger("agent.services")
@@ -94,7 +94,7 @@ class LocalState:
         """The current services and checks. Callers should treat them as read-only."""
         self._configured = Configured(running, committer, settings.scripts)
         self._sidecars = Sidecars(settings.sidecar_ports, running.services, committer)
-        self._last_states = LastStateKeeper(committer, running.table)
+        self._last_states = LastStatePersister(committer, running.table)
         self._claimed: dict[str, str] = {}
         """Service IDs by check ID, for checks whose registration is in progress."""
         self._changing: WeakValueDictionary[str, asyncio.Lock] = WeakValueDictionary()
@@ -102,7 +102,7 @@ class LocalState:
 
     async def close(self) -> None:
         """Cancel all probes and save the latest check results."""
-        await self._expiring.end()
+        await self._expiring.cancel_all()
         await self.running.close()
         await self._last_states.close()
         with suppress(StorageError):
@@ -113,7 +113,7 @@ class LocalState:
 
     def load(
         self,
-        kept: KeptState,
+        persisted: PersistedState,
         services: Iterable[ServiceDefinition],
         checks: Sequence[CheckDefinition] = (),
     ) -> None:
@@ -126,19 +126,19 @@ class LocalState:
         """
         running, now_utc = self.running, time.time()
         # Add these first, so that sidecars keep their previous ports.
-        running.expect(kept.services)
+        running.expect(persisted.services)
         services = self._sidecars.restore(services)
         states = {
             state.check_id: ProbeResult(state.status, state.output)
-            for state in kept.last_states
-            if self._last_states.still_holds(state, now_utc=now_utc)
+            for state in persisted.last_states
+            if self._last_states.is_valid(state, now_utc=now_utc)
         }
         # Persisted checks may also belong to configured services.
         running.expect(services)
-        for check in kept.checks:
-            self._restore(check, states.get(check.id), is_whole=kept.is_whole)
+        for check in persisted.checks:
+            self._restore(check, states.get(check.id), is_complete=persisted.is_complete)
         configured = {service.id for service in services}
-        for service in kept.services:
+        for service in persisted.services:
             if service.id not in configured:
                 running.publish(service.record)
         # A configured check's service may have been registered over HTTP and then removed. Failing
@@ -154,16 +154,16 @@ class LocalState:
         found = [check for check in checks if check not in orphaned]
         for _ in self._configured.replace(services, found, states):
             pass
-        for state in kept.last_states:
+        for state in persisted.last_states:
             if state.check_id not in running.table:
-                self._configured.forget(last_state_plan(state.check_id, None))
+                self._configured.delete_persisted(last_state_plan(state.check_id, None))
             elif state.check_id in states:
                 self._last_states.save_soon(state.check_id)
                 if state.expires_utc <= now_utc:
-                    running.hurry(state.check_id)
+                    running.run_soon(state.check_id)
 
     def _restore(
-        self, check: CheckDefinition, state: ProbeResult | None, *, is_whole: bool
+        self, check: CheckDefinition, state: ProbeResult | None, *, is_complete: bool
     ) -> None:
         """Restore a persisted check, unless it is orphaned, expired or a disallowed script.
 
@@ -172,14 +172,14 @@ class LocalState:
         """
         if check.service_id and check.service_id not in self.running.services:
             logger.warning("check %s: not restored, its service is gone", check.id)
-            if is_whole:
-                self._configured.forget(check_removal(check.id))
+            if is_complete:
+                self._configured.delete_persisted(check_removal(check.id))
         elif check.runs_commands and not self._scripts.registered:
             logger.error("check %s: not restored, %s", check.id, SCRIPTS_DISABLED)
             self.running.failed[Kind.CHECK, check.id] = f"is not restored, {SCRIPTS_DISABLED}"
         elif isinstance(check.source, Maintenance) and 0 < check.source.ends_utc <= time.time():
             logger.info("check %s: maintenance expired while the agent was down", check.id)
-            self._configured.forget(check_removal(check.id))
+            self._configured.delete_persisted(check_removal(check.id))
         else:
             self._put_check(check, state)
 
@@ -192,7 +192,7 @@ class LocalState:
             ConfigError: A check runs commands while scripts are disabled, or its service is
                 unknown. Nothing has changed.
         """
-        await in_turns(self._configured.replace(self._sidecars.add_to(services), checks))
+        await run_sliced(self._configured.replace(self._sidecars.add_to(services), checks))
 
     # -- services ---------------------------------------------------------------------------
 
@@ -211,10 +211,10 @@ class LocalState:
         self._catalog.check_identity()
         async with self._service_lock(definition.id):
             services = self._sidecars.add_to([definition])
-            obsolete_checks, plan = list[str](), Plan()
+            obsolete_checks, plan = list[str](), FileChanges()
             with ExitStack() as claims:
                 for service in services:
-                    refuse_service(service, self.running.services.get(service.id))
+                    validate_service(service, self.running.services.get(service.id))
                     claims.enter_context(self._claiming(service.checks, service))
                     self._sidecars.promised.add(service.record.port)
                     claims.callback(self._sidecars.promised.discard, service.record.port)
@@ -248,7 +248,7 @@ class LocalState:
             sidecar = self.running.services.get(service_id + SIDECAR)
             has_sidecar = sidecar is not None and sidecar.is_sidecar
             service_ids = [service_id + SIDECAR, service_id] if has_sidecar else [service_id]
-            plan = Plan()
+            plan = FileChanges()
             for removed_id in service_ids:
                 plan |= service_removal(removed_id, self.running.check_ids(removed_id))
             await self._committer.commit(plan)
@@ -370,7 +370,7 @@ class LocalState:
             owner = self._claimed.get(check.id)
             if check.id in self.running.table:
                 owner = self.running.table[check.id].definition.service_id
-            refuse_check(check, service, owner, self._scripts)
+            validate_check(check, service, owner, self._scripts)
         claimed = {check.id: check.service_id for check in checks}
         self._claimed |= claimed
         try:

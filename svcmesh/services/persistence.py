@@ -9,7 +9,7 @@ from msgspec import Struct, convert
 from msgspec.structs import asdict, replace
 
 from svcmesh.catalog.records import HealthStatus
-from svcmesh.lib.disk.data_dir import DataDir, Plan
+from svcmesh.lib.disk.data_dir import DataDir, FileChanges
 from svcmesh.lib.golang.json_fields import DecodeOptions, JsonFields
 from svcmesh.services.checks.maintenance import maintenance_check
 from svcmesh.services.definitions.check_parsing import check_to_json, parse_check_definition
@@ -54,25 +54,25 @@ class LastState(Struct, frozen=True):
     """
 
 
-class KeptState(Struct, frozen=True):
+class PersistedState(Struct, frozen=True):
     """The services, checks and check results loaded from the data directory."""
 
     services: Iterable[ServiceDefinition] = ()
     checks: Iterable[CheckDefinition] = ()
     last_states: Iterable[LastState] = ()
-    is_whole: bool = True
+    is_complete: bool = True
     """Whether every file was readable. If not, a check's service may be missing."""
 
 
-def load_kept(data_dir: DataDir) -> KeptState:
+def load_persisted(data_dir: DataDir) -> PersistedState:
     """Load the persisted services, checks and results. Bad files are set aside with a warning."""
     services = data_dir.load_all(SERVICES, _parse_service)
     checks = data_dir.load_all(CHECKS, _parse_check)
     states = data_dir.load_all(CHECK_STATES, _parse_last_state)
-    return KeptState(services, checks, states, is_whole=not data_dir.losses)
+    return PersistedState(services, checks, states, is_complete=not data_dir.losses)
 
 
-def service_plan(service_id: str, definition: ServiceDefinition | None) -> Plan:
+def service_plan(service_id: str, definition: ServiceDefinition | None) -> FileChanges:
     """Return the write plan that saves a service without its checks, or deletes it for None."""
     content = None
     if definition is not None:
@@ -81,7 +81,7 @@ def service_plan(service_id: str, definition: ServiceDefinition | None) -> Plan:
     return {f"{SERVICES}/{_digest(service_id)}": _encoded(content)}
 
 
-def service_removal(service_id: str, check_ids: Iterable[str]) -> Plan:
+def service_removal(service_id: str, check_ids: Iterable[str]) -> FileChanges:
     """Return the write plan that deletes a service, its checks and their saved results."""
     plan = service_plan(service_id, None)
     for check_id in check_ids:
@@ -89,7 +89,7 @@ def service_removal(service_id: str, check_ids: Iterable[str]) -> Plan:
     return plan
 
 
-def check_plan(check_id: str, definition: CheckDefinition | None) -> Plan:
+def check_plan(check_id: str, definition: CheckDefinition | None) -> FileChanges:
     """Return the write plan that saves a check's definition, or deletes it for None."""
     match definition:
         case None:
@@ -104,12 +104,12 @@ def check_plan(check_id: str, definition: CheckDefinition | None) -> Plan:
     return {f"{CHECKS}/{_digest(check_id)}": _encoded(content)}
 
 
-def check_removal(check_id: str) -> Plan:
+def check_removal(check_id: str) -> FileChanges:
     """Return the write plan that deletes a check and its saved result."""
     return {**check_plan(check_id, None), **last_state_plan(check_id, None)}
 
 
-def last_state_plan(check_id: str, state: LastState | None) -> Plan:
+def last_state_plan(check_id: str, state: LastState | None) -> FileChanges:
     """Return the write plan that saves a check's last result, or deletes it for None."""
     content = None if state is None else asdict(state)
     return {f"{CHECK_STATES}/{_digest(check_id)}": _encoded(content)}

@@ -14,7 +14,7 @@ import msgspec
 from svcmesh.catalog.records import MeshServiceRecord
 from svcmesh.lib.disk.group_commit import GroupCommitter
 from svcmesh.lib.golang.json_fields import FieldError, JsonFields
-from svcmesh.services.definitions.mesh import SAID, SIDECAR, listener_ports
+from svcmesh.services.definitions.mesh import SIDECAR, SIDECAR_DECODE_OPTIONS, listener_ports
 from svcmesh.services.definitions.services import ServiceDefinition, sidecar_of
 from svcmesh.services.probes.localnet import is_port_in_use
 
@@ -68,7 +68,7 @@ class Sidecars:
             candidate.id
             for candidate in services
             if candidate.sidecar is not None
-            and not JsonFields(candidate.sidecar, SAID).integer("Port")
+            and not JsonFields(candidate.sidecar, SIDECAR_DECODE_OPTIONS).integer("Port")
         ]
         ports = self._choose_ports(automatic, services, is_busy) if automatic else {}
         found = list[ServiceDefinition]()
@@ -120,9 +120,11 @@ def _ports_of(service: ServiceDefinition) -> Iterator[int]:
     """Yield the ports that the definition of a service and its sidecar specify."""
     yield service.record.port
     if isinstance(service.record, MeshServiceRecord) and service.record.proxy:
-        yield from listener_ports(JsonFields(msgspec.json.decode(service.record.proxy), SAID))
+        yield from listener_ports(
+            JsonFields(msgspec.json.decode(service.record.proxy), SIDECAR_DECODE_OPTIONS)
+        )
     if service.sidecar is not None:
-        sidecar = JsonFields(service.sidecar, SAID)
+        sidecar = JsonFields(service.sidecar, SIDECAR_DECODE_OPTIONS)
         yield sidecar.integer("Port")
         if (proxy := sidecar.nested("Proxy")) is not None:
             yield from listener_ports(proxy)

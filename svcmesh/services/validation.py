@@ -6,10 +6,10 @@ Where Consul rejects the same input, the error text is Consul's.
 from msgspec import Struct
 
 from svcmesh.catalog.replica.bodies import replication_problem
-from svcmesh.errors import ConfigError, ScriptsDisabledError, beyond
+from svcmesh.errors import ConfigError, ScriptsDisabledError, limit_exceeded
 from svcmesh.services.checks.publishing import PUBLISHED_OUTPUT_CHARS_MAX, check_record
 from svcmesh.services.definitions.checks import SCRIPTS_DISABLED, CheckDefinition
-from svcmesh.services.definitions.services import ServiceDefinition, are_two
+from svcmesh.services.definitions.services import ServiceDefinition, are_different_services
 
 
 class ScriptPolicy(Struct, frozen=True):
@@ -21,16 +21,16 @@ class ScriptPolicy(Struct, frozen=True):
     """Whether checks registered over HTTP may run commands."""
 
 
-def refuse_service(service: ServiceDefinition, existing: ServiceDefinition | None) -> None:
+def validate_service(service: ServiceDefinition, existing: ServiceDefinition | None) -> None:
     """Raise `ConfigError` if `service` would replace a different service with the same ID."""
-    if existing is not None and are_two(existing, service):
+    if existing is not None and are_different_services(existing, service):
         raise ConfigError(
             f'Service ID "{service.id}" is taken by the service "{existing.name}" at port '
             f"{existing.record.port}: choose another ID, or deregister that one first"
         )
 
 
-def refuse_check(
+def validate_check(
     check: CheckDefinition,
     service: ServiceDefinition | None,
     owner: str | None,
@@ -59,10 +59,12 @@ def refuse_check(
     longest = "\U0001f600" * PUBLISHED_OUTPUT_CHARS_MAX
     record = check_record(check, service, check.status, longest)
     if (problem := replication_problem(record)) is not None:
-        raise beyond("record", ConfigError(f"a check {problem}"))
+        raise limit_exceeded("record", ConfigError(f"a check {problem}"))
 
 
-def refuse_configured(check: CheckDefinition, scripts: ScriptPolicy, *, has_service: bool) -> None:
+def validate_configured_check(
+    check: CheckDefinition, scripts: ScriptPolicy, *, has_service: bool
+) -> None:
     """Raise `ConfigError` if a configured check is a disallowed script or lacks its service."""
     reason = ""
     if check.runs_commands and not scripts.configured:

@@ -31,7 +31,7 @@ def expect_bursts(network: SimulatedNetwork, kind: type[object]) -> None:
 
 def _arrange(network: SimulatedNetwork, kind: type[object], due: list[Posting]) -> list[Posting]:
     """Group each consecutive run of `kind` datagrams in a busy slot by receiver."""
-    if len(due) < BURST_MIN or network.quickest_s < SLOT_S:
+    if len(due) < BURST_MIN or network.latency_s_min < SLOT_S:
         return due
     arranged: list[Posting] = []
     burst: list[Posting] = []

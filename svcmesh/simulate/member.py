@@ -13,7 +13,7 @@ from typing import Any, Protocol
 from gossip.config import GossipConfig
 from gossip.serf import LocalMember, Serf
 from gossip.serf.events import Effect, Event, Member, MemberStatus
-from gossip.swim.effects import OpenPushPull, OpenTcpPing, SendPacket, ShellRequest
+from gossip.swim.effects import IoRequest, OpenPushPull, OpenTcpPing, SendPacket
 from gossip.swim.versions import own_vsn
 from gossip.types import Address, Incarnation, MemberName, MemberState, Peer
 from gossip.wire.codec import decode_message_untrusted
@@ -331,7 +331,7 @@ class SimulatedMember:
 
     def _perform(self, effects: Iterable[Effect]) -> None:
         for effect in effects:
-            if self._unsent is not None and isinstance(effect, ShellRequest):
+            if self._unsent is not None and isinstance(effect, IoRequest):
                 self._unsent.append(partial(self._perform, (effect,)))
                 continue
             if isinstance(effect, SendPacket):

@@ -34,13 +34,13 @@ class Link:
     loss: float = 0.0
     duplicate: float = 0.0
     latency_s_spread: float = field(init=False, repr=False)
-    is_faithful: bool = field(init=False, repr=False)
+    is_reliable: bool = field(init=False, repr=False)
     """Whether the link has no loss, duplication or latency tail."""
 
     def __post_init__(self) -> None:
         object.__setattr__(self, "latency_s_spread", self.latency_s_max - self.latency_s_min)
         is_faithful = not (self.loss or self.duplicate or self.latency_tail_s)
-        object.__setattr__(self, "is_faithful", is_faithful)
+        object.__setattr__(self, "is_reliable", is_faithful)
 
 
 class SimulatedNetwork:
@@ -61,7 +61,7 @@ class SimulatedNetwork:
         self._blocked_datagrams: set[tuple[Endpoint, Endpoint]] = set()
         self._deaf: set[Endpoint] = set()
         self._mute: set[Endpoint] = set()
-        self._islands: dict[Endpoint, int] = {}
+        self._partitions: dict[Endpoint, int] = {}
         self._is_cut = False
         """Whether any path is blocked. If not, reachability checks are skipped."""
         self.link = link or Link()
@@ -139,7 +139,7 @@ class SimulatedNetwork:
         An endpoint that is in no group reaches all others. Call without arguments to end the
         partition.
         """
-        self._islands = {
+        self._partitions = {
             endpoint: number for number, island in enumerate(islands) for endpoint in island
         }
         self._note_cuts()
@@ -150,7 +150,7 @@ class SimulatedNetwork:
         self._blocked_datagrams.clear()
         self._deaf.clear()
         self._mute.clear()
-        self._islands = {}
+        self._partitions = {}
         self._is_cut = False
 
     def reaches(self, source: Endpoint, target: Endpoint) -> bool:
@@ -159,11 +159,11 @@ class SimulatedNetwork:
             return True
         if (source, target) in self._blocked or source in self._mute or target in self._deaf:
             return False
-        here, there = self._islands.get(source), self._islands.get(target)
+        here, there = self._partitions.get(source), self._partitions.get(target)
         return here is None or there is None or here == there
 
     @property
-    def quickest_s(self) -> float:
+    def latency_s_min(self) -> float:
         """The lowest possible one-way latency on any link."""
         return min(link.latency_s_min for link in (self.link, *self._links.values()))
 
@@ -188,7 +188,7 @@ class SimulatedNetwork:
             return
         self.sent += 1
         link = self._link(source, target) if self._links else self.link
-        if link.is_faithful and not self._is_cut:
+        if link.is_reliable and not self._is_cut:
             # The common case is inlined, because this is the simulator's hottest path.
             clock = self.clock
             at = clock.now + link.latency_s_min + self._random() * link.latency_s_spread
@@ -206,7 +206,7 @@ class SimulatedNetwork:
         link = self.link
         if self._held_back is not None:
             self._held_back.append((self.clock.now, self.send_all, (source, targets, datagram)))
-        elif self._links or self._is_cut or not link.is_faithful:
+        elif self._links or self._is_cut or not link.is_reliable:
             for target in targets:
                 self.send(source, target, datagram)
         else:
@@ -291,7 +291,7 @@ class SimulatedNetwork:
 
     def _note_cuts(self) -> None:
         blocked = self._blocked or self._blocked_datagrams
-        self._is_cut = bool(blocked or self._deaf or self._mute or self._islands)
+        self._is_cut = bool(blocked or self._deaf or self._mute or self._partitions)
 
     def _reaches_by_datagram(self, source: Endpoint, target: Endpoint) -> bool:
         return (source, target) not in self._blocked_datagrams and self.reaches(source, target)

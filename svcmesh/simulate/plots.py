@@ -7,7 +7,7 @@ from svcmesh.simulate.runner import Run
 from svcmesh.simulate.scenario import Action, Scenario
 
 
-def pictures(runs: Sequence[Run]) -> dict[str, str]:
+def render_charts(runs: Sequence[Run]) -> dict[str, str]:
     """Return the SVG text of each result chart, keyed by file name."""
     charts = {
         "convergence.svg": convergence(runs),

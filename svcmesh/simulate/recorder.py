@@ -48,7 +48,7 @@ class Outage:
     all_at: float | None = None
     """When all healthy members had reported the failure."""
     ended_at: float | None = None
-    told: int = 0
+    reported_by: int = 0
     """Bitmask of the healthy members that have reported the failure."""
 
 
@@ -92,13 +92,13 @@ class Recorder:
         self.rumors: dict[str, Rumor] = {}
         self._pool, self._views = pool, views
         self._open: dict[int, Outage] = {}
-        self._islands: dict[int, int] = {}
+        self._partitions: dict[int, int] = {}
         self._last = (pool.clock.now, 0, 0)
         pool.observers.append(self._note)
 
-    def set_islands(self, partitions: dict[int, int]) -> None:
+    def set_partitions(self, partitions: dict[int, int]) -> None:
         """Set the partition of each member, by member number. Empty means no partition."""
-        self._islands = partitions
+        self._partitions = partitions
 
     def begin_outage(self, number: int, cause: str) -> None:
         """Record the start of an outage of member `number`."""
@@ -159,10 +159,10 @@ class Recorder:
                 self.failures.append(FalsePositive(now, *names, is_healthy))
         outage = self._open.get(subject)
         if outage is not None and is_healthy:
-            outage.told |= 1 << viewer
+            outage.reported_by |= 1 << viewer
             if outage.first_at is None:
                 outage.first_at = now
-            missing = views.running & ~views.disturbed & ~outage.told & ~(1 << subject)
+            missing = views.running & ~views.disturbed & ~outage.reported_by & ~(1 << subject)
             if outage.all_at is None and not missing:
                 outage.all_at = now
 
@@ -172,6 +172,6 @@ class Recorder:
             rumor.heard |= 1 << viewer
             rumor.heard_at.append(self._pool.clock.now - rumor.began_at)
 
-    def _are_partitioned(self, one: int, other: int) -> bool:
-        here, there = self._islands.get(one), self._islands.get(other)
+    def _are_partitioned(self, first: int, second: int) -> bool:
+        here, there = self._partitions.get(first), self._partitions.get(second)
         return here is not None and there is not None and here != there

@@ -241,7 +241,7 @@ class AgreementWatch:
         self._agreed_at: float | None = None
         self._before = self._after = replace(catalog.traffic)
 
-    def look(self) -> None:
+    def check(self) -> None:
         """Compare the replicas and update the convergence time and traffic."""
         catalog = self._catalog
         if not catalog.spread.changes:

@@ -74,7 +74,7 @@ def _run(scenario: Scenario, seed: int, on_progress: OnProgress) -> Run:
         pool.run_for(min(scenario.sample_s, end - pool.clock.now))
         record.sample()
         if watch is not None:
-            watch.look()
+            watch.check()
         on_progress((pool.clock.now - started_at) / scenario.duration_s, pool.handled)
     expect = scenario.expect
     violations = [

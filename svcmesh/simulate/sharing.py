@@ -26,7 +26,7 @@ class PageStep(NamedTuple):
     page: Page
     after: Log
     effects: tuple[CatalogEffect, ...]
-    has_news: bool
+    has_new_data: bool
 
 
 Steps = BoundedDict[tuple[int, int], PageStep]
@@ -69,7 +69,7 @@ class SharedStore(NodeRecordStore):
         space.current = step.after
         for effect in step.effects:
             self._emit(effect)
-        return step.has_news
+        return step.has_new_data
 
     def _take_step(self, space: NodeLogs, log: Log, page: Page, *, now: float) -> PageStep:
         effects: list[CatalogEffect] = []

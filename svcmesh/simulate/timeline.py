@@ -192,7 +192,7 @@ class Timeline:
         inside = set(victims)
         members = self._views.members
         partitions = {number: int(number in inside) for number in range(len(members))}
-        self._recorder.set_islands(partitions)
+        self._recorder.set_partitions(partitions)
         self._pool.network.partition(
             *(
                 [members[number].address for number, home in partitions.items() if home == island]
@@ -202,7 +202,7 @@ class Timeline:
 
     def _end_partition(self) -> None:
         self._pool.network.partition()
-        self._pool.clock.post(AFTERMATH_S, self._recorder.set_islands, {})
+        self._pool.clock.post(AFTERMATH_S, self._recorder.set_partitions, {})
 
     def _disturb(self, victim: int) -> None:
         self._disturbances[victim] += 1
@@ -251,16 +251,16 @@ class Writing:
             replica = replicas[members[number].name]
             self._catalog.pool.clock.post(delay_s, self._write, write, replica)
 
-    def _write(self, write: CatalogWrite, one: SimulatedReplica) -> None:
-        if not one.member.is_running or one.member.is_paused:
+    def _write(self, write: CatalogWrite, replica: SimulatedReplica) -> None:
+        if not replica.member.is_running or replica.member.is_paused:
             # A stopped or paused agent cannot accept the request.
             return
         match write.do:
             case Write.REGISTER:
-                one.register(write.services)
+                replica.register(write.services)
             case Write.CHANGE:
-                one.change(write.services)
+                replica.change(write.services)
             case Write.DEREGISTER:
-                one.deregister(write.services)
+                replica.deregister(write.services)
             case _:
                 assert_never(write.do)

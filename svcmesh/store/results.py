@@ -6,7 +6,7 @@ from typing import Any, Final
 
 from msgspec import Struct
 
-from svcmesh.acl.resolver import REFUSALS
+from svcmesh.acl.resolver import DENIAL_PREFIXES
 from svcmesh.errors import SvcmeshError
 from svcmesh.raft.types import ServerId
 
@@ -30,7 +30,7 @@ class NoLeaderError(SvcmeshError):
         """The probable leader, or None if unknown."""
 
     @classmethod
-    def told(cls, text: str) -> "NoLeaderError":
+    def from_message(cls, text: str) -> "NoLeaderError":
         """Rebuild the error from the message that another agent returned."""
         _, _, cause = text.partition(" can be reached: ")
         return cls(cause=cause)
@@ -42,7 +42,7 @@ class StoreError(SvcmeshError):
     def __init__(self, text: str) -> None:
         super().__init__(text)
         # A server may know that a token is revoked before this agent does.
-        self.http_status = 403 if text.startswith(REFUSALS) else 500
+        self.http_status = 403 if text.startswith(DENIAL_PREFIXES) else 500
 
 
 class RateLimitedError(StoreError):

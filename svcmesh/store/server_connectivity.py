@@ -12,7 +12,7 @@ from typing import Final
 
 from svcmesh.cluster.lan.servers import KnownServer
 from svcmesh.net.rpc import RpcPool
-from svcmesh.store.server.status import StatusUnavailable, ask_standing
+from svcmesh.store.server.status import StatusUnavailable, fetch_status
 
 PROBE_INTERVAL_S: Final = 1.0
 """Interval between the starts of two probes while no server responds."""
@@ -20,7 +20,7 @@ HEALTHY_EXTRA_S: Final = 4.0
 """Added to the interval while a server responds, because a closed connection is noticed anyway."""
 AGENTS_PER_S: Final = 200
 """Total probe rate for the pool. In a large pool, each agent probes less often."""
-TOLD_AFTER: Final = 2
+REJECTED_AFTER: Final = 2
 """Consecutive failed probes before announcing, if a server rejected the connection."""
 SILENT_AFTER: Final = 6
 """The same if no reason is known. It is higher because a server may be busy or restarting."""
@@ -57,7 +57,7 @@ class ConnectivityMonitor:
         self._last_server_id = ""
         """The ID of the server that last responded."""
 
-    async def keep_told(self) -> None:
+    async def run(self) -> None:
         """Probe the servers periodically, until cancelled."""
         clock = asyncio.get_running_loop().time
         probed_at = clock()
@@ -68,14 +68,14 @@ class ConnectivityMonitor:
             if self._last_server_id and not self._failures:
                 with suppress(TimeoutError):
                     async with asyncio.timeout(HEALTHY_EXTRA_S + pause_s):
-                        await self._calls.loss()
+                        await self._calls.wait_for_disconnect()
                         await asyncio.sleep(pause_s)
             else:
                 await asyncio.sleep(probed_at + pause_s - clock())
             probed_at = clock()
-            await self.look()
+            await self.probe()
 
-    async def look(self) -> None:
+    async def probe(self) -> None:
         """Try the servers one at a time until one responds, and announce the result."""
         servers = self._others()
         self._rng.shuffle(servers)
@@ -83,7 +83,7 @@ class ConnectivityMonitor:
         servers.sort(key=lambda server: server.id != self._last_server_id)
         reasons: list[str] = []
         for server in servers:
-            answer = await ask_standing(self._calls, server.address)
+            answer = await fetch_status(self._calls, server.address)
             if not isinstance(answer, StatusUnavailable):
                 self._last_server_id = server.id
                 reasons.clear()
@@ -96,5 +96,5 @@ class ConnectivityMonitor:
         self._failures += 1
         # An explicit rejection is more informative than a timeout.
         rejections = [reason for reason in reasons if reason not in (CLOSED, SILENT)]
-        if self._failures >= (TOLD_AFTER if rejections else SILENT_AFTER):
+        if self._failures >= (REJECTED_AFTER if rejections else SILENT_AFTER):
             self._announce((rejections or reasons)[0])

@@ -9,7 +9,7 @@ from random import Random
 from typing import TYPE_CHECKING, Final
 
 from svcmesh.acl.authorizer import AccessLevel, Resource
-from svcmesh.acl.rpc_methods import AllowedCallers, Offers, RpcMethod, RpcNotification, takes
+from svcmesh.acl.rpc_methods import AllowedCallers, RpcMethod, RpcMethods, RpcNotification, requires
 from svcmesh.catalog.catalog import Catalog
 from svcmesh.cluster.lan.servers import KnownServer, ServerLiveness, Servers
 from svcmesh.errors import SvcmeshError
@@ -21,13 +21,17 @@ from svcmesh.store.cutover.pause_tracker import METHOD as ATTEND
 from svcmesh.store.cutover.pause_tracker import PauseTracker
 from svcmesh.store.forwarding import snapshots
 from svcmesh.store.forwarding.acl import AclStore
-from svcmesh.store.forwarding.authorized import judged_queries, judged_renewals, judged_writes
+from svcmesh.store.forwarding.authorized import (
+    authorize_queries,
+    authorize_renewals,
+    authorize_writes,
+)
 from svcmesh.store.forwarding.client import StoreClient
 from svcmesh.store.forwarding.forwarder import QUERY, RENEW, WRITES, Forwarder
 from svcmesh.store.forwarding.leader_wait import ELECTION_S
 from svcmesh.store.forwarding.mesh import StoredMesh
 from svcmesh.store.forwarding.operator import METHOD as OPERATE
-from svcmesh.store.forwarding.operator import GroupOperator, missing_to_operate
+from svcmesh.store.forwarding.operator import RaftOperator, missing_to_operate
 from svcmesh.store.forwarding.rate import CallRate
 from svcmesh.store.forwarding.search import StoreSearch
 from svcmesh.store.forwarding.snapshots import SnapshotService
@@ -35,7 +39,7 @@ from svcmesh.store.forwarding.token_sync_endpoint import TokenSyncEndpoint
 from svcmesh.store.forwarding.tokens import StoredTokens
 from svcmesh.store.server.mismatch_monitor import problems_of
 from svcmesh.store.server.no_leader import NoLeaderCause, NoLeaderDiagnosis, uncertain
-from svcmesh.store.server.status import STATUS, ServerStatus, StatusUnavailable, ask_standing
+from svcmesh.store.server.status import STATUS, ServerStatus, StatusUnavailable, fetch_status
 
 if TYPE_CHECKING:
     from svcmesh.store.server.consensus import Consensus
@@ -75,33 +79,33 @@ class ConsistentStore:
         """
         self._node_id, self._servers, self._calls = node_id, servers, calls
         self.server: StoreServer | None = None
-        consensus = group = None
+        consensus = cluster = None
         if settings is not None:
             # Imported lazily to save client agents a megabyte of memory.
             from svcmesh.store.server import server
 
             own_id = ServerId(node_id)
             self.server = server.StoreServer(own_id, catalog.view, servers, calls, settings)
-            consensus, group = self.server.consensus, self.server.group
+            consensus, cluster = self.server.consensus, self.server.cluster
         forwarder = Forwarder(
             calls,
             servers.alive,
             consensus,
             Random(),
             rate=rate,
-            why_alone=self._isolation_cause,
+            isolation_reason=self._isolation_cause,
         )
         self.forwarder = forwarder
         """Routes requests to the leader, for components built on the store."""
         self.service = StoreClient(forwarder, self.server)
-        self.attendance = PauseTracker(forwarder, self.server)
+        self.pause_tracker = PauseTracker(forwarder, self.server)
         self.snapshots = SnapshotService(
             self.service, calls, servers.alive, self.find_leader, self.server, catalog
         )
         self.access = AclStore(forwarder, self.server)
         self.mesh = None if self.server is None else StoredMesh(self.server, self.service)
         self.search = StoreSearch(forwarder, self.server)
-        self.operator = GroupOperator(forwarder, group, servers.known)
+        self.operator = RaftOperator(forwarder, cluster, servers.known)
         queries = catalog.view.queries
 
         def is_named(accessor: str) -> bool:
@@ -109,7 +113,7 @@ class ConsistentStore:
 
         self.tokens = None if self.server is None else StoredTokens(self.server, is_named)
         if self.server is not None and self.tokens is not None:
-            self.server.commands.accessor = self.tokens.author
+            self.server.commands.accessor = self.tokens.current_accessor
         self._token_sync = None if self.server is None else TokenSyncEndpoint(self.server)
 
     def start(self) -> None:
@@ -139,8 +143,8 @@ class ConsistentStore:
         """Return messages about servers that belong to no Raft cluster or to a different one."""
         if self.server is None:
             return problems_of(self._servers.alive(), self._servers.known())
-        twin = self.server.twins.problem
-        return self.server.group.apart if twin is None else [twin]
+        twin = self.server.duplicate_ids.problem
+        return self.server.cluster.membership_problems if twin is None else [twin]
 
     def _diagnose_failed_servers(self) -> NoLeaderDiagnosis | None:
         """Diagnose a client agent that sees all servers, and much of the pool, as failed.
@@ -149,57 +153,63 @@ class ConsistentStore:
         """
         known = self._servers.known()
         failed = [server.name for server in known if server.presence is ServerLiveness.FAILED]
-        if self.server is not None or len(failed) < len(known) or self._servers.hears_most():
+        if (
+            self.server is not None
+            or len(failed) < len(known)
+            or self._servers.most_clients_alive()
+        ):
             return None
         return uncertain(failed) if failed else None
 
     def _isolation_cause(self) -> str:
         """Return why this agent reaches no server although a leader may exist, or ""."""
         if self.server is not None:
-            return self.server.group.why_alone
+            return self.server.cluster.isolation_reason
         return "" if (silent := self._diagnose_failed_servers()) is None else silent.cause
 
-    async def unreached(self) -> dict[str, str]:
+    async def unreachable_servers(self) -> dict[str, str]:
         """Probe the other live servers, and return the error for each unreachable one by name."""
         servers = [server for server in self._servers.alive() if server.id != self._node_id]
-        answers = await asyncio.gather(*(ask_standing(self._calls, s.address) for s in servers))
+        answers = await asyncio.gather(*(fetch_status(self._calls, s.address) for s in servers))
         return {
-            server.name: answer.why
+            server.name: answer.detail
             for server, answer in zip(servers, answers, strict=True)
             if isinstance(answer, StatusUnavailable)
         }
 
-    def missed_servers(self) -> list[KnownServer]:
+    def servers_to_probe(self) -> list[KnownServer]:
         """Return the other live servers, or none if this agent is a server that has a leader."""
         if self.leader_id is not None:
             return []
         return [server for server in self._servers.alive() if server.id != self._node_id]
 
-    async def outlook(self) -> NoLeaderDiagnosis | None:
+    async def diagnose_no_leader(self) -> NoLeaderDiagnosis | None:
         """Diagnose why no leader is reachable. Return None if no specific cause is found."""
         if self.server is not None and (apart := self._membership_problems()):
             return NoLeaderDiagnosis(NoLeaderCause.OUTSIDE, "; ".join(apart), "")
         if self.server is not None and self.server.consensus.has_state:
-            return await self.server.group.look_around()
+            return await self.server.cluster.diagnose()
         if (silent := self._diagnose_failed_servers()) is not None:
             return silent
-        unreached = await self.unreached()
+        unreached = await self.unreachable_servers()
         others = [server for server in self._servers.alive() if server.id != self._node_id]
         if unreached and len(unreached) == len(others):
             cause = "; ".join(unreached.values())
             names = ", ".join(sorted(unreached))
-            why = f"this agent reaches no server, although gossip reports {names} as alive: {cause}"
-            return NoLeaderDiagnosis(NoLeaderCause.CUT_OFF, why, "", cause)
+            reason = (
+                f"this agent reaches no server, although gossip reports {names} as alive: {cause}"
+            )
+            return NoLeaderDiagnosis(NoLeaderCause.CUT_OFF, reason, "", cause)
         return None
 
-    def meet_twin(self, address: Address) -> None:
+    def report_duplicate_id(self, address: Address) -> None:
         """Record that another server at `address` has this server's node ID."""
         if self.server is not None:
-            self.server.twins.meet(address)
+            self.server.duplicate_ids.check_address(address)
 
-    async def hand_over(self) -> None:
+    async def transfer_leadership(self) -> None:
         """Transfer leadership to another server if possible, to avoid an election at shutdown."""
-        await self.operator.hand_over()
+        await self.operator.step_down()
 
     async def close(self) -> None:
         """Close open snapshots and, on a server, stop the Raft node."""
@@ -210,31 +220,31 @@ class ConsistentStore:
             await self.server.close()
 
     @property
-    def methods(self) -> Offers:
+    def methods(self) -> RpcMethods:
         """The store's RPC methods. Empty on a client agent."""
         if self.server is None:
             return {}
         from svcmesh.store.server.duplicate_ids import METHOD as TWIN
         from svcmesh.store.server.transport import RAFT, SNAPSHOT
 
-        group, state, service = self.server.methods, self.server.state, self.service
+        raft_methods, state, service = self.server.methods, self.server.state, self.service
         assert self.tokens is not None
         assert self._token_sync is not None
         writes, query, renew = service.handle_writes, service.handle_query, service.handle_renew
         return {
-            WRITES: RpcMethod(writes, judged_writes(writes, state), service.begin_writes),
-            QUERY: RpcMethod(query, judged_queries(query)),
-            RENEW: RpcMethod(renew, judged_renewals(renew, state)),
-            RAFT: RpcNotification(group.handle_raft, AllowedCallers.SERVERS),
-            SNAPSHOT: RpcMethod(group.handle_snapshot, AllowedCallers.SERVERS),
-            STATUS: RpcMethod(group.handle_status, AllowedCallers.ALL),
+            WRITES: RpcMethod(writes, authorize_writes(writes, state), service.begin_writes),
+            QUERY: RpcMethod(query, authorize_queries(query)),
+            RENEW: RpcMethod(renew, authorize_renewals(renew, state)),
+            RAFT: RpcNotification(raft_methods.handle_raft, AllowedCallers.SERVERS),
+            SNAPSHOT: RpcMethod(raft_methods.handle_snapshot, AllowedCallers.SERVERS),
+            STATUS: RpcMethod(raft_methods.handle_status, AllowedCallers.ALL),
             # The call exposes no secrets, and its token may come from the store that is no longer
             # authoritative.
-            ATTEND: RpcMethod(self.attendance.handle, AllowedCallers.ALL),
-            TWIN: RpcMethod(self.server.twins.handle, AllowedCallers.SERVERS),
+            ATTEND: RpcMethod(self.pause_tracker.handle, AllowedCallers.ALL),
+            TWIN: RpcMethod(self.server.duplicate_ids.handle, AllowedCallers.SERVERS),
             OPERATE: RpcMethod(self.operator.handle, missing_to_operate),
             snapshots.OPEN: RpcMethod(
-                self.snapshots.handle_open, takes(Resource.ACL, AccessLevel.WRITE)
+                self.snapshots.handle_open, requires(Resource.ACL, AccessLevel.WRITE)
             ),
             # Authorized by the handle ID, which only the caller that opened the snapshot knows.
             snapshots.READ: RpcMethod(self.snapshots.handle_read, AllowedCallers.ALL),
@@ -250,16 +260,16 @@ class ConsistentStore:
 
     def counters(self) -> Mapping[str, int]:
         """Return this server's Raft counters since startup. Empty on a client agent."""
-        return {} if self.server is None else self.server.consensus.measures.counters
+        return {} if self.server is None else self.server.consensus.metrics.counters
 
     def gauges(self) -> dict[str, float]:
         """Return the store's gauges by metric name. Only the leader reports cluster-wide gauges."""
         found = {} if self.server is None else raft_gauges(self.server.consensus)
-        if (group := self.operator.own_view()) is not None:
-            found["autopilot.healthy"] = int(group["is_healthy"])
-            found["autopilot.failure_tolerance"] = group["tolerance"]
+        if (health := self.operator.local_health()) is not None:
+            found["autopilot.healthy"] = int(health["is_healthy"])
+            found["autopilot.failure_tolerance"] = health["tolerance"]
         if self.server is not None and self.server.consensus.is_leader:
-            found["session_ttl.active"] = self.server.keeper.with_ttl
+            found["session_ttl.active"] = self.server.session_invalidator.with_ttl
         return found
 
     @property
@@ -278,10 +288,10 @@ class ConsistentStore:
 
     async def find_leader(self) -> ServerId | None:
         """Return the leader's ID from local Raft state or by querying servers. None if unknown."""
-        if self.server is not None and self.server.consensus.takes_part:
+        if self.server is not None and self.server.consensus.is_active:
             return self.leader_id
         for server in self._servers.alive():
-            answer = await ask_standing(self._calls, server.address)
+            answer = await fetch_status(self._calls, server.address)
             if isinstance(answer, ServerStatus) and answer.leader:
                 return ServerId(answer.leader)
         return None
@@ -313,7 +323,7 @@ def raft_stats(consensus: "Consensus") -> dict[str, object]:
         "num_peers": len([voter for voter in log.members.voters if voter != consensus.id]),
         "protocol_version": PROTOCOL_VERSION,
         "state": _STATES.get(raft.role, raft.role.capitalize()),
-        "takes_part": consensus.takes_part,
+        "takes_part": consensus.is_active,
         "term": raft.term,
     }
 

@@ -52,7 +52,7 @@ class AsyncLogSink(logging.Handler):
         """Start the writer thread. The sink takes ownership of `destination`."""
         super().__init__()
         self._destination = destination
-        self._turn = threading.Condition()
+        self._condition = threading.Condition()
         """Guards the attributes below, and is notified when they change."""
         self._waiting: list[str] = []
         self._waiting_size = 0
@@ -65,11 +65,11 @@ class AsyncLogSink(logging.Handler):
         self._thread.start()
 
     def emit(self, record: logging.LogRecord) -> None:
-        self.say(self.format(record))
+        self.write_text(self.format(record))
 
-    def say(self, text: str) -> None:
+    def write_text(self, text: str) -> None:
         """Queue text without formatting it. Text queued after `close` is discarded."""
-        with self._turn:
+        with self._condition:
             if self._is_closed:
                 return
             if self._dropped or self._waiting_size + len(text) > WAITING_MAX:
@@ -77,21 +77,23 @@ class AsyncLogSink(logging.Handler):
                 return
             self._waiting.append(text)
             self._waiting_size += len(text)
-            self._turn.notify_all()
+            self._condition.notify_all()
 
     def flush(self) -> None:
         """Wait until all queued lines are written, for at most `FLUSH_S`."""
-        with self._turn:
+        with self._condition:
             time_s = 0.0 if self._is_given_up else FLUSH_S
-            is_done = self._turn.wait_for(lambda: not (self._waiting or self._is_writing), time_s)
+            is_done = self._condition.wait_for(
+                lambda: not (self._waiting or self._is_writing), time_s
+            )
             self._is_given_up = not is_done
 
     def close(self) -> None:
         """Flush the queue, within the timeout, and stop the writer thread."""
         self.flush()
-        with self._turn:
+        with self._condition:
             self._is_closed = True
-            self._turn.notify_all()
+            self._condition.notify_all()
         self._thread.join(0.0 if self._is_given_up else FLUSH_S)
         super().close()
 
@@ -100,10 +102,10 @@ class AsyncLogSink(logging.Handler):
     def _work(self) -> None:
         failed = 0
         while True:
-            with self._turn:
+            with self._condition:
                 self._is_writing = False
-                self._turn.notify_all()
-                self._turn.wait_for(lambda: self._waiting or self._is_closed)
+                self._condition.notify_all()
+                self._condition.wait_for(lambda: self._waiting or self._is_closed)
                 if not self._waiting:
                     break
                 texts, self._waiting, self._waiting_size = self._waiting, [], 0

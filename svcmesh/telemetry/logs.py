@@ -18,7 +18,7 @@ from typing import Final, TextIO
 from svcmesh.config import AgentConfig
 from svcmesh.errors import ConfigError
 from svcmesh.lib.disk.durable import write_all
-from svcmesh.lib.phrases import harmless
+from svcmesh.lib.phrases import replace_unprintable
 from svcmesh.telemetry.log_sinks import AsyncLogSink
 
 LEVELS: Final = {
@@ -57,13 +57,13 @@ class LineFormatter(logging.Formatter):
         at = datetime.fromtimestamp(record.created, tz=UTC)
         level = f"[{level_name(record.levelno)}]"
         # Messages can contain text from other hosts, so sanitize them and keep them on one line.
-        message = harmless(record.getMessage().replace("\n\t", " "), keep="")
+        message = replace_unprintable(record.getMessage().replace("\n\t", " "), keep="")
         line = (
             f"{self._indent}{at:%Y-%m-%dT%H:%M:%S}.{at.microsecond // 1000:03d}Z "
             f"{level:<7} {record.name}: {message}"
         )
         if record.exc_info:
-            line += f"\n{harmless(self.formatException(record.exc_info))}"
+            line += f"\n{replace_unprintable(self.formatException(record.exc_info))}"
         return line
 
 
@@ -154,9 +154,9 @@ class Syslog(logging.Handler):
     def _reconnect_and_send(self, line: bytes) -> None:
         """Reconnect, in case syslog was restarted, and send `line`. Errors are ignored."""
         with suppress(OSError):
-            fresh = self._connected()
+            new_socket = self._connected()
             self._socket.close()
-            self._socket = fresh
+            self._socket = new_socket
             self._socket.send(line)
 
     def _connected(self) -> socket.socket:
@@ -254,7 +254,7 @@ class LogFiles:
             OSError: The file cannot be created.
         """
         directory, name = os.path.split(path)
-        self._folder = Path(directory or ".")
+        self._directory = Path(directory or ".")
         stem, suffix = os.path.splitext(name or DEFAULT_NAME)
         self._stem, self._suffix = stem, suffix or DEFAULT_SUFFIX
         self._bytes_max, self._duration_s, self._files_max = bytes_max, duration_s, files_max
@@ -263,7 +263,7 @@ class LogFiles:
         self._opened_at = 0.0
         self._written: deque[Path] = deque(maxlen=max(files_max, 0) + 1)
         """The last files that this process created, the current one at the end."""
-        self._begin()
+        self._rotate()
 
     def write(self, text: str) -> None:
         """Write complete lines, rotating first if necessary.
@@ -277,7 +277,7 @@ class LogFiles:
         # Another program, such as logrotate, may have removed or renamed the file.
         is_gone = not self._path.exists()
         if self._fd is None or is_gone or (self._size_bytes and (is_large or is_old)):
-            self._begin()
+            self._rotate()
         assert self._fd is not None
         try:
             write_all(self._fd, data)
@@ -301,8 +301,10 @@ class LogFiles:
         if not self._size_bytes:
             self._path.unlink(missing_ok=True)
 
-    def _begin(self) -> None:
-        self._path = self._folder / f"{self._stem}-{time.time_ns():0{STAMP_DIGITS}}{self._suffix}"
+    def _rotate(self) -> None:
+        self._path = (
+            self._directory / f"{self._stem}-{time.time_ns():0{STAMP_DIGITS}}{self._suffix}"
+        )
         fd = os.open(self._path, os.O_WRONLY | os.O_CREAT | os.O_APPEND | os.O_CLOEXEC, 0o640)
         self.close()
         self._fd, self._size_bytes, self._opened_at = fd, 0, time.monotonic()
@@ -318,7 +320,7 @@ class LogFiles:
             # A file dated after the current one was written before the clock was set back.
             return written.get(path, -1), path.name < self._path.name, path.name
 
-        old = sorted(filter(self._is_rotated, self._folder.iterdir()), key=oldest_first)
+        old = sorted(filter(self._is_rotated, self._directory.iterdir()), key=oldest_first)
         for path in old[: max(len(old) - max(self._files_max, 0), 0)]:
             path.unlink(missing_ok=True)
 

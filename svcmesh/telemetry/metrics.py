@@ -229,7 +229,7 @@ class MetricsRuntime:
     def start(self) -> None:
         self._monitor = monitor = LoopMonitor(self._record_stall)
         self._metrics.gauges[LONGEST_STALL] = lambda: round(monitor.worst_s * 1000, 3)
-        self._timer = self._loop.call_later(INTERVAL_S, self._turn)
+        self._timer = self._loop.call_later(INTERVAL_S, self._roll_interval)
 
     async def close(self) -> None:
         """Stop measuring."""
@@ -241,6 +241,6 @@ class MetricsRuntime:
     def _record_stall(self, late_s: float) -> None:
         self._metrics.sample("runtime.loop_stall", late_s * 1000)
 
-    def _turn(self) -> None:
+    def _roll_interval(self) -> None:
         self._metrics.end_interval(now_utc=time.time())
-        self._timer = self._loop.call_later(INTERVAL_S, self._turn)
+        self._timer = self._loop.call_later(INTERVAL_S, self._roll_interval)

@@ -25,7 +25,7 @@ TYPES: Final = {
 POLICY: Final = "; ".join([
     "default-src 'none'",
     *(f"{kind}-src 'self'" for kind in ("script", "style", "img", "connect")),
-    *(f"{what} 'none'" for what in ("base-uri", "form-action", "frame-ancestors")),
+    *(f"{directive} 'none'" for directive in ("base-uri", "form-action", "frame-ancestors")),
     # Prevent HTML injection: the browser rejects `innerHTML` and similar APIs.
     "require-trusted-types-for 'script'",
     "trusted-types 'none'",
@@ -67,10 +67,10 @@ class Page:
         requested_version, name = "", "index.html"
         if call.rest.startswith(ASSETS):
             requested_version, _, name = call.rest.removeprefix(ASSETS).rpartition("/")
-        key = (name, requested_version, call.request.takes_gzip)
+        key = (name, requested_version, call.request.accepts_gzip)
         found = self._responses.get(key)
         if found is None:
-            found = _read(name, version, is_kept=requested_version == version, is_gzip=key[2])
+            found = _read(name, version, is_immutable=requested_version == version, is_gzip=key[2])
             if requested_version in ("", version):
                 self._responses[key] = found
         if call.request.headers.get("if-none-match") == found.headers["ETag"]:
@@ -84,7 +84,7 @@ def _asset_version() -> str:
     return sha256(repr(times).encode()).hexdigest()[:16]
 
 
-def _read(name: str, edition: str, *, is_kept: bool, is_gzip: bool) -> Response:
+def _read(name: str, version: str, *, is_immutable: bool, is_gzip: bool) -> Response:
     # Match against the directory listing, so that request data never becomes a path.
     path = next((file for file in FILES.iterdir() if file.name == name), None)
     if path is None or path.suffix not in TYPES:
@@ -96,10 +96,10 @@ def _read(name: str, edition: str, *, is_kept: bool, is_gzip: bool) -> Response:
     else:
         headers |= DOCUMENT_HEADERS
     if path.suffix == ".html":
-        body = body.replace(b"/ui/assets/", f"/ui/assets/{edition}/".encode())
+        body = body.replace(b"/ui/assets/", f"/ui/assets/{version}/".encode())
     tag = f'W/"{sha256(body).hexdigest()[:16]}"'
     headers["ETag"] = tag
-    if is_kept:
+    if is_immutable:
         headers["Cache-Control"] = "max-age=31536000, immutable"
     if is_gzip:
         body = zlib.compress(body, level=9, wbits=GZIP)

@@ -55,9 +55,9 @@ def test_config_files_and_directories_apply_in_command_line_order(
     (tmp_path / "conf").mkdir()
     (tmp_path / "conf" / "a.json").write_text('{"node_name": "folder", "datacenter": "folder"}')
     (tmp_path / "b.json").write_text('{"node_name": "file"}')
-    folder, file = f"-config-dir={tmp_path}/conf", f"-config-file={tmp_path}/b.json"
-    run("agent", "-dev", folder, file)
-    run("agent", "-dev", file, folder)
+    directory, file = f"-config-dir={tmp_path}/conf", f"-config-file={tmp_path}/b.json"
+    run("agent", "-dev", directory, file)
+    run("agent", "-dev", file, directory)
     assert [(c.node_name, c.datacenter) for c in started] == [
         ("file", "folder"), ("folder", "folder"),
     ]  # fmt: skip

@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from cli.backup_directory import BackupDirectory
-from svcmesh.raft.cluster_meta import ClusterMeta, GroupId
+from svcmesh.raft.cluster_meta import ClusterId, ClusterMeta
 from svcmesh.raft.types import LogIndex, Membership, ServerId, SnapshotMeta, Term
 from svcmesh.store.forwarding.archive import write_archive
 
@@ -17,7 +17,7 @@ CLOCK_MS = count()
 
 def write_snapshot(name: str | Path, cluster: str = "a", index: int = 5) -> None:
     members = Membership.of({ServerId("s1")})
-    meta = SnapshotMeta(LogIndex(index), Term(1), members, ClusterMeta(GroupId(cluster)))
+    meta = SnapshotMeta(LogIndex(index), Term(1), members, ClusterMeta(ClusterId(cluster)))
     with open(name, "wb") as file:
         write_archive(file, meta, [b"state"], now_ms=next(CLOCK_MS))
 

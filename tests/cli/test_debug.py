@@ -10,7 +10,7 @@ import pytest
 
 from cli.client import Client
 from cli.debug import Capture
-from svcmesh.net.api_connection import agent_access
+from svcmesh.net.api_connection import resolve_api_connection
 from tests.cli.conftest import Run, StubApi
 
 ABOUT = {"Config": {"Version": "9.9.9"}}
@@ -94,7 +94,9 @@ def test_failed_request_is_reported_and_the_capture_continues(
     api: StubApi, tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     api.answer("/v1/agent/members", [])
-    capture = Capture(Client(agent_access(api.address)), tmp_path, ("host", "cluster", "logs"))
+    capture = Capture(
+        Client(resolve_api_connection(api.address)), tmp_path, ("host", "cluster", "logs")
+    )
     capture.write_static(ABOUT, interval_s=1, duration_s=1)
     err = capsys.readouterr().err
     # The error may arrive late on a busy machine, so retry with a longer capture.
@@ -128,7 +130,7 @@ def test_log_is_saved_when_the_stream_goes_idle(tmp_path: Path) -> None:
     thread = threading.Thread(target=server.serve_forever, args=(0.01,))
     thread.start()
     try:
-        client = Client(agent_access(f"127.0.0.1:{server.server_port}"))
+        client = Client(resolve_api_connection(f"127.0.0.1:{server.server_port}"))
         # The line may arrive late on a busy machine, so retry with a longer capture.
         for number, duration_s in enumerate((0.3, 3.0, 30.0)):
             directory = tmp_path / str(number)

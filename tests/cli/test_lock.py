@@ -12,7 +12,7 @@ import pytest
 from tests.cli.conftest import Run
 from tests.interop.processes import wait_until
 from tests.patience import DEADLINE_S
-from tests.pipes import Held
+from tests.pipes import LivenessPipe
 from tests.svcmesh.client.fakes import AgentThread
 
 HELD = "lk/test/.lock"
@@ -143,7 +143,7 @@ def is_running(pid: int) -> bool:
 def test_signal_terminates_the_child_and_releases_the_lock(
     agent: AgentThread, number: signal.Signals, tmp_path: Path
 ) -> None:
-    with Held(tmp_path / "pipe") as pipe:
+    with LivenessPipe(tmp_path / "pipe") as pipe:
         command = started("lk/test", f"exec sleep 600 >'{pipe.path}'")
         wait_until(lambda: pipe.is_held, what="the child runs")
         os.kill(command.pid, number)

@@ -39,7 +39,7 @@ class TestEvent:
             (["-name=x", "a", "b"], "Too many command line arguments."),
         ],
     )
-    def test_what_is_wrong_is_said_before_anything_is_sent(
+    def test_invalid_arguments_are_rejected_before_any_request(
         self, run: Run, api: StubApi, args: list[str], text: str
     ) -> None:
         result = run("event", *args)
@@ -49,7 +49,7 @@ class TestEvent:
 
 
 class TestKeyring:
-    def test_the_list_says_how_many_have_each_key(self, run: Run, api: StubApi) -> None:
+    def test_list_shows_the_member_count_per_key(self, run: Run, api: StubApi) -> None:
         api.answer("/v1/operator/keyring", [RING])
         result = run("keyring", "-list", "-relay-factor=2")
         assert (result.status, result.out) == (
@@ -58,7 +58,7 @@ class TestKeyring:
         )
         assert api.paths() == ["/v1/operator/keyring?relay-factor=2"]
 
-    def test_the_keys_in_use_are_a_list_of_their_own(self, run: Run, api: StubApi) -> None:
+    def test_list_primary_shows_only_primary_keys(self, run: Run, api: StubApi) -> None:
         api.answer("/v1/operator/keyring", [RING])
         result = run("keyring", "-list-primary")
         assert result.out.endswith("dc1 (LAN):\n  a= [2/2]\n")
@@ -78,7 +78,7 @@ class TestKeyring:
         (request,) = api.requests
         assert (request.method, request.body) == (method, {"Key": "a="})
 
-    def test_a_failure_ends_with_one(self, run: Run, api: StubApi) -> None:
+    def test_failure_exits_with_1(self, run: Run, api: StubApi) -> None:
         api.answer("/v1/operator/keyring", "1 error", status=500)
         result = run("keyring", "-use=a=")
         assert result.status == 1
@@ -139,14 +139,14 @@ class TestRtt:
             ),
         ],
     )
-    def test_refusals(self, run: Run, args: list[str], text: str) -> None:
+    def test_invalid_arguments_are_rejected(self, run: Run, args: list[str], text: str) -> None:
         result = run("rtt", *args)
         assert (result.status, result.out) == (1, "")
         assert result.err.startswith(text)
 
 
 class TestForceLeave:
-    def test_nothing_is_printed_when_it_worked(self, run: Run, api: StubApi) -> None:
+    def test_success_prints_nothing(self, run: Run, api: StubApi) -> None:
         api.answer("/v1/agent/force-leave/cli-b", "")
         for flags in ([], ["-prune"]):
             result = run("force-leave", *flags, "cli-b")
@@ -156,7 +156,7 @@ class TestForceLeave:
             "/v1/agent/force-leave/cli-b?prune=1",
         ]
 
-    def test_an_unknown_name(self, run: Run, api: StubApi) -> None:
+    def test_unknown_node_is_reported(self, run: Run, api: StubApi) -> None:
         text = "agent: No node found with name 'nobody'"
         api.answer("/v1/agent/force-leave/nobody", text, status=500)
         result = run("force-leave", "nobody")
@@ -171,7 +171,7 @@ class TestForceLeave:
 
 
 class TestMonitor:
-    def test_lines_are_printed_until_the_agent_ends(self, run: Run, api: StubApi) -> None:
+    def test_lines_are_printed_until_the_stream_closes(self, run: Run, api: StubApi) -> None:
         api.answer("/v1/agent/monitor", "2026 [INFO]  agent: one\n2026 [INFO]  agent: two\n")
         result = run("monitor", "-log-level=debug", "-log-json")
         assert result.out == "2026 [INFO]  agent: one\n2026 [INFO]  agent: two\n"
@@ -179,7 +179,7 @@ class TestMonitor:
         assert "Remote side ended the monitor!" in result.err
         assert api.paths() == ["/v1/agent/monitor?logjson=true&loglevel=debug"]
 
-    def test_a_refusal(self, run: Run, api: StubApi) -> None:
+    def test_agent_error_is_reported(self, run: Run, api: StubApi) -> None:
         text = "Bad request: Unknown log level: bogus"
         api.answer("/v1/agent/monitor", text, status=400)
         result = run("monitor", "-log-level=bogus")

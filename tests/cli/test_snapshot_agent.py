@@ -36,7 +36,7 @@ def test_failed_command_is_retried_with_the_same_file(
     async def run() -> None:
         lost = asyncio.Event()
         saving = asyncio.create_task(
-            snapshot_agent.save_in_turn(job, Client(ApiConnection()), lost, report)
+            snapshot_agent.save_periodically(job, Client(ApiConnection()), lost, report)
         )
         async with asyncio.timeout(30):
             while len(statuses) < 4:  # noqa: ASYNC110  # polled
@@ -65,7 +65,7 @@ def test_hanging_command_fails_the_check_and_is_killed(
         if "killed" in text:
             lost.set()
 
-    saving = snapshot_agent.save_in_turn(job, Client(ApiConnection()), lost, report)
+    saving = snapshot_agent.save_periodically(job, Client(ApiConnection()), lost, report)
     asyncio.run(asyncio.wait_for(saving, 30))
     assert "has taken more than 0.05 s" in failures[0]
     assert failures[1] == "Error running sh: killed after 0.2 s"

@@ -164,14 +164,14 @@ def test_expired_ca_does_not_sign() -> None:
         CertificateError,
         Purpose,
         Subject,
-        make_authority,
-        make_certificate,
+        create_ca,
+        issue_certificate,
     )
 
-    authority = make_authority(days=1, now_utc=datetime(2026, 1, 1, tzinfo=UTC))
+    authority = create_ca(days=1, now_utc=datetime(2026, 1, 1, tzinfo=UTC))
     subject = Subject(purpose=Purpose.CLI, datacenter="dc1", domain="consul")
     with pytest.raises(CertificateError) as refused:
-        make_certificate(authority, subject, days=1, now_utc=datetime(2026, 1, 3, tzinfo=UTC))
+        issue_certificate(authority, subject, days=1, now_utc=datetime(2026, 1, 3, tzinfo=UTC))
     assert str(refused.value) == (
         "x509: certificate has expired or is not yet valid: "
         "current time 2026-01-03T00:00:00Z is after 2026-01-02T00:00:00Z"

@@ -10,7 +10,7 @@ import pytest
 
 from tests.cli.conftest import Run, StubApi
 from tests.interop.processes import wait_until
-from tests.pipes import Held
+from tests.pipes import LivenessPipe
 
 NODES = "/v1/catalog/nodes"
 
@@ -203,7 +203,7 @@ def test_signal_terminates_the_child_and_exits_with_0(
 ) -> None:
     api.answer(NODES, [], index=5)
     command = [sys.executable, "-m", "cli", "watch", f"-http-addr={api.address}", "-type=nodes"]
-    with Held(tmp_path / "pipe") as pipe:
+    with LivenessPipe(tmp_path / "pipe") as pipe:
         child = f"sleep 600 >'{pipe.path}' & wait"
         watch = subprocess.Popen([*command, child], cwd=Path(__file__).parents[2])
         wait_until(lambda: pipe.is_held, what="the child runs")

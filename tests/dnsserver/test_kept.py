@@ -244,7 +244,7 @@ def critical(degrees: int) -> float:
 def test_flood_of_names_keeps_cache_bounded_and_correct(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(responder, "KEPT_BYTES_MAX", 100 * responder.REPLY_BYTES_MIN)
+    monkeypatch.setattr(responder, "CACHE_BYTES_MAX", 100 * responder.REPLY_BYTES_MIN)
     directory = directory_with(3)
     client = Client(directory)
     tracemalloc.start()
@@ -280,7 +280,7 @@ def test_distinct_queries_for_large_service_use_little_memory() -> None:
 def test_cache_is_bounded_by_response_size(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(responder, "KEPT_BYTES_MAX", 1 << 20)
+    monkeypatch.setattr(responder, "CACHE_BYTES_MAX", 1 << 20)
     client = Client(directory_with(30))
     tracemalloc.start()
     try:

@@ -26,8 +26,8 @@ ALIAS = ServiceAnswer(NODE, "al", "example.com", 81, 1)
 class FakeRemoteDirectory:
     """A datacenter `dc2` with one node and two services, cached after the first service fetch."""
 
-    def __init__(self, *, is_at_hand: bool = True) -> None:
-        self.is_at_hand = is_at_hand
+    def __init__(self, *, is_cached: bool = True) -> None:
+        self.is_cached = is_cached
         self.is_reachable = True
         self.fetched = 0
         self.pools: dict[tuple[str, str | None], ServicePool] = {}
@@ -39,10 +39,10 @@ class FakeRemoteDirectory:
     ) -> ServicePool | RemoteLookupFailure | PendingLookup[ServicePool]:
         async def fetch() -> ServicePool | RemoteLookupFailure:
             self.fetched += 1
-            self.is_at_hand = True
+            self.is_cached = True
             return self._service(datacenter, name, tag)
 
-        return self._service(datacenter, name, tag) if self.is_at_hand else PendingLookup(fetch)
+        return self._service(datacenter, name, tag) if self.is_cached else PendingLookup(fetch)
 
     def node(
         self, datacenter: str, name: str
@@ -51,7 +51,7 @@ class FakeRemoteDirectory:
             self.fetched += 1
             return self._node(datacenter, name)
 
-        return self._node(datacenter, name) if self.is_at_hand else PendingLookup(fetch)
+        return self._node(datacenter, name) if self.is_cached else PendingLookup(fetch)
 
     def _failure(self, datacenter: str) -> RemoteLookupFailure | None:
         if datacenter != "dc2":
@@ -122,7 +122,7 @@ def test_cached_remote_name_resolves_like_a_local_name(
 def test_uncached_remote_name_is_fetched_and_resolved(
     name: str, type_: str, answer: list[str], additional: list[str], is_tcp: bool
 ) -> None:
-    others = FakeRemoteDirectory(is_at_hand=False)
+    others = FakeRemoteDirectory(is_cached=False)
     seen = fetched(client_of(others), name, type_, is_tcp=is_tcp)
     assert (seen.rcode, seen.answer, seen.additional) == ("NOERROR", answer, additional)
     assert others.fetched == 1
@@ -140,7 +140,7 @@ def test_uncached_remote_name_is_fetched_and_resolved(
 )
 @pytest.mark.parametrize("is_at_hand", [True, False])
 def test_unknown_remote_name_is_nxdomain(name: str, is_at_hand: bool) -> None:
-    client = client_of(FakeRemoteDirectory(is_at_hand=is_at_hand))
+    client = client_of(FakeRemoteDirectory(is_cached=is_at_hand))
     seen = client.ask(name) if is_at_hand else fetched(client, name, "A")
     above = name.partition(".")[2]
     assert (seen.rcode, seen.authority) == ("NXDOMAIN", [soa("consul", above)])
@@ -149,7 +149,7 @@ def test_unknown_remote_name_is_nxdomain(name: str, is_at_hand: bool) -> None:
 @pytest.mark.parametrize("is_at_hand", [True, False])
 def test_known_remote_datacenter_is_an_empty_non_terminal(is_at_hand: bool) -> None:
     def rcode(name: str) -> str:
-        client = client_of(FakeRemoteDirectory(is_at_hand=is_at_hand))
+        client = client_of(FakeRemoteDirectory(is_cached=is_at_hand))
         return (client.ask(name) if is_at_hand else fetched(client, name, "A")).rcode
 
     assert [rcode(name) for name in ("dc2.consul", "service.dc2.consul")] == ["NOERROR"] * 2
@@ -159,7 +159,7 @@ def test_known_remote_datacenter_is_an_empty_non_terminal(is_at_hand: bool) -> N
 @pytest.mark.parametrize("name", ["web.service.dc2.consul", "s2.node.dc2.consul"])
 @pytest.mark.parametrize("is_at_hand", [True, False])
 def test_unreachable_datacenter_is_servfail(name: str, is_at_hand: bool) -> None:
-    others = FakeRemoteDirectory(is_at_hand=is_at_hand)
+    others = FakeRemoteDirectory(is_cached=is_at_hand)
     others.is_reachable = False
     client = client_of(others)
     seen = client.ask(name) if is_at_hand else fetched(client, name, "A")
@@ -168,11 +168,11 @@ def test_unreachable_datacenter_is_servfail(name: str, is_at_hand: bool) -> None
 
 @pytest.mark.parametrize("name", ["web.service.dc2.foo.consul", "web.service.dc2.dc.dc.consul"])
 def test_extra_labels_after_datacenter_are_nxdomain(name: str) -> None:
-    assert client_of(FakeRemoteDirectory(is_at_hand=False)).ask(name).rcode == "NXDOMAIN"
+    assert client_of(FakeRemoteDirectory(is_cached=False)).ask(name).rcode == "NXDOMAIN"
 
 
 def test_local_datacenter_is_never_fetched_remotely() -> None:
-    others = FakeRemoteDirectory(is_at_hand=False)
+    others = FakeRemoteDirectory(is_cached=False)
     client = Client(FakeDirectory(others=others, instances=[WEB], nodes=[NODE]))
     for name in ("web.service.DC1.consul", "web.service.dc1.dc.consul", "s2.node.dc1.consul"):
         assert client.ask(name).rcode == "NOERROR"
@@ -184,7 +184,7 @@ def test_remote_response_is_cached_until_its_pool_is_invalidated() -> None:
     client = client_of(others)
     assert client.ask("web.service.dc2.consul").answer
     pool = others.pools["web", None]
-    others.is_at_hand = False
+    others.is_cached = False
     assert client.ask("web.service.dc2.consul").answer, "the response is still cached"
     pool.stamp.is_current = False
     assert isinstance(
@@ -194,7 +194,7 @@ def test_remote_response_is_cached_until_its_pool_is_invalidated() -> None:
 
 def test_cname_to_remote_datacenter_includes_target_address() -> None:
     alias = ServiceAnswer(NODE, "here", "web.service.dc2.consul", 80, 1)
-    others = FakeRemoteDirectory(is_at_hand=False)
+    others = FakeRemoteDirectory(is_cached=False)
     client = Client(FakeDirectory(others=others, instances=[alias]))
     assert fetched(client, "here.service.consul", "A").answer == [
         "here.service.consul. 0 IN CNAME web.service.dc2.consul.",

@@ -13,7 +13,7 @@ from tests.dnsserver.test_server import ask_udp, framed, read_framed, web_direct
 
 
 def verdicts(limiter: RateLimiter, host: str, count: int, *, now: float) -> list[str]:
-    return [limiter.judge(host, now=now).name for _ in range(count)]
+    return [limiter.decide(host, now=now).name for _ in range(count)]
 
 
 def test_network_gets_its_rate_with_an_equal_burst() -> None:
@@ -27,10 +27,10 @@ def test_clients_of_one_network_share_its_rate() -> None:
     limiter = RateLimiter(1, slip=0)
     for network in (("192.0.2.1", "192.0.2.200"), ("2001:db8::1", "2001:db8:0:ff::1")):
         first, second = network
-        assert limiter.judge(first, now=0.0) is Verdict.SEND
-        assert limiter.judge(second, now=0.0) is Verdict.DROP
-    assert limiter.judge("192.0.3.1", now=0.0) is Verdict.SEND
-    assert limiter.judge("2001:db8:0:100::1", now=0.0) is Verdict.SEND
+        assert limiter.decide(first, now=0.0) is Verdict.SEND
+        assert limiter.decide(second, now=0.0) is Verdict.DROP
+    assert limiter.decide("192.0.3.1", now=0.0) is Verdict.SEND
+    assert limiter.decide("2001:db8:0:100::1", now=0.0) is Verdict.SEND
 
 
 def test_every_nth_limited_response_slips() -> None:
@@ -43,11 +43,11 @@ def test_table_is_bounded_and_evicts_oldest_networks(monkeypatch: pytest.MonkeyP
     monkeypatch.setattr(dnsserver.ratelimit, "NETWORKS_MAX", 100)
     limiter = RateLimiter(1, slip=0)
     for number in range(200):
-        limiter.judge(f"10.0.{number}.1", now=0.0)
-        limiter.judge(f"fd00:0:{number:x}::1", now=0.0)
+        limiter.decide(f"10.0.{number}.1", now=0.0)
+        limiter.decide(f"fd00:0:{number:x}::1", now=0.0)
     assert len(limiter) <= 100
-    assert limiter.judge("10.0.199.1", now=0.0) is Verdict.DROP
-    assert limiter.judge("10.0.0.1", now=0.0) is Verdict.SEND
+    assert limiter.decide("10.0.199.1", now=0.0) is Verdict.DROP
+    assert limiter.decide("10.0.0.1", now=0.0) is Verdict.SEND
 
 
 async def test_rate_limited_client_is_served_over_tcp() -> None:

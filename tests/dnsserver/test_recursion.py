@@ -179,8 +179,8 @@ def test_next_recursor_is_tried_after_a_failure(first: Respond) -> None:
 def test_dead_recursor_is_logged_and_skipped_until_it_recovers(
     monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
-    monkeypatch.setattr(recursion, "TRY_S", 0.05)
-    monkeypatch.setattr(recursion, "TRY_AGAIN_S", 0.01)
+    monkeypatch.setattr(recursion, "PROBE_TIMEOUT_S", 0.05)
+    monkeypatch.setattr(recursion, "PROBE_INTERVAL_S", 0.01)
     caplog.set_level("INFO", "dns.recursor")
     dead = Recursor(silent)
 
@@ -420,7 +420,7 @@ class LoopingRecursor(Recursor):
 def test_forwarding_loop_is_bounded_and_reported_until_fixed(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(recursion, "TRY_AGAIN_S", 0.05)
+    monkeypatch.setattr(recursion, "PROBE_INTERVAL_S", 0.05)
     recursor = LoopingRecursor()
 
     async def scenario(server: DnsServer, address: tuple[str, int]) -> None:

@@ -76,7 +76,7 @@ class Harness:
         config, rng = DnsConfig(), Random(1)
         responder = Responder(self.directory, config, self.counters, rng)
         finisher = DeferredResolver()
-        finisher.use(responder, Recursors(config.recursors, self.counters, rng))
+        finisher.configure(responder, Recursors(config.recursors, self.counters, rng))
         self.listener = TcpListener(responder, finisher, self.counters, limits, set())
         self.wire = FakeTransport()
         self.connection = TcpConnection(self.listener)

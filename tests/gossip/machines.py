@@ -33,7 +33,7 @@ ME = MemberName("me")
 MY_ADDRESS = Address("10.0.0.1", 7946)
 VSN = bytes((1, 5, 2, 2, 5, 5))
 NO_TAGS = bytes((0xFF, 0x80))
-STRANGER = Address("192.0.2.9", 4000)
+NON_MEMBER = Address("192.0.2.9", 4000)
 
 
 def name(number: int) -> MemberName:
@@ -139,21 +139,21 @@ class Bench:
             admit=admit,
             keyring_overhead_bytes=keyring_overhead_bytes,
         )
-        self.note(self.machine.start(now=self.now))
+        self.record(self.machine.start(now=self.now))
         for number in range(1, members + 1):
-            self.take(alive(number))
+            self.receive(alive(number))
 
-    def note(self, effects: Sequence[Effect]) -> Sequence[Effect]:
+    def record(self, effects: Sequence[Effect]) -> Sequence[Effect]:
         self.effects.extend(effects)
         return effects
 
-    def take(self, message: PacketMessage, *, source: Address = STRANGER) -> Sequence[Effect]:
-        return self.note(self.machine.handle_message(message, source=source, now=self.now))
+    def receive(self, message: PacketMessage, *, source: Address = NON_MEMBER) -> Sequence[Effect]:
+        return self.record(self.machine.handle_message(message, source=source, now=self.now))
 
-    def exchange(self, request: PushPull, *, source: Address = STRANGER) -> PushPull:
+    def exchange(self, request: PushPull, *, source: Address = NON_MEMBER) -> PushPull:
         """Deliver a peer's push/pull and return the state machine's reply."""
         reply, effects = self.machine.handle_push_pull(request, source=source, now=self.now)
-        self.note(effects)
+        self.record(effects)
         assert isinstance(reply, PushPull)
         return reply
 
@@ -162,13 +162,13 @@ class Bench:
         at = self.machine.next_deadline_at
         assert at is not None
         self.now = max(self.now, at)
-        effects = self.note(self.machine.handle_timer(now=self.now))
+        effects = self.record(self.machine.handle_timer(now=self.now))
         if self.peers_answer:
             for ping in of_type(Ping, messages(effects)):
-                self.take(Ack(ping.seq_no))
+                self.receive(Ack(ping.seq_no))
             for dial in of_type(OpenTcpPing, effects):
                 ack = Ack(dial.ping.seq_no)
-                self.note(self.machine.handle_tcp_ack(dial.stream_id, ack, now=self.now))
+                self.record(self.machine.handle_tcp_ack(dial.stream_id, ack, now=self.now))
         return effects
 
     def run_for(self, duration_s: float) -> list[Effect]:

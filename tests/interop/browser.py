@@ -26,7 +26,7 @@ class BrowserError(AssertionError):
 class Browser:
     """A Chromium process. Each `Page` is one of its tabs."""
 
-    def __init__(self, folder: Path) -> None:
+    def __init__(self, directory: Path) -> None:
         # Chromium expects descriptors 3 and 4, so move the pipes to higher numbers first.
         reads, our_writes = (fcntl.fcntl(one, fcntl.F_DUPFD_CLOEXEC, 10) for one in os.pipe())
         our_reads, writes = (fcntl.fcntl(one, fcntl.F_DUPFD_CLOEXEC, 10) for one in os.pipe())
@@ -35,13 +35,13 @@ class Browser:
             os.dup2(reads, 3)
             os.dup2(writes, 4)
 
-        with (folder / "chromium.log").open("wb") as log:
+        with (directory / "chromium.log").open("wb") as log:
             self._process = subprocess.Popen(
                 [
                     *(require_program("chromium"), "--headless=new", "--remote-debugging-pipe"),
                     *("--no-sandbox", "--disable-gpu", "--disable-dev-shm-usage"),
                     *("--no-first-run", "--disable-extensions", "--disable-background-networking"),
-                    *("--hide-scrollbars", "--lang=en-GB", f"--user-data-dir={folder}/chromium"),
+                    *("--hide-scrollbars", "--lang=en-GB", f"--user-data-dir={directory}/chromium"),
                     "about:blank",
                 ],
                 stdout=log,
@@ -97,7 +97,7 @@ class Browser:
             if "id" in message:
                 self._responses[message["id"]] = message
             elif page := self.pages.get(message.get("sessionId", "")):
-                page.note(message["method"], message["params"])
+                page.handle_event(message["method"], message["params"])
         return True
 
     def __enter__(self) -> Self:
@@ -117,36 +117,36 @@ class Page:
     def __init__(self, browser: Browser, session: str, target: str, url: str) -> None:
         self._browser, self._session, self._target = browser, session, target
         self._host = urlsplit(url).netloc
-        self.complaints: list[str] = []
+        self.errors: list[str] = []
         """Console errors, exceptions and requests to other hosts."""
         self.requests: list[str] = []
-        self.under_way: dict[str, str] = {}
+        self.in_flight: dict[str, str] = {}
         """URLs of the pending requests, by request ID."""
 
     def call(self, method: str, **params: object) -> dict[str, Any]:
         return self._browser.call(method, self._session, **params)
 
-    def note(self, method: str, params: dict[str, Any]) -> None:
+    def handle_event(self, method: str, params: dict[str, Any]) -> None:
         match method:
             case "Runtime.exceptionThrown":
                 details = params["exceptionDetails"]
-                self.complaints.append(details.get("exception", details).get("description", ""))
+                self.errors.append(details.get("exception", details).get("description", ""))
             case "Runtime.consoleAPICalled" if params["type"] in ("error", "warning", "assert"):
-                self.complaints.append(str(params["args"]))
+                self.errors.append(str(params["args"]))
             case "Log.entryAdded" if params["entry"]["level"] == "error":
                 entry = params["entry"]
                 # A 403 or 404 from the API is a normal response, but browsers log it as an error.
                 is_expected = any(f"status of {one}" in entry["text"] for one in (403, 404))
                 if not is_expected or "/v1/" not in entry.get("url", ""):
-                    self.complaints.append(f"{entry['text']} {entry.get('url', '')}")
+                    self.errors.append(f"{entry['text']} {entry.get('url', '')}")
             case "Network.requestWillBeSent":
                 url = params["request"]["url"]
                 self.requests.append(url)
-                self.under_way[params["requestId"]] = url
+                self.in_flight[params["requestId"]] = url
                 if urlsplit(url).netloc != self._host and not url.startswith("data:"):
-                    self.complaints.append(f"request to {url}")
+                    self.errors.append(f"request to {url}")
             case "Network.loadingFinished" | "Network.loadingFailed":
-                self.under_way.pop(params["requestId"], None)
+                self.in_flight.pop(params["requestId"], None)
 
     def resize(self, width: int) -> None:
         self.call(

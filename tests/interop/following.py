@@ -81,11 +81,11 @@ def call_web(address: str, count: int) -> set[int]:
     return answers
 
 
-def follow(
+def assert_tracks_instances(
     agent: Svcmesh,
     instances: Sequence[Instance],
     call: Call,
-    said: Callable[[], str],
+    program_output: Callable[[], str],
     **definition: object,
 ) -> None:
     """Run the scenario, and fail unless `call` reaches exactly the registered instances.
@@ -115,7 +115,7 @@ def follow(
 
     def difference() -> str:
         wanted = {*registered.values()}
-        return f"missing {wanted - reached}, extra {reached - wanted}\n{said()}\n{agent.output()}"
+        return f"missing {wanted - reached}, extra {reached - wanted}\n{program_output()}\n{agent.output()}"
 
     for count in (1, 2, MANY, len(instances)):
         register(count)

@@ -153,7 +153,7 @@ class Svcmesh(Child):
     def register(self, **definition: object) -> None:
         self.http("/v1/agent/service/register", method="PUT", body=definition)
 
-    def wait_until_kept(self, member: str, *, pool: str = "peers") -> None:
+    def wait_until_persisted(self, member: str, *, pool: str = "peers") -> None:
         """Wait until the agent has saved `member` to disk as a peer to rejoin after a restart."""
         file = self.folder / self.name / "serf" / f"{pool}.json"
         wait_until(lambda: f'"{member}"' in file.read_text(), what=f"{member} in {file}")
@@ -202,14 +202,14 @@ Agent = TypeVar("Agent", Svcmesh, Serf)
 @contextlib.contextmanager
 def running(first: Agent, *others: Svcmesh | Serf) -> Iterator[Agent]:
     """Wait until all agents respond, yield the first, and kill any that still run on exit."""
-    with ended_afterwards(first, *others):
+    with killed_on_exit(first, *others):
         for agent in (first, *others):
             agent.wait_until_up()
         yield first
 
 
 @contextlib.contextmanager
-def ended_afterwards(*children: Child) -> Iterator[None]:
+def killed_on_exit(*children: Child) -> Iterator[None]:
     """Kill any of `children` that are still running when the block exits."""
     try:
         yield

@@ -18,8 +18,8 @@ from dnslib import RCODE, DNSRecord
 
 from cli.client import Client
 from cli.debug import TARGETS, Capture
-from svcmesh.net.api_connection import agent_access
-from tests.interop.processes import Svcmesh, ended_afterwards, fetch, wait_until
+from svcmesh.net.api_connection import resolve_api_connection
+from tests.interop.processes import Svcmesh, fetch, killed_on_exit, wait_until
 
 pytestmark = pytest.mark.interop
 
@@ -66,7 +66,7 @@ def agents(folder: Path, flags: tuple[str, ...]) -> Iterator[tuple[Svcmesh, Svcm
     assert OLD_QUERY_TOKEN in readable(folder / "s1" / OLD_QUERY.name)
     server = Svcmesh("s1", "127.0.84.2", folder, *flags, "-server", "-bootstrap-expect=1")
     client = Svcmesh("c1", "127.0.84.3", folder, *flags, "-retry-join", server.address)
-    with ended_afterwards(server, client):
+    with killed_on_exit(server, client):
         policy = {"Name": "see", "Rules": RULES}
         wait_until(
             lambda: client.http("/v1/acl/policy", method="PUT", body=policy, token=MANAGEMENT),
@@ -143,7 +143,7 @@ def test_secrets_appear_in_no_log_error_or_unexpected_file(
     assert login in request("/v1/query", method="GET")
 
     for agent in agents:
-        about = Client(agent_access(f"{agent.address}:8500", token=MANAGEMENT))
+        about = Client(resolve_api_connection(f"{agent.address}:8500", token=MANAGEMENT))
         capture = Capture(about, folder / f"debug-{agent.name}", TARGETS)
         (folder / f"debug-{agent.name}").mkdir()
         capture.write_static(about.get("/v1/agent/self"), interval_s=0.5, duration_s=0.5)
@@ -214,6 +214,6 @@ def test_client_agent_resolves_tokens_without_servers(
     check(client)
     client.terminate()
     again = Svcmesh("c1", client.address, folder, *flags, "-retry-join", server.address)
-    with ended_afterwards(again):
+    with killed_on_exit(again):
         wait_until(lambda: status(again, UNKNOWN_TOKEN), what="agent restart")
         check(again)

@@ -6,8 +6,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.interop.processes import Svcmesh, ended_afterwards, wait_until
-from tests.interop.test_tls import OURS, make
+from tests.interop.processes import Svcmesh, killed_on_exit, wait_until
+from tests.interop.test_tls import SVCMESH, run_tls
 
 pytestmark = pytest.mark.interop
 
@@ -35,7 +35,7 @@ class World:
     """One server in each of two datacenters, and a client agent in the secondary."""
 
     def __init__(self, folder: Path) -> None:
-        make(OURS, folder, "ca", "create")
+        run_tls(SVCMESH, folder, "ca", "create")
         self._folder = folder
         only = ("-server", "-bootstrap-expect=1")
         self.one = self._start("one", ONE, "dc1", "master", *only)
@@ -45,7 +45,7 @@ class World:
 
     def _start(self, name: str, address: str, dc: str, token: str, *flags: str) -> Svcmesh:
         if not (self._folder / f"{dc}-server-consul-0.pem").exists():
-            make(OURS, self._folder, "cert", "create", "-server", f"-dc={dc}")
+            run_tls(SVCMESH, self._folder, "cert", "create", "-server", f"-dc={dc}")
         file = self._folder / f"{name}.hcl"
         tokens = f'{token} = "{MANAGEMENT}"\n' if token else ""
         file.write_text(
@@ -57,7 +57,7 @@ class World:
 @pytest.fixture(scope="module")
 def world(tmp_path_factory: pytest.TempPathFactory) -> Iterator[World]:
     found = World(tmp_path_factory.mktemp("agents"))
-    with ended_afterwards(*found.all):
+    with killed_on_exit(*found.all):
         wait_until(
             lambda: is_replicated(found),
             what=lambda: f"ACLs are replicated\n{found.two.output()[-3000:]}",

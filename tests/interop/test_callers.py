@@ -7,12 +7,12 @@ from pathlib import Path
 
 import pytest
 
-from tests.interop.following import Instance, call_web, follow, web_servers
+from tests.interop.following import Instance, assert_tracks_instances, call_web, web_servers
 from tests.interop.manual import snippet, snippets
 from tests.interop.processes import (
     Child,
     Svcmesh,
-    ended_afterwards,
+    killed_on_exit,
     require_program,
     running,
     wait_until,
@@ -70,8 +70,8 @@ def test_haproxy(agent: Svcmesh, instances: list[Instance], tmp_path: Path) -> N
     program = require_program("haproxy")
     (tmp_path / "haproxy.cfg").write_text(HAPROXY + snippet("HAProxy", ADDRESS))
     haproxy = Child([program, "-db", "-f", f"{tmp_path}/haproxy.cfg"], tmp_path / "haproxy.log")
-    with ended_afterwards(haproxy):
-        follow(agent, instances, call, haproxy.output)
+    with killed_on_exit(haproxy):
+        assert_tracks_instances(agent, instances, call, haproxy.output)
 
 
 def test_nginx(agent: Svcmesh, instances: list[Instance], tmp_path: Path) -> None:
@@ -84,12 +84,14 @@ def test_nginx(agent: Svcmesh, instances: list[Instance], tmp_path: Path) -> Non
     )
     words = [sys.executable, "-m", "cli", *shlex.split(command)[1:], f"-http-addr={ADDRESS}:8500"]
     renderer = Child(words, tmp_path / "template.log", cwd=tmp_path)
-    with ended_afterwards(renderer):
+    with killed_on_exit(renderer):
         wait_until((tmp_path / "upstream.conf").exists, what=renderer.output)
         nginx = Child([*program.split(), "-g", "daemon off;"], tmp_path / "nginx.log")
         try:
             wait_until((tmp_path / "nginx.pid").exists, what=nginx.output)
-            follow(agent, instances, call, lambda: renderer.output() + nginx.output())
+            assert_tracks_instances(
+                agent, instances, call, lambda: renderer.output() + nginx.output()
+            )
         finally:
             nginx.terminate()  # SIGTERM also stops its workers
 
@@ -103,8 +105,8 @@ def test_envoy(agent: Svcmesh, instances: list[Instance], tmp_path: Path) -> Non
     (tmp_path / "envoy.yaml").write_text(text.replace("127.0.0.2", ADDRESS))
     command = [program, "-c", f"{tmp_path}/envoy.yaml", "--concurrency", "1", "-l", "warning"]
     envoy = Child(command, tmp_path / "envoy.log")
-    with ended_afterwards(envoy):
-        follow(agent, instances, call, envoy.output)
+    with killed_on_exit(envoy):
+        assert_tracks_instances(agent, instances, call, envoy.output)
 
 
 def test_traefik(agent: Svcmesh, instances: list[Instance], tmp_path: Path) -> None:
@@ -114,5 +116,5 @@ def test_traefik(agent: Svcmesh, instances: list[Instance], tmp_path: Path) -> N
     words = shlex.split(command.replace("\\\n", ""))
     tags = [word.removeprefix("-tag=") for word in words if word.startswith("-tag=")]
     traefik = Child([program, f"--configFile={tmp_path}/traefik.yaml"], tmp_path / "traefik.log")
-    with ended_afterwards(traefik):
-        follow(agent, instances, call, traefik.output, Tags=tags)
+    with killed_on_exit(traefik):
+        assert_tracks_instances(agent, instances, call, traefik.output, Tags=tags)

@@ -22,7 +22,7 @@ from tests.interop.processes import (
     PATIENCE_S,
     Child,
     Svcmesh,
-    ended_afterwards,
+    killed_on_exit,
     running,
     wait_until,
 )
@@ -37,7 +37,7 @@ def test_service_is_discovered_through_another_agent_and_load_balanced(tmp_path:
     first = Svcmesh("n1", "127.0.45.2", tmp_path)
     second = Svcmesh("n2", "127.0.45.3", tmp_path, "-retry-join", first.address)
     with (
-        ended_afterwards(first, second),
+        killed_on_exit(first, second),
         Client(f"{first.address}:8500") as at_first,
         Client(f"{second.address}:8500") as at_second,
     ):
@@ -85,7 +85,7 @@ def test_registration_survives_an_agent_restart(tmp_path: Path, forgets: bool) -
                 folder = tmp_path / "other" if forgets else tmp_path
                 folder.mkdir(exist_ok=True)
                 again = Svcmesh("n1", address, folder)
-                with ended_afterwards(again):
+                with killed_on_exit(again):
                     await asyncio.to_thread(again.wait_until_up)
                     while picker.freshness.is_stale or not picker.instances:  # noqa: ASYNC110 -- polled
                         await asyncio.sleep(0.05)
@@ -121,7 +121,7 @@ def test_example_programs_register_call_and_deregister(tmp_path: Path) -> None:
             [sys.executable, str(EXAMPLES / "service.py"), where, f"--host={address}", "--fail"],
             tmp_path / "bad.log",
         )
-        with ended_afterwards(good, bad):
+        with killed_on_exit(good, bad):
             for child in (good, bad):
                 wait_until(
                     lambda child=child: "hello is registered" in child.output(),
@@ -135,7 +135,7 @@ def test_example_programs_register_call_and_deregister(tmp_path: Path) -> None:
                 [sys.executable, str(EXAMPLES / "caller.py"), where, "--calls=4"],
                 tmp_path / "caller.log",
             )
-            with ended_afterwards(caller):
+            with killed_on_exit(caller):
                 assert caller.process.wait(timeout=PATIENCE_S) == 0
             assert caller.output().count("hello from port") == 4, caller.output()
             for child in (good, bad):

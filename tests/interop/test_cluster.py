@@ -14,7 +14,7 @@ from svcmesh.cluster.lan.pool import AWAY_S
 from tests.interop.processes import (
     PATIENCE_S,
     Svcmesh,
-    ended_afterwards,
+    killed_on_exit,
     require_program,
     running,
     wait_until,
@@ -96,7 +96,7 @@ def cluster(tmp_path: Path) -> Iterator[Cluster]:
         )
         yield started
     finally:
-        with ended_afterwards(*started.agents):
+        with killed_on_exit(*started.agents):
             pass
 
 
@@ -111,7 +111,7 @@ def test_service_resolves_on_other_agents_and_tracks_its_agents_crash_and_restar
         assert dig(other, "web.service.consul", "SRV") == ["1 1 8080 n2.node.dc1.consul."]
         assert dig(other, "blue.web.service.dc1.svcmesh", "A") == ["127.0.20.3"]
         assert "Address: 127.0.20.3" in nslookup(other, "web.service.svcmesh")
-    n2.wait_until_kept("n1")
+    n2.wait_until_persisted("n1")
     n2.kill()
     cluster.wait_for([n1, n3], "web.service.svcmesh", [])
     assert dig_rcode(n1, "web.service.svcmesh") == "NXDOMAIN"
@@ -171,16 +171,16 @@ def test_discovery_works_without_any_server(cluster: Cluster) -> None:
 def test_restarted_dev_agent_loses_its_services_on_all_agents(tmp_path: Path) -> None:
     n1 = Svcmesh("n1", "127.0.21.2", tmp_path)
     with contextlib.ExitStack() as ended:
-        ended.enter_context(ended_afterwards(n1))
+        ended.enter_context(killed_on_exit(n1))
         n1.wait_until_up()
         dev = Svcmesh("d1", "127.0.21.3", tmp_path, "-dev", "-join", "127.0.21.2")
-        ended.enter_context(ended_afterwards(dev))
+        ended.enter_context(killed_on_exit(dev))
         dev.wait_until_up()
         dev.register(Name="ephemeral", Port=1)
         wait_until(lambda: dig(n1, "ephemeral.service.svcmesh", "A") == ["127.0.21.3"], what="seen")
         dev.kill()
         again = Svcmesh("d1", "127.0.21.3", tmp_path, "-dev", "-join", "127.0.21.2")
-        ended.enter_context(ended_afterwards(again))
+        ended.enter_context(killed_on_exit(again))
         again.wait_until_up()
         for agent in (n1, again):
             wait_until(
@@ -193,10 +193,10 @@ def test_restarted_dev_agent_loses_its_services_on_all_agents(tmp_path: Path) ->
 def test_sigterm_makes_a_client_leave_but_not_a_server(tmp_path: Path) -> None:
     server = Svcmesh("n1", "127.0.22.2", tmp_path, "-server", "-bootstrap-expect=1")
     with contextlib.ExitStack() as ended:
-        ended.enter_context(ended_afterwards(server))
+        ended.enter_context(killed_on_exit(server))
         server.wait_until_up()
         client = Svcmesh("n2", "127.0.22.3", tmp_path, "-join", "127.0.22.2")
-        ended.enter_context(ended_afterwards(client))
+        ended.enter_context(killed_on_exit(client))
         client.wait_until_up()
         wait_until(lambda: len(server.statuses()) == 2, what="joined")
         assert client.terminate() == 0

@@ -17,7 +17,7 @@ from tests.interop.processes import (
     PATIENCE_S,
     Child,
     Svcmesh,
-    ended_afterwards,
+    killed_on_exit,
     running,
     wait_until,
 )
@@ -96,7 +96,7 @@ def test_watch_runs_its_handler_for_every_change(
         ],
         tmp_path / "watch.log",
     )
-    with ended_afterwards(watch):
+    with killed_on_exit(watch):
 
         def ids() -> list[list[str]]:
             # The last line may be incomplete.

@@ -11,7 +11,7 @@ from typing import Any
 
 import pytest
 
-from tests.interop.processes import PATIENCE_S, Child, Svcmesh, ended_afterwards, fetch, wait_until
+from tests.interop.processes import PATIENCE_S, Child, Svcmesh, fetch, killed_on_exit, wait_until
 
 pytestmark = pytest.mark.interop
 
@@ -61,7 +61,7 @@ def agents(tmp_path_factory: pytest.TempPathFactory) -> Iterator[tuple[Consul, S
     svcmesh = Svcmesh(
         "ours", SVCMESH_ADDRESS, folder, f"-retry-join={CONSUL_ADDRESS}", "-retry-interval=1s"
     )
-    with ended_afterwards(consul, svcmesh):
+    with killed_on_exit(consul, svcmesh):
         svcmesh.wait_until_up()
         wait_until(
             lambda: svcmesh.statuses() == {"ours": "alive", "theirs": "alive"},

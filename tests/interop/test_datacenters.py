@@ -26,7 +26,7 @@ class World:
         self.client = Svcmesh("a2", f"{DC1_NET}.2", folder, f"-retry-join={DC1_NET}.1", *again)
         self._two = ("-server", "-datacenter=dc2", f"-retry-join-wan={DC1_NET}.1", *again)
         self._folder = folder
-        self.there = Svcmesh("b1", f"{DC2_NET}.1", folder, *self._two, "-bootstrap-expect=1")
+        self.first = Svcmesh("b1", f"{DC2_NET}.1", folder, *self._two, "-bootstrap-expect=1")
         self.second = self.start_second()
 
     def start_second(self) -> Svcmesh:
@@ -35,7 +35,7 @@ class World:
 
     @property
     def agents(self) -> tuple[Svcmesh, ...]:
-        return self.server, self.client, self.there, self.second
+        return self.server, self.client, self.first, self.second
 
 
 def has_converged(world: World) -> bool:
@@ -46,7 +46,7 @@ def has_converged(world: World) -> bool:
     peers = world.client.http("/v1/operator/raft/configuration?dc=dc2")["Servers"]
     nodes = [
         {node["Node"] for node in agent.http("/v1/catalog/nodes")}
-        for agent in (world.there, world.second, world.server, world.client)
+        for agent in (world.first, world.second, world.server, world.client)
     ]
     wanted = [{"b1", "b2"}, {"b1", "b2"}, {"a1", "a2"}, {"a1", "a2"}]
     return len(peers) == 2 and nodes == wanted and bool(world.client.http("/v1/status/leader"))
@@ -75,7 +75,7 @@ def dig(name: str, *flags: str) -> list[str]:
 @pytest.mark.interop
 def test_client_agent_reads_and_writes_in_the_remote_datacenter(world: World) -> None:
     assert world.client.http("/v1/kv/a?dc=dc2", method="PUT", body={"x": 1}) is True
-    assert world.there.http("/v1/kv/?keys") == ["a"]
+    assert world.first.http("/v1/kv/?keys") == ["a"]
     assert world.client.http("/v1/kv/a?dc=dc2")[0]["Key"] == "a"
     with pytest.raises(urllib.error.HTTPError, match="404"):
         world.client.http("/v1/kv/a")
@@ -92,7 +92,7 @@ def test_dns_tracks_changes_in_the_remote_datacenter(world: World) -> None:
         )
 
     first, second = f"{DC2_NET}.1", f"{DC2_NET}.2"
-    world.there.register(Name="web", Port=80, Tags=["v1"])
+    world.first.register(Name="web", Port=80, Tags=["v1"])
     answers([first], "web.service.dc2.svcmesh")
     answers(["1 1 80 b1.node.dc2.consul."], "v1.web.service.dc2.dc.consul", "SRV")
     answers([], "web.service.dc9.svcmesh")
@@ -102,10 +102,10 @@ def test_dns_tracks_changes_in_the_remote_datacenter(world: World) -> None:
 
 @pytest.mark.interop
 def test_no_read_fails_when_a_remote_server_is_killed(world: World) -> None:
-    world.there.register(Name="steady", Port=80)
+    world.first.register(Name="steady", Port=80)
     wait_until(
         lambda: all(
-            agent.http("/v1/health/service/steady") for agent in (world.there, world.second)
+            agent.http("/v1/health/service/steady") for agent in (world.first, world.second)
         ),
         what="both servers know it",
     )

@@ -13,7 +13,7 @@ import pytest
 from tests.interop.processes import (
     Child,
     Svcmesh,
-    ended_afterwards,
+    killed_on_exit,
     require_program,
     running,
     wait_until,
@@ -45,7 +45,7 @@ def sidecar(agent: Svcmesh, log: Path, proxy: dict[str, object]) -> Iterator[Chi
         *(f"-http-addr={ADDRESS}:8500", f"-admin-bind={ADDRESS}:{ADMIN}"),
         *(f"-admin-access-log-path={log}.admin", "--", "-l", "info", "--concurrency", "1"),
     ]
-    with ended_afterwards(Child(command, log)) as envoy:
+    with killed_on_exit(Child(command, log)) as envoy:
         wait_until(lambda: "LIVE" in get(ADMIN, "/ready"), what=log.read_text)
         yield envoy
 

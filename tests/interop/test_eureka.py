@@ -8,12 +8,12 @@ from pathlib import Path
 
 import pytest
 
-from tests.interop.following import MANY, Instance, follow
+from tests.interop.following import MANY, Instance, assert_tracks_instances
 from tests.interop.manual import snippet
 from tests.interop.processes import (
     Child,
     Svcmesh,
-    ended_afterwards,
+    killed_on_exit,
     require_program,
     running,
     wait_until,
@@ -132,7 +132,9 @@ def test_python_client_tracks_all_instances_across_an_agent_restart(tmp_path: Pa
     # No servers are needed: the test checks only the client's instance list.
     instances = [Instance(ADDRESS, port, port) for port in range(9000, 9000 + MANY)]
     with running(agent), python_client() as found:
-        follow(agent, [*instances, Instance("fd00::1", 80, 80)], lambda _: found(), str)
+        assert_tracks_instances(
+            agent, [*instances, Instance("fd00::1", 80, 80)], lambda _: found(), str
+        )
         found("end")
 
 
@@ -144,7 +146,7 @@ def test_node_client_registers_and_fetches_deltas(tmp_path: Path) -> None:
     with running(agent):
         # Start the client after the agent, because it retries registration for only a few seconds.
         client = Child([node, "-e", JS_CLIENT], tmp_path / "client.log")
-        with ended_afterwards(client):
+        with killed_on_exit(client):
             wait_until(lambda: agent.http("/v1/health/service/jsapp?passing"), what="it registers")
             agent.register(Name="web", Address=ADDRESS, Port=80)
             wait_until(lambda: "found [ 80 ]" in client.output(), what=client.output)

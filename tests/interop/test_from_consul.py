@@ -16,7 +16,7 @@ import pytest
 
 from cli.errors import CommandError
 from cli.migrate.host import host as migrate_host
-from tests.interop.processes import PATIENCE_S, Child, ended_afterwards, fetch, wait_until
+from tests.interop.processes import PATIENCE_S, Child, fetch, killed_on_exit, wait_until
 
 pytestmark = pytest.mark.interop
 
@@ -46,11 +46,11 @@ class Host:
         """Write both files. `joins` is a Consul server's address; `settings` are for Consul."""
         common = {"node_name": name, "bind_addr": address, "client_addr": address}
         common |= {"retry_join": [joins], "retry_interval": "1s"}
-        self.consul, self.ours = folder / "consul.json", folder / "svcmesh.json"
+        self.consul, self.svcmesh = folder / "consul.json", folder / "svcmesh.json"
         self.consul.write_text(json.dumps(common | {"data_dir": f"{folder}/consul"} | settings))
         block = {"servers": [f"{joins}:8500"], "data_dir": f"{folder}/consul"}
         own = common | {"data_dir": f"{folder}/svcmesh", "consul": block}
-        self.ours.write_text(json.dumps(own))
+        self.svcmesh.write_text(json.dumps(own))
         self._pid = folder / "consul.pid"
         self.stop = f"kill -9 $(cat {self._pid})"
         self.start = (
@@ -59,7 +59,7 @@ class Host:
         )
 
     def migrate(self, *flags: str) -> subprocess.CompletedProcess[str]:
-        lines = [f"-stop={self.stop}", f"-start={self.start}", f"-config-file={self.ours}"]
+        lines = [f"-stop={self.stop}", f"-start={self.start}", f"-config-file={self.svcmesh}"]
         return subprocess.run(
             [sys.executable, "-m", "cli", "migrate", "host", *lines, *flags],
             capture_output=True,
@@ -78,7 +78,7 @@ def host(tmp_path: Path) -> Iterator[Host]:
         pytest.skip("no Consul binary: put one into PATH, or its path into CONSUL_BINARY")
     dev = [CONSUL, "agent", "-dev", "-node=server", f"-bind={SERVER}", f"-client={SERVER}"]
     host = Host(tmp_path)
-    with ended_afterwards(Child(dev, tmp_path / "server.log")):
+    with killed_on_exit(Child(dev, tmp_path / "server.log")):
         subprocess.run(["/bin/sh", "-c", host.start], check=True)
         try:
             wait_until(lambda: node_id() is not None, what="web-1 in Consul's catalog")
@@ -108,9 +108,9 @@ def test_host_migration_and_rollback_preserve_registrations(host: Host, tmp_path
     change("service/register", {"Name": "worker", "Port": 81, "Check": {"TTL": "600s"}})
     change("check/pass/service:worker")
     before = node_id()
-    command = [sys.executable, "-m", "cli", "agent", "-config-file", str(host.ours)]
+    command = [sys.executable, "-m", "cli", "agent", "-config-file", str(host.svcmesh)]
     agent = Child(command, tmp_path / "svcmesh.log")
-    with ended_afterwards(agent):
+    with killed_on_exit(agent):
         wait_until(lambda: " ready: " in agent.output(), what=agent.output)
         migration = host.migrate()
         assert migration.returncode == 0, migration.stderr + agent.output()
@@ -133,17 +133,17 @@ def test_script_check_that_fails_only_under_svcmesh_rolls_the_host_back(
     args = ["/bin/sh", "-c", 'test -z "$SVCMESH_SANDBOX" || exit 2']
     check = {"args": args, "interval": "1s", "failures_before_critical": 100}
     settings = {"enable_local_script_checks": True, "service": {"name": "shop", "check": check}}
-    for file in host.consul, host.ours:
+    for file in host.consul, host.svcmesh:
         file.write_text(json.dumps(json.loads(file.read_text()) | settings))
     host.end()
     subprocess.run(["/bin/sh", "-c", f"sleep 0.5; {host.start}"], check=True)
     wait_until(lambda: is_passing("shop"), what="the check passes under Consul")
-    command = [sys.executable, "-m", "cli", "agent", "-config-file", str(host.ours)]
+    command = [sys.executable, "-m", "cli", "agent", "-config-file", str(host.svcmesh)]
     agent = Child(["env", "SVCMESH_SANDBOX=/drop-in.conf", *command], tmp_path / "svcmesh.log")
-    with ended_afterwards(agent):
+    with killed_on_exit(agent):
         wait_until(lambda: " ready: " in agent.output(), what=agent.output)
-        monkeypatch.setattr("cli.migrate.migrate_host.COMPLETE_S", 5.0)
-        flags = [f"-config-file={host.ours}", f"-stop={host.stop}", f"-start={host.start}"]
+        monkeypatch.setattr("cli.migrate.migrate_host.TAKEOVER_TIMEOUT_S", 5.0)
+        flags = [f"-config-file={host.svcmesh}", f"-stop={host.stop}", f"-start={host.start}"]
         with pytest.raises(CommandError, match='check "service:shop" is critical, and was passing'):
             migrate_host.main(flags, standalone_mode=False)
     assert "svcmesh" not in http(HOST, "/v1/agent/self")["Member"]["Tags"]

@@ -10,13 +10,13 @@ from urllib.error import HTTPError
 import grpc
 import pytest
 
-from tests.interop.following import MANY, Instance, follow
+from tests.interop.following import MANY, Instance, assert_tracks_instances
 from tests.interop.manual import snippet
 from tests.interop.processes import (
     Child,
     Svcmesh,
-    ended_afterwards,
     fetch,
+    killed_on_exit,
     require_program,
     running,
     wait_until,
@@ -137,7 +137,7 @@ def test_python_client_tracks_instances_across_an_agent_restart(
         except grpc.RpcError:
             return {-1}
 
-    follow(agent, instances, call, str)
+    assert_tracks_instances(agent, instances, call, str)
 
 
 def test_node_client_tracks_instances_across_an_agent_restart(
@@ -163,7 +163,7 @@ def test_node_client_tracks_instances_across_an_agent_restart(
             return {*map(int, client.stdout.readline().split())}
 
         # Use few instances: with any xDS server, this client takes seconds to connect to many.
-        follow(agent, [*instances[:2], instances[-1]], call, str)
+        assert_tracks_instances(agent, [*instances[:2], instances[-1]], call, str)
         client.stdin.close()
 
 
@@ -179,7 +179,7 @@ def test_envoy_forwards_requests_to_the_instances_of_a_service(
         # The agent's HTTP API serves as the backend.
         return fetch(f"http://{ADDRESS}:8080/v1/status/leader") != b""
 
-    with ended_afterwards(envoy):
+    with killed_on_exit(envoy):
         agent.register(Name="web", Address=ADDRESS, Port=8500)
         wait_until(answers, what=lambda: f"an instance is up\n{envoy.output()}{agent.output()}")
         agent.http("/v1/agent/service/deregister/web", method="PUT")

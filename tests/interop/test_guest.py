@@ -10,7 +10,7 @@ from collections.abc import Iterator
 import pytest
 from cryptography import x509
 
-from tests.interop.processes import Svcmesh, ended_afterwards, wait_until
+from tests.interop.processes import Svcmesh, killed_on_exit, wait_until
 from tests.interop.test_consul_pool import Consul
 
 pytestmark = pytest.mark.interop
@@ -35,7 +35,7 @@ def agents(tmp_path_factory: pytest.TempPathFactory) -> Iterator[tuple[Consul, S
         "-bootstrap-expect=1",
         f'-hcl=consul {{ servers = ["{CONSUL_ADDRESS}:8500"] }}',
     )
-    with ended_afterwards(consul, svcmesh):
+    with killed_on_exit(consul, svcmesh):
         svcmesh.wait_until_up()
         wait_until(
             lambda: svcmesh.statuses() == {"ours": "alive", "theirs": "alive"},

@@ -14,8 +14,8 @@ from tests.interop.manual import snippet
 from tests.interop.processes import (
     Child,
     Svcmesh,
-    ended_afterwards,
     fetch,
+    killed_on_exit,
     require_program,
     running,
     wait_until,
@@ -82,7 +82,7 @@ def haproxy(agent: Svcmesh, tmp_path: Path) -> Iterator[Child]:
     checked = subprocess.run([program, "-c", "-f", str(file)], capture_output=True, text=True)
     assert checked.returncode == 0, checked.stderr
     subject = Child([program, "-db", "-f", str(file)], tmp_path / "haproxy.log")
-    with ended_afterwards(subject):
+    with killed_on_exit(subject):
         yield subject
 
 

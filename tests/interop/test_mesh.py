@@ -12,7 +12,7 @@ import pytest
 from tests.interop.processes import (
     Child,
     Svcmesh,
-    ended_afterwards,
+    killed_on_exit,
     require_program,
     running,
     wait_until,
@@ -76,7 +76,7 @@ def test_sidecar_reaches_an_upstream_until_an_intention_denies_it(
                 *(sys.executable, "-m", "cli", "connect", "envoy", f"-sidecar-for={name}"),
                 *(f"-http-addr={ADDRESS}:8500", f"-admin-bind={ADDRESS}:{19000 + number}"),
             ]
-            sidecars.enter_context(ended_afterwards(Child(command, tmp_path / f"{name}.log")))
+            sidecars.enter_context(killed_on_exit(Child(command, tmp_path / f"{name}.log")))
         wait_until(is_answered, what=lambda: f"web reaches db\n{agent.output()}")
         denial = {"SourceName": "web", "DestinationName": "db", "Action": "deny"}
         intention = agent.http("/v1/connect/intentions", method="POST", body=denial)

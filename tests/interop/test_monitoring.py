@@ -38,13 +38,13 @@ SERIES = {
 """Each series' values in an unhealthy and a healthy datacenter, in promtool's notation."""
 
 
-def series(*, is_ill: bool) -> list[dict[str, str]]:
-    is_leader = [0, 0, 0] if is_ill else [1, 0, 0]
+def series(*, is_unhealthy: bool) -> list[dict[str, str]]:
+    is_leader = [0, 0, 0] if is_unhealthy else [1, 0, 0]
     leaders = {
         f'consul_server_isLeader{{job="svcmesh-dc1",instance="{number}"}}': f"{value}x90"
         for number, value in enumerate(is_leader)
     }
-    others = {name: values[not is_ill] for name, values in SERIES.items()}
+    others = {name: values[not is_unhealthy] for name, values in SERIES.items()}
     return [{"series": name, "values": values} for name, values in (leaders | others).items()]
 
 
@@ -68,8 +68,8 @@ def test_alerts_fire_for_an_unhealthy_cluster_and_not_for_a_healthy_one(tmp_path
         {"series": 'consul_server_isLeader{job="svcmesh-dc1"}', "values": "1x9 stale"},
     ]
     tests = [
-        scenario(series(is_ill=True), names - unwatched),
-        scenario(series(is_ill=False), []),
+        scenario(series(is_unhealthy=True), names - unwatched),
+        scenario(series(is_unhealthy=False), []),
         scenario([], unwatched),
         scenario(all_gone, ["SvcmeshAgentDown", "SvcmeshNoLeader"]),
     ]

@@ -18,8 +18,8 @@ from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
 from tests.interop.browser import Browser, Page
 from tests.interop.processes import (
     Svcmesh,
-    ended_afterwards,
     fetch,
+    killed_on_exit,
     wait_until,
 )
 
@@ -38,12 +38,12 @@ SCREENS = (
 class Cluster:
     """Server n1 and clients n2 and n3, with TTL checks that the tests control."""
 
-    def __init__(self, folder: Path) -> None:
+    def __init__(self, directory: Path) -> None:
         def start(number: int, *flags: str) -> Svcmesh:
             join = ("-ui", "-retry-join", f"{ADDRESS}1", "-retry-interval", "1s")
             program = "tests.interop.patient"
             return Svcmesh(
-                f"n{number}", f"{ADDRESS}{number}", folder, *join, *flags, program=program
+                f"n{number}", f"{ADDRESS}{number}", directory, *join, *flags, program=program
             )
 
         self.n1 = start(1, "-server", "-bootstrap-expect=1")
@@ -69,7 +69,7 @@ class Cluster:
         wait_until(lambda: self.n1.http("/v1/status/leader"), what="n1 leads")
         self.n1.http("/v1/kv/config/color", method="PUT", body={"primary": "blue"})
 
-    def say(self, agent: Svcmesh, status: str, service_id: str, note: str) -> None:
+    def update_check(self, agent: Svcmesh, status: str, service_id: str, note: str) -> None:
         agent.http(f"/v1/agent/check/{status}/service:{service_id}?note={note}", method="PUT")
 
 
@@ -82,7 +82,7 @@ def browser(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Browser]:
 @pytest.fixture(scope="module")
 def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
     cluster = Cluster(tmp_path_factory.mktemp("agents"))
-    with ended_afterwards(*cluster.agents):
+    with killed_on_exit(*cluster.agents):
         cluster.fill()
         yield cluster
 
@@ -92,15 +92,15 @@ def page(browser: Browser, cluster: Cluster) -> Iterator[Page]:
     """Open n1's overview page, and assert afterward that the browser logged no errors."""
     page = browser.open(f"http://{cluster.n1.address}:8500/ui/")
     yield page
-    assert page.complaints == []
+    assert page.errors == []
     page.close()
 
 
 def test_change_appears_without_reload(cluster: Cluster, page: Page) -> None:
     page.wait_for("All is well")
-    cluster.say(cluster.n1, "fail", "pay-1", "no%20database")
+    cluster.update_check(cluster.n1, "fail", "pay-1", "no%20database")
     page.wait_for("pay is down", "pay its only instance is down", "n1 no database")
-    cluster.say(cluster.n1, "pass", "pay-1", "")
+    cluster.update_check(cluster.n1, "pass", "pay-1", "")
     page.wait_for("All is well")
 
 
@@ -120,9 +120,9 @@ def test_interrupted_response_is_retried(cluster: Cluster, page: Page) -> None:
         })()"""
     )
     # The pending blocking query completes, and the next one is interrupted.
-    cluster.say(cluster.n3, "fail", "db-3", "")
+    cluster.update_check(cluster.n3, "fail", "db-3", "")
     page.wait_for("db is down")
-    cluster.say(cluster.n3, "pass", "db-3", "")
+    cluster.update_check(cluster.n3, "pass", "db-3", "")
     page.wait_for("All is well")
     assert "native" in page.run("String(window.fetch)"), "a response was interrupted"
 
@@ -130,7 +130,7 @@ def test_interrupted_response_is_retried(cluster: Cluster, page: Page) -> None:
 def test_one_blocking_query_per_tab_and_none_while_hidden(cluster: Cluster, page: Page) -> None:
     def is_waiting(*expected: str) -> bool:
         page.text()  # Processes pending browser events.
-        return [url.partition("?")[0].partition("/v1/")[2] for url in page.under_way.values()] == [
+        return [url.partition("?")[0].partition("/v1/")[2] for url in page.in_flight.values()] == [
             *expected
         ]
 
@@ -142,14 +142,14 @@ def test_one_blocking_query_per_tab_and_none_while_hidden(cluster: Cluster, page
 
     page.wait_for("All is well")
     wait_until(
-        lambda: is_waiting("agent/overview"), what=lambda: f"one query blocks: {page.under_way}"
+        lambda: is_waiting("agent/overview"), what=lambda: f"one query blocks: {page.in_flight}"
     )
     hide("true")
-    wait_until(lambda: is_waiting(), what=lambda: f"no query blocks: {page.under_way}")
-    cluster.say(cluster.n2, "warn", "mail-2", "slow")
+    wait_until(lambda: is_waiting(), what=lambda: f"no query blocks: {page.in_flight}")
+    cluster.update_check(cluster.n2, "warn", "mail-2", "slow")
     hide("false")
     page.wait_for("mail has a warning")
-    cluster.say(cluster.n2, "pass", "mail-2", "")
+    cluster.update_check(cluster.n2, "pass", "mail-2", "")
 
 
 def test_search_and_navigation_work_with_keyboard_only(page: Page) -> None:
@@ -365,7 +365,7 @@ def test_hostile_names_are_rendered_as_text(cluster: Cluster, page: Page) -> Non
     cluster.n1.register(
         ID="x", Name=HOSTILE, Tags=[HOSTILE], Meta={"a": HOSTILE}, Check=check, Address=HOSTILE
     )
-    cluster.say(cluster.n1, "fail", "x", "%3Cscript%3Ealert(1)%3C/script%3E")
+    cluster.update_check(cluster.n1, "fail", "x", "%3Cscript%3Ealert(1)%3C/script%3E")
     try:
         page.wait_for(f"{HOSTILE} is down", HOSTILE, "<script>alert(1)</script>")
         page.click(HOSTILE)
@@ -401,9 +401,9 @@ def test_a_long_name_fits_a_phone(cluster: Cluster, page: Page) -> None:
 
 def test_five_faults_are_listed_most_severe_first(cluster: Cluster, page: Page) -> None:
     page.wait_for("All is well")
-    cluster.say(cluster.n1, "fail", "pay-1", "no%20database")
-    cluster.say(cluster.n2, "fail", "web-2", "timeout")
-    cluster.say(cluster.n2, "warn", "mail-2", "queue%20is%20long")
+    cluster.update_check(cluster.n1, "fail", "pay-1", "no%20database")
+    cluster.update_check(cluster.n2, "fail", "web-2", "timeout")
+    cluster.update_check(cluster.n2, "warn", "mail-2", "queue%20is%20long")
     maintenance = "/v1/agent/service/maintenance/shop-2?enable=true&reason=new%20disk"
     cluster.n2.http(maintenance, method="PUT")
     cluster.n3.kill()
@@ -450,7 +450,7 @@ def test_every_screen_fits_and_is_accessible(browser: Browser, cluster: Cluster,
     base = f"http://{cluster.n1.address}:8500"
     page = browser.open(f"{base}/ui/")
     assert faults_of(page, base, SCREENS, axe) == {}
-    assert page.complaints == []
+    assert page.errors == []
     page.close()
 
 
@@ -507,7 +507,7 @@ def test_acl_objects_can_be_created_and_token_limits_what_is_visible(
         found: dict[str, str] = agent.http(f"{path}?token={root}", method="PUT", body=body)
         return found
 
-    with ended_afterwards(agent):
+    with killed_on_exit(agent):
         root = ""
         wait_until(lambda: agent.http("/v1/status/leader"), what="n1 leads")
         root = put("/v1/acl/bootstrap")["SecretID"]
@@ -594,7 +594,7 @@ def test_acl_objects_can_be_created_and_token_limits_what_is_visible(
         page.press("Enter")
         wait_until(lambda: page.text(".who") == "Ann", what="the user name is shown")
         assert not any(secret in url for url in page.requests)
-        assert page.complaints == []
+        assert page.errors == []
         page.close()
 
 
@@ -614,5 +614,5 @@ def test_ui_reports_server_outage_and_keeps_working(browser: Browser, cluster: C
     page.wait_for("The store", "sessions", "n1 does not answer")
     page.click("Services")
     page.wait_for("Sort by", "shop")
-    assert page.complaints == []
+    assert page.errors == []
     page.close()

@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.interop.processes import PATIENCE_S, Svcmesh, ended_afterwards, running
+from tests.interop.processes import PATIENCE_S, Svcmesh, killed_on_exit, running
 
 pytestmark = pytest.mark.interop
 
@@ -40,7 +40,7 @@ def test_address_in_use_is_reported_in_one_line(
     first = Svcmesh("n1", "127.0.25.2", tmp_path)
     with running(first):
         second = Svcmesh("n2", "127.0.25.2", tmp_path, *flags)
-        with ended_afterwards(second):
+        with killed_on_exit(second):
             assert second.process.wait(timeout=PATIENCE_S) == 1
             last = second.output().splitlines()[-1]
             assert last.startswith("==> Error starting agent: ")
@@ -51,7 +51,7 @@ def test_address_in_use_is_reported_in_one_line(
 
 def test_failed_join_exits_with_the_reason(tmp_path: Path) -> None:
     agent = Svcmesh("n1", "127.0.26.2", tmp_path, "-join", "127.0.26.77")
-    with ended_afterwards(agent):
+    with killed_on_exit(agent):
         assert agent.process.wait(timeout=PATIENCE_S) == 1
         assert "joining failed: 127.0.26.77: " in agent.output()
 

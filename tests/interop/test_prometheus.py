@@ -15,13 +15,13 @@ from typing import Any
 
 import pytest
 
-from tests.interop.following import MANY, Instance, follow
+from tests.interop.following import MANY, Instance, assert_tracks_instances
 from tests.interop.manual import snippets
 from tests.interop.processes import (
     Child,
     Svcmesh,
-    ended_afterwards,
     fetch,
+    killed_on_exit,
     require_program,
     running,
 )
@@ -102,7 +102,7 @@ def test_targets_are_discovered_through_the_http_api(
     agent: Svcmesh, target: int, tmp_path: Path
 ) -> None:
     running = prometheus(BY_API, tmp_path)
-    with ended_afterwards(running):
+    with killed_on_exit(running):
         follow_targets(agent, running, target)
 
 
@@ -119,14 +119,16 @@ def test_targets_are_discovered_through_dns(agent: Svcmesh, target: int, tmp_pat
     )  # fmt: skip
     text = BY_DNS.replace("port: 9100", f"port: {target}, refresh_interval: 1s")
     running = prometheus(text, tmp_path, *in_own_mounts)
-    with ended_afterwards(running):
+    with killed_on_exit(running):
         follow_targets(agent, running, target)
 
 
 def follow_targets(agent: Svcmesh, running: Child, port: int) -> None:
     instances = [Instance(f"127.0.44.{10 + number}", port, number) for number in range(MANY)]
     numbers = {f"{one.address}:{port}": one.answer for one in instances}
-    follow(agent, instances, lambda _: {numbers.get(one, -1) for one in up()}, running.output)
+    assert_tracks_instances(
+        agent, instances, lambda _: {numbers.get(one, -1) for one in up()}, running.output
+    )
 
 
 def test_api_responses_contain_the_fields_that_prometheus_reads(

@@ -10,7 +10,7 @@ import pytest
 from tests.interop.processes import (
     PATIENCE_S,
     Svcmesh,
-    ended_afterwards,
+    killed_on_exit,
     require_program,
     running,
     wait_until,
@@ -41,7 +41,7 @@ def test_queries_and_external_nodes_survive_killing_all_agents(
         return server, client
 
     agents = start()
-    with ended_afterwards(*agents):
+    with killed_on_exit(*agents):
         server, client = agents
         for agent in agents:
             agent.wait_until_up()
@@ -60,7 +60,7 @@ def test_queries_and_external_nodes_survive_killing_all_agents(
         for agent in agents:
             agent.kill()
     agents = start()
-    with ended_afterwards(*agents):
+    with killed_on_exit(*agents):
         server, client = agents
         for agent in agents:
             agent.wait_until_up()

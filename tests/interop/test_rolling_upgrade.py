@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.interop.processes import Svcmesh, ended_afterwards, fetch, wait_until
+from tests.interop.processes import Svcmesh, fetch, killed_on_exit, wait_until
 from tests.interop.releases import RELEASE_0_1_0, earlier_release
 from tests.interop.writers import Writers
 
@@ -23,9 +23,9 @@ def server(name: str, folder: Path, tree: Path | None) -> Svcmesh:
     return Svcmesh(name, ADDRESSES[name], folder, *flags, tree=tree)
 
 
-def leader_of(asked: Svcmesh) -> str:
+def leader_of(agent: Svcmesh) -> str:
     """Return the leader's name, or an empty string if there is no leader."""
-    address = str(asked.http("/v1/status/leader")).partition(":")[0]
+    address = str(agent.http("/v1/status/leader")).partition(":")[0]
     return next((name for name, known in ADDRESSES.items() if known == address), "")
 
 
@@ -40,7 +40,7 @@ def test_rolling_server_upgrade_preserves_writes_and_locks(
     tree = earlier_release(RELEASE_0_1_0, tmp_path)
     servers = {name: server(name, tmp_path, tree) for name in ADDRESSES}
     client = Svcmesh("c1", "127.0.7.9", tmp_path, *JOIN, "-retry-interval", "2s")
-    with ended_afterwards(client), current_agents_killed_on_exit(servers):
+    with killed_on_exit(client), current_agents_killed_on_exit(servers):
         for agent in (*servers.values(), client):
             agent.wait_until_up()
 
@@ -89,7 +89,7 @@ def current_agents_killed_on_exit(servers: dict[str, Svcmesh]) -> Iterator[None]
     try:
         yield
     finally:
-        with ended_afterwards(*servers.values()):
+        with killed_on_exit(*servers.values()):
             pass
 
 
@@ -103,9 +103,9 @@ def is_led_without(name: str, client: Svcmesh, servers: dict[str, Svcmesh]) -> b
     return leads not in ("", name)
 
 
-def cluster_id_of(asked: Svcmesh, name: str) -> str:
+def cluster_id_of(agent: Svcmesh, name: str) -> str:
     """Return the cluster ID that the server `name` advertises in its gossip tags."""
-    members = asked.http("/v1/agent/members")
+    members = agent.http("/v1/agent/members")
     tags = next(one["Tags"] for one in members if one["Name"] == name)
     return str(tags.get("store", "").partition(":")[2])
 

@@ -31,7 +31,7 @@ class PoolResult:
     not_alive: list[str] = field(default_factory=list)
     """Member lists from the observation period in which not every member was alive."""
     rounds: int = 0
-    was_told: bool = False
+    learned_by_gossip: bool = False
     """True if s1 learned of the failure by gossip, before its own suspicion timer expired."""
     statuses: dict[str, dict[str, str]] = field(default_factory=dict)
     """The final status of each member, as seen by each surviving agent."""
@@ -80,7 +80,7 @@ def watch_pool(number: int, kind: str, joiner: str, folder: Path) -> PoolResult:
             what=lambda: f"{kind}: {killed.name} failed: {[agent.statuses() for agent in rest]}",
             every_s=0.2,
         )
-        result.was_told = f"Marking {killed.name} as failed" not in serfs[0].output()
+        result.learned_by_gossip = f"Marking {killed.name} as failed" not in serfs[0].output()
         leaving.interrupt()
         rest.remove(leaving)
         wait_until(
@@ -131,4 +131,4 @@ def test_serf_learns_of_a_failure_that_svcmesh_detects_first(
     # Two svcmesh agents and one Serf agent remain. Serf forwards suspicions without svcmesh's crash
     # evidence, but accepts its dead message. Alone, Serf would wait four seconds after its own
     # first suspicion. On a busy machine that timer can win in some pools, so one is enough.
-    assert any(stories[kind, "serf-joins-us"].was_told for kind in KEYS)
+    assert any(stories[kind, "serf-joins-us"].learned_by_gossip for kind in KEYS)

@@ -23,7 +23,7 @@ from gossip import (
     QueryReceived,
     UserEventReceived,
 )
-from tests.interop.processes import PATIENCE_S, Serf, ended_afterwards, require_program
+from tests.interop.processes import PATIENCE_S, Serf, killed_on_exit, require_program
 
 pytestmark = pytest.mark.interop
 
@@ -44,7 +44,7 @@ class Pool:
         self.events: list[Event] = []
         self.answer: bytes | None = None
 
-    def take(self, event: Event) -> None:
+    def handle_event(self, event: Event) -> None:
         self.events.append(event)
         if isinstance(event, QueryReceived) and self.answer is not None:
             self.gossip.respond(event.query, self.answer)
@@ -90,7 +90,7 @@ async def pool(
     if key is not None:
         flags.append(f"-encrypt={key_text(key)}")
     serf = Serf("them", serf_host, folder, *flags)
-    with ended_afterwards(serf):
+    with killed_on_exit(serf):
         await asyncio.to_thread(serf.wait_until_up)
         both = Pool(serf)
         both.gossip = await Gossip.create(
@@ -100,7 +100,7 @@ async def pool(
             tags={"role": "ours"},
             incarnation=Incarnation(1),
             keyring=None if key is None else Keyring([key]),
-            on_event=both.take,
+            on_event=both.handle_event,
         )
         try:
             result = await both.gossip.join([f"{serf_host}:8301"])
@@ -256,7 +256,7 @@ def test_force_leave_removes_a_killed_serf_agent(tmp_path: Path) -> None:
     async def scenario() -> None:
         async with pool(7, tmp_path) as both:
             other = Serf("third", "127.0.67.3", tmp_path)
-            with ended_afterwards(other):
+            with killed_on_exit(other):
                 await asyncio.to_thread(other.wait_until_up)
                 await both.command("join", "127.0.67.3:8301")
                 await until(lambda: len(both.gossip.members()) == 3, "three members")

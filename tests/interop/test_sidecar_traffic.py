@@ -22,8 +22,8 @@ import pytest
 from tests.interop.processes import (
     Child,
     Svcmesh,
-    ended_afterwards,
     fetch,
+    killed_on_exit,
     require_program,
     running,
     wait_until,
@@ -183,7 +183,7 @@ def agent(
                 config = bootstrap.replace('"GRPC"', f'"{api_type}"')
                 envoy = [program, "--config-yaml", config, "--disable-hot-restart"]
                 envoy += ["--drain-time-s", "2", "--drain-strategy", "immediate"]
-            stack.enter_context(ended_afterwards(Child(envoy, folder / f"{name}.log")))
+            stack.enter_context(killed_on_exit(Child(envoy, folder / f"{name}.log")))
         yield subject
 
 
@@ -323,7 +323,7 @@ def test_proxyless_grpc_server_applies_changed_intentions(
     mesh: Mesh, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     writer = Child(command("cert", "-service=api", f"-dir={tmp_path}"), tmp_path / "cert.log")
-    mesh.stack.enter_context(ended_afterwards(writer))
+    mesh.stack.enter_context(killed_on_exit(writer))
     mesh.wait((tmp_path / "grpc.json").exists)
     monkeypatch.setenv("GRPC_XDS_BOOTSTRAP", str(tmp_path / "grpc.json"))
     methods = {"Echo": grpc.unary_unary_rpc_method_handler(lambda request, _: request)}

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.interop.processes import Child, Svcmesh, ended_afterwards, fetch, running, wait_until
+from tests.interop.processes import Child, Svcmesh, fetch, killed_on_exit, running, wait_until
 
 pytestmark = pytest.mark.interop
 
@@ -33,7 +33,7 @@ def test_only_one_snapshot_agent_saves_and_its_snapshots_restore(tmp_path: Path)
             )
             for number in range(2)
         ]
-        with ended_afterwards(*savers):
+        with killed_on_exit(*savers):
             wait_until(lambda: len(list(elsewhere.iterdir())) >= 3, what="three snapshots")
             saving = ["Saved " in one.output() for one in savers]
             assert sorted(saving) == [False, True], "one at a time"
@@ -54,7 +54,7 @@ def test_doctor_reports_a_snapshot_agent_without_a_token(tmp_path: Path) -> None
         report = subprocess.run(doctor, capture_output=True, text=True, check=False).stdout
         return "ACLs deny the requests of the snapshot agent on n1" in " ".join(report.split())
 
-    with ended_afterwards(server):
+    with killed_on_exit(server):
         saver = Child([*COMMAND, "agent", WHERE, f"-local-path={tmp_path}"], tmp_path / "saver.log")
-        with ended_afterwards(saver):
+        with killed_on_exit(saver):
             wait_until(is_reported, what="doctor's report")

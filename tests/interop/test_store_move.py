@@ -11,7 +11,7 @@ from random import Random
 
 import pytest
 
-from tests.interop.processes import Child, Svcmesh, ended_afterwards, wait_until
+from tests.interop.processes import Child, Svcmesh, killed_on_exit, wait_until
 from tests.interop.test_consul_pool import CONSUL
 from tests.interop.writers import Writers
 
@@ -33,9 +33,9 @@ def agent(name: str, address: str, folder: Path, **settings: object) -> Svcmesh:
     return Svcmesh(name, address, folder, "-config-file", str(file))
 
 
-def move(asked: Svcmesh) -> subprocess.CompletedProcess[str]:
+def move(target: Svcmesh) -> subprocess.CompletedProcess[str]:
     command = [sys.executable, "-m", "cli", "migrate", "store", "-yes"]
-    address = f"-http-addr={asked.address}:8500"
+    address = f"-http-addr={target.address}:8500"
     return subprocess.run([*command, address], capture_output=True, text=True)
 
 
@@ -57,7 +57,7 @@ def test_no_write_is_lost_when_servers_are_killed_during_the_cutover(tmp_path: P
         for name, address in SERVERS.items()
     ]
     client = agent("guest", CLIENT_ADDRESS, tmp_path)
-    with ended_afterwards(consul, client, *servers):
+    with killed_on_exit(consul, client, *servers):
         wait_until(
             lambda: (
                 len(client.statuses()) == 5 and client.http("/v1/kv/first", method="PUT", body=1)
@@ -118,7 +118,7 @@ def test_dry_run_reports_missing_verify_incoming_and_an_unwritable_disk(
         done = subprocess.run([*cli, *words], capture_output=True, text=True)
         return done.stdout + done.stderr
 
-    with ended_afterwards(consul, server, client):
+    with killed_on_exit(consul, server, client):
         wait_until(lambda: len(server.statuses()) == 3, what=server.output)
         address = f"-http-addr={server.address}:8500"
         dry_run = "migrate", "store", "-dry-run", address

@@ -78,7 +78,7 @@ class Trio:
         )
         return done.stdout.splitlines() if done.returncode == 0 else []
 
-    def do(self, *arguments: str) -> list[str]:
+    def run_with_retry(self, *arguments: str) -> list[str]:
         """Repeat an idempotent command until it succeeds, and return its output lines."""
         lines: list[str] = []
 
@@ -90,7 +90,10 @@ class Trio:
         return lines
 
     def is_healthy(self) -> bool:
-        return self.do("operator", "autopilot", "state")[0].split() == ["Healthy:", "true"]
+        return self.run_with_retry("operator", "autopilot", "state")[0].split() == [
+            "Healthy:",
+            "true",
+        ]
 
     def keys(self, server: Svcmesh) -> Any:
         return server.http("/v1/kv/?recurse&stale")
@@ -109,15 +112,17 @@ def trio(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Trio]:
 
 def test_snapshot_restore_resets_every_server_to_the_saved_state(trio: Trio) -> None:
     file = str(trio.folder / "s.snap")
-    trio.do("kv", "delete", "-recurse", "/")
+    trio.run_with_retry("kv", "delete", "-recurse", "/")
     for number in range(20):
-        trio.do("kv", "put", f"a/{number}", f"v{number}")
+        trio.run_with_retry("kv", "put", f"a/{number}", f"v{number}")
     before = trio.client.http("/v1/kv/?recurse")
-    assert trio.do("snapshot", "save", file)[0].startswith("Saved and verified snapshot to index")
+    assert trio.run_with_retry("snapshot", "save", file)[0].startswith(
+        "Saved and verified snapshot to index"
+    )
     assert any(line.split()[:2] == ["Keys", "20"] for line in trio.run("snapshot", "inspect", file))
-    trio.do("kv", "delete", "-recurse", "a/")
-    trio.do("kv", "put", "b", "new")
-    assert trio.do("snapshot", "restore", file) == ["Restored snapshot"]
+    trio.run_with_retry("kv", "delete", "-recurse", "a/")
+    trio.run_with_retry("kv", "put", "b", "new")
+    assert trio.run_with_retry("snapshot", "restore", file) == ["Restored snapshot"]
     wait_until(
         lambda: all(trio.keys(server) == before for server in trio.servers),
         what="every server has what was saved",
@@ -145,7 +150,8 @@ def test_no_write_fails_during_a_rolling_restart(trio: Trio) -> None:
             trio.restart(leader)
             wait_until(
                 lambda: (
-                    trio.do("operator", "autopilot", "state")[0].split() == ["Healthy:", "true"]
+                    trio.run_with_retry("operator", "autopilot", "state")[0].split()
+                    == ["Healthy:", "true"]
                 ),
                 what="a healthy cluster",
             )
@@ -154,7 +160,7 @@ def test_no_write_fails_during_a_rolling_restart(trio: Trio) -> None:
 
 
 def test_blocking_query_survives_a_leader_failure(trio: Trio) -> None:
-    trio.do("kv", "put", "waited", "one")
+    trio.run_with_retry("kv", "put", "waited", "one")
     url = f"http://{trio.client.address}:8500/v1/kv/waited"
     with urllib.request.urlopen(url, timeout=PATIENCE_S) as answer:
         index = answer.headers["X-Consul-Index"]

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.interop.processes import Svcmesh, ended_afterwards, running, wait_until
+from tests.interop.processes import Svcmesh, killed_on_exit, running, wait_until
 
 pytestmark = pytest.mark.interop
 
@@ -19,8 +19,8 @@ def server(number: int, folder: Path) -> Svcmesh:
     return Svcmesh(f"s{number}", f"{NET}.{number}", folder, *flags)
 
 
-def voters(asked: Svcmesh) -> int:
-    found = asked.http("/v1/operator/raft/configuration")["Servers"]
+def voters(agent: Svcmesh) -> int:
+    found = agent.http("/v1/operator/raft/configuration")["Servers"]
     return sum(one["Voter"] for one in found)
 
 
@@ -47,13 +47,13 @@ def test_client_agents_use_the_recovered_server(tmp_path: Path, way: str) -> Non
             node_id = (tmp_path / "s1" / "node-id").read_text().strip()
             (tmp_path / "s1" / "raft" / "peers.json").write_text(json.dumps([{"id": node_id}]))
             started.append(server(1, tmp_path))
-        with ended_afterwards(*started[4:]):
+        with killed_on_exit(*started[4:]):
             wait_until(
                 lambda: client.http("/v1/kv/after", method="PUT", body=2), what="a write succeeds"
             )
             assert len(client.http("/v1/kv/?keys")) == 2
             new = [server(number, tmp_path) for number in (2, 3)]
-            with ended_afterwards(*new):
+            with killed_on_exit(*new):
                 wait_until(lambda: voters(client) == 3, what="three voters again")
                 wait_until(
                     lambda: all(len(one.http("/v1/kv/?keys&stale")) == 2 for one in new),

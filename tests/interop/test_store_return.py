@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.interop.processes import Child, Svcmesh, ended_afterwards, wait_until
+from tests.interop.processes import Child, Svcmesh, killed_on_exit, wait_until
 from tests.interop.test_from_consul import CONSUL, Host, http
 from tests.interop.writers import Writers
 
@@ -52,7 +52,7 @@ def test_rollback_preserves_writes_made_after_the_cutover(tmp_path: Path) -> Non
     )
     subprocess.run(["/bin/sh", "-c", host.start], check=True)
     # The host that is rolled back holds one of the two svcmesh votes.
-    host.ours.write_text(json.dumps(json.loads(host.ours.read_text()) | {"server": True}))
+    host.svcmesh.write_text(json.dumps(json.loads(host.svcmesh.read_text()) | {"server": True}))
     at_once = 'autopilot { server_stabilization_time = "0s" }'
     flags = f'-hcl=consul {{ servers = ["{CONSUL_ADDRESS}:8500"] }} {at_once}'
     agent = Svcmesh(
@@ -64,9 +64,9 @@ def test_rollback_preserves_writes_made_after_the_cutover(tmp_path: Path) -> Non
         "-bootstrap-expect=1",
         flags,
     )
-    command = [sys.executable, "-m", "cli", "agent", "-config-file", str(host.ours)]
+    command = [sys.executable, "-m", "cli", "agent", "-config-file", str(host.svcmesh)]
     successor = Child(command, tmp_path / "successor.log")
-    with ended_afterwards(agent, successor), ThreadPoolExecutor() as others:
+    with killed_on_exit(agent, successor), ThreadPoolExecutor() as others:
         wait_until(
             lambda: agent.http("/v1/kv/first", method="PUT", body=1) is True,
             what=lambda: f"a write in coexistence mode\n{agent.output()}",

@@ -125,9 +125,9 @@ def write_files(folder: Path) -> None:
 class Machine:
     """A container that runs systemd."""
 
-    def __init__(self, first: int) -> None:
+    def __init__(self, init_pid: int) -> None:
         """Attach to the container whose systemd has the host PID `init_pid`."""
-        self._inside = ["nsenter", f"--target={first}", "--all", "--wd=/"]
+        self._inside = ["nsenter", f"--target={init_pid}", "--all", "--wd=/"]
 
     def run(self, *command: str) -> subprocess.CompletedProcess[str]:
         """Run a command in the container as root."""

@@ -7,12 +7,12 @@ from pathlib import Path
 
 import pytest
 
-from tests.interop.following import call_web, follow, web_servers
+from tests.interop.following import assert_tracks_instances, call_web, web_servers
 from tests.interop.processes import (
     Child,
     Svcmesh,
-    ended_afterwards,
     fetch,
+    killed_on_exit,
     require_program,
     running,
     wait_until,
@@ -76,7 +76,7 @@ def test_haproxy_tracks_instances_without_a_reload(
             what=lambda: f"{wanted} answer\n{renderer.output()}\n{haproxy.output()}",
         )
 
-    with ended_afterwards(haproxy, renderer):
+    with killed_on_exit(haproxy, renderer):
         # Without the admin socket, a change would trigger a reload.
         wait_until(socket.exists, what=lambda: f"HAProxy has started\n{haproxy.output()}")
         agent.register(Name="web", ID="web-0", Address=ADDRESS, Port=ports[0])
@@ -106,9 +106,11 @@ def test_haproxy_tracks_many_instances_without_a_reload(agent: Svcmesh, tmp_path
     def call(count: int) -> set[int]:
         return call_web(ADDRESS, count)
 
-    with ended_afterwards(haproxy, renderer), web_servers(ADDRESS) as instances:
+    with killed_on_exit(haproxy, renderer), web_servers(ADDRESS) as instances:
         wait_until(socket.exists, what=haproxy.output)
-        follow(agent, instances, call, lambda: haproxy.output() + renderer.output())
+        assert_tracks_instances(
+            agent, instances, call, lambda: haproxy.output() + renderer.output()
+        )
     assert (tmp_path / "reloads").read_text() == "\n"
 
 
@@ -124,7 +126,7 @@ def test_nginx_is_reloaded_with_the_validated_configuration(
         template(f"-template={source}:{file}:{reload}", f"-check={program} -t -q -c %s"),
         tmp_path / "template.log",
     )
-    with ended_afterwards(renderer, nginx):
+    with killed_on_exit(renderer, nginx):
         # nginx cannot be reloaded until it has written its PID file.
         wait_until(
             (tmp_path / "nginx.pid").exists, what=lambda: f"nginx has started\n{nginx.output()}"

@@ -20,7 +20,7 @@ SERVERS = ("127.0.70.2", "127.0.70.3", "127.0.70.4")
 CLIENT = "127.0.70.5"
 UNTRUSTED = "127.0.70.6"
 CONSUL = os.environ.get("CONSUL_BINARY") or shutil.which("consul")
-OURS = [sys.executable, "-m", "cli"]
+SVCMESH = [sys.executable, "-m", "cli"]
 
 CERTIFICATES = """
 ca_file = "{folder}/consul-agent-ca.pem"
@@ -29,7 +29,7 @@ key_file = "{folder}/dc1-{kind}-consul-0-key.pem"
 """
 
 
-def make(program: list[str], folder: Path, *arguments: str) -> None:
+def run_tls(program: list[str], folder: Path, *arguments: str) -> None:
     folder.mkdir(exist_ok=True)
     environment = {**os.environ, "PYTHONPATH": str(Path(__file__).parents[2])}
     subprocess.run(
@@ -43,9 +43,9 @@ def make(program: list[str], folder: Path, *arguments: str) -> None:
 
 
 def create_certificates(program: list[str], folder: Path) -> None:
-    make(program, folder, "ca", "create")
+    run_tls(program, folder, "ca", "create")
     for kind in ("-server", "-client", "-cli"):
-        make(program, folder, "cert", "create", kind)
+        run_tls(program, folder, "cert", "create", kind)
 
 
 @pytest.mark.parametrize("authority", ["consul", "svcmesh"])
@@ -53,11 +53,11 @@ def test_consul_and_svcmesh_can_sign_with_each_others_ca(tmp_path: Path, authori
     openssl = require_program("openssl")
     if CONSUL is None:
         pytest.skip("consul is not installed")
-    programs = {"consul": [CONSUL], "svcmesh": OURS}
-    make(programs[authority], tmp_path, "ca", "create")
+    programs = {"consul": [CONSUL], "svcmesh": SVCMESH}
+    run_tls(programs[authority], tmp_path, "ca", "create")
     for program in programs.values():
         for kind in ("-server", "-client", "-cli"):
-            make(program, tmp_path, "cert", "create", kind)
+            run_tls(program, tmp_path, "cert", "create", kind)
     certificates = sorted(tmp_path.glob("dc1-*[0-9].pem"))
     assert len(certificates) == 6
     ca = str(tmp_path / "consul-agent-ca.pem")
@@ -109,7 +109,7 @@ class Agents:
 
 @pytest.fixture
 def agents(tmp_path: Path) -> Iterator[Agents]:
-    create_certificates(OURS, tmp_path)
+    create_certificates(SVCMESH, tmp_path)
     started = Agents(tmp_path)
     with running(*started.all):
         started.wait_until_store_works()
@@ -176,7 +176,7 @@ def test_cluster_enables_mutual_tls_without_losing_a_write(agents: Agents) -> No
 
     # An agent without a certificate from the cluster's CA cannot read keys, and logs say why.
     others = agents.folder / "others"
-    create_certificates(OURS, others)
+    create_certificates(SVCMESH, others)
     for number, (text, reason) in enumerate(
         (
             ("", "not-encrypted"),
@@ -232,7 +232,7 @@ def test_the_command_line_reaches_https_with_a_certificate(agents: Agents) -> No
 
     def members(*flags: str, **environment: str) -> subprocess.CompletedProcess[str]:
         return subprocess.run(
-            [*OURS, "members", f"-http-addr=https://{server.address}:8501", *flags],
+            [*SVCMESH, "members", f"-http-addr=https://{server.address}:8501", *flags],
             env={**os.environ, **environment},
             capture_output=True,
             text=True,
@@ -257,10 +257,10 @@ def test_the_command_line_reaches_https_with_a_certificate(agents: Agents) -> No
 
 
 def test_cross_datacenter_rpc_verifies_the_server_name(tmp_path: Path) -> None:
-    make(OURS, tmp_path, "ca", "create")
+    run_tls(SVCMESH, tmp_path, "ca", "create")
     for dc in ("dc1", "dc2"):
         for kind in ("-server", "-client"):
-            make(OURS, tmp_path, "cert", "create", kind, "-dc", dc)
+            run_tls(SVCMESH, tmp_path, "cert", "create", kind, "-dc", dc)
 
     def agent(name: str, address: str, dc: str, *flags: str, certificate: str = "") -> Svcmesh:
         kind = "server" if "-server" in flags else "client"
@@ -282,12 +282,12 @@ def test_cross_datacenter_rpc_verifies_the_server_name(tmp_path: Path) -> None:
     with running(s1, c1, s2, c2, s3):
         c2.register(Name="web", Port=80)
 
-        def until_answered(asked: Svcmesh, path: str, *, is_write: bool = False) -> Any:  # JSON
+        def until_answered(target: Svcmesh, path: str, *, is_write: bool = False) -> Any:  # JSON
             answers: list[object] = []
 
             def is_answered() -> bool:
                 method, body = ("PUT", "v") if is_write else ("GET", None)
-                answers[:] = [asked.http(path, method=method, body=body)]
+                answers[:] = [target.http(path, method=method, body=body)]
                 return bool(answers[0])
 
             wait_until(is_answered, what=path)

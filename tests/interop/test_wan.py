@@ -17,8 +17,8 @@ from tests.interop.processes import (
     SERF_STATUS,
     Child,
     Svcmesh,
-    ended_afterwards,
     fetch,
+    killed_on_exit,
     running,
     wait_until,
 )
@@ -235,10 +235,10 @@ def test_renamed_datacenter_propagates_without_restarting_other_servers(
             lambda: first.http("/v1/catalog/datacenters") == ["dc1", "old"],
             what="they are joined",
         )
-        second.wait_until_kept("n1.dc1", pool="wan-peers")
+        second.wait_until_persisted("n1.dc1", pool="wan-peers")
         second.kill()
         again = server("n2", "127.0.65.2", tmp_path, "new", *flags)
-        with ended_afterwards(again):
+        with killed_on_exit(again):
             wait_until(
                 lambda: first.http("/v1/catalog/datacenters") == ["dc1", "new"],
                 what=lambda: f"the new name\n{again.output()}",
@@ -295,7 +295,7 @@ def test_consul_and_svcmesh_servers_share_a_wan_pool(tmp_path: Path) -> None:
         *("-retry-join-wan=127.0.64.1", "-retry-interval-wan=1s"),
     )
     expected = {"theirs.dc1": "alive", "ours.dc2": "alive"}
-    with ended_afterwards(consul, svcmesh):
+    with killed_on_exit(consul, svcmesh):
         svcmesh.wait_until_up()
         wait_until(
             lambda: consul.wan_statuses() == expected == wan_statuses(svcmesh),

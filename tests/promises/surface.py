@@ -110,7 +110,7 @@ def breaking_parameter_changes(where: str, old: list, new: list | None) -> Itera
         yield f"{where}: new parameter {name} is required"
 
 
-def lacking(old: dict[str, Any], new: dict[str, Any]) -> Iterator[str]:
+def breaking_changes(old: dict[str, Any], new: dict[str, Any]) -> Iterator[str]:
     """Yield a message for each backward-incompatible change from `old` to `new`."""
     for package, names in old["python"].items():
         for name, was in names.items():

@@ -14,7 +14,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.interop.processes import Svcmesh, ended_afterwards, fetch, wait_until
+from tests.interop.processes import Svcmesh, fetch, killed_on_exit, wait_until
 
 pytestmark = pytest.mark.interop
 
@@ -63,7 +63,7 @@ def test_data_directories_of_earlier_release_load_completely(stored: Path) -> No
         for name, address in SERVERS.items()
     ]
     client = Svcmesh("c1", "127.0.0.5", stored, *JOINING)
-    with ended_afterwards(*servers, client):
+    with killed_on_exit(*servers, client):
         wait_until(lambda: all(has_leader(each) for each in servers), what="a leader")
         for part, ask in ANSWERS.items():
             wait_until(
@@ -76,7 +76,7 @@ def test_snapshot_of_earlier_release_restores_and_its_routes_exist(stored: Path)
     promised = json.loads((stored / "answers.json").read_text())["kv"]
     (stored / "new").mkdir()
     server = Svcmesh("s9", "127.0.0.2", stored / "new", "-server", "-bootstrap-expect", "1")
-    with ended_afterwards(server):
+    with killed_on_exit(server):
         wait_until(lambda: has_leader(server), what="a leader")
         fetch(
             urllib.request.Request(

@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.promises.surface import lacking, surface
+from tests.promises.surface import breaking_changes, surface
 
 RELEASES = sorted(path.parent.name for path in Path(__file__).parent.glob("*/surface.json"))
 
@@ -19,7 +19,7 @@ def promised(release: str) -> dict[str, dict]:
 
 @pytest.mark.parametrize("release", RELEASES)
 def test_no_public_name_command_flag_or_setting_was_removed(release: str) -> None:
-    assert list(lacking(promised(release), surface())) == []
+    assert list(breaking_changes(promised(release), surface())) == []
 
 
 def test_submodules_are_available_as_package_attributes() -> None:
@@ -36,7 +36,7 @@ def test_removals_and_signature_changes_are_reported() -> None:
     client = new["python"]["svcmesh.client"]["AsyncClient"]
     del client["members"]["lock"]
     client["new"].append(["owner", "KEYWORD_ONLY", False])
-    assert set(lacking(old, new)) == {
+    assert set(breaking_changes(old, new)) == {
         "svcmesh kv put: the command was removed",
         "svcmesh members -wan was removed",
         "setting datacenter was removed",

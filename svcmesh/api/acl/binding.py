@@ -64,12 +64,12 @@ class Bindings(Struct, frozen=True):
     nodes: tuple[NodeIdentity, ...]
 
 
-def bound(
-    part: AclComponent, method: AuthMethod, identity: LoginIdentity, *, datacenter: str
+def evaluate_rules(
+    acls: AclComponent, method: AuthMethod, identity: LoginIdentity, *, datacenter: str
 ) -> Bindings:
     """Apply the auth method's binding rules to a login. Node identities get `datacenter`."""
     names: dict[str, dict[str, None]] = {SERVICE: {}, NODE: {}, ROLE: {}}
-    for rule in part.all(BindingRule):
+    for rule in acls.all(BindingRule):
         if rule.auth_method != method.name:
             continue
         if rule.selector and not compile_filter(rule.selector, _SELECTS)(identity):
@@ -77,7 +77,7 @@ def bound(
         # Skip the rule if the claims interpolate to an invalid name.
         with suppress(BindingError):
             names[rule.bind_type][_bound_name(rule, identity.values)] = None
-    roles = (role.id for name in names[ROLE] if (role := part.named(Role, name)) is not None)
+    roles = (role.id for name in names[ROLE] if (role := acls.named(Role, name)) is not None)
     return Bindings(
         tuple(dict.fromkeys(roles)),
         tuple(ServiceIdentity(name) for name in sorted(names[SERVICE])),

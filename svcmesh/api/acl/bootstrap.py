@@ -8,12 +8,12 @@ from typing import Final
 from uuid import uuid4
 
 from svcmesh.acl.records import GLOBAL_MANAGEMENT, Token, encode_record
-from svcmesh.api.acl.tokens import made
+from svcmesh.api.acl.tokens import token_response
 from svcmesh.api.common.parameters import check_datacenter
 from svcmesh.api.components import Call
 from svcmesh.lib.files import STATE_FILE, read_limited
 from svcmesh.lib.loop.threads import in_thread
-from svcmesh.lib.text_decoding import decoded
+from svcmesh.lib.text_decoding import decode_text
 from svcmesh.net.http.messages import ApiError, Response
 from svcmesh.store.state import CommandKind
 
@@ -26,7 +26,7 @@ RESET_FILE: Final = "acl-bootstrap-reset"
 async def bootstrap(call: Call) -> Response:
     """Create the initial management token. A repeat requires the index in the reset file."""
     check_datacenter(call)
-    store, data_dir = call.parts.store, call.parts.config.data_dir
+    store, data_dir = call.components.store, call.components.config.data_dir
     acls = await store.access.read()
     reset_index = acls.bootstrap_index
     reset_file = None if data_dir is None else data_dir / RESET_FILE
@@ -58,13 +58,15 @@ async def bootstrap(call: Call) -> Response:
         await in_thread(partial(reset_file.unlink, missing_ok=True))
     logger.info("created the ACL bootstrap token: accessor=%s", token.id)
     # Older clients read the secret ID from the `ID` field.
-    return await made(call, acls, acls.get(Token, token.id) or token, {"ID": token.secret})
+    return await token_response(
+        call, acls, acls.get(Token, token.id) or token, {"ID": token.secret}
+    )
 
 
 def _reset_index(path: Path) -> int:
     """Return the index in the bootstrap reset file, or 0 if it is missing or invalid."""
     try:
-        return int(decoded(read_limited(path, STATE_FILE)))
+        return int(decode_text(read_limited(path, STATE_FILE)))
     except FileNotFoundError:
         return 0
     except (OSError, ValueError) as error:

@@ -11,8 +11,8 @@ from svcmesh.acl.records import Token
 from svcmesh.acl.resolver import UNKNOWN
 from svcmesh.api.common.parameters import check_datacenter
 from svcmesh.api.components import Call
-from svcmesh.lib.golang.formats import instant_string
-from svcmesh.lib.loop.time_slicing import in_turns
+from svcmesh.lib.golang.formats import format_rfc3339
+from svcmesh.lib.loop.time_slicing import run_sliced
 from svcmesh.net.http.messages import ApiError, Response
 from svcmesh.net.http.responses import json_response
 from svcmesh.store.state import AclComponent
@@ -26,19 +26,19 @@ ROWS_PER_STEP: Final = 20
 async def denied(call: Call) -> Response:
     """List each token's missing permissions, and the agents that enforce or have not reported."""
     check_datacenter(call)
-    parts = call.parts
-    if parts.denied is None:
+    components = call.components
+    if components.denied is None:
         raise ApiError(500, "This agent does not collect ACL denial reports")
-    reports = parts.denied.reports()
-    merged, nodes = await in_turns(_merge(reports))
+    reports = components.denied.reports()
+    merged, nodes = await run_sliced(_merge(reports))
     names = sorted(
-        member.name for member in parts.lan.members() if member.status is MemberStatus.ALIVE
+        member.name for member in components.lan.members() if member.status is MemberStatus.ALIVE
     )
-    records = await parts.store.access.read()
+    records = await components.store.access.read()
     return await json_response(
         call,
         {
-            "Tokens": await in_turns(_tokens(merged, nodes, records)),
+            "Tokens": await run_sliced(_tokens(merged, nodes, records)),
             "Enforced": [node for node, report in sorted(reports.items()) if not report.is_lenient],
             "Unknown": [name for name in names if name not in reports],
         },
@@ -67,14 +67,14 @@ def _tokens(
                 {
                     "Rule": rule,
                     "Count": lack.count,
-                    "Since": instant_string(lack.since_utc),
-                    "Last": instant_string(lack.last_utc),
+                    "Since": format_rfc3339(lack.since_utc),
+                    "Last": format_rfc3339(lack.last_utc),
                 }
                 for rule, lack in missing
             ],
             "Count": sum(lack.count for lack in lacks),
-            "Since": instant_string(min(lack.since_utc for lack in lacks)),
-            "Last": instant_string(max(lack.last_utc for lack in lacks)),
+            "Since": format_rfc3339(min(lack.since_utc for lack in lacks)),
+            "Last": format_rfc3339(max(lack.last_utc for lack in lacks)),
             "Nodes": [*nodes[accessor]],
         })  # fmt: skip
     return tokens
@@ -83,10 +83,10 @@ def _tokens(
 def _current_token(records: AclComponent, accessor: str) -> tuple[Token | None, Authorizer | None]:
     """Return a token and its current authorizer, which is None if it is deleted or expired."""
     if accessor == UNKNOWN.accessor:
-        return None, UNKNOWN.rights
+        return None, UNKNOWN.authorizer
     token = records.get(Token, accessor)
     wall_ms = time.time_ns() // 1_000_000
-    return token, None if token is None else records.rights_of(token.secret, wall_ms=wall_ms)
+    return token, None if token is None else records.authorizer_for(token.secret, wall_ms=wall_ms)
 
 
 def _merge(

@@ -42,7 +42,7 @@ class IssuerKeys:
         self._fetching = SingleFlight[list[Any]]()
         """Shares one fetch per issuer among concurrent logins."""
 
-    async def of(self, config: LoginConfig, *, anew: bool = False) -> list[Any]:
+    async def of(self, config: LoginConfig, *, refresh: bool = False) -> list[Any]:
         """Return the public keys that verify JWTs for an auth method.
 
         `refresh` fetches them again unless they were fetched in the last `REFETCH_S_MIN` seconds.
@@ -58,7 +58,7 @@ class IssuerKeys:
         )
         cached = self._cache.get(source)
         if cached is not None and time.monotonic() - cached.fetched_at < (
-            REFETCH_S_MIN if anew else FRESH_S
+            REFETCH_S_MIN if refresh else FRESH_S
         ):
             return cached.keys
         return await self._fetching.get(source, None, partial(self._fetch, source, config))
@@ -90,7 +90,7 @@ def _fetch_keys(config: LoginConfig) -> list[Any]:
         raise LoginError(f"fetching keys: {redact_url(url)}: {error}") from None
 
 
-def _fetch(url: str, authority: str) -> dict[str, Any]:
+def _fetch(url: str, ca_cert: str) -> dict[str, Any]:
     from urllib.error import URLError
     from urllib.request import urlopen
 
@@ -104,7 +104,7 @@ def _fetch(url: str, authority: str) -> dict[str, Any]:
             f"fetching keys: {redact_url(url)}: a user name or password in the URL is not supported"
         )
     try:
-        context = ssl.create_default_context(cadata=authority or None)
+        context = ssl.create_default_context(cadata=ca_cert or None)
         # As in `net/api_connection.py`, accept the same CA certificates on every Python version.
         context.verify_flags &= ~ssl.VERIFY_X509_STRICT
         with urlopen(url, timeout=TIMEOUT_S, context=context) as response:  # noqa: S310 -- as above

@@ -36,7 +36,7 @@ class Grants(Struct, frozen=True):
     nodes: tuple[NodeIdentity, ...]
 
 
-def read_holdings(fields: JsonFields, holder: str, *, is_local: bool = False) -> Grants:
+def read_grants(fields: JsonFields, holder: str, *, is_local: bool = False) -> Grants:
     """Parse the linked policies, roles and identities from a request body.
 
     `holder` is "role" or "token". `is_local` marks a token that is valid in this datacenter only.
@@ -53,19 +53,19 @@ def read_holdings(fields: JsonFields, holder: str, *, is_local: bool = False) ->
     )
 
 
-def give(part: AclComponent, holder: H, grants: Grants) -> H:
+def with_grants(acls: AclComponent, holder: H, grants: Grants) -> H:
     """Return a copy of a role or token with its links and identities replaced by `grants`.
 
     Raises:
         ApiError: 500 if a linked policy or role does not exist.
     """
-    found = {"policies": _find(part, Policy, grants.policies)}
+    found = {"policies": _find(acls, Policy, grants.policies)}
     if isinstance(holder, Token):
-        found["roles"] = _find(part, Role, grants.roles)
+        found["roles"] = _find(acls, Role, grants.roles)
     return replace(holder, services=grants.services, nodes=grants.nodes, **found)
 
 
-def _find(part: AclComponent, kind: type[K], links: Iterable[Link]) -> tuple[str, ...]:
+def _find(acls: AclComponent, kind: type[K], links: Iterable[Link]) -> tuple[str, ...]:
     found: dict[str, None] = {}
     name_of_kind = kind.__name__.lower()
     for link in links:
@@ -75,7 +75,7 @@ def _find(part: AclComponent, kind: type[K], links: Iterable[Link]) -> tuple[str
                 f'Error looking up {name_of_kind} for id "{link.id}": failed acl {name_of_kind} '
                 f"lookup: index error: {problem}",
             )
-        record = part.get(kind, link.id) if link.id else part.named(kind, link.name)
+        record = acls.get(kind, link.id) if link.id else acls.named(kind, link.name)
         if record is None:
             by = f'ID "{link.id}"' if link.id else f'name "{link.name}"'
             raise ApiError(500, f"No such ACL {name_of_kind} with {by}")
@@ -83,14 +83,14 @@ def _find(part: AclComponent, kind: type[K], links: Iterable[Link]) -> tuple[str
     return tuple(found)
 
 
-def holdings_json(part: AclComponent, holder: Role | Token) -> dict[str, object]:
+def grants_json(acls: AclComponent, holder: Role | Token) -> dict[str, object]:
     """Render the policies, roles and identities of a role or token, omitting empty lists."""
     roles = holder.roles if isinstance(holder, Token) else ()
     fields = {
         "Policies": [
-            {"ID": policy.id, "Name": policy.name} for policy in part.known(Policy, holder.policies)
+            {"ID": policy.id, "Name": policy.name} for policy in acls.known(Policy, holder.policies)
         ],
-        "Roles": [{"ID": role.id, "Name": role.name} for role in part.known(Role, roles)],
+        "Roles": [{"ID": role.id, "Name": role.name} for role in acls.known(Role, roles)],
         "ServiceIdentities": [
             {
                 "ServiceName": identity.service,

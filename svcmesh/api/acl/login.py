@@ -16,10 +16,10 @@ from svcmesh.acl.logins import (
     read_config,
 )
 from svcmesh.acl.records import AuthMethod, Token
-from svcmesh.api.acl.binding import bound
+from svcmesh.api.acl.binding import evaluate_rules
 from svcmesh.api.acl.issuers import IssuerKeys
 from svcmesh.api.acl.records import NotFoundError, delete, write
-from svcmesh.api.acl.tokens import made, own_token
+from svcmesh.api.acl.tokens import own_token, token_response
 from svcmesh.api.components import Call
 from svcmesh.net.http.bodies import read_fields
 from svcmesh.net.http.messages import ApiError, Response
@@ -34,7 +34,7 @@ async def login(issuers: IssuerKeys, call: Call) -> Response:
     name, jwt = fields.string("AuthMethod"), fields.string("BearerToken")
     meta = fields.strings_map("Meta")
     fields.finish()
-    method = (await call.parts.store.access.read()).named(AuthMethod, name)
+    method = (await call.components.store.access.read()).named(AuthMethod, name)
     if method is None:
         raise NotFoundError
     await asyncio.to_thread(load_libraries)
@@ -50,8 +50,10 @@ async def login(issuers: IssuerKeys, call: Call) -> Response:
         meta_suffix = f": {text}"
     now_ns = time.time_ns()
 
-    def compose(part: AclComponent) -> Token:
-        bindings = bound(part, method, identity, datacenter=call.parts.config.datacenter)
+    def compose(acls: AclComponent) -> Token:
+        bindings = evaluate_rules(
+            acls, method, identity, datacenter=call.components.config.datacenter
+        )
         if not (bindings.roles or bindings.services or bindings.nodes):
             raise ApiError(403, "Permission denied: no binding rule matches this login")
         return Token(
@@ -67,12 +69,12 @@ async def login(issuers: IssuerKeys, call: Call) -> Response:
             expires_ns_utc=now_ns + method.token_ttl_ns if method.token_ttl_ns else 0,
         )
 
-    return await made(call, *await write(call, compose))
+    return await token_response(call, *await write(call, compose))
 
 
 async def logout(call: Call) -> Response:
     """Delete the request's own token, which must have been created by a login."""
-    token = own_token(call, await call.parts.store.access.read())
+    token = own_token(call, await call.components.store.access.read())
     if not token.auth_method:
         raise ApiError(403, "Permission denied: only a token from a login can log out")
     return await delete(call, "token", token.id)
@@ -90,7 +92,7 @@ async def _identify(issuers: IssuerKeys, jwt: str, config: LoginConfig) -> Login
     try:
         return await asyncio.to_thread(check, keys)
     except LoginError:
-        refreshed = keys if has_static_keys else await issuers.of(config, anew=True)
+        refreshed = keys if has_static_keys else await issuers.of(config, refresh=True)
         if refreshed is keys:
             raise
     return await asyncio.to_thread(check, refreshed)

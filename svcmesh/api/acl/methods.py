@@ -11,7 +11,7 @@ from svcmesh.acl.records import AuthMethod, BindingRule
 from svcmesh.api.acl import records
 from svcmesh.api.acl.binding import BindingError, check_rule
 from svcmesh.api.acl.issuers import IssuerKeys
-from svcmesh.api.acl.tokens import LASTS_S_MAX, LASTS_S_MIN
+from svcmesh.api.acl.tokens import TTL_S_MAX, TTL_S_MIN
 from svcmesh.api.components import Call
 from svcmesh.lib.golang.formats import duration_string
 from svcmesh.net.http.bodies import read_fields
@@ -28,7 +28,7 @@ NO_KUBERNETES: Final = (
 async def list_methods(call: Call) -> Response:
     """List all auth methods, without their configuration."""
     acls = await records.read(call)
-    return await records.answer(
+    return await records.read_response(
         call, acls, [_json(method, is_listed=True) for method in acls.all(AuthMethod)]
     )
 
@@ -37,7 +37,7 @@ async def get_method(call: Call) -> Response:
     """Return the auth method named in the path."""
     acls = await records.read(call)
     method = acls.named(AuthMethod, records.in_path(call, "auth method name"))
-    return await records.answer(call, acls, None if method is None else _json(method))
+    return await records.read_response(call, acls, None if method is None else _json(method))
 
 
 async def put_method(issuers: IssuerKeys, call: Call) -> Response:
@@ -58,12 +58,12 @@ async def put_method(issuers: IssuerKeys, call: Call) -> Response:
     records.finish(fields)
     records.check_name("Auth Method", given.name)
     await asyncio.to_thread(load_libraries)
-    if given.makes_global and call.parts.config.copies_access:
+    if given.makes_global and call.components.config.replicates_acls:
         text = "TokenLocality 'global' is only allowed in the primary datacenter"
         raise ApiError(500, f"Invalid Auth Method: {text}")
 
-    def compose(part: AclComponent) -> AuthMethod:
-        before = part.named(AuthMethod, given.name)
+    def compose(acls: AclComponent) -> AuthMethod:
+        before = acls.named(AuthMethod, given.name)
         kind = given.kind or ("" if before is None else before.kind)
         if before is not None and kind != before.kind:
             raise ApiError(500, "Changing an auth method's type is not permitted")
@@ -77,10 +77,10 @@ async def put_method(issuers: IssuerKeys, call: Call) -> Response:
         _check(method)
         return method
 
-    method = compose(await call.parts.store.access.read())
+    method = compose(await call.components.store.access.read())
     try:
         # Fetch the keys now, so that a mistyped URL fails here instead of at every login.
-        await issuers.of(read_config(method.config), anew=True)
+        await issuers.of(read_config(method.config), refresh=True)
     except LoginError as error:
         raise ApiError(500, f"Invalid Auth Method: {error}") from None
     _, method = await records.write(call, compose)
@@ -90,7 +90,7 @@ async def put_method(issuers: IssuerKeys, call: Call) -> Response:
 async def delete_method(call: Call) -> Response:
     """Delete an auth method, its binding rules and the tokens created through it."""
     name = records.in_path(call, "auth method name")
-    method = (await call.parts.store.access.read()).named(AuthMethod, name)
+    method = (await call.components.store.access.read()).named(AuthMethod, name)
     return await records.delete(call, "auth-method", name if method is None else method.name)
 
 
@@ -103,14 +103,14 @@ async def list_rules(call: Call) -> Response:
         for rule in acls.all(BindingRule)
         if not method or rule.auth_method.lower() == method.lower()
     ]
-    return await records.answer(call, acls, [_rule_json(rule) for rule in rules])
+    return await records.read_response(call, acls, [_rule_json(rule) for rule in rules])
 
 
 async def get_rule(call: Call) -> Response:
     """Return the binding rule whose ID is in the path."""
     acls = await records.read(call)
     rule = acls.get(BindingRule, _rule_id(call))
-    return await records.answer(call, acls, None if rule is None else _rule_json(rule))
+    return await records.read_response(call, acls, None if rule is None else _rule_json(rule))
 
 
 async def put_rule(call: Call) -> Response:
@@ -130,10 +130,10 @@ async def put_rule(call: Call) -> Response:
         raise ApiError(400, "Bad request: BindingRule ID in URL and payload do not match")
     await asyncio.to_thread(load_libraries)
 
-    def compose(part: AclComponent) -> BindingRule:
+    def compose(acls: AclComponent) -> BindingRule:
         rule = replace(given, id=given.id or str(uuid4()))
         if given.id:
-            before = part.get(BindingRule, _rule_id(call))
+            before = acls.get(BindingRule, _rule_id(call))
             if before is None:
                 raise ApiError(500, f"cannot find binding rule {given.id}")
             if given.auth_method and given.auth_method.lower() != before.auth_method.lower():
@@ -151,7 +151,7 @@ async def put_rule(call: Call) -> Response:
         ):
             if not field:
                 raise ApiError(500, f"Invalid Binding Rule: no {name} is set")
-        method = part.named(AuthMethod, rule.auth_method)
+        method = acls.named(AuthMethod, rule.auth_method)
         if method is None:
             raise ApiError(500, f'cannot find auth method with name "{rule.auth_method}"')
         rule = replace(rule, auth_method=method.name)
@@ -180,10 +180,10 @@ def _check(method: AuthMethod) -> None:
         raise ApiError(500, f"Invalid Auth Method: {text}")
     ttl_s = method.token_ttl_ns / 1e9
     prefix = f"MaxTokenTTL {duration_string(ttl_s)} cannot be"
-    if ttl_s and ttl_s < LASTS_S_MIN:
-        raise ApiError(500, f"{prefix} less than {duration_string(LASTS_S_MIN)}")
-    if ttl_s > LASTS_S_MAX:
-        raise ApiError(500, f"{prefix} more than {duration_string(LASTS_S_MAX)}")
+    if ttl_s and ttl_s < TTL_S_MIN:
+        raise ApiError(500, f"{prefix} less than {duration_string(TTL_S_MIN)}")
+    if ttl_s > TTL_S_MAX:
+        raise ApiError(500, f"{prefix} more than {duration_string(TTL_S_MAX)}")
     try:
         read_config(method.config)
     except LoginError as error:

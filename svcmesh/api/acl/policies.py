@@ -26,7 +26,7 @@ async def list_policies(call: Call) -> Response:
     """List all ACL policies, without their rules."""
     acls = await records.read(call)
     rows = Rows(acls.all(Policy), partial(_json, is_listed=True))
-    return await records.answer(call, acls, rows)
+    return await records.read_response(call, acls, rows)
 
 
 async def get_policy(call: Call) -> Response:
@@ -65,10 +65,10 @@ async def put_policy(call: Call) -> Response:
     records.check_name("Policy", given.name)
     await _check_rules(given)
 
-    def compose(part: AclComponent) -> Policy:
+    def compose(acls: AclComponent) -> Policy:
         if not call.rest:
             return replace(given, id=str(uuid4()))
-        before = part.get(Policy, given.id)
+        before = acls.get(Policy, given.id)
         if before is None:
             raise ApiError(500, f"cannot find policy {given.id}")
         if given.id == GLOBAL_MANAGEMENT:
@@ -113,10 +113,10 @@ async def _check_rules(policy: Policy) -> None:
         logger.warning("ACL policy %s: rules for %s have no effect in svcmesh", policy.name, names)
 
 
-async def _policy_response(call: Call, part: AclComponent, policy: Policy | None) -> Response:
+async def _policy_response(call: Call, acls: AclComponent, policy: Policy | None) -> Response:
     if policy is None:
         raise records.NotFoundError
-    return await records.answer(call, part, _json(policy))
+    return await records.read_response(call, acls, _json(policy))
 
 
 def _json(policy: Policy, *, is_listed: bool = False) -> dict[str, object]:

@@ -7,7 +7,7 @@ from typing import Final, TypeVar
 from msgspec.structs import replace
 
 from svcmesh.acl.records import AuthMethod, BindingRule, Policy, Role, Token, encode_record
-from svcmesh.api.common.consistent import from_leader, read_records, uuid_problem
+from svcmesh.api.common.consistent import leader_headers, read_records, uuid_problem
 from svcmesh.api.components import Call
 from svcmesh.lib.golang.json_fields import JsonFields
 from svcmesh.net.http.messages import ApiError, Response
@@ -39,16 +39,16 @@ async def read(call: Call) -> AclComponent:
         ApiError: The query parameters are invalid.
         NoLeaderError: There is no leader.
     """
-    return await read_records(call, call.parts.store.access.read)
+    return await read_records(call, call.components.store.access.read)
 
 
-async def answer(call: Call, part: AclComponent, value: object) -> Response:
+async def read_response(call: Call, acls: AclComponent, value: object) -> Response:
     """Return `value` as a JSON response with the current ACL index.
 
     Raises:
         ApiError: 404 if `value` is None. It carries the index, so clients can block on it.
     """
-    headers = from_leader(part.index)
+    headers = leader_headers(acls.index)
     if value is None:
         raise ApiError(404, "", headers)
     return await json_response(call, value, headers)
@@ -76,7 +76,7 @@ async def write(call: Call, compose: Callable[[AclComponent], R]) -> tuple[AclCo
     Raises:
         ApiError: The write was rejected, or every attempt conflicted.
     """
-    store = call.parts.store
+    store = call.components.store
     for _ in range(TRIES_MAX):
         acls = await store.access.read()
         record = compose(acls)
@@ -91,7 +91,7 @@ async def write(call: Call, compose: Callable[[AclComponent], R]) -> tuple[AclCo
 async def delete(call: Call, tag: str, id_: str) -> Response:
     """Delete the ACL record with type `tag` and ID `id_`. A missing record is not an error."""
     body = [tag, [id_]]
-    await call.parts.store.service.write(CommandKind.ACCESS_DELETE, body)
+    await call.components.store.service.write(CommandKind.ACCESS_DELETE, body)
     return await json_response(call, True)
 
 
@@ -113,14 +113,14 @@ def is_name(kind: str, name: str) -> bool:
     return _NAMES[kind].fullmatch(name) is not None
 
 
-def in_path(call: Call, what: str) -> str:
-    """Return the ID or name at the end of the path. `what` describes it in the error.
+def in_path(call: Call, noun: str) -> str:
+    """Return the ID or name at the end of the path. `noun` describes it in the error.
 
     Raises:
         ApiError: 400 if it is missing.
     """
     if not call.rest:
-        raise ApiError(400, f"Bad request: Missing {what}")
+        raise ApiError(400, f"Bad request: Missing {noun}")
     return call.rest
 
 

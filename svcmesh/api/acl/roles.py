@@ -7,7 +7,7 @@ from msgspec.structs import replace
 
 from svcmesh.acl.records import Role
 from svcmesh.api.acl import records
-from svcmesh.api.acl.links import give, holdings_json, read_holdings
+from svcmesh.api.acl.links import grants_json, read_grants, with_grants
 from svcmesh.api.components import Call
 from svcmesh.net.http.bodies import read_fields
 from svcmesh.net.http.lists import Rows
@@ -21,7 +21,7 @@ async def list_roles(call: Call) -> Response:
     acls = await records.read(call)
     policy = call.param("policy")
     roles = [role for role in acls.all(Role) if not policy or policy.lower() in role.policies]
-    return await records.answer(call, acls, Rows(roles, partial(_json, acls)))
+    return await records.read_response(call, acls, Rows(roles, partial(_json, acls)))
 
 
 async def get_role(call: Call) -> Response:
@@ -40,21 +40,21 @@ async def put_role(call: Call) -> Response:
     """Create an ACL role, or replace the one whose ID is in the path, clearing omitted fields."""
     fields = await read_fields(call.request, failed="Bad request: Role decoding failed")
     id_, name, description = (fields.string(key) for key in ("ID", "Name", "Description"))
-    grants = read_holdings(fields, "role")
+    grants = read_grants(fields, "role")
     records.finish(fields)
     if id_ and id_.lower() != call.rest.lower():
         raise ApiError(400, "Bad request: Role ID in URL and payload do not match")
     records.check_name("Role", name)
 
-    def compose(part: AclComponent) -> Role:
+    def compose(acls: AclComponent) -> Role:
         before = (
-            part.get(Role, records.check_id("role", call.rest))
+            acls.get(Role, records.check_id("role", call.rest))
             if call.rest
             else Role(str(uuid4()), name)
         )
         if before is None:
             raise ApiError(500, f"cannot find role {call.rest}")
-        return give(part, replace(before, name=name, description=description), grants)
+        return with_grants(acls, replace(before, name=name, description=description), grants)
 
     acls, role = await records.write(call, compose)
     return await json_response(call, _json(acls, role))
@@ -65,16 +65,16 @@ async def delete_role(call: Call) -> Response:
     return await records.delete(call, "role", records.id_in_path(call, "role"))
 
 
-async def _role_response(call: Call, part: AclComponent, role: Role | None) -> Response:
-    return await records.answer(call, part, None if role is None else _json(part, role))
+async def _role_response(call: Call, acls: AclComponent, role: Role | None) -> Response:
+    return await records.read_response(call, acls, None if role is None else _json(acls, role))
 
 
-def _json(part: AclComponent, role: Role) -> dict[str, object]:
+def _json(acls: AclComponent, role: Role) -> dict[str, object]:
     return {
         "ID": role.id,
         "Name": role.name,
         "Description": role.description,
-        **holdings_json(part, role),
+        **grants_json(acls, role),
         "Hash": role.hash,
         "CreateIndex": role.create_index,
         "ModifyIndex": role.modify_index,

@@ -7,14 +7,14 @@ from svcmesh.acl.authorizer import AccessLevel, RequiredAccess, Resource
 from svcmesh.acl.denials import rule_text, strict
 from svcmesh.api.acl import bootstrap, denied, login, methods, policies, roles, tokens
 from svcmesh.api.acl.issuers import IssuerKeys
-from svcmesh.api.common.authorization import Permission, rights_of
+from svcmesh.api.common.authorization import Permission, authorizer_of
 from svcmesh.api.common.endpoints import DcForwarding, Endpoints
-from svcmesh.api.common.hash_blocking import waiting
+from svcmesh.api.common.hash_blocking import with_hash_blocking
 from svcmesh.api.common.leader import at_leader, at_primary
 from svcmesh.api.common.parameters import check_datacenter
 from svcmesh.api.common.permissions import ACL_READ, ACL_WRITE, KNOWN, OPEN
-from svcmesh.api.components import Call, CopyStatus, Handler
-from svcmesh.lib.golang.formats import instant_ns_string
+from svcmesh.api.components import AclReplicationStatus, Call, Handler
+from svcmesh.lib.golang.formats import format_rfc3339_ns
 from svcmesh.lib.golang.json_fields import DecodeOptions, JsonFields
 from svcmesh.net.http.bodies import read_json
 from svcmesh.net.http.messages import ApiError, Response
@@ -41,9 +41,9 @@ def add_routes(endpoints: Endpoints) -> None:
         path: str,
         handler: Handler,
         permission: Permission,
-        dc: DcForwarding = DcForwarding.OURS,
+        dc: DcForwarding = DcForwarding.LOCAL,
     ) -> None:
-        answer = handler if endpoints.have_access_control else _reject_disabled
+        answer = handler if endpoints.acls_enabled else _reject_disabled
         endpoints.add(method, path, answer, permission, dc)
 
     def add_at_leader(
@@ -56,16 +56,16 @@ def add_routes(endpoints: Endpoints) -> None:
         add(method, path, at_leader(handler), permission, dc)
 
     add_at_leader(
-        "PUT", "/v1/acl/bootstrap", at_primary(bootstrap.bootstrap), OPEN, DcForwarding.OURS
+        "PUT", "/v1/acl/bootstrap", at_primary(bootstrap.bootstrap), OPEN, DcForwarding.LOCAL
     )
     add_at_leader(
         "GET",
         "/v1/acl/denied",
-        waiting(endpoints.reads, denied.denied),
+        with_hash_blocking(endpoints.reads, denied.denied),
         ACL_READ,
-        DcForwarding.OURS,
+        DcForwarding.LOCAL,
     )
-    add_at_leader("GET", "/v1/acl/replication", replication, OPEN, DcForwarding.OURS)
+    add_at_leader("GET", "/v1/acl/replication", replication, OPEN, DcForwarding.LOCAL)
 
     issuers = IssuerKeys()
     add_at_leader("POST", "/v1/acl/login", partial(login.login, issuers), OPEN)
@@ -108,22 +108,22 @@ def add_routes(endpoints: Endpoints) -> None:
 async def replication(call: Call) -> Response:
     """Report the status of ACL replication from the primary datacenter."""
     check_datacenter(call)
-    config, status = call.parts.config, call.parts.copied_access
+    config, status = call.components.config, call.components.acl_replication
     if status is None:
-        status = CopyStatus()
+        status = AclReplicationStatus()
     return await json_response(
         call,
         {
-            "Enabled": config.copies_access,
-            "Running": config.copies_access,
-            "SourceDatacenter": config.primary_datacenter if config.copies_access else "",
-            "ReplicationType": "tokens" if config.copies_access else "",
+            "Enabled": config.replicates_acls,
+            "Running": config.replicates_acls,
+            "SourceDatacenter": config.primary_datacenter if config.replicates_acls else "",
+            "ReplicationType": "tokens" if config.replicates_acls else "",
             # Policies, roles and tokens are replicated together.
             "ReplicatedIndex": status.index,
             "ReplicatedRoleIndex": status.index,
             "ReplicatedTokenIndex": status.index,
-            "LastSuccess": instant_ns_string(status.succeeded_ns_utc),
-            "LastError": instant_ns_string(status.failed_ns_utc),
+            "LastSuccess": format_rfc3339_ns(status.succeeded_ns_utc),
+            "LastError": format_rfc3339_ns(status.failed_ns_utc),
         },
     )
 
@@ -134,8 +134,8 @@ async def authorize(call: Call) -> Response:
     queries = await read_json(call.request, failed=form.failed)
     if not isinstance(queries, list):
         raise ApiError(400, f"{form.failed}: expected a list")
-    authorizer, results = rights_of(call), []
-    has_list_policy = call.parts.config.acl.enable_key_list_policy
+    authorizer, results = authorizer_of(call), []
+    has_list_policy = call.components.config.acl.enable_key_list_policy
     for query in queries:
         fields = JsonFields(query, form)
         resource, access, name = (fields.string(key) for key in ("Resource", "Access", "Segment"))
@@ -153,7 +153,7 @@ async def authorize(call: Call) -> Response:
             need = need._replace(access=AccessLevel.READ)
         allowed = strict(authorizer).allows(*need)
         result = {"Resource": resource, "Segment": name, "Access": access, "Allow": allowed}
-        if (rule := authorizer.deciding(Resource(resource), name)) is not None:
+        if (rule := authorizer.matching_rule(Resource(resource), name)) is not None:
             # A svcmesh extension: Consul does not report the deciding rule.
             result |= {"Rule": rule_text(rule), "Policy": rule.policy}
         results.append({key: value for key, value in result.items() if value != ""})

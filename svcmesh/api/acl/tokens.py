@@ -12,12 +12,12 @@ from msgspec.structs import replace
 from svcmesh.acl.authorizer import AccessLevel, Resource
 from svcmesh.acl.records import ANONYMOUS, RESERVED, Token
 from svcmesh.api.acl import records
-from svcmesh.api.acl.links import give, holdings_json, read_holdings
-from svcmesh.api.common.authorization import rights_of
+from svcmesh.api.acl.links import grants_json, read_grants, with_grants
+from svcmesh.api.common.authorization import authorizer_of
 from svcmesh.api.common.consistent import uuid_problem
-from svcmesh.api.common.leader import in_primary
+from svcmesh.api.common.leader import forward_to_primary
 from svcmesh.api.components import Call
-from svcmesh.lib.golang.formats import duration_string, instant_ns_string, parse_instant_ns
+from svcmesh.lib.golang.formats import duration_string, format_rfc3339_ns, parse_rfc3339_ns
 from svcmesh.lib.golang.json_fields import JsonFields
 from svcmesh.net.http.bodies import read_fields
 from svcmesh.net.http.lists import Rows
@@ -25,8 +25,8 @@ from svcmesh.net.http.messages import ApiError, Response
 from svcmesh.net.http.responses import json_response
 from svcmesh.store.state import AclComponent
 
-LASTS_S_MIN: Final = 60
-LASTS_S_MAX: Final = 86_400
+TTL_S_MIN: Final = 60
+TTL_S_MAX: Final = 86_400
 HIDDEN: Final = "<hidden>"
 NO_EXTRA_FIELDS: Final[Mapping[str, object]] = MappingProxyType({})
 CLONE: Final = "/clone"
@@ -53,23 +53,23 @@ async def list_tokens(call: Call) -> Response:
         and (not role or role.lower() in token.roles)
         and (not method or method == token.auth_method)
     ]
-    return await records.answer(call, acls, Rows(found, partial(_json, acls, secret=None)))
+    return await records.read_response(call, acls, Rows(found, partial(_json, acls, secret=None)))
 
 
 async def get_token(call: Call) -> Response:
     """Return a token by accessor ID. Its secret ID is hidden unless the caller has acl:write."""
     acls = await records.read(call)
     token = _get_unexpired(acls, records.id_in_path(call, "token"))
-    may_read_secret = rights_of(call).allows(Resource.ACL, AccessLevel.WRITE)
+    may_read_secret = authorizer_of(call).allows(Resource.ACL, AccessLevel.WRITE)
     secret = token.secret if may_read_secret else HIDDEN
-    return await records.answer(call, acls, _json(acls, token, secret=secret))
+    return await records.read_response(call, acls, _json(acls, token, secret=secret))
 
 
 async def get_own_token(call: Call) -> Response:
     """Return the token that the request was made with, including its secret ID."""
     acls = await records.read(call)
     token = own_token(call, acls)
-    return await records.answer(call, acls, _json(acls, token, secret=token.secret))
+    return await records.read_response(call, acls, _json(acls, token, secret=token.secret))
 
 
 async def put_token(call: Call) -> Response:
@@ -77,7 +77,7 @@ async def put_token(call: Call) -> Response:
     if call.rest.endswith(CLONE):
         return await _clone(call, call.rest.removesuffix(CLONE))
     if await _belongs_to_primary(call, call.rest):
-        return await in_primary(call)
+        return await forward_to_primary(call)
     fields = await read_fields(call.request, failed="Bad request: Token decoding failed")
     accessor, secret = fields.string("AccessorID"), fields.string("SecretID")
     given = Token(
@@ -90,23 +90,23 @@ async def put_token(call: Call) -> Response:
         given_id="" if accessor == accessor.lower() else accessor,
     )
     expires_ns = _expiry(fields, given.created_ns_utc)
-    grants = read_holdings(fields, "token", is_local=given.is_local)
+    grants = read_grants(fields, "token", is_local=given.is_local)
     has_rules = bool(fields.string("Rules"))
-    _instant_ns(fields, "CreateTime")
+    _timestamp_ns(fields, "CreateTime")
     records.finish(fields)
     if has_rules:
         raise ApiError(500, "Rules cannot be specified for this token: use policies instead")
-    if not call.rest and not given.is_local and call.parts.config.copies_access:
-        return await in_primary(call)
+    if not call.rest and not given.is_local and call.components.config.replicates_acls:
+        return await forward_to_primary(call)
 
-    def compose(part: AclComponent) -> Token:
+    def compose(acls: AclComponent) -> Token:
         if call.rest:
-            token = _check_update(part, call.rest, given, expires_ns)
+            token = _check_update(acls, call.rest, given, expires_ns)
         else:
-            token = _new(part, given, expires_ns)
-        return give(part, replace(token, description=given.description), grants)
+            token = _new(acls, given, expires_ns)
+        return with_grants(acls, replace(token, description=given.description), grants)
 
-    return await made(call, *await records.write(call, compose))
+    return await token_response(call, *await records.write(call, compose))
 
 
 async def delete_token(call: Call) -> Response:
@@ -116,28 +116,28 @@ async def delete_token(call: Call) -> Response:
         raise ApiError(500, "Accessor ID is missing or an invalid UUID")
     if accessor == ANONYMOUS:
         raise ApiError(500, "Delete operation not permitted on the anonymous token")
-    if call.asker is not None and accessor.lower() == call.asker.bearer.accessor:
+    if call.identity is not None and accessor.lower() == call.identity.token.accessor:
         raise ApiError(500, CANNOT_DELETE_SELF)
     if await _belongs_to_primary(call, accessor):
-        return await in_primary(call)
+        return await forward_to_primary(call)
     return await records.delete(call, "token", accessor.lower())
 
 
-async def made(
-    call: Call, part: AclComponent, token: Token, more: Mapping[str, object] = NO_EXTRA_FIELDS
+async def token_response(
+    call: Call, acls: AclComponent, token: Token, extra: Mapping[str, object] = NO_EXTRA_FIELDS
 ) -> Response:
     """Return the response for a created or updated token, including its secret ID."""
-    return await json_response(call, {**more, **_json(part, token, secret=token.secret)})
+    return await json_response(call, {**extra, **_json(acls, token, secret=token.secret)})
 
 
-def own_token(call: Call, part: AclComponent) -> Token:
+def own_token(call: Call, acls: AclComponent) -> Token:
     """Return the stored token that the request was made with.
 
     Raises:
         ApiError: 403 if the token does not exist or has expired.
     """
-    secret = "" if call.asker is None else call.asker.secret
-    token = part.token(secret, wall_ms=time.time_ns() // 1_000_000)
+    secret = "" if call.identity is None else call.identity.secret
+    token = acls.token(secret, wall_ms=time.time_ns() // 1_000_000)
     if token is None:
         raise records.NotFoundError
     return token
@@ -148,22 +148,22 @@ async def _belongs_to_primary(call: Call, accessor: str) -> bool:
 
     In a secondary datacenter, this applies to every token except local ones.
     """
-    if not accessor or not call.parts.config.copies_access:
+    if not accessor or not call.components.config.replicates_acls:
         return False
-    token = (await call.parts.store.access.read()).get(Token, accessor)
+    token = (await call.components.store.access.read()).get(Token, accessor)
     return token is None or not token.is_local
 
 
 async def _clone(call: Call, accessor: str) -> Response:
     if await _belongs_to_primary(call, accessor):
-        return await in_primary(call)
+        return await forward_to_primary(call)
     fields = await read_fields(call.request, failed="Bad request: Token decoding failed")
     description = fields.string("Description")
     fields.skip(*NOT_CLONED)
     records.finish(fields)
 
-    def compose(part: AclComponent) -> Token:
-        token = _get_unexpired(part, records.check_id("token", accessor))
+    def compose(acls: AclComponent) -> Token:
+        token = _get_unexpired(acls, records.check_id("token", accessor))
         if token.auth_method:
             raise ApiError(500, "Cannot clone a token created from an auth method")
         return replace(
@@ -177,10 +177,10 @@ async def _clone(call: Call, accessor: str) -> Response:
             modify_index=0,
         )
 
-    return await made(call, *await records.write(call, compose))
+    return await token_response(call, *await records.write(call, compose))
 
 
-def _new(part: AclComponent, given: Token, expires_ns: int) -> Token:
+def _new(acls: AclComponent, given: Token, expires_ns: int) -> Token:
     """Validate a new token and fill in its IDs and expiry. The caller adds its links.
 
     Raises:
@@ -193,7 +193,7 @@ def _new(part: AclComponent, given: Token, expires_ns: int) -> Token:
     if given.secret and uuid_problem(given.secret):
         raise ApiError(500, "Invalid Token: SecretID is not a valid UUID")
     for name, id_ in (("AccessorID", given.id), ("SecretID", given.secret)):
-        if id_ and part.has_token_id(id_):
+        if id_ and acls.has_token_id(id_):
             raise ApiError(500, f"Invalid Token: {name} is already in use")
     if given.id.startswith(RESERVED) or given.secret.startswith(RESERVED):
         raise ApiError(500, f'Invalid Token: UUIDs with the prefix "{RESERVED}" are reserved')
@@ -207,7 +207,7 @@ def _new(part: AclComponent, given: Token, expires_ns: int) -> Token:
     )
 
 
-def _check_update(part: AclComponent, accessor: str, given: Token, expires_ns: int) -> Token:
+def _check_update(acls: AclComponent, accessor: str, given: Token, expires_ns: int) -> Token:
     """Check that an update leaves the immutable fields alone, and return the stored token.
 
     Raises:
@@ -216,7 +216,7 @@ def _check_update(part: AclComponent, accessor: str, given: Token, expires_ns: i
     records.check_id("token", accessor)
     if given.id and given.id != accessor.lower():
         raise ApiError(400, "Bad request: Token Accessor ID in URL and payload do not match")
-    before = part.get(Token, accessor)
+    before = acls.get(Token, accessor)
     if before is None or before.is_expired(wall_ms=given.created_ns_utc // 1_000_000):
         raise ApiError(500, f'Cannot find token "{accessor}"')
     if given.secret and given.secret != before.secret:
@@ -236,7 +236,7 @@ def _expiry(fields: JsonFields, now_ns: int) -> int:
     Raises:
         ApiError: Both fields are set, the TTL is negative, or the time is malformed.
     """
-    ttl_s, expires_ns = fields.duration_s("ExpirationTTL"), _instant_ns(fields, "ExpirationTime")
+    ttl_s, expires_ns = fields.duration_s("ExpirationTTL"), _timestamp_ns(fields, "ExpirationTime")
     if ttl_s and expires_ns:
         raise ApiError(500, "Token Expiration TTL and Expiration Time cannot both be set")
     if ttl_s < 0:
@@ -244,46 +244,46 @@ def _expiry(fields: JsonFields, now_ns: int) -> int:
     return now_ns + round(ttl_s * 1e9) if ttl_s else expires_ns
 
 
-def _instant_ns(fields: JsonFields, name: str) -> int:
+def _timestamp_ns(fields: JsonFields, name: str) -> int:
     """Parse a timestamp field into Unix nanoseconds, or return 0 if it is absent."""
-    text = fields.given_string(name)
+    text = fields.optional_string(name)
     try:
-        return 0 if text is None else parse_instant_ns(text)
+        return 0 if text is None else parse_rfc3339_ns(text)
     except ValueError as error:
         raise ApiError(400, f"Bad request: Token decoding failed: {error}") from None
 
 
-def _check_ttl(lasts_s: float) -> None:
-    if lasts_s < 0:
+def _check_ttl(ttl_s: float) -> None:
+    if ttl_s < 0:
         raise ApiError(500, "ExpirationTime cannot be before CreateTime")
-    if not LASTS_S_MIN <= lasts_s <= LASTS_S_MAX:
-        is_short = lasts_s < LASTS_S_MIN
+    if not TTL_S_MIN <= ttl_s <= TTL_S_MAX:
+        is_short = ttl_s < TTL_S_MIN
         bound = f"{'less' if is_short else 'more'} than "
-        bound += duration_string(LASTS_S_MIN if is_short else LASTS_S_MAX)
-        was = duration_string(lasts_s)
+        bound += duration_string(TTL_S_MIN if is_short else TTL_S_MAX)
+        was = duration_string(ttl_s)
         raise ApiError(500, f"ExpirationTime cannot be {bound} in the future (was {was})")
 
 
-def _get_unexpired(part: AclComponent, accessor: str) -> Token:
-    token = part.get(Token, accessor)
+def _get_unexpired(acls: AclComponent, accessor: str) -> Token:
+    token = acls.get(Token, accessor)
     if token is None or token.is_expired(wall_ms=time.time_ns() // 1_000_000):
         raise records.NotFoundError
     return token
 
 
-def _json(part: AclComponent, token: Token, *, secret: str | None) -> dict[str, object]:
+def _json(acls: AclComponent, token: Token, *, secret: str | None) -> dict[str, object]:
     """Render a token as JSON. `SecretID` is omitted if `secret` is None."""
     fields: dict[str, object] = {"AccessorID": token.accessor}
     if secret is not None:
         fields["SecretID"] = secret
-    fields |= {"Description": token.description, **holdings_json(part, token)}
+    fields |= {"Description": token.description, **grants_json(acls, token)}
     fields["Local"] = token.is_local
     if token.auth_method:
         fields["AuthMethod"] = token.auth_method
     if token.expires_ns_utc:
-        fields["ExpirationTime"] = instant_ns_string(token.expires_ns_utc)
+        fields["ExpirationTime"] = format_rfc3339_ns(token.expires_ns_utc)
     return fields | {
-        "CreateTime": instant_ns_string(token.created_ns_utc),
+        "CreateTime": format_rfc3339_ns(token.created_ns_utc),
         "Hash": token.hash,
         "CreateIndex": token.create_index,
         "ModifyIndex": token.modify_index,

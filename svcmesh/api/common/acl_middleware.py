@@ -7,80 +7,86 @@ from typing import TypeVar
 from svcmesh.acl.deferred_authorizer import decided
 from svcmesh.acl.resolver import AclResolver
 from svcmesh.api.common.authorization import (
-    OF_AGENT,
+    AGENT_PATHS,
     AuthRequirement,
     Permission,
     RequestAuth,
     filtered_header,
     given_secret,
-    seen,
+    visibility_key,
 )
 from svcmesh.api.common.permissions import CATALOG, OPEN
 from svcmesh.api.components import Call, Handler
-from svcmesh.net.http.cache import Question
-from svcmesh.net.http.messages import Answer, Pending, Response
+from svcmesh.net.http.cache import QueryKey
+from svcmesh.net.http.messages import DeferredResponse, HandlerResult, Response
 from svcmesh.net.rpc.token_context import ANONYMOUS, TOKEN
 
 T = TypeVar("T")
 
 
-def admitting(judge: AclResolver, path: str, handler: Handler, permission: Permission) -> Handler:
+def with_acl_check(
+    resolver: AclResolver, path: str, handler: Handler, permission: Permission
+) -> Handler:
     """Wrap `handler` so that it runs only for requests that satisfy `permission`."""
-    is_agent_path = path.startswith(OF_AGENT)
+    is_agent_path = path.startswith(AGENT_PATHS)
     # Requests to open endpoints are treated as having no token and no permissions.
-    unauthenticated = RequestAuth(judge, OPEN, "", gives_token=False)
+    unauthenticated = RequestAuth(resolver, OPEN, "", has_token=False)
 
-    def open_to_all(call: Call) -> Answer | Awaitable[Answer]:
+    def open_to_all(call: Call) -> HandlerResult | Awaitable[HandlerResult]:
         TOKEN.set(ANONYMOUS)
-        call.asker = unauthenticated
+        call.identity = unauthenticated
         return handler(call)
 
-    def handle(call: Call) -> Answer | Awaitable[Answer]:
+    def handle(call: Call) -> HandlerResult | Awaitable[HandlerResult]:
         given = given_secret(call)
         # This agent's default token does not apply to requests forwarded by other agents.
-        secret = given or ("" if call.origin is not None else judge.tokens.default)
+        secret = given or ("" if call.origin is not None else resolver.tokens.default)
         TOKEN.set(secret or ANONYMOUS)
-        auth = call.asker = RequestAuth(judge, permission, secret, gives_token=bool(given))
-        token = judge.known(secret, of_agent=is_agent_path)
+        auth = call.identity = RequestAuth(resolver, permission, secret, has_token=bool(given))
+        token = resolver.known(secret, of_agent=is_agent_path)
         if token is None:
             return _resolve_then_handle(call, auth, handler)
-        auth.enter(call, token)
-        return _with_filtered_header(call, handler(call)) if permission.about else handler(call)
+        auth.authorize(call, token)
+        return _with_filtered_header(call, handler(call)) if permission.resources else handler(call)
 
-    def handle_authenticated(call: Call) -> Answer | Awaitable[Answer]:
-        return decided(partial(handle, call)) if judge.asks_others else handle(call)
+    def handle_authenticated(call: Call) -> HandlerResult | Awaitable[HandlerResult]:
+        return decided(partial(handle, call)) if resolver.asks_others else handle(call)
 
-    return open_to_all if permission.who is AuthRequirement.ANYBODY else handle_authenticated
+    return open_to_all if permission.requirement is AuthRequirement.NONE else handle_authenticated
 
 
-async def _resolve_then_handle(call: Call, asker: RequestAuth, handler: Handler) -> Answer:
-    await asker.find(call)
+async def _resolve_then_handle(call: Call, auth: RequestAuth, handler: Handler) -> HandlerResult:
+    await auth.resolve(call)
     answer = _with_filtered_header(call, handler(call))
     return await answer if isinstance(answer, Awaitable) else answer
 
 
-def question(judge: AclResolver, target: str, gzip: bool, secret: str = "") -> Question | None:
+def response_cache_key(
+    resolver: AclResolver, target: str, gzip: bool, secret: str = ""
+) -> QueryKey | None:
     """Return the cache key for a catalog read, or None if the request needs full handling."""
     if "token=" in target or "%" in target:
         return None
-    token = judge.known(secret or judge.tokens.default)
-    return None if token is None else (target, gzip, seen(token, bool(secret), CATALOG))
+    token = resolver.known(secret or resolver.tokens.default)
+    return None if token is None else (target, gzip, visibility_key(token, bool(secret), CATALOG))
 
 
 def _with_filtered_header(
-    call: Call, answer: Answer | Awaitable[Answer]
-) -> Answer | Awaitable[Answer]:
+    call: Call, answer: HandlerResult | Awaitable[HandlerResult]
+) -> HandlerResult | Awaitable[HandlerResult]:
     """Add the filtered-by-ACLs header to `answer`, once it is ready, if results were hidden."""
-    if not call.asker.gives_token:
+    if not call.identity.gives_token:
         return answer
-    if isinstance(answer, Pending):
+    if isinstance(answer, DeferredResponse):
         return answer.then(partial(_add_filtered_header, call))
     if isinstance(answer, Awaitable):
         return _add_filtered_header_later(call, answer)
     return _add_filtered_header(call, answer)
 
 
-async def _add_filtered_header_later(call: Call, awaited: Awaitable[Answer]) -> Answer:
+async def _add_filtered_header_later(
+    call: Call, awaited: Awaitable[HandlerResult]
+) -> HandlerResult:
     return _add_filtered_header(call, await awaited)
 
 

@@ -5,7 +5,7 @@ from typing import TypeVar
 from msgspec.structs import replace
 
 from svcmesh.acl.authorizer import AccessLevel, Resource
-from svcmesh.api.common.authorization import demand, given_secret
+from svcmesh.api.common.authorization import given_secret, require
 from svcmesh.api.components import Call
 from svcmesh.services.definitions.checks import Alias, CheckDefinition
 from svcmesh.services.definitions.services import ServiceDefinition
@@ -13,29 +13,31 @@ from svcmesh.services.definitions.services import ServiceDefinition
 D = TypeVar("D", ServiceDefinition, CheckDefinition)
 
 
-def demand_service(call: Call, service_id: str, new: ServiceDefinition | None = None) -> None:
+def require_service_write(
+    call: Call, service_id: str, new: ServiceDefinition | None = None
+) -> None:
     """Require write permission on the local service `service_id` and its replacement `new`.
 
     Raises:
         ApiError: 403 if a permission is missing.
     """
-    if (existing := call.parts.local.running.services.get(service_id)) is not None:
-        demand(call, Resource.SERVICE, AccessLevel.WRITE, existing.name)
+    if (existing := call.components.local.running.services.get(service_id)) is not None:
+        require(call, Resource.SERVICE, AccessLevel.WRITE, existing.name)
     if new is not None:
-        demand(call, Resource.SERVICE, AccessLevel.WRITE, new.name)
+        require(call, Resource.SERVICE, AccessLevel.WRITE, new.name)
         for check in new.checks:
             # The check ID may currently belong to a different service or to the node.
-            demand_check(call, check.id)
+            require_check_write(call, check.id)
             _require_alias_target_read(call, check)
 
 
-def demand_check(call: Call, check_id: str, new: CheckDefinition | None = None) -> None:
+def require_check_write(call: Call, check_id: str, new: CheckDefinition | None = None) -> None:
     """Require write permission on the service or node that owns `check_id`, and that of `new`.
 
     Raises:
         ApiError: 403 if a permission is missing.
     """
-    table = call.parts.local.running.table
+    table = call.components.local.running.table
     if check_id in table:
         _require_owner_write(call, table[check_id].definition.service_id)
     if new is not None:
@@ -45,7 +47,7 @@ def demand_check(call: Call, check_id: str, new: CheckDefinition | None = None) 
 
 def with_token(call: Call, definition: D) -> D:
     """Return `definition` with the registering token if the upstream needs it, else with none."""
-    upstream = call.parts.upstream
+    upstream = call.components.upstream
     keeps_token = upstream is not None and upstream.needs_registration_tokens
     token = (given_secret(call) or definition.token) if keeps_token else ""
     return replace(definition, token=token)
@@ -56,12 +58,12 @@ def _require_alias_target_read(call: Call, check: CheckDefinition) -> None:
     alias = check.source
     if not isinstance(alias, Alias):
         return
-    node = call.parts.view.node(alias.node or call.parts.config.node_name)
+    node = call.components.view.node(alias.node or call.components.config.node_name)
     if alias.node:
-        demand(call, Resource.NODE, AccessLevel.READ, alias.node if node is None else node.name)
+        require(call, Resource.NODE, AccessLevel.READ, alias.node if node is None else node.name)
     if alias.service_id:
         row = None if node is None else node.services.get(alias.service_id)
-        local = None if alias.node else call.parts.local.running.services.get(alias.service_id)
+        local = None if alias.node else call.components.local.running.services.get(alias.service_id)
         name = (
             local.name
             if local is not None
@@ -69,11 +71,11 @@ def _require_alias_target_read(call: Call, check: CheckDefinition) -> None:
             if row is None
             else row.record.name
         )
-        demand(call, Resource.SERVICE, AccessLevel.READ, name)
+        require(call, Resource.SERVICE, AccessLevel.READ, name)
 
 
 def _require_owner_write(call: Call, service_id: str) -> None:
-    if service_id in call.parts.local.running.services:
-        demand_service(call, service_id)
+    if service_id in call.components.local.running.services:
+        require_service_write(call, service_id)
     else:
-        demand(call, Resource.NODE, AccessLevel.WRITE, call.parts.config.node_name)
+        require(call, Resource.NODE, AccessLevel.WRITE, call.components.config.node_name)

@@ -16,12 +16,12 @@ from svcmesh.acl.resolver import AclResolver, AclUnavailableError, ResolvedToken
 from svcmesh.acl.result_filter import ResultFilter
 from svcmesh.api.components import Call
 from svcmesh.diagnostics.detectors.backups import SERVICE as SNAPSHOT_AGENT
-from svcmesh.net.http.messages import ApiError, described
+from svcmesh.net.http.messages import ApiError, describe_request
 from svcmesh.net.rpc.token_context import ANONYMOUS, TOKEN
 
 TOKEN_HEADER: Final = "x-consul-token"  # noqa: S105 -- a header name
 FILTERED_HEADER: Final = "X-Consul-Results-Filtered-By-ACLs"
-OF_AGENT: Final = ("/v1/agent/", "/v1/event/list")
+AGENT_PATHS: Final = ("/v1/agent/", "/v1/event/list")
 """Path prefixes of agent-local endpoints, which accept the `agent_master` token."""
 DIAGNOSTIC_PATHS: Final = ("/v1/agent/", "/v1/operator/")
 """Path prefixes of agent and server status, readable with a cached token during an outage."""
@@ -29,14 +29,14 @@ DIAGNOSTIC_PATHS: Final = ("/v1/agent/", "/v1/operator/")
 Check = Callable[[Call], None]
 
 
-Unseen = Callable[[Call, Authorizer], RequiredAccess | None]
+HiddenTargetCheck = Callable[[Call, Authorizer], RequiredAccess | None]
 """Returns the read permission that a token lacks for the requested object, or None."""
 
 
 class AuthRequirement(Enum):
     """The level of authentication and authorization that an endpoint requires."""
 
-    ANYBODY = auto()
+    NONE = auto()
     """Any request is accepted, even one with an unknown token."""
     KNOWN = auto()
     """The token must exist. A request without one uses the default or anonymous token."""
@@ -49,13 +49,13 @@ class Permission(Struct, frozen=True):
 
     check: Check | None = None
     """Runs before the handler, and raises `ApiError` to deny the request."""
-    about: tuple[Resource, ...] = ()
+    resources: tuple[Resource, ...] = ()
     """Resource types that the handler checks. Tokens with equal read access share its cache."""
-    unseen: Unseen | None = None
+    hidden_target: HiddenTargetCheck | None = None
     """Detects a request for an unreadable object, which is then reported as not existing."""
-    helps_in_need: bool = False
+    runs_without_servers: bool = False
     """Whether the handler still runs when no server is reachable to resolve the token."""
-    who: AuthRequirement = AuthRequirement.ALLOWED
+    requirement: AuthRequirement = AuthRequirement.ALLOWED
 
 
 UNRESOLVED_TOKEN: Final = ResolvedToken("", Authorizer(()))
@@ -66,87 +66,99 @@ NO_SERVER_HINT: Final = (
 )
 
 
-def seen(bearer: ResolvedToken, gives_token: bool, permission: Permission) -> Hashable:
+def visibility_key(token: ResolvedToken, has_token: bool, permission: Permission) -> Hashable:
     """Return a key that is equal for all tokens that get the same results from an endpoint."""
-    return gives_token, bearer.rights.readable_together(permission.about)
+    return has_token, token.authorizer.readable_together(permission.resources)
 
 
 class RequestAuth:
     """The ACL state of one request: its token, permissions and result filter."""
 
-    __slots__ = ("_permission", "bearer", "gives_token", "is_judged", "judge", "secret", "sight")
+    __slots__ = (
+        "_permission",
+        "gives_token",
+        "is_resolved",
+        "resolver",
+        "result_filter",
+        "secret",
+        "token",
+    )
 
     def __init__(
-        self, judge: AclResolver, permission: Permission, secret: str, *, gives_token: bool
+        self, resolver: AclResolver, permission: Permission, secret: str, *, has_token: bool
     ) -> None:
-        self.judge, self._permission = judge, permission
+        self.resolver, self._permission = resolver, permission
         self.secret = secret
         """The secret ID that the request presented, or else the agent's default token."""
-        self.gives_token = gives_token
+        self.gives_token = has_token
         """Whether the request presented a token instead of relying on the agent's default."""
-        self.bearer = UNRESOLVED_TOKEN
-        self.sight = ResultFilter(UNRESOLVED_TOKEN.rights)
-        self.is_judged = True
+        self.token = UNRESOLVED_TOKEN
+        self.result_filter = ResultFilter(UNRESOLVED_TOKEN.authorizer)
+        self.is_resolved = True
         """False if the token could not be resolved and the handler runs without authorization."""
 
-    def enter(self, call: Call, bearer: ResolvedToken) -> None:
+    def authorize(self, call: Call, token: ResolvedToken) -> None:
         """Authorize the request with `token`, and set up its result filter.
 
         Raises:
             ApiError: 403 if the endpoint's permission check fails.
         """
-        self.bearer, self.sight = bearer, ResultFilter(bearer.rights)
+        self.token, self.result_filter = token, ResultFilter(token.authorizer)
         if self._permission.check is not None:
             self._permission.check(call)
-        if self._permission.about:
-            call.request.sight = self._visibility_key(call, bearer)
-            if (unseen := self._missing_read_access(call, bearer)) is not None:
-                hide(call, unseen)
+        if self._permission.resources:
+            call.request.visibility = self._visibility_key(call, token)
+            if (unseen := self._missing_read_access(call, token)) is not None:
+                record_hidden(call, unseen)
 
-    def _visibility_key(self, call: Call, bearer: ResolvedToken) -> Hashable:
-        key = seen(bearer, self.gives_token, self._permission)
+    def _visibility_key(self, call: Call, token: ResolvedToken) -> Hashable:
+        key = visibility_key(token, self.gives_token, self._permission)
         # Use a separate key for hidden objects, so that another token's cached response does not
         # keep the denial from being recorded.
-        return key if self._missing_read_access(call, bearer) is None else (key, bearer.accessor)
+        return key if self._missing_read_access(call, token) is None else (key, token.accessor)
 
-    def _missing_read_access(self, call: Call, bearer: ResolvedToken) -> RequiredAccess | None:
-        return self._permission.unseen and self._permission.unseen(call, strict(bearer.rights))
+    def _missing_read_access(self, call: Call, token: ResolvedToken) -> RequiredAccess | None:
+        return self._permission.hidden_target and self._permission.hidden_target(
+            call, strict(token.authorizer)
+        )
 
-    def is_still_let_in(self, call: Call) -> bool:
+    def is_still_authorized(self, call: Call) -> bool:
         """Return True if the cached token still has the read access it was authorized with."""
-        token = self.judge.known(self.secret, of_agent=call.route.path.startswith(OF_AGENT))
+        token = self.resolver.known(self.secret, of_agent=call.route.path.startswith(AGENT_PATHS))
         if token is None:
             return False
         return (
-            token.rights is self.bearer.rights
-            or self._visibility_key(call, token) == call.request.sight
+            token.authorizer is self.token.authorizer
+            or self._visibility_key(call, token) == call.request.visibility
         )
 
-    async def find(self, call: Call) -> None:
+    async def resolve(self, call: Call) -> None:
         """Resolve the request's token, querying a server if necessary, and authorize it.
 
         Raises:
             ApiError: 403 if access is denied, or 500 if no server can resolve the token.
         """
-        is_agent_path = call.route.path.startswith(OF_AGENT)
+        is_agent_path = call.route.path.startswith(AGENT_PATHS)
         try:
-            token = await self.judge.find(self.secret, of_agent=is_agent_path)
+            token = await self.resolver.find(self.secret, of_agent=is_agent_path)
         except UnknownTokenError as error:
-            description = f"refused {described(call.request, origin=call.origin or '')}"
-            self.judge.refusals.note_unknown(call.request.remote, description, str(error))
+            description = f"refused {describe_request(call.request, origin=call.origin or '')}"
+            self.resolver.denial_log.record_unknown_token(
+                call.request.remote, description, str(error)
+            )
             _record_if_backup(call)
             raise
         except AclUnavailableError as error:
-            cached = self.judge.recall(self.secret) if _is_diagnostic_or_recovery(call) else None
+            cached = self.resolver.recall(self.secret) if _is_diagnostic_or_recovery(call) else None
             if cached is None:
-                if self._permission.helps_in_need:
-                    self.is_judged = False
+                if self._permission.runs_without_servers:
+                    self.is_resolved = False
                     return
                 text = f"{error}: {NO_SERVER_HINT}" if is_agent_path else str(error)
                 raise ApiError(500, text) from error
             token = cached
-        self.is_judged = True
-        self.enter(call, token)
+        self.is_resolved = True
+        self.authorize(call, token)
 
 
 def _is_diagnostic_or_recovery(call: Call) -> bool:
@@ -176,19 +188,19 @@ def secret_in(headers: Mapping[str, str], params: Mapping[str, list[str]]) -> st
     return value if kind.lower() == "bearer" else ""
 
 
-async def judge_again(call: Call) -> None:
+async def reauthorize(call: Call) -> None:
     """Authorize the request again after blocking, since its token may have changed.
 
     Raises:
         ApiError: 403 if access is now denied, or 500 if no server can resolve the token.
     """
-    if call.asker is not None:
-        await call.asker.find(call)
+    if call.identity is not None:
+        await call.identity.resolve(call)
 
 
-def is_still_let_in(call: Call) -> bool:
+def is_still_authorized(call: Call) -> bool:
     """Return True if the request's read access is unchanged, using only cached ACL data."""
-    return call.asker is None or call.asker.is_still_let_in(call)
+    return call.identity is None or call.identity.is_still_authorized(call)
 
 
 def filtered_header(call: Call) -> dict[str, str]:
@@ -196,56 +208,56 @@ def filtered_header(call: Call) -> dict[str, str]:
 
     Requests without a token never get the header, because it reveals that hidden data exists.
     """
-    auth = call.asker
-    if auth is None or not (auth.gives_token and auth.sight.has_hidden):
+    auth = call.identity
+    if auth is None or not (auth.gives_token and auth.result_filter.has_hidden):
         return {}
     return {FILTERED_HEADER: "true"}
 
 
-def rights_of(call: Call) -> Authorizer:
+def authorizer_of(call: Call) -> Authorizer:
     """Return the request's authorizer, which allows everything if ACLs are disabled."""
-    return EVERYTHING if call.asker is None else call.asker.bearer.rights
+    return EVERYTHING if call.identity is None else call.identity.token.authorizer
 
 
-def sight_of(call: Call) -> ResultFilter:
+def result_filter_of(call: Call) -> ResultFilter:
     """Return the filter that hides results that the request's token may not read."""
-    return _UNFILTERED if call.asker is None else call.asker.sight
+    return _UNFILTERED if call.identity is None else call.identity.result_filter
 
 
-def is_in_need(call: Call) -> bool:
+def is_token_unresolved(call: Call) -> bool:
     """Return True if no server could resolve the token, so only public data may be returned."""
-    return call.asker is not None and not call.asker.is_judged
+    return call.identity is not None and not call.identity.is_resolved
 
 
-def demand(call: Call, resource: Resource, access: AccessLevel, name: str = "") -> None:
+def require(call: Call, resource: Resource, access: AccessLevel, name: str = "") -> None:
     """Require that the request's token has `access` to the named resource.
 
     Raises:
         ApiError: 403, naming the missing permission.
     """
-    if not rights_of(call).allows(resource, access, name):
+    if not authorizer_of(call).allows(resource, access, name):
         raise denied(call, resource, access, name)
 
 
-def demand_all(call: Call, needs: Iterable[RequiredAccess]) -> None:
+def require_all(call: Call, needs: Iterable[RequiredAccess]) -> None:
     """Require that the request's token has every permission in `needs`.
 
     Raises:
         ApiError: 403, naming the first missing permission.
     """
-    for need in needs if call.asker is not None else ():
-        demand(call, *need)
+    for need in needs if call.identity is not None else ():
+        require(call, *need)
 
 
 def denied(call: Call, resource: Resource, access: AccessLevel, name: str = "") -> ApiError:
     """Record an ACL denial and return the 403 error that names the missing permission."""
-    return ApiError(403, refuse(call, RequiredAccess(resource, access, name)))
+    return ApiError(403, record_denial(call, RequiredAccess(resource, access, name)))
 
 
-def refuse(call: Call, need: RequiredAccess) -> str:
+def record_denial(call: Call, need: RequiredAccess) -> str:
     """Record that the request's token lacks `need`, and return the error message."""
-    text: str = call.asker.judge.refuse(
-        call.asker.bearer, need, described(call.request, origin=call.origin or "")
+    text: str = call.identity.resolver.deny(
+        call.identity.token, need, describe_request(call.request, origin=call.origin or "")
     )
     _record_if_backup(call)
     return text
@@ -253,11 +265,11 @@ def refuse(call: Call, need: RequiredAccess) -> str:
 
 def _record_if_backup(call: Call) -> None:
     if call.request.headers.get("user-agent") == SNAPSHOT_AGENT:
-        call.parts.record_denied_backup()
+        call.components.record_denied_backup()
 
 
-def hide(call: Call, need: RequiredAccess) -> None:
+def record_hidden(call: Call, need: RequiredAccess) -> None:
     """Record that an object was reported as not existing because the token lacks `need`."""
-    call.asker.judge.hide(
-        call.asker.bearer, need, described(call.request, origin=call.origin or "")
+    call.identity.resolver.hide(
+        call.identity.token, need, describe_request(call.request, origin=call.origin or "")
     )

@@ -13,19 +13,23 @@ from typing import Final
 
 from msgspec import Struct
 
-from svcmesh.api.common.authorization import filtered_header, is_still_let_in, judge_again
+from svcmesh.api.common.authorization import filtered_header, is_still_authorized, reauthorize
 from svcmesh.api.common.parameters import ReadOptions, read_options
-from svcmesh.api.common.readiness import contact, whole_catalog
+from svcmesh.api.common.readiness import contact, wait_for_catalog_sync
 from svcmesh.api.components import Call
 from svcmesh.catalog.view.topics import COORDINATES, Topic
 from svcmesh.catalog.view.view import CatalogView
-from svcmesh.lib.loop.time_slicing import if_short, in_turns
+from svcmesh.lib.loop.time_slicing import run_sliced, try_run_inline
 from svcmesh.net.http.blocking import BlockingQueries, Waiter
-from svcmesh.net.http.cache import CachedResponse, Question, ResponseCache, Topics, question_of
+from svcmesh.net.http.cache import CachedResponse, QueryKey, ResponseCache, Topics, query_key_of
 from svcmesh.net.http.encoding import JSON_HEADERS
-from svcmesh.net.http.lists import Fragments, encode
-from svcmesh.net.http.messages import Answer, Response, awaited
-from svcmesh.net.http.responses import COMPRESS_INLINE_BYTES_MAX, packed, packed_long
+from svcmesh.net.http.lists import RowJsonCache, encode
+from svcmesh.net.http.messages import HandlerResult, Response, await_result
+from svcmesh.net.http.responses import (
+    COMPRESS_INLINE_BYTES_MAX,
+    maybe_compress,
+    maybe_compress_async,
+)
 from svcmesh.net.http.singleflight import SingleFlight
 
 DIRECT_BYTES_MAX: Final = 64 * 1024
@@ -51,7 +55,7 @@ class Read(Struct, frozen=True):
     topics: tuple[Topic, ...]
     build: Callable[[], object]
     """Returns a JSON value, `Rows` or `IncrementalJson`. May raise `ApiError`."""
-    is_kept: bool = True
+    is_cacheable: bool = True
     """False if the result also depends on data outside `topics`, so it must not be cached."""
 
 
@@ -61,20 +65,20 @@ Endpoint = Callable[[Call], Read]
 class ReadService:
     """Serves catalog reads, and owns one HTTP server's blocking queries and response cache."""
 
-    def __init__(self, view: CatalogView, kept: ResponseCache, rng: Random) -> None:
+    def __init__(self, view: CatalogView, cache: ResponseCache, rng: Random) -> None:
         """Create the service. `rng` adds jitter to the timeouts of blocking queries."""
-        self._view, self._cache, self._rng = view, kept, rng
+        self._view, self._cache, self._rng = view, cache, rng
         self.waiting = BlockingQueries(view, self._ready)
         """The pending blocking queries. Other endpoints also use it to wait for changes."""
-        self._fragments = Fragments()
-        view.listen(lambda rows, _: self._fragments.forget(rows))
+        self._fragments = RowJsonCache()
+        view.listen(lambda rows, _: self._fragments.invalidate(rows))
         self._large_builds = SingleFlight[Response]()
 
     def close(self) -> None:
         """Complete all pending blocking queries immediately."""
         self.waiting.close()
 
-    def answer(self, call: Call, endpoint: Endpoint) -> Answer | Awaitable[Answer]:
+    def answer(self, call: Call, endpoint: Endpoint) -> HandlerResult | Awaitable[HandlerResult]:
         """Serve a catalog read, first blocking for a change if the request has a current index.
 
         Raises:
@@ -82,7 +86,7 @@ class ReadService:
         """
         options = read_options(call)
         read = endpoint(call)
-        if not options.index or not self.waiting.is_known(read.topics, options.index):
+        if not options.index or not self.waiting.should_block(read.topics, options.index):
             return self.build(call, options, read)
         jitter_s = self._rng.uniform(0, options.wait_s / 16)
         deadline_at = asyncio.get_running_loop().time() + options.wait_s + jitter_s
@@ -90,20 +94,22 @@ class ReadService:
         self.waiting.add(query)
         return query
 
-    def build(self, call: Call, options: ReadOptions, read: Read) -> Answer | Awaitable[Answer]:
+    def build(
+        self, call: Call, options: ReadOptions, read: Read
+    ) -> HandlerResult | Awaitable[HandlerResult]:
         """Return the current response to `read`, waiting first if the catalog is not in sync.
 
         Raises:
             ApiError: The endpoint failed, or the catalog did not sync (`NotReadyError`).
         """
-        readiness = call.parts.readiness
+        readiness = call.components.readiness
         if not readiness.is_ready:
             return self._build_when_synced(call, options, read)
         # Read the index first. A concurrent change then makes the data newer than its index, never
         # older.
         index = self._view.topic_index(read.topics)
         topics, built_at_index, cache_key = read.topics, index, None
-        is_cacheable = read.is_kept and not readiness.is_alone
+        is_cacheable = read.is_cacheable and not readiness.is_alone
         if "near" in call.params:
             # Coordinate updates invalidate the cache entry, but do not wake blocking queries.
             topics = (*topics, COORDINATES)
@@ -111,7 +117,7 @@ class ReadService:
             # In a forwarded request, the same URL (`near=_agent`) refers to a different agent.
             is_cacheable = is_cacheable and call.origin is None
         if is_cacheable:
-            cache_key = question_of(call.request)
+            cache_key = query_key_of(call.request)
             if (cached := self._cache.get(cache_key)) is not None:
                 return cached.response
             if (in_flight := self._large_builds.find((cache_key, built_at_index))) is not None:
@@ -130,13 +136,13 @@ class ReadService:
             return response
 
         steps = encode(read.build(), pretty="pretty" in call.params, fragments=self._fragments)
-        body = if_short(steps)
+        body = try_run_inline(steps)
         if body is not None and len(body) <= COMPRESS_INLINE_BYTES_MAX:
-            return respond(*packed(call, body))
+            return respond(*maybe_compress(call, body))
 
         async def finish() -> Response:
             return respond(
-                *await packed_long(call, await in_turns(steps) if body is None else body)
+                *await maybe_compress_async(call, await run_sliced(steps) if body is None else body)
             )
 
         return (
@@ -145,12 +151,14 @@ class ReadService:
             else self._large_builds.get((cache_key, built_at_index), None, finish)
         )
 
-    async def _build_when_synced(self, call: Call, options: ReadOptions, read: Read) -> Answer:
-        await whole_catalog(call)
-        return await awaited(self.build(call, options, read))
+    async def _build_when_synced(
+        self, call: Call, options: ReadOptions, read: Read
+    ) -> HandlerResult:
+        await wait_for_catalog_sync(call)
+        return await await_result(self.build(call, options, read))
 
-    def _ready(self, question: Question) -> CachedResponse | None:
-        cached = self._cache.get(question)
+    def _ready(self, cache_key: QueryKey) -> CachedResponse | None:
+        cached = self._cache.get(cache_key)
         return (
             cached if cached is not None and len(cached.response.body) <= DIRECT_BYTES_MAX else None
         )
@@ -171,19 +179,19 @@ class _BlockingQuery(Waiter):
         deadline_at: float,
     ) -> None:
         super().__init__(
-            call.request, question_of(call.request), topics, options.index, deadline_at
+            call.request, query_key_of(call.request), topics, options.index, deadline_at
         )
         self._reads, self._call, self._endpoint, self._options = reads, call, endpoint, options
 
-    def is_let_in(self) -> bool:
+    def is_authorized(self) -> bool:
         """Return True if the token's read access has not changed while the query was blocked."""
-        return is_still_let_in(self._call)
+        return is_still_authorized(self._call)
 
-    def go_on(self) -> None:
+    def resume(self) -> None:
         """Stop blocking and respond to the request."""
-        self.settle_by(self._answer)
+        self.resolve_in_task(self._answer)
 
-    async def _answer(self) -> Answer:
-        await judge_again(self._call)
+    async def _answer(self) -> HandlerResult:
+        await reauthorize(self._call)
         read = self._endpoint(self._call)
-        return await awaited(self._reads.build(self._call, self._options, read))
+        return await await_result(self._reads.build(self._call, self._options, read))

@@ -7,7 +7,7 @@ from collections.abc import Awaitable, Callable
 from typing import Final, TypeVar
 from urllib.parse import quote
 
-from svcmesh.api.common.authorization import judge_again
+from svcmesh.api.common.authorization import reauthorize
 from svcmesh.api.common.parameters import ReadOptions, read_options
 from svcmesh.api.common.readiness import contact_headers
 from svcmesh.api.components import Call
@@ -35,16 +35,18 @@ async def read_records(call: Call, read: Callable[..., Awaitable[T]]) -> T:
     options = read_options(call)
     found = await read(index=options.index, wait_s=options.wait_s)
     if options.index:
-        await judge_again(call)
+        await reauthorize(call)
     return found
 
 
-def from_leader(index: int) -> dict[str, str]:
+def leader_headers(index: int) -> dict[str, str]:
     """Return the headers of a response that the leader served at `index`."""
     return {**FROM_LEADER, "X-Consul-Index": str(max(1, index))}
 
 
-async def ask(call: Call, name: str, *arguments: object) -> tuple[ReadResult, dict[str, str]]:
+async def query_store(
+    call: Call, name: str, *arguments: object
+) -> tuple[ReadResult, dict[str, str]]:
     """Run the store query `name` with the request's consistency and blocking options.
 
     Return the result and the response headers.
@@ -54,22 +56,22 @@ async def ask(call: Call, name: str, *arguments: object) -> tuple[ReadResult, di
     """
     options = read_options(call)
     mode = read_mode(options)
-    result = await call.parts.store.service.query(
+    result = await call.components.store.service.query(
         name, *arguments, mode=mode, index=options.index, wait_s=options.wait_s
     )
     if options.index:
-        await judge_again(call)
+        await reauthorize(call)
     headers = {
         "X-Consul-Effective-Consistency": options.consistency,
         "X-Consul-Index": str(result.index),
         **contact_headers(result.has_leader, result.last_contact_ms),
     }
     if mode is ConsistencyMode.STALE:
-        headers[SERVER_HEADER] = quote(result.server or call.parts.config.node_name)
+        headers[SERVER_HEADER] = quote(result.server or call.components.config.node_name)
     return result, {**JSON_HEADERS, **headers}
 
 
-def number(call: Call, name: str) -> int | None:
+def uint_param(call: Call, name: str) -> int | None:
     """Return a query parameter as an unsigned 64-bit integer, or None if it is absent.
 
     Raises:

@@ -12,13 +12,13 @@ from msgspec import Struct
 
 from svcmesh.acl.resolver import AclResolver
 from svcmesh.api.common import blocking
-from svcmesh.api.common.acl_middleware import admitting
+from svcmesh.api.common.acl_middleware import with_acl_check
 from svcmesh.api.common.authorization import Permission
 from svcmesh.api.common.blocking import ReadService
-from svcmesh.api.common.forwarding import DatacenterForwarder, DcForwarding, elsewhere
-from svcmesh.api.common.parameters import check_ours
+from svcmesh.api.common.forwarding import DatacenterForwarder, DcForwarding, remote_datacenter
+from svcmesh.api.common.parameters import reject_tenancy
 from svcmesh.api.components import AgentComponents, Call, Handler
-from svcmesh.net.http.messages import Answer
+from svcmesh.net.http.messages import HandlerResult
 from svcmesh.net.http.routing import Router
 
 __all__ = ["DcForwarding", "Endpoint", "Endpoints"]
@@ -35,16 +35,16 @@ class Endpoint(Struct, frozen=True):
 class Endpoints:
     """The registry of all HTTP endpoints, filled once at startup."""
 
-    def __init__(self, reads: ReadService, judge: AclResolver | None) -> None:
+    def __init__(self, reads: ReadService, acl_resolver: AclResolver | None) -> None:
         self.router = Router[AgentComponents]()
         self.reads = reads
         """Serves catalog reads, including blocking queries."""
-        self.said: dict[tuple[str, str], Endpoint] = {}
+        self.declared: dict[tuple[str, str], Endpoint] = {}
         """Endpoints by method and path. A path that ends in a slash takes an argument."""
-        self._acl_resolver, self._forwarder = judge, DatacenterForwarder()
+        self._acl_resolver, self._forwarder = acl_resolver, DatacenterForwarder()
 
     @property
-    def have_access_control(self) -> bool:
+    def acls_enabled(self) -> bool:
         return self._acl_resolver is not None
 
     def add(
@@ -65,17 +65,17 @@ class Endpoints:
         `body_max` returns the request body limit in bytes. If `argument` is set, for example to
         "node name", the path argument is required and the error for a missing one uses that text.
         """
-        self.said[method, path] = Endpoint(path, permission, dc)
+        self.declared[method, path] = Endpoint(path, permission, dc)
         local_handler = (
             handler
             if self._acl_resolver is None
-            else admitting(self._acl_resolver, path, handler, permission)
+            else with_acl_check(self._acl_resolver, path, handler, permission)
         )
-        is_forwardable = dc not in (DcForwarding.OURS, DcForwarding.IN_BODY)
+        is_forwardable = dc not in (DcForwarding.LOCAL, DcForwarding.IN_BODY)
 
-        def handle(call: Call) -> Answer | Awaitable[Answer]:
-            check_ours(call)
-            if is_forwardable and (name := elsewhere(call)):
+        def handle(call: Call) -> HandlerResult | Awaitable[HandlerResult]:
+            reject_tenancy(call)
+            if is_forwardable and (name := remote_datacenter(call)):
                 return self._forwarder.forward(call, name, dc)
             return local_handler(call)
 

@@ -18,13 +18,13 @@ from svcmesh.acl.authorizer import Resource
 from svcmesh.api.common.authorization import FILTERED_HEADER, given_secret
 from svcmesh.api.common.parameters import agent_name, wait_options
 from svcmesh.api.common.readiness import contact_headers
-from svcmesh.api.common.remote_cache import RemoteResponseCache, freshness
+from svcmesh.api.common.remote_cache import RemoteResponseCache, cache_policy
 from svcmesh.api.common.wan_addresses import translated_answer
 from svcmesh.api.components import Call
 from svcmesh.cluster.wan.errors import NoPathError, UnreachableError
 from svcmesh.lib.golang.formats import parse_uint
 from svcmesh.lib.loop.bounded_dict import BoundedDict
-from svcmesh.net.http.cache import question_of
+from svcmesh.net.http.cache import query_key_of
 from svcmesh.net.http.encoding import TEXT_HEADERS
 from svcmesh.net.http.messages import ApiError, Request, Response, without_token
 from svcmesh.net.rpc import OutcomeUnknownError, RpcError
@@ -55,7 +55,7 @@ FORWARDED_HEADERS: Final = ("Accept-Encoding", CLIENT_HEADER)
 class DcForwarding(Enum):
     """How an endpoint handles a `?dc=` parameter that names another datacenter."""
 
-    OURS = auto()
+    LOCAL = auto()
     """Not forwarded: the endpoint concerns this agent or all datacenters."""
     ANY = auto()
     """Forwarded to a server in that datacenter."""
@@ -85,13 +85,13 @@ class Forwarded(Struct, frozen=True):
     """Identifies the server process that issued the request's index. Empty if unknown."""
 
 
-def elsewhere(call: Call, named_in_body: str = "") -> str | None:
+def remote_datacenter(call: Call, named_in_body: str = "") -> str | None:
     """Return the request's target datacenter, or None if it is the local one.
 
     `named_in_body` takes precedence over `?dc=`.
     """
     name = named_in_body or call.param("dc")
-    return name if name and name.lower() != call.parts.view.datacenter.lower() else None
+    return name if name and name.lower() != call.components.view.datacenter.lower() else None
 
 
 class DatacenterForwarder:
@@ -113,15 +113,15 @@ class DatacenterForwarder:
         secret = _set_rpc_token(call)
         if dc is not DcForwarding.CATALOG or call.param("index"):
             return await self._read(call, datacenter, dc)
-        policy, visibility = freshness(call), None
-        if (resolver := call.parts.judge) is not None:
+        policy, visibility = cache_policy(call), None
+        if (resolver := call.components.acl_resolver) is not None:
             token = resolver.known(secret)
             if token is None:
                 # The token may be revoked or local to that datacenter, so bypass the cache.
                 return await self._read(call, datacenter, dc)
-            visibility = tuple(map(token.rights.readable, _CATALOG_RESOURCES))
+            visibility = tuple(map(token.authorizer.readable, _CATALOG_RESOURCES))
         target = without_token(call.request.target)
-        key = (datacenter.lower(), target, call.request.takes_gzip, (secret, visibility))
+        key = (datacenter.lower(), target, call.request.accepts_gzip, (secret, visibility))
         if (response := self._cache.fresh(key, policy)) is not None:
             return response
         requested_at = self._cache.clock()
@@ -133,12 +133,12 @@ class DatacenterForwarder:
             if cached is None:
                 raise
             return cached
-        return self._cache.keep(key, response, policy, asked_at=requested_at)
+        return self._cache.keep(key, response, policy, requested_at=requested_at)
 
     async def _read(self, call: Call, datacenter: str, dc: DcForwarding) -> Response:
         index, wait_s = wait_options(call)
         waits_s = wait_s * WAIT_SPREAD if index else 0.0
-        request = question_of(call.request)[0]
+        request = query_key_of(call.request)[0]
         run = ""
         if index and dc is DcForwarding.CATALOG:
             run = self._runs.get((datacenter.lower(), request, index), "")
@@ -146,9 +146,9 @@ class DatacenterForwarder:
             _FAILED_READ_HEADERS if dc in (DcForwarding.CATALOG, DcForwarding.INDEXED) else None
         )
         answer = await _call_datacenter(
-            call, datacenter, run=run, waits_s=waits_s, failed=error_headers
+            call, datacenter, run=run, waits_s=waits_s, error_headers=error_headers
         )
-        if call.parts.config.translate_wan_addrs and dc is DcForwarding.CATALOG:
+        if call.components.config.translate_wan_addrs and dc is DcForwarding.CATALOG:
             answer = translated_answer(answer)
         response, answered_by = response_untrusted(answer)
         if not given_secret(call):
@@ -181,14 +181,14 @@ async def _call_datacenter(
     run: str = "",
     is_write: bool = False,
     waits_s: float = 0.0,
-    failed: Mapping[str, str] | None = None,
+    error_headers: Mapping[str, str] | None = None,
 ) -> object:
     """Send the request over RPC and return the packed response.
 
     `error_headers` are attached to the error if the datacenter is unreachable.
     """
     try:
-        return await call.parts.remote.call(
+        return await call.components.remote.call(
             datacenter,
             METHOD,
             pack_request(call, content, run),
@@ -197,9 +197,9 @@ async def _call_datacenter(
             waits_s=waits_s,
         )
     except (NoPathError, UnreachableError) as error:
-        is_hop = not call.parts.config.server
+        is_hop = not call.components.config.server
         text = f"rpc error making call: {error}" if is_hop else str(error)
-        raise ApiError(500, text, failed) from error
+        raise ApiError(500, text, error_headers) from error
     except (OutcomeUnknownError, RpcError) as error:
         raise ApiError(500, f"rpc error making call: {error}") from error
 
@@ -212,7 +212,7 @@ def _set_rpc_token(call: Call) -> str:
     """
     if call.origin is not None:
         raise ApiError(500, str(NoPathError()))
-    resolver = call.parts.judge
+    resolver = call.components.acl_resolver
     secret = given_secret(call) or ("" if resolver is None else resolver.tokens.default)
     TOKEN.set(secret or None)
     return secret

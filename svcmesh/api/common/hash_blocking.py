@@ -9,7 +9,7 @@ import zlib
 from collections.abc import Awaitable, Callable
 from typing import Final
 
-from svcmesh.api.common.authorization import judge_again
+from svcmesh.api.common.authorization import reauthorize
 from svcmesh.api.common.blocking import ReadService
 from svcmesh.api.common.parameters import wait_options
 from svcmesh.api.components import Call, Handler
@@ -19,13 +19,15 @@ from svcmesh.net.http.messages import Response
 POLL_INTERVAL_S: Final = 1.0
 SETTLE_S: Final = 0.1
 """The delay between a catalog change and the next poll, so that related changes can arrive."""
-PACE_S: Final = 0.7
+POLL_INTERVAL_S_MIN: Final = 0.7
 """Limits polling after changes, since a busy catalog changes a thousand times a second."""
 
 INDEX: Final = "X-Consul-Index"
 
 
-def waiting(reads: ReadService, handler: Callable[[Call], Awaitable[Response]]) -> Handler:
+def with_hash_blocking(
+    reads: ReadService, handler: Callable[[Call], Awaitable[Response]]
+) -> Handler:
     """Wrap `handler` to support blocking queries, using a hash of its response as the index.
 
     A handler whose body differs on every call must set `X-Consul-Index` itself.
@@ -43,10 +45,10 @@ def waiting(reads: ReadService, handler: Callable[[Call], Awaitable[Response]]) 
                 return response
             next_poll_at = min(deadline_at, loop.time() + POLL_INTERVAL_S)
             if await reads.waiting.next_change((CHECKS, INSTANCES, NODES), next_poll_at):
-                next_poll_at = max(loop.time() + SETTLE_S, polled_at + PACE_S)
+                next_poll_at = max(loop.time() + SETTLE_S, polled_at + POLL_INTERVAL_S_MIN)
                 # With no topics, only shutdown ends this wait early.
                 await reads.waiting.next_change((), min(next_poll_at, deadline_at))
-            await judge_again(call)
+            await reauthorize(call)
 
     return handle
 

@@ -1,6 +1,6 @@
 """Service instance lists, shared by the catalog and health endpoints."""
 
-from svcmesh.api.common.authorization import sight_of
+from svcmesh.api.common.authorization import result_filter_of
 from svcmesh.api.common.blocking import Read
 from svcmesh.api.common.parameters import all_of, near, node_meta, row_filter
 from svcmesh.api.common.rows import has_shown_node
@@ -21,8 +21,8 @@ def instances(
     also: RowTest | None = None,
 ) -> Read:
     """Return a read of the service's instances, filtered by ACLs, query parameters and `also`."""
-    view = call.parts.view
-    keep, distance = all_of(has_shown_node, sight_of(call).instances, also), None
+    view = call.components.view
+    keep, distance = all_of(has_shown_node, result_filter_of(call).instances, also), None
     if call.params:
         keep = all_of(keep, _with_tags(call), _on_nodes(call), row_filter(call, schema))
         distance = near(call)
@@ -31,7 +31,7 @@ def instances(
         lambda: Rows(
             view.service(name),
             render,
-            is_of_row=True,
+            is_cacheable=True,
             keep=keep,
             distance=distance,
         ),

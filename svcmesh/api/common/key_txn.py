@@ -11,7 +11,7 @@ from typing import Any, Final
 
 from msgspec import Struct
 
-from svcmesh.api.common.consistent import ask
+from svcmesh.api.common.consistent import query_store
 from svcmesh.api.components import Call
 from svcmesh.net.http.messages import ApiError
 from svcmesh.store.state import WRITES, CommandKind, KvEntry
@@ -29,7 +29,7 @@ _FAILS: Final[KeyOperation] = ["none", "", b"", 0, 0, ""]
 """An operation with an invalid verb, which forces the whole transaction to fail."""
 
 
-class KeysDone(Struct, frozen=True):
+class KvTxnResult(Struct, frozen=True):
     """The outcome of a transaction's KV operations."""
 
     results: Sequence[tuple[Any, bool]] = ()
@@ -49,8 +49,8 @@ def result_count(operation: KeyOperation) -> int | None:
 
 
 async def run_keys(
-    call: Call, operations: Sequence[KeyOperation], *, refused: Collection[int] = (), fails: bool
-) -> KeysDone:
+    call: Call, operations: Sequence[KeyOperation], *, rejected: Collection[int] = (), fails: bool
+) -> KvTxnResult:
     """Run KV operations atomically, and return their results or errors.
 
     If `operations` has a `get-or-empty`, it may have at most one `get-tree`. `rejected` holds the
@@ -66,7 +66,7 @@ async def run_keys(
     for _ in range(TRIES_MAX):
         attempt = [
             _FAILS
-            if number in refused
+            if number in rejected
             else _translate_get_or_empty(operation, is_missing=number in missing)
             for number, operation in enumerate(operations)
         ]
@@ -75,15 +75,15 @@ async def run_keys(
             results = (
                 _with_empty(operations, attempt, result.results) if missing else result.results
             )
-            return KeysDone(results, (), result.has_leader, result.last_contact_ms)
+            return KvTxnResult(results, (), result.has_leader, result.last_contact_ms)
         changed = {n for n, _ in result.problems if _is_optional(operations, n)}
         problems = [
             (n, message)
             for n, message in result.problems
-            if n not in changed and n not in refused and n < len(operations)
+            if n not in changed and n not in rejected and n < len(operations)
         ]
-        if problems or fails or refused:
-            return KeysDone((), problems, result.has_leader, result.last_contact_ms)
+        if problems or fails or rejected:
+            return KvTxnResult((), problems, result.has_leader, result.last_contact_ms)
         missing ^= changed
     raise ApiError(500, "the get-or-empty keys of this transaction change too fast: try again")
 
@@ -98,25 +98,25 @@ def _is_optional(operations: Sequence[KeyOperation], number: int) -> bool:
     return number < len(operations) and operations[number][0] == GET_OR_EMPTY
 
 
-async def _run(call: Call, operations: list[KeyOperation]) -> KeysDone:
+async def _run(call: Call, operations: list[KeyOperation]) -> KvTxnResult:
     if not any(operation[0] in WRITES for operation in operations):
-        answer, _ = await ask(call, "txn.read", operations)
+        answer, _ = await query_store(call, "txn.read", operations)
         results, problems = answer.value
-        return KeysDone(results, problems, answer.has_leader, answer.last_contact_ms)
-    write = call.parts.store.service.write
-    return KeysDone(*await write(CommandKind.TRANSACTION, operations))
+        return KvTxnResult(results, problems, answer.has_leader, answer.last_contact_ms)
+    write = call.components.store.service.write
+    return KvTxnResult(*await write(CommandKind.TRANSACTION, operations))
 
 
 def _with_empty(
     operations: Sequence[KeyOperation],
-    asked: Sequence[KeyOperation],
+    attempt: Sequence[KeyOperation],
     results: Sequence[tuple[Any, bool]],
 ) -> list[tuple[Any, bool]]:
     """Return `results` with an empty entry for each `get-or-empty` whose key is missing."""
     rest = iter(results)
-    singles = sum(result_count(sent) or 0 for sent in asked)
+    singles = sum(result_count(sent) or 0 for sent in attempt)
     complete: list[tuple[Any, bool]] = []
-    for operation, sent in zip(operations, asked, strict=True):
+    for operation, sent in zip(operations, attempt, strict=True):
         if operation[0] == GET_OR_EMPTY and sent[0] != "get":
             complete.append((KvEntry(operation[1], b"", operation[3]).pack(), True))
             continue

@@ -9,7 +9,7 @@ from typing import Final
 from msgspec import Struct
 
 from svcmesh.lib.loop.bounded_dict import BoundedDict
-from svcmesh.net.http.cache import Question
+from svcmesh.net.http.cache import QueryKey
 from svcmesh.net.http.messages import Response
 from svcmesh.store.forwarding.client import StoreClient
 from svcmesh.store.state import Row
@@ -30,22 +30,22 @@ class KvResponseCache:
 
     def __init__(self, service: StoreClient) -> None:
         self._service = service
-        self._answers: BoundedDict[Question, _CacheEntry] = BoundedDict(ANSWERS_MAX)
+        self._answers: BoundedDict[QueryKey, _CacheEntry] = BoundedDict(ANSWERS_MAX)
 
-    def recall(self, question: Question) -> Response | None:
+    def recall(self, cache_key: QueryKey) -> Response | None:
         """Return the cached response if the key is unchanged and local reads are up to date."""
-        entry = self._answers.get(question)
+        entry = self._answers.get(cache_key)
         if entry is None:
             return None
         service = self._service
         keys = service.keys
         if keys is None or keys.row(entry.key) is not entry.row:
-            del self._answers[question]
+            del self._answers[cache_key]
             return None
         return entry.response if service.is_fresh else None
 
-    def put(self, question: Question, key: str, row: Row, response: Response) -> None:
+    def put(self, cache_key: QueryKey, key: str, row: Row, response: Response) -> None:
         """Cache a response, unless its body exceeds `BODY_BYTES_MAX`."""
         if len(response.body) > BODY_BYTES_MAX:
             return
-        self._answers[question] = _CacheEntry(key, row, response)
+        self._answers[cache_key] = _CacheEntry(key, row, response)

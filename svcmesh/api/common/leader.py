@@ -11,7 +11,7 @@ from svcmesh.api.common.forwarding import pack_request, response_untrusted
 from svcmesh.api.common.parameters import wait_options
 from svcmesh.api.components import Call, Handler
 from svcmesh.cluster.wan.errors import NoPathError, UnreachableError
-from svcmesh.net.http.messages import Answer, ApiError, Response
+from svcmesh.net.http.messages import ApiError, HandlerResult, Response
 from svcmesh.net.rpc import OutcomeUnknownError, RpcError
 
 METHOD: Final = "acl.request"
@@ -24,8 +24,8 @@ TIMEOUT_S: Final = 10.0
 def at_leader(handler: Handler) -> Handler:
     """Wrap `handler` to run on the leader, forwarding the request there if necessary."""
 
-    def handle(call: Call) -> Answer | Awaitable[Answer]:
-        return handler(call) if call.parts.store.access.is_here else pass_on(call)
+    def handle(call: Call) -> HandlerResult | Awaitable[HandlerResult]:
+        return handler(call) if call.components.store.access.is_leader else forward_to_leader(call)
 
     return handle
 
@@ -33,31 +33,35 @@ def at_leader(handler: Handler) -> Handler:
 def at_primary(handler: Handler) -> Handler:
     """Wrap `handler` to forward to the primary datacenter if this one replicates its ACLs."""
 
-    def handle(call: Call) -> Answer | Awaitable[Answer]:
-        return in_primary(call) if call.parts.config.copies_access else handler(call)
+    def handle(call: Call) -> HandlerResult | Awaitable[HandlerResult]:
+        return forward_to_primary(call) if call.components.config.replicates_acls else handler(call)
 
     return handle
 
 
-def kept_by_primary(handler: Handler) -> Handler:
+def at_mesh_primary(handler: Handler) -> Handler:
     """Wrap a service mesh `handler` to run in the primary datacenter, even without ACLs."""
 
-    def handle(call: Call) -> Answer | Awaitable[Answer]:
-        return in_primary(call) if call.parts.config.followed_datacenter else handler(call)
+    def handle(call: Call) -> HandlerResult | Awaitable[HandlerResult]:
+        return (
+            forward_to_primary(call)
+            if call.components.config.followed_datacenter
+            else handler(call)
+        )
 
     return handle
 
 
-async def in_primary(call: Call) -> Response:
+async def forward_to_primary(call: Call) -> Response:
     """Forward the request to the primary datacenter and return its response.
 
     Raises:
         ApiError: 500 if the datacenter is unreachable or the outcome of a write is unknown.
     """
-    primary = call.parts.config.primary_datacenter
+    primary = call.components.config.primary_datacenter
     packed = pack_request(call, await call.request.read())
     try:
-        answer = await call.parts.remote.call(
+        answer = await call.components.remote.call(
             primary, PRIMARY, packed, timeout_s=TIMEOUT_S, is_write=True
         )
     except (NoPathError, UnreachableError) as error:
@@ -68,14 +72,14 @@ async def in_primary(call: Call) -> Response:
     return response_untrusted(answer)[0]
 
 
-async def pass_on(call: Call) -> Response:
+async def forward_to_leader(call: Call) -> Response:
     """Forward the request to the Raft leader and return its response.
 
     Raises:
         ApiError: There is no leader, or the outcome of a write is unknown.
     """
     index, wait_s = wait_options(call)
-    pending = call.parts.store.access.pass_on(
+    pending = call.components.store.access.forward(
         METHOD,
         pack_request(call, await call.request.read()),
         hops=0,

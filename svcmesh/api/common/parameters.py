@@ -30,7 +30,7 @@ _TENANCY_PARAMETERS: Final = {
     "peer": "there are no cluster peerings",
     "sg": "there are no sameness groups",
 }
-HEADERS_OF_OTHERS: Final = {
+TENANCY_HEADERS: Final = {
     "x-consul-namespace": _NO_NAMESPACES,
     "x-consul-partition": _NO_PARTITIONS,
 }
@@ -56,7 +56,7 @@ _READ_PARAMETERS: Final = frozenset({"index", "wait", "cached", "stale", "consis
 
 def agent_name(call: Call) -> str:
     """Return the node name of the agent that the client contacted, even after forwarding."""
-    return call.parts.config.node_name if call.origin is None else call.origin
+    return call.components.config.node_name if call.origin is None else call.origin
 
 
 def read_options(call: Call) -> ReadOptions:
@@ -66,7 +66,7 @@ def read_options(call: Call) -> ReadOptions:
         ApiError: 400 with Consul's message if a parameter is invalid.
     """
     if _READ_PARAMETERS.isdisjoint(call.params):
-        options = ReadOptions(wait_s=call.parts.config.default_query_time_s)
+        options = ReadOptions(wait_s=call.components.config.default_query_time_s)
     else:
         index, wait_s = wait_options(call)
         is_cached = "cached" in call.params
@@ -82,7 +82,7 @@ def wait_options(call: Call) -> tuple[int, float]:
     Raises:
         ApiError: 400 with Consul's message if `index` or `wait` is invalid.
     """
-    config = call.parts.config
+    config = call.components.config
     index, wait_s = 0, config.default_query_time_s
     if text := call.param("index"):
         try:
@@ -140,14 +140,14 @@ def check_datacenter(call: Call) -> None:
         ApiError: 501 for a known remote datacenter, or 500 for an unknown one.
     """
     wanted = call.param("dc")
-    if wanted and wanted.lower() != call.parts.view.datacenter.lower():
-        if wanted.lower() not in (name.lower() for name in call.parts.wan.datacenters()):
+    if wanted and wanted.lower() != call.components.view.datacenter.lower():
+        if wanted.lower() not in (name.lower() for name in call.components.wan.datacenters()):
             raise ApiError(500, str(NoPathError()))
         text = f"This request is not forwarded: send it to an agent in datacenter {wanted}"
         raise ApiError(501, text)
 
 
-def check_ours(call: Call) -> None:
+def reject_tenancy(call: Call) -> None:
     """Reject requests that name a namespace, partition, peer or sameness group.
 
     These are not supported, and ignoring them would return local data in place of the data that the
@@ -161,8 +161,8 @@ def check_ours(call: Call) -> None:
         for name, reason in _TENANCY_PARAMETERS.items():
             if call.param(name):
                 raise ApiError(400, f'{_INVALID} query parameter: "{name}" - {reason}')
-    if not HEADERS_OF_OTHERS.keys().isdisjoint(headers):
-        for name, reason in HEADERS_OF_OTHERS.items():
+    if not TENANCY_HEADERS.keys().isdisjoint(headers):
+        for name, reason in TENANCY_HEADERS.items():
             if headers.get(name):
                 raise ApiError(400, f'{_INVALID} header: "{name.title()}" - {reason}')
 
@@ -193,7 +193,7 @@ def near(
     if not origin:
         return None
     name = agent_name(call) if origin == "_agent" else origin
-    distance = distance_key(call.parts.coordinates.of, name)
+    distance = distance_key(call.components.coordinates.of, name)
     return lambda row: distance(node_of(row))
 
 
@@ -234,7 +234,7 @@ def flag(call: Call, name: str) -> bool:
         raise ApiError(400, f"Invalid value for ?{name}") from None
 
 
-def limit(call: Call, default: int, *, most: int) -> int:
+def limit(call: Call, default: int, *, maximum: int) -> int:
     """Return the row limit from `?limit=`, or `default` if it is absent.
 
     Raises:
@@ -242,12 +242,12 @@ def limit(call: Call, default: int, *, most: int) -> int:
     """
     text = call.param("limit")
     with suppress(ValueError):
-        if 0 < (wanted := parse_uint(text) if text else default) <= most:
+        if 0 < (wanted := parse_uint(text) if text else default) <= maximum:
             return wanted
-    raise ApiError(400, f"Invalid limit: expected a number from 1 to {most}")
+    raise ApiError(400, f"Invalid limit: expected a number from 1 to {maximum}")
 
 
-def begins_maintenance(call: Call) -> bool:
+def enables_maintenance(call: Call) -> bool:
     """Parse `?enable=`: return True to enable maintenance mode, False to disable it.
 
     Raises:

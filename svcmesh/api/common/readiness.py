@@ -24,13 +24,13 @@ class NotReadyError(ApiError):
         super().__init__(500, "The catalog is not in sync yet")
 
 
-async def whole_catalog(call: Call) -> None:
+async def wait_for_catalog_sync(call: Call) -> None:
     """Wait until the local catalog is in sync.
 
     Raises:
         NotReadyError: The wait timed out, or the request was forwarded and does not wait.
     """
-    readiness = call.parts.readiness
+    readiness = call.components.readiness
     if readiness.is_ready:
         return
     # A remote datacenter can retry on another server, so fail without waiting.
@@ -74,7 +74,7 @@ _IN_CONTACT: Final = Contact(True, 0, contact_headers(True, 0))
 
 def contact(call: Call) -> Contact:
     """Return the catalog's current staleness. An isolated agent reports no known leader."""
-    readiness = call.parts.readiness
+    readiness = call.components.readiness
     if not readiness.is_alone:
         return _IN_CONTACT
     silent_ms = int(readiness.silent_s(asyncio.get_running_loop().time()) * 1000)

@@ -41,7 +41,7 @@ class CachePolicy(Struct, frozen=True):
     """The maximum age while the datacenter is unreachable. 0 disables stale responses."""
 
 
-def freshness(call: Call) -> CachePolicy:
+def cache_policy(call: Call) -> CachePolicy:
     """Return the cache policy from the request and the `discovery_max_stale` setting.
 
     Raises:
@@ -54,7 +54,7 @@ def freshness(call: Call) -> CachePolicy:
     age_s_max = directives.get("max-age", FRESH_S)
     if "must-revalidate" in directives:
         age_s_max = 0.0
-    stale_s_max = call.parts.config.discovery_max_stale_s
+    stale_s_max = call.components.config.discovery_max_stale_s
     if is_cached:
         stale_s_max = max(stale_s_max, directives.get("stale-if-error", 0.0))
     return CachePolicy(is_cached, age_s_max, stale_s_max)
@@ -68,15 +68,15 @@ class RemoteResponseCache:
         """Each response, with the monotonic time at which it was requested."""
         self._bytes = 0
 
-    def fresh(self, key: Key, wanted: CachePolicy) -> Response | None:
+    def fresh(self, key: Key, policy: CachePolicy) -> Response | None:
         """Return a cached response that `policy` accepts without a remote call, or None."""
-        if not wanted.is_cached:
+        if not policy.is_cached:
             return None
-        return self._answer(key, wanted.age_s_max)
+        return self._answer(key, policy.age_s_max)
 
-    def stale(self, key: Key, wanted: CachePolicy) -> Response | None:
+    def stale(self, key: Key, policy: CachePolicy) -> Response | None:
         """Return a cached response marked as stale for use in an outage, if `policy` allows it."""
-        response = self._answer(key, wanted.stale_s_max) if wanted.stale_s_max > 0 else None
+        response = self._answer(key, policy.stale_s_max) if policy.stale_s_max > 0 else None
         if response is not None:
             headers = response.headers
             headers["Warning"] = STALE_WARNING
@@ -90,22 +90,22 @@ class RemoteResponseCache:
         return monotonic()
 
     def keep(
-        self, key: Key, response: Response, wanted: CachePolicy, *, asked_at: float
+        self, key: Key, response: Response, policy: CachePolicy, *, requested_at: float
     ) -> Response:
         """Cache a successful response if it fits, and return it with its cache headers set.
 
         Responses can arrive out of order, so one never replaces an entry that was requested later.
         """
-        is_latest = asked_at >= self._entries.get(key, (asked_at, None))[0]
+        is_latest = requested_at >= self._entries.get(key, (requested_at, None))[0]
         if response.status == HTTPStatus.OK and _size(response) <= ANSWER_BYTES_MAX and is_latest:
             self._drop(key)
-            self._entries[key] = (asked_at, _copy(response))
+            self._entries[key] = (requested_at, _copy(response))
             self._bytes += _size(response)
             while self._bytes > CACHE_BYTES_MAX:
                 self._drop(next(iter(self._entries)))
         # The remote server's cache headers do not describe this cache.
         response.headers.pop("Age", None)
-        if wanted.is_cached:
+        if policy.is_cached:
             response.headers["X-Cache"] = "MISS"
         return response
 

@@ -119,7 +119,7 @@ def selected_json(row: ServiceRow) -> Json:
     }
 
 
-def own_check_json(node: str, record: CheckRecord) -> Json:
+def local_check_json(node: str, record: CheckRecord) -> Json:
     """Render a local health check as in `/v1/agent/checks`."""
     return _check(node, record, {}, (0, 0))
 

@@ -147,14 +147,14 @@ HEALTH: Final[Schema] = {
 """Filter selectors for a `ServiceRow` as rendered by `health_json`."""
 
 
-def node_info(sight: ResultFilter) -> Schema:
+def node_info(acl_filter: ResultFilter) -> Schema:
     """Return filter selectors for the web UI's node list, without rows that ACLs hide."""
     return {
         **{name: selector for name, selector in NODE.items() if name != "Datacenter"},
         "Services": GroupList(
-            lambda node: [*filter(sight.instances, node.services.values())], NODE_SERVICE
+            lambda node: [*filter(acl_filter.instances, node.services.values())], NODE_SERVICE
         ),
-        "Checks": GroupList(lambda node: [*filter(sight.checks, node.all_checks())], CHECK),
+        "Checks": GroupList(lambda node: [*filter(acl_filter.checks, node.all_checks())], CHECK),
     }
 
 

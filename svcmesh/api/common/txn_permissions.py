@@ -15,7 +15,12 @@ from svcmesh.acl.authorizer import (
     Resource,
 )
 from svcmesh.acl.result_filter import ResultFilter
-from svcmesh.api.common.authorization import hide, refuse, rights_of, sight_of
+from svcmesh.api.common.authorization import (
+    authorizer_of,
+    record_denial,
+    record_hidden,
+    result_filter_of,
+)
 from svcmesh.api.common.key_txn import GET_OR_EMPTY, KeyOperation
 from svcmesh.api.components import Call
 from svcmesh.catalog.records import Kind
@@ -24,69 +29,69 @@ from svcmesh.services.external_txn import READ, Operation, node_name
 from svcmesh.store.state import WRITES
 
 
-def judge_operations(
+def authorize_operations(
     call: Call, operations: Sequence[KeyOperation | Operation]
 ) -> tuple[list[int], list[int]]:
     """Return the positions of the allowed and of the denied operations.
 
     A read that ACLs hide appears in neither list.
     """
-    if call.asker is None:
+    if call.identity is None:
         return list(range(len(operations))), []
-    acl_filter, view = sight_of(call), call.parts.view
+    acl_filter, view = result_filter_of(call), call.components.view
     allowed, denied = list[int](), list[int]()
     for number, operation in enumerate(operations):
         if (is_readable := _is_readable(acl_filter, operation, view)) is not None:
             if is_readable:
                 allowed.append(number)
             elif not isinstance(operation, Operation):
-                hide(call, RequiredAccess(Resource.KEY, AccessLevel.READ, operation[1]))
-        elif (need := _missing(rights_of(call), operation, view)) is None:
+                record_hidden(call, RequiredAccess(Resource.KEY, AccessLevel.READ, operation[1]))
+        elif (need := _missing(authorizer_of(call), operation, view)) is None:
             allowed.append(number)
         else:
-            refuse(call, need)
+            record_denial(call, need)
             denied.append(number)
     return allowed, denied
 
 
 def result_test(call: Call) -> Callable[[Any], bool] | None:
     """Return a predicate that hides unreadable `get-tree` results, or None if none is needed."""
-    is_readable = sight_of(call).named(Resource.KEY, lambda result: result[0][0])
+    is_readable = result_filter_of(call).named(Resource.KEY, lambda result: result[0][0])
     return is_readable and (lambda result: isinstance(result, dict) or is_readable(result))
 
 
 def _missing(
-    rights: Authorizer, operation: KeyOperation | Operation, view: CatalogView
+    authorizer: Authorizer, operation: KeyOperation | Operation, view: CatalogView
 ) -> RequiredAccess | None:
     """Return the permission that a write or check operation lacks, or None if it is allowed."""
     if isinstance(operation, Operation):
         return catalog_permissions.first_missing(
-            rights, catalog_permissions.of_operation(operation, view)
+            authorizer, catalog_permissions.operation_permissions(operation, view)
         )
     verb, key, *_ = operation
     if verb == "delete-tree":
         tree = RequiredPrefixAccess(Resource.KEY, AccessLevel.WRITE, key)
-        return None if rights.allows_tree(*tree) else tree
+        return None if authorizer.allows_tree(*tree) else tree
     # The remaining verbs are checks, which reveal the key's state and so require read access.
     need = RequiredAccess(
         Resource.KEY, AccessLevel.WRITE if verb in WRITES else AccessLevel.READ, key
     )
-    return None if rights.allows(*need) else need
+    return None if authorizer.allows(*need) else need
 
 
 def _is_readable(
-    sight: ResultFilter, operation: KeyOperation | Operation, view: CatalogView
+    acl_filter: ResultFilter, operation: KeyOperation | Operation, view: CatalogView
 ) -> bool | None:
     """Return whether a read operation's target is readable, or None if it is not a pure read."""
     if isinstance(operation, Operation):
-        return _is_row_readable(sight, operation, view) if operation.verb == READ else None
+        return _is_row_readable(acl_filter, operation, view) if operation.verb == READ else None
     verb, key, *_ = operation
     if verb == "get-tree":
         return True  # entries are filtered by `result_test`
-    return sight.may_read(Resource.KEY, key) if verb in ("get", GET_OR_EMPTY) else None
+    return acl_filter.may_read(Resource.KEY, key) if verb in ("get", GET_OR_EMPTY) else None
 
 
-def _is_row_readable(sight: ResultFilter, operation: Operation, view: CatalogView) -> bool:
+def _is_row_readable(acl_filter: ResultFilter, operation: Operation, view: CatalogView) -> bool:
     """Return whether a catalog row is readable. As in Consul, a service needs no `node:read`."""
     name = node_name(operation, view)
     node = view.node(name)
@@ -96,4 +101,6 @@ def _is_row_readable(sight: ResultFilter, operation: Operation, view: CatalogVie
             owner = service.record.name
         elif operation.kind is Kind.CHECK and (check := node.checks.get(operation.id)):
             owner = check.record.service_name
-    return sight.service(owner) if owner else sight.node(name if node is None else node.name)
+    return (
+        acl_filter.service(owner) if owner else acl_filter.node(name if node is None else node.name)
+    )

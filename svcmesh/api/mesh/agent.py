@@ -7,15 +7,15 @@ from collections.abc import Awaitable, Callable
 from typing import Any, Final
 
 from svcmesh.acl.authorizer import AccessLevel, Resource
-from svcmesh.api.common.authorization import demand, given_secret, judge_again
+from svcmesh.api.common.authorization import given_secret, reauthorize, require
 from svcmesh.api.common.endpoints import DcForwarding, Endpoints
-from svcmesh.api.common.leader import pass_on
+from svcmesh.api.common.leader import forward_to_leader
 from svcmesh.api.common.parameters import flag, wait_options
-from svcmesh.api.common.permissions import OPEN, asks, in_path, takes
+from svcmesh.api.common.permissions import OPEN, checked_by_handler, in_path, requires
 from svcmesh.api.components import Call, Handler
 from svcmesh.api.mesh.records import authority_of
 from svcmesh.errors import SvcmeshError
-from svcmesh.lib.golang.formats import instant_string
+from svcmesh.lib.golang.formats import format_rfc3339
 from svcmesh.mesh import authorizing
 from svcmesh.mesh.authorizing import NoCallerError
 from svcmesh.mesh.leaf_certs import ServiceLeaf
@@ -34,27 +34,33 @@ ByTable = Callable[[Call, MeshTable], Awaitable[Response]]
 
 
 def add_routes(endpoints: Endpoints) -> None:
-    endpoints.add("GET", "/v1/agent/connect/ca/roots", by_copy(roots), OPEN, DcForwarding.OURS)
-    endpoints.add("GET", "/v1/connect/ca/roots", by_copy(roots), OPEN, DcForwarding.ANY)
-    service_write = takes(Resource.SERVICE, AccessLevel.WRITE, in_path)
-    endpoints.add("GET", "/v1/agent/connect/ca/leaf/", leaf, service_write, DcForwarding.OURS)
-    endpoints.add("GET", "/v1/agent/connect/grpc/", grpc, service_write, DcForwarding.OURS)
-    permission = asks(Resource.SERVICE)
     endpoints.add(
-        "POST", "/v1/agent/connect/authorize", by_copy(authorize), permission, DcForwarding.OURS
+        "GET", "/v1/agent/connect/ca/roots", with_mesh_replica(roots), OPEN, DcForwarding.LOCAL
+    )
+    endpoints.add("GET", "/v1/connect/ca/roots", with_mesh_replica(roots), OPEN, DcForwarding.ANY)
+    service_write = requires(Resource.SERVICE, AccessLevel.WRITE, in_path)
+    endpoints.add("GET", "/v1/agent/connect/ca/leaf/", leaf, service_write, DcForwarding.LOCAL)
+    endpoints.add("GET", "/v1/agent/connect/grpc/", grpc, service_write, DcForwarding.LOCAL)
+    permission = checked_by_handler(Resource.SERVICE)
+    endpoints.add(
+        "POST",
+        "/v1/agent/connect/authorize",
+        with_mesh_replica(authorize),
+        permission,
+        DcForwarding.LOCAL,
     )
 
 
-def by_copy(handler: ByTable) -> Handler:
+def with_mesh_replica(handler: ByTable) -> Handler:
     """Wrap `handler` to receive the local mesh replica, or forward to the leader without one."""
 
     async def handle(call: Call) -> Response:
         try:
-            table = await call.parts.mesh.known.use()
+            table = await call.components.mesh.known.use()
         except MeshUnknownError:
-            if not call.parts.store.known_servers():
+            if not call.components.store.known_servers():
                 raise
-            return await pass_on(call)
+            return await forward_to_leader(call)
         return await handler(call, table)
 
     return handle
@@ -63,7 +69,7 @@ def by_copy(handler: ByTable) -> Handler:
 async def roots(call: Call, _: MeshTable) -> Response:
     """Return the trusted root CA certificates, as JSON or with `?pem` as a PEM bundle."""
     index, wait_s = wait_options(call)
-    known = call.parts.mesh.known
+    known = call.components.mesh.known
     authority = await authority_of(call)
     if index and authority.modify_index == index:
         await wait_for(known, lambda table: _index(table) != index, wait_s=wait_s)
@@ -85,14 +91,14 @@ async def leaf(call: Call) -> Response:
     if not call.rest:
         raise ApiError(500, "URI must be either service or agent")
     index, wait_s = wait_options(call)
-    if not call.parts.mesh.is_enabled:
+    if not call.components.mesh.is_enabled:
         raise ApiError(500, str(NotEnabledError()))
-    leaves, service = call.parts.mesh.leaves, call.rest
+    leaves, service = call.components.mesh.leaves, call.rest
     try:
         found = await leaves.find(service, given_secret(call))
         if index and found.index == index:
             await leaves.wait(service, index, wait_s=wait_s)
-            await judge_again(call)
+            await reauthorize(call)
             found = await leaves.find(service, given_secret(call))
     except SvcmeshError as error:
         raise ApiError(500, f"cannot get a leaf certificate for {service}: {error}") from error
@@ -101,7 +107,7 @@ async def leaf(call: Call) -> Response:
 
 async def grpc(call: Call) -> Response:
     """Return where this agent serves xDS, to any token that may run the service's sidecar."""
-    config = call.parts.config
+    config = call.components.config
     return await json_response(call, {"Addresses": config.grpc_addrs, "Port": config.ports.grpc})
 
 
@@ -113,9 +119,11 @@ async def authorize(call: Call, _: MeshTable) -> Response:
     fields.finish()
     if not target:
         raise ApiError(400, "Bad request: Target service must be specified")
-    demand(call, Resource.SERVICE, AccessLevel.WRITE, target)
+    require(call, Resource.SERVICE, AccessLevel.WRITE, target)
     try:
-        decision = await authorizing.authorize(call.parts.mesh, uri, target, given_secret(call))
+        decision = await authorizing.authorize(
+            call.components.mesh, uri, target, given_secret(call)
+        )
     except NoCallerError as error:
         raise ApiError(400, f"Bad request: {error}") from None
     return await json_response(call, {"Authorized": decision.is_allowed, "Reason": decision.reason})
@@ -132,8 +140,8 @@ def _root_json(authority: CertificateAuthority, root: Root) -> dict[str, Any]:
         "SerialNumber": root.serial,
         "SigningKeyID": root.key_id,
         "ExternalTrustDomain": authority.cluster_id,
-        "NotBefore": instant_string(root.begins_s_utc),
-        "NotAfter": instant_string(root.ends_s_utc),
+        "NotBefore": format_rfc3339(root.begins_s_utc),
+        "NotAfter": format_rfc3339(root.ends_s_utc),
         "RootCert": root.certificate,
         "IntermediateCerts": None,
         "Active": root is authority.roots[0],
@@ -151,8 +159,8 @@ def _leaf_json(found: ServiceLeaf) -> dict[str, Any]:
         "PrivateKeyPEM": found.key,
         "Service": found.service,
         "ServiceURI": found.uri,
-        "ValidAfter": instant_string(found.leaf.begins_s_utc),
-        "ValidBefore": instant_string(found.leaf.ends_s_utc),
+        "ValidAfter": format_rfc3339(found.leaf.begins_s_utc),
+        "ValidBefore": format_rfc3339(found.leaf.ends_s_utc),
         "CreateIndex": found.index,
         "ModifyIndex": found.index,
     }

@@ -7,7 +7,7 @@ from typing import Any, Final
 from msgspec.structs import replace
 
 from svcmesh.api.common.endpoints import DcForwarding, Endpoints
-from svcmesh.api.common.leader import at_leader, kept_by_primary
+from svcmesh.api.common.leader import at_leader, at_mesh_primary
 from svcmesh.api.common.permissions import OPERATOR_READ, OPERATOR_WRITE
 from svcmesh.api.components import Call
 from svcmesh.api.mesh import records
@@ -29,7 +29,7 @@ FAILED: Final = "Bad request: Request decode failed"
 
 def add_routes(endpoints: Endpoints) -> None:
     endpoints.add("GET", PATH, at_leader(get), OPERATOR_READ, DcForwarding.ANY)
-    endpoints.add("PUT", PATH, at_leader(kept_by_primary(put)), OPERATOR_WRITE, DcForwarding.ANY)
+    endpoints.add("PUT", PATH, at_leader(at_mesh_primary(put)), OPERATOR_WRITE, DcForwarding.ANY)
 
 
 async def get(call: Call) -> Response:

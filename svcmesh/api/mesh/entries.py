@@ -5,16 +5,16 @@ from functools import partial
 from typing import Any, Final
 
 from svcmesh.acl.authorizer import AccessLevel, RequiredAccess, Resource
-from svcmesh.api.common.authorization import demand, rights_of
-from svcmesh.api.common.consistent import from_leader
+from svcmesh.api.common.authorization import authorizer_of, require
+from svcmesh.api.common.consistent import leader_headers
 from svcmesh.api.common.endpoints import Endpoints
-from svcmesh.api.common.permissions import asks
+from svcmesh.api.common.permissions import checked_by_handler
 from svcmesh.api.components import Call
 from svcmesh.api.mesh import records
 from svcmesh.lib.golang.formats import parse_uint
 from svcmesh.lib.golang.json_fields import DecodeOptions, JsonFields
 from svcmesh.lib.loop.time_slicing import collect
-from svcmesh.mesh.entries import as_kept, kept_as, to
+from svcmesh.mesh.entries import entry_changes, entry_keys, intentions_to
 from svcmesh.mesh.records import Intention, key_of
 from svcmesh.mesh.table import MeshTable
 from svcmesh.net.http.bodies import read_json
@@ -27,7 +27,7 @@ FAILED: Final = "Bad request: Request decoding failed"
 
 
 def add_routes(endpoints: Endpoints) -> None:
-    permission = asks(Resource.SERVICE, Resource.INTENTION, Resource.OPERATOR)
+    permission = checked_by_handler(Resource.SERVICE, Resource.INTENTION, Resource.OPERATOR)
     add_at_leader = records.leader_routes(endpoints, permission)
     add_at_leader("PUT", PATH, put)
     add_at_leader("GET", f"{PATH}/", get)
@@ -37,15 +37,15 @@ def add_routes(endpoints: Endpoints) -> None:
 async def put(call: Call) -> Response:
     """Create or replace a configuration entry, with check-and-set if `?cas=` is given."""
     cas = call.param("cas")
-    form = DecodeOptions(failed=FAILED, takes_snake_case=True)
+    form = DecodeOptions(failed=FAILED, accepts_snake_case=True)
     fields = JsonFields(await read_json(call.request, failed=FAILED), form)
     entry = parse_entry(fields)
-    demand(call, *_to_write(entry.kind, entry.name))
+    require(call, *_to_write(entry.kind, entry.name))
     table = await records.read(call)
     _require_stored_write(call, table, entry.kind, entry.name)
     if cas is not None and _number(cas) != _modify_index(table, entry.kind, entry.name):
         return await json_response(call, False)
-    written, deleted = as_kept(entry, table, now_ns=time.time_ns())
+    written, deleted = entry_changes(entry, table, now_ns=time.time_ns())
     guarded = {*deleted, *map(key_of, written)}
     if not await records.write(call, written, deleted, sorted(guarded), table):
         if cas is None:
@@ -61,12 +61,12 @@ async def get(call: Call) -> Response:
         raise ApiError(400 if name else 500, problem)
     table = await records.read(call)
     if name:
-        demand(call, *_to_read(kind, name))
+        require(call, *_to_read(kind, name))
         found = _entry_json(table, kind, name)
         if found is None:
             text = f'Config entry not found for "{kind}" / "{name}"'
-            raise ApiError(404, text, from_leader(table.index))
-        return await json_response(call, found, from_leader(table.index))
+            raise ApiError(404, text, leader_headers(table.index))
+        return await json_response(call, found, leader_headers(table.index))
     names = (
         sorted(
             {
@@ -76,11 +76,11 @@ async def get(call: Call) -> Response:
         if kind == INTENTIONS
         else [entry.name for entry in table.entries(kind)]
     )
-    authorizer = rights_of(call)
+    authorizer = authorizer_of(call)
     readable = filter(lambda name: authorizer.allows(*_to_read(kind, name)), names)
     listed = await collect(map(partial(_entry_json, table, kind), readable))
     # Skip entries that were deleted while the list was being built.
-    return await json_response(call, [*filter(None, listed)], from_leader(table.index))
+    return await json_response(call, [*filter(None, listed)], leader_headers(table.index))
 
 
 async def delete(call: Call) -> Response:
@@ -90,10 +90,10 @@ async def delete(call: Call) -> Response:
         raise ApiError(400, problem)
     if not name:
         raise ApiError(400, "Bad request: Must provide both a kind and name to delete")
-    demand(call, *_to_write(kind, name))
+    require(call, *_to_write(kind, name))
     table = await records.read(call)
     _require_stored_write(call, table, kind, name)
-    keys = kept_as(table, kind, name)
+    keys = entry_keys(table, kind, name)
     if keys and not await records.write(call, [], keys, keys, table):
         raise ApiError(500, records.CHANGED)
     return await json_response(call, {})
@@ -101,7 +101,7 @@ async def delete(call: Call) -> Response:
 
 def _entry_json(table: MeshTable, kind: str, name: str) -> dict[str, Any] | None:
     if kind == INTENTIONS:
-        intentions = to(table, name)
+        intentions = intentions_to(table, name)
         if not intentions:
             return None
         fields: dict[str, Any] = {"Sources": [_source_json(intention) for intention in intentions]}
@@ -120,19 +120,19 @@ def _entry_json(table: MeshTable, kind: str, name: str) -> dict[str, Any] | None
     return {"Kind": kind, "Name": name, **fields, "CreateIndex": created, "ModifyIndex": changed}
 
 
-def _source_json(one: Intention) -> dict[str, Any]:
+def _source_json(intention: Intention) -> dict[str, Any]:
     return {
-        "Name": one.source,
-        "Action": one.action,
-        "Description": one.description,
-        "Precedence": one.precedence,
+        "Name": intention.source,
+        "Action": intention.action,
+        "Description": intention.description,
+        "Precedence": intention.precedence,
         "Type": "consul",
     }
 
 
 def _modify_index(table: MeshTable, kind: str, name: str) -> int:
     """Return a configuration entry's modify index, or 0 if it does not exist."""
-    stored = (table.get(key) for key in kept_as(table, kind, name))
+    stored = (table.get(key) for key in entry_keys(table, kind, name))
     return max((record.modify_index for record in stored if record is not None), default=0)
 
 
@@ -153,11 +153,11 @@ def _to_write(kind: str, name: str) -> RequiredAccess:
 def _require_stored_write(call: Call, table: MeshTable, kind: str, name: str) -> None:
     """Require write permission for the stored spellings of `name`: ACL rules are case-sensitive."""
     if kind == INTENTIONS:
-        stored = {intention.destination for intention in to(table, name)}
+        stored = {intention.destination for intention in intentions_to(table, name)}
     else:
         stored = {entry.name for entry in table.entry_spellings(kind, name)}
     for spelling in sorted(stored - {name}):
-        demand(call, *_to_write(kind, spelling))
+        require(call, *_to_write(kind, spelling))
 
 
 def _number(cas: str) -> int:

@@ -8,16 +8,16 @@ from uuid import uuid4
 from msgspec.structs import replace
 
 from svcmesh.acl.authorizer import AccessLevel, Resource
-from svcmesh.api.common.authorization import demand, rights_of
-from svcmesh.api.common.consistent import from_leader, uuid_problem
+from svcmesh.api.common.authorization import authorizer_of, require
+from svcmesh.api.common.consistent import leader_headers, uuid_problem
 from svcmesh.api.common.endpoints import DcForwarding, Endpoints
 from svcmesh.api.common.parameters import all_of, row_filter
-from svcmesh.api.common.permissions import asks
+from svcmesh.api.common.permissions import checked_by_handler
 from svcmesh.api.components import Call
 from svcmesh.api.mesh import records
-from svcmesh.api.mesh.agent import by_copy
+from svcmesh.api.mesh.agent import with_mesh_replica
 from svcmesh.lib.filters.schema import Schema, Text, ValueMap
-from svcmesh.lib.golang.formats import instant_ns_string
+from svcmesh.lib.golang.formats import format_rfc3339_ns
 from svcmesh.lib.golang.json_fields import JsonFields
 from svcmesh.lib.loop.time_slicing import collect
 from svcmesh.mesh.records import Intention, key_of
@@ -26,7 +26,7 @@ from svcmesh.net.http.bodies import read_fields
 from svcmesh.net.http.lists import Rows
 from svcmesh.net.http.messages import ApiError, Response
 from svcmesh.net.http.responses import json_response
-from svcmesh.services.definitions.config_entries import ALL, check_intention, refuse_tenants
+from svcmesh.services.definitions.config_entries import ALL, check_intention, require_default_tenant
 
 PATH: Final = "/v1/connect/intentions"
 FAILED: Final = "Bad request: Failed to decode request body"
@@ -45,7 +45,7 @@ _FILTERED: Final[Schema] = {
 
 
 def add_routes(endpoints: Endpoints) -> None:
-    permission = asks(Resource.INTENTION)
+    permission = checked_by_handler(Resource.INTENTION)
 
     add_at_leader = records.leader_routes(endpoints, permission)
     add_at_leader("GET", PATH, list_)
@@ -56,8 +56,8 @@ def add_routes(endpoints: Endpoints) -> None:
     add_at_leader("GET", f"{PATH}/exact", get_exact)
     add_at_leader("PUT", f"{PATH}/exact", put_exact)
     add_at_leader("DELETE", f"{PATH}/exact", delete_exact)
-    endpoints.add("GET", f"{PATH}/match", by_copy(match), permission, DcForwarding.ANY)
-    endpoints.add("GET", f"{PATH}/check", by_copy(check), permission, DcForwarding.ANY)
+    endpoints.add("GET", f"{PATH}/match", with_mesh_replica(match), permission, DcForwarding.ANY)
+    endpoints.add("GET", f"{PATH}/check", with_mesh_replica(check), permission, DcForwarding.ANY)
 
 
 async def list_(call: Call) -> Response:
@@ -65,7 +65,7 @@ async def list_(call: Call) -> Response:
     table = await records.read(call)
     keep = all_of(partial(_is_readable, call), row_filter(call, _FILTERED))
     rows = Rows(table.intentions(), intention_json, keep=keep)
-    return await json_response(call, rows, from_leader(table.index))
+    return await json_response(call, rows, leader_headers(table.index))
 
 
 async def create(call: Call) -> Response:
@@ -86,9 +86,9 @@ async def get(call: Call) -> Response:
     table = await records.read(call)
     found = table.intention(_id(call))
     if found is None:
-        raise ApiError(404, "Intention not found", from_leader(table.index))
-    demand(call, Resource.INTENTION, AccessLevel.READ, found.destination)
-    return await json_response(call, intention_json(found), from_leader(table.index))
+        raise ApiError(404, "Intention not found", leader_headers(table.index))
+    require(call, Resource.INTENTION, AccessLevel.READ, found.destination)
+    return await json_response(call, intention_json(found), leader_headers(table.index))
 
 
 async def update(call: Call) -> Response:
@@ -113,12 +113,12 @@ async def delete(call: Call) -> Response:
 async def get_exact(call: Call) -> Response:
     """Return the intention for exactly `?source=` and `?destination=`."""
     source, destination = pair_of(call)
-    demand(call, Resource.INTENTION, AccessLevel.READ, destination)
+    require(call, Resource.INTENTION, AccessLevel.READ, destination)
     table = await records.read(call)
     found = table.between(source, destination)
     if found is None:
-        raise ApiError(404, "Intention not found", from_leader(table.index))
-    return await json_response(call, _exact_json(found), from_leader(table.index))
+        raise ApiError(404, "Intention not found", leader_headers(table.index))
+    return await json_response(call, _exact_json(found), leader_headers(table.index))
 
 
 async def put_exact(call: Call) -> Response:
@@ -140,7 +140,7 @@ async def put_exact(call: Call) -> Response:
 async def delete_exact(call: Call) -> Response:
     """Delete the intention for `?source=` and `?destination=`, if it exists."""
     source, destination = pair_of(call)
-    demand(call, Resource.INTENTION, AccessLevel.WRITE, destination)
+    require(call, Resource.INTENTION, AccessLevel.WRITE, destination)
     table = await records.read(call)
     found = table.between(source, destination)
     return await json_response(call, True) if found is None else await _delete(call, table, found)
@@ -155,7 +155,7 @@ async def match(call: Call, table: MeshTable) -> Response:
         raise ApiError(400, 'Bad request: required query parameter "name" not set')
     found: dict[str, Any] = {}
     for name in filter(None, names):
-        demand(call, Resource.INTENTION, AccessLevel.READ, name)
+        require(call, Resource.INTENTION, AccessLevel.READ, name)
         matching = table.about(source=name) if by == "source" else table.about(destination=name)
         readable = await collect(matching, partial(_is_readable, call) if by == "source" else None)
         found[name] = await collect(map(intention_json, readable)) or None
@@ -168,32 +168,32 @@ async def check(call: Call, table: MeshTable) -> Response:
     if (kind := call.param("source-type") or "consul") != "consul":
         raise ApiError(500, f'unsupported SourceType: "{kind}"')
     # As in Consul, a token that can read the service but not its intentions always gets false.
-    demand(call, Resource.SERVICE, AccessLevel.READ, destination)
-    default = call.parts.mesh.allows_by_default
+    require(call, Resource.SERVICE, AccessLevel.READ, destination)
+    default = call.components.mesh.allows_by_default
     decision = table.decide(source, destination, default=default)
-    may_know = rights_of(call).allows(Resource.INTENTION, AccessLevel.READ, destination)
+    may_know = authorizer_of(call).allows(Resource.INTENTION, AccessLevel.READ, destination)
     return await json_response(call, {"Allowed": decision.is_allowed and may_know})
 
 
-def intention_json(one: Intention) -> dict[str, Any]:
+def intention_json(intention: Intention) -> dict[str, Any]:
     return {
-        "ID": one.id,
-        "Description": one.description,
+        "ID": intention.id,
+        "Description": intention.description,
         "SourceNS": "default",
-        "SourceName": one.source,
+        "SourceName": intention.source,
         "DestinationNS": "default",
-        "DestinationName": one.destination,
+        "DestinationName": intention.destination,
         "SourceType": "consul",
-        "Action": one.action,
+        "Action": intention.action,
         "DefaultAddr": "",
         "DefaultPort": 0,
-        "Meta": one.meta,
-        "Precedence": one.precedence,
-        "CreatedAt": instant_ns_string(one.created_ns_utc),
-        "UpdatedAt": instant_ns_string(one.updated_ns_utc),
-        "Hash": one.hash,
-        "CreateIndex": one.create_index,
-        "ModifyIndex": one.modify_index,
+        "Meta": intention.meta,
+        "Precedence": intention.precedence,
+        "CreatedAt": format_rfc3339_ns(intention.created_ns_utc),
+        "UpdatedAt": format_rfc3339_ns(intention.updated_ns_utc),
+        "Hash": intention.hash,
+        "CreateIndex": intention.create_index,
+        "ModifyIndex": intention.modify_index,
     }
 
 
@@ -212,8 +212,10 @@ def _parse(fields: JsonFields, *, source: str, destination: str, now_ns: int) ->
         updated_ns_utc=now_ns,
     )
     kind = fields.string("SourceType") or "consul"
-    refuse_tenants(fields, "SourceNS", "DestinationNS", "SourcePartition", "DestinationPartition")
-    fields.refuse({"cluster peerings": ("SourcePeer", "SourceSamenessGroup")})
+    require_default_tenant(
+        fields, "SourceNS", "DestinationNS", "SourcePartition", "DestinationPartition"
+    )
+    fields.reject_unsupported({"cluster peerings": ("SourcePeer", "SourceSamenessGroup")})
     fields.skip("DefaultAddr", "DefaultPort", "CreatedAt", "UpdatedAt", "Precedence", "Hash")
     fields.skip("CreateIndex", "ModifyIndex")
     fields.finish()
@@ -227,18 +229,18 @@ async def _read(call: Call, *, source: str = "", destination: str = "") -> Inten
     return _parse(fields, source=source, destination=destination, now_ns=time.time_ns())
 
 
-async def _delete(call: Call, table: MeshTable, one: Intention) -> Response:
-    _require_write(call, one)
-    key = key_of(one)
+async def _delete(call: Call, table: MeshTable, intention: Intention) -> Response:
+    _require_write(call, intention)
+    key = key_of(intention)
     if not await records.write(call, [], [key], [key], table):
         raise ApiError(500, records.CHANGED)
     return await json_response(call, True)
 
 
-def _reject_duplicate(table: MeshTable, one: Intention) -> None:
+def _reject_duplicate(table: MeshTable, intention: Intention) -> None:
     """Raise an error if another intention has the same names, ignoring case."""
-    other = table.between(one.source, one.destination)
-    if other is not None and other.id != one.id:
+    other = table.between(intention.source, intention.destination)
+    if other is not None and other.id != intention.id:
         raise ApiError(500, f"duplicate intention found: {other}")
 
 
@@ -274,18 +276,18 @@ def _without_namespace(name: str | None) -> str:
     return (name or "").removeprefix("default/")
 
 
-def _exact_json(one: Intention) -> dict[str, Any]:
+def _exact_json(intention: Intention) -> dict[str, Any]:
     omitted = ("ID", "CreatedAt", "UpdatedAt", "Hash", "DefaultAddr", "DefaultPort")
-    return {name: value for name, value in intention_json(one).items() if name not in omitted}
+    return {name: value for name, value in intention_json(intention).items() if name not in omitted}
 
 
-def _require_write(call: Call, one: Intention) -> None:
-    demand(call, Resource.INTENTION, AccessLevel.WRITE, one.destination)
+def _require_write(call: Call, intention: Intention) -> None:
+    require(call, Resource.INTENTION, AccessLevel.WRITE, intention.destination)
 
 
-def _is_readable(call: Call, one: Intention) -> bool:
+def _is_readable(call: Call, intention: Intention) -> bool:
     """Return True if the token may read intentions of the source or of the destination."""
-    may_read = partial(rights_of(call).allows, Resource.INTENTION, AccessLevel.READ)
-    return any(may_read(name) for name in (one.source, one.destination) if name != ALL) or (
-        may_read(one.destination)
-    )
+    may_read = partial(authorizer_of(call).allows, Resource.INTENTION, AccessLevel.READ)
+    return any(
+        may_read(name) for name in (intention.source, intention.destination) if name != ALL
+    ) or (may_read(intention.destination))

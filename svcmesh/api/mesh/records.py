@@ -6,7 +6,7 @@ from typing import Final
 from svcmesh.api.common.authorization import Permission
 from svcmesh.api.common.consistent import read_records
 from svcmesh.api.common.endpoints import DcForwarding, Endpoints
-from svcmesh.api.common.leader import at_leader, kept_by_primary
+from svcmesh.api.common.leader import at_leader, at_mesh_primary
 from svcmesh.api.components import Call, Handler
 from svcmesh.errors import SvcmeshError
 from svcmesh.mesh.records import CertificateAuthority, Key, Record, key_of
@@ -17,12 +17,14 @@ from svcmesh.net.http.messages import ApiError
 CHANGED: Final = "The record was modified concurrently: try again"
 
 
-def leader_routes(endpoints: Endpoints, asked: Permission) -> Callable[[str, str, Handler], None]:
+def leader_routes(
+    endpoints: Endpoints, permission: Permission
+) -> Callable[[str, str, Handler], None]:
     """Return a function that adds leader routes, with writes sent to the primary datacenter."""
 
     def add(method: str, path: str, handler: Handler) -> None:
-        answer = handler if method == "GET" else kept_by_primary(handler)
-        endpoints.add(method, path, at_leader(answer), asked, DcForwarding.ANY)
+        answer = handler if method == "GET" else at_mesh_primary(handler)
+        endpoints.add(method, path, at_leader(answer), permission, DcForwarding.ANY)
 
     return add
 
@@ -33,7 +35,7 @@ async def authority_of(call: Call) -> CertificateAuthority:
     Raises:
         ApiError: 500 if the mesh is disabled, or the CA is missing and cannot be created.
     """
-    mesh = call.parts.mesh
+    mesh = call.components.mesh
     if not mesh.is_enabled:
         raise ApiError(500, str(NotEnabledError()))
     if (found := mesh.known.table.authority) is not None:
@@ -53,13 +55,17 @@ async def read(call: Call) -> MeshTable:
     Raises:
         ApiError: There is no leader, or the query parameters are invalid.
     """
-    store = call.parts.mesh.store
+    store = call.components.mesh.store
     assert store is not None
     return await read_records(call, store.read)
 
 
 async def write(
-    call: Call, written: Iterable[Record], gone: Iterable[Key], seen: Iterable[Key], at: MeshTable
+    call: Call,
+    written: Iterable[Record],
+    deleted: Iterable[Key],
+    guarded: Iterable[Key],
+    table: MeshTable,
 ) -> bool:
     """Write and delete mesh records atomically, and return True on success.
 
@@ -68,19 +74,19 @@ async def write(
     Raises:
         ApiError: The write was rejected.
     """
-    store = call.parts.mesh.store
+    store = call.components.mesh.store
     assert store is not None
     expected = [
-        (key, 0 if (record := at.get(key)) is None else record.modify_index) for key in seen
+        (key, 0 if (record := table.get(key)) is None else record.modify_index) for key in guarded
     ]
-    return await store.change(written, gone, expected)
+    return await store.change(written, deleted, expected)
 
 
-async def put(call: Call, table: MeshTable, record: Record, gone: Iterable[Key] = ()) -> None:
+async def put(call: Call, table: MeshTable, record: Record, deleted: Iterable[Key] = ()) -> None:
     """Write a mesh record and delete the `deleted` keys, with check-and-set against `table`.
 
     Raises:
         ApiError: The write was rejected, or a record was modified concurrently.
     """
-    if not await write(call, [record], gone, [key_of(record), *gone], table):
+    if not await write(call, [record], deleted, [key_of(record), *deleted], table):
         raise ApiError(500, CHANGED)

@@ -4,15 +4,15 @@ import time
 from typing import Any
 
 from svcmesh.acl.authorizer import AccessLevel, Resource
-from svcmesh.api.common.authorization import demand, rights_of
+from svcmesh.api.common.authorization import authorizer_of, require
 from svcmesh.api.common.endpoints import DcForwarding, Endpoints
 from svcmesh.api.common.leader import at_leader
-from svcmesh.api.common.permissions import asks
+from svcmesh.api.common.permissions import checked_by_handler
 from svcmesh.api.components import Call
 from svcmesh.api.mesh import records
 from svcmesh.api.mesh.intentions import PATH, intention_json, pair_of
-from svcmesh.lib.golang.formats import instant_string
-from svcmesh.mesh.connection_stats import KEPT_S, ConnectionStats, Pair
+from svcmesh.lib.golang.formats import format_rfc3339
+from svcmesh.mesh.connection_stats import RETENTION_S, ConnectionStats, Pair
 from svcmesh.mesh.records import Intention
 from svcmesh.mesh.table import MeshTable
 from svcmesh.net.http.lists import Rows
@@ -22,7 +22,7 @@ from svcmesh.services.definitions.config_entries import check_intention
 
 
 def add_routes(endpoints: Endpoints) -> None:
-    permission = asks(Resource.INTENTION)
+    permission = checked_by_handler(Resource.INTENTION)
     endpoints.add("GET", f"{PATH}/seen", at_leader(seen), permission, DcForwarding.ANY)
     endpoints.add("GET", f"{PATH}/why", at_leader(why), permission, DcForwarding.ANY)
 
@@ -32,14 +32,14 @@ async def seen(call: Call) -> Response:
 
     With `?action=`, list only those that the proposed intention would newly deny.
     """
-    table, authorizer = await records.read(call), rights_of(call)
+    table, authorizer = await records.read(call), authorizer_of(call)
     proposed_table = None
     if action := call.param("action"):
         source, destination = pair_of(call)
         check_intention(source, destination, action)
         proposed = Intention("", source, destination, action)
         proposed_table = MeshTable(records=[*table.intentions(), proposed])
-    default = call.parts.mesh.allows_by_default
+    default = call.components.mesh.allows_by_default
 
     def is_wanted(row: tuple[Pair, ConnectionStats]) -> bool:
         pair, stats = row
@@ -51,20 +51,20 @@ async def seen(call: Call) -> Response:
             and not proposed_table.decide(*pair, default=default).is_allowed
         )
 
-    calls = await call.parts.mesh.seen.all()
+    calls = await call.components.mesh.seen.all()
     return await json_response(
-        call, Rows([*calls.since(time.time() - KEPT_S)], _row_json, keep=is_wanted)
+        call, Rows([*calls.since(time.time() - RETENTION_S)], _row_json, keep=is_wanted)
     )
 
 
 async def why(call: Call) -> Response:
     """Report whether a connection is allowed, the deciding intention and recent denials."""
     source, destination = pair_of(call)
-    demand(call, Resource.INTENTION, AccessLevel.READ, destination)
+    require(call, Resource.INTENTION, AccessLevel.READ, destination)
     table = await records.read(call)
-    decision = table.decide(source, destination, default=call.parts.mesh.allows_by_default)
-    calls = await call.parts.mesh.seen.all()
-    stats = calls.between(source, destination, since_s_utc=time.time() - KEPT_S)
+    decision = table.decide(source, destination, default=call.components.mesh.allows_by_default)
+    calls = await call.components.mesh.seen.all()
+    stats = calls.between(source, destination, since_s_utc=time.time() - RETENTION_S)
     intention = None if decision.intention is None else intention_json(decision.intention)
     body = {"Allowed": decision.is_allowed, "Intention": intention, **_json(stats)}
     return await json_response(call, body)
@@ -75,19 +75,19 @@ def _row_json(row: tuple[Pair, ConnectionStats]) -> dict[str, Any]:
     return {"Source": source, "Destination": destination, **_json(stats)}
 
 
-def _json(one: ConnectionStats) -> dict[str, Any]:
+def _json(stats: ConnectionStats) -> dict[str, Any]:
     return {
         # Connections are counted when they close, so a caller's first ones may be missing.
-        "Calls": one.allowed or int(one.last_s_utc > 0),
-        "Last": instant_string(one.last_s_utc) if one.last_s_utc else "",
+        "Calls": stats.allowed or int(stats.last_s_utc > 0),
+        "Last": format_rfc3339(stats.last_s_utc) if stats.last_s_utc else "",
         "Refused": [
             {
                 "Why": reason,
                 "Count": denial.count,
-                "Last": instant_string(denial.last_s_utc),
+                "Last": format_rfc3339(denial.last_s_utc),
                 "From": denial.address,
                 "By": denial.proxy,
             }
-            for reason, denial in one.refused.items()
+            for reason, denial in stats.refused.items()
         ],
     }

@@ -70,7 +70,7 @@ class _Round(Struct):
     fingerprint: int
     """The local fingerprint, as sent to the peer."""
     is_confirmation: bool = False
-    theirs: int = 0
+    peer_fingerprint: int = 0
     """The peer's fingerprint, once its buckets have arrived."""
     phase: SyncPhase | None = None
     """The peer's sync phase. None until its buckets arrive; until then, summaries are stale."""
@@ -83,9 +83,9 @@ class _Pull(Struct):
     deadline_at: float
     summaries: dict[Item, Summary] = field(default_factory=dict)
     """The peer's latest summary of each log that has records to fetch."""
-    asked: tuple[Want, ...] = ()
+    requested: tuple[Want, ...] = ()
     """The last request. Repeating it would return the same records."""
-    asked_at: float = -inf
+    requested_at: float = -inf
     adopted: set[Origin] = field(default_factory=set)
     """Origins refetched in full because content differed at the same version; once per pull."""
     loose_after: dict[tuple[bool, Origin], int] = field(default_factory=dict)
@@ -127,7 +127,7 @@ class AntiEntropy:
     def is_idle(self, *, now: float) -> bool:
         """Return whether no recent request is still waiting for a reply."""
         return (self._round is None or now >= self._round.began_at + RETRY_AFTER_S) and not any(
-            now - pull.asked_at < RETRY_AFTER_S for pull in self._pulls.values()
+            now - pull.requested_at < RETRY_AFTER_S for pull in self._pulls.values()
         )
 
     def start_round(self, peer: str, *, now: float) -> None:
@@ -142,7 +142,7 @@ class AntiEntropy:
         self._send(
             peer,
             Compare(
-                fingerprint, self._ignored.with_ours(fingerprint, now=now), self._progress.phase
+                fingerprint, self._ignored.ignored_for(fingerprint, now=now), self._progress.phase
             ),
         )
 
@@ -151,59 +151,59 @@ class AntiEntropy:
         self._pulls.pop(peer, None)
         self.agreements.forget(peer)
 
-    def forget_late(self, *, now: float) -> None:
+    def expire_pulls(self, *, now: float) -> None:
         """Discard pulls whose peer did not reply in time."""
         self._pulls = {peer: pull for peer, pull in self._pulls.items() if now < pull.deadline_at}
 
     # -- comparing --------------------------------------------------------------------------
 
-    def handle_compare(self, peer: str, theirs: Compare, *, now: float) -> None:
+    def handle_compare(self, peer: str, message: Compare, *, now: float) -> None:
         """Reply with `Same` if the fingerprints agree, and with the bucket hashes if not."""
         digest, phase = self._state.digest, self._progress.phase
-        self._progress.note_phase(theirs.phase)
-        is_same = theirs.fingerprint == digest.total or digest.total in theirs.settled
+        self._progress.note_phase(message.phase)
+        is_same = message.fingerprint == digest.total or digest.total in message.settled
         if is_same:
             self.agreements.note_same(peer, now=now)
         self._send(peer, Same(phase) if is_same else Buckets(tuple(digest.buckets), phase))
 
-    def handle_same(self, peer: str, theirs: Same, *, now: float) -> None:
+    def handle_same(self, peer: str, message: Same, *, now: float) -> None:
         """Finish the round with a peer that reported a matching fingerprint."""
         if self._is_in_round_with(peer, now):
-            self._end_round(peer, theirs.phase, now=now)
+            self._end_round(peer, message.phase, now=now)
 
-    def handle_buckets(self, peer: str, theirs: Buckets, *, now: float) -> None:
+    def handle_buckets(self, peer: str, message: Buckets, *, now: float) -> None:
         """Send the peer summaries of the buckets that differ, within the byte budget."""
         if not self._is_in_round_with(peer, now):
             return
         local_hashes = self._state.digest.buckets
-        differing = [n for n in range(BUCKETS) if theirs.hashes[n] != local_hashes[n]]
+        differing = [n for n in range(BUCKETS) if message.hashes[n] != local_hashes[n]]
         if not differing:
-            self._end_round(peer, theirs.phase, now=now)
+            self._end_round(peer, message.phase, now=now)
             return
         assert self._round is not None
-        self._progress.note_phase(theirs.phase)
-        self._round.phase = theirs.phase
-        self._round.theirs = sum(theirs.hashes) & HASH_MASK
+        self._progress.note_phase(message.phase)
+        self._round.phase = message.phase
+        self._round.peer_fingerprint = sum(message.hashes) & HASH_MASK
         self._round.differing_buckets = len(differing)
         self.agreements.note_different(peer, len(differing), now=now)
         # Start at a random bucket, so that a large bucket cannot starve the others.
         first = self._rng.randrange(len(differing))
         self._send(peer, self._summaries(differing[first:] + differing[:first], is_answer=False))
 
-    def handle_summaries(self, peer: str, theirs: Summaries, *, now: float) -> None:
+    def handle_summaries(self, peer: str, message: Summaries, *, now: float) -> None:
         """Request missing records from the peer, and send local summaries if it asked."""
         unknown_nodes: frozenset[NodeId] = frozenset()
-        if theirs.buckets:
-            unknown_nodes = self._note_versions(peer, theirs, now=now)
-            if not theirs.is_answer:
-                self._send(peer, self._summaries(theirs.buckets, is_answer=True))
+        if message.buckets:
+            unknown_nodes = self._note_versions(peer, message, now=now)
+            if not message.is_answer:
+                self._send(peer, self._summaries(message.buckets, is_answer=True))
         pull = self._pulls.get(peer)
-        is_waiting = pull is not None and now - pull.asked_at < RETRY_AFTER_S
+        is_waiting = pull is not None and now - pull.requested_at < RETRY_AFTER_S
         if pull is None or not is_waiting:
             pull = _Pull(now)
         needs_rebuild = False
-        for summary in theirs.summaries:
-            self._state.heed_claim(summary)
+        for summary in message.summaries:
+            self._state.check_epoch_conflict(summary)
             if summary.is_external:
                 needs_rebuild |= self._state.external.needs_rebuild(summary)
             self._note_summary(pull, summary, now=now)
@@ -212,10 +212,10 @@ class AntiEntropy:
             if want is not None:
                 self.rebuilds += 1
                 self._send(peer, want)
-        answered_round = None if needs_rebuild else self._round_answered(peer, theirs, now=now)
+        answered_round = None if needs_rebuild else self._round_answered(peer, message, now=now)
         # Every differing bucket was compared, so the pull covers all missing records.
         is_all = (
-            answered_round is not None and len(theirs.buckets) >= answered_round.differing_buckets
+            answered_round is not None and len(message.buckets) >= answered_round.differing_buckets
         )
         phase = None
         if answered_round is not None and is_all and len(pull.summaries) < PULL_MAX:
@@ -231,28 +231,32 @@ class AntiEntropy:
             if phase is not None:
                 self._progress.note_agreement(peer, phase, now=now)
             if is_all:
-                self._ignored.note(answered_round.fingerprint, answered_round.theirs, now=now)
+                self._ignored.note(
+                    answered_round.fingerprint, answered_round.peer_fingerprint, now=now
+                )
             if not answered_round.is_confirmation or phase is None:
                 self.to_confirm = peer
             self._round = None
 
-    def _round_answered(self, peer: str, theirs: Summaries, *, now: float) -> _Round | None:
+    def _round_answered(self, peer: str, message: Summaries, *, now: float) -> _Round | None:
         """Return the current round if these summaries are its reply, otherwise None."""
         round_ = self._round
-        if round_ is None or not (theirs.is_answer and self._is_in_round_with(peer, now)):
+        if round_ is None or not (message.is_answer and self._is_in_round_with(peer, now)):
             return None
         return None if round_.phase is None else round_
 
-    def _note_versions(self, peer: str, theirs: Summaries, *, now: float) -> frozenset[NodeId]:
+    def _note_versions(self, peer: str, message: Summaries, *, now: float) -> frozenset[NodeId]:
         """Record both sides' versions, and return the peer's nodes that are not members."""
-        local = [summary for bucket in theirs.buckets for summary in self._state.summaries(bucket)]
-        comparable = [summary for summary in theirs.summaries if self._state.is_comparable(summary)]
+        local = [summary for bucket in message.buckets for summary in self._state.summaries(bucket)]
+        comparable = [
+            summary for summary in message.summaries if self._state.is_comparable(summary)
+        ]
         self.agreements.note_versions(peer, local, comparable, now=now)
-        if len(comparable) == len(theirs.summaries):
+        if len(comparable) == len(message.summaries):
             return frozenset()
         known = {summary.origin for summary in comparable}
         return frozenset(
-            summary.origin.node_id for summary in theirs.summaries if summary.origin not in known
+            summary.origin.node_id for summary in message.summaries if summary.origin not in known
         )
 
     def _are_no_members(self, unknown_nodes: frozenset[NodeId], *, now: float) -> bool:
@@ -287,7 +291,7 @@ class AntiEntropy:
         """Apply the pages that a peer sent, continue the pull, and return those with new data."""
         new_pages = self._state.apply(pages, now=now)
         if new_pages:
-            self._progress.learn(now=now)
+            self._progress.note_progress(now=now)
         pull = self._pulls.get(peer)
         if pull is not None:
             for page in pages:
@@ -301,7 +305,7 @@ class AntiEntropy:
         before = self._state.digest.total
         want = self._state.external.apply_external_page(peer, answer, now=now)
         if want is not None:
-            self._progress.learn(now=now)
+            self._progress.note_progress(now=now)
             self._send(peer, want)
         elif self._state.digest.total != before:
             self._compare_again(peer, now=now)
@@ -329,12 +333,12 @@ class AntiEntropy:
                 del pull.summaries[key]
             elif len(wants) < WANTS_MAX:
                 wants.append(want)
-        if wants and tuple(wants) != pull.asked:
-            pull.asked, pull.asked_at = tuple(wants), now
+        if wants and tuple(wants) != pull.requested:
+            pull.requested, pull.requested_at = tuple(wants), now
             pull.adopted.update(w.origin for w in wants if w.full_floor == FROM_THE_START)
             pull.deadline_at = now + self._config.reply_timeout_s
             self._pulls[peer] = pull
-            self._send(peer, Wants(pull.asked))
+            self._send(peer, Wants(pull.requested))
             return
         self._pulls.pop(peer, None)
         if not wants and pull.phase is not None:
@@ -347,8 +351,8 @@ class AntiEntropy:
         return {
             (want.is_external, want.origin)
             for other, pull in self._pulls.items()
-            if other != peer and now - pull.asked_at < RETRY_AFTER_S
-            for want in pull.asked
+            if other != peer and now - pull.requested_at < RETRY_AFTER_S
+            for want in pull.requested
         }
 
     def _compare_again(self, peer: str, *, now: float) -> None:

@@ -48,7 +48,7 @@ class OutgoingLog:
         self._is_external = is_external
         self._sent_through = 0
 
-    def has_news(self, log: Log) -> bool:
+    def has_unsent(self, log: Log) -> bool:
         """Return whether `log` has entries that have not been broadcast yet."""
         return self._sent_through < log.through
 
@@ -69,7 +69,7 @@ class OutgoingLog:
         records = 0
         has_large = False
         for _ in range(RUMORS_MAX):
-            if not self.has_news(log):
+            if not self.has_unsent(log):
                 break
             page = next_page(log, self._sent_through, room_bytes, is_external=self._is_external)
             records += len(page.entries)

@@ -350,32 +350,32 @@ class ExternalStore:
         self._merge_rebuild(space)
         return None
 
-    def _merge_rebuild(self, theirs: ExternalSpace) -> None:
+    def _merge_rebuild(self, remote: ExternalSpace) -> None:
         local = self._space
-        if theirs.version != local.version:
+        if remote.version != local.version:
             # Skipped at equal versions, where the peer's content is adopted unchanged.
             for origin, log in local.logs.items():
-                for entry in list(theirs.log(origin).entries()):
+                for entry in list(remote.log(origin).entries()):
                     if entry.seq <= log.through and not log.has(entry.seq):
-                        theirs.remove(entry.key)
+                        remote.remove(entry.key)
         for origin, log in local.logs.items():
-            seen = theirs.log(origin, floor=log.floor)
+            seen = remote.log(origin, floor=log.floor)
             covered = seen.through
             seen.floor = max(seen.floor, log.floor)
             for entry in list(log.entries()):
                 if entry.seq > covered:
                     # Copy the entry: it may lose its key in the peer's space.
-                    theirs.put(seen, replace(entry))
+                    remote.put(seen, replace(entry))
             seen.advance(covered, log.through)
-        self._space = theirs
-        self._note_all(local, theirs)
+        self._space = remote
+        self._note_all(local, remote)
         for entry in local.winners():
-            if entry.key not in theirs:
+            if entry.key not in remote:
                 self._report(replace(entry, raw=None, body=None), entry)
-        for entry in theirs.winners():
+        for entry in remote.winners():
             former = local.winner(entry.key)
             self._report(entry, None if former is None else former[0])
-        for log in theirs.logs.values():
+        for log in remote.logs.values():
             self._note_version(log)
 
     def _note_all(self, before: ExternalSpace, after: ExternalSpace) -> None:

@@ -37,9 +37,9 @@ class PeerClocks:
     def __init__(self) -> None:
         self._drift_ms: BoundedDict[str, int] = BoundedDict(PEERS_MAX)
 
-    def note(self, peer: str, *, theirs_ms: int, ours_ms: int) -> None:
+    def note(self, peer: str, *, peer_ms: int, local_ms: int) -> None:
         """Record the offset between a peer's wall clock and the local one."""
-        self._drift_ms[peer] = ours_ms - theirs_ms
+        self._drift_ms[peer] = local_ms - peer_ms
 
     @property
     def drift_s(self) -> float:

@@ -30,17 +30,17 @@ class IgnoredDifferences:
     def __init__(self) -> None:
         self._pairs: BoundedDict[tuple[int, int], _Pair] = BoundedDict(PAIRS_MAX)
 
-    def note(self, ours: int, theirs: int, *, now: float) -> None:
+    def note(self, local: int, remote: int, *, now: float) -> None:
         """Record that comparing these two fingerprints found nothing to fetch."""
-        old = self._pairs.get((ours, theirs))
+        old = self._pairs.get((local, remote))
         times = 1 if old is None or now - old.noted_at >= SETTLED_S else old.times + 1
-        self._pairs[ours, theirs] = _Pair(times, now)
+        self._pairs[local, remote] = _Pair(times, now)
 
-    def with_ours(self, ours: int, *, now: float) -> tuple[int, ...]:
+    def ignored_for(self, local: int, *, now: float) -> tuple[int, ...]:
         """Return the latest peer fingerprints to treat as equal to the given local one."""
         found = [
             remote
             for (recorded_local, remote), pair in self._pairs.items()
-            if recorded_local == ours and pair.times > 1 and now - pair.noted_at < SETTLED_S
+            if recorded_local == local and pair.times > 1 and now - pair.noted_at < SETTLED_S
         ]
         return tuple(found[-SHOWN_MAX:])

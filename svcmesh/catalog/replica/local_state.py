@@ -119,7 +119,7 @@ class ReplicaState:
             return None
         return self.own.want(summary, loose_after=loose_after, now=now)
 
-    def heed_claim(self, summary: Summary) -> None:
+    def check_epoch_conflict(self, summary: Summary) -> None:
         """Set `claimed_epoch` if the summary shows conflicting writes under the local node ID."""
         if summary.origin.node_id != self._id:
             return
@@ -149,7 +149,7 @@ class ReplicaState:
         """Apply pages of records and return those that contained new data."""
         return [page for page in pages if self._apply(page, now=now)]
 
-    def forget(self, *, deletes_before: float, unbound_before: float) -> None:
+    def purge(self, *, deletes_before: float, unbound_before: float) -> None:
         """Purge old or excess tombstones, and nodes that have long been unknown to gossip."""
         self.own.forget_deletes(before=deletes_before)
         self.external.forget_deletes(before=deletes_before)

@@ -57,13 +57,13 @@ class Log:
         """The highest sequence stored so far."""
         self._tombstones: dict[int, Entry] = {}
         """Keyed by row number, in order of receipt."""
-        self._islands: list[tuple[int, int]] = []
+        self._ranges: list[tuple[int, int]] = []
 
     def copy(self) -> "Log":
         """Return an independent copy. Do not use this on a log that shares its table."""
         other = copy(self)
         other._table, other._order = self._table.copy(), self._order[:]
-        other._tombstones, other._islands = self._tombstones.copy(), self._islands[:]
+        other._tombstones, other._ranges = self._tombstones.copy(), self._ranges[:]
         return other
 
     @property
@@ -84,7 +84,7 @@ class Log:
     @property
     def is_new(self) -> bool:
         """Whether the log is empty and has no out-of-order ranges or purged tombstones."""
-        return self.is_empty and not self._islands and not self.floor
+        return self.is_empty and not self._ranges and not self.floor
 
     @property
     def loose_count(self) -> int:
@@ -185,7 +185,7 @@ class Log:
     def covers(self, after: int, through: int) -> bool:
         """Return whether no entry is missing in the sequence range (after, through]."""
         return through <= self.through or any(
-            first <= after and through <= last for first, last in self._islands
+            first <= after and through <= last for first, last in self._ranges
         )
 
     def advance(self, after: int, through: int) -> None:
@@ -194,11 +194,11 @@ class Log:
             return
         if after > self.through:
             if after < through:
-                self._islands = _merged(self._islands, (after, through))[:ISLANDS_MAX]
+                self._ranges = _merged(self._ranges, (after, through))[:ISLANDS_MAX]
             return
         self.through = through
-        while self._islands and self._islands[0][0] <= self.through:
-            self.through = max(self.through, self._islands.pop(0)[1])
+        while self._ranges and self._ranges[0][0] <= self.through:
+            self.through = max(self.through, self._ranges.pop(0)[1])
 
     def page(self, after: int, budget_bytes: int) -> tuple[list[Entry], int]:
         """Return entries after sequence `after`, and the sequence they are complete up to.

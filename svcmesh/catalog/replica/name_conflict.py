@@ -23,11 +23,11 @@ class NameConflictTracker:
         self._since_at = 0.0
         self._holder = ""
         """The reported holder of the name or ID."""
-        self.said_by = ""
+        self.reported_by = ""
         """The peer that last reported the conflict, and the one to recheck with."""
         self._config, self._name, self._id = config, name, node_id
 
-    def hear(self, message: Contested, peer: str, *, now: float) -> bool:
+    def handle_conflict(self, message: Contested, peer: str, *, now: float) -> bool:
         """Record a peer's conflict report. Return True if it makes the identity lost."""
         local = self._id if message.what == "name" else self._name
         if message.holder == local:
@@ -35,7 +35,7 @@ class NameConflictTracker:
         if self.deadline_at is None:
             self._since_at = now
         self.deadline_at = now + self._config.contest_s
-        self._holder, self.said_by = message.holder, peer
+        self._holder, self.reported_by = message.holder, peer
         if self.is_lost or now - self._since_at < self._config.contest_doubt_s:
             return False
         self.is_lost = True
@@ -43,7 +43,7 @@ class NameConflictTracker:
 
     def handle_answer(self, peer: str, *, now: float) -> None:
         """End the conflict if the peer that reported it has now replied normally."""
-        if self.deadline_at is not None and peer == self.said_by:
+        if self.deadline_at is not None and peer == self.reported_by:
             self.deadline_at = now
 
     def handle_death(self, name: str, *, now: float) -> None:

@@ -97,7 +97,7 @@ class ConsistencyTracker:
         self.peers[peer] = PeerAgreement(False, since_at, now, differing_buckets, differences)
 
     def note_versions(
-        self, peer: str, ours: Iterable[Summary], theirs: Iterable[Summary], *, now: float
+        self, peer: str, local: Iterable[Summary], remote: Iterable[Summary], *, now: float
     ) -> None:
         """Update the differences from `peer`, given both sides' summaries of some buckets."""
         old = self.peers.get(peer)
@@ -106,7 +106,7 @@ class ConsistencyTracker:
             old = PeerAgreement(False, self._since(peer, False, now), now)
         differences = dict(old.differences)
         local_by_item, remote_by_item = (
-            {item_of(entry): entry for entry in side} for side in (ours, theirs)
+            {item_of(entry): entry for entry in side} for side in (local, remote)
         )
         for item in sorted(local_by_item.keys() | remote_by_item.keys()):
             known = differences.pop(item, None)
@@ -140,16 +140,16 @@ def item_of(summary: Summary) -> Item:
 def _difference(
     item: Item,
     local: Summary | None,
-    other: Summary | None,
+    remote: Summary | None,
     known: Difference | None,
     *,
     now: float,
 ) -> Difference | None:
-    ours, theirs = version(local), version(other)
+    ours, theirs = version(local), version(remote)
     if item.node_id == CONTENT.node_id:
         # The content of all external records has a hash but no version.
         ours = theirs = NOTHING
-    if ours == theirs and _hash(local) == _hash(other):
+    if ours == theirs and _hash(local) == _hash(remote):
         return None
     behind, ahead = sorted((ours, theirs))
     found = Difference(item, ours, theirs, ahead, now)

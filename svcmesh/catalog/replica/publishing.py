@@ -177,7 +177,7 @@ class Publisher:
             rumors += messages
             self._budget.spend(records, now=now)
             self.records_published += records
-            if out.has_news(log):
+            if out.has_unsent(log):
                 self.schedule_flush(now)
         return rumors
 

@@ -70,7 +70,7 @@ CONTEST_ANSWER_S = 1.0
 NEW_PEER_REPAIR_S = 0.05
 """Delay before the first anti-entropy round with a new peer."""
 
-RUMORS_KEPT: Final = 32
+RUMORS_RETAINED: Final = 32
 RUMOR_BYTES_MAX: Final = 2048
 """Maximum size of a broadcast cached for deduplication; larger than a datagram."""
 
@@ -113,7 +113,7 @@ class Replica:
         self._effects: list[CatalogEffect] = []
         self._counts: Counter[str] = Counter()
         self._wall_ms = 0
-        self._rumors: deque[list[Any]] = deque(maxlen=RUMORS_KEPT)
+        self._rumors: deque[list[Any]] = deque(maxlen=RUMORS_RETAINED)
         """Recent undecoded broadcasts, used to skip the copies that other peers forward."""
         self._bindings = Bindings(name)
         self._conflict = NameConflictTracker(config, name=name, node_id=node_id)
@@ -292,9 +292,9 @@ class Replica:
             self._follow_up(now=now)
         return self._take_effects()
 
-    def expect_nobody(self, *, any_more: bool = False, now: float) -> list[CatalogEffect]:
+    def expect_no_peers(self, *, any_more: bool = False, now: float) -> list[CatalogEffect]:
         """Stop waiting for peers, because all join addresses point to this agent."""
-        self._sync.expect_nobody(any_more=any_more)
+        self._sync.expect_no_peers(any_more=any_more)
         self._follow_up(now=now)
         return self._take_effects()
 
@@ -384,19 +384,19 @@ class Replica:
             return
         peer, self._next_peer = self._next_peer or self._anti_entropy.to_confirm, None
         if not self.is_ready:
-            peer = self._sync.next_to_ask(self._rng) or peer
+            peer = self._sync.next_peer(self._rng) or peer
         if self._conflict.is_lost:
-            peer = self._conflict.said_by
+            peer = self._conflict.reported_by
         if peer is None or not self._bindings.is_peer(peer):
             peer = self._rng.choice(peers)
         self._anti_entropy.start_round(peer, now=now)
 
     def _run_housekeeping(self, *, now: float) -> None:
-        self._state.forget(
+        self._state.purge(
             deletes_before=now - self._config.tombstone_s,
             unbound_before=now - self._config.unbound_s,
         )
-        self._anti_entropy.forget_late(now=now)
+        self._anti_entropy.expire_pulls(now=now)
         drift_s = self._clocks.drift_s
         is_large = abs(drift_s) > self._config.drift_warning_s
         if is_large and self._drift_reported.is_due(now=now):
@@ -449,8 +449,8 @@ class Replica:
         elif not self._bindings.is_peer(peer):
             self._drop("catalog-unknown-sender", peer)
         else:
-            self._clocks.note(peer, theirs_ms=envelope.wall_ms, ours_ms=wall_ms)
-            if self._sync.hear(now=now):
+            self._clocks.note(peer, peer_ms=envelope.wall_ms, local_ms=wall_ms)
+            if self._sync.note_contact(now=now):
                 self._next_peer = peer
                 self._compare_soon(now=now)
             self._handle(peer, message, now=now)
@@ -494,10 +494,10 @@ class Replica:
             return
         self._count(new_pages)
         if rumor.pass_on:
-            self._broadcast(Pages(tuple(new_pages), is_answer=False, pass_on=True), but_not=peer)
+            self._broadcast(Pages(tuple(new_pages), is_answer=False, pass_on=True), exclude=peer)
 
     def _handle_contested(self, peer: str, message: Contested, *, now: float) -> None:
-        if not self._conflict.hear(message, peer, now=now):
+        if not self._conflict.handle_conflict(message, peer, now=now):
             return
         self._emit(IdentityContested(message.what, self._name, self._id, message.holder))
         self._state.hide_own(True)
@@ -508,7 +508,7 @@ class Replica:
         if self._announced != (self.is_ready, self.is_alone):
             self._announced = (self.is_ready, self.is_alone)
             self._emit(ReadinessChanged(*self._announced))
-        if self._sync.is_asking and self._bindings.peers and self._anti_entropy.is_idle(now=now):
+        if self._sync.is_syncing and self._bindings.peers and self._anti_entropy.is_idle(now=now):
             self._compare_soon(now=now)
         claimed = self._state.claimed_epoch
         if claimed is not None:
@@ -531,9 +531,9 @@ class Replica:
 
     # -- effects ----------------------------------------------------------------------------
 
-    def _broadcast(self, message: Pages | Summaries, *, but_not: str = "") -> None:
+    def _broadcast(self, message: Pages | Summaries, *, exclude: str = "") -> None:
         targets = rumor_targets(self._bindings.peers, self._config, rng=self._rng)
-        self._send_all([peer for peer in targets if peer != but_not], message)
+        self._send_all([peer for peer in targets if peer != exclude], message)
 
     def _send(self, peer: str, message: CatalogMessage) -> None:
         self._send_all((peer,), message)

@@ -66,7 +66,7 @@ class SyncState:
         return SyncPhase.MEETING if self._has_served else SyncPhase.STARTING
 
     @property
-    def is_asking(self) -> bool:
+    def is_syncing(self) -> bool:
         """Whether the agent is still syncing and should run anti-entropy rounds back to back."""
         return not (self.is_ready or self._is_shut_out)
 
@@ -96,7 +96,7 @@ class SyncState:
         self._has_peers = self._expects_peers = True
         self._become_ready()
 
-    def expect_nobody(self, *, any_more: bool = False) -> None:
+    def expect_no_peers(self, *, any_more: bool = False) -> None:
         """Stop waiting for peers. If in contact with one, do so only if `any_more` is set."""
         if any_more or not self._has_peers:
             self._has_peers = self._expects_peers = self.is_alone = False
@@ -105,10 +105,10 @@ class SyncState:
     def meet(self, peer: str, *, now: float) -> None:
         """Record that gossip has discovered a peer."""
         self._missing.discard(peer)
-        self.hear(now=now)
-        self.learn(now=now)
+        self.note_contact(now=now)
+        self.note_progress(now=now)
 
-    def hear(self, *, now: float) -> bool:
+    def note_contact(self, *, now: float) -> bool:
         """Record contact with a peer. Return True if there was none before and a sync starts."""
         self.heard_at = now
         if self._has_peers:
@@ -119,7 +119,7 @@ class SyncState:
         self._compared.clear()
         return True
 
-    def learn(self, *, now: float) -> None:
+    def note_progress(self, *, now: float) -> None:
         """Record that new data arrived, which extends the wait for more."""
         self._progress_at = now
 
@@ -139,7 +139,7 @@ class SyncState:
         if phase is SyncPhase.READY or has_asked_all:
             self._become_ready()
 
-    def next_to_ask(self, rng: Random) -> str | None:
+    def next_peer(self, rng: Random) -> str | None:
         """Return a random peer not yet compared during this sync, or None if any peer will do."""
         if not self._compared:
             return None

@@ -95,9 +95,9 @@ class Change(Struct, frozen=True, array_like=True, gc=False):
     new: str = ""
     text: str = ""
     """The check's output, or the names of the service fields that changed."""
-    is_news: bool = True
+    is_new: bool = True
     """Whether the entry is listed in recent changes, rather than only in a check's history."""
-    was_there: bool = False
+    was_present: bool = False
     """Whether the state already existed when first observed, at `at_utc`."""
     count: int = 1
     """The number of changes merged into this entry."""
@@ -158,7 +158,7 @@ class ChangeLog:
 
     def latest(self) -> Iterator[Change]:
         """Iterate over the reportable changes, newest first."""
-        return (change for change in reversed(self._changes.values()) if change.is_news)
+        return (change for change in reversed(self._changes.values()) if change.is_new)
 
     def of(self, owner: Owner, check_id: str) -> Iterator[Change]:
         """Iterate over the changes of one check, newest first."""
@@ -197,7 +197,7 @@ class ChangeLog:
         numbers.append(self.last_number)
         if len(numbers) > DETAILED + 1:
             self._busy.add(subject)
-        if change.check_id and not change.was_there:
+        if change.check_id and not change.was_present:
             self.unsteady.note(
                 (change.node_id, "" if change.node_id else change.node.lower(), change.check_id),
                 change.old, change.new, change.text, now_utc=change.at_utc,
@@ -263,8 +263,8 @@ class ChangeLog:
                         node_id,
                         is_alive,
                         now_utc,
-                        is_news=is_synced,
-                        was_there=not is_synced and not is_alive,
+                        is_new=is_synced,
+                        was_present=not is_synced and not is_alive,
                     )
                 case NodeUnbound():
                     name = self._names.pop(change.node_id, "")
@@ -277,7 +277,9 @@ class ChangeLog:
         if is_synced and not was_known:
             self.add(Change(at_utc, ChangeKind.NODE_JOINED, change.name, change.node_id))
         if not change.is_alive:
-            self._note_member(change.node_id, False, at_utc, is_news=False, was_there=not is_synced)
+            self._note_member(
+                change.node_id, False, at_utc, is_new=False, was_present=not is_synced
+            )
 
     def _note_member(
         self,
@@ -285,15 +287,15 @@ class ChangeLog:
         is_alive: bool,
         at_utc: float,
         *,
-        is_news: bool,
-        was_there: bool = False,
+        is_new: bool,
+        was_present: bool = False,
     ) -> None:
         states = (HealthStatus.CRITICAL, HealthStatus.PASSING)
         old, new = states if is_alive else states[::-1]
-        if was_there:
+        if was_present:
             if self._known_status(_subject(OwnNode(node_id), "c", SERF_CHECK_ID)) == new:
                 return
-            is_news = self.is_continued
+            is_new = self.is_continued
         change = Change(
             at_utc,
             ChangeKind.NODE_RETURNED if is_alive else ChangeKind.NODE_FAILED,
@@ -302,8 +304,8 @@ class ChangeLog:
             check_id=SERF_CHECK_ID,
             old=old,
             new=new,
-            is_news=is_news,
-            was_there=was_there,
+            is_new=is_new,
+            was_present=was_present,
         )
         self.add(change)
 
@@ -352,13 +354,13 @@ class ChangeLog:
         after = "" if is_gone else check.status
         if before == after and not self._unrun:
             return
-        subject, is_news, was_there = _subject(owner, "c", check.id), is_synced, False
+        subject, is_new, was_present = _subject(owner, "c", check.id), is_synced, False
         if is_gone:
             self._unrun.pop(subject, None)
             if before == HealthStatus.PASSING:
                 return
             # The service's deregistration is logged instead. Ending maintenance is a recovery.
-            is_news = is_synced and is_maintenance(check.id)
+            is_new = is_synced and is_maintenance(check.id)
             after = HealthStatus.PASSING if is_maintenance(check.id) else ""
         elif subject in self._unrun:
             if before == after and not check.output:
@@ -367,19 +369,19 @@ class ChangeLog:
             before = self._unrun.pop(subject)
             if before == after:
                 return
-            is_news = bool(before) or (is_synced and after != HealthStatus.PASSING)
+            is_new = bool(before) or (is_synced and after != HealthStatus.PASSING)
         elif before == after or (not before and after == HealthStatus.PASSING):
             # Most checks pass from the start, which is not worth logging.
             return
         elif not before:
             known = self._known_status(subject)
-            was_there = not is_synced
+            was_present = not is_synced
             if after == HealthStatus.CRITICAL and _has_not_run(check):
                 self._unrun[subject] = known
-                is_news = False
-            elif was_there:
-                before, is_news = known, self.is_continued
-            if was_there and known == after:
+                is_new = False
+            elif was_present:
+                before, is_new = known, self.is_continued
+            if was_present and known == after:
                 return
         node = self._name(owner)
         self.add(
@@ -395,8 +397,8 @@ class ChangeLog:
                 old=before,
                 new=after,
                 text="" if is_gone else (check.output or check.notes)[:OUTPUT_LETTERS_MAX],
-                is_news=is_news and bool(node),
-                was_there=was_there,
+                is_new=is_new and bool(node),
+                was_present=was_present,
             )
         )
 
@@ -433,16 +435,16 @@ def _subject_of(change: Change) -> Subject:
     return owner, "s" if change.service_id else "n", change.service_id
 
 
-def _merged(one: Change, later: Change) -> Change:
-    out_s = later.first_utc - one.at_utc if one.new == HealthStatus.CRITICAL else 0.0
+def _merged(earlier: Change, later: Change) -> Change:
+    out_s = later.first_utc - earlier.at_utc if earlier.new == HealthStatus.CRITICAL else 0.0
     return replace(
         later,
-        old=one.old,
-        text=later.text or one.text,
-        is_news=one.is_news or later.is_news,
-        count=one.count + later.count,
-        began_utc=one.first_utc,
-        out_s=one.out_s + out_s + later.out_s,
+        old=earlier.old,
+        text=later.text or earlier.text,
+        is_new=earlier.is_new or later.is_new,
+        count=earlier.count + later.count,
+        began_utc=earlier.first_utc,
+        out_s=earlier.out_s + out_s + later.out_s,
     )
 
 

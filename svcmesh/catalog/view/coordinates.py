@@ -13,7 +13,7 @@ from gossip.serf import distance_s
 from gossip.wire.messages import Coordinate
 from svcmesh.catalog.view.view import CatalogView
 
-PICTURE_S: Final = 5.0
+SNAPSHOT_INTERVAL_S: Final = 5.0
 """Interval between refreshes of the agents' coordinates."""
 
 

@@ -95,7 +95,7 @@ class ShownRows:
             return
         self._is_changed = False
         # The DNS server always watches prepared queries, so that watch is not counted.
-        self._is_watched = self._watches.waits_for_more_than(QUERIES)
+        self._is_watched = self._watches.has_topics_other_than(QUERIES)
         self.index += 1
 
     def commit(self) -> None:
@@ -126,12 +126,12 @@ class ShownRows:
         """Return the visible node with this name (case-insensitive), or None."""
         return self._nodes.get(name.lower())
 
-    def node_by_id(self, begin: str) -> NodeRow | None:
+    def node_by_id(self, prefix: str) -> NodeRow | None:
         """Return the node whose ID starts with the prefix, or None unless exactly one does."""
-        if len(begin) < ID_LETTERS_MIN:
+        if len(prefix) < ID_LETTERS_MIN:
             return None
-        candidates = self._nodes_by_id_prefix.get(begin[:ID_LETTERS_MIN], ())
-        found = [node for node in candidates if node.id.startswith(begin)]
+        candidates = self._nodes_by_id_prefix.get(prefix[:ID_LETTERS_MIN], ())
+        found = [node for node in candidates if node.id.startswith(prefix)]
         return found[0] if len(found) == 1 else None
 
     def nodes_by_address(self, address: str) -> tuple[NodeRow, ...]:

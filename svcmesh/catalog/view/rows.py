@@ -10,7 +10,7 @@ from typing import Final, Generic, TypeVar
 
 from msgspec import Struct
 
-from dnsserver.addresses import spell_address
+from dnsserver.addresses import normalize_address
 from dnsserver.names import CONNECT
 from svcmesh.catalog.records import (
     CheckRecord,
@@ -276,4 +276,4 @@ def canonical_address(address: str) -> str:
     """
     if ":" not in address:
         return address.lower()
-    return spell_address(address) or address.lower()
+    return normalize_address(address) or address.lower()

@@ -17,7 +17,7 @@ from svcmesh.config.join_sources import Pods, Program, parse_join_source
 from svcmesh.errors import ConfigError, JoinError
 from svcmesh.lib.files import CREDENTIAL_FILE, read_limited
 from svcmesh.lib.golang.formats import PORT_MAX, join_host_port
-from svcmesh.lib.loop.children import running
+from svcmesh.lib.loop.children import managed_child
 from svcmesh.lib.loop.sandbox import with_sandbox_hint
 from svcmesh.lib.loop.threads import in_thread
 from svcmesh.net.api_connection import AccessError, TlsFiles
@@ -116,7 +116,7 @@ async def find_addresses(places: Sequence[str]) -> list[str]:
 
 async def _run(command: Sequence[str]) -> list[str]:
     try:
-        async with running(command, stdin=DEVNULL, stdout=PIPE, stderr=PIPE) as child:
+        async with managed_child(command, stdin=DEVNULL, stdout=PIPE, stderr=PIPE) as child:
             out, err = await asyncio.wait_for(child.communicate(), TIMEOUT_S)
     except TimeoutError:
         raise JoinError(f"{command[0]}: timed out after {TIMEOUT_S:g}s") from None

@@ -17,14 +17,14 @@ from msgspec.structs import replace
 
 from gossip import StateError, TooLargeError, UserEventReceived
 from svcmesh.catalog.records import ServiceRecord
-from svcmesh.errors import DecodeError, SvcmeshError, beyond
+from svcmesh.errors import DecodeError, SvcmeshError, limit_exceeded
 from svcmesh.lib.golang.regex import GoRegexError, compile_go_regex
 from svcmesh.services.definitions.watches import event_index
 
 logger: Final = logging.getLogger("agent.event")
 
 PREFIX: Final = "consul:event:"
-KEPT_EVENTS: Final = 256
+EVENTS_RETAINED: Final = 256
 FORMAT_VERSION: Final = 1
 _TEXT_FIELDS: Final = (b"ID", b"n", b"nf", b"sf", b"tf")
 
@@ -55,7 +55,7 @@ class UserEvent(Struct, frozen=True):
 
 
 class UserEvents:
-    """Sends user events and buffers the last `KEPT_EVENTS` for this node, in arrival order.
+    """Sends user events and buffers the last `EVENTS_RETAINED` for this node, in arrival order.
 
     Invariant: every buffered event passed its filters on arrival and has a valid ID.
     """
@@ -69,7 +69,7 @@ class UserEvents:
     ) -> None:
         """`send` broadcasts a Serf user event and returns its Lamport time."""
         self._node, self._services, self._send = node, services, send
-        self._recent: deque[UserEvent] = deque(maxlen=KEPT_EVENTS)
+        self._recent: deque[UserEvent] = deque(maxlen=EVENTS_RETAINED)
         self._watches: dict[Callable[[], None], None] = {}
 
     def recent(self, name: str = "") -> list[UserEvent]:
@@ -100,7 +100,7 @@ class UserEvents:
         try:
             ltime = self._send(PREFIX + name, encode_user_event(event))
         except TooLargeError as error:
-            raise beyond("event", UserEventError(str(error))) from error
+            raise limit_exceeded("event", UserEventError(str(error))) from error
         except StateError as error:
             raise UserEventError(str(error)) from error
         return replace(event, ltime=ltime)

@@ -32,7 +32,7 @@ class FailedMembersSnapshot(Struct, frozen=True):
 _read: Final = msgspec.json.Decoder(FailedMembersSnapshot).decode
 
 
-def fallen_in(gossip: Gossip) -> FailedMembersSnapshot:
+def snapshot_failed_members(gossip: Gossip) -> FailedMembersSnapshot:
     """Return the failed members and suspicion history that `gossip` currently has."""
     names = reversed(gossip.accused(ACCUSED_MAX))
     return FailedMembersSnapshot(
@@ -41,14 +41,14 @@ def fallen_in(gossip: Gossip) -> FailedMembersSnapshot:
     )
 
 
-def recall(gossip: Gossip, snapshot: FailedMembersSnapshot) -> None:
+def restore_failed_members(gossip: Gossip, snapshot: FailedMembersSnapshot) -> None:
     """Load a snapshot of failed members into `gossip`. Call this before joining."""
     gossip.recall_failed(snapshot.failed)
     for name, steps in snapshot.accusations.items():
         gossip.recall(name, steps)
 
 
-def pack_fallen(snapshot: FailedMembersSnapshot) -> bytes:
+def pack_failed_members(snapshot: FailedMembersSnapshot) -> bytes:
     """Encode the snapshot as JSON, omitting entries that are not valid UTF-8."""
     accused = snapshot.accusations.items()
     return msgspec.json.encode(
@@ -59,7 +59,7 @@ def pack_fallen(snapshot: FailedMembersSnapshot) -> bytes:
     )
 
 
-def unpack_fallen(raw: bytes) -> FailedMembersSnapshot:
+def unpack_failed_members(raw: bytes) -> FailedMembersSnapshot:
     """Decode a JSON snapshot of failed members. Raise ValueError if it is malformed."""
     return _read(raw)
 

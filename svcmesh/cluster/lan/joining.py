@@ -15,7 +15,7 @@ from msgspec import Struct
 
 from svcmesh.cluster.lan.auto_join import find_addresses
 from svcmesh.cluster.lan.pool import GossipPool
-from svcmesh.errors import JoinError, NobodyAnsweredError
+from svcmesh.errors import JoinError, JoinUnreachableError
 from svcmesh.lib.loop.tasks import BackgroundTasks
 from svcmesh.lib.loop.ticks import next_tick
 
@@ -47,7 +47,7 @@ class Joiner:
         *,
         replays: bool,
         what: str = CLUSTER,
-        who_is_missing: Callable[[], str] = str,
+        missing_peers: Callable[[], str] = str,
         is_complete: Callable[[], bool] = lambda: True,
     ) -> None:
         """Create the joiner without contacting any member.
@@ -56,12 +56,12 @@ class Joiner:
             pool: The gossip pool to join through.
             replays: Whether automatic joins replay the user events that this agent missed.
             what: The pool's name in log messages.
-            who_is_missing: Describes the missing members; returns "" if there are none.
+            missing_peers: Describes the missing members; returns "" if there are none.
             is_complete: Whether the pool has all the members that it needs. Until it does, a join
                 in which some configured addresses did not respond is repeated.
         """
         self._pool, self._replays, self.what = pool, replays, what
-        self._who_is_missing, self._rng = who_is_missing, Random()
+        self._missing_peers, self._rng = missing_peers, Random()
         self._is_complete = is_complete
         self._has_unreached = False
         """Whether a configured address did not respond in the last attempt."""
@@ -77,7 +77,7 @@ class Joiner:
 
     async def close(self) -> None:
         """Stop trying to join."""
-        await self._tasks.end()
+        await self._tasks.cancel_all()
 
     async def join(
         self, addresses: Sequence[str], *, is_start: bool = False, seeks_others: bool = False
@@ -102,7 +102,7 @@ class Joiner:
         if is_start:
             self._has_unreached = bool(result.errors)
         if not result.contacted or (seeks_others and result.errors and count() < 2):
-            raise NobodyAnsweredError(result.errors)
+            raise JoinUnreachableError(result.errors)
         should_log = not (is_start and self.has_answer and count() == present)
         self.has_answer = True
         if is_start and not result.errors and count() < 2:
@@ -150,12 +150,12 @@ class Joiner:
             on_exhausted()
             return
         # Record the members present now, to detect later that they are missing.
-        self._who_is_missing()
+        self._missing_peers()
         clock = asyncio.get_running_loop().time
         tried_at = clock()
         while True:
             await next_tick(min(CHECK_INTERVAL_S, interval_s))
-            if who := self._who_is_missing():
+            if who := self._missing_peers():
                 logger.warning("%s: joining %s again", who, self.what)
                 await self._join_again(addresses, interval_s)
             elif self._has_unreached and clock() - tried_at >= interval_s:
@@ -181,7 +181,7 @@ class Joiner:
             share = max(1.0, self._pool.present_count() / SHARED_BY)
             if share > 1.0:
                 await asyncio.sleep(share * pauses_s[0] * self._rng.random())
-            if not self._who_is_missing():
+            if not self._missing_peers():
                 self.failure = None
                 return
             try:

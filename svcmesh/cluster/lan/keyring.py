@@ -9,7 +9,7 @@ from collections.abc import Sequence
 from gossip import Keyring
 from svcmesh.cluster.lan.peers import PoolFiles
 from svcmesh.errors import StorageError
-from svcmesh.lib.disk.data_dir import Plan
+from svcmesh.lib.disk.data_dir import FileChanges
 from svcmesh.lib.disk.group_commit import GroupCommitter
 
 logger = logging.getLogger("agent")
@@ -38,7 +38,7 @@ class PoolKeyring:
         """
         self._committer, self._pool, self._is_kept = committer, pool, is_kept
         data_dir = committer.data_dir
-        data_dir.protect(pool.keyring)
+        data_dir.restrict_permissions(pool.keyring)
         keys = (data_dir.load(pool.keyring, _unpack) or []) if is_kept else []
         if not keys:
             first = () if default is None else default.keys
@@ -64,7 +64,7 @@ class PoolKeyring:
             raise OSError(str(error)) from error
 
 
-def _plan(pool: PoolFiles, keys: Sequence[bytes]) -> Plan:
+def _plan(pool: PoolFiles, keys: Sequence[bytes]) -> FileChanges:
     encoded = [base64.b64encode(key).decode() for key in keys]
     return {pool.keyring: json.dumps(encoded).encode()}
 

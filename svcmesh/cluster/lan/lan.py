@@ -95,7 +95,7 @@ class LanPool:
         self.joiner = Joiner(
             self.pool,
             replays=state.replays,
-            who_is_missing=missing.look,
+            missing_peers=missing.describe_missing,
             is_complete=lambda: bool(missing.present_kinds()),
         )
         self._log = PoolLog(logger, role="member", own_name=config.node_name)
@@ -104,7 +104,7 @@ class LanPool:
         self.on_query: Callable[[IncomingQuery], None] = lambda _query: None
         """Called with each Serf query that the gossip library does not handle itself."""
         self._on_change: list[Callable[[], None]] = [state.note_change]
-        self._is_guest = config.consul.is_guest
+        self._is_coexisting = config.consul.is_coexisting
         self.servers: tuple[Member, ...] = ()
         """The server members, including Consul's, as of the latest member event. Starting or
         canceling a leave is not reflected. The tuple is replaced whenever a server changes.
@@ -124,21 +124,21 @@ class LanPool:
         """
         config = self._config
         if not self.knew_others:
-            self.joiner.on_only_ourselves = members.expect_nobody
+            self.joiner.on_only_ourselves = members.expect_no_peers
         advertise = Address(config.advertise_addr, config.ports.serf_lan)
         await self.pool.start(
             gossip_config(config),
             name=config.node_name,
             bind=Address(config.serf_lan_addr, config.ports.serf_lan),
             advertise=advertise,
-            tags=_tags(config, self.node_id, is_guest=self._is_guest),
+            tags=_tags(config, self.node_id, is_coexisting=self._is_coexisting),
             admit=LanAdmission(
                 name=config.node_name,
                 node_id=self.node_id,
                 address=advertise,
                 datacenter=config.datacenter,
                 is_server=config.server,
-                is_guest=self._is_guest,
+                is_coexisting=self._is_coexisting,
                 on_twin=lambda member: self._meet_twin(member.address.host, member.tags),
             ),
             on_event=partial(self._on_event, members, events),
@@ -165,7 +165,7 @@ class LanPool:
         """Call `on_change` whenever a member has joined, changed, failed or gone."""
         self._on_change.append(on_change)
 
-    def listen_for_twins(self, on_twin: Callable[[tuple[str, int]], None]) -> None:
+    def listen_for_duplicate_ids(self, on_twin: Callable[[tuple[str, int]], None]) -> None:
         """Call `on_twin` with the RPC address of any server that has this agent's node ID."""
         self._on_twin.append(on_twin)
 
@@ -196,7 +196,7 @@ class LanPool:
         member = self.pool.gossip.member(MemberName(name))
         return None if member is None else member.address
 
-    def namesake(self, node_id: str) -> str:
+    def describe_name_conflict(self, node_id: str) -> str:
         """Return the address of another agent with this node's name, or `node_id` if unknown."""
         own_name = self._config.node_name
         found = (one for one in self.name_claims() if one.name == own_name)
@@ -217,24 +217,26 @@ class LanPool:
             is_here = member is not None and member.status is not MemberStatus.LEFT
             yield name, gossip.cached_coordinate(name) if is_here else None
 
-    def be_guest(self, *, is_guest: bool) -> None:
+    def set_coexistence(self, *, is_coexisting: bool) -> None:
         """Update this agent's gossip tags when it enters or leaves coexistence mode.
 
         Without the coexistence tags, Consul servers would add a svcmesh server as a Raft voter.
         """
-        if is_guest is self._is_guest:
+        if is_coexisting is self._is_coexisting:
             return
-        self._is_guest = is_guest
-        before = _tags(self._config, self.node_id, is_guest=not is_guest)
+        self._is_coexisting = is_coexisting
+        before = _tags(self._config, self.node_id, is_coexisting=not is_coexisting)
         # Preserve the tags that were set at runtime.
         runtime_tags = {
             name: value
             for name, value in self.pool.gossip.local.tags.items()
             if name not in before or name == ENFORCED_TAG
         }
-        self.pool.set_tags(_tags(self._config, self.node_id, is_guest=is_guest) | runtime_tags)
+        self.pool.set_tags(
+            _tags(self._config, self.node_id, is_coexisting=is_coexisting) | runtime_tags
+        )
 
-    def tell_enforced(self, config: AgentConfig) -> None:
+    def advertise_acl_enforcement(self, config: AgentConfig) -> None:
         """Advertise in a gossip tag whether this agent enforces ACLs."""
         if config.acl.enabled:
             self.pool.set_tag(ENFORCED_TAG, str(int(config.acl.enforce)))
@@ -319,7 +321,7 @@ def gossip_config(config: AgentConfig) -> GossipConfig:
     )
 
 
-def _tags(config: AgentConfig, node_id: str, *, is_guest: bool) -> dict[str, str]:
+def _tags(config: AgentConfig, node_id: str, *, is_coexisting: bool) -> dict[str, str]:
     # Other servers assume that the WAN address equals the LAN address unless a tag overrides it.
     is_elsewhere = config.serf_wan_addr not in (config.bind_addr, *WILDCARDS)
     return local_tags(
@@ -335,5 +337,5 @@ def _tags(config: AgentConfig, node_id: str, *, is_guest: bool) -> dict[str, str
         wan_join_addr=config.serf_wan_addr if is_elsewhere else "",
         has_acls=config.acl.enabled,
         enforces_acls=config.acl.enforce,
-        is_guest=is_guest,
+        is_coexisting=is_coexisting,
     )

@@ -34,7 +34,7 @@ class MissingMembers:
         """Return the kinds of which at least one member is present."""
         return {self._kind(member) for member in self._needed() if member.status in _PRESENT}
 
-    def look(self) -> str:
+    def describe_missing(self) -> str:
         """Describe the previously seen members that are missing, or return "" if none are."""
         has_others, present = self._count() > 1, self.present_kinds()
         self._had_others |= has_others

@@ -10,12 +10,12 @@ from gossip.serf.lamport import LamportTimes
 from gossip.types import Address, Incarnation, MemberName, Peer
 from svcmesh.cluster.lan.failed_members import (
     FailedMembersSnapshot,
-    fallen_in,
-    pack_fallen,
-    recall,
-    unpack_fallen,
+    pack_failed_members,
+    restore_failed_members,
+    snapshot_failed_members,
+    unpack_failed_members,
 )
-from svcmesh.lib.disk.data_dir import DataDir, Plan
+from svcmesh.lib.disk.data_dir import DataDir, FileChanges
 
 _CLOCKS: Final = ("member", "event", "query")
 
@@ -65,15 +65,15 @@ class PoolState:
         """Peers from the previous run to reconnect to."""
         self.replays = self.clocks is not None and stays
         """Whether to replay the events that this agent missed while it was down."""
-        self._peers_plan: Plan = {}
-        self._fallen = data_dir.load(files.fallen, unpack_fallen) or FailedMembersSnapshot()
+        self._peers_plan: FileChanges = {}
+        self._fallen = data_dir.load(files.fallen, unpack_failed_members) or FailedMembersSnapshot()
         self._fallen_revision: object = None
-        self._fallen_plan: Plan = {}
+        self._fallen_plan: FileChanges = {}
 
     def follow(self, gossip: Gossip) -> None:
         """Restore failed members into `gossip`, and persist its state from now on."""
         self._gossip = gossip
-        recall(gossip, self._fallen)
+        restore_failed_members(gossip, self._fallen)
 
     def note_leave(self) -> None:
         """Record that this agent left the pool, keeping peers and clocks for a later rejoin."""
@@ -89,7 +89,7 @@ class PoolState:
         """
         return None if self._gossip is None else (self._gossip.clocks, self._gossip.incarnation)
 
-    def plan(self, *, has_left: bool) -> Plan:
+    def plan(self, *, has_left: bool) -> FileChanges:
         """Return the current contents of the pool's state files, by path."""
         if self._gossip is None:
             return {}
@@ -101,7 +101,9 @@ class PoolState:
         revision = gossip.accusation_count, [member.name for member, _ in gossip.failed()]
         if revision != self._fallen_revision:
             self._fallen_revision = revision
-            self._fallen_plan = {self._files.fallen: pack_fallen(fallen_in(gossip))}
+            self._fallen_plan = {
+                self._files.fallen: pack_failed_members(snapshot_failed_members(gossip))
+            }
         clocks = pack_clocks(gossip.clocks)
         return {self._files.clocks: clocks, **self._peers_plan, **self._fallen_plan}
 

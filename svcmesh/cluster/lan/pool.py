@@ -121,7 +121,7 @@ class GossipPool:
             # StateError means that the agent is leaving, so its tags no longer matter.
             self.gossip.set_tags(tags)
 
-    async def ask_to_wait(self, seconds: float) -> None:
+    async def announce_restart(self, seconds: float) -> None:
         """Announce a restart, so that members wait `seconds` before marking this agent failed."""
         if seconds and self.present_count() > 1:
             self.set_tag(AWAY_TAG, str(ceil(seconds)))

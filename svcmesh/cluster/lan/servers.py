@@ -104,7 +104,7 @@ class Servers:
         asked = self._followed.choose(tags, [one.id for one in alive])
         return [one for one in alive if one.id in asked]
 
-    def hears_most(self) -> bool:
+    def most_clients_alive(self) -> bool:
         """Return True if more of the other client agents are alive than have failed.
 
         If so, unresponsive servers probably do not mean that this agent is partitioned.
@@ -137,17 +137,17 @@ class FailedServers:
         self._servers, self._calls = servers, calls
         self._alive: dict[str, Address] = {}
         """The live servers at the last check."""
-        self._looking = Coalesced(self._look, delay_s=CHECK_DELAY_S)
+        self._looking = Coalesced(self._drop_failed, delay_s=CHECK_DELAY_S)
 
     def note_members(self) -> None:
         """Schedule a check for failed servers after a membership change."""
-        self._looking.soon()
+        self._looking.schedule()
 
     async def close(self) -> None:
         """Cancel any scheduled check."""
         self._looking.close()
 
-    def _look(self) -> None:
+    def _drop_failed(self) -> None:
         # Not `Servers.alive`, because servers of a different Raft cluster can still respond.
         alive = (one for one in self._servers.known() if one.presence is ServerLiveness.ALIVE)
         before, self._alive = self._alive, {one.id: one.address for one in alive}

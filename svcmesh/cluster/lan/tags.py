@@ -24,7 +24,7 @@ STATE_WITHOUT_GROUP: Final = "-"
 FORMER_IDS_MAX: Final = 2
 READS_DIGITS: Final = 6
 CLIENT_ROLE: Final = "node"
-GUEST_SERVER_TAG: Final = "svcmesh_server"
+COEXISTENCE_SERVER_TAG: Final = "svcmesh_server"
 """Marks a svcmesh server in coexistence mode.
 
 It cannot use the server role, because Consul servers add every member with that role as a Raft
@@ -54,18 +54,18 @@ def local_tags(
     has_acls: bool = False,
     enforces_acls: bool = True,
     revision: str = "",
-    is_guest: bool = False,
+    is_coexisting: bool = False,
 ) -> dict[str, str]:
     """Build this agent's tags for the LAN pool.
 
     `wan_join_port` is this server's WAN gossip port, or -1 if it is not in the WAN pool.
     `wan_join_addr` is its WAN address, or empty if that equals the LAN address. Differs from
     Consul, whose servers always try the LAN address. `revision` is the source revision. In
-    coexistence mode (`is_guest`), a server stays out of the WAN pool, where Consul servers would
+    coexistence mode (`is_coexisting`), a server stays out of the WAN pool, where Consul servers would
     reject it.
     """
     tags = {
-        "role": SERVER_ROLE if is_server and not is_guest else CLIENT_ROLE,
+        "role": SERVER_ROLE if is_server and not is_coexisting else CLIENT_ROLE,
         "dc": datacenter,
         "segment": "",
         "id": node_id,
@@ -78,15 +78,15 @@ def local_tags(
     }
     if has_acls and not enforces_acls:
         tags[ENFORCED_TAG] = "0"
-    if is_server and is_guest:
-        tags[GUEST_SERVER_TAG] = "1"
+    if is_server and is_coexisting:
+        tags[COEXISTENCE_SERVER_TAG] = "1"
     if is_server:
         tags["port"] = str(server_port)
         if bootstrap:
             tags["bootstrap"] = "1"
         elif bootstrap_expect > 1:
             tags["expect"] = str(bootstrap_expect)
-        if wan_join_port > 0 and not is_guest:
+        if wan_join_port > 0 and not is_coexisting:
             tags["wan_join_port"] = str(wan_join_port)
             if wan_join_addr:
                 tags["wan_join_addr"] = wan_join_addr
@@ -98,7 +98,7 @@ def wan_tags(lan_tags: Mapping[str, str]) -> dict[str, str]:
 
     Consul only recognizes a server that advertises its Raft protocol version.
     """
-    left_out = ("wan_join_port", "wan_join_addr", GUEST_SERVER_TAG)
+    left_out = ("wan_join_port", "wan_join_addr", COEXISTENCE_SERVER_TAG)
     tags = {key: value for key, value in lan_tags.items() if key not in left_out}
     return tags | {"role": SERVER_ROLE, "raft_vsn": RAFT_VERSION}
 
@@ -110,7 +110,7 @@ def wan_name(node_name: str, datacenter: str) -> str:
 
 def is_server(tags: Mapping[str, str]) -> bool:
     """Whether these are the tags of a server agent, Consul's included."""
-    return tags.get("role") == SERVER_ROLE or GUEST_SERVER_TAG in tags
+    return tags.get("role") == SERVER_ROLE or COEXISTENCE_SERVER_TAG in tags
 
 
 def is_consul_server(tags: Mapping[str, str]) -> bool:
@@ -195,17 +195,17 @@ class LanAdmission:
         address: Address,
         datacenter: str,
         is_server: bool,
-        is_guest: bool = False,
+        is_coexisting: bool = False,
         on_twin: Callable[[Member], None] = lambda _: None,
     ) -> None:
         """`name`, `node_id` and `address` identify this agent.
 
-        `on_twin` is called with any other member that has this agent's node ID. `is_guest` is True
+        `on_twin` is called with any other member that has this agent's node ID. `is_coexisting` is True
         in coexistence mode.
         """
         self._name, self._node_id, self._address = name, node_id, address
         self._on_twin = on_twin
-        self._datacenter, self._shuns_consul = datacenter, is_server and not is_guest
+        self._datacenter, self._shuns_consul = datacenter, is_server and not is_coexisting
 
     def __call__(self, members: Sequence[Member]) -> str | None:
         """Return the first reason to reject any of `members`, or None to admit them all."""

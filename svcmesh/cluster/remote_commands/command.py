@@ -39,7 +39,7 @@ class DispatchedCommand(Struct, frozen=True, array_like=True):
     """A remote command as a server delivers it to the target agent."""
 
     id: int
-    errand: RemoteCommand
+    command: RemoteCommand
     accessor: str = ""
     """The accessor ID of the caller's token; empty if ACLs are disabled on the server."""
 

@@ -10,7 +10,7 @@ import msgspec
 
 from svcmesh.acl.reports import missing_to_report
 from svcmesh.acl.resolver import AclResolver
-from svcmesh.acl.rpc_methods import AllowedCallers, Offers, RpcMethod
+from svcmesh.acl.rpc_methods import AllowedCallers, RpcMethod, RpcMethods
 from svcmesh.cluster.lan.servers import KnownServer
 from svcmesh.cluster.remote_commands.command import (
     FETCH,
@@ -22,9 +22,9 @@ from svcmesh.cluster.remote_commands.command import (
     RemoteCommand,
     RemoteCommandError,
 )
-from svcmesh.cluster.remote_commands.executor import CommandExecutor, known_bearer
+from svcmesh.cluster.remote_commands.executor import CommandExecutor, resolved_token
 from svcmesh.errors import SvcmeshError
-from svcmesh.lib.loop.callbacks import settle
+from svcmesh.lib.loop.callbacks import resolve_future
 from svcmesh.net.rpc import Body, RpcError, RpcPool, RpcTimeoutError
 from svcmesh.net.rpc.bodies import read_call_untrusted
 from svcmesh.net.rpc.token_context import TOKEN
@@ -45,16 +45,21 @@ class Delivery:
 
     def __init__(
         self,
-        carrier: CommandExecutor,
+        executor: CommandExecutor,
         calls: RpcPool,
         servers: Callable[[], Sequence[KnownServer]],
-        judge: AclResolver | None,
+        resolver: AclResolver | None,
         *,
         node_name: str,
         is_server: bool,
     ) -> None:
         """`servers` returns the live servers, including this agent if it is one."""
-        self._executor, self._calls, self._servers, self._resolver = carrier, calls, servers, judge
+        self._executor, self._calls, self._servers, self._resolver = (
+            executor,
+            calls,
+            servers,
+            resolver,
+        )
         self._node_name, self._is_server = node_name, is_server
         self._numbers = count(1)
         self._waiting: dict[str, asyncio.Future[DispatchedCommand | None]] = {}
@@ -62,7 +67,7 @@ class Delivery:
         self._outcomes: dict[int, asyncio.Future[Outcome]] = {}
 
     @property
-    def methods(self) -> Offers:
+    def methods(self) -> RpcMethods:
         """The RPC methods that a server offers. The target agent authorizes each command."""
         if not self._is_server:
             return {}
@@ -74,7 +79,7 @@ class Delivery:
     def close(self) -> None:
         """Complete all pending long polls without a command."""
         for waiting in self._waiting.values():
-            settle(waiting, None)
+            resolve_future(waiting, None)
 
     async def send(self, command: RemoteCommand) -> None:
         """Execute a command on its target node, using the current request's ACL token.
@@ -83,7 +88,7 @@ class Delivery:
             RemoteCommandError: The command failed or its outcome is unknown.
         """
         if command.node == self._node_name:
-            await self._executor.carry_out(command)
+            await self._executor.execute(command)
         elif self._is_server:
             await self._search(command)
         else:
@@ -167,7 +172,7 @@ class Delivery:
         """Return the accessor ID of the caller's token, so that its secret is not forwarded."""
         if self._resolver is None:
             return ""
-        return (await known_bearer(self._resolver.find(TOKEN.get() or ""))).accessor
+        return (await resolved_token(self._resolver.find(TOKEN.get() or ""))).accessor
 
     async def _handle_fetch(self, body: Body, _: float) -> Body:
         node, last = read_call_untrusted(body, tuple[str, Outcome | None], FETCH)

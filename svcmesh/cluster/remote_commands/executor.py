@@ -21,10 +21,10 @@ from svcmesh.services.local import LocalState
 class CommandExecutor:
     """Carries out what other agents ask this one to do."""
 
-    def __init__(self, local: LocalState, judge: AclResolver | None, *, node_name: str) -> None:
-        self._local, self._resolver, self._node_name = local, judge, node_name
+    def __init__(self, local: LocalState, resolver: AclResolver | None, *, node_name: str) -> None:
+        self._local, self._resolver, self._node_name = local, resolver, node_name
 
-    async def carry_out(self, command: RemoteCommand, accessor: str | None = None) -> None:
+    async def execute(self, command: RemoteCommand, accessor: str | None = None) -> None:
         """Authorize a command for the token with this accessor ID, then execute it.
 
         If `accessor` is None, the current request's token is used.
@@ -32,22 +32,24 @@ class CommandExecutor:
         Raises:
             RemoteCommandError: The command was denied or failed.
         """
-        if (judge := self._resolver) is not None:
+        if (resolver := self._resolver) is not None:
             if accessor is None:
-                token = await known_bearer(judge.find(TOKEN.get() or ""))
+                token = await resolved_token(resolver.find(TOKEN.get() or ""))
             else:
-                token = await known_bearer(judge.find_accessor(accessor or ANONYMOUS))
-            self._authorize(command, token, judge)
+                token = await resolved_token(resolver.find_accessor(accessor or ANONYMOUS))
+            self._authorize(command, token, resolver)
         await self._apply(command)
 
-    def _authorize(self, command: RemoteCommand, bearer: ResolvedToken, judge: AclResolver) -> None:
+    def _authorize(
+        self, command: RemoteCommand, token: ResolvedToken, resolver: AclResolver
+    ) -> None:
         service = self._local.running.services.get(command.service_id)
         need = RequiredAccess(Resource.NODE, AccessLevel.WRITE, self._node_name)
         if service is not None:
             need = RequiredAccess(Resource.SERVICE, AccessLevel.WRITE, service.name)
-        if not bearer.rights.allows(*need):
+        if not token.authorizer.allows(*need):
             what = f"{command.action} of {command.service_id or 'the node'}, sent via another agent"
-            raise RemoteCommandError(DENIED, judge.refuse(bearer, need, what))
+            raise RemoteCommandError(DENIED, resolver.deny(token, need, what))
 
     async def _apply(self, command: RemoteCommand) -> None:
         local, service_id = self._local, command.service_id
@@ -71,7 +73,7 @@ class CommandExecutor:
             raise RemoteCommandError(FAILED, f"{self._node_name}: {error}") from error
 
 
-async def known_bearer(lookup: Awaitable[ResolvedToken]) -> ResolvedToken:
+async def resolved_token(lookup: Awaitable[ResolvedToken]) -> ResolvedToken:
     """Await an ACL token lookup and return the resolved token.
 
     Raises:

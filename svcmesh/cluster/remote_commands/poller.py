@@ -37,7 +37,7 @@ class CommandPoller:
 
     def __init__(
         self,
-        carrier: CommandExecutor,
+        executor: CommandExecutor,
         calls: RpcPool,
         servers: Callable[[], Sequence[Address]],
         act_as_agent: Callable[[], None],
@@ -46,7 +46,7 @@ class CommandPoller:
         node_name: str,
     ) -> None:
         """`act_as_agent` makes the current task's RPCs use the agent's own token."""
-        self._executor, self._calls, self._servers = carrier, calls, servers
+        self._executor, self._calls, self._servers = executor, calls, servers
         self._act_as_agent, self._rng, self._node_name = act_as_agent, rng, node_name
 
     async def run(self) -> None:
@@ -74,7 +74,7 @@ class CommandPoller:
             last = None if dispatched is None else await self._execute(dispatched)
 
     async def _execute(self, dispatched: DispatchedCommand) -> Outcome:
-        command = dispatched.errand
+        command = dispatched.command
         logger.info(
             "%s of %s, sent via another agent with token %s",
             command.action,
@@ -84,7 +84,7 @@ class CommandPoller:
         try:
             if command.node != self._node_name:
                 raise RemoteCommandError(FAILED, f"this is {self._node_name}, not {command.node}")
-            await self._executor.carry_out(command, dispatched.accessor)
+            await self._executor.execute(command, dispatched.accessor)
         except SvcmeshError as error:
             code = error.code if isinstance(error, RemoteCommandError) else FAILED
             return Outcome(dispatched.id, code, str(error))

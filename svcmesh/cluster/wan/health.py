@@ -11,7 +11,7 @@ from typing import Annotated, Final
 from msgspec import Meta, Struct
 
 from gossip.types import MemberName
-from svcmesh.acl.rpc_methods import AllowedCallers, Offers, RpcMethod
+from svcmesh.acl.rpc_methods import AllowedCallers, RpcMethod, RpcMethods
 from svcmesh.cluster.wan.keepalive import PING
 from svcmesh.cluster.wan.topology import DATACENTERS_MAX, DcServer, Topology
 from svcmesh.cluster.wan.wan import WanPool
@@ -76,7 +76,7 @@ class DcHealthTable:
         self._asked = asked
 
     @property
-    def methods(self) -> Offers:
+    def methods(self) -> RpcMethods:
         """The RPC methods that a server offers. Empty on a client agent."""
         return (
             {} if self._asked is not None else {METHOD: RpcMethod(self._handle, AllowedCallers.ALL)}
@@ -89,7 +89,7 @@ class DcHealthTable:
         """
         if self._asked is None:
             names = self._wan.datacenters()
-            return list(await asyncio.gather(*map(self._look, names)))
+            return list(await asyncio.gather(*map(self._check, names)))
         for address in self._asked():
             try:
                 answer = await self._calls.call(address, METHOD, None, timeout_s=ASK_TIMEOUT_S)
@@ -104,7 +104,7 @@ class DcHealthTable:
     async def _handle(self, _: Body, __: float) -> Body:
         return await self.all()
 
-    async def _look(self, name: str) -> DcHealth:
+    async def _check(self, name: str) -> DcHealth:
         servers = self._wan.servers(name)
         alive = [one for one in servers if one.is_alive]
         nearest_s = min((one.distance_s for one in alive), default=inf)

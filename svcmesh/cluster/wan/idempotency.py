@@ -12,7 +12,7 @@ from typing import Final
 
 from msgspec import Struct
 
-from svcmesh.lib.loop.tasks import end_all
+from svcmesh.lib.loop.tasks import cancel_and_wait
 from svcmesh.net.rpc import Body, RpcError
 
 REMEMBER_S: Final = 60.0
@@ -86,7 +86,7 @@ class RequestMemory:
 
     async def close(self) -> None:
         """Cancel the writes in progress."""
-        await end_all(one.work for one in self._requests.values() if one.work is not None)
+        await cancel_and_wait(one.work for one in self._requests.values() if one.work is not None)
 
     def _evict(self) -> None:
         oldest_at = self._loop.time() - REMEMBER_S

@@ -269,7 +269,7 @@ class DatacenterRpc:
         finally:
             for task, to in pending.items():
                 task.cancel()
-                self._pool.note(to.address, CANCEL, request.id, datacenter=to.datacenter)
+                self._pool.notify(to.address, CANCEL, request.id, datacenter=to.datacenter)
 
     def _classify_failure(
         self, to: ServerAddress, error: BaseException

@@ -10,7 +10,7 @@ from typing import Annotated, Final
 
 from msgspec import Meta
 
-from svcmesh.acl.rpc_methods import AllowedCallers, Offers, RpcMethod, RpcNotification
+from svcmesh.acl.rpc_methods import AllowedCallers, RpcMethod, RpcMethods, RpcNotification
 from svcmesh.cluster.wan.errors import NoPathError, UnreachableError
 from svcmesh.cluster.wan.idempotency import VOID, RequestMemory
 from svcmesh.cluster.wan.keepalive import PING
@@ -55,7 +55,7 @@ class RemoteServing:
         """Reads in progress, by request ID."""
 
     @property
-    def methods(self) -> Offers:
+    def methods(self) -> RpcMethods:
         """The RPC methods offered to all agents. Requests are authorized where they execute."""
         return {
             FORWARD: RpcMethod(self._handle_forward, AllowedCallers.ALL),
@@ -96,7 +96,7 @@ class RemoteServing:
     async def _handle_settle(self, body: Body, timeout_s: float) -> Body:
         """Handle `dc.settle`: return the result of a write executed or forwarded here."""
         datacenter, request_id, age_s = read_call_untrusted(body, _Settle, SETTLE)
-        age_s = seconds_untrusted(age_s, most_s=SECONDS_MAX)
+        age_s = seconds_untrusted(age_s, max_s=SECONDS_MAX)
         if datacenter.lower() == self._datacenter:
             return await self._memory.settle(request_id, age_s=age_s)
         return await self._calls.settle(datacenter, request_id, age_s, timeout_s)
@@ -123,7 +123,7 @@ class RemoteServing:
                 str() as datacenter, str() as method, inner, bytes() as request_id,
                 bool() as is_write, int() | float() as waits_s,
             ] if len(request_id) <= ID_BYTES_MAX:  # fmt: skip
-                waits_s = seconds_untrusted(waits_s, most_s=SECONDS_MAX)
+                waits_s = seconds_untrusted(waits_s, max_s=SECONDS_MAX)
                 return Request(
                     datacenter, method, inner, request_id, is_write, waits_s, self._loop.time()
                 )

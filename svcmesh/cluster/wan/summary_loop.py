@@ -36,7 +36,7 @@ class SummaryRuntime:
 
     def close(self) -> None:
         """Stop the timer."""
-        self._alarm.end()
+        self._alarm.close()
 
     def set_members(self, members: Iterable[Member]) -> None:
         """Update the summary peers from the WAN pool's member table."""

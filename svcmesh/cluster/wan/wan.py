@@ -17,7 +17,7 @@ from gossip.errors import StateError
 from gossip.serf.events import Event, Member, MemberEvent, UserPayloadReceived
 from gossip.swim.effects import StallNoticed
 from gossip.types import Address, MemberName
-from svcmesh.acl.rpc_methods import Offers
+from svcmesh.acl.rpc_methods import RpcMethods
 from svcmesh.catalog.catalog import Catalog
 from svcmesh.cluster.lan.cluster_selection import SelectedCluster
 from svcmesh.cluster.lan.joining import Joiner
@@ -106,7 +106,7 @@ class WanPool:
             pool,
             replays=False,
             what="the WAN pool",
-            who_is_missing=missing.look,
+            missing_peers=missing.describe_missing,
             # Any address that did not respond may belong to a datacenter that is not known yet.
             is_complete=lambda: False,
         )
@@ -151,7 +151,7 @@ class WanPool:
 
     async def leave(self) -> None:
         """Leave the WAN pool gracefully. `start` can be called again afterward."""
-        await self._tasks.end()
+        await self._tasks.cancel_all()
         await self.joiner.close()
         await self.pool.leave()
         self._server_cache = (-inf, [])
@@ -159,7 +159,7 @@ class WanPool:
 
     async def close(self) -> None:
         """Stop gossip without leaving, so other members will see this server as failed."""
-        await self._tasks.end()
+        await self._tasks.cancel_all()
         await self.joiner.close()
         self._summaries.close()
         await self.pool.close()
@@ -186,7 +186,7 @@ class WanPool:
     # -- queries --------------------------------------------------------------------------------
 
     @property
-    def methods(self) -> Offers:
+    def methods(self) -> RpcMethods:
         """The RPC methods offered to agents in this datacenter."""
         return offered(self)
 
@@ -261,10 +261,10 @@ class WanPool:
     def _servers(self) -> list[DcServer]:
         now = asyncio.get_running_loop().time()
         if now >= self._server_cache[0]:
-            self._server_cache = (now + TOPOLOGY_CACHE_S, self._look())
+            self._server_cache = (now + TOPOLOGY_CACHE_S, self._read_servers())
         return self._server_cache[1]
 
-    def _look(self) -> list[DcServer]:
+    def _read_servers(self) -> list[DcServer]:
         if not self.pool.is_started:
             return []
         gossip = self.pool.gossip

@@ -12,7 +12,7 @@ from typing import ClassVar, Final, Protocol, TypeVar
 from gossip import KeyReport
 from gossip.serf.events import Member
 from svcmesh.acl.authorizer import AccessLevel, Resource
-from svcmesh.acl.rpc_methods import AllowedCallers, Caller, Offers, RpcMethod, SelfAuthorizing
+from svcmesh.acl.rpc_methods import AllowedCallers, Caller, RpcMethod, RpcMethods, SelfAuthorizing
 from svcmesh.catalog.view.view import CatalogView
 from svcmesh.cluster.lan.lan import LanPool
 from svcmesh.cluster.wan.summaries.counting import ServiceCounts
@@ -34,7 +34,7 @@ from svcmesh.cluster.wan.wan_keys import (
     ChangeKeys,
     KeyChange,
     WanKeysError,
-    ask_server,
+    forward_key_change,
     missing_to_change_keys,
     serve,
 )
@@ -97,7 +97,7 @@ class _NonMember:
 class WanViaServers(_NonMember):
     """A client agent's view of the WAN, fetched from a local server."""
 
-    methods: ClassVar[Offers] = {}
+    methods: ClassVar[RpcMethods] = {}
 
     def __init__(self, datacenter: str, lan: LanPool, calls: RpcPool) -> None:
         super().__init__(datacenter, lan, "Must be a server to join WAN cluster")
@@ -121,7 +121,7 @@ class WanViaServers(_NonMember):
         """Forward a WAN keyring operation to a local server; see `wan_keys.ChangeKeys`."""
         for server in self.servers(self._datacenter)[:ASKED_MAX]:
             with suppress(RpcRefusedError):
-                return await ask_server(self._calls, server.address, change)
+                return await forward_key_change(self._calls, server.address, change)
         raise WanKeysError("cannot manage the WAN keyring: no server is reachable")
 
     async def _query(self, method: str, unpack: Callable[[object], list[T]]) -> list[T] | None:
@@ -173,7 +173,7 @@ class DatacenterSource(Protocol):
     def change_keys(self) -> ChangeKeys: ...
 
 
-def offered(server: DatacenterSource) -> Offers:
+def offered(server: DatacenterSource) -> RpcMethods:
     """Return the RPC methods that a server offers to agents outside the WAN pool."""
 
     async def handle_places(_: Body, __: float) -> Body:
@@ -186,7 +186,7 @@ def offered(server: DatacenterSource) -> Offers:
         return await serve(server.change_keys, body)
 
     async def readable_services(caller: Caller, _: Body, __: float) -> Body:
-        authorizer = await caller.rights()
+        authorizer = await caller.authorizer()
         found = await server.services()
         return [
             one for one in found if authorizer.allows(Resource.SERVICE, AccessLevel.READ, one[0])

@@ -10,7 +10,7 @@ from gossip import KeyOperation, KeyReport
 from gossip.errors import GossipError
 from gossip.types import MemberName
 from svcmesh.acl.authorizer import AccessLevel, Authorizer, RequiredAccess, Resource
-from svcmesh.acl.rpc_methods import takes
+from svcmesh.acl.rpc_methods import requires
 from svcmesh.errors import DecodeError, SvcmeshError
 from svcmesh.net.rpc import Body, RpcClosedError, RpcError, RpcPool, RpcTimeoutError
 from svcmesh.net.rpc.bodies import read_call_untrusted, read_untrusted
@@ -21,10 +21,12 @@ TIMEOUT_S: Final = 60.0
 """Long, because the operation waits for every server in every datacenter."""
 
 
-def missing_to_change_keys(rights: Authorizer, body: Body) -> RequiredAccess | None:
+def missing_to_change_keys(authorizer: Authorizer, body: Body) -> RequiredAccess | None:
     """Return the keyring permission that the caller lacks for this RPC, or None."""
     is_read = isinstance(body, list) and body[:1] == [KeyOperation.LIST.value]
-    return takes(Resource.KEYRING, AccessLevel.READ if is_read else AccessLevel.WRITE)(rights, body)
+    return requires(Resource.KEYRING, AccessLevel.READ if is_read else AccessLevel.WRITE)(
+        authorizer, body
+    )
 
 
 class WanKeysError(SvcmeshError):
@@ -49,7 +51,7 @@ operation failed or its outcome is unknown.
 """
 
 
-async def ask_server(
+async def forward_key_change(
     calls: RpcPool, address: tuple[str, int], change: KeyChange
 ) -> KeyReport | None:
     """Forward a WAN keyring operation to the server at `address` and return its report.

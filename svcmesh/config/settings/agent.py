@@ -17,7 +17,7 @@ from svcmesh.config.setting import (
     Range,
     S,
     group,
-    of_same_names,
+    matching_fields,
     setting,
     settings_of,
 )
@@ -301,7 +301,7 @@ class AgentConfig:
         return "" if primary.lower() == self.datacenter.lower() else primary
 
     @property
-    def copies_access(self) -> bool:
+    def replicates_acls(self) -> bool:
         """Whether ACL policies, roles and global tokens are replicated from another datacenter."""
         return self.acl.enabled and self.primary_datacenter != self.datacenter
 
@@ -349,8 +349,8 @@ class AgentConfig:
 
         dns = self.dns
         try:
-            given = of_same_names(DnsServerConfig, dns)
-            given["soa"] = DnsServerSoa(**of_same_names(DnsServerSoa, dns.soa))
+            given = matching_fields(DnsServerConfig, dns)
+            given["soa"] = DnsServerSoa(**matching_fields(DnsServerSoa, dns.soa))
             given["recursors"] = RecursorConfig(
                 addresses=self.recursors,
                 timeout_s=dns.recursor_timeout_s,

@@ -54,6 +54,6 @@ class ConsulConfig:
         return any(server.has_tls for server in chain(self.servers, *self.datacenters.values()))
 
     @property
-    def is_guest(self) -> bool:
+    def is_coexisting(self) -> bool:
         """Whether coexistence mode is configured. Remains true after the store cutover."""
         return bool(self.servers)

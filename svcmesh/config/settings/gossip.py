@@ -3,7 +3,7 @@
 from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING
 
-from svcmesh.config.setting import DUR, INT, POSITIVE, of_same_names, setting
+from svcmesh.config.setting import DUR, INT, POSITIVE, matching_fields, setting
 from svcmesh.errors import ConfigError
 
 if TYPE_CHECKING:
@@ -64,6 +64,6 @@ def tuned(
     from gossip.errors import ConfigError as GossipConfigError
 
     try:
-        return replace(profile, **of_same_names(type(profile), gossip))
+        return replace(profile, **matching_fields(type(profile), gossip))
     except GossipConfigError as error:
         raise ConfigError(f"{key}.{error}") from error

@@ -11,25 +11,25 @@ from svcmesh.acl.authorizer import Resource
 from svcmesh.acl.result_filter import ResultFilter
 from svcmesh.diagnostics.member_summary import MemberSummary
 from svcmesh.diagnostics.problems import Problem, ProblemSource, Severity, Subject
-from svcmesh.diagnostics.redaction import nodes_called, some_of
+from svcmesh.diagnostics.redaction import format_names, redact_nodes
 
 _ACCESS: Final = ProblemSource(Subject.ACCESS)
 
 
-class CopyFacts(Struct, frozen=True):
+class AclReplicationFailure(Struct, frozen=True):
     """A failure to replicate policies and tokens from the primary datacenter to this one."""
 
     datacenter: str
-    why: str
+    reason: str
     since_utc: float
-    is_copied: bool = False
+    is_replicated: bool = False
     """True if only this server failed, and a different server is replicating."""
 
 
 class AclFacts(Struct, frozen=True, kw_only=True):
     """The ACL state known to an agent that has ACLs enabled."""
 
-    census: MemberSummary = MemberSummary()
+    members: MemberSummary = MemberSummary()
     """Summary of the agents in the local datacenter."""
     older_servers: Sequence[str] = ()
     """Names of the servers whose version does not support ACLs."""
@@ -37,21 +37,21 @@ class AclFacts(Struct, frozen=True, kw_only=True):
     """Accessor IDs of the tokens whose secret ID was chosen by a user."""
     has_gossip_key: bool = True
     """Servers authenticate with the gossip key, except for `older_servers`."""
-    checks_names: bool = False
+    verifies_server_names: bool = False
     """True if servers authenticate with the names in their certificates."""
-    own_end_utc: Mapping[TokenKind, float] = {}
+    token_expiry_utc: Mapping[TokenKind, float] = {}
     """Expiration time of each agent token that has one; 0 if it has expired or was deleted."""
-    lenient: Collection[str] = ()
+    not_enforcing: Collection[str] = ()
     """Names of the agents that evaluate ACLs but deny nothing (`acl.enforce` is false)."""
-    failing_copy: CopyFacts | None = None
-    lacks: Sequence[str] = ()
+    replication_failure: AclReplicationFailure | None = None
+    token_errors: Sequence[str] = ()
     """Messages that explain why this agent may be unable to resolve tokens."""
 
 
-def access_problems(facts: AclFacts, sight: ResultFilter, name: str) -> Iterator[Problem]:
+def access_problems(facts: AclFacts, result_filter: ResultFilter, name: str) -> Iterator[Problem]:
     """Yield the ACL problems. `name` is the local node's name."""
     agent = ProblemSource(Subject.ACCESS, name)
-    if not facts.checks_names and (facts.older_servers or not facts.has_gossip_key):
+    if not facts.verifies_server_names and (facts.older_servers or not facts.has_gossip_key):
         yield _ACCESS.warning(
             "any host that can reach a server's port 8300 can read every token",
             ("Upgrade all servers" if facts.has_gossip_key else "Set encrypt")
@@ -59,26 +59,26 @@ def access_problems(facts: AclFacts, sight: ResultFilter, name: str) -> Iterator
         )
     if facts.older_servers:
         yield _ACCESS.warning(
-            f"servers without ACL support: {nodes_called(facts.older_servers, sight)}",
+            f"servers without ACL support: {redact_nodes(facts.older_servers, result_filter)}",
             "Upgrade them.",
         )
-    if facts.census.unguarded:
+    if facts.members.acls_disabled:
         yield _ACCESS.warning(
-            f"agents with ACLs disabled: {nodes_called(facts.census.unguarded, sight)}",
+            f"agents with ACLs disabled: {redact_nodes(facts.members.acls_disabled, result_filter)}",
             "They allow every request. Set acl.enabled on them.",
         )
-    yield from _enforcement_problems(facts, sight)
-    if facts.failing_copy is not None:
-        yield _replication_problem(facts.failing_copy, name)
+    yield from _enforcement_problems(facts, result_filter)
+    if facts.replication_failure is not None:
+        yield _replication_problem(facts.replication_failure, name)
     if facts.guessable_tokens:
         # Accessor IDs are shown only to tokens that are allowed to list tokens.
-        seen = facts.guessable_tokens if sight.may_read(Resource.ACL) else ()
+        seen = facts.guessable_tokens if result_filter.may_read(Resource.ACL) else ()
         yield _ACCESS.warning(
             "tokens whose secret may not be random, which agents cannot resolve locally: "
-            + some_of(seen, count=len(facts.guessable_tokens)),
+            + format_names(seen, count=len(facts.guessable_tokens)),
             "Replace them with new tokens.",
         )
-    for kind, expiry_utc in facts.own_end_utc.items():
+    for kind, expiry_utc in facts.token_expiry_utc.items():
         expires = datetime.fromtimestamp(expiry_utc, tz=UTC)
         when = (
             f"expires at {expires:%Y-%m-%d %H:%M} UTC"
@@ -91,15 +91,15 @@ def access_problems(facts: AclFacts, sight: ResultFilter, name: str) -> Iterator
             f"Set a token that does not expire: `svcmesh acl set-agent-token {kind} SECRET`.",
         )
     # An expired agent token causes these errors, and has already been reported.
-    has_expired = facts.own_end_utc.get(TokenKind.AGENT) == 0.0
-    for text in () if has_expired else facts.lacks:
+    has_expired = facts.token_expiry_utc.get(TokenKind.AGENT) == 0.0
+    for text in () if has_expired else facts.token_errors:
         yield agent.degraded(text)
 
 
-def _enforcement_problems(facts: AclFacts, sight: ResultFilter) -> Iterator[Problem]:
+def _enforcement_problems(facts: AclFacts, result_filter: ResultFilter) -> Iterator[Problem]:
     """Yield a warning if some or all agents with ACLs enabled do not enforce them."""
-    enabled = facts.census.guarded
-    not_enforcing = enabled.intersection(facts.lenient)
+    enabled = facts.members.acls_enabled
+    not_enforcing = enabled.intersection(facts.not_enforcing)
     advice = "set acl.enforce = true on each agent and run `svcmesh reload`."
     if len(not_enforcing) == len(enabled) > 0:
         yield _ACCESS.warning(
@@ -108,24 +108,26 @@ def _enforcement_problems(facts: AclFacts, sight: ResultFilter) -> Iterator[Prob
         )
     elif not_enforcing:
         yield _ACCESS.warning(
-            f"agents that do not enforce ACLs: {nodes_called(not_enforcing, sight)}",
+            f"agents that do not enforce ACLs: {redact_nodes(not_enforcing, result_filter)}",
             advice[0].upper() + advice[1:],
         )
 
 
-def _replication_problem(failure: CopyFacts, name: str) -> Problem:
+def _replication_problem(failure: AclReplicationFailure, name: str) -> Problem:
     primary = failure.datacenter
     advice = (
         "If the token was denied, give the servers a token with acl:write in that datacenter: "
         "`svcmesh acl set-agent-token replication SECRET`."
     )
-    if failure.is_copied:
-        text = f"cannot take over replication of policies and tokens from {primary}: {failure.why}"
+    if failure.is_replicated:
+        text = (
+            f"cannot take over replication of policies and tokens from {primary}: {failure.reason}"
+        )
         return ProblemSource(Subject.ACCESS, name).warning(
             text, advice, since_utc=failure.since_utc
         )
     return _ACCESS.degraded(
-        f"replication of policies and tokens from {primary} has stopped: {failure.why}",
+        f"replication of policies and tokens from {primary} has stopped: {failure.reason}",
         f"Tokens revoked in {primary} remain valid here. {advice}",
         since_utc=failure.since_utc,
     )

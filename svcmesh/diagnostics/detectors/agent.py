@@ -7,7 +7,7 @@ from msgspec import Struct
 
 from svcmesh.acl.result_filter import ResultFilter
 from svcmesh.diagnostics.problems import Cause, Problem, ProblemSource, Subject
-from svcmesh.diagnostics.redaction import nodes_called
+from svcmesh.diagnostics.redaction import redact_nodes
 
 LOOP_LAG_S_MAX: Final = 0.25
 CLOCK_DRIFT_S_MAX: Final = 1.0
@@ -24,20 +24,20 @@ class AgentFacts(Struct, frozen=True):
     health_score: int = 0
     late_minutes: int = 0
     """Consecutive minutes with excessive event loop lag. A brief stall is not reported."""
-    doubted_minutes: int = 0
+    unhealthy_minutes: int = 0
     """Consecutive minutes with a gossip health score above 0."""
 
 
-class Minutes:
+class UnhealthyMinutes:
     """Counts consecutive minutes with event loop lag, and with a nonzero health score."""
 
     def __init__(self) -> None:
-        self.late = self.doubted = 0
+        self.late = self.unhealthy = 0
 
-    def note(self, *, loop_lag_s: float, health_score: int) -> None:
+    def record(self, *, loop_lag_s: float, health_score: int) -> None:
         """Record the last minute's measurements. Call this once a minute."""
         self.late = self.late + 1 if loop_lag_s > LOOP_LAG_S_MAX else 0
-        self.doubted = self.doubted + 1 if health_score else 0
+        self.unhealthy = self.unhealthy + 1 if health_score else 0
 
 
 def agent_problems(facts: AgentFacts, name: str) -> Iterator[Problem]:
@@ -54,21 +54,23 @@ def agent_problems(facts: AgentFacts, name: str) -> Iterator[Problem]:
             f"its clock is {abs(facts.clock_drift_s):.0f} s {ahead} its peers' median",
             "Synchronize it with a time service such as chrony.",
         )
-    if facts.doubted_minutes >= SUSTAINED_MINUTES:
+    if facts.unhealthy_minutes >= SUSTAINED_MINUTES:
         yield agent.warning(
             "keeps missing gossip probe acks, or being suspected by other agents",
             "Run `svcmesh doctor` on its host to test the network path to each agent.",
         )
 
 
-def version_problems(builds: Mapping[str, Sequence[str]], sight: ResultFilter) -> Iterator[Problem]:
+def version_problems(
+    builds: Mapping[str, Sequence[str]], result_filter: ResultFilter
+) -> Iterator[Problem]:
     """Yield a warning if agents run different builds, as after an incomplete upgrade."""
     if len(builds) > 1:
         by_count = sorted(builds.items(), key=lambda build: (-len(build[1]), build[0]))
         yield ProblemSource(Subject.AGENT).warning(
             "agents run different versions",
             causes=tuple(
-                Cause(f"{build.replace(':', ' ').strip()}: {nodes_called(names, sight)}")
+                Cause(f"{build.replace(':', ' ').strip()}: {redact_nodes(names, result_filter)}")
                 for build, names in by_count
             ),
         )

@@ -13,7 +13,7 @@ from msgspec.structs import replace
 from svcmesh.acl.result_filter import ResultFilter
 from svcmesh.catalog.records import ServiceRecord
 from svcmesh.diagnostics.problems import Problem, ProblemSource, Severity, Subject
-from svcmesh.diagnostics.redaction import nodes_called
+from svcmesh.diagnostics.redaction import redact_nodes
 
 SERVICE: Final = "svcmesh-snapshot"
 """The snapshot agent's default service name. It is also its service tag and `User-Agent`."""
@@ -28,7 +28,7 @@ def is_unregistered(services: Iterable[ServiceRecord]) -> bool:
 
 
 def backup_problems(
-    denied_on: Sequence[str], sight: ResultFilter, node: str, *, is_unregistered: bool
+    denied_on: Sequence[str], result_filter: ResultFilter, node: str, *, is_unregistered: bool
 ) -> Iterator[Problem]:
     """Yield problems with snapshot agents that cannot report their own health.
 
@@ -37,7 +37,7 @@ def backup_problems(
     """
     if denied_on:
         yield ProblemSource(Subject.BACKUPS).degraded(
-            f"ACLs deny the requests of the snapshot agent on {nodes_called(denied_on, sight)}",
+            f"ACLs deny the requests of the snapshot agent on {redact_nodes(denied_on, result_filter)}",
             f"Set CONSUL_HTTP_TOKEN to a management token in /etc/default/{SERVICE} there, and run "
             f"`systemctl restart {SERVICE}`.",
         )

@@ -16,7 +16,7 @@ class CertificateFacts(Struct, frozen=True):
 
     node: str
     """The node whose agent uses the certificate."""
-    what: str
+    description: str
     """How messages refer to the certificate, such as `its certificate /etc/cert.pem`."""
     expires_utc: datetime
 
@@ -33,7 +33,7 @@ def certificate_problems(
         verb = "expired" if has_expired else "expires"
         yield ProblemSource(Subject.AGENT, certificate.node).problem(
             Severity.DEGRADED if has_expired else Severity.WARNING,
-            f"{certificate.what} {verb} on {certificate.expires_utc:%Y-%m-%d}",
+            f"{certificate.description} {verb} on {certificate.expires_utc:%Y-%m-%d}",
             "Replace the certificate and run `svcmesh reload` on that host.",
             since_utc=certificate.expires_utc.timestamp() if has_expired else None,
         )

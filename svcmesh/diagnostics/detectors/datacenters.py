@@ -6,9 +6,9 @@ from svcmesh.cluster.wan.health import DcHealth
 from svcmesh.diagnostics.problems import Cause, Problem, ProblemSource, Subject
 
 
-def datacenter_problems(found: Sequence[DcHealth]) -> Iterator[Problem]:
+def datacenter_problems(datacenters: Sequence[DcHealth]) -> Iterator[Problem]:
     """Yield a problem for each unreachable remote datacenter. The local one must come first."""
-    for datacenter in found[1:]:  # Other detectors cover the local datacenter.
+    for datacenter in datacenters[1:]:  # Other detectors cover the local datacenter.
         if not datacenter.servers or not datacenter.is_lost:
             continue
         failed = (

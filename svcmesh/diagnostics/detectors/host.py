@@ -30,7 +30,7 @@ DESCRIPTORS_SHARE_MAX: Final = 0.8
 class DiskFacts(Struct, frozen=True):
     """Free space and write latency of the disk that holds the data directory."""
 
-    folder: str
+    directory: str
     free_bytes: int = 0
     total_bytes: int = 0
     write_s: float = 0.0
@@ -75,18 +75,18 @@ def _has_address(address: str) -> bool:
     return True
 
 
-def _measure_disk(folder: Path) -> DiskFacts:
+def _measure_disk(directory: Path) -> DiskFacts:
     try:
-        usage = os.statvfs(folder)
-        write_s = min(_write_s(folder) for _ in range(WRITES))
+        usage = os.statvfs(directory)
+        write_s = min(_write_s(directory) for _ in range(WRITES))
     except OSError as error:
-        return DiskFacts(str(folder), error=error.strerror or str(error))
+        return DiskFacts(str(directory), error=error.strerror or str(error))
     unit = usage.f_frsize
-    return DiskFacts(str(folder), usage.f_bavail * unit, usage.f_blocks * unit, write_s)
+    return DiskFacts(str(directory), usage.f_bavail * unit, usage.f_blocks * unit, write_s)
 
 
-def _write_s(folder: Path) -> float:
-    probe = folder / "doctor.tmp"
+def _write_s(directory: Path) -> float:
+    probe = directory / "doctor.tmp"
     started_at = time.monotonic()
     fd = os.open(probe, os.O_WRONLY | os.O_CREAT | os.O_CLOEXEC, 0o600)
     try:
@@ -107,7 +107,7 @@ def host_problems(facts: HostFacts, name: str) -> Iterator[Problem]:
             "The agent is unreachable. Set bind_addr to the current address and restart it.",
         )
     if (disk := facts.disk) is not None:
-        where = f"data_dir {disk.folder}"
+        where = f"data_dir {disk.directory}"
         if disk.error:
             yield agent.degraded(
                 f"{where} cannot be written: {disk.error}",

@@ -22,7 +22,7 @@ class MeshFacts(Struct, frozen=True):
 
     overdue: Sequence[tuple[str, int]] = ()
     """Services whose leaf certificate is overdue for renewal, each with its expiration time."""
-    root_ends_s_utc: int = 0
+    root_expires_s_utc: int = 0
     """When the active root certificate expires; 0 if it rotates automatically or there is none."""
     age_s: float = 0.0
     is_open: bool = False
@@ -30,12 +30,12 @@ class MeshFacts(Struct, frozen=True):
 
 
 def mesh_problems(
-    facts: MeshFacts, sight: ResultFilter, node: str, *, now_utc: float
+    facts: MeshFacts, result_filter: ResultFilter, node: str, *, now_utc: float
 ) -> Iterator[Problem]:
     """Yield problems with expiring mesh certificates, stale intentions and disabled ACLs."""
     agent = ProblemSource(Subject.AGENT, node)
     for service, expires_s_utc in facts.overdue:
-        if not sight.may_read(Resource.SERVICE, service):
+        if not result_filter.may_read(Resource.SERVICE, service):
             continue
         expires = datetime.fromtimestamp(expires_s_utc, UTC)
         yield agent.problem(
@@ -44,8 +44,8 @@ def mesh_problems(
             f"after {expires:%Y-%m-%d %H:%M} UTC",
             "Any server can sign a new certificate. Check this agent's log for the error.",
         )
-    if facts.root_ends_s_utc and facts.root_ends_s_utc - now_utc < ROOT_DAYS * 86400:
-        expires = datetime.fromtimestamp(facts.root_ends_s_utc, UTC)
+    if facts.root_expires_s_utc and facts.root_expires_s_utc - now_utc < ROOT_DAYS * 86400:
+        expires = datetime.fromtimestamp(facts.root_expires_s_utc, UTC)
         yield ProblemSource(Subject.STORE).warning(
             f"has a service mesh root certificate that expires on {expires:%Y-%m-%d}",
             "This root was imported. Replace it with `svcmesh connect ca set-config`.",

@@ -7,7 +7,7 @@ from msgspec import Struct
 
 from svcmesh.acl.result_filter import ResultFilter
 from svcmesh.diagnostics.problems import Cause, Problem, ProblemSource, Subject
-from svcmesh.diagnostics.redaction import node_called
+from svcmesh.diagnostics.redaction import redact_node
 
 
 class DuplicateName(Struct, frozen=True):
@@ -23,9 +23,9 @@ class DuplicateName(Struct, frozen=True):
 class JoinFacts(Struct, frozen=True):
     """A failure to join the addresses in `retry_join` or `retry_join_wan`."""
 
-    what: str
+    pool: str
     """How messages refer to the pool, such as `the cluster`."""
-    why: str
+    reason: str
     since_utc: float
 
 
@@ -39,18 +39,18 @@ class PoolFacts(Struct, frozen=True, kw_only=True):
     since_utc: float = 0.0
     """When `is_ready` or `is_alone` last changed."""
     joins: Sequence[JoinFacts] = ()
-    namesakes: Sequence[DuplicateName] = ()
-    name_is_at: str = ""
+    duplicate_names: Sequence[DuplicateName] = ()
+    name_holder_address: str = ""
     """The address of a different agent that holds this node's name, hiding this node's services."""
-    id_is_of: str = ""
+    id_holder_name: str = ""
     """The name of a different agent that holds this node's ID, hiding this node's services."""
 
 
-def pool_problems(facts: PoolFacts, name: str, sight: ResultFilter) -> Iterator[Problem]:
+def pool_problems(facts: PoolFacts, name: str, result_filter: ResultFilter) -> Iterator[Problem]:
     """Yield the isolation, join and name conflict problems known to the agent on node `name`."""
     agent = ProblemSource(Subject.AGENT, name)
     failures = tuple(
-        Cause(f"joining {join.what} fails: {join.why}", since_utc=join.since_utc)
+        Cause(f"joining {join.pool} fails: {join.reason}", since_utc=join.since_utc)
         for join in facts.joins
     )
     if facts.is_alone:
@@ -61,7 +61,7 @@ def pool_problems(facts: PoolFacts, name: str, sight: ResultFilter) -> Iterator[
             since_utc=facts.since_utc,
             causes=failures,
         )
-    elif not (facts.is_ready or facts.name_is_at or facts.id_is_of):
+    elif not (facts.is_ready or facts.name_holder_address or facts.id_holder_name):
         yield agent.degraded(
             "has not synchronized its catalog yet: requests to it wait",
             _join_advice(facts.joins),
@@ -71,27 +71,27 @@ def pool_problems(facts: PoolFacts, name: str, sight: ResultFilter) -> Iterator[
     else:
         for join, cause in zip(facts.joins, failures, strict=True):
             yield agent.warning(
-                f"cannot join {join.what}",
+                f"cannot join {join.pool}",
                 _join_advice([join]),
                 since_utc=join.since_utc,
                 causes=(cause,),
             )
     hidden = "so its catalog is not replicated in either direction"
-    if facts.name_is_at:
+    if facts.name_holder_address:
         yield agent.degraded(
-            f"the agent at {facts.name_is_at} has the same node name, {hidden}",
+            f"the agent at {facts.name_holder_address} has the same node name, {hidden}",
             "Start one of the two with a different node_name.",
         )
-    if facts.id_is_of:
+    if facts.id_holder_name:
         yield agent.degraded(
-            f"{node_called(facts.id_is_of, sight)} has the same node ID, {hidden}",
+            f"{redact_node(facts.id_holder_name, result_filter)} has the same node ID, {hidden}",
             _COPIED,
         )
-    for pair in facts.namesakes:
-        if facts.name_is_at and pair.name == name:
+    for pair in facts.duplicate_names:
+        if facts.name_holder_address and pair.name == name:
             continue
         yield ProblemSource(Subject.AGENT).degraded(
-            f"two agents have the name {node_called(pair.name, sight)}, at {pair.holder} and at "
+            f"two agents have the name {redact_node(pair.name, result_filter)}, at {pair.holder} and at "
             f"{pair.other}: the services of one are hidden",
             "Start one of them with a different node_name.",
             since_utc=pair.since_utc,
@@ -117,6 +117,6 @@ def _join_advice(joins: Sequence[JoinFacts]) -> str:
     matches = (
         advice
         for fragment, advice in _JOIN_ADVICE.items()
-        if any(fragment in join.why for join in joins)
+        if any(fragment in join.reason for join in joins)
     )
     return next(matches, "")

@@ -8,7 +8,7 @@ from typing import Final
 
 from svcmesh.acl.result_filter import ResultFilter
 from svcmesh.diagnostics.problems import Cause, Problem, ProblemSource, Subject
-from svcmesh.diagnostics.redaction import nodes_called
+from svcmesh.diagnostics.redaction import redact_nodes
 from svcmesh.store.server_connectivity import CLOSED, SILENT
 
 _INVALID_SERVER_CERTIFICATE: Final = "the servers' certificates fail verification"
@@ -41,7 +41,7 @@ _IMPACT_BEFORE_CUTOVER: Final = "It will need the servers after the store cutove
 
 
 def contact_problems(
-    cut_off: Mapping[str, str], sight: ResultFilter, *, store_counts: bool = True
+    cut_off: Mapping[str, str], result_filter: ResultFilter, *, is_store_authoritative: bool = True
 ) -> Iterator[Problem]:
     """Yield one problem per distinct reason in `cut_off`, which maps node names to reason codes.
 
@@ -52,12 +52,12 @@ def contact_problems(
         by_reason.setdefault(reason, []).append(name)
     for reason, names in by_reason.items():
         is_one = len(names) == 1
-        why = _REASON_TEXT.get(reason, "its TLS settings do not match the servers'")
-        causes = () if is_one else (Cause(why), Cause(nodes_called(names, sight)))
+        detail = _REASON_TEXT.get(reason, "its TLS settings do not match the servers'")
+        causes = () if is_one else (Cause(detail), Cause(redact_nodes(names, result_filter)))
         yield ProblemSource(Subject.AGENT, names[0] if is_one else "").degraded(
-            f"is cut off from the servers: {why}"
+            f"is cut off from the servers: {detail}"
             if is_one
             else f"{len(names)} agents are cut off from the servers",
-            f"{_ADVICE.get(reason, _TLS)} {_IMPACT if store_counts else _IMPACT_BEFORE_CUTOVER}",
+            f"{_ADVICE.get(reason, _TLS)} {_IMPACT if is_store_authoritative else _IMPACT_BEFORE_CUTOVER}",
             causes=causes,
         )

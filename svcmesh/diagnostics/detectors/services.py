@@ -19,10 +19,10 @@ from svcmesh.catalog.view.flapping import Flaps
 from svcmesh.catalog.view.rows import SERF_CHECK_ID, CheckRow, NodeRow, ServiceRow
 from svcmesh.catalog.view.view import CatalogView
 from svcmesh.diagnostics.failure_cause import FailureCause
-from svcmesh.diagnostics.output_summary import alike, gist
+from svcmesh.diagnostics.output_summary import normalize_cause, summarize_output
 from svcmesh.diagnostics.problems import Cause, Problem, Ref, Severity, Subject
 from svcmesh.diagnostics.references import services_named
-from svcmesh.lib.loop.time_slicing import in_turns
+from svcmesh.lib.loop.time_slicing import run_sliced
 
 CAUSES_MAX: Final = 5
 """The most causes listed per problem. The rest are only counted."""
@@ -62,7 +62,7 @@ class CatalogProblems:
         log: ChangeLog,
         *,
         verdict: Callable[[str, ResultFilter], FailureCause],
-        sight: ResultFilter,
+        result_filter: ResultFilter,
         now_utc: float,
         only_passing: bool = False,
     ) -> None:
@@ -72,7 +72,12 @@ class CatalogProblems:
         returns why the named member was declared failed. `only_passing` says whether DNS also
         excludes instances in the warning state.
         """
-        self._view, self._log, self._verdict, self._result_filter = view, log, verdict, sight
+        self._view, self._log, self._verdict, self._result_filter = (
+            view,
+            log,
+            verdict,
+            result_filter,
+        )
         self._now_utc, self._only_passing = now_utc, only_passing
         self._flaps: dict[CheckRow, Flaps] = {}
         self._node_checks: dict[NodeRow, list[CheckRow]] = {}
@@ -84,7 +89,7 @@ class CatalogProblems:
         """Flapping checks that intermittently exclude one instance."""
         self._warning: list[CheckRow] = []
 
-    def _look(self) -> Generator[None, None, None]:
+    def _scan(self) -> Generator[None, None, None]:
         """Group the failing and flapping checks by the node or instance that they affect."""
         self._flaps = self._find_flaps()
         for status in (HealthStatus.CRITICAL, HealthStatus.WARNING):
@@ -123,10 +128,10 @@ class CatalogProblems:
 
     async def find(self) -> list[Problem]:
         """Return all service and node problems, unordered."""
-        return await in_turns(self._find())
+        return await run_sliced(self._find())
 
     def _find(self) -> Generator[None, None, list[Problem]]:
-        yield from self._look()
+        yield from self._scan()
         missing: dict[str, dict[ServiceRow, None]] = {}
         """Instances that are excluded from DNS, constantly or intermittently, by service."""
         for node in (*self._node_checks, *self._flapping_nodes):
@@ -232,7 +237,7 @@ class CatalogProblems:
         is_planned = all(is_maintenance(check.record.id) for check in checks)
         text, advice = "is in maintenance" if is_planned else "is not healthy", ""
         severity = Severity.MAINTENANCE if is_planned else Severity.DEGRADED
-        if any(is_member(check) for check in checks):
+        if any(is_serf_check(check) for check in checks):
             text = SILENT
             advice = self._verdict(node.name, self._result_filter).advice
         if not steady:
@@ -305,7 +310,7 @@ class CatalogProblems:
             cause = self._cause(check, row)
             # Do not merge the causes of failed nodes, so that each node is listed by name.
             node = cause.node if cause.text.startswith(SILENT) else ""
-            groups.setdefault((node, alike(cause.text)), []).append((cause, check.node))
+            groups.setdefault((node, normalize_cause(cause.text)), []).append((cause, check.node))
             if cause.since_utc is not None:
                 known.append(cause.since_utc)
         first = [
@@ -335,9 +340,9 @@ class CatalogProblems:
     def _cause(self, check: CheckRow, row: ServiceRow | None) -> Cause:
         record, node = check.record, check.node
         flaps = self._flaps.get(check)
-        if is_member(check) and flaps is not None:
+        if is_serf_check(check) and flaps is not None:
             text = "fails and recovers repeatedly" if row is None else "is flapping"
-        elif is_member(check):
+        elif is_serf_check(check):
             verdict = self._verdict(node.name, self._result_filter).text
             text = verdict if row is None else f"{SILENT}: {verdict}"
         elif is_maintenance(record.id):
@@ -346,7 +351,7 @@ class CatalogProblems:
                 text = f"in maintenance: {text}"
         else:
             # Use the last failure's output for a flapping check, which may be passing right now.
-            text = gist(record.output if flaps is None else flaps.text) or NO_REASON
+            text = summarize_output(record.output if flaps is None else flaps.text) or NO_REASON
         latest = next(self._log.of(node.owner, record.id), None)
         return Cause(
             text,
@@ -396,11 +401,11 @@ def _about(rows: Sequence[ServiceRow]) -> Mapping[str, str]:
 
 def known_since(check: CheckRecord, latest: Change | None) -> float | None:
     """Return when a check entered its current state, given its latest change; None if unknown."""
-    if latest is None or latest.new != check.status or latest.was_there:
+    if latest is None or latest.new != check.status or latest.was_present:
         return None
     return latest.at_utc
 
 
-def is_member(check: CheckRow) -> bool:
+def is_serf_check(check: CheckRow) -> bool:
     """Return whether this is an agent's `serfHealth` check, which reflects gossip liveness."""
     return check.node.is_own and check.record.id == SERF_CHECK_ID

@@ -9,8 +9,8 @@ from msgspec.structs import replace
 from svcmesh.acl.result_filter import ResultFilter
 from svcmesh.cluster.lan.servers import KnownServer, ServerLiveness
 from svcmesh.diagnostics.problems import Cause, Problem, ProblemSource, Severity, Subject
-from svcmesh.diagnostics.redaction import node_called, nodes_called
-from svcmesh.store.server.mismatch_monitor import unfounded
+from svcmesh.diagnostics.redaction import redact_node, redact_nodes
+from svcmesh.store.server.mismatch_monitor import bootstrap_problem
 from svcmesh.store.server.no_leader import NoLeaderDiagnosis
 
 _STORE: Final = ProblemSource(Subject.STORE)
@@ -25,12 +25,12 @@ ROLLBACK_ADVICE: Final = (
 )
 
 
-class LostConsul(Struct, frozen=True):
+class ConsulOutage(Struct, frozen=True):
     """The state of Consul servers that hold the authoritative store but have no leader."""
 
     down: Sequence[str] = ()
     """Node names of the failed Consul servers."""
-    has_returned: bool = False
+    is_rolled_back: bool = False
     """True if the svcmesh store was authoritative until a rollback, and can take over again."""
 
 
@@ -43,56 +43,56 @@ class StoreFacts(Struct, frozen=True):
     """The leader's node name; empty if unknown."""
     spare: int | None = None
     """How many more servers can fail without losing quorum; None if unknown."""
-    said: Sequence[str] = ()
+    messages: Sequence[str] = ()
     """Problems that the store itself reports. The messages contain server names."""
-    unreached: Mapping[str, str] = {}
+    unreachable_servers: Mapping[str, str] = {}
     """Servers that are alive in gossip but unreachable from this agent, each with its error."""
-    outlook: NoLeaderDiagnosis | None = None
+    no_leader_diagnosis: NoLeaderDiagnosis | None = None
     """Why there is no leader; None if there is one or the reason is unknown."""
-    counts: bool = True
+    is_authoritative: bool = True
     """False while Consul's servers hold the authoritative KV store."""
-    is_missed: bool = True
+    is_required: bool = True
     """True if the KV store is unavailable without these servers, as it also is during a cutover."""
-    lost_consul: LostConsul | None = None
+    consul_outage: ConsulOutage | None = None
 
 
 def store_problems(
-    facts: StoreFacts, sight: ResultFilter, failures: Callable[[Iterable[str]], list[Cause]]
+    facts: StoreFacts, result_filter: ResultFilter, failures: Callable[[Iterable[str]], list[Cause]]
 ) -> Iterator[Problem]:
     """Yield the Raft cluster's problems. `failures` returns the causes of node failures."""
-    if facts.lost_consul is not None:
-        yield _consul_outage_problem(facts.lost_consul, sight)
+    if facts.consul_outage is not None:
+        yield _consul_outage_problem(facts.consul_outage, result_filter)
     if not facts.servers:
         return
     # The store's messages contain server names and are not redacted for each caller.
-    sees_all_servers = all(sight.node(server.name) for server in facts.servers)
+    sees_all_servers = all(result_filter.node(server.name) for server in facts.servers)
     if not facts.has_leader:
-        problem = _leaderless(facts, sight, failures, may_hear=sees_all_servers)
-        if not facts.is_missed:
+        problem = _leaderless(facts, result_filter, failures, sees_all_servers=sees_all_servers)
+        if not facts.is_required:
             problem = replace(problem, severity=Severity.WARNING, text=CUTOVER_BLOCKED)
-        elif not facts.counts:
+        elif not facts.is_authoritative:
             problem = replace(
                 problem, text=CUTOVER_INTERRUPTED, advice=f"{problem.advice} {ROLLBACK_ADVICE}"
             )
         yield problem
         return
-    for text in facts.said if sees_all_servers else ():
+    for text in facts.messages if sees_all_servers else ():
         yield _STORE.degraded("has missing servers", causes=(Cause(text),))
-    for name, error in facts.unreached.items():
+    for name, error in facts.unreachable_servers.items():
         yield _STORE.degraded(
-            f"this agent cannot reach {node_called(name, sight)}, which is alive",
+            f"this agent cannot reach {redact_node(name, result_filter)}, which is alive",
             "Its port 8300 (ports.server) must be open to this agent, and each must accept the "
             "other's certificate. This agent depends on the other servers to use the store.",
-            causes=(Cause(error),) if sight.node(name) else (),
+            causes=(Cause(error),) if result_filter.node(name) else (),
         )
 
 
-def _consul_outage_problem(outage: LostConsul, sight: ResultFilter) -> Problem:
+def _consul_outage_problem(outage: ConsulOutage, result_filter: ResultFilter) -> Problem:
     """Return the outage to report when the Consul servers have no leader."""
-    where = f"on {nodes_called(outage.down, sight)}" if outage.down else "on its servers"
+    where = f"on {redact_nodes(outage.down, result_filter)}" if outage.down else "on its servers"
     undo = (
         " If it cannot start, switch back to svcmesh with `svcmesh migrate store -force`."
-        if outage.has_returned
+        if outage.is_rolled_back
         else ""
     )
     return _STORE.problem(
@@ -104,15 +104,15 @@ def _consul_outage_problem(outage: LostConsul, sight: ResultFilter) -> Problem:
 
 def _leaderless(
     facts: StoreFacts,
-    sight: ResultFilter,
+    result_filter: ResultFilter,
     failures: Callable[[Iterable[str]], list[Cause]],
     *,
-    may_hear: bool,
+    sees_all_servers: bool,
 ) -> Problem:
     """Return the outage to report when there is no leader, or this agent cannot reach it."""
-    diagnosis = facts.outlook
-    seen = (Cause(diagnosis.why),) if diagnosis is not None and may_hear else ()
-    if diagnosis is not None and diagnosis.may_be_well_elsewhere:
+    diagnosis = facts.no_leader_diagnosis
+    seen = (Cause(diagnosis.reason),) if diagnosis is not None and sees_all_servers else ()
+    if diagnosis is not None and diagnosis.may_have_leader_elsewhere:
         return _STORE.problem(
             Severity.OUTAGE,
             "is unreachable from this agent: keys, sessions and locks are unavailable here",
@@ -122,23 +122,27 @@ def _leaderless(
     failed = [server.name for server in facts.servers if server.presence is ServerLiveness.FAILED]
     causes = failures(failed)
     known = [cause.since_utc for cause in causes if cause.since_utc is not None]
-    waits_for = unfounded(facts.servers) if may_hear else None
+    waits_for = bootstrap_problem(facts.servers) if sees_all_servers else None
     return _STORE.problem(
         Severity.OUTAGE,
         "has no leader: keys, sessions and locks are unavailable",
         waits_for
-        or (_advice(facts.servers, failed, sight) if diagnosis is None else diagnosis.advice),
+        or (
+            _advice(facts.servers, failed, result_filter) if diagnosis is None else diagnosis.advice
+        ),
         since_utc=max(known, default=None),
         causes=(*seen, *causes),
     )
 
 
-def _advice(servers: Sequence[KnownServer], failed: Sequence[str], sight: ResultFilter) -> str:
+def _advice(
+    servers: Sequence[KnownServer], failed: Sequence[str], result_filter: ResultFilter
+) -> str:
     if all(server.presence is ServerLiveness.ALIVE for server in servers):
         return (
             "All servers are alive and should elect a leader in seconds. If not, check their logs."
         )
-    start = f"Restart {nodes_called(failed, sight)}. " if failed else ""
+    start = f"Restart {redact_nodes(failed, result_filter)}. " if failed else ""
     return (
         f"A quorum (majority) of servers is required. {start}"
         "If their disks are lost, run svcmesh operator raft recover on a surviving server."

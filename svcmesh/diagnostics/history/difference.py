@@ -50,7 +50,7 @@ def compare(
     *,
     since_utc: float,
     until_utc: float,
-    sight: ResultFilter,
+    result_filter: ResultFilter,
 ) -> Generator[None, None, Difference]:
     """Return the net change and the downtime between `since_utc` and `until_utc`.
 
@@ -65,20 +65,20 @@ def compare(
             key = change.node, change.service
             then, _ = tallies.get(key, (change.old, ""))
             tallies[key] = then, change.new
-        elif change.check_id and sight.change(change):
-            outages.take(change)
+        elif change.check_id and result_filter.change(change):
+            outages.add(change)
     for change in not_passing:
         yield
-        if change.at_utc < since_utc and sight.change(change):
-            outages.take_old(change)
+        if change.at_utc < since_utc and result_filter.change(change):
+            outages.add_ongoing(change)
     for (node, service), (then, now) in sorted(tallies.items()):
         yield
         if then == now:
             continue
         if service:
-            if sight.service(service):
+            if result_filter.service(service):
                 found.services.append(Versions(service, versions_in(then), versions_in(now)))
-        elif sight.node(node):
+        elif result_filter.node(node):
             (found.gone_nodes if then else found.new_nodes).append(node)
     found.out = yield from outages.find()
     return found
@@ -94,26 +94,26 @@ class _Outages:
         self._open: dict[tuple[str, str, str, str], float] = {}
         """When each check that is still critical became critical."""
 
-    def take(self, one: Change) -> None:
+    def add(self, change: Change) -> None:
         """Account for a check's state change. Changes must be added oldest first."""
-        if is_maintenance(one.check_id):
+        if is_maintenance(change.check_id):
             return
-        key = one.node, one.service, one.service_id, one.check_id
+        key = change.node, change.service, change.service_id, change.check_id
         is_first = key not in self._out_s
-        out_s = one.out_s
+        out_s = change.out_s
         if key in self._open:
-            out_s += one.first_utc - self._open.pop(key)
-        elif is_first and one.old == HealthStatus.CRITICAL:
-            out_s += one.first_utc - self._since_utc
-        if one.new == HealthStatus.CRITICAL and one.is_news:
-            self._open[key] = one.at_utc
+            out_s += change.first_utc - self._open.pop(key)
+        elif is_first and change.old == HealthStatus.CRITICAL:
+            out_s += change.first_utc - self._since_utc
+        if change.new == HealthStatus.CRITICAL and change.is_new:
+            self._open[key] = change.at_utc
         if out_s or not is_first or key in self._open:
             self._out_s[key] = self._out_s.get(key, 0.0) + out_s
 
-    def take_old(self, one: Change) -> None:
+    def add_ongoing(self, change: Change) -> None:
         """Account for a check whose last change was before the period, if it is critical."""
-        if one.new == HealthStatus.CRITICAL and not is_maintenance(one.check_id):
-            key = one.node, one.service, one.service_id, one.check_id
+        if change.new == HealthStatus.CRITICAL and not is_maintenance(change.check_id):
+            key = change.node, change.service, change.service_id, change.check_id
             self._out_s[key], self._open[key] = 0.0, self._since_utc
 
     def find(self) -> Generator[None, None, list[Downtime]]:

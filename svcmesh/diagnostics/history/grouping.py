@@ -15,7 +15,7 @@ from svcmesh.catalog.records import HealthStatus, is_maintenance
 from svcmesh.catalog.view.change_log import Change, ChangeKind
 from svcmesh.diagnostics.history.inventory import versions_in
 
-TOGETHER_S: Final = 10.0
+GROUP_WINDOW_S: Final = 10.0
 ROLLOUT_S: Final = 1800.0
 """The longest gap between two nodes' upgrades that still counts as one deployment."""
 
@@ -40,7 +40,7 @@ class ChangeGroup(Struct):
     """When the last change happened."""
     began_utc: float
     subject: Subject
-    what: str
+    kind: str
     """A `ChangeKind` value."""
     nodes: dict[str, None] = field(default_factory=dict)
     services: dict[str, None] = field(default_factory=dict)
@@ -54,7 +54,7 @@ class ChangeGroup(Struct):
     out_s: float | None = None
     """The duration of an outage; None if it is ongoing."""
     is_maintenance: bool = False
-    was_there: bool = False
+    was_created: bool = False
     """True if the change happened while the agent was down."""
 
 
@@ -73,7 +73,7 @@ _SUBJECTS: Final = {
 _Check = tuple[str, str]
 
 
-def tell(changes: Sequence[Change]) -> Generator[None, None, list[ChangeGroup]]:
+def group_changes(changes: Sequence[Change]) -> Generator[None, None, list[ChangeGroup]]:
     """Group `changes`, given oldest first, into history entries, newest first."""
     listed: dict[int, Change] = {}
     ended_utc: dict[int, float] = {}
@@ -81,7 +81,7 @@ def tell(changes: Sequence[Change]) -> Generator[None, None, list[ChangeGroup]]:
     failing: dict[_Check, int] = {}
     for number, change in enumerate(changes):
         yield
-        if not (change.is_news or _was_missed(change)):
+        if not (change.is_new or _was_missed(change)):
             continue
         if change.check_id:
             check = change.node_id or change.node, change.check_id
@@ -100,7 +100,7 @@ def tell(changes: Sequence[Change]) -> Generator[None, None, list[ChangeGroup]]:
         line = _entry_for(change, ended_utc.get(number))
         group = _group_key(line)
         last = latest_by_key.get(group)
-        window_s = ROLLOUT_S if line.subject is Subject.VERSIONS else TOGETHER_S
+        window_s = ROLLOUT_S if line.subject is Subject.VERSIONS else GROUP_WINDOW_S
         if last is not None and last.began_utc - line.at_utc <= window_s:
             _add(last, line)
         else:
@@ -109,55 +109,55 @@ def tell(changes: Sequence[Change]) -> Generator[None, None, list[ChangeGroup]]:
     return found
 
 
-def _was_missed(one: Change) -> bool:
+def _was_missed(change: Change) -> bool:
     """Return whether this is a node or version change that happened while the agent was down."""
-    if one.what is not ChangeKind.TALLY or not one.was_there:
+    if change.what is not ChangeKind.TALLY or not change.was_present:
         return False
-    return not one.service or versions_in(one.old).keys() != versions_in(one.new).keys()
+    return not change.service or versions_in(change.old).keys() != versions_in(change.new).keys()
 
 
-def _entry_for(one: Change, ended_utc: float | None) -> ChangeGroup:
-    subject, what, old, new = _SUBJECTS.get(one.what), one.what, one.old, one.new
-    if one.what is ChangeKind.TALLY:
-        subject, what, old, new = _classify_missed(one)
-    elif one.what is ChangeKind.REDEFINED and old != new:
+def _entry_for(change: Change, ended_utc: float | None) -> ChangeGroup:
+    subject, kind, old, new = _SUBJECTS.get(change.what), change.what, change.old, change.new
+    if change.what is ChangeKind.TALLY:
+        subject, kind, old, new = _classify_missed(change)
+    elif change.what is ChangeKind.REDEFINED and old != new:
         subject = Subject.VERSIONS
-    elif one.what is not ChangeKind.HEALTH:
+    elif change.what is not ChangeKind.HEALTH:
         old = new = ""
     assert subject is not None
-    out_s: float | None = one.out_s
+    out_s: float | None = change.out_s
     if ended_utc is not None:
-        out_s = one.out_s + ended_utc - one.at_utc
+        out_s = change.out_s + ended_utc - change.at_utc
     elif new in (HealthStatus.CRITICAL, HealthStatus.WARNING):
         out_s = None
     return ChangeGroup(
-        one.at_utc,
-        one.first_utc,
+        change.at_utc,
+        change.first_utc,
         subject,
-        what,
-        {one.node: None} if one.node else {},
-        {one.service: None} if one.service else {},
-        one.service_id,
-        one.check,
+        kind,
+        {change.node: None} if change.node else {},
+        {change.service: None} if change.service else {},
+        change.service_id,
+        change.check,
         old,
         new,
-        one.text,
-        one.count,
+        change.text,
+        change.count,
         out_s,
-        is_maintenance(one.check_id),
-        one.was_there,
+        is_maintenance(change.check_id),
+        change.was_present,
     )
 
 
-def _classify_missed(one: Change) -> tuple[Subject, ChangeKind, str, str]:
+def _classify_missed(change: Change) -> tuple[Subject, ChangeKind, str, str]:
     """Return the subject, kind, and old and new versions of a change missed during downtime."""
-    if not one.service:
-        what = ChangeKind.NODE_JOINED if one.new else ChangeKind.NODE_LEFT
-        return Subject.NODES, what, "", ""
-    if not (one.old and one.new):
-        what = ChangeKind.REGISTERED if one.new else ChangeKind.DEREGISTERED
-        return Subject.REGISTRATIONS, what, "", ""
-    old, new = (", ".join(filter(None, versions_in(tally))) for tally in (one.old, one.new))
+    if not change.service:
+        kind = ChangeKind.NODE_JOINED if change.new else ChangeKind.NODE_LEFT
+        return Subject.NODES, kind, "", ""
+    if not (change.old and change.new):
+        kind = ChangeKind.REGISTERED if change.new else ChangeKind.DEREGISTERED
+        return Subject.REGISTRATIONS, kind, "", ""
+    old, new = (", ".join(filter(None, versions_in(tally))) for tally in (change.old, change.new))
     return Subject.VERSIONS, ChangeKind.REDEFINED, old, new
 
 
@@ -166,13 +166,13 @@ def _group_key(line: ChangeGroup) -> tuple[object, ...]:
     match line.subject:
         case Subject.HEALTH:
             text = _VARYING.sub("", line.text)
-            return line.what, *line.services, line.old, line.new, text, line.out_s is None
+            return line.kind, *line.services, line.old, line.new, text, line.out_s is None
         case Subject.VERSIONS:
             return line.subject, *line.services, line.old, line.new
         case Subject.AGENT:
             return line.subject, line.at_utc
         case _:
-            return line.what, line.was_there, line.text
+            return line.kind, line.was_created, line.text
 
 
 def _add(last: ChangeGroup, line: ChangeGroup) -> None:

@@ -41,11 +41,11 @@ def count(view: CatalogView) -> Generator[None, None, Tallies]:
 
 
 def changes_between(
-    old: Tallies, new: Tallies, *, at_utc: float, was_there: bool = False
+    old: Tallies, new: Tallies, *, at_utc: float, was_created: bool = False
 ) -> list[Change]:
     """Return a `TALLY` change for each node or service that differs between two inventories.
 
-    `was_there` marks the changes as having happened while the agent was down.
+    `was_created` marks the changes as having happened while the agent was down.
     """
     return [
         Change(
@@ -55,15 +55,15 @@ def changes_between(
             service=key[2:] if key.startswith(_SERVICE) else "",
             old=old.get(key, ""),
             new=new.get(key, ""),
-            is_news=False,
-            was_there=was_there,
+            is_new=False,
+            was_present=was_created,
         )
         for key in sorted({*old, *new})
         if old.get(key) != new.get(key)
     ]
 
 
-def applied(tallies: Tallies, changes: Iterable[Change]) -> Tallies:
+def apply_changes(tallies: Tallies, changes: Iterable[Change]) -> Tallies:
     """Return a copy of the inventory with the `TALLY` changes among `changes` applied."""
     found = dict(tallies)
     for change in changes:

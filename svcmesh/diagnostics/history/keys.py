@@ -14,7 +14,7 @@ NAMED_MAX: Final = 5
 class KeyGroup(Struct):
     """Changes of the same type to keys under one prefix."""
 
-    what: str
+    kind: str
     folder: str
     """The prefix including its trailing slash; empty for the root."""
     changed_ms: int
@@ -27,19 +27,19 @@ class KeyGroup(Struct):
     count: int = 0
 
 
-def in_groups(
+def group_key_changes(
     changes: Iterable[RecentKeys], *, window_ms: float
 ) -> Generator[None, None, list[KeyGroup]]:
     """Group KV changes, given newest first, by prefix and type, with gaps of up to `window_ms`."""
     groups: dict[tuple[str, str], KeyGroup] = {}
     found: list[KeyGroup] = []
-    for key, what, changed_ms, author, _ in changes:
+    for key, kind, changed_ms, author, _ in changes:
         yield
         prefix = key[: key.rstrip("/").rfind("/") + 1]
-        group = groups.get((prefix, what))
+        group = groups.get((prefix, kind))
         if group is None or group.began_ms - changed_ms > window_ms:
-            group = KeyGroup(what, prefix, changed_ms, changed_ms, author)
-            groups[prefix, what] = group
+            group = KeyGroup(kind, prefix, changed_ms, changed_ms, author)
+            groups[prefix, kind] = group
             found.append(group)
         group.began_ms = changed_ms
         group.count += 1

@@ -17,15 +17,15 @@ import msgspec
 from msgspec import Struct
 
 from svcmesh.catalog.view.change_log import Change
-from svcmesh.diagnostics.history.inventory import Tallies, applied
-from svcmesh.lib.disk.durable import fsync_folder, replace_file, write_all
+from svcmesh.diagnostics.history.inventory import Tallies, apply_changes
+from svcmesh.lib.disk.durable import fsync_directory, replace_file, write_all
 from svcmesh.lib.files import STATE_FILE, read_limited
 
 logger = logging.getLogger("agent")
 
 FILE_BYTES_MAX: Final = 8 * 1024 * 1024
 """The file is compacted before it exceeds this size. Both copies briefly exist on disk."""
-KEPT_BYTES_MAX: Final = FILE_BYTES_MAX * 3 // 4
+RETAINED_BYTES_MAX: Final = FILE_BYTES_MAX * 3 // 4
 """How much of the newest history compaction retains."""
 
 _HEADER: Final = b"svcmesh changes 1 since %010d until %010d\n"
@@ -38,7 +38,7 @@ _read_tallies: Final = msgspec.json.Decoder(dict[str, str]).decode
 _write: Final = msgspec.json.Encoder().encode
 
 
-class Earlier(Struct, frozen=True):
+class SavedHistory(Struct, frozen=True):
     """The history that previous runs of the agent saved."""
 
     began_utc: float
@@ -57,7 +57,7 @@ class ChangeLogFile:
         """Length of the valid part, where the next lines are written; 0 if there is no usable file.
         """
 
-    def load(self) -> Earlier | None:
+    def load(self) -> SavedHistory | None:
         """Read the saved history. Return None if the file is missing or its header is corrupt.
 
         Raises:
@@ -87,7 +87,7 @@ class ChangeLogFile:
             except msgspec.MsgspecError:
                 continue
         self._size_bytes = len(content) - len(lines[-1])
-        return Earlier(since_utc, until_utc, changes, applied(tallies, changes[begin:]))
+        return SavedHistory(since_utc, until_utc, changes, apply_changes(tallies, changes[begin:]))
 
     def append(self, changes: Iterable[Change], until_utc: float) -> bool:
         """Append `changes`, if any, and record that the agent was running at `until_utc`.
@@ -130,12 +130,12 @@ class ChangeLogFile:
         lines: list[bytes] = []
         for line in reversed([_line(change) for change in changes]):
             size_bytes += len(line)
-            if size_bytes > KEPT_BYTES_MAX:
+            if size_bytes > RETAINED_BYTES_MAX:
                 break
             lines.append(line)
         content = b"".join([_HEADER % (since_utc, until_utc), *reversed(lines), last])
         replace_file(self._path, content)
-        fsync_folder(self._path.parent)
+        fsync_directory(self._path.parent)
         self._size_bytes = len(content)
 
 

@@ -22,14 +22,14 @@ from svcmesh.diagnostics.history.log_file import ChangeLogFile
 from svcmesh.lib.loop.bounded_dict import RepeatSuppressor
 from svcmesh.lib.loop.tasks import BackgroundTasks
 from svcmesh.lib.loop.threads import in_thread
-from svcmesh.lib.loop.time_slicing import in_turns
+from svcmesh.lib.loop.time_slicing import run_sliced
 
 logger = logging.getLogger("agent")
 
 FILE: Final = "changes"
 WRITE_S: Final = 10.0
 """The interval between writes, regardless of the rate of change."""
-KEPT_S: Final = 7 * 86_400.0
+RETENTION_S: Final = 7 * 86_400.0
 SUSPENDED_S: Final = 30.0
 """If a timer fires this late, the host was suspended or the process was stopped."""
 REPEAT_LOG_S: Final = 3600.0
@@ -45,11 +45,11 @@ class HistoryRecorder:
         readiness: Readiness,
         *,
         node: str,
-        folder: Path | None,
+        data_dir: Path | None,
     ) -> None:
         """Load the saved history (blocking). If `data_dir` is None, nothing is persisted."""
         self._log, self._view, self._readiness, self._node = log, view, readiness, node
-        self._file = None if folder is None else ChangeLogFile(folder / FILE)
+        self._file = None if data_dir is None else ChangeLogFile(data_dir / FILE)
         self._saved = 0
         """The number of the last change that is on disk."""
         self._tallies: Tallies | None = None
@@ -77,7 +77,7 @@ class HistoryRecorder:
         self._log.began_utc = min(saved.began_utc, self._log.started_utc)
         for change in saved.changes:
             self._log.add(change)
-        self._log.settle(through=self._log.last_number, now_utc=time.time(), age_s_max=KEPT_S)
+        self._log.settle(through=self._log.last_number, now_utc=time.time(), age_s_max=RETENTION_S)
         self._saved = self._log.last_number
         self._tallies, self._away_since_utc = saved.tallies, saved.until_utc
 
@@ -87,7 +87,7 @@ class HistoryRecorder:
 
     async def close(self) -> None:
         """Stop the background task and write the remaining changes."""
-        await self._tasks.end()
+        await self._tasks.cancel_all()
         if self._has_been_ready:
             if self._readiness.is_ready:
                 await self._count(was_away=False)
@@ -96,7 +96,7 @@ class HistoryRecorder:
     async def _run(self) -> None:
         while True:
             # Until the catalog is synchronized, a missing record may still exist.
-            if self._readiness.is_ready or await self._readiness.wait(KEPT_S):
+            if self._readiness.is_ready or await self._readiness.wait(RETENTION_S):
                 self._has_been_ready = True
                 await self._count(was_away=self._record_downtime())
                 await self._write()
@@ -120,7 +120,7 @@ class HistoryRecorder:
                 self._log_error("write", error)
                 return
         self._saved = through
-        log.settle(through=through, now_utc=now_utc, age_s_max=KEPT_S)
+        log.settle(through=through, now_utc=now_utc, age_s_max=RETENTION_S)
 
     def _record_downtime(self) -> bool:
         """Log the period when the agent was down or suspended. Return True if there was one."""
@@ -158,8 +158,8 @@ class HistoryRecorder:
                     check=last.check,
                     old=last.new,
                     new=status,
-                    is_news=bool(status),
-                    was_there=True,
+                    is_new=bool(status),
+                    was_present=True,
                 )
             )
 
@@ -167,9 +167,9 @@ class HistoryRecorder:
         index = self._view.topic_index((NODES, INSTANCES))
         if index == self._counted_at:
             return
-        old, new = self._tallies, await in_turns(count(self._view))
+        old, new = self._tallies, await run_sliced(count(self._view))
         if old is not None:
-            for change in changes_between(old, new, at_utc=time.time(), was_there=was_away):
+            for change in changes_between(old, new, at_utc=time.time(), was_created=was_away):
                 self._log.add(change)
         self._tallies, self._counted_at = new, index
 

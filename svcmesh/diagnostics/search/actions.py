@@ -13,11 +13,11 @@ _MAINTENANCE: Final = "maintenance"
 _SHORTEST_PREFIX: Final = "maint"
 
 
-def without_deed(wanted: SearchQuery) -> SearchQuery | None:
+def strip_action(query: SearchQuery) -> SearchQuery | None:
     """Return the query without its action word, or None if it lacks an action or a target."""
-    words = tuple(word for word in wanted.words if not _is_action(word.text))
-    texts = tuple(text for text in wanted.texts if not _is_action(text))
-    return SearchQuery(words, texts) if words and len(words) < len(wanted.words) else None
+    words = tuple(word for word in query.words if not _is_action(word.text))
+    texts = tuple(text for text in query.texts if not _is_action(text))
+    return SearchQuery(words, texts) if words and len(words) < len(query.words) else None
 
 
 def _is_action(text: str) -> bool:

@@ -14,7 +14,14 @@ from svcmesh.catalog.view.rows import CheckRow, NodeRow, ServiceRow
 from svcmesh.catalog.view.view import CatalogView
 from svcmesh.lib.golang.formats import join_host_port
 from svcmesh.lib.ranking import TopMatches
-from svcmesh.lib.search_terms import BEGINS, WHOLE, WITHIN, SearchQuery, SearchTerm, place_in
+from svcmesh.lib.search_terms import (
+    EXACT_MATCH,
+    PREFIX_MATCH,
+    SUBSTRING_MATCH,
+    SearchQuery,
+    SearchTerm,
+    match_rank,
+)
 
 ADDRESS_PENALTY: Final = 3
 TAG_PENALTY: Final = 6
@@ -60,10 +67,10 @@ Found = Callable[[], Match | None]
 class CatalogSearch:
     """One catalog search, limited to what the caller's token is allowed to read."""
 
-    def __init__(self, view: CatalogView, wanted: SearchQuery, sight: ResultFilter) -> None:
-        self._view, self._result_filter = view, sight
-        self._words = wanted.words
-        self._plain = tuple(map(SearchTerm, wanted.texts))
+    def __init__(self, view: CatalogView, query: SearchQuery, result_filter: ResultFilter) -> None:
+        self._view, self._result_filter = view, result_filter
+        self._words = query.words
+        self._plain = tuple(map(SearchTerm, query.texts))
         """The terms exactly as typed, because a name can look like an address or port."""
 
     def find(self, best: TopMatches[Found]) -> Generator[None, None, None]:
@@ -118,8 +125,8 @@ def _match_all(
     words: tuple[SearchTerm, ...], match_term: Callable[[SearchTerm], Hit | None]
 ) -> Hit | None:
     worst, reasons = 0, dict[str, None]()
-    for word in words:
-        hit = match_term(word)
+    for term in words:
+        hit = match_term(term)
         if hit is None:
             return None
         worst = max(worst, hit[0])
@@ -130,103 +137,103 @@ def _match_all(
     return worst, ", ".join(reasons)
 
 
-def _in_name(name: str, word: SearchTerm) -> Hit | None:
-    place = place_in(name, word.text)
+def _in_name(name: str, term: SearchTerm) -> Hit | None:
+    place = match_rank(name, term.text)
     return None if place is None else (place, "")
 
 
-def _in_node(node: NodeRow, word: SearchTerm) -> Hit | None:
+def _in_node(node: NodeRow, term: SearchTerm) -> Hit | None:
     body = node.body
-    place = place_in(node.name, word.text)
+    place = match_rank(node.name, term.text)
     if place is not None:
         return place, ""
-    if word.address:
-        if (hit := _in_address(body.address, word, _ADDRESS)) is not None:
+    if term.address:
+        if (hit := _in_address(body.address, term, _ADDRESS)) is not None:
             return hit
         for name, address in body.tagged_addresses.items():
-            if (hit := _in_address(address, word, f"{name} address {address}")) is not None:
+            if (hit := _in_address(address, term, f"{name} address {address}")) is not None:
                 return hit
-    return _in_id(node.id, word) or _in_meta(body.meta, word) or _in_checks(node.node_checks, word)
+    return _in_id(node.id, term) or _in_meta(body.meta, term) or _in_checks(node.node_checks, term)
 
 
-def _in_instance(row: ServiceRow, word: SearchTerm) -> Hit | None:
+def _in_instance(row: ServiceRow, term: SearchTerm) -> Hit | None:
     record = row.record
-    place = place_in(record.id, word.text)
+    place = match_rank(record.id, term.text)
     if place is not None:
         return place, ""
-    if word.port and record.port == int(word.port):
+    if term.port and record.port == int(term.port):
         return ADDRESS_PENALTY, "its port"
-    if word.address:
+    if term.address:
         if (
-            hit := _in_address(record.address or row.node.body.address, word, _ADDRESS)
+            hit := _in_address(record.address or row.node.body.address, term, _ADDRESS)
         ) is not None:
             return hit
         for name, tagged in record.tagged_addresses.items():
             if (
-                hit := _in_address(tagged.address, word, f"{name} address {tagged.address}")
+                hit := _in_address(tagged.address, term, f"{name} address {tagged.address}")
             ) is not None:
                 return hit
-    place = place_in(record.name, word.text)
+    place = match_rank(record.name, term.text)
     if place is not None:
         return place, _SERVICE
     for tag in record.tags:
-        if (place := place_in(tag, word.text)) is not None:
+        if (place := match_rank(tag, term.text)) is not None:
             return TAG_PENALTY + place, f"tag {tag}"
-    hit = _in_meta(record.meta, word) or _in_checks(row.checks, word)
-    if hit is None and (place := place_in(row.node.name, word.text)) is not None:
+    hit = _in_meta(record.meta, term) or _in_checks(row.checks, term)
+    if hit is None and (place := match_rank(row.node.name, term.text)) is not None:
         return HOST_PENALTY + place, f"on {row.node.name}"
     return hit
 
 
-def _in_query(row: QueryRow, word: SearchTerm) -> Hit | None:
+def _in_query(row: QueryRow, term: SearchTerm) -> Hit | None:
     record = row.record
-    place = place_in(record.name, word.text)
+    place = match_rank(record.name, term.text)
     if place is not None:
         return place, ""
-    if (hit := _in_id(record.id, word)) is not None:
+    if (hit := _in_id(record.id, term)) is not None:
         return hit
-    place = place_in(record.service, word.text)
+    place = match_rank(record.service, term.text)
     return None if place is None else (TAG_PENALTY + place, f"for service {record.service}")
 
 
-def _in_id(id_: str, word: SearchTerm) -> Hit | None:
-    if len(word.text) < ID_CHARS_MIN or not id_.startswith(word.text):
+def _in_id(id_: str, term: SearchTerm) -> Hit | None:
+    if len(term.text) < ID_CHARS_MIN or not id_.startswith(term.text):
         return None
-    return ADDRESS_PENALTY + BEGINS, f"id {id_}"
+    return ADDRESS_PENALTY + PREFIX_MATCH, f"id {id_}"
 
 
-def _in_address(address: str, word: SearchTerm, why: str) -> Hit | None:
-    if not address.startswith(word.address):
+def _in_address(address: str, term: SearchTerm, reason: str) -> Hit | None:
+    if not address.startswith(term.address):
         return None
-    is_whole = len(address) == len(word.address)
-    return ADDRESS_PENALTY + (WHOLE if is_whole else BEGINS), why
+    is_complete = len(address) == len(term.address)
+    return ADDRESS_PENALTY + (EXACT_MATCH if is_complete else PREFIX_MATCH), reason
 
 
-def _in_meta(meta: dict[str, str], word: SearchTerm) -> Hit | None:
-    has_sign = "=" in word.text
+def _in_meta(meta: dict[str, str], term: SearchTerm) -> Hit | None:
+    has_sign = "=" in term.text
     for key, value in meta.items():
         # Also match `team=shop`, but only if needed: it is rare and the most expensive test.
-        place = place_in(value, word.text)
-        if place is None and (has_sign or word.text in key.lower()):
-            place = place_in(f"{key}={value}", word.text)
+        place = match_rank(value, term.text)
+        if place is None and (has_sign or term.text in key.lower()):
+            place = match_rank(f"{key}={value}", term.text)
         if place is not None:
             return TAG_PENALTY + place, f"{key} = {value}"[:TEXT_CHARS_MAX]
     return None
 
 
-def _in_checks(checks: tuple[CheckRow, ...], word: SearchTerm) -> Hit | None:
+def _in_checks(checks: tuple[CheckRow, ...], term: SearchTerm) -> Hit | None:
     for check in checks:
         record = check.record
-        place = place_in(record.name, word.text)
+        place = match_rank(record.name, term.text)
         if place is None:
-            place = place_in(record.id, word.text)
+            place = match_rank(record.id, term.text)
         if place is not None:
             return CHECK_PENALTY + place, f"check {record.name or record.id}"
         # Search a check's output and notes only while it is failing.
         if record.status != HealthStatus.PASSING:
             for text in (record.output, record.notes):
-                if place_in(text, word.text) is not None:
-                    return CHECK_PENALTY + WITHIN, _line_with(text, word.text)
+                if match_rank(text, term.text) is not None:
+                    return CHECK_PENALTY + SUBSTRING_MATCH, _line_with(text, term.text)
     return None
 
 
@@ -238,18 +245,18 @@ def _line_with(text: str, word: str) -> str:
 # -- results --------------------------------------------------------------------------------------
 
 
-def _service(view: CatalogView, name: str, sight: ResultFilter) -> Match | None:
-    count = sum(1 for _ in filter(sight.instances, view.service_rows(name)))
-    what = f"{count} instance{'' if count == 1 else 's'}"
-    return Match("service", name, service=name, address=what)
+def _service(view: CatalogView, name: str, result_filter: ResultFilter) -> Match | None:
+    count = sum(1 for _ in filter(result_filter.instances, view.service_rows(name)))
+    description = f"{count} instance{'' if count == 1 else 's'}"
+    return Match("service", name, service=name, address=description)
 
 
-def _query(row: QueryRow, why: str) -> Match | None:
+def _query(row: QueryRow, reason: str) -> Match | None:
     record = row.record
-    return Match("query", record.name or record.id, why, record.id, service=record.service)
+    return Match("query", record.name or record.id, reason, record.id, service=record.service)
 
 
-def _node(node: NodeRow, why: str) -> Match | None:
+def _node(node: NodeRow, reason: str) -> Match | None:
     if not node.is_shown:
         return None
     statuses = {check.record.status for check in node.node_checks}
@@ -258,7 +265,7 @@ def _node(node: NodeRow, why: str) -> Match | None:
     return Match(
         "node",
         node.name,
-        why,
+        reason,
         node=node.name,
         address=node.body.address,
         status=status,
@@ -266,7 +273,7 @@ def _node(node: NodeRow, why: str) -> Match | None:
     )
 
 
-def _instance(row: ServiceRow, why: str) -> Match | None:
+def _instance(row: ServiceRow, reason: str) -> Match | None:
     if not row.is_shown:
         return None
     record, node, status = row.record, row.node, instance_status(row) or ""
@@ -274,7 +281,7 @@ def _instance(row: ServiceRow, why: str) -> Match | None:
     return Match(
         "instance",
         record.id,
-        why,
+        reason,
         record.id,
         node=node.name,
         service=record.name,

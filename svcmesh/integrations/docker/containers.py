@@ -204,11 +204,11 @@ def _metadata(config: Config, port: str) -> tuple[dict[str, str], set[str]]:
     return found | of_port, set(of_port)
 
 
-def _service_metadata(said: Mapping[str, str]) -> dict[str, str]:
+def _service_metadata(settings: Mapping[str, str]) -> dict[str, str]:
     """Return the settings to publish as metadata, without checks, secrets and invalid pairs."""
     return {
         key: value
-        for key, value in said.items()
+        for key, value in settings.items()
         if not key.startswith("check_")
         and not _SECRET.search(key)
         and not _URL_WITH_PASSWORD.search(value)
@@ -226,13 +226,13 @@ _OF_CHECK: Final = {
 
 
 def _checks(
-    said: Mapping[str, str], container: Container, port: _Port, service_id: str
+    settings: Mapping[str, str], container: Container, port: _Port, service_id: str
 ) -> Iterator[dict[str, Any]]:
     """Yield the configured health check, and a check that mirrors Docker's health status."""
-    if probe := _probe(said, container, port):
-        options = {name: said[key] for key, name in _OF_CHECK.items() if key in said}
+    if probe := _probe(settings, container, port):
+        options = {name: settings[key] for key, name in _OF_CHECK.items() if key in settings}
         yield {"Interval": "10s"} | options | probe
-    elif ttl := said.get("check_ttl"):
+    elif ttl := settings.get("check_ttl"):
         yield {"TTL": ttl}
     if container.health is not None:
         yield {
@@ -242,10 +242,10 @@ def _checks(
         }
 
 
-def _probe(said: Mapping[str, str], container: Container, port: _Port) -> dict[str, Any] | None:
+def _probe(settings: Mapping[str, str], container: Container, port: _Port) -> dict[str, Any] | None:
     """Return the fields of the first configured check type, or None."""
     at = join_host_port(port.address, port.number)
-    match said:
+    match settings:
         case {"check_http": path}:
             return {"HTTP": f"http://{at}{path}"}
         case {"check_https": path}:

@@ -73,16 +73,16 @@ class ContainerFollower:
     """Registers and deregisters services as containers start and stop."""
 
     def __init__(
-        self, docker_socket: str, local: LocalState, place: Placement, judge: AclResolver | None
+        self, docker_socket: str, local: LocalState, place: Placement, resolver: AclResolver | None
     ) -> None:
         """`resolver` authorizes the registrations; None if ACLs are disabled."""
         self._docker, self._local, self._place = Docker(docker_socket), local, place
-        self._resolver = judge
-        self._turn = asyncio.Lock()
+        self._resolver = resolver
+        self._lock = asyncio.Lock()
         """Serializes updates, because events can arrive while a container is being inspected."""
-        if judge is not None:
-            judge.agent.listen(self._on_acl_change)
-            judge.listen(self._on_acl_change)
+        if resolver is not None:
+            resolver.agent.listen(self._on_acl_change)
+            resolver.listen(self._on_acl_change)
         self._tasks = BackgroundTasks()
         self._needs_rescan = asyncio.Event()
         """Set when a container could not be inspected or registered."""
@@ -95,7 +95,7 @@ class ContainerFollower:
 
     async def close(self) -> None:
         """Stop watching containers. Their services stay registered."""
-        await self._tasks.end()
+        await self._tasks.cancel_all()
         await self._docker.close()
 
     def reconfigure(self, config: AgentConfig) -> None:
@@ -106,14 +106,14 @@ class ContainerFollower:
         while True:
             try:
                 async with self._docker.events(type=["container"]) as events:
-                    async with self._turn:
+                    async with self._lock:
                         await self._sync_all()
                     logger.info("watching the containers of %s", self._docker.socket)
                     pause_s = RETRY_S
                     self.failures.clear()
                     async for event in events:
                         if container := _container_of(event):
-                            async with self._turn:
+                            async with self._lock:
                                 await self._sync_container(container)
                 reason = "the connection was closed"
             except SvcmeshError as error:
@@ -133,7 +133,7 @@ class ContainerFollower:
     async def _rescan(self) -> None:
         """Rescan all containers, and schedule a retry if that fails."""
         try:
-            async with self._turn:
+            async with self._lock:
                 await self._sync_all()
         except SvcmeshError:
             self._needs_rescan.set()
@@ -282,13 +282,13 @@ class ContainerFollower:
         """
         if self._resolver is None:
             return
-        agent, default = self._resolver.agent.bearer, self._resolver.default.bearer
+        agent, default = self._resolver.agent.token, self._resolver.default.token
         need = RequiredAccess(Resource.SERVICE, AccessLevel.WRITE, service.name)
         # The default token is also accepted, because earlier versions supported only that.
-        if any(one is not None and one.rights.allows(*need) for one in (agent, default)):
+        if any(one is not None and one.authorizer.allows(*need) for one in (agent, default)):
             return
         if agent is not None and agent is not UNKNOWN:
-            self._resolver.denials.note(agent.accessor, need)
+            self._resolver.denials.record(agent.accessor, need)
             raise NotAllowedError(service.name)
         if service.id not in self._local.running.services:
             # A registered service was authorized before, and is still updated if the token expires.

@@ -90,7 +90,7 @@ class Instance(Struct, frozen=True, omit_defaults=True):
     """Whether the override was set after the instance registered."""
 
     @property
-    def status_in_force(self) -> str:
+    def effective_status(self) -> str:
         """The override if it applies, otherwise the reported status.
 
         An override from before the registration applies only if the instance reports UP or
@@ -120,7 +120,7 @@ def read_instance_untrusted(app: str, value: object, *, now_ms: int) -> Instance
     if _text(value, "app").upper() != app:
         raise ConfigError(f'instance.app must match "{app}" in the URL path')
     lease, metadata = value.get("leaseInfo"), value.get("metadata")
-    lease_s = whole_number(lease.get("durationInSecs")) if isinstance(lease, dict) else 0
+    lease_s = parse_uint_or_zero(lease.get("durationInSecs")) if isinstance(lease, dict) else 0
     data_center = value.get("dataCenterInfo")
     instance = Instance(
         id=_text(value, "instanceId") or host,
@@ -134,17 +134,19 @@ def read_instance_untrusted(app: str, value: object, *, now_ms: int) -> Instance
             for key, inner in (metadata.items() if isinstance(metadata, dict) else ())
             if not str(key).startswith("@")
         },
-        status=status_word(_text(value, "status")) or UP,
-        override=status_word(_text(value, "overriddenStatus") or _text(value, "overriddenstatus"))
+        status=normalize_status(_text(value, "status")) or UP,
+        override=normalize_status(
+            _text(value, "overriddenStatus") or _text(value, "overriddenstatus")
+        )
         or UNKNOWN,
         lease_s=min(lease_s or LEASE_S, LEASE_S_MAX),
         registered_ms=now_ms,
-        dirty_ms=whole_number(value.get("lastDirtyTimestamp")) or now_ms,
+        dirty_ms=parse_uint_or_zero(value.get("lastDirtyTimestamp")) or now_ms,
     )
     return replace(instance, data_center=data_center) if isinstance(data_center, dict) else instance
 
 
-def status_word(text: str) -> str:
+def normalize_status(text: str) -> str:
     """Return the uppercase Eureka status, `UNKNOWN` if unrecognized, or "" for empty text."""
     if not text:
         return ""
@@ -163,13 +165,13 @@ def _port(key: str, value: object, default: Port) -> Port:
         is_enabled = str(value.get("@enabled", is_enabled)).lower() == "true"
     if number is None:
         return default
-    port = whole_number(number)
+    port = parse_uint_or_zero(number)
     if port > PORT_MAX or str(port) != str(number):
         raise ConfigError(f"instance.{key}: must be between 0 and {PORT_MAX}, got {number}")
     return Port(port, is_enabled)
 
 
-def whole_number(value: object) -> int:
+def parse_uint_or_zero(value: object) -> int:
     """Parse a non-negative integer of at most 18 digits. Return 0 for any other value."""
     text = str(value)
     return int(text) if text.isascii() and text.isdecimal() and len(text) < 19 else 0
@@ -188,7 +190,7 @@ def lease_id(identity: Identity) -> str:
     return f"lease:{service_id(identity)}"
 
 
-def has_ended(row: ServiceRow, identity: Identity) -> bool:
+def has_expired(row: ServiceRow, identity: Identity) -> bool:
     """Return True if the instance's lease has expired or its agent has failed."""
     signs = (lease_id(identity), SERF_CHECK_ID)
     return any(
@@ -228,12 +230,12 @@ def definition(app: str, instance: Instance) -> ServiceDefinition:
             deregister_after_s=DEREGISTER_S_MIN,
         )
     ]
-    if instance.status_in_force != UP:
-        checks.append(maintenance_check(record.id, REASON + instance.status_in_force))
+    if instance.effective_status != UP:
+        checks.append(maintenance_check(record.id, REASON + instance.effective_status))
     return ServiceDefinition(record, tuple(checks))
 
 
-def kept_instance(record: ServiceRecord) -> Instance | None:
+def stored_instance(record: ServiceRecord) -> Instance | None:
     """Return the Eureka instance stored in a service, or None if it has none."""
     if not record.id.startswith(PREFIX):
         return None
@@ -319,8 +321,8 @@ def _json(app: str, instance: Instance, status: str) -> dict[str, Any]:
     }
 
 
-def _data_center_json(said: Mapping[str, Any]) -> dict[str, Any]:
-    name, metadata = _text(said, "name"), said.get("metadata")
+def _data_center_json(info: Mapping[str, Any]) -> dict[str, Any]:
+    name, metadata = _text(info, "name"), info.get("metadata")
     if name not in _DATA_CENTERS or (name == "Amazon" and not isinstance(metadata, dict)):
         name = "MyOwn"
     found = {"@class": _DATA_CENTERS[name], "name": name}

@@ -29,12 +29,12 @@ from svcmesh.integrations.eureka.instances import (
     Instance,
     definition,
     deleted_json,
-    has_ended,
+    has_expired,
     identity_of,
     instance_json,
-    kept_instance,
     lease_id,
     service_id,
+    stored_instance,
 )
 from svcmesh.lib.loop.bounded_dict import BoundedDict
 from svcmesh.lib.loop.tasks import BackgroundTasks
@@ -73,7 +73,7 @@ class InstanceRegistry:
         """
         self._changed: BoundedDict[Identity, float] = BoundedDict(CHANGES_MAX)
         """The time of each instance's last change, oldest first."""
-        self._turns = WeakValueDictionary[Identity, asyncio.Lock]()
+        self._locks = WeakValueDictionary[Identity, asyncio.Lock]()
         """Serializes the writes to each instance, so that each sees the previous one's result."""
         self._operator_maintenance = set[Identity]()
         """The local instances that an operator has put into maintenance mode."""
@@ -81,7 +81,7 @@ class InstanceRegistry:
 
     async def close(self) -> None:
         """Cancel the registry's background tasks."""
-        await self._tasks.end()
+        await self._tasks.cancel_all()
 
     # -- writing ----------------------------------------------------------------------------
 
@@ -92,7 +92,7 @@ class InstanceRegistry:
             ConfigError, NameReservedError, StorageError: Registration failed; nothing changed.
         """
         identity = app, instance.id
-        async with self._turn(identity):
+        async with self._lock(identity):
             before, is_over = self._find(identity)
             if before is not None:
                 if before.dirty_ms > instance.dirty_ms and not is_over:
@@ -116,7 +116,9 @@ class InstanceRegistry:
             return False
         return True
 
-    async def decide(self, identity: Identity, status: str, *, said: str, dirty_ms: int) -> bool:
+    async def override_status(
+        self, identity: Identity, status: str, *, reported_status: str, dirty_ms: int
+    ) -> bool:
         """Set or clear a status override. Return False if this agent lacks the instance.
 
         A `status` of `UNKNOWN` clears the override. `reported_status`, unless empty, replaces the
@@ -126,21 +128,21 @@ class InstanceRegistry:
             identity,
             lambda one: replace(
                 one,
-                status=said or one.status,
+                status=reported_status or one.status,
                 override=status,
                 is_overruled=status != UNKNOWN,
                 dirty_ms=max(dirty_ms, one.dirty_ms),
             ),
         )
 
-    async def describe(self, identity: Identity, metadata: Mapping[str, str]) -> bool:
+    async def update_metadata(self, identity: Identity, metadata: Mapping[str, str]) -> bool:
         """Merge `metadata` into an instance's. Return False if this agent lacks the instance."""
         return await self._change(
             identity, lambda one: replace(one, metadata={**one.metadata, **metadata})
         )
 
     async def _change(self, identity: Identity, make: Callable[[Instance], Instance]) -> bool:
-        async with self._turn(identity):
+        async with self._lock(identity):
             instance = self._own(identity)
             if instance is None:
                 return False
@@ -149,15 +151,15 @@ class InstanceRegistry:
 
     async def cancel(self, identity: Identity) -> bool:
         """Deregister an instance. Return False if this agent does not have it."""
-        async with self._turn(identity):
+        async with self._lock(identity):
             try:
                 await self._local.deregister_service(service_id(identity))
             except UnknownServiceError:
                 return False
             return True
 
-    def _turn(self, identity: Identity) -> asyncio.Lock:
-        return self._turns.setdefault(identity, asyncio.Lock())
+    def _lock(self, identity: Identity) -> asyncio.Lock:
+        return self._locks.setdefault(identity, asyncio.Lock())
 
     async def _put(self, app: str, instance: Instance) -> None:
         wanted = definition(app, instance)
@@ -177,7 +179,7 @@ class InstanceRegistry:
 
     def _own(self, identity: Identity) -> Instance | None:
         there = self._local.running.services.get(service_id(identity))
-        return None if there is None else kept_instance(there.record)
+        return None if there is None else stored_instance(there.record)
 
     # -- reading ----------------------------------------------------------------------------
 
@@ -187,12 +189,12 @@ class InstanceRegistry:
         for row in self._view.service(identity[0]):
             known = self._known.get(row)
             if known is not None and known[0] == identity:
-                found.append((known[1], has_ended(row, identity)))
+                found.append((known[1], has_expired(row, identity)))
         return max(found, key=lambda one: _rank(one[0]), default=(None, False))
 
-    def read(self, rights: Authorizer) -> Generator[None, None, Registered]:
-        """Return the instances that `rights` may read, yielding often to the event loop."""
-        version, is_readable = self._view.index, ResultFilter(rights).instances
+    def read(self, authorizer: Authorizer) -> Generator[None, None, Registered]:
+        """Return the instances that `authorizer` may read, yielding often to the event loop."""
+        version, is_readable = self._view.index, ResultFilter(authorizer).instances
         found: dict[Identity, tuple[ServiceRow, Instance | None]] = {}
         hidden = set[Identity]()
         for row, (identity, instance) in [*self._known.items()]:
@@ -216,7 +218,7 @@ class InstanceRegistry:
             instances[identity] if identity in instances else deleted_json(identity)
             for identity in self._changed
             if identity in instances
-            or (identity not in hidden and rights.allows(*_reading(identity)))
+            or (identity not in hidden and authorizer.allows(*_reading(identity)))
         ]
         return Registered(version, instances, changes)
 
@@ -228,7 +230,7 @@ class InstanceRegistry:
                 continue
             before = self._known.pop(row, None)
             if row.is_shown:
-                instance = kept_instance(row.record)
+                instance = stored_instance(row.record)
                 identity = identity_of(row, instance)
                 self._known[row] = identity, instance
                 self._note(identity)
@@ -251,11 +253,11 @@ class InstanceRegistry:
         """Reconcile the local registration of an instance with a changed catalog row."""
         if row.node.node_id == self._view.local_node_id:
             self._track_maintenance(identity, instance)
-        elif identity in self._turns or service_id(identity) in self._local.running.services:
+        elif identity in self._locks or service_id(identity) in self._local.running.services:
             self._tasks.spawn(self._drop_if_earlier(identity, instance))
 
     async def _drop_if_earlier(self, identity: Identity, elsewhere: Instance) -> None:
-        async with self._turn(identity):
+        async with self._lock(identity):
             own = self._own(identity)
             if own is not None and elsewhere.rank > own.rank:
                 await self._local.deregister_service(service_id(identity))
@@ -267,7 +269,7 @@ class InstanceRegistry:
             self._operator_maintenance.add(identity)
         elif identity in self._operator_maintenance:
             self._operator_maintenance.discard(identity)
-            if instance.status_in_force != UP:
+            if instance.effective_status != UP:
                 self._tasks.spawn(self._put_again(identity))
 
     async def _put_again(self, identity: Identity) -> None:

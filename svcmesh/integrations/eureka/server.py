@@ -26,18 +26,18 @@ from svcmesh.integrations.eureka.codec import read_json_untrusted, read_xml_untr
 from svcmesh.integrations.eureka.instances import (
     UNKNOWN,
     Identity,
+    normalize_status,
+    parse_uint_or_zero,
     read_instance_untrusted,
-    status_word,
-    whole_number,
 )
 from svcmesh.integrations.eureka.registry import InstanceRegistry, Registered
-from svcmesh.lib.loop.time_slicing import in_turns
+from svcmesh.lib.loop.time_slicing import run_sliced
 from svcmesh.net.http.dispatch import Dispatcher, Meter
 from svcmesh.net.http.encoding import BASE_HEADERS, COMPRESS_BYTES_MIN, compress
-from svcmesh.net.http.guard import RequestGuard, names_of_host
-from svcmesh.net.http.limits import ConnectionBounds
+from svcmesh.net.http.guard import RequestGuard, local_host_names
+from svcmesh.net.http.limits import ConnectionLimiter
 from svcmesh.net.http.listeners import TcpAddress
-from svcmesh.net.http.messages import ApiError, Response, described
+from svcmesh.net.http.messages import ApiError, Response, describe_request
 from svcmesh.net.http.routing import RequestContext, Router
 from svcmesh.net.http.server import HttpServer
 from svcmesh.net.http.singleflight import SingleFlight
@@ -67,22 +67,22 @@ class EurekaServer:
         config: AgentConfig,
         view: CatalogView,
         local: LocalState,
-        judge: AclResolver | None,
+        resolver: AclResolver | None,
         meter: Meter,
         readiness: Readiness,
-        bounds: ConnectionBounds,
+        bounds: ConnectionLimiter,
     ) -> None:
         """`resolver` is None if ACLs are disabled."""
         self._registry = InstanceRegistry(view, local)
-        self._view, self._resolver, self._readiness = view, judge, readiness
+        self._view, self._resolver, self._readiness = view, resolver, readiness
         self._bodies = SingleFlight[tuple[bytes, dict[str, str]]]()
         self._read: dict[object, tuple[int, float, asyncio.Task[Registered]]] = {}
         """The catalog index, time and result of the latest snapshot, by read permissions."""
-        guard = RequestGuard(guard_settings(config), hosts=names_of_host())
+        guard = RequestGuard(guard_settings(config), hosts=local_host_names())
         self._server = HttpServer(
             Dispatcher(self, self._routes(), guard, meter).handle,
             lambda _: None,
-            bounds=bounds,
+            limiter=bounds,
             headers=guard.headers,
             unix_sockets=unix_socket_settings(config),
         )
@@ -164,17 +164,17 @@ class EurekaServer:
 
     async def _registered(self, call: ServerCall) -> Registered:
         """Return the registry as the client may read it, at most `CACHE_S` out of date."""
-        rights = (await self._resolve_token(call)).rights
+        authorizer = (await self._resolve_token(call)).authorizer
         if not await self._readiness.wait(READY_S):
             # An empty list would make clients drop the instances that they know.
             raise ApiError(503, "The agent does not know the whole catalog yet")
-        permissions = rights.readable(Resource.SERVICE), rights.readable(Resource.NODE)
+        permissions = authorizer.readable(Resource.SERVICE), authorizer.readable(Resource.NODE)
         now, index = asyncio.get_running_loop().time(), self._view.index
         known = self._read.get(permissions)
         if known is None or (known[0] != index and now - known[1] >= CACHE_S):
             if len(self._read) >= CACHED_VIEWS_MAX:
                 self._read.clear()
-            reading = asyncio.ensure_future(in_turns(self._registry.read(rights)))
+            reading = asyncio.ensure_future(run_sliced(self._registry.read(authorizer)))
             known = self._read[permissions] = index, now, reading
         return await asyncio.shield(known[2])
 
@@ -183,7 +183,7 @@ class EurekaServer:
     ) -> Response:
         """Encode a response in the requested format, sharing the work among equal requests."""
         is_json = "json" in call.request.headers.get("accept", "")
-        is_packed = call.request.takes_gzip
+        is_packed = call.request.accepts_gzip
 
         async def make() -> tuple[bytes, dict[str, str]]:
             if is_json:
@@ -219,30 +219,34 @@ class EurekaServer:
         identity, what = _addressed(call.rest)
         await self._check_write(call, identity[0])
         if not what:
-            dirty_ms = whole_number(call.param("lastDirtyTimestamp"))
+            dirty_ms = parse_uint_or_zero(call.param("lastDirtyTimestamp"))
             return _found(await asyncio.shield(self._registry.renew(identity, dirty_ms)))
         if what == "status":
             value = call.param("value") or ""
-            if not value or status_word(value) != value.upper():
+            if not value or normalize_status(value) != value.upper():
                 raise ApiError(500, f'value: "{value}" is not a valid status')
-            return await self._override_status(call, identity, value.upper(), said="")
+            return await self._override_status(call, identity, value.upper(), reported_status="")
         metadata = {key: values[0] for key, values in call.params.items()}
-        return _found(await asyncio.shield(self._registry.describe(identity, metadata)))
+        return _found(await asyncio.shield(self._registry.update_metadata(identity, metadata)))
 
     async def _delete(self, call: ServerCall) -> Response:
         """Deregister an instance, or clear its status override."""
         identity, what = _addressed(call.rest)
         await self._check_write(call, identity[0])
         if what == "status":
-            reported_status = status_word(call.param("value") or "")
-            return await self._override_status(call, identity, UNKNOWN, said=reported_status)
+            reported_status = normalize_status(call.param("value") or "")
+            return await self._override_status(
+                call, identity, UNKNOWN, reported_status=reported_status
+            )
         return _found(await asyncio.shield(self._registry.cancel(identity)))
 
     async def _override_status(
-        self, call: ServerCall, identity: Identity, status: str, *, said: str
+        self, call: ServerCall, identity: Identity, status: str, *, reported_status: str
     ) -> Response:
-        dirty_ms = whole_number(call.param("lastDirtyTimestamp"))
-        work = self._registry.decide(identity, status, said=said, dirty_ms=dirty_ms)
+        dirty_ms = parse_uint_or_zero(call.param("lastDirtyTimestamp"))
+        work = self._registry.override_status(
+            identity, status, reported_status=reported_status, dirty_ms=dirty_ms
+        )
         return _found(await asyncio.shield(work))
 
     # -- authorization ----------------------------------------------------------------------
@@ -260,8 +264,10 @@ class EurekaServer:
         try:
             return await self._resolver.find(secret or self._resolver.tokens.default)
         except UnknownTokenError as error:
-            log_line = f"denied {described(call.request)}"
-            self._resolver.refusals.note_unknown(call.request.remote, log_line, str(error))
+            log_line = f"denied {describe_request(call.request)}"
+            self._resolver.denial_log.record_unknown_token(
+                call.request.remote, log_line, str(error)
+            )
             raise
 
     async def _note_hidden(self, call: ServerCall, app: str) -> None:
@@ -270,14 +276,14 @@ class EurekaServer:
             await self._resolve_token(call),
             RequiredAccess(Resource.SERVICE, AccessLevel.READ, app.lower()),
         )
-        if self._resolver is not None and not bearer.rights.allows(*need):
-            self._resolver.hide(bearer, need, described(call.request))
+        if self._resolver is not None and not bearer.authorizer.allows(*need):
+            self._resolver.hide(bearer, need, describe_request(call.request))
 
     async def _check_write(self, call: ServerCall, app: str) -> None:
         bearer = await self._resolve_token(call)
         need = RequiredAccess(Resource.SERVICE, AccessLevel.WRITE, app.lower())
-        if self._resolver is not None and not bearer.rights.allows(*need):
-            raise ApiError(403, self._resolver.refuse(bearer, need, described(call.request)))
+        if self._resolver is not None and not bearer.authorizer.allows(*need):
+            raise ApiError(403, self._resolver.deny(bearer, need, describe_request(call.request)))
 
 
 def _found(is_there: bool) -> Response:

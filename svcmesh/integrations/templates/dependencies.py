@@ -7,7 +7,7 @@ from random import Random
 from typing import Any, Final, NamedTuple
 
 from svcmesh.client.errors import ClientClosedError, ClientError, InvalidResponseError
-from svcmesh.client.transport import JsonAnswer, Transport
+from svcmesh.client.transport import JsonResponse, Transport
 from svcmesh.client.watches import BlockingQuery, WatchConfig
 
 logger = logging.getLogger("svcmesh.template")
@@ -40,25 +40,25 @@ class DependencyCache:
         self.failures: dict[Dependency, ClientError] = {}
         """The error of each dependency that is currently failing."""
 
-    def get(self, question: Dependency) -> tuple[Any, bool]:
+    def get(self, dependency: Dependency) -> tuple[Any, bool]:
         """Return a dependency's value and whether it has been fetched, and start watching it.
 
         A fetched value of None means that the key does not exist.
         """
-        if question not in self._tasks:
-            self._tasks[question] = asyncio.create_task(self._follow(question))
-        return self._known.get(question), question in self._known
+        if dependency not in self._tasks:
+            self._tasks[dependency] = asyncio.create_task(self._follow(dependency))
+        return self._known.get(dependency), dependency in self._known
 
-    def forget_others(self, asked: Set[Dependency] = frozenset()) -> None:
+    def retain_only(self, needed: Set[Dependency] = frozenset()) -> None:
         """Stop watching all dependencies except those in `needed`."""
-        for dependency in self._tasks.keys() - asked:
+        for dependency in self._tasks.keys() - needed:
             self._tasks.pop(dependency).cancel()
             self._known.pop(dependency, None)
             self.failures.pop(dependency, None)
 
-    async def _follow(self, question: Dependency) -> None:
+    async def _follow(self, dependency: Dependency) -> None:
         query = BlockingQuery(
-            self._transport, *question, _whole, CONFIG, call_timeout_s=CALL_S, rng=self._rng
+            self._transport, *dependency, _whole, CONFIG, call_timeout_s=CALL_S, rng=self._rng
         )
         while True:
             try:
@@ -67,18 +67,18 @@ class DependencyCache:
                 return
             except ClientError as error:
                 # An error is not an empty result, so keep the cached value.
-                if question not in self.failures:
-                    logger.warning("%s: %s", question.path, error)
-                    self.failures[question] = error
+                if dependency not in self.failures:
+                    logger.warning("%s: %s", dependency.path, error)
+                    self.failures[dependency] = error
                     self._on_change()
                 continue
-            self.failures.pop(question, None)
-            if question not in self._known or value != self._known[question]:
-                self._known[question] = value
+            self.failures.pop(dependency, None)
+            if dependency not in self._known or value != self._known[dependency]:
+                self._known[dependency] = value
                 self._on_change()
 
 
-def _whole(answer: JsonAnswer) -> Any:  # noqa: ANN401 -- as the agent's API has it
-    if not answer.is_whole:
+def _whole(answer: JsonResponse) -> Any:  # noqa: ANN401 -- as the agent's API has it
+    if not answer.is_complete:
         raise InvalidResponseError("the agent does not know the whole catalog yet")
     return answer.value

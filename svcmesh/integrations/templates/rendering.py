@@ -12,7 +12,7 @@ import jinja2
 from msgspec import Struct
 from msgspec.structs import replace
 
-from dnsserver.addresses import spell_address
+from dnsserver.addresses import normalize_address
 from svcmesh.client.instances import Health, Instance, ServiceQuery
 from svcmesh.errors import SvcmeshError
 from svcmesh.integrations.templates.dependencies import Dependency, DependencyCache
@@ -70,7 +70,7 @@ class Template:
     def __init__(self, path: Path, answers: DependencyCache) -> None:
         """Load the template. Raise TemplateError if it is unreadable or not valid Jinja2."""
         self._answers = answers
-        self.asked: set[Dependency] = set()
+        self.dependencies: set[Dependency] = set()
         """The dependencies that the latest rendering used."""
         self._is_complete = True
         self._left_out: dict[str, set[str]] = {}
@@ -109,13 +109,13 @@ class Template:
             raise TemplateError(f"{path}:{error.lineno}: {error.message}") from error
         self._path = path
 
-    def make(self) -> str | None:
+    def render(self) -> str | None:
         """Render the template. Return None if some of its data has not been fetched yet.
 
         Raises:
             TemplateError: Rendering failed with complete data.
         """
-        self.asked, self._is_complete = set(), True
+        self.dependencies, self._is_complete = set(), True
         try:
             text = self._template.render()
         except Exception as error:
@@ -127,7 +127,7 @@ class Template:
 
     def _fetch(self, path: str, *query: tuple[str, str]) -> Any:  # noqa: ANN401  # JSON
         dependency = Dependency(path, query)
-        self.asked.add(dependency)
+        self.dependencies.add(dependency)
         value, is_known = self._answers.get(dependency)
         self._is_complete &= is_known
         return value
@@ -151,7 +151,7 @@ class Template:
         usable = [
             replace(entry, address=address)
             for entry in entries
-            if (address := spell_address(entry.address)) and 0 < entry.port <= PORT_MAX
+            if (address := normalize_address(entry.address)) and 0 < entry.port <= PORT_MAX
         ]
         self._log_skipped(f"servers of {name}", "no IP address with a port", entries, usable)
         return usable
@@ -205,9 +205,16 @@ def safe_name(text: object) -> str:
     return _UNSAFE.sub(lambda found: f"_{ord(found[0]):x}_", str(text))
 
 
-def _entry(one: Instance) -> ServiceEntry:
+def _entry(instance: Instance) -> ServiceEntry:
     return ServiceEntry(
-        one.id, one.service, one.node, one.address, one.port, one.tags, one.meta, one.weight
+        instance.id,
+        instance.service,
+        instance.node,
+        instance.address,
+        instance.port,
+        instance.tags,
+        instance.meta,
+        instance.weight,
     )
 
 

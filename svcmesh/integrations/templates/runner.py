@@ -31,7 +31,7 @@ from svcmesh.lib.disk.durable import copy_permissions
 from svcmesh.lib.files import TEMPLATE_FILE, read_limited
 from svcmesh.lib.loop.backoff import retry_delays_s
 from svcmesh.lib.loop.child_reaper import SHELL
-from svcmesh.lib.loop.children import running
+from svcmesh.lib.loop.children import managed_child
 from svcmesh.lib.loop.events import is_set_within
 from svcmesh.lib.redaction import redact_text
 
@@ -94,11 +94,11 @@ class TemplateRunner:
                 del left[job]
             await self._run_pending()
             failures = self._answers.failures.keys()
-            if left and all(template.asked & failures for template in left.values()):
+            if left and all(template.dependencies & failures for template in left.values()):
                 return False
             if left:
                 await self._changed.wait()
-        self._answers.forget_others()
+        self._answers.retain_only()
         if self._haproxy is not None:
             await self._haproxy.drained()
         return not (self._failed or self._pending)
@@ -111,8 +111,8 @@ class TemplateRunner:
             for job in self._jobs:
                 await self._update_file(job)
             await self._run_pending()
-            self._answers.forget_others(
-                {question for one in self._jobs.values() for question in one.asked}
+            self._answers.retain_only(
+                {question for one in self._jobs.values() for question in one.dependencies}
             )
             retry_s = None
             if self._failed or self._pending:
@@ -126,7 +126,7 @@ class TemplateRunner:
     async def _update_file(self, job: Job) -> bool:
         """Update a job's file, logging any error. Return False if data is still missing."""
         try:
-            text = self._jobs[job].make()
+            text = self._jobs[job].render()
             if text is None:
                 return False
             await self._put(job, text)
@@ -208,7 +208,7 @@ async def _run(command: str) -> None:
         TemplateError: The command failed or timed out.
     """
     try:
-        async with running((SHELL, "-c", command), grace_s=GRACE_S, stdin=DEVNULL) as process:
+        async with managed_child((SHELL, "-c", command), grace_s=GRACE_S, stdin=DEVNULL) as process:
             status = await asyncio.wait_for(process.wait(), COMMAND_S)
     except TimeoutError:
         raise TemplateError(f"{redact_text(command)}: timed out after {COMMAND_S:.0f} s") from None

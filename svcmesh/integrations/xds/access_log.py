@@ -12,7 +12,7 @@ from svcmesh.integrations.xds.calls import INVALID_ARGUMENT, Call, CallError
 from svcmesh.integrations.xds.encoding import NANOS
 from svcmesh.integrations.xds.lanes import selected_lane
 from svcmesh.integrations.xds.proxies import Proxies
-from svcmesh.lib.golang.protobuf import fields_untrusted, inside_untrusted, text_untrusted
+from svcmesh.lib.golang.protobuf import fields_untrusted, nested_fields_untrusted, text_untrusted
 from svcmesh.lib.loop.tasks import BackgroundTasks
 from svcmesh.mesh.connection_stats import (
     TEXT_MAX,
@@ -81,7 +81,7 @@ class Report(Struct, frozen=True):
 
 def _read_report_untrusted(entry: bytes) -> Report:
     """Parse a `TCPAccessLogEntry` or an `HTTPAccessLogEntry`."""
-    common = dict(fields_untrusted(next(inside_untrusted(entry, _COMMON_PROPERTIES), b"")))
+    common = dict(fields_untrusted(next(nested_fields_untrusted(entry, _COMMON_PROPERTIES), b"")))
 
     def field(number: int) -> bytes:
         value = common.get(number)
@@ -111,7 +111,7 @@ def _read_report_untrusted(entry: bytes) -> Report:
 class AccessLogStream:
     """Receives one sidecar's access log stream."""
 
-    takes = "StreamAccessLogsMessage"
+    message_type = "StreamAccessLogsMessage"
 
     def __init__(self, call: Call, proxies: Proxies, seen: ConnectionStatsTable) -> None:
         self._call, self._proxies, self._seen = call, proxies, seen
@@ -133,7 +133,7 @@ class AccessLogStream:
             return
         self._note(message)
 
-    def go_on(self) -> None:
+    def resume(self) -> None:
         """Do nothing, because this stream sends no responses."""
 
     def close(self) -> None:
@@ -154,9 +154,9 @@ class AccessLogStream:
         self._held.clear()
 
     def _note(self, message: bytes) -> None:
-        for entry in inside_untrusted(message, *_TCP_LOG_ENTRIES):
+        for entry in nested_fields_untrusted(message, *_TCP_LOG_ENTRIES):
             self._note_report(_read_report_untrusted(entry), is_connection=True)
-        for entry in inside_untrusted(message, *_HTTP_LOG_ENTRIES):
+        for entry in nested_fields_untrusted(message, *_HTTP_LOG_ENTRIES):
             self._note_report(_read_report_untrusted(entry), is_connection=False)
 
     def _note_report(self, report: Report, *, is_connection: bool) -> None:

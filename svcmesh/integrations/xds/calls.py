@@ -21,8 +21,8 @@ import h2.settings
 
 from dnsserver.addresses import client_host
 from svcmesh.lib.golang.protobuf import MessageError
-from svcmesh.lib.loop.transports import receiving, release
-from svcmesh.net.http.limits import ConnectionBounds
+from svcmesh.lib.loop.transports import break_transport_cycle, socket_transport
+from svcmesh.net.http.limits import ConnectionLimiter
 
 MESSAGE_BYTES_MAX: Final = 1024 * 1024
 """The size limit of an incoming message. Envoy lists all its extensions in each one."""
@@ -68,7 +68,7 @@ class CallError(Exception):
 class Listener(Protocol):
     """The handler for one gRPC call's incoming messages."""
 
-    takes: str
+    message_type: str
     """The protobuf type name of the incoming messages, for error text."""
 
     def receive(self, message: bytes) -> None:
@@ -79,7 +79,7 @@ class Listener(Protocol):
             MessageError, UnicodeDecodeError: The message is malformed, which also closes the call.
         """
 
-    def go_on(self) -> None:
+    def resume(self) -> None:
         """Resume sending, now that the call's send buffer is empty."""
 
     def close(self) -> None:
@@ -121,7 +121,7 @@ class Call:
     """One bidirectional streaming gRPC call."""
 
     def __init__(
-        self, connection: "Connection", stream: int, answer: "GrpcAnswer", *, token: str
+        self, connection: "Connection", stream: int, answer: "ListenerFactory", *, token: str
     ) -> None:
         self._connection, self._stream = connection, stream
         self.token = token
@@ -147,7 +147,7 @@ class Call:
         """Close the call with a gRPC status, unless it is already closed."""
         self._connection.end_call(self._stream, status, reason)
 
-    def take_in(self, data: bytes) -> None:
+    def feed(self, data: bytes) -> None:
         """Buffer `data` and pass each complete message to the listener.
 
         Raises:
@@ -176,11 +176,11 @@ class Call:
             try:
                 self.listener.receive(message)
             except (MessageError, UnicodeDecodeError) as error:
-                reason = f"invalid {self.listener.takes}: {error}"
+                reason = f"invalid {self.listener.message_type}: {error}"
                 raise CallError(INVALID_ARGUMENT, reason) from None
 
 
-GrpcAnswer = Callable[[Call], Listener]
+ListenerFactory = Callable[[Call], Listener]
 
 
 class Connection(asyncio.Protocol):
@@ -196,8 +196,8 @@ class Connection(asyncio.Protocol):
 
     def __init__(
         self,
-        methods: Mapping[str, GrpcAnswer],
-        bounds: ConnectionBounds,
+        methods: Mapping[str, ListenerFactory],
+        bounds: ConnectionLimiter,
         connections: "set[Connection]",
         count_refused: Callable[[str], None],
     ) -> None:
@@ -220,11 +220,11 @@ class Connection(asyncio.Protocol):
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         assert isinstance(transport, asyncio.Transport)
-        self._transport, self._receiving = transport, receiving(transport)
+        self._transport, self._receiving = transport, socket_transport(transport)
         # There is no address if the peer has already disconnected, as health checks do.
         peer = transport.get_extra_info("peername") or ("",)
         client = client_host(str(peer[0]).partition("%")[0])
-        if not client or not self._bounds.take(client):
+        if not client or not self._bounds.try_acquire(client):
             if client:
                 self._count_refused("connections")
             transport.abort()
@@ -240,13 +240,13 @@ class Connection(asyncio.Protocol):
 
     def connection_lost(self, exc: Exception | None) -> None:
         if self._client is not None:
-            self._bounds.give_back(self._client)
+            self._bounds.release(self._client)
             self._connections.discard(self)
         for stream in [*self._calls]:
             self._forget(stream)
         # Break the reference cycles in `h2` (see `lib/loop/gc_tuning.py`).
         vars(self._h2).clear()
-        release(self._receiving)
+        break_transport_cycle(self._receiving)
 
     def pause_writing(self) -> None:
         self._is_paused = True
@@ -311,7 +311,7 @@ class Connection(asyncio.Protocol):
         for stream, call in [*self._calls.items()]:
             self.send_some(stream, call)
             if call.is_room:
-                call.listener.go_on()
+                call.listener.resume()
 
     def _handle(self, event: h2.events.Event) -> None:
         match event:
@@ -321,7 +321,7 @@ class Connection(asyncio.Protocol):
                 self._h2.acknowledge_received_data(event.flow_controlled_length or 0, stream)
                 if (call := self._calls.get(stream)) is not None:
                     try:
-                        call.take_in(event.data or b"")
+                        call.feed(event.data or b"")
                     except CallError as error:
                         if error.bound:
                             self._count_refused(error.bound)

@@ -3,7 +3,7 @@
 from collections.abc import Mapping
 from typing import Final
 
-from dnsserver.addresses import spell_address
+from dnsserver.addresses import normalize_address
 from svcmesh.integrations.xds import defaults
 from svcmesh.integrations.xds.callers import one_service
 from svcmesh.integrations.xds.encoding import (
@@ -65,7 +65,7 @@ def _local(sidecar: Sidecar, name: str, port: int, protocol: str) -> Json:
     by_name = {"type": "LOGICAL_DNS", "dns_lookup_family": "ALL"}
     return {
         "name": name,
-        **({"type": "STATIC"} if spell_address(host) else by_name),
+        **({"type": "STATIC"} if normalize_address(host) else by_name),
         "load_assignment": {"cluster_name": name, "endpoints": endpoints},
         **_connections(protocol, sidecar.config.get("local_connect_timeout_ms"), {}),
     }

@@ -16,13 +16,13 @@ from svcmesh.integrations.xds.messages import (
     ENDPOINTS,
     LISTENER,
     Request,
-    refusal_untrusted,
+    error_detail_untrusted,
 )
 from svcmesh.integrations.xds.proxies import TYPES, Proxies
 from svcmesh.integrations.xds.stream import DiscoveryStream
 from svcmesh.lib.golang.protobuf import (
-    inside_untrusted,
     message,
+    nested_fields_untrusted,
     text,
     text_untrusted,
 )
@@ -39,7 +39,7 @@ ALL: Final = "*"
 class DeltaStream:
     """Serves one client's incremental xDS stream."""
 
-    takes = "DeltaDiscoveryRequest"
+    message_type = "DeltaDiscoveryRequest"
 
     def __init__(self, call: Call, endpoints: ServiceEndpoints, proxies: Proxies | None) -> None:
         self._call = call
@@ -55,13 +55,13 @@ class DeltaStream:
     def receive(self, request: bytes) -> None:
         """Process a `DeltaDiscoveryRequest`: a subscription change, an ACK or a NACK."""
         type_url = text_untrusted(request, 2)
-        more = {one.decode() for one in inside_untrusted(request, 3)} - {ALL}
-        less = {one.decode() for one in inside_untrusted(request, 4)}
-        why = refusal_untrusted(request, 7)
+        more = {one.decode() for one in nested_fields_untrusted(request, 3)} - {ALL}
+        less = {one.decode() for one in nested_fields_untrusted(request, 4)}
+        why = error_detail_untrusted(request, 7)
         has = dict(_versions_untrusted(request))
         node = text_untrusted(request, 1, 1)
         if type_url not in KNOWN:
-            self._inner.take(Request(type_url, frozenset(), ""))
+            self._inner.handle_request(Request(type_url, frozenset(), ""))
             return
         if type_url not in self._subscribed:
             self._client_versions[type_url] = has
@@ -72,11 +72,11 @@ class DeltaStream:
             self._client_versions[type_url] = dict.fromkeys(self._client_versions[type_url], "")
         for name in less:
             self._client_versions[type_url].pop(name, None)
-        self._inner.take(Request(type_url, names, why, node, bool(has)))
+        self._inner.handle_request(Request(type_url, names, why, node, bool(has)))
 
-    def go_on(self) -> None:
+    def resume(self) -> None:
         """Send the updates that were held back by backpressure."""
-        self._inner.go_on()
+        self._inner.resume()
 
     def close(self) -> None:
         """Cancel the stream's subscriptions."""
@@ -87,7 +87,7 @@ class DeltaStream:
         type_url = text_untrusted(answer, 4)
         had, has = self._client_versions[type_url], dict[str, str]()
         parts = list[bytes]()
-        for packed in inside_untrusted(answer, 2):
+        for packed in nested_fields_untrusted(answer, 2):
             name = text_untrusted(packed, 2, 1)
             version = has[name] = blake2b(packed, digest_size=8).hexdigest()
             if had.get(name) != version:
@@ -121,5 +121,5 @@ def resource(name: str, version: str, packed: bytes) -> bytes:
 
 def _versions_untrusted(request: bytes) -> Iterator[tuple[str, str]]:
     """Yield the names and versions in a request's `initial_resource_versions`."""
-    for entry in inside_untrusted(request, 5):
+    for entry in nested_fields_untrusted(request, 5):
         yield text_untrusted(entry, 1), text_untrusted(entry, 2)

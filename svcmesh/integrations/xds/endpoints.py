@@ -13,9 +13,9 @@ from time import thread_time
 from typing import Final
 
 from dnsserver import records
-from dnsserver.addresses import spell_address
+from dnsserver.addresses import normalize_address
 from dnsserver.labels import encode_name, split_labels
-from dnsserver.names import InnerName, Name, QueryName, ServiceName, parse_name
+from dnsserver.names import EmptyNonTerminal, Name, QueryName, ServiceName, parse_name
 from dnsserver.zones import Zones
 from svcmesh.acl.resolver import UnknownTokenError
 from svcmesh.catalog.view.view import CatalogView
@@ -27,7 +27,7 @@ from svcmesh.integrations.xds.messages import ENDPOINTS, assignment, endpoint, l
 from svcmesh.lib.golang.formats import PORT_MAX, join_host_port
 from svcmesh.lib.loop.events import is_set_within
 from svcmesh.lib.loop.tasks import BackgroundTasks
-from svcmesh.lib.loop.time_slicing import in_turns
+from svcmesh.lib.loop.time_slicing import run_sliced
 
 logger = logging.getLogger("agent.xds")
 
@@ -46,7 +46,7 @@ FOLLOWED_MAX: Final = 16_384
 _NAME: Final = re.compile(r"[A-Za-z0-9._-]+")
 
 
-class Followed:
+class Subscription:
     """The shared subscription to one name with one token, and its current endpoints."""
 
     keeping: asyncio.Task[None]
@@ -62,7 +62,7 @@ class Followed:
         """The encoded `DiscoveryResponse` for the endpoints."""
         self.left_out: set[str] = set()
         """Instances that cannot be endpoints. Each is logged when it first appears."""
-        self.followers: dict[Callable[[Followed], None], None] = {}
+        self.followers: dict[Callable[[Subscription], None], None] = {}
         self.has_changed = asyncio.Event()
 
 
@@ -72,7 +72,7 @@ class ServiceEndpoints:
     def __init__(self, config: AgentConfig, view: CatalogView, instances: Instances) -> None:
         self._view, self._instances = view, instances
         self._zones = Zones(config.dns_server_config())
-        self._followed: dict[tuple[str, str], Followed] = {}
+        self._followed: dict[tuple[str, str], Subscription] = {}
         """By name and token."""
         self._versions = count(1)
         self._tasks = BackgroundTasks()
@@ -80,7 +80,7 @@ class ServiceEndpoints:
 
     async def close(self) -> None:
         """Stop updating all subscriptions."""
-        await self._tasks.end()
+        await self._tasks.cancel_all()
 
     def reconfigure(self, config: AgentConfig) -> None:
         """Apply `dns.only_passing` from `config` and refresh all subscriptions."""
@@ -103,13 +103,13 @@ class ServiceEndpoints:
         if (zone := self._zones.find(labels)) is not None:
             labels = labels[: -len(zone.labels)]
         found = parse_name(labels, records.SRV)
-        if found is None or isinstance(found, InnerName):
+        if found is None or isinstance(found, EmptyNonTerminal):
             found = parse_name((*labels, b"service"), records.SRV)
         return found
 
     def follow(
-        self, name: str, on_update: Callable[[Followed], None], token: str = ""
-    ) -> Followed | None:
+        self, name: str, on_update: Callable[[Subscription], None], token: str = ""
+    ) -> Subscription | None:
         """Call `on_update` whenever the endpoints of `name` change. Return the subscription.
 
         Returns None if `name` is not a valid service or query name. `token` filters the instances;
@@ -126,12 +126,14 @@ class ServiceEndpoints:
             if len(self._followed) >= FOLLOWED_MAX:
                 text = f"all clients together can watch at most {FOLLOWED_MAX} services"
                 raise CallError(RESOURCE_EXHAUSTED, text, bound="followed")
-            followed = self._followed[name, token] = Followed(name, found, token)
+            followed = self._followed[name, token] = Subscription(name, found, token)
             followed.keeping = self._tasks.spawn(self._publish_changes(followed))
         followed.followers[on_update] = None
         return followed
 
-    def leave(self, followed: Followed, on_update: Callable[[Followed], None]) -> None:
+    def unsubscribe(
+        self, followed: Subscription, on_update: Callable[[Subscription], None]
+    ) -> None:
         """Remove a subscriber, and stop the subscription if it was the last one."""
         followed.followers.pop(on_update, None)
         if not followed.followers:
@@ -142,7 +144,7 @@ class ServiceEndpoints:
         for followed in self._followed.values():
             followed.has_changed.set()
 
-    async def _publish_changes(self, followed: Followed) -> None:
+    async def _publish_changes(self, followed: Subscription) -> None:
         """Publish the subscription's endpoints now and after every change, until canceled."""
         clock, index, rested_at = asyncio.get_running_loop().time, 0, 0.0
         is_noted = False
@@ -152,7 +154,7 @@ class ServiceEndpoints:
             try:
                 found = await self._instances.find(followed.of, followed.token, index)
                 index, began_s = found.index, thread_time()
-                await self._publish(followed, await in_turns(_pack(followed, found)))
+                await self._publish(followed, await run_sliced(_pack(followed, found)))
                 # Use CPU time, because wall-clock time would lengthen the pause on a busy host.
                 rested_at = clock() + PAUSE_SHARE * (thread_time() - began_s)
                 await self._wait_for_change(followed, found)
@@ -167,24 +169,24 @@ class ServiceEndpoints:
                 self._view.cancel_watch(watch)
             await asyncio.sleep(max(BURST_S, rested_at - clock()))
 
-    async def _wait_for_change(self, followed: Followed, found: Found) -> None:
+    async def _wait_for_change(self, followed: Subscription, found: Found) -> None:
         """Wait until the subscription's endpoints may have changed."""
         if found.again_s is not None or not followed.token:
             await is_set_within(followed.has_changed, found.again_s)
             return
         # Changes to a token's permissions trigger no notification, so poll for them.
         while not await is_set_within(followed.has_changed, TOKEN_S):
-            if await self._instances.rights(followed.token) is not found.rights:
+            if await self._instances.authorizer(followed.token) is not found.authorizer:
                 return
 
-    async def _publish(self, followed: Followed, packed: bytes) -> None:
+    async def _publish(self, followed: Subscription, packed: bytes) -> None:
         if packed != followed.packed:
             followed.packed = packed
             followed.response = response(ENDPOINTS, (packed,), version=next(self._versions))
-            await in_turns(_notify(followed))
+            await run_sliced(_notify(followed))
 
 
-def _pack(followed: Followed, found: Found) -> Generator[None, None, bytes]:
+def _pack(followed: Subscription, found: Found) -> Generator[None, None, bytes]:
     """Encode the endpoints, skipping invalid ones, which would make clients reject them all."""
     endpoints: dict[tuple[str, int], tuple[int, bytes]] = {}
     # Duplicate addresses are not allowed, so the one with the highest weight is used.
@@ -194,7 +196,7 @@ def _pack(followed: Followed, found: Found) -> Generator[None, None, bytes]:
         if one is None:
             continue
         instance, address, port, weight = one
-        spelled = spell_address(address)
+        spelled = normalize_address(address)
         if spelled is None or not 0 < port <= PORT_MAX:
             left_out.add(f"{instance} at {join_host_port(address, port)}")
             continue
@@ -211,7 +213,7 @@ def _pack(followed: Followed, found: Found) -> Generator[None, None, bytes]:
     return assignment(followed.name, locality(found.datacenter), packed)
 
 
-def _notify(followed: Followed) -> Generator[None, None, None]:
+def _notify(followed: Subscription) -> Generator[None, None, None]:
     for on_update in [*followed.followers]:
         if on_update in followed.followers:
             on_update(followed)

@@ -23,7 +23,7 @@ _TLS: Final = f"{TYPE}envoy.extensions.transport_sockets.tls.v3."
 _INSTANCE: Final = {"instance_name": PROVIDER}
 
 
-def is_of_mesh(name: str) -> bool:
+def is_mesh_resource(name: str) -> bool:
     """Return True if the listener or cluster `name` is for mesh (mTLS) traffic."""
     return name.startswith(SERVER) or "connect" in name.lower().split(".")[1:]
 

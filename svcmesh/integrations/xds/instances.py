@@ -44,7 +44,7 @@ class Found(Struct, frozen=True):
     datacenter: str
     instances: Iterable[Instance | None]
     """In a stable order. None marks a filtered instance, so that the consumer can yield there."""
-    rights: Authorizer = EVERYTHING
+    authorizer: Authorizer = EVERYTHING
     """The permissions that the instances were filtered with."""
     again_s: float | None = None
     """The delay before polling again; None if changes trigger a notification."""
@@ -112,7 +112,7 @@ class Instances:
         self,
         config: AgentConfig,
         view: CatalogView,
-        judge: AclResolver | None,
+        resolver: AclResolver | None,
         readiness: Readiness,
         queries: PreparedQueries,
         others: OtherDatacenters | None = None,
@@ -122,7 +122,7 @@ class Instances:
 
         `external` takes precedence for the datacenters that it serves.
         """
-        self._view, self._resolver, self._readiness = view, judge, readiness
+        self._view, self._resolver, self._readiness = view, resolver, readiness
         self._queries, self._others, self._external = queries, others, external
         self._datacenter = view.datacenter.lower()
         self.only_passing = config.dns.only_passing
@@ -135,7 +135,7 @@ class Instances:
         self._readiness.when_ready(on_change)
 
     @property
-    def look_s(self) -> float | None:
+    def poll_interval_s(self) -> float | None:
         """The polling interval for tokens and external queries; None if none is needed."""
         if self._external is not None:
             return self._external.query_interval_s
@@ -162,7 +162,7 @@ class Instances:
         found = await self._external.execute_query(query, self._datacenter, token)
         return "" if found is None else found.service
 
-    async def rights(self, token: str) -> Authorizer:
+    async def authorizer(self, token: str) -> Authorizer:
         """Return the permissions of `token`.
 
         Raises:
@@ -171,16 +171,16 @@ class Instances:
         if self._resolver is None:
             return EVERYTHING
         if token:
-            return (await self._resolver.find(token)).rights
-        if self._resolver.by_default is None:
+            return (await self._resolver.find(token)).authorizer
+        if self._resolver.default_authorizer is None:
             raise AclUnavailableError
-        return self._resolver.by_default
+        return self._resolver.default_authorizer
 
     def note_unknown(self, name: str, error: UnknownTokenError) -> None:
         """Log that a client subscribed to `name` with an unknown ACL token."""
         assert self._resolver is not None
         what = f"denied an xDS subscription to {name}"
-        self._resolver.refusals.note_unknown("xDS", what, str(error))
+        self._resolver.denial_log.record_unknown_token("xDS", what, str(error))
 
     async def find(self, name: ServiceName | QueryName, token: str, index: int) -> Found:
         """Return the instances of `name` that `token` is allowed to read.
@@ -195,20 +195,20 @@ class Instances:
             return await self._find_external(self._external, name, datacenter, token, index)
         if datacenter != self._datacenter:
             if isinstance(name, QueryName):
-                return await self._execute_there(name.query, datacenter, token)
+                return await self._execute_remotely(name.query, datacenter, token)
             return await self._find_remote(name, datacenter, token)
         # An empty result from an incomplete catalog would break calls that currently succeed.
         if not self._readiness.is_ready:
             raise SvcmeshError("the catalog is not in sync yet")
-        rights = await self.rights(token)
+        authorizer = await self.authorizer(token)
         if isinstance(name, QueryName):
-            return await self._execute(name.query, token, rights)
-        await self._note_hidden(name, token, rights)
-        return Found(self._view.datacenter, self._in_catalog(name, rights), rights)
+            return await self._execute(name.query, token, authorizer)
+        await self._note_hidden(name, token, authorizer)
+        return Found(self._view.datacenter, self._in_catalog(name, authorizer), authorizer)
 
-    async def _note_hidden(self, service: ServiceName, token: str, rights: Authorizer) -> None:
+    async def _note_hidden(self, service: ServiceName, token: str, authorizer: Authorizer) -> None:
         """Record the missing permission if ACLs make a service look empty."""
-        need = ResultFilter(rights).missing_for_all(self._view.service(service.service))
+        need = ResultFilter(authorizer).missing_for_all(self._view.service(service.service))
         if need is None or self._resolver is None:
             return
         what = f"an xDS client of {service.service.removeprefix(CONNECT)}"
@@ -217,9 +217,11 @@ class Instances:
         else:
             self._resolver.hide_by_default(need, what)
 
-    def _in_catalog(self, service: ServiceName, rights: Authorizer) -> Iterator[Instance | None]:
+    def _in_catalog(
+        self, service: ServiceName, authorizer: Authorizer
+    ) -> Iterator[Instance | None]:
         tags = () if service.tag is None else (service.tag,)
-        is_readable = ResultFilter(rights).instances
+        is_readable = ResultFilter(authorizer).instances
         for row in self._view.service(service.service):
             # The instance may have been removed since the iteration started.
             is_visible = (
@@ -246,7 +248,7 @@ class Instances:
         )
         return Found(datacenter, instances, again_s=REMOTE_S)
 
-    async def _execute_there(self, name: str, datacenter: str, token: str) -> Found:
+    async def _execute_remotely(self, name: str, datacenter: str, token: str) -> Found:
         """Execute a prepared query in a remote datacenter and return its mesh instances.
 
         Executing it by name returns ordinary instances, so a second request gets the mesh ones.
@@ -269,17 +271,19 @@ class Instances:
         if self._resolver is not None:
             TOKEN.set(token or self._resolver.tokens.default or ANONYMOUS)
 
-    async def _execute(self, name: str, token: str, rights: Authorizer) -> Found:
+    async def _execute(self, name: str, token: str, authorizer: Authorizer) -> Found:
         self._use_token(token)
         try:
-            found = await self._queries.execute(name, QuerySource(rights=rights), is_connect=True)
+            found = await self._queries.execute(
+                name, QuerySource(authorizer=authorizer), is_connect=True
+            )
         except QueryNotFoundError:
-            return Found(self._view.datacenter, (), rights)  # Until the query is created.
+            return Found(self._view.datacenter, (), authorizer)  # Until the query is created.
         again_s = TOKEN_S if found.query.token and self._resolver else None
         is_local = found.rows and found.datacenter.lower() == self._datacenter
         if has_failover(found.query) and not is_local:
             again_s = REMOTE_S
-        return Found(found.datacenter, map(_instance, _sorted(found.rows)), rights, again_s)
+        return Found(found.datacenter, map(_instance, _sorted(found.rows)), authorizer, again_s)
 
     async def _find_external(
         self,

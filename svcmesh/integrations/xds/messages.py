@@ -13,8 +13,8 @@ from msgspec import Struct
 
 from svcmesh.lib.golang.protobuf import (
     MessageError,
-    inside_untrusted,
     message,
+    nested_fields_untrusted,
     number,
     text,
     text_untrusted,
@@ -44,7 +44,7 @@ class Request(Struct, frozen=True):
 
     type_url: str
     names: frozenset[str]
-    refusal: str
+    error_detail: str
     """Why the client rejected the last response; empty unless this is a NACK."""
     node: str = ""
     """The client's node ID, required only in a stream's first request."""
@@ -55,22 +55,22 @@ class Request(Struct, frozen=True):
 def read_request_untrusted(data: bytes) -> Request:
     """Decode a `DiscoveryRequest`. Raise MessageError if it is malformed."""
     try:
-        type_url = next(inside_untrusted(data, 4), b"").decode()
-        names = frozenset(one.decode() for one in inside_untrusted(data, 3))
-        node = next(inside_untrusted(data, 2, 1), b"").decode()
+        type_url = next(nested_fields_untrusted(data, 4), b"").decode()
+        names = frozenset(one.decode() for one in nested_fields_untrusted(data, 3))
+        node = next(nested_fields_untrusted(data, 2, 1), b"").decode()
     except UnicodeDecodeError:
         raise MessageError("a string is not valid UTF-8") from None
     has_resources = bool(text_untrusted(data, 1))
-    return Request(type_url, names, refusal_untrusted(data, 6), node, has_resources)
+    return Request(type_url, names, error_detail_untrusted(data, 6), node, has_resources)
 
 
-def refusal_untrusted(request: bytes, field: int) -> str:
+def error_detail_untrusted(request: bytes, field: int) -> str:
     """Return the NACK message in field number `field` of a request, or "" if there is none.
 
     Raises:
         MessageError: The field is malformed.
     """
-    detail = next(inside_untrusted(request, field), None)
+    detail = next(nested_fields_untrusted(request, field), None)
     return "" if detail is None else text_untrusted(detail, 2) or "rejected without a reason"
 
 

@@ -24,7 +24,7 @@ from svcmesh.integrations.xds.clusters import clusters
 from svcmesh.integrations.xds.grpc_mesh import (
     SERVER,
     client_tls,
-    is_of_mesh,
+    is_mesh_resource,
     server_listener,
     server_routes,
 )
@@ -87,26 +87,26 @@ class Proxies:
         running: ActiveServices,
         view: CatalogView,
         mesh: Mesh,
-        judge: AclResolver | None,
+        resolver: AclResolver | None,
         instances: Instances,
         *,
         node_name: str,
     ) -> None:
         """`instances` resolves prepared queries to their services."""
-        self._running, self._view, self.mesh, self._resolver = running, view, mesh, judge
+        self._running, self._view, self.mesh, self._resolver = running, view, mesh, resolver
         self._instances, self._affected = instances, AffectedServices(mesh.known)
         self._topics = node_topic(node_name), QUERIES
         self._tasks = BackgroundTasks()
         self.failures = SidecarFailures(lambda id_: self.find(id_) is not None, time.monotonic)
 
     @property
-    def look_s(self) -> float | None:
+    def poll_interval_s(self) -> float | None:
         """The polling interval for changes without notifications; None if none is needed."""
-        return self._instances.look_s
+        return self._instances.poll_interval_s
 
     async def close(self) -> None:
         """Stop all mesh streams."""
-        await self._tasks.end()
+        await self._tasks.cancel_all()
 
     def find(self, proxy_id: str) -> MeshServiceRecord | None:
         """Return the registration of a proxy on this host, or None."""
@@ -145,7 +145,7 @@ class Proxies:
         make: BuildResources = GrpcMaker(self, node, service_of, self._view.datacenter).make
         if self.find(node) is not None:
             make = SidecarBuilder(self, node).make
-        elif request.type_url not in TYPES or not any(map(is_of_mesh, request.names)):
+        elif request.type_url not in TYPES or not any(map(is_mesh_resource, request.names)):
             return None
         stream = MeshStream(self, call, node, make, on_clusters)
         self._tasks.spawn(stream.run())
@@ -166,8 +166,10 @@ class Proxies:
         authority = table.authority
         if authority is None:
             raise SvcmeshError("the service mesh has no certificate authority yet")
-        rights = EVERYTHING if self._resolver is None else self._resolver.by_default
-        if rights is None or not rights.allows(Resource.INTENTION, AccessLevel.READ, service):
+        authorizer = EVERYTHING if self._resolver is None else self._resolver.default_authorizer
+        if authorizer is None or not authorizer.allows(
+            Resource.INTENTION, AccessLevel.READ, service
+        ):
             # Without the intentions, no caller can be allowed.
             raise SvcmeshError(f"the default token may not read the intentions of {service}")
         return authority, self._callers(table, service)
@@ -184,7 +186,7 @@ class Proxies:
         need = RequiredAccess(Resource.SERVICE, AccessLevel.WRITE, service)
         try:
             bearer = await self._resolver.find(token)
-            is_allowed = await decided(lambda: bearer.rights.allows(*need))
+            is_allowed = await decided(lambda: bearer.authorizer.allows(*need))
         except AclUnavailableError:
             # Accept the token that obtained the certificate, so a host can start without servers.
             leaf = self.mesh.leaves.get(service)
@@ -193,10 +195,10 @@ class Proxies:
             raise
         except UnknownTokenError as error:
             sidecar = f"a sidecar of {service:.200}"
-            self._resolver.refusals.note_unknown(sidecar, f"denied {sidecar}", str(error))
+            self._resolver.denial_log.record_unknown_token(sidecar, f"denied {sidecar}", str(error))
             raise CallError(PERMISSION_DENIED, str(error)) from None
         if not is_allowed:
-            why = self._resolver.refuse(bearer, need, f"a sidecar of {service}")
+            why = self._resolver.deny(bearer, need, f"a sidecar of {service}")
             raise CallError(PERMISSION_DENIED, why)
 
     async def sidecar(self, record: MeshServiceRecord, token: str) -> tuple[Sidecar, Callers]:
@@ -339,7 +341,7 @@ class SidecarBuilder:
         return self._resources
 
     def _log_ignored(self, sidecar: Sidecar) -> None:
-        if (ignored := sidecar.without_effect) != self._ignored:
+        if (ignored := sidecar.ignored_settings) != self._ignored:
             self._ignored = ignored
             text = ", ".join(ignored) or "none"
             logger.warning("%s: ignored settings: %.500s", self._proxy_id, text)
@@ -408,7 +410,7 @@ class MeshStream:
         self._rebind_s = REBIND_S_MIN
         self._rebind_timer: asyncio.TimerHandle | None = None
 
-    def ask(self, type_url: str, names: frozenset[str]) -> None:
+    def subscribe(self, type_url: str, names: frozenset[str]) -> None:
         """Replace the client's subscription for a resource type, and schedule a response."""
         self._subscribed[type_url] = names
         self._sent.pop(type_url, None)
@@ -442,7 +444,7 @@ class MeshStream:
             self._changed.clear()
             # Start watching before the build, which may miss concurrent changes.
             with self._proxies.watching(self._node, self._changed.set):
-                wait_s = self._proxies.look_s
+                wait_s = self._proxies.poll_interval_s
                 try:
                     self._send_changed(await self._make(self._call.token, self._subscribed))
                 except CallError as error:

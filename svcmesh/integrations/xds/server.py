@@ -8,15 +8,15 @@ from functools import partial
 from svcmesh.config import AgentConfig
 from svcmesh.integrations.xds import access_log, delta, v2
 from svcmesh.integrations.xds.access_log import AccessLogStream
-from svcmesh.integrations.xds.calls import Connection, GrpcAnswer
+from svcmesh.integrations.xds.calls import Connection, ListenerFactory
 from svcmesh.integrations.xds.delta import DeltaStream
 from svcmesh.integrations.xds.endpoints import ServiceEndpoints
 from svcmesh.integrations.xds.messages import METHOD
 from svcmesh.integrations.xds.proxies import Proxies
 from svcmesh.integrations.xds.stream import DiscoveryStream
-from svcmesh.lib.loop.accepting import stop_accepting, take_connections
+from svcmesh.lib.loop.accepting import start_accepting, stop_accepting
 from svcmesh.net.http.dispatch import Meter
-from svcmesh.net.http.limits import BACKLOG, ConnectionBounds
+from svcmesh.net.http.limits import BACKLOG, ConnectionLimiter
 from svcmesh.net.http.listeners import TcpAddress, listening_tcp_socket
 
 logger = logging.getLogger("agent.xds")
@@ -30,7 +30,7 @@ class XdsServer:
         config: AgentConfig,
         endpoints: ServiceEndpoints,
         meter: Meter,
-        bounds: ConnectionBounds,
+        bounds: ConnectionLimiter,
         tls: ssl.SSLContext | None,
         proxies: Proxies | None = None,
     ) -> None:
@@ -50,14 +50,14 @@ class XdsServer:
         self._listeners: list[asyncio.Server] = []
         self._connections: set[Connection] = set()
         self._failures: dict[str, str] = {}
-        methods: dict[str, GrpcAnswer] = {
+        methods: dict[str, ListenerFactory] = {
             METHOD: lambda call: DiscoveryStream(call, endpoints, proxies),
             delta.METHOD: lambda call: DeltaStream(call, endpoints, proxies),
         }
         if proxies is not None:
             calls = proxies.mesh.seen.own
             methods[access_log.METHOD] = lambda call: AccessLogStream(call, proxies, calls)
-            methods |= v2.answers(endpoints, proxies, self._failures)
+            methods |= v2.methods(endpoints, proxies, self._failures)
 
         def count_refused(bound: str) -> None:
             meter.count("xds.refused", (("reason", bound),))
@@ -84,7 +84,7 @@ class XdsServer:
                 logger.error("%s: cannot listen for xDS on %s: %s", name, address, why)
                 self._failures[name] = f"cannot listen for xDS on {address}: {why}"
                 continue
-            listener = await take_connections(
+            listener = await start_accepting(
                 self._accept,
                 listening,
                 backlog=BACKLOG,

@@ -14,7 +14,7 @@ from typing import Any, Final
 
 from msgspec import Struct
 
-from dnsserver.addresses import spell_address
+from dnsserver.addresses import normalize_address
 from svcmesh.catalog.records import MeshServiceRecord
 from svcmesh.integrations.xds.encoding import Json
 from svcmesh.integrations.xds.proxy_settings import OF_PROXY, OF_UPSTREAM, parse_settings
@@ -105,7 +105,7 @@ class Sidecar(Struct, frozen=True):
         return found
 
     @property
-    def without_effect(self) -> list[str]:
+    def ignored_settings(self) -> list[str]:
         """Descriptions of the parts of the registration that are ignored."""
         found = [f"Config.{name}" for name in self._settings()[1]]
         if (address := self.config.get("bind_address")) and bind_ip(address) is None:
@@ -116,19 +116,19 @@ class Sidecar(Struct, frozen=True):
         return found + (["Expose.Checks"] if self.proxy["Expose"].get("Checks") else [])
 
     def _ignored_in_upstream(
-        self, one: Json, used: Mapping[tuple[str, int], Json]
+        self, definition: Json, used: Mapping[tuple[str, int], Json]
     ) -> Iterator[str]:
-        upstream = f"the upstream {one['DestinationName']}"
-        for name in parse_settings(one.get("Config", {}), OF_UPSTREAM)[1]:
+        upstream = f"the upstream {definition['DestinationName']}"
+        for name in parse_settings(definition.get("Config", {}), OF_UPSTREAM)[1]:
             yield f"Config.{name} of {upstream}"
-        if (address := _local_address(one)) is None:
+        if (address := _local_address(definition)) is None:
             yield f"{upstream}, because its LocalBindAddress is not an IP address"
-        elif used[address] is not one:
+        elif used[address] is not definition:
             yield f"{upstream}, because a later upstream has the same local address and port"
-        if one["DestinationType"] == QUERY:
-            if not self.queries[one["DestinationName"]]:
+        if definition["DestinationType"] == QUERY:
+            if not self.queries[definition["DestinationName"]]:
                 yield f"{upstream}, as there is no such prepared query"
-            if one.get("Datacenter"):
+            if definition.get("Datacenter"):
                 yield f"Datacenter of {upstream}, a prepared query"
 
     def _settings(self) -> tuple[Json, list[str]]:
@@ -145,7 +145,7 @@ class Sidecar(Struct, frozen=True):
 
 def bind_ip(address: str) -> str | None:
     """Return `address` in a form that Envoy can bind, or None for a host name."""
-    return LOOPBACK if address.lower() == "localhost" else spell_address(address)
+    return LOOPBACK if address.lower() == "localhost" else normalize_address(address)
 
 
 def exposed_cluster(path: Json) -> str:

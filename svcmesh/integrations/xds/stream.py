@@ -17,7 +17,7 @@ from svcmesh.integrations.xds.calls import (
     CallError,
     ResponseStream,
 )
-from svcmesh.integrations.xds.endpoints import Followed, ServiceEndpoints
+from svcmesh.integrations.xds.endpoints import ServiceEndpoints, Subscription
 from svcmesh.integrations.xds.messages import (
     CLUSTER,
     ENDPOINTS,
@@ -51,7 +51,7 @@ def check_count(names: frozenset[str]) -> None:
 class DiscoveryStream:
     """Serves one client's state-of-the-world xDS stream."""
 
-    takes = "DiscoveryRequest"
+    message_type = "DiscoveryRequest"
 
     def __init__(
         self, call: ResponseStream, endpoints: ServiceEndpoints, proxies: Proxies | None
@@ -66,15 +66,15 @@ class DiscoveryStream:
         self._awaiting_registration: asyncio.Task[None] | None = None
         self._last_error = ""
         self._response_count = 0
-        self._followed: dict[str, Followed] = {}
-        self._due: dict[Followed, None] = {}
+        self._followed: dict[str, Subscription] = {}
+        self._due: dict[Subscription, None] = {}
         """Subscriptions with unsent changes. A slow client receives only the latest state."""
 
     def receive(self, message: bytes) -> None:
         """Decode and process a `DiscoveryRequest`."""
-        self.take(read_request_untrusted(message))
+        self.handle_request(read_request_untrusted(message))
 
-    def take(self, request: Request) -> None:
+    def handle_request(self, request: Request) -> None:
         """Process a decoded discovery request. Raise CallError to close the call."""
         check_count(request.names)
         self._node = self._node or request.node
@@ -83,12 +83,12 @@ class DiscoveryStream:
             return
         if self._proxies is not None and self._mesh_stream is None:
             self._mesh_stream = self._proxies.open(
-                self._call, request, self._endpoints.service, self.tell_again
+                self._call, request, self._endpoints.service, self.resend_endpoints
             )
         if request.type_url == ENDPOINTS:
             self._follow(request.names)
         elif self._mesh_stream is not None and request.type_url in TYPES:
-            self._mesh_stream.ask(request.type_url, request.names)
+            self._mesh_stream.subscribe(request.type_url, request.names)
         elif request.type_url in _MAKERS:
             if not request.names:
                 self._await_registration()
@@ -99,7 +99,7 @@ class DiscoveryStream:
             return
         self._subscribed[request.type_url] = request.names
 
-    def go_on(self) -> None:
+    def resume(self) -> None:
         """Send pending updates for as long as the send buffer is empty."""
         if self._mesh_stream is not None:
             self._mesh_stream.go_on()
@@ -134,7 +134,7 @@ class DiscoveryStream:
 
     def _note_reply(self, request: Request) -> None:
         """Log a NACK, and track it until the client accepts a response of the same type."""
-        type_url, error = request.type_url, request.refusal.strip()
+        type_url, error = request.type_url, request.error_detail.strip()
         if error and error != self._last_error:
             self._last_error = error
             node = self._node or "without a node ID"
@@ -159,7 +159,7 @@ class DiscoveryStream:
         for name in self._followed.keys() - names:
             followed = self._followed.pop(name)
             self._due.pop(followed, None)
-            self._endpoints.leave(followed, self._queue_update)
+            self._endpoints.unsubscribe(followed, self._queue_update)
         for name in sorted(names - self._followed.keys()):
             found = self._endpoints.follow(name, self._queue_update, self._call.token)
             if found is None:
@@ -169,11 +169,11 @@ class DiscoveryStream:
             if found.packed:
                 self._queue_update(found)
 
-    def tell_again(self) -> None:
+    def resend_endpoints(self) -> None:
         """Resend all endpoints, which Envoy needs before it activates a changed cluster."""
         self._due |= {one: None for one in self._followed.values() if one.packed}
-        self.go_on()
+        self.resume()
 
-    def _queue_update(self, followed: Followed) -> None:
+    def _queue_update(self, followed: Subscription) -> None:
         self._due[followed] = None
-        self.go_on()
+        self.resume()

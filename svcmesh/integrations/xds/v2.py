@@ -17,7 +17,7 @@ from svcmesh.integrations.xds.calls import (
     UNAVAILABLE,
     Call,
     CallError,
-    GrpcAnswer,
+    ListenerFactory,
     Translated,
 )
 from svcmesh.integrations.xds.endpoints import ServiceEndpoints
@@ -25,8 +25,8 @@ from svcmesh.integrations.xds.messages import Request, read_request_untrusted, r
 from svcmesh.integrations.xds.proxies import Proxies
 from svcmesh.integrations.xds.stream import DiscoveryStream, check_count
 from svcmesh.lib.golang.protobuf import (
-    inside_untrusted,
     message,
+    nested_fields_untrusted,
     number,
     text,
     text_untrusted,
@@ -49,7 +49,7 @@ upstream's settings.
 class V2Stream:
     """Serves endpoint updates to one Envoy over xDS v2."""
 
-    takes = "DiscoveryRequest"
+    message_type = "DiscoveryRequest"
 
     def __init__(
         self, call: Call, endpoints: ServiceEndpoints, note: Callable[[str, str], None]
@@ -80,14 +80,16 @@ class V2Stream:
             names = {cluster: f"{one[1]}.connect.{one[2]}" for cluster, one in found.items() if one}
             if names != self._names:
                 self._names, self._due = names, {}
-                self._inner.take(Request(messages.ENDPOINTS, frozenset(names.values()), ""))
+                self._inner.handle_request(
+                    Request(messages.ENDPOINTS, frozenset(names.values()), "")
+                )
                 # Another cluster may have the same instances.
-                self._inner.tell_again()
+                self._inner.resend_endpoints()
 
-    def go_on(self) -> None:
+    def resume(self) -> None:
         """Send the updates that were held back by backpressure."""
         self._send_due()
-        self._inner.go_on()
+        self._inner.resume()
 
     def close(self) -> None:
         """Cancel the subscriptions and clear the advice for this sidecar."""
@@ -97,7 +99,7 @@ class V2Stream:
 
     def _send(self, answer: bytes) -> None:
         """Send a v3 endpoint response as v2 responses, under Envoy's cluster names."""
-        packed = next(inside_untrusted(answer, 2, 2))
+        packed = next(nested_fields_untrusted(answer, 2, 2))
         name = text_untrusted(packed, 1)
         rest = packed[len(text(1, name)) :]
         self._due |= {
@@ -116,7 +118,7 @@ class V2Stream:
 class CheckCall:
     """Handles one v2 external authorization check for an inbound connection or request."""
 
-    takes = "CheckRequest"
+    message_type = "CheckRequest"
 
     def __init__(self, call: Call, proxies: Proxies) -> None:
         self._call, self._proxies = call, proxies
@@ -132,7 +134,7 @@ class CheckCall:
         caller, target = (text_untrusted(message, 1, side, 4) for side in (1, 2))
         self._tasks.spawn(self._answer(caller, target))
 
-    def go_on(self) -> None:
+    def resume(self) -> None:
         """Do nothing, because the single response needs no backpressure."""
 
     def close(self) -> None:
@@ -155,9 +157,9 @@ class CheckCall:
             self._call.end(0, "")
 
 
-def answers(
+def methods(
     endpoints: ServiceEndpoints, proxies: Proxies, failures: dict[str, str]
-) -> dict[str, GrpcAnswer]:
+) -> dict[str, ListenerFactory]:
     """Return the v2 gRPC handlers by method path. They add operator advice to `failures`."""
 
     def note(proxy: str, what: str) -> None:

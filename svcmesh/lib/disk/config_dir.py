@@ -14,7 +14,7 @@ _LEFTOVER: Final = re.compile(
 )
 
 
-def files_of(folder: Path) -> list[Path]:
+def list_config_files(directory: Path) -> list[Path]:
     """Return the files in a directory, sorted by name, without backup and lock files.
 
     Dangling symlinks are included, so that the caller reports them when it reads them.
@@ -24,7 +24,7 @@ def files_of(folder: Path) -> list[Path]:
     """
     return sorted(
         path
-        for path in folder.iterdir()
+        for path in directory.iterdir()
         if not _LEFTOVER.fullmatch(path.name)
         # Skip a file that has disappeared since the listing: it is being replaced.
         and (path.is_file() or (path.is_symlink() and not path.exists()))

@@ -19,15 +19,15 @@ from pathlib import Path
 from typing import TypeVar
 
 from svcmesh.errors import StorageError
-from svcmesh.lib.disk.durable import fsync_folder, is_for_want_of_room, replace_file, write_all
-from svcmesh.lib.disk.journal import Journal, change
+from svcmesh.lib.disk.durable import fsync_directory, is_out_of_space, replace_file, write_all
+from svcmesh.lib.disk.journal import Journal, apply_value_changes
 from svcmesh.lib.files import STATE_FILE, read_limited, read_stream
 
 logger = logging.getLogger("agent")
 
 T = TypeVar("T")
 
-Plan = dict[str, bytes | None]
+FileChanges = dict[str, bytes | None]
 """The new content of each file, by name. None deletes the file."""
 
 
@@ -53,7 +53,7 @@ class DataDir:
         """The journal's entries, or all entries if there is no directory."""
         self._files: dict[str, bytes] = {}
         """The content of every file that was read or written, for restoring it after deletion."""
-        self._deleted: Plan = {}
+        self._deleted: FileChanges = {}
         """Files that were deleted externally and must be written again."""
         self._lock_fd: int | None = None
         self.is_new = True
@@ -114,13 +114,13 @@ class DataDir:
             self._files[name] = raw
         return value
 
-    def load_all(self, folder: str, parse: Callable[[bytes, str], T]) -> list[T]:
+    def load_all(self, directory: str, parse: Callable[[bytes, str], T]) -> list[T]:
         """Parse all journal entries under a directory, in name order, skipping corrupt ones.
 
         `parse` receives each entry's content and name.
         """
         values = []
-        for name in sorted(name for name in self._memory if name.startswith(f"{folder}/")):
+        for name in sorted(name for name in self._memory if name.startswith(f"{directory}/")):
             value = self.load(name, lambda raw, name=name: parse(raw, name))  # type: ignore[misc]  # mypy cannot type a lambda's default
             if value is not None:
                 values.append(value)
@@ -130,11 +130,11 @@ class DataDir:
         """Return the names of the journal entries that start with any of the prefixes."""
         return [name for name in self._memory if name.startswith(tuple(prefixes))]
 
-    def holds(self, name: str) -> bool:
+    def has_entry(self, name: str) -> bool:
         """Return whether the journal has an entry with this name."""
         return name in self._memory
 
-    def protect(self, name: str) -> None:
+    def restrict_permissions(self, name: str) -> None:
         """Reset a file's mode to 0600 if its group or other users have any access to it."""
         if self.root is None or not (path := self.root / name).exists():
             return
@@ -152,7 +152,7 @@ class DataDir:
             StorageError: A write failed. Each file has either its old or its new content.
         """
         if self.root is None:
-            change(self._memory, changes)
+            apply_value_changes(self._memory, changes)
             return
         registrations = {k: v for k, v in changes.items() if k.startswith(self._journaled)}
         files = {k: v for k, v in changes.items() if k not in registrations}
@@ -170,7 +170,7 @@ class DataDir:
                     continue
                 replace_file(target, content)
             for directory in sorted(directories):
-                fsync_folder(directory)
+                fsync_directory(directory)
             # Write the journal last, so that a registration is not persisted if one of its files
             # could not be written.
             if registrations or self._deleted:
@@ -178,7 +178,7 @@ class DataDir:
         except OSError as error:
             raise StorageError(f"cannot write {_describe_error(error, self.root)}") from error
         self._deleted = {}
-        change(self._files, files)
+        apply_value_changes(self._files, files)
 
     def _read(self, name: str) -> bytes | None:
         if self.root is None or name.startswith(self._journaled):
@@ -190,11 +190,11 @@ class DataDir:
         except OSError as error:
             raise StorageError(f"cannot read {self.root / name}: {error.strerror}") from error
 
-    def _quarantine(self, name: str, why: ValueError) -> None:
+    def _quarantine(self, name: str, cause: ValueError) -> None:
         corrupt_name = (
             f"{name.replace('/', '-') if name.startswith(self._journaled) else name}.corrupt"
         )
-        self.losses.append(f"{name} is not readable ({why}); moved to {corrupt_name}")
+        self.losses.append(f"{name} is not readable ({cause}); moved to {corrupt_name}")
         self.warnings.append(self.losses[-1])
         if self.root is None:
             self._memory.pop(name, None)
@@ -260,7 +260,7 @@ def _acquire_lock(path: Path) -> int:
         write_all(fd, b"%d\n" % os.getpid())
     except OSError as error:
         # A full disk is not fatal: the lock works without the PID.
-        if not is_for_want_of_room(error):
+        if not is_out_of_space(error):
             os.close(fd)
             raise
     return fd

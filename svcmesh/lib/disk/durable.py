@@ -73,20 +73,20 @@ def copy_permissions(source: Path, fd: int) -> None:
                 os.setxattr(fd, attribute, os.getxattr(source, attribute))
 
 
-def fsync_folder(folder: Path) -> None:
+def fsync_directory(directory: Path) -> None:
     """Make file creations, renames and deletions in a directory durable.
 
     Raises:
         OSError: The directory cannot be opened or synced.
     """
-    fd = os.open(folder, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
+    fd = os.open(directory, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
     try:
         os.fsync(fd)
     finally:
         os.close(fd)
 
 
-def is_for_want_of_room(error: BaseException | None) -> bool:
+def is_out_of_space(error: BaseException | None) -> bool:
     """Return whether `error` reports a full disk or an exceeded disk quota."""
     return isinstance(error, OSError) and error.errno in (ENOSPC, EDQUOT)
 

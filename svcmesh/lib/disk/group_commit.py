@@ -6,14 +6,16 @@ from functools import partial
 
 from svcmesh.errors import StorageError
 from svcmesh.lib.disk.data_dir import DataDir
-from svcmesh.lib.loop.callbacks import settle
+from svcmesh.lib.loop.callbacks import resolve_future
 from svcmesh.lib.loop.threads import in_thread
 
 
-def answer(waiting: Iterable[asyncio.Future[None]], problem: StorageError | None) -> None:
+def resolve_write_waiters(
+    waiting: Iterable[asyncio.Future[None]], error: StorageError | None
+) -> None:
     """Complete the futures that wait for a disk write, failing them if `error` is not None."""
     for future in waiting:
-        settle(future, None if problem is None else StorageError(str(problem)))
+        resolve_future(future, None if error is None else StorageError(str(error)))
 
 
 class GroupCommitter:
@@ -63,6 +65,6 @@ class GroupCommitter:
                     await in_thread(partial(self.data_dir.commit, batch))
                 except StorageError as caught:
                     error = caught
-                answer(waiting, error)
+                resolve_write_waiters(waiting, error)
         finally:
             self._task = None

@@ -20,7 +20,7 @@ from pathlib import Path
 from typing import Final
 from zlib import crc32
 
-from svcmesh.lib.disk.durable import fsync_folder, replace_file, write_all
+from svcmesh.lib.disk.durable import fsync_directory, replace_file, write_all
 from svcmesh.lib.files import STATE_FILE, read_limited
 
 logger = logging.getLogger("agent")
@@ -120,9 +120,9 @@ class Journal:
         self._is_intact = True
         self._size_bytes += len(data)
         self._lines += len(changes)
-        change(self.values, changes)
+        apply_value_changes(self.values, changes)
 
-    def forget_past(self) -> None:
+    def compact(self) -> None:
         """Remove superseded and deleted values from the file.
 
         Raises:
@@ -141,11 +141,11 @@ class Journal:
         """Atomically replace the file with one that has only the current values."""
         content = HEADER + b"".join(_line(name, value) for name, value in self.values.items())
         replace_file(self._path, content)
-        fsync_folder(self._path.parent)
+        fsync_directory(self._path.parent)
         self._lines, self._size_bytes, self._is_intact = len(self.values) + 1, len(content), True
 
 
-def change(values: dict[str, bytes], changes: Mapping[str, bytes | None]) -> None:
+def apply_value_changes(values: dict[str, bytes], changes: Mapping[str, bytes | None]) -> None:
     """Update `values` in place from `changes`, in which None deletes an entry."""
     for name, value in changes.items():
         if value is None:

@@ -9,7 +9,7 @@ from svcmesh.lib.disk.group_commit import GroupCommitter
 
 logger = logging.getLogger("agent")
 
-AGAIN_S: Final = 60.0
+RETRY_INTERVAL_S: Final = 60.0
 """The delay before a failed write is retried."""
 
 
@@ -23,7 +23,7 @@ class WriteBehindFile:
         """The number of calls to `save`. Only the latest content is retried."""
         self._retry_task: asyncio.Task[None] | None = None
 
-    async def keep(self, content: bytes | None) -> None:
+    async def save(self, content: bytes | None) -> None:
         """Write `content` to the file, or delete the file if `content` is None.
 
         Return after the first attempt. A failure is logged and retried in the background.
@@ -31,15 +31,15 @@ class WriteBehindFile:
         self._version += 1
         await self._write(content, self._version)
 
-    async def _write(self, content: bytes | None, number: int) -> None:
+    async def _write(self, content: bytes | None, version: int) -> None:
         try:
             await self._disk.commit({self._name: content})
         except StorageError as error:
-            if number == self._version:
+            if version == self._version:
                 logger.warning("failed to save %s, will retry: %s", self._name, error)
-                self._retry_task = asyncio.create_task(self._write_later(content, number))
+                self._retry_task = asyncio.create_task(self._write_later(content, version))
 
-    async def _write_later(self, content: bytes | None, number: int) -> None:
-        await asyncio.sleep(AGAIN_S)
-        if number == self._version:
-            await self._write(content, number)
+    async def _write_later(self, content: bytes | None, version: int) -> None:
+        await asyncio.sleep(RETRY_INTERVAL_S)
+        if version == self._version:
+            await self._write(content, version)

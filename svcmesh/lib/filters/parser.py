@@ -71,13 +71,13 @@ def parse(text: str) -> Expression:
         raise FilterTooLargeError(
             f"expression of {len(text)} characters exceeds the limit ({EXPRESSION_CHARS_MAX})"
         )
-    return _parse_short(text) if len(text) <= CACHED_CHARS_MAX else _Parser(text).whole()
+    return _parse_short(text) if len(text) <= CACHED_CHARS_MAX else _Parser(text).parse_all()
 
 
 @lru_cache(maxsize=256)
 def _parse_short(text: str) -> Expression:
     # Clients reuse one filter for many services, and parsing dominates the cost of such a query.
-    return _Parser(text).whole()
+    return _Parser(text).parse_all()
 
 
 class _Parser:
@@ -95,7 +95,7 @@ class _Parser:
         self._farthest = 0
         self._expected: set[str] = set()
 
-    def whole(self) -> Expression:
+    def parse_all(self) -> Expression:
         self._space()
         expression = self._or()
         if expression is not None:
@@ -113,14 +113,16 @@ class _Parser:
     def _and(self) -> Expression | None:
         return self._chain("and", self._not, AllOf)
 
-    def _chain(self, word: str, operand: _Operand, whole: type[AnyOf | AllOf]) -> Expression | None:
+    def _chain(
+        self, word: str, operand: _Operand, node_type: type[AnyOf | AllOf]
+    ) -> Expression | None:
         first = operand()
         if first is None:
             return None
         operands = [first]
         while (following := self._joined(word, operand)) is not None:
             operands.append(following)
-        return first if len(operands) == 1 else whole(tuple(operands))
+        return first if len(operands) == 1 else node_type(tuple(operands))
 
     def _joined(self, word: str, operand: _Operand) -> Expression | None:
         start = self._at

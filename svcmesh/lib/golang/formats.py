@@ -155,13 +155,13 @@ def _decimal(number: float, *, digits: int) -> str:
     return f"{number:.{digits}f}".rstrip("0").rstrip(".")
 
 
-def instant_string(at_utc: float) -> str:
+def format_rfc3339(at_utc: float) -> str:
     """Format Unix time as an RFC 3339 timestamp in UTC, with milliseconds."""
     at = datetime.fromtimestamp(at_utc, UTC)
     return at.isoformat(timespec="milliseconds").replace("+00:00", "Z")
 
 
-def instant_ns_string(at_ns_utc: int) -> str:
+def format_rfc3339_ns(at_ns_utc: int) -> str:
     """Format Unix nanoseconds as an RFC 3339 timestamp in UTC, without trailing zeros.
 
     0 is formatted as Go's zero time, which means "never".
@@ -174,7 +174,7 @@ def instant_ns_string(at_ns_utc: int) -> str:
     return f"{text}.{digits}Z" if digits else f"{text}Z"
 
 
-def parse_instant_ns(text: str) -> int:
+def parse_rfc3339_ns(text: str) -> int:
     """Parse an RFC 3339 timestamp into Unix nanoseconds.
 
     Times before 1970, including Go's zero time, return 0.

@@ -14,7 +14,7 @@ from typing import Final
 
 from msgspec import Struct
 
-from svcmesh.lib.golang.strings import ESCAPE, unescaped
+from svcmesh.lib.golang.strings import ESCAPE, decode_escape
 
 DEPTH_MAX: Final = 64
 
@@ -138,7 +138,7 @@ class Scanner:
                 escape = ESCAPE.match(text, pos)
                 assert escape is not None
                 try:
-                    parts.append(unescaped(escape).decode(errors="surrogateescape"))
+                    parts.append(decode_escape(escape).decode(errors="surrogateescape"))
                 except ValueError:
                     raise self.error(pos, "illegal char escape") from None
                 pos = escape.end()
@@ -225,15 +225,15 @@ class _Parser:
         return keys
 
     @staticmethod
-    def _add(found: dict[str, object], key: str, value: object) -> None:
+    def _add(items: dict[str, object], key: str, value: object) -> None:
         """Add an item. Objects and lists under one key accumulate; otherwise the last one wins."""
         more = [value] if isinstance(value, dict) else value
-        before = found.get(key)
+        before = items.get(key)
         if isinstance(before, list) and isinstance(more, list):
             # Extend in place, because there may be thousands of blocks.
             before += more
         else:
-            found[key] = more
+            items[key] = more
 
     def _value(self) -> object:
         token = self._advance()

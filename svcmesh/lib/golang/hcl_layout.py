@@ -14,7 +14,7 @@ _LITERAL_NEWLINE: Final = "\0"
 """A placeholder for newlines inside values, where indentation would change the value."""
 
 
-def lay_out(text: str, names: Mapping[str, str]) -> str:
+def format_hcl(text: str, names: Mapping[str, str]) -> str:
     """Reformat an HCL document, renaming top-level keys according to `names`.
 
     Raises:

@@ -51,7 +51,7 @@ def is_empty(value: object) -> bool:
     return not value
 
 
-def with_marks(value: object) -> object:
+def replace_lone_surrogates(value: object) -> object:
     """Replace unpaired surrogates in a JSON value with U+FFFD, as Go does."""
     return json.loads(valid_utf8(json.dumps(value, ensure_ascii=False)))
 
@@ -65,7 +65,7 @@ class DecodeOptions(Struct, frozen=True):
 
     where: str = ""
     """Path of an object in a file, such as `services[2]`; empty for the body of a request."""
-    takes_snake_case: bool = False
+    accepts_snake_case: bool = False
     """Whether `tagged_addresses` is accepted for `TaggedAddresses`."""
     failed: str = "Request decode failed"
     """The prefix of error messages about a request body."""
@@ -80,14 +80,14 @@ class JsonFields:
     """
 
     def __init__(
-        self, value: object, form: DecodeOptions = DecodeOptions(), *, at: str = ""
+        self, value: object, options: DecodeOptions = DecodeOptions(), *, at: str = ""
     ) -> None:
         """Wrap a parsed JSON object. `at` is its path within the top-level object.
 
         Raises:
             FieldError: `value` is neither an object nor null.
         """
-        self.form, self._at, self._snake = form, at, form.takes_snake_case
+        self.options, self._at, self._snake = options, at, options.accepts_snake_case
         self._unread: dict[str, tuple[str, object]] = {
             _normalize_key(key, self._snake) if len(key) <= KEY_CHARS_MAX else key: (key, inner)
             for key, inner in self._checked(value, dict, "object", "").items()
@@ -96,14 +96,14 @@ class JsonFields:
     def finish(self) -> None:
         """Raise `FieldError` if any field is still unread, unless decoding is not strict."""
         for key, _ in self._unread.values():
-            if not self.form.is_strict:
+            if not self.options.is_strict:
                 return
-            if self.form.where:
-                path = ".".join(filter(None, (self.form.where, self._at, key)))
+            if self.options.where:
+                path = ".".join(filter(None, (self.options.where, self._at, key)))
                 raise FieldError(f"invalid config key {path}")
-            raise FieldError(f'{self.form.failed}: json: unknown field "{key}"')
+            raise FieldError(f'{self.options.failed}: json: unknown field "{key}"')
 
-    def refuse(self, features: Mapping[str, tuple[str, ...]]) -> None:
+    def reject_unsupported(self, features: Mapping[str, tuple[str, ...]]) -> None:
         """Consume the fields of unsupported features, and check that they are empty.
 
         `features` maps each feature's name to its fields. Call this after reading the other fields.
@@ -112,28 +112,28 @@ class JsonFields:
             FieldError: One of the fields is not empty.
         """
         for feature, keys in features.items() if self._unread else ():
-            if field_name := self.asking(*keys):
-                advice = ": remove this field" if self.form.where else ""
+            if field_name := self.first_nonempty(*keys):
+                advice = ": remove this field" if self.options.where else ""
                 raise self.error(f"{field_name}: {feature} are not supported{advice}")
 
-    def asking(self, *keys: str) -> str:
+    def first_nonempty(self, *keys: str) -> str:
         """Consume the given fields. Return the name of the first nonempty one, or ""."""
         found = [self._unread.pop(_normalize_key(key, self._snake), ("", None)) for key in keys]
         return next((key for key, value in found if not is_empty(value)), "")
 
     def error(self, problem: str) -> FieldError:
         """Return a `FieldError` for `problem`, prefixed with the object's path in its file."""
-        return FieldError(f"{self.form.where}: {problem}" if self.form.where else problem)
+        return FieldError(f"{self.options.where}: {problem}" if self.options.where else problem)
 
     def skip(self, *keys: str) -> None:
         """Consume the given fields and ignore their values."""
-        self.asking(*keys)
+        self.first_nonempty(*keys)
 
     def has(self, key: str) -> bool:
         """Return whether an unread field is present, even if it is null, without consuming it."""
         return _normalize_key(key, self._snake) in self._unread
 
-    def is_text(self, key: str) -> bool:
+    def is_string(self, key: str) -> bool:
         """Return whether an unread field is a string, without consuming it."""
         return isinstance(self._unread.get(_normalize_key(key, self._snake), ("", None))[1], str)
 
@@ -188,29 +188,29 @@ class JsonFields:
         value = self.raw(key)
         if value is None:
             return 0.0
-        if type(value) in (int, float) and not self.form.where:
+        if type(value) in (int, float) and not self.options.where:
             return self._checked(value, float, "duration", key) / 1e9
         text = self._checked(value, str, 'duration such as "30s"', key)
         try:
             return parse_duration(text)
         except ValueError as error:
-            where = self.form.where
-            place = f"{where}.{self._path(key)}" if where else self.form.failed
+            where = self.options.where
+            place = f"{where}.{self._path(key)}" if where else self.options.failed
             raise FieldError(f"{place}: {error}") from None
 
     def strings(self, key: str) -> tuple[str, ...]:
         """Read a field that is an array of strings."""
         return self._strings(self.raw(key), key)
 
-    def given_strings(self, key: str) -> tuple[str, ...] | None:
+    def optional_strings(self, key: str) -> tuple[str, ...] | None:
         """Read an array of strings. Return None if the field is absent or null."""
         return self.strings(key) if self._is_given(key) else None
 
-    def given_string(self, key: str) -> str | None:
+    def optional_string(self, key: str) -> str | None:
         """Read a string field. Return None if it is absent or null."""
         return self.string(key) if self._is_given(key) else None
 
-    def given_strings_map(self, key: str) -> dict[str, str] | None:
+    def optional_strings_map(self, key: str) -> dict[str, str] | None:
         """Read an object with string values. Return None if the field is absent or null."""
         return self.strings_map(key) if self._is_given(key) else None
 
@@ -228,20 +228,20 @@ class JsonFields:
     def nested(self, key: str) -> "JsonFields | None":
         """Read a nested object. Return None if the field is absent or null."""
         value = self.raw(key)
-        return None if value is None else JsonFields(value, self.form, at=self._path(key))
+        return None if value is None else JsonFields(value, self.options, at=self._path(key))
 
     def nested_list(self, key: str) -> list["JsonFields | None"]:
         """Read a field that is an array of objects. Null elements are returned as None."""
         path = self._path(key)
         return [
-            None if item is None else JsonFields(item, self.form, at=path)
+            None if item is None else JsonFields(item, self.options, at=path)
             for item in self._items(key, "objects")
         ]
 
     def nested_map(self, key: str) -> "dict[str, JsonFields]":
         """Read a field that is an object whose values are objects."""
         return {
-            name: JsonFields(value, self.form, at=self._path(inner))
+            name: JsonFields(value, self.options, at=self._path(inner))
             for name, inner, value in self._entries(key)
         }
 
@@ -261,7 +261,7 @@ class JsonFields:
         For request bodies, the error path is only `key`, as in Go's messages.
         """
         given = self.mapping(key)
-        is_named = bool(self.form.where)
+        is_named = bool(self.options.where)
         return [
             (name, f"{key}.{name}" if is_named else key, value) for name, value in given.items()
         ]
@@ -290,23 +290,23 @@ class JsonFields:
         got = json_kind(value)
         if isinstance(value, float) and wanted is int:
             # Consul accepts 1.0 as an integer in configuration files, but not in requests.
-            if self.form.where and value.is_integer():
+            if self.options.where and value.is_integer():
                 return wanted(value)
             got = f"number {value}"
         raise self._type_error(got, expected, path)
 
     def _type_error(self, got: str, expected: str, path: str) -> FieldError:
         full = self._path(path) if path else self._at
-        if self.form.where:
-            place = f"{self.form.where}.{full}" if full else self.form.where
+        if self.options.where:
+            place = f"{self.options.where}.{full}" if full else self.options.where
             return FieldError(f"{place}: expected {expected}, got {got}")
         target = f"Go struct field .{full}" if full else "Go value"
         return FieldError(
-            f"{self.form.failed}: json: cannot unmarshal {got} into {target} of type "
+            f"{self.options.failed}: json: cannot unmarshal {got} into {target} of type "
             f"{_GO_TYPES.get(expected, expected)}"
         )
 
 
 @lru_cache(maxsize=4096)
-def _normalize_key(key: str, takes_snake_case: bool) -> str:
-    return key.lower().replace("_", "") if takes_snake_case else key.lower()
+def _normalize_key(key: str, accepts_snake_case: bool) -> str:
+    return key.lower().replace("_", "") if accepts_snake_case else key.lower()

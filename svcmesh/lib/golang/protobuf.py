@@ -64,7 +64,7 @@ def fields_untrusted(data: bytes) -> Iterator[tuple[int, int | bytes]]:
         at += size
 
 
-def inside_untrusted(data: bytes, *path: int) -> Iterator[bytes]:
+def nested_fields_untrusted(data: bytes, *path: int) -> Iterator[bytes]:
     """Yield the length-delimited values found by following a path of field numbers.
 
     Raises:
@@ -74,7 +74,7 @@ def inside_untrusted(data: bytes, *path: int) -> Iterator[bytes]:
     for field, value in fields_untrusted(data):
         if field == first and isinstance(value, bytes):
             if rest:
-                yield from inside_untrusted(value, *rest)
+                yield from nested_fields_untrusted(value, *rest)
             else:
                 yield value
 
@@ -85,7 +85,7 @@ def text_untrusted(data: bytes, *path: int) -> str:
     Raises:
         MessageError: A message along the path is malformed.
     """
-    return next(inside_untrusted(data, *path), b"").decode("utf-8", "replace")
+    return next(nested_fields_untrusted(data, *path), b"").decode("utf-8", "replace")
 
 
 def _varint(value: int) -> bytes:

@@ -87,8 +87,8 @@ def _compile(pattern: str) -> Any:  # noqa: ANN401 -- re2 has no types
     return compiled
 
 
-def _go_error_message(said: str) -> str:
-    reason, colon, where = said.partition(": ")
+def _go_error_message(re2_message: str) -> str:
+    reason, colon, where = re2_message.partition(": ")
     shown = (
         f"{_GO_MESSAGES.get(reason, reason)}: `{where}`"
         if colon

@@ -38,19 +38,19 @@ def unquote(literal: str) -> str:
     at = 0
     for found in ESCAPE.finditer(text):
         raw += _encode(text[at : found.start()])
-        raw += unescaped(found)
+        raw += decode_escape(found)
         at = found.end()
     raw += _encode(text[at:])
     return raw.decode("utf-8", "surrogateescape")
 
 
-def unescaped(found: re.Match[str]) -> bytes:
+def decode_escape(match: re.Match[str]) -> bytes:
     """Return the bytes for an escape sequence matched by `ESCAPE`.
 
     Raises:
         ValueError: The escape sequence is invalid.
     """
-    simple, hexadecimal, octal, *code_points = found.groups()
+    simple, hexadecimal, octal, *code_points = match.groups()
     if simple is not None:
         return _SIMPLE[simple].encode()
     if hexadecimal is not None:
@@ -59,7 +59,7 @@ def unescaped(found: re.Match[str]) -> bytes:
         return bytes([int(octal, 8)])
     code = int(next(filter(None, code_points), "-1"), 16)
     if not 0 <= code <= sys.maxunicode:
-        raise ValueError(found.group())
+        raise ValueError(match.group())
     return chr(code).encode()
 
 

@@ -13,8 +13,8 @@ ACCEPT_ITERATIONS: Final = 3
 """Event loop iterations that asyncio needs to set up a newly accepted connection."""
 
 
-async def take_connections(
-    accept: Callable[[], asyncio.BaseProtocol],
+async def start_accepting(
+    protocol_factory: Callable[[], asyncio.BaseProtocol],
     listening: socket.socket,
     *,
     backlog: int,
@@ -26,7 +26,7 @@ async def take_connections(
     Up to `backlog` connections can queue in the kernel.
     """
     server = await asyncio.get_running_loop().create_server(
-        accept,
+        protocol_factory,
         sock=listening,
         # asyncio also uses `backlog` as the number of connections to accept per iteration.
         backlog=ACCEPTS_MAX,

@@ -14,9 +14,9 @@ KEYS_MAX: Final = 256
 class BoundedDict(OrderedDict[K, V]):
     """A dictionary that evicts the least recently set entry when it exceeds its size limit."""
 
-    def __init__(self, most: int) -> None:
+    def __init__(self, size_max: int) -> None:
         super().__init__()
-        self._size_max = most
+        self._size_max = size_max
 
     def __setitem__(self, key: K, value: V) -> None:
         super().__setitem__(key, value)
@@ -32,13 +32,13 @@ class RepeatSuppressor:
         self._repeat_s = repeat_s
         self._reported_at: BoundedDict[Hashable, float] = BoundedDict(KEYS_MAX)
 
-    def is_due(self, what: Hashable = None, *, now: float) -> bool:
+    def is_due(self, key: Hashable = None, *, now: float) -> bool:
         """Return whether the message for `key` may be reported now. If so, record the report."""
-        if now - self._reported_at.get(what, -inf) < self._repeat_s:
+        if now - self._reported_at.get(key, -inf) < self._repeat_s:
             return False
-        self._reported_at[what] = now
+        self._reported_at[key] = now
         return True
 
-    def take_back(self, what: Hashable = None) -> bool:
+    def reset(self, key: Hashable = None) -> bool:
         """Stop suppressing the message for `key`. Return whether it had been reported."""
-        return self._reported_at.pop(what, None) is not None
+        return self._reported_at.pop(key, None) is not None

@@ -11,7 +11,7 @@ Done = Callable[[Any], None]
 """A callback that is called once, with an operation's result or its `SvcmeshError`."""
 
 
-def tell(done: Done, outcome: object) -> None:
+def invoke_callback(done: Done, outcome: object) -> None:
     """Call `done(outcome)`, logging any exception so that the caller's other work continues."""
     try:
         done(outcome)
@@ -20,7 +20,7 @@ def tell(done: Done, outcome: object) -> None:
         logger.exception("unexpected error in a completion callback")
 
 
-def settle(future: "asyncio.Future[Any]", outcome: object) -> None:
+def resolve_future(future: "asyncio.Future[Any]", outcome: object) -> None:
     """Complete a future with a result or an exception, unless the future is already done."""
     if future.done():
         return
@@ -30,14 +30,14 @@ def settle(future: "asyncio.Future[Any]", outcome: object) -> None:
         future.set_result(outcome)
 
 
-def seen(future: "asyncio.Future[Any]") -> None:
+def retrieve_exception(future: "asyncio.Future[Any]") -> None:
     """Mark a finished future's exception as retrieved, so that asyncio does not log it."""
     if not future.cancelled():
         future.exception()
 
 
-def awaited(begin: Callable[[Done], None]) -> "asyncio.Future[Any]":
+def callback_to_future(start: Callable[[Done], None]) -> "asyncio.Future[Any]":
     """Start a callback-based operation and return a future for its outcome."""
     future: asyncio.Future[Any] = asyncio.get_running_loop().create_future()
-    begin(lambda outcome: settle(future, outcome))
+    start(lambda outcome: resolve_future(future, outcome))
     return future

@@ -35,7 +35,7 @@ _pipe: int | None = None
 """The pipe to the helper shell: None before it is started, and -1 if it failed to start."""
 
 
-def guard(target: int) -> None:
+def register_child(target: int) -> None:
     """Terminate `target` when this process exits. As in kill(2), a negative ID is a group."""
     global _pipe
     if _pipe is None:
@@ -43,7 +43,7 @@ def guard(target: int) -> None:
     _send_line(f"{target}\n")
 
 
-def release(target: int) -> None:
+def unregister_child(target: int) -> None:
     """Cancel `register_child` for a process that has exited or may outlive this one."""
     _send_line(f"{target} over\n")
 

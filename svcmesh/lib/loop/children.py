@@ -15,7 +15,7 @@ from contextlib import asynccontextmanager, suppress
 from functools import partial
 from typing import Any, Final
 
-from svcmesh.lib.loop.child_reaper import SHELL, guard, release
+from svcmesh.lib.loop.child_reaper import SHELL, register_child, unregister_child
 from svcmesh.lib.loop.threads import in_thread
 
 WITH_LIMIT: Final = 'ulimit -Sn "$0" && exec "$@"'
@@ -28,16 +28,16 @@ The shell also does the PATH lookup, so a hung disk blocks only the child.
 KILL_WAIT_S: Final = 1.0
 """How long to wait for a process to exit after SIGKILL."""
 
-_given: int | None = None
+_original_soft_limit: int | None = None
 """The soft descriptor limit at startup. None until the limit has been raised."""
 
 
 def raise_descriptor_limit() -> None:
     """Raise this process's soft limit on open file descriptors to the hard limit."""
-    global _given
+    global _original_soft_limit
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
     resource.setrlimit(resource.RLIMIT_NOFILE, (hard, hard))
-    _given = soft if _given is None else _given
+    _original_soft_limit = soft if _original_soft_limit is None else _original_soft_limit
 
 
 async def start_child(command: Sequence[str], **options: Any) -> Process:  # noqa: ANN401 -- passed on
@@ -49,13 +49,15 @@ async def start_child(command: Sequence[str], **options: Any) -> Process:  # noq
         OSError, ValueError: The process cannot be started.
     """
     # A missing program is started without the shell, so that the caller gets the real error.
-    if _given is not None and await in_thread(partial(_are_executable, SHELL, command[0])):
-        command = [SHELL, "-c", WITH_LIMIT, str(_given), *command]
+    if _original_soft_limit is not None and await in_thread(
+        partial(_are_executable, SHELL, command[0])
+    ):
+        command = [SHELL, "-c", WITH_LIMIT, str(_original_soft_limit), *command]
     return await asyncio.create_subprocess_exec(*command, **options)
 
 
 @asynccontextmanager
-async def running(
+async def managed_child(
     command: Sequence[str],
     *,
     grace_s: float = 0.0,
@@ -70,7 +72,7 @@ async def running(
         OSError, ValueError: The process cannot be started.
     """
     process = await start_child(command, start_new_session=True, **options)
-    guard(-process.pid)
+    register_child(-process.pid)
     has_exited = False
     try:
         yield process
@@ -83,7 +85,7 @@ async def running(
                     os.killpg(process.pid, signal_number)
                 with suppress(TimeoutError):
                     await asyncio.wait_for(process.wait(), wait_s)
-        release(-process.pid)
+        unregister_child(-process.pid)
 
 
 def _are_executable(*programs: str) -> bool:

@@ -12,7 +12,7 @@ class Coalesced:
         self._timer: asyncio.TimerHandle | None = None
         self._is_closed = False
 
-    def soon(self) -> None:
+    def schedule(self) -> None:
         """Schedule `work` to run in `delay_s` seconds, unless it is already scheduled."""
         if self._timer is None and not self._is_closed:
             self._timer = asyncio.get_running_loop().call_later(self._delay_s, self._run)

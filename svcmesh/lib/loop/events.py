@@ -13,7 +13,7 @@ async def is_set_within(event: asyncio.Event, wait_s: float | None) -> bool:
     return event.is_set()
 
 
-async def holds_within(
+async def is_true_within(
     condition: Callable[[], bool],
     wait_s: float | None,
     watch: Callable[[Callable[[], None]], Callable[[], object]],

@@ -36,13 +36,13 @@ _MIDDLE, _FULL = 1, 2
 
 
 @contextmanager
-def paused() -> Iterator[None]:
+def freezing_new_objects() -> Iterator[None]:
     """Disable garbage collection while many long-lived objects are created, then freeze them.
 
     The collector would otherwise traverse these objects repeatedly.
     """
     was_enabled = gc.isenabled()
-    with HeldBack():
+    with GcDisabled():
         try:
             yield
         finally:
@@ -50,7 +50,7 @@ def paused() -> Iterator[None]:
                 gc.freeze()
 
 
-class HeldBack:
+class GcDisabled:
     """A context manager that disables garbage collection during a burst of allocations."""
 
     # Not a `contextmanager` generator, which would cost more than handling a duplicate gossip
@@ -65,7 +65,7 @@ class HeldBack:
             gc.enable()
 
 
-class CollectorWatch:
+class GcTuner:
     """Triggers early full collections and freezes long-lived objects. Use one per process."""
 
     def __init__(

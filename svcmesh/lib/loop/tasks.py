@@ -5,7 +5,7 @@ import logging
 from collections.abc import Callable, Coroutine, Hashable, Iterable
 from typing import Any, TypeVar
 
-from svcmesh.lib.loop.callbacks import seen
+from svcmesh.lib.loop.callbacks import retrieve_exception
 
 K = TypeVar("K", bound=Hashable)
 T = TypeVar("T")
@@ -13,7 +13,7 @@ T = TypeVar("T")
 logger = logging.getLogger("agent")
 
 
-async def end_all(tasks: Iterable[asyncio.Task[Any]]) -> None:
+async def cancel_and_wait(tasks: Iterable[asyncio.Task[Any]]) -> None:
     """Cancel tasks and wait for them to finish, ignoring their results and exceptions."""
     tasks = list(tasks)
     for task in tasks:
@@ -24,7 +24,7 @@ async def end_all(tasks: Iterable[asyncio.Task[Any]]) -> None:
 class SharedTasks(dict[K, "asyncio.Task[T]"]):
     """Running tasks by key, so that concurrent callers with the same key share one task."""
 
-    def begin(self, key: K, work: Callable[[], Coroutine[Any, Any, T]]) -> "asyncio.Task[T]":
+    def get_or_start(self, key: K, work: Callable[[], Coroutine[Any, Any, T]]) -> "asyncio.Task[T]":
         """Return the running task for `key`, or start one that runs `work`.
 
         Await the task with `asyncio.shield`, so that one canceled caller does not cancel it for
@@ -33,7 +33,7 @@ class SharedTasks(dict[K, "asyncio.Task[T]"]):
         if (task := self.get(key)) is None:
             task = self[key] = asyncio.get_running_loop().create_task(work())
             task.add_done_callback(lambda _: self.pop(key, None))
-            task.add_done_callback(seen)
+            task.add_done_callback(retrieve_exception)
         return task
 
 
@@ -50,9 +50,9 @@ class BackgroundTasks:
         task.add_done_callback(self._on_task_done)
         return task
 
-    async def end(self) -> None:
+    async def cancel_all(self) -> None:
         """Cancel the running tasks and wait for them to finish."""
-        await end_all(self._tasks)
+        await cancel_and_wait(self._tasks)
 
     def _on_task_done(self, task: asyncio.Task[Any]) -> None:
         self._tasks.discard(task)

@@ -25,7 +25,7 @@ async def in_thread(call: Callable[[], T]) -> T:
     return await asyncio.wrap_future(_start_thread(call))
 
 
-def ahead(values: Iterator[T]) -> Iterator[T]:
+def prefetch(values: Iterator[T]) -> Iterator[T]:
     """Yield `values`, computing each next value in a thread while the caller uses the current one.
 
     No value may be None. This helps with work that releases the GIL, such as decompression.
@@ -57,7 +57,7 @@ _importing: Final[set[str]] = set()
 """Names of the modules that a thread is currently importing."""
 
 
-async def imported(name: str) -> Any:  # noqa: ANN401 -- a module
+async def import_in_thread(name: str) -> Any:  # noqa: ANN401 -- a module
     """Import a module in a worker thread, because an import can block for up to a second."""
     if name in sys.modules and name not in _importing:
         return sys.modules[name]

@@ -28,7 +28,7 @@ class _SliceScheduler:
         self._is_taken = False
         self._waiting: deque[asyncio.Future[None]] = deque()
 
-    def take(self) -> bool:
+    def try_acquire(self) -> bool:
         """Claim this iteration's slice. Return False if it is taken or others are waiting."""
         if self._is_taken or self._waiting:
             return False
@@ -77,11 +77,11 @@ class TimeSlicer:
         self._ends_at = perf_counter() + SHORT_S
 
     @property
-    def is_over(self) -> bool:
+    def should_pause(self) -> bool:
         """Whether the time slice is used up. Cheap enough to check after every row."""
         if perf_counter() < self._ends_at:
             return False
-        if self._is_new and _current_scheduler().take():
+        if self._is_new and _current_scheduler().try_acquire():
             self._ends_at += SLICE_S
             self._is_new = False
             return False
@@ -94,7 +94,7 @@ class TimeSlicer:
         self._ends_at = perf_counter() + SLICE_S
 
 
-def if_short(steps: Generator[None, None, T]) -> T | None:
+def try_run_inline(steps: Generator[None, None, T]) -> T | None:
     """Run a generator for at most one time slice, and return its result if it finishes.
 
     Return None if it has not finished. The caller can then continue it with `run_sliced`.
@@ -106,11 +106,11 @@ def if_short(steps: Generator[None, None, T]) -> T | None:
         except StopIteration as end:
             result: T = end.value
             return result
-        if slicer.is_over:
+        if slicer.should_pause:
             return None
 
 
-async def in_turns(
+async def run_sliced(
     steps: Generator[None, None, T], *, before: Callable[[], Awaitable[None]] | None = None
 ) -> T:
     """Run a generator to completion in time slices, and return its result.
@@ -126,7 +126,7 @@ async def in_turns(
         except StopIteration as end:
             result: T = end.value
             return result
-        if slicer.is_over:
+        if slicer.should_pause:
             await slicer.pause()
             if before is not None:
                 await before()
@@ -138,6 +138,6 @@ async def collect(values: Iterable[T], keep: Callable[[T], bool] | None = None) 
     for value in values:
         if keep is None or keep(value):
             collected.append(value)
-        if slicer.is_over:
+        if slicer.should_pause:
             await slicer.pause()
     return collected

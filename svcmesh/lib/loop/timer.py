@@ -24,7 +24,7 @@ class DeadlineTimer:
         if at < inf and not self._is_closed:
             self._timer = self._loop.call_at(at, self._on_timer)
 
-    def end(self) -> None:
+    def close(self) -> None:
         """Cancel the timer permanently. Later calls to `set` have no effect."""
         self._is_closed = True
         self.set(inf)

@@ -7,7 +7,7 @@ Connections are long-lived, so their objects may be frozen, and a frozen cycle i
 import asyncio
 
 
-def receiving(transport: asyncio.Transport) -> asyncio.Transport:
+def socket_transport(transport: asyncio.Transport) -> asyncio.Transport:
     """Return the transport that reads the socket: `transport`, or its underlying one with TLS.
 
     Call this while the connection is open.
@@ -17,6 +17,6 @@ def receiving(transport: asyncio.Transport) -> asyncio.Transport:
     return underlying
 
 
-def release(transport: asyncio.Transport) -> None:
+def break_transport_cycle(transport: asyncio.Transport) -> None:
     """Break the reference cycle that Python 3.11 leaves in a closed socket transport."""
     transport._read_ready_cb = None  # type: ignore[attr-defined]  # private to asyncio

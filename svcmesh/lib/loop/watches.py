@@ -52,7 +52,7 @@ class WatchRegistry(Generic[Topic]):
             if not waiting:
                 del self._by_topic[topic]
 
-    def waits_for_more_than(self, topic: Topic) -> bool:
+    def has_topics_other_than(self, topic: Topic) -> bool:
         """Return whether any topic other than `topic` is being watched."""
         return len(self._by_topic) > (topic in self._by_topic)
 

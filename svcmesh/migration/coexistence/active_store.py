@@ -19,9 +19,13 @@ from typing import Final
 
 from svcmesh.errors import SvcmeshError
 from svcmesh.lib.loop.events import is_set_within
-from svcmesh.migration.coexistence.active_store_state import OURS, ActiveStore, ActiveStoreState
-from svcmesh.store.cutover.cutover_state import NOTHING_SAID, CutoverState
-from svcmesh.store.state.cutover_component import HELD, CutoverPhase
+from svcmesh.migration.coexistence.active_store_state import (
+    SVCMESH_STATES,
+    ActiveStore,
+    ActiveStoreState,
+)
+from svcmesh.store.cutover.cutover_state import INITIAL_STATE, CutoverState
+from svcmesh.store.state.cutover_component import PAUSED_PHASES, CutoverPhase
 
 __all__ = ["ActiveStore", "ActiveStoreTracker"]
 
@@ -62,11 +66,11 @@ class ActiveStoreTracker:
     date.
     """
 
-    def __init__(self, now: ActiveStore = ActiveStore.CONSUL) -> None:
-        self._saved = NOTHING_SAID
+    def __init__(self, current: ActiveStore = ActiveStore.CONSUL) -> None:
+        self._saved = INITIAL_STATE
         """The cutover state that is on disk."""
         self._state: ActiveStoreState | None = None
-        self.now = now
+        self.current = current
         """The store that is authoritative, or the transition that is in progress."""
         self._changed = asyncio.Event()
         """Set at the next change of `current`, and then replaced by a new event."""
@@ -77,16 +81,16 @@ class ActiveStoreTracker:
         self._poll_needed = asyncio.Event()
         """Set when gossip or an operator reports a state that calls for a new poll."""
         self._timer: asyncio.TimerHandle | None = None
-        self.consul_leads: Callable[[], Awaitable[None]] = _no_wait
+        self.wait_for_consul_leader: Callable[[], Awaitable[None]] = _no_wait
         """Blocks until the Consul servers have a leader."""
         self._starting: asyncio.Task[None] | None = None
         """The task that waits for a Consul leader after a rollback."""
         self._startup_deadline_at = 0.0
 
     @property
-    def is_ours(self) -> bool:
+    def is_svcmesh(self) -> bool:
         """Whether svcmesh, rather than Consul, is authoritative for the catalog and ACLs."""
-        return self.now in OURS
+        return self.current in SVCMESH_STATES
 
     @property
     def is_starting(self) -> bool:
@@ -106,9 +110,9 @@ class ActiveStoreTracker:
 
         Return None if the active store cannot be determined.
         """
-        while self.now in (ActiveStore.MOVING, ActiveStore.RETURNING):
+        while self.current in (ActiveStore.MIGRATING, ActiveStore.ROLLING_BACK):
             await self.wait_changed()
-        return self.now if self.now in (ActiveStore.CONSUL, ActiveStore.SVCMESH) else None
+        return self.current if self.current in (ActiveStore.CONSUL, ActiveStore.SVCMESH) else None
 
     @contextmanager
     def writing(self) -> Iterator[None]:
@@ -126,23 +130,23 @@ class ActiveStoreTracker:
             if not self._writes:
                 self._is_idle.set()
 
-    def hear(self, states: Iterable[CutoverState]) -> None:
+    def handle_gossip(self, states: Iterable[CutoverState]) -> None:
         """Process the cutover states that members advertise in their gossip tags."""
         machine = self._state
         if machine is None:
             return
         before = machine.rumor
         for state in states:
-            machine.hear(state, now=self._time())
+            machine.handle_gossip(state, now=self._time())
         if machine.rumor != before and machine.is_contradicted:
             self._poll_needed.set()
-        self._look()
+        self._reevaluate()
 
-    def begin(self, kept: CutoverState) -> None:
+    def begin(self, saved: CutoverState) -> None:
         """Start from the cutover state that an earlier run saved. Call `run` next."""
-        self._saved = kept
-        self._state = ActiveStoreState(kept, now=self._time())
-        self._look()
+        self._saved = saved
+        self._state = ActiveStoreState(saved, now=self._time())
+        self._reevaluate()
 
     def force(self) -> bool:
         """Make Consul's store authoritative at an operator's request.
@@ -154,14 +158,14 @@ class ActiveStoreTracker:
         if machine is None or not machine.may_be_forced:
             return False
         # Choose a version above any outcome that the interrupted cutover may have recorded.
-        last = max(machine.word.edition, machine.rumor.edition)
+        last = max(machine.confirmed.version, machine.rumor.version)
         machine.force(CutoverState(last + 2, CutoverPhase.FORCED))
         self._poll_needed.set()
-        self._look()
+        self._reevaluate()
         return True
 
     async def run(
-        self, ask: PollState, save: Save, advertise: Callable[[CutoverState], None]
+        self, poll: PollState, save: Save, advertise: Callable[[CutoverState], None]
     ) -> None:
         """Poll the svcmesh servers for the cutover state until cancelled.
 
@@ -169,14 +173,14 @@ class ActiveStoreTracker:
         """
         machine = self._state
         assert machine is not None
-        advertised = machine.tellable
+        advertised = machine.advertised
         advertise(advertised)
         try:
             while True:
-                await self._poll_once(machine, ask, save)
-                await self._persist(machine.word, save)
-                if machine.tellable != advertised:
-                    advertised = machine.tellable
+                await self._poll_once(machine, poll, save)
+                await self._persist(machine.confirmed, save)
+                if machine.advertised != advertised:
+                    advertised = machine.advertised
                     advertise(advertised)
         finally:
             self.close()
@@ -188,14 +192,14 @@ class ActiveStoreTracker:
         if self._starting is not None:
             self._starting.cancel()
 
-    async def _poll_once(self, known: ActiveStoreState, ask: PollState, save: Save) -> None:
+    async def _poll_once(self, machine: ActiveStoreState, poll: PollState, save: Save) -> None:
         is_paused = False
-        if known.word.phase in HELD:
+        if machine.confirmed.phase in PAUSED_PHASES:
             await is_set_within(self._is_idle, DRAIN_S)
-            is_paused = not self._writes and await self._persist(known.word, save)
+            is_paused = not self._writes and await self._persist(machine.confirmed, save)
         self._poll_needed.clear()
-        rumor = known.rumor
-        polling = asyncio.ensure_future(ask(known.asked_word, is_paused))
+        rumor = machine.rumor
+        polling = asyncio.ensure_future(poll(machine.poll_state, is_paused))
         interrupted = asyncio.ensure_future(self._poll_needed.wait())
         try:
             await asyncio.wait((polling, interrupted), return_when=asyncio.FIRST_COMPLETED)
@@ -204,17 +208,17 @@ class ActiveStoreTracker:
                 return
             reported = polling.result()
         except SvcmeshError:
-            known.miss(now=self._time())
-            self._look()
-            is_urgent = self.now is not ActiveStore.CONSUL
+            machine.handle_poll_failure(now=self._time())
+            self._reevaluate()
+            is_urgent = self.current is not ActiveStore.CONSUL
             await is_set_within(self._poll_needed, URGENT_RETRY_S if is_urgent else RETRY_S)
             return
         finally:
             polling.cancel()
             interrupted.cancel()
-        known.learn(reported, asked_after=rumor)
-        self._look()
-        if known.word != reported:
+        machine.handle_response(reported, rumor_at_poll=rumor)
+        self._reevaluate()
+        if machine.confirmed != reported:
             # The local state is newer. Polling again now would return the same response at once.
             await asyncio.sleep(RETRY_S)
 
@@ -224,44 +228,44 @@ class ActiveStoreTracker:
             self._saved = state
         return self._saved == state
 
-    def _look(self) -> None:
+    def _reevaluate(self) -> None:
         """Recompute `current`, and set a timer for the next time that a timeout could change it."""
         machine, now = self._state, self._time()
         assert machine is not None
         if self._timer is not None:
             self._timer.cancel()
             self._timer = None
-        active, next_at = machine.counts(now=now), machine.next_at
-        if active is ActiveStore.CONSUL and self.is_ours:
+        active, next_at = machine.active_store(now=now), machine.next_at
+        if active is ActiveStore.CONSUL and self.is_svcmesh:
             # Until the Consul servers have a leader, only svcmesh can serve the catalog.
             if self._starting is None:
                 self._startup_deadline_at = now + CONSUL_STARTUP_S
                 self._starting = asyncio.create_task(self._switch_to_consul())
             active = (
-                ActiveStore.RETURNING if now < self._startup_deadline_at else ActiveStore.CUT_OFF
+                ActiveStore.ROLLING_BACK if now < self._startup_deadline_at else ActiveStore.CUT_OFF
             )
             next_at = self._startup_deadline_at
         elif self._starting is not None:
             self._starting.cancel()
             self._starting = None
         if next_at is not None and next_at > now:
-            self._timer = asyncio.get_running_loop().call_at(next_at, self._look)
-        if active is not self.now and not machine.is_first_asked:
+            self._timer = asyncio.get_running_loop().call_at(next_at, self._reevaluate)
+        if active is not self.current and not machine.is_awaiting_first_poll:
             logger.info("authoritative store: %s", active.value)
-        self._become(active)
+        self._set_current(active)
 
     async def _switch_to_consul(self) -> None:
         """Switch to Consul's store once it has a leader, unless the state has changed by then."""
         assert self._state is not None
-        await self.consul_leads()
+        await self.wait_for_consul_leader()
         self._starting = None
-        if self._state.counts(now=self._time()) is ActiveStore.CONSUL:
+        if self._state.active_store(now=self._time()) is ActiveStore.CONSUL:
             logger.info("authoritative store: %s", ActiveStore.CONSUL.value)
-            self._become(ActiveStore.CONSUL)
+            self._set_current(ActiveStore.CONSUL)
 
-    def _become(self, now: ActiveStore) -> None:
-        if now is not self.now:
-            self.now = now
+    def _set_current(self, active: ActiveStore) -> None:
+        if active is not self.current:
+            self.current = active
             self._changed.set()
             self._changed = asyncio.Event()
             for on_change in self._listeners:

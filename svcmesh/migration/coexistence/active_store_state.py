@@ -17,12 +17,12 @@ writes until the servers respond. This module does no I/O; `now` is monotonic se
 from enum import Enum
 from typing import Final
 
-from svcmesh.store.cutover.cutover_state import JUST_STARTED, NOTHING_SAID, CutoverState
-from svcmesh.store.state.cutover_component import CONSULS, HELD, CutoverPhase
+from svcmesh.store.cutover.cutover_state import INITIAL_STATE, JUST_STARTED, CutoverState
+from svcmesh.store.state.cutover_component import CONSUL_PHASES, PAUSED_PHASES, CutoverPhase
 
-ANSWER_S: Final = 2.0
+CONFIRM_TIMEOUT_S: Final = 2.0
 """How long requests wait for the svcmesh servers to confirm the active store."""
-LEADER_S: Final = 7.0
+LEADER_TIMEOUT_S: Final = 7.0
 """Replaces `CONFIRM_TIMEOUT_S` when svcmesh's store may be active, to allow for an election."""
 
 
@@ -31,22 +31,24 @@ class ActiveStore(Enum):
 
     CONSUL = "Consul"
     """Requests are forwarded to the Consul servers."""
-    MOVING = "moving"
+    MIGRATING = "moving"
     """A cutover may be in progress. Store requests are paused; Consul serves catalog reads."""
     UNKNOWN = "unknown"
-    """Like `MOVING`, but the wait has timed out, so store requests fail instead of pausing."""
+    """Like `MIGRATING`, but the wait has timed out, so store requests fail instead of pausing."""
     SVCMESH = "svcmesh"
     """Requests are served as they are outside coexistence mode."""
-    RETURNING = "returning"
+    ROLLING_BACK = "returning"
     """A rollback may be in progress. Store requests are paused; this agent serves catalog reads."""
     CUT_OFF = "unknown (last known: svcmesh)"
-    """Like `RETURNING`, but the wait has timed out, so store requests fail instead of pausing."""
+    """Like `ROLLING_BACK`, but the wait has timed out, so store requests fail instead of pausing."""
 
 
-OURS: Final = frozenset({ActiveStore.SVCMESH, ActiveStore.RETURNING, ActiveStore.CUT_OFF})
+SVCMESH_STATES: Final = frozenset(
+    {ActiveStore.SVCMESH, ActiveStore.ROLLING_BACK, ActiveStore.CUT_OFF}
+)
 """The states in which svcmesh is authoritative for the catalog and ACLs."""
 
-_SVCMESH_PHASES: Final = frozenset({CutoverPhase.SVCMESH, CutoverPhase.RETURNING})
+_SVCMESH_PHASES: Final = frozenset({CutoverPhase.SVCMESH, CutoverPhase.ROLLING_BACK})
 
 
 class ActiveStoreState:
@@ -56,54 +58,64 @@ class ActiveStoreState:
     servers report a later state or an operator forces one.
     """
 
-    def __init__(self, kept: CutoverState, *, now: float) -> None:
-        self.word = kept
+    def __init__(self, saved: CutoverState, *, now: float) -> None:
+        self.confirmed = saved
         """The latest state from the svcmesh servers or an operator, in this run or an earlier one.
         """
-        self.rumor = kept
+        self.rumor = saved
         """The state with the highest version that any member has advertised in gossip."""
         self._is_refuted = False
         """Whether the servers did not confirm `rumor`, so it stems from an earlier Raft cluster."""
-        self.is_told = False
+        self.is_fresh = False
         """Whether the svcmesh servers reported `confirmed` during this run."""
         self._has_polled = False
         """Whether a poll of the svcmesh servers has succeeded or failed during this run."""
         self._unsure_since: float | None = now
 
-    def counts(self, *, now: float) -> ActiveStore:
+    def active_store(self, *, now: float) -> ActiveStore:
         """Return the store that is authoritative at `now`, or the transition in progress."""
         may_wait = self.next_at is None or now < self.next_at
-        if self.word.phase in _SVCMESH_PHASES:
+        if self.confirmed.phase in _SVCMESH_PHASES:
             if (
-                self.word.phase is CutoverPhase.SVCMESH
-                and self.is_told
+                self.confirmed.phase is CutoverPhase.SVCMESH
+                and self.is_fresh
                 and not self.is_contradicted
             ):
                 return ActiveStore.SVCMESH
-            return ActiveStore.RETURNING if may_wait else ActiveStore.CUT_OFF
-        if self.word.phase is CutoverPhase.MOVING or self.is_contradicted:
-            return ActiveStore.MOVING if may_wait else ActiveStore.UNKNOWN
-        return ActiveStore.MOVING if self.is_first_asked and may_wait else ActiveStore.CONSUL
+            return ActiveStore.ROLLING_BACK if may_wait else ActiveStore.CUT_OFF
+        if self.confirmed.phase is CutoverPhase.MIGRATING or self.is_contradicted:
+            return ActiveStore.MIGRATING if may_wait else ActiveStore.UNKNOWN
+        return (
+            ActiveStore.MIGRATING
+            if self.is_awaiting_first_poll and may_wait
+            else ActiveStore.CONSUL
+        )
 
     @property
-    def is_first_asked(self) -> bool:
+    def is_awaiting_first_poll(self) -> bool:
         """Whether Consul's store is presumed active but the first poll has not finished yet."""
-        return self.word.phase in CONSULS and not (self._has_polled or self.is_contradicted)
+        return self.confirmed.phase in CONSUL_PHASES and not (
+            self._has_polled or self.is_contradicted
+        )
 
     @property
     def next_at(self) -> float | None:
         """The time at which `active_store` may change without new input, or None."""
         if self._unsure_since is None:
             return None
-        return self._unsure_since + (LEADER_S if self.word.phase in _SVCMESH_PHASES else ANSWER_S)
+        return self._unsure_since + (
+            LEADER_TIMEOUT_S if self.confirmed.phase in _SVCMESH_PHASES else CONFIRM_TIMEOUT_S
+        )
 
     @property
     def is_contradicted(self) -> bool:
         """Whether gossip reports a newer, conflicting state that the servers have not refuted."""
-        agreeing = {CutoverPhase.SVCMESH} if self.word.phase in _SVCMESH_PHASES else CONSULS
+        agreeing = (
+            {CutoverPhase.SVCMESH} if self.confirmed.phase in _SVCMESH_PHASES else CONSUL_PHASES
+        )
         return (
             not self._is_refuted
-            and self.rumor.edition > self.word.edition
+            and self.rumor.version > self.confirmed.version
             and self.rumor.phase not in agreeing
         )
 
@@ -113,68 +125,72 @@ class ActiveStoreState:
 
         Gossip is included because the svcmesh servers may have failed before informing this agent.
         """
-        phases = {self.word.phase, self.rumor.phase if self.is_contradicted else None}
-        return CutoverPhase.MOVING in phases
+        phases = {self.confirmed.phase, self.rumor.phase if self.is_contradicted else None}
+        return CutoverPhase.MIGRATING in phases
 
     @property
-    def tellable(self) -> CutoverState:
+    def advertised(self) -> CutoverState:
         """The state to advertise in gossip.
 
         A saved state in which Consul's store is active may be outdated, so it is withheld until the
         servers confirm it.
         """
         is_old = (
-            self.word.phase in (CutoverPhase.CONSUL, CutoverPhase.RETURNED) and not self.is_told
+            self.confirmed.phase in (CutoverPhase.CONSUL, CutoverPhase.ROLLED_BACK)
+            and not self.is_fresh
         )
-        return NOTHING_SAID if is_old else self.word
+        return INITIAL_STATE if is_old else self.confirmed
 
     @property
-    def asked_word(self) -> CutoverState:
+    def poll_state(self) -> CutoverState:
         """The state to send in a poll. The servers respond as soon as their state differs."""
-        is_open = self.word.phase in HELD or self.word.phase is CutoverPhase.FORCED
-        return self.word if self.is_told or is_open else JUST_STARTED
+        is_open = (
+            self.confirmed.phase in PAUSED_PHASES or self.confirmed.phase is CutoverPhase.FORCED
+        )
+        return self.confirmed if self.is_fresh or is_open else JUST_STARTED
 
-    def hear(self, told: CutoverState, *, now: float) -> None:
+    def handle_gossip(self, state: CutoverState, *, now: float) -> None:
         """Process the cutover state that a member advertises in gossip."""
-        if told.phase is CutoverPhase.FORCED and self.may_be_forced:
-            self.force(told)
-        if told.edition > self.rumor.edition:
-            self.rumor, self._is_refuted = told, False
+        if state.phase is CutoverPhase.FORCED and self.may_be_forced:
+            self.force(state)
+        if state.version > self.rumor.version:
+            self.rumor, self._is_refuted = state, False
             if self.is_contradicted:
                 self._doubt(now)
 
-    def force(self, said: CutoverState) -> None:
+    def force(self, state: CutoverState) -> None:
         """Adopt `state`, by which an operator made Consul's store active, if it is newer."""
-        if said.edition > self.word.edition:
-            self.word, self.is_told, self._unsure_since = said, False, None
+        if state.version > self.confirmed.version:
+            self.confirmed, self.is_fresh, self._unsure_since = state, False, None
             self._has_polled = True
 
-    def learn(self, told: CutoverState, *, asked_after: CutoverState) -> None:
+    def handle_response(self, reported: CutoverState, *, rumor_at_poll: CutoverState) -> None:
         """Process the cutover state that the svcmesh servers returned.
 
         `rumor_at_poll` is the value that `rumor` had when the poll was sent.
         """
         self._has_polled = True
-        if told.edition < self.word.edition:
-            if self.word.phase is CutoverPhase.SVCMESH:
+        if reported.version < self.confirmed.version:
+            if self.confirmed.phase is CutoverPhase.SVCMESH:
                 # The servers have lost their state, but Consul's store is still gone.
-                told = self.word
-            elif self.word.phase is CutoverPhase.FORCED and told.phase not in CONSULS - {
-                CutoverPhase.UNSAID
-            }:
+                reported = self.confirmed
+            elif (
+                self.confirmed.phase is CutoverPhase.FORCED
+                and reported.phase not in CONSUL_PHASES - {CutoverPhase.NOT_STARTED}
+            ):
                 # The servers have not learned of the forced state yet.
                 return
-        self.word, self.is_told = told, True
-        if self.rumor == asked_after:
+        self.confirmed, self.is_fresh = reported, True
+        if self.rumor == rumor_at_poll:
             self._is_refuted = True
         if not self.is_contradicted:
             self._unsure_since = None
 
-    def miss(self, *, now: float) -> None:
+    def handle_poll_failure(self, *, now: float) -> None:
         """Record that no svcmesh server responded to a poll."""
         self._has_polled = True
-        is_certain = self.word.phase in CONSULS or (
-            self.word.phase is CutoverPhase.SVCMESH and self.is_told
+        is_certain = self.confirmed.phase in CONSUL_PHASES or (
+            self.confirmed.phase is CutoverPhase.SVCMESH and self.is_fresh
         )
         if is_certain and not self.is_contradicted:
             self._unsure_since = None

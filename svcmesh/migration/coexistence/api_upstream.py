@@ -4,21 +4,21 @@ from collections.abc import Awaitable, Mapping
 
 from svcmesh.config.settings.consul import ConsulConfig
 from svcmesh.migration.coexistence.coexistence import Coexistence
-from svcmesh.net.http.messages import Answer, Handle, Request
+from svcmesh.net.http.messages import HandlerResult, Request, RequestHandler
 
 
 class ConsulUpstream:
     """Implements `svcmesh.api.extensions.Upstream` with Consul's HTTP API."""
 
-    def __init__(self, guest: Coexistence, config: ConsulConfig) -> None:
-        self._coexistence, self._active_store = guest, guest.counting
-        self.datacenters = guest.datacenters
+    def __init__(self, coexistence: Coexistence, config: ConsulConfig) -> None:
+        self._coexistence, self._active_store = coexistence, coexistence.active_store
+        self.datacenters = coexistence.datacenters
         # This stays true after the cutover, because a rollback registers with Consul again.
-        self.needs_registration_tokens = config.is_guest
+        self.needs_registration_tokens = config.is_coexisting
 
     @property
     def is_authoritative(self) -> bool:
-        return not self._active_store.is_ours
+        return not self._active_store.is_svcmesh
 
     def forward(
         self,
@@ -26,9 +26,9 @@ class ConsulUpstream:
         path: str,
         params: Mapping[str, list[str]],
         secret: str,
-        handle_locally: Handle,
-    ) -> Awaitable[Answer] | None:
-        return self._coexistence.passing.take(request, path, params, secret, handle_locally)
+        handle_locally: RequestHandler,
+    ) -> Awaitable[HandlerResult] | None:
+        return self._coexistence.proxy.forward(request, path, params, secret, handle_locally)
 
     def stats(self) -> Mapping[str, Mapping[str, int]]:
         counters = self._coexistence.counters()

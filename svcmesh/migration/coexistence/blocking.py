@@ -40,12 +40,12 @@ class ConsulBlockingQueries:
         self._loop = asyncio.get_running_loop()
         self._queries: dict[tuple[str, frozenset[tuple[str, str]]], _SharedQuery] = {}
 
-    def end(self) -> None:
+    def cancel_all(self) -> None:
         """Cancel all pending blocking queries, so that their `send` calls return None."""
         for query in self._queries.values():
             query.task.cancel()
 
-    async def ask(self, question: ConsulRequest, index: int) -> Response | None:
+    async def send(self, request: ConsulRequest, index: int) -> Response | None:
         """Send a request and return the response, or None if `cancel_all` interrupted it.
 
         A nonzero `index` marks a blocking query, which returns when the index changes or its wait
@@ -55,45 +55,45 @@ class ConsulBlockingQueries:
             ConsulUnreachableError: No Consul server is reachable.
         """
         if not index:
-            return await self._servers.ask(question)
-        key = (question.target, frozenset(question.headers.items()))
-        asked = self._queries.get(key)
-        if asked is None:
-            task = self._loop.create_task(self._block_or_poll(question, index))
-            asked = self._queries[key] = _SharedQuery(task)
-        asked.clients += 1
+            return await self._servers.send(request)
+        key = (request.target, frozenset(request.headers.items()))
+        query = self._queries.get(key)
+        if query is None:
+            task = self._loop.create_task(self._block_or_poll(request, index))
+            query = self._queries[key] = _SharedQuery(task)
+        query.clients += 1
         try:
             # Other clients may share this query, so it must survive this one's disconnect.
-            return await asyncio.shield(asked.task)
+            return await asyncio.shield(query.task)
         except asyncio.CancelledError:
             current_task = asyncio.current_task()
             if current_task is None or current_task.cancelling():
                 raise
             return None
         finally:
-            asked.clients -= 1
-            if not asked.clients:
+            query.clients -= 1
+            if not query.clients:
                 # Remove it now, so that the next caller does not join a cancelled query.
                 del self._queries[key]
-                asked.task.cancel()
+                query.task.cancel()
 
-    async def _block_or_poll(self, question: ConsulRequest, index: int) -> Response:
-        if self._servers.may_wait:
-            return await self._servers.ask(question)
-        deadline_at = self._loop.time() + question.waits_s
-        poll = replace(question, target=without(question.target, "index", "wait"), waits_s=0.0)
+    async def _block_or_poll(self, request: ConsulRequest, index: int) -> Response:
+        if self._servers.can_block:
+            return await self._servers.send(request)
+        deadline_at = self._loop.time() + request.waits_s
+        poll = replace(request, target=without(request.target, "index", "wait"), waits_s=0.0)
         while True:
-            response = await self._servers.ask(poll)
+            response = await self._servers.send(poll)
             left_s = deadline_at - self._loop.time()
             if response.status != 200 or index_of(response) != index or left_s <= 0:
                 return response
             await asyncio.sleep(min(left_s, POLL_S * self._rng.uniform(0.75, 1.25)))
 
 
-def index_of(answer: Response) -> int:
+def index_of(response: Response) -> int:
     """Return the response's `X-Consul-Index`, or 0 if it is missing or invalid."""
     with suppress(ValueError):
-        for name, text in answer.headers.items():
+        for name, text in response.headers.items():
             if name.lower() == INDEX_HEADER:
                 return parse_uint(text)
     return 0

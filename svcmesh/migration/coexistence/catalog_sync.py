@@ -26,13 +26,13 @@ from svcmesh.migration.coexistence.registrations import (
     Entry,
     Json,
     Key,
-    Own,
+    LocalState,
     Registrations,
     Write,
 )
 from svcmesh.migration.coexistence.request import ConsulRequest
 from svcmesh.migration.coexistence.servers import ConsulServers
-from svcmesh.net.http.encoding import json_bytes, marked
+from svcmesh.net.http.encoding import json_bytes, replace_surrogates
 from svcmesh.net.rpc.token_context import ANONYMOUS
 from svcmesh.services.active import ActiveServices
 from svcmesh.services.checks.alias import OtherNodes
@@ -82,7 +82,7 @@ class Agent(Struct, frozen=True):
     default_token: Callable[[], str]
     """The token for services and checks that were registered without one."""
     members: Callable[[], int]
-    expect_nobody: Callable[[], None]
+    expect_no_peers: Callable[[], None]
     """Notifies the catalog that there is no other svcmesh agent to sync from."""
 
 
@@ -125,7 +125,7 @@ class CatalogSyncer:
             watch = agent.view.watch(topics, self._changed.set)
             try:
                 pause_s = COMPARE_S
-                if self._active_store.now is ActiveStore.CONSUL:
+                if self._active_store.current is ActiveStore.CONSUL:
                     pause_s = await self._write_all()
                 else:
                     self._compare_at = 0.0
@@ -139,18 +139,20 @@ class CatalogSyncer:
             if self._loop.time() >= self._compare_at:
                 await self._compare()
             writes = [*self._registrations.writes(self._local_state())]
-            if writes and NODE in writes[0].says:
+            if writes and NODE in writes[0].effects:
                 await self._write(writes.pop(0))
             slots = asyncio.Semaphore(WRITES_MAX)
 
-            async def write(one: Write) -> None:
+            async def write(change: Write) -> None:
                 async with slots:
-                    await self._write(one)
+                    await self._write(change)
 
             outcomes = list[BaseException | None]()
             # Services go first, because Consul rejects a check whose service is missing.
             for kind in "ServiceID", "CheckID":
-                of_kind = (write(change) for change in writes if next(iter(change.says))[0] == kind)
+                of_kind = (
+                    write(change) for change in writes if next(iter(change.effects))[0] == kind
+                )
                 outcomes += await asyncio.gather(*of_kind, return_exceptions=True)
             for failure in filter(None, outcomes):
                 raise failure
@@ -174,7 +176,7 @@ class CatalogSyncer:
         try:
             node = await self._request("GET", f"/v1/catalog/node/{name}")
             checks = await self._request("GET", f"/v1/health/node/{name}")
-            self._registrations.take(node, checks or [])
+            self._registrations.load(node, checks or [])
         except (AttributeError, LookupError, TypeError) as error:
             self._compare_at = 0.0
             found = json.dumps(node)[:EXCERPT_CHARS]
@@ -192,19 +194,19 @@ class CatalogSyncer:
             await self._request("PUT", write.path, write.body, write.token)
         except WriteRejectedError as error:
             # Continue with the other writes. This one is retried after the next full comparison.
-            for key in write.says:
+            for key in write.effects:
                 self._record_failure(key, str(error))
         else:
-            for key in write.says:
+            for key in write.effects:
                 self.failures.pop(_describe(key), None)
-        self._registrations.note(write)
+        self._registrations.record(write)
 
-    def _record_failure(self, key: Key, why: str) -> None:
+    def _record_failure(self, key: Key, reason: str) -> None:
         name = _describe(key)
         self._recent_failures.add(name)
         if name not in self.failures:
-            logger.warning("%s could not be synced to the Consul catalog: %s", name, why)
-        self.failures[name] = f"could not be synced to the Consul catalog: {why}"
+            logger.warning("%s could not be synced to the Consul catalog: %s", name, reason)
+        self.failures[name] = f"could not be synced to the Consul catalog: {reason}"
 
     async def _request(
         self, method: str, path: str, body: Json | None = None, token: str = ""
@@ -218,8 +220,8 @@ class CatalogSyncer:
         # Always send a token. Otherwise the Consul server would use its own default token.
         headers = {"X-Consul-Token": token or self._agent.agent_token() or ANONYMOUS}
         content = b"" if body is None else json.dumps(body).encode()
-        request = ConsulRequest(method, path, headers, content, is_harmless=True)
-        response = await self._servers.ask(request)
+        request = ConsulRequest(method, path, headers, content, is_idempotent=True)
+        response = await self._servers.send(request)
         text = response.body.decode("utf-8", "replace").strip()
         if response.status != 200:
             is_rejection = response.status < 500 or "Permission denied" in text
@@ -230,11 +232,13 @@ class CatalogSyncer:
         except ValueError as error:
             raise SvcmeshError(f"{path}: Consul's response is not valid JSON") from error
 
-    def _local_state(self) -> Own:
+    def _local_state(self) -> LocalState:
         agent, running = self._agent, self._agent.running
         default = agent.default_token() or ANONYMOUS
         services = {
-            marked(service_id): Entry(_as_stored(agent.service(service)), service.token or default)
+            replace_surrogates(service_id): Entry(
+                _as_stored(agent.service(service)), service.token or default
+            )
             for service_id, service in running.services.items()
         }
         row, checks = agent.view.node(agent.node_name), dict[str, Entry]()
@@ -242,7 +246,7 @@ class CatalogSyncer:
         for check_id in running.table:
             state = running.table[check_id]
             definition = state.definition
-            of_service = services.get(marked(definition.service_id))
+            of_service = services.get(replace_surrogates(definition.service_id))
             token = definition.token or (default if of_service is None else of_service.token)
             if is_maintenance(check_id) and of_service is None:
                 token = agent.agent_token()
@@ -254,22 +258,22 @@ class CatalogSyncer:
                 else published_check.record
             )
             has_run = state.checked_at is not None or isinstance(definition.source, _NOT_RUN)
-            duplicate = checks.get(marked(check_id))
+            duplicate = checks.get(replace_surrogates(check_id))
             # If two IDs are identical after UTF-8 replacement, the critical check takes precedence.
             if duplicate is None or duplicate.value["Status"] != HealthStatus.CRITICAL:
                 value = _as_stored(agent.check(record))
-                checks[marked(check_id)] = Entry(value, token, is_known=has_run)
-        return Own(_as_stored(agent.node()), services, checks)
+                checks[replace_surrogates(check_id)] = Entry(value, token, is_known=has_run)
+        return LocalState(_as_stored(agent.node()), services, checks)
 
     # -- network coordinate -----------------------------------------------------------------------
 
-    async def tell_place(self) -> None:
+    async def send_coordinates(self) -> None:
         """Send this node's network coordinate to Consul periodically, for sorting by `near`."""
         agent = self._agent
         while True:
             pause_s = max(COORDINATE_INTERVAL_S, agent.members() / COORDINATES_PER_S)
             await asyncio.sleep(pause_s * self._rng.uniform(0.9, 1.1))
-            if self._active_store.now is not ActiveStore.CONSUL:
+            if self._active_store.current is not ActiveStore.CONSUL:
                 continue
             body = {"Node": agent.node_name, "Segment": "", "Coord": agent.place()}
             try:

@@ -11,16 +11,16 @@ from svcmesh.cluster.lan.lan import LanPool
 from svcmesh.cluster.lan.tags import is_consul_server
 from svcmesh.config import AgentConfig
 from svcmesh.config.settings.acl import AclConfig
-from svcmesh.diagnostics.detectors.store import LostConsul
+from svcmesh.diagnostics.detectors.store import ConsulOutage
 from svcmesh.lib.disk.group_commit import GroupCommitter
 from svcmesh.lib.loop.tasks import BackgroundTasks
 from svcmesh.migration.coexistence.active_store import ActiveStore, ActiveStoreTracker
 from svcmesh.migration.coexistence.catalog_sync import Agent, CatalogSyncer
-from svcmesh.migration.coexistence.mesh import GuestMesh
+from svcmesh.migration.coexistence.mesh import CoexistenceMesh
 from svcmesh.migration.coexistence.mesh_replica import ConsulMesh
 from svcmesh.migration.coexistence.mesh_signing import ConsulAuthority
-from svcmesh.migration.coexistence.nodes import GuestNodes
-from svcmesh.migration.coexistence.pool import GuestPool
+from svcmesh.migration.coexistence.nodes import CoexistenceNodes
+from svcmesh.migration.coexistence.pool import CoexistencePool
 from svcmesh.migration.coexistence.proxy import ConsulProxy
 from svcmesh.migration.coexistence.reads import ConsulReads
 from svcmesh.migration.coexistence.servers import ConsulServers
@@ -49,7 +49,7 @@ class Coexistence:
             lan: The LAN gossip pool, which is shared with the Consul agents.
         """
         consul = config.consul
-        self.counting, self._lan = active_store, lan
+        self.active_store, self._lan = active_store, lan
         self._work = BackgroundTasks()
         self._servers = {
             name: ConsulServers(
@@ -57,12 +57,12 @@ class Coexistence:
                 Random(),
                 rules=rules,
                 datacenter=name,
-                is_needed=lambda: self.asks_consul,
+                is_needed=lambda: self.uses_consul,
             )
             for name, addresses in {config.datacenter: consul.servers, **consul.datacenters}.items()
             if addresses
         }
-        self.passing = ConsulProxy(
+        self.proxy = ConsulProxy(
             config, active_store, self._servers, default_token=agent.default_token, rng=Random()
         )
         self.reads = ConsulReads(
@@ -71,20 +71,20 @@ class Coexistence:
         self._agent, self._local_servers = agent, self._servers.get(config.datacenter)
         self._syncer = None
         if self._local_servers is not None:
-            active_store.consul_leads = self._local_servers.wait_for_leader
+            active_store.wait_for_consul_leader = self._local_servers.wait_for_leader
             self._syncer = CatalogSyncer(agent, self._local_servers, active_store, Random())
-        self._nodes = GuestNodes(
+        self._nodes = CoexistenceNodes(
             agent.others, config.datacenter, self.reads, active_store, agent.running
         )
-        agent.running.follow_by(self._nodes)
+        agent.running.set_node_source(self._nodes)
         self._tokens: ConsulTokens | None = None
         self._mesh: ConsulMesh | None = None
-        self._pool = GuestPool(
+        self._pool = CoexistencePool(
             lan,
             active_store,
             on_found=self._compare_soon,
             on_lost=self._drop,
-            on_alone=agent.expect_nobody,
+            on_alone=agent.expect_no_peers,
         )
 
     def start(self, set_wan_membership: Callable[[bool], Awaitable[None]]) -> None:
@@ -95,19 +95,19 @@ class Coexistence:
         if self._syncer is not None:
             self._pool.start(set_wan_membership)
             self._work.spawn(self._syncer.run())
-            self._work.spawn(self._syncer.tell_place())
+            self._work.spawn(self._syncer.send_coordinates())
         if self._mesh is not None:
             self._work.spawn(self._mesh.run())
 
     def mesh(
         self, disk: GroupCommitter, rules: Callable[[], OutgoingTlsPolicy], domains: Iterable[str]
-    ) -> GuestMesh:
+    ) -> CoexistenceMesh:
         """Create the service mesh backend that uses Consul's CA and intentions until the cutover.
 
         `rules` returns the TLS policy for RPC to Consul servers. `domains` are the DNS domains.
         """
         datacenter = self._agent.datacenter
-        replica = self._mesh = ConsulMesh(self.reads, self.counting, disk, datacenter)
+        replica = self._mesh = ConsulMesh(self.reads, self.active_store, disk, datacenter)
         authority = ConsulAuthority(
             lambda: self._lan.consul_servers.values(),
             rules,
@@ -116,7 +116,7 @@ class Coexistence:
             domains=domains,
             rng=Random(),
         )
-        return GuestMesh(replica, authority, self.counting)
+        return CoexistenceMesh(replica, authority, self.active_store)
 
     def token_source(self, own: TokenSource, config: AclConfig) -> TokenSource:
         """Return a token source that uses Consul before the cutover and `own` after it.
@@ -136,25 +136,25 @@ class Coexistence:
                 case _:
                     return ()
 
-        self._tokens = ConsulTokens(own, self._local_servers, self.counting, config, companions)
+        self._tokens = ConsulTokens(own, self._local_servers, self.active_store, config, companions)
         return self._tokens
 
-    async def afterwards(self, work: Callable[[], Awaitable[None]]) -> None:
+    async def run_after_cutover(self, work: Callable[[], Awaitable[None]]) -> None:
         """Wait until svcmesh's store is authoritative, then run `work`."""
-        while self.asks_consul:
-            await self.counting.wait_changed()
+        while self.uses_consul:
+            await self.active_store.wait_changed()
         await work()
 
     async def close(self) -> None:
         """Stop all background tasks and close the connections to Consul servers."""
         await self._pool.close()
-        await self._work.end()
+        await self._work.cancel_all()
         if self._tokens is not None:
             await self._tokens.close()
         if self._mesh is not None:
             await self._mesh.close()
         self._nodes.close()
-        self.passing.close()
+        self.proxy.close()
         self.reads.close()
         for servers in self._servers.values():
             servers.close()
@@ -177,28 +177,28 @@ class Coexistence:
         return self._lan.members()
 
     @property
-    def asks_consul(self) -> bool:
+    def uses_consul(self) -> bool:
         """Whether the Consul servers are authoritative for the local datacenter."""
-        return not self.counting.is_ours
+        return not self.active_store.is_svcmesh
 
     @property
     def is_stranded(self) -> bool:
         """Whether the active store is unknown because svcmesh servers were lost in a cutover."""
-        return self.counting.now is ActiveStore.UNKNOWN
+        return self.active_store.current is ActiveStore.UNKNOWN
 
-    async def lost_consul(self) -> LostConsul | None:
+    async def consul_outage(self) -> ConsulOutage | None:
         """Describe the outage if Consul's store is active but has no leader, else return None."""
-        is_starting = self.counting.is_starting
+        is_starting = self.active_store.is_starting
         if self._local_servers is None or not (
-            is_starting or self.counting.now is ActiveStore.CONSUL
+            is_starting or self.active_store.current is ActiveStore.CONSUL
         ):
             return None
-        if await self._local_servers.know_leader():
+        if await self._local_servers.any_reports_leader():
             return None
         members = self._lan.members()
         failed = [member for member in members if member.status is MemberStatus.FAILED]
         down = sorted(member.name for member in failed if is_consul_server(member.tags))
-        return LostConsul(down, has_returned=is_starting)
+        return ConsulOutage(down, is_rolled_back=is_starting)
 
     def counters(self) -> Mapping[str, int]:
         """Return the counts of requests to Consul servers and of failures since startup."""

@@ -4,23 +4,23 @@ import asyncio
 from typing import Final
 
 from svcmesh.errors import SvcmeshError
-from svcmesh.lib.loop.transports import receiving, release
+from svcmesh.lib.loop.transports import break_transport_cycle, socket_transport
 from svcmesh.net.http.messages import Response
-from svcmesh.net.http_response import NoAnswerError, ResponseReader
+from svcmesh.net.http_response import InvalidResponseError, ResponseReader
 
-ANSWER_BYTES_MAX: Final = 256 * 1024 * 1024
+RESPONSE_BYTES_MAX: Final = 256 * 1024 * 1024
 """About twice the size of a response with 100,000 instances and their checks."""
 HEAD_BYTES_MAX: Final = 64 * 1024
 STALL_TIMEOUT_S: Final = 10.0
 """How long a partly received response may stall before the request fails."""
 
-OF_CONNECTION: Final = frozenset(
+HOP_HEADERS: Final = frozenset(
     {"connection", "content-length", "date", "keep-alive", "transfer-encoding"}
 )
 """Response headers that are not forwarded: each HTTP server sets them itself."""
 
 
-class BrokenError(SvcmeshError):
+class IncompleteResponseError(SvcmeshError):
     """A request was sent to a Consul server, but no complete, valid response arrived."""
 
 
@@ -38,7 +38,7 @@ class Connection(asyncio.Protocol):
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         assert isinstance(transport, asyncio.Transport)
-        self._transport, self._receiver = transport, receiving(transport)
+        self._transport, self._receiver = transport, socket_transport(transport)
         self.is_open = True
 
     def connection_lost(self, exc: Exception | None) -> None:
@@ -46,10 +46,10 @@ class Connection(asyncio.Protocol):
         self.is_open = False
         if self._response is not None:
             if exc is None:
-                self._reader.end()
+                self._reader.feed_eof()
             self._finish()
             self._fail(f"connection closed by the server{f' ({exc})' if exc else ''}")
-        release(self._receiver)
+        break_transport_cycle(self._receiver)
 
     def eof_received(self) -> None:
         self.is_open = False
@@ -60,10 +60,10 @@ class Connection(asyncio.Protocol):
             self.abort()
             return
         reader = self._reader
-        limit = ANSWER_BYTES_MAX if reader.has_header else HEAD_BYTES_MAX + len(data)
+        limit = RESPONSE_BYTES_MAX if reader.has_header else HEAD_BYTES_MAX + len(data)
         try:
             reader.feed(data)
-        except NoAnswerError as error:
+        except InvalidResponseError as error:
             self._fail(f"response is not valid HTTP: {error}")
         else:
             self._finish()
@@ -75,7 +75,7 @@ class Connection(asyncio.Protocol):
         """Whether any part of the response to the latest request has arrived."""
         return self._reader.read_bytes > 0
 
-    async def ask(self, request: bytes, *, patience_s: float, is_head: bool = False) -> Response:
+    async def send(self, request: bytes, *, timeout_s: float, is_head: bool = False) -> Response:
         """Send an encoded request and return the response. Cancellation aborts the connection.
 
         `timeout_s` limits the wait for the first byte of the response.
@@ -87,7 +87,9 @@ class Connection(asyncio.Protocol):
         assert self._response is None
         self._reader = ResponseReader(is_head=is_head)
         self._response = asyncio.get_running_loop().create_future()
-        self._stall_timer = asyncio.get_running_loop().call_later(patience_s, self._look, 0)
+        self._stall_timer = asyncio.get_running_loop().call_later(
+            timeout_s, self._check_progress, 0
+        )
         self._transport.write(request)
         try:
             return await self._response
@@ -98,14 +100,14 @@ class Connection(asyncio.Protocol):
             self._response = None
             self._stall_timer.cancel()
 
-    def _look(self, read_bytes: int) -> None:
+    def _check_progress(self, read_bytes: int) -> None:
         """Fail the request if still only `read_bytes` have arrived; otherwise check again later."""
         received = self._reader.read_bytes
         if received == read_bytes:
             self._fail("timed out waiting for a response")
         else:
             self._stall_timer = asyncio.get_running_loop().call_later(
-                STALL_TIMEOUT_S, self._look, received
+                STALL_TIMEOUT_S, self._check_progress, received
             )
 
     def abort(self) -> None:
@@ -116,16 +118,16 @@ class Connection(asyncio.Protocol):
     def _finish(self) -> None:
         """Deliver the response to the caller if it is complete."""
         reader = self._reader
-        if not reader.is_whole or self._response is None or self._response.done():
+        if not reader.is_complete or self._response is None or self._response.done():
             return
         self.is_open = self.is_open and reader.keeps_alive
         headers = dict[str, str]()
         for name, value in reader.fields:
             key, text = name.decode("latin-1"), value.decode("latin-1")
-            if key.lower() not in OF_CONNECTION:
+            if key.lower() not in HOP_HEADERS:
                 headers[key] = f"{headers[key]}, {text}" if key in headers else text
         self._response.set_result(Response(bytes(reader.body), headers, reader.status))
 
-    def _fail(self, why: str) -> None:
+    def _fail(self, reason: str) -> None:
         if self._response is not None and not self._response.done():
-            self._response.set_exception(BrokenError(why))
+            self._response.set_exception(IncompleteResponseError(reason))

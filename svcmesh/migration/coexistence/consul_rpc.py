@@ -44,7 +44,7 @@ async def connected(
         writer.close()
 
 
-async def have_vote(raft_address: str, rules: OutgoingTlsPolicy, datacenter: str) -> None:
+async def trigger_election(raft_address: str, rules: OutgoingTlsPolicy, datacenter: str) -> None:
     """Make a Consul server start a Raft election now instead of after its election timeout.
 
     Raises:

@@ -28,7 +28,7 @@ from svcmesh.dns.directory import CatalogDirectory
 from svcmesh.dns.queries import ttl_s
 from svcmesh.errors import DecodeError
 from svcmesh.lib.loop.bounded_dict import BoundedDict
-from svcmesh.migration.coexistence.queries import execute_there
+from svcmesh.migration.coexistence.queries import execute_in_consul
 from svcmesh.migration.coexistence.reads import ConsulReads
 from svcmesh.migration.coexistence.rows import nodes_untrusted
 
@@ -39,7 +39,7 @@ CACHE_ENTRIES_MAX: Final = 256
 FAILURES: Final = (NoPathError, UnreachableError, DecodeError)
 
 
-class GuestDirectory:
+class CoexistenceDirectory:
     """A `dnsserver.directory.Directory` backed by Consul until the cutover, then by svcmesh."""
 
     def __init__(
@@ -65,7 +65,7 @@ class GuestDirectory:
     @property
     def asks_others(self) -> bool:
         """Whether lookups in the local datacenter go to the Consul servers."""
-        return self._reads.is_consuls(self.datacenter)
+        return self._reads.uses_consul(self.datacenter)
 
     @property
     def is_ready(self) -> bool:
@@ -160,7 +160,7 @@ class GuestDirectory:
 
     async def _select(self, name: str, datacenter: str, client: str) -> QueryAnswer | None:
         try:
-            found = await execute_there(self._reads, name, datacenter, client=client)
+            found = await execute_in_consul(self._reads, name, datacenter, client=client)
         except FAILURES:
             return None
         if found is None:

@@ -16,8 +16,12 @@ import h2.exceptions
 import h2.settings
 from msgspec import Struct, field
 
-from svcmesh.lib.loop.transports import receiving, release
-from svcmesh.migration.coexistence.connection import ANSWER_BYTES_MAX, OF_CONNECTION, BrokenError
+from svcmesh.lib.loop.transports import break_transport_cycle, socket_transport
+from svcmesh.migration.coexistence.connection import (
+    HOP_HEADERS,
+    RESPONSE_BYTES_MAX,
+    IncompleteResponseError,
+)
 from svcmesh.migration.coexistence.request import ConsulRequest
 from svcmesh.net.http.messages import Response
 
@@ -50,7 +54,7 @@ class Http2Connection(asyncio.Protocol):
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         """Store the transport. Nothing is sent until `begin` is called."""
         assert isinstance(transport, asyncio.Transport)
-        self._transport, self._receiver = transport, receiving(transport)
+        self._transport, self._receiver = transport, socket_transport(transport)
 
     def begin(self) -> None:
         """Send the connection preface. Call this once ALPN has selected HTTP/2."""
@@ -65,7 +69,7 @@ class Http2Connection(asyncio.Protocol):
         self.is_open = False
         for pending in self._responses.values():
             _fail(pending, f"connection closed by the server{f' ({exc})' if exc else ''}")
-        release(self._receiver)
+        break_transport_cycle(self._receiver)
 
     def data_received(self, data: bytes) -> None:
         try:
@@ -78,27 +82,29 @@ class Http2Connection(asyncio.Protocol):
         else:
             self._flush()
 
-    async def ask(self, question: ConsulRequest, host: str, *, patience_s: float) -> Response:
+    async def send(self, request: ConsulRequest, host: str, *, timeout_s: float) -> Response:
         """Send a read request and return the response. Cancellation resets the stream.
 
         Raises:
             IncompleteResponseError: The stream failed or did not complete within `timeout_s`.
         """
-        assert question.is_read
+        assert request.is_read
         pending = _PendingResponse(asyncio.get_running_loop().create_future())
         try:
             stream = self._h2.get_next_available_stream_id()
-            self._h2.send_headers(stream, question.fields(host), end_stream=True)
+            self._h2.send_headers(stream, request.fields(host), end_stream=True)
         except h2.exceptions.H2Error as error:
             self.is_open = False
-            raise BrokenError(f"connection accepts no more requests: {error}") from error
+            raise IncompleteResponseError(
+                f"connection accepts no more requests: {error}"
+            ) from error
         self._responses[stream] = pending
         self._flush()
         try:
-            async with asyncio.timeout(patience_s):
+            async with asyncio.timeout(timeout_s):
                 return await pending.done
         except TimeoutError:
-            raise BrokenError("timed out waiting for a response") from None
+            raise IncompleteResponseError("timed out waiting for a response") from None
         finally:
             del self._responses[stream]
             if self.is_open:
@@ -128,16 +134,14 @@ class Http2Connection(asyncio.Protocol):
                     self._h2.acknowledge_received_data(size, event.stream_id or 0)
                 if pending is not None:
                     pending.body += event.data or b""
-                    if len(pending.body) > ANSWER_BYTES_MAX:
+                    if len(pending.body) > RESPONSE_BYTES_MAX:
                         _fail(pending, "response is too large")
             case h2.events.ResponseReceived() if pending is not None:
                 fields = {str(name): str(value) for name, value in event.headers or ()}
                 pending.status = int(fields.pop(":status"))
                 # Capitalize header names as Go servers do over HTTP/1.1.
                 pending.headers = {
-                    name.title(): value
-                    for name, value in fields.items()
-                    if name not in OF_CONNECTION
+                    name.title(): value for name, value in fields.items() if name not in HOP_HEADERS
                 }
             case h2.events.StreamEnded() if pending is not None and not pending.done.done():
                 pending.done.set_result(
@@ -149,6 +153,6 @@ class Http2Connection(asyncio.Protocol):
                 return
 
 
-def _fail(answer: _PendingResponse, why: str) -> None:
-    if not answer.done.done():
-        answer.done.set_exception(BrokenError(why))
+def _fail(pending: _PendingResponse, reason: str) -> None:
+    if not pending.done.done():
+        pending.done.set_exception(IncompleteResponseError(reason))

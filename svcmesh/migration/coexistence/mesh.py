@@ -19,17 +19,17 @@ from svcmesh.migration.coexistence.mesh_signing import ConsulAuthority
 _ANY: Final = ("",)
 
 
-class GuestMesh:
+class CoexistenceMesh:
     """Implements `svcmesh.mesh.mesh.HostCluster` by switching between Consul and svcmesh."""
 
     def __init__(
         self, replica: ConsulMesh, authority: ConsulAuthority, active_store: ActiveStoreTracker
     ) -> None:
-        self._copy, self._authority, self._active_store = replica, authority, active_store
+        self._replica, self._authority, self._active_store = replica, authority, active_store
 
     def known(self, own: MeshState) -> MeshState:
         """Return a mesh state that reads from Consul before the cutover and from `own` after it."""
-        return _SwitchingState(own, self._copy, self._active_store)
+        return _SwitchingState(own, self._replica, self._active_store)
 
     def signer(self, own: Signer) -> Signer:
         """Return a signer that uses Consul's CA before the cutover and `own` after it."""
@@ -42,7 +42,7 @@ class _SwitchingState:
     def __init__(
         self, own: MeshState, replica: ConsulMesh, active_store: ActiveStoreTracker
     ) -> None:
-        self._own, self._copy, self._active_store = own, replica, active_store
+        self._own, self._replica, self._active_store = own, replica, active_store
         self._watches: WatchRegistry[str] = WatchRegistry()
         self._listen(own)
         self._listen(replica)
@@ -51,11 +51,11 @@ class _SwitchingState:
     @property
     def _current(self) -> MeshState:
         """The state to read. After the cutover, this is Consul's until svcmesh's has a CA."""
-        is_svcmesh = self._active_store.is_ours
+        is_svcmesh = self._active_store.is_svcmesh
         only_consul_has_ca = (
-            self._own.table.authority is None and self._copy.table.authority is not None
+            self._own.table.authority is None and self._replica.table.authority is not None
         )
-        return self._own if is_svcmesh and not only_consul_has_ca else self._copy
+        return self._own if is_svcmesh and not only_consul_has_ca else self._replica
 
     @property
     def table(self) -> MeshTable:
@@ -66,8 +66,8 @@ class _SwitchingState:
         return self._current.age_s
 
     async def use(self, service: str = "", token: str = "") -> MeshTable:
-        if not self._active_store.is_ours:
-            return await self._copy.use(service, token)
+        if not self._active_store.is_svcmesh:
+            return await self._replica.use(service, token)
         try:
             await self._own.use(service, token)
         except SvcmeshError:
@@ -78,12 +78,12 @@ class _SwitchingState:
     def watch(self, on_change: Callable[[], None]) -> Callable[[], object]:
         return self._watches.watch(_ANY, on_change)
 
-    def _listen(self, known: MeshState) -> None:
+    def _listen(self, state: MeshState) -> None:
         def on_change() -> None:
-            known.watch(on_change)
+            state.watch(on_change)
             self._notify()
 
-        known.watch(on_change)
+        state.watch(on_change)
 
     def _notify(self) -> None:
         self._watches.fire(_ANY)
@@ -98,5 +98,5 @@ class _SwitchingSigner:
         self._own, self._authority, self._active_store = own, authority, active_store
 
     async def sign(self, service: str, key: str, token: str, *, is_for_root: bool) -> Leaf:
-        signer = self._own if self._active_store.is_ours else self._authority
+        signer = self._own if self._active_store.is_svcmesh else self._authority
         return await signer.sign(service, key, token, is_for_root=is_for_root)

@@ -75,7 +75,7 @@ class _Snapshot(Struct, array_like=True):
     """Configuration entries by kind."""
     intentions: dict[str, list[Intention]] = field(default_factory=dict)
     """Intentions by destination service."""
-    of_all: list[Intention] = field(default_factory=list)
+    wildcard_intentions: list[Intention] = field(default_factory=list)
     """Intentions with the wildcard destination, which Consul returns for every service."""
 
 
@@ -104,7 +104,7 @@ class ConsulMesh:
         self._datacenter = datacenter.lower()
         self._watches: WatchRegistry[str] = WatchRegistry()
         self._used = asyncio.Event()
-        self._heard_at = asyncio.get_running_loop().time()
+        self._last_contact_at = asyncio.get_running_loop().time()
         self._last_error = "the Consul servers have not responded yet"
         self._tokens: BoundedDict[str, str] = BoundedDict(SERVICES_MAX)
         """For each service whose intentions are watched, the token used to read them."""
@@ -123,12 +123,12 @@ class ConsulMesh:
     async def close(self) -> None:
         """Cancel pending intention fetches and saves."""
         self._saving.close()
-        await self._tasks.end()
+        await self._tasks.cancel_all()
 
     @property
     def age_s(self) -> float:
         """Seconds since a Consul server last responded to a watch."""
-        return asyncio.get_running_loop().time() - self._heard_at
+        return asyncio.get_running_loop().time() - self._last_contact_at
 
     async def use(self, service: str = "", token: str = "") -> MeshTable:
         """Return the mesh table, first fetching the intentions of `service` with `token` if needed.
@@ -178,7 +178,7 @@ class ConsulMesh:
         """Run blocking queries on `path` in a loop, passing each response to `handle`."""
         index = 0
         while True:
-            while self._active_store.is_ours:
+            while self._active_store.is_svcmesh:
                 await self._active_store.wait_changed()
             # Use the token of a local mesh client, because the agent's may lack read permission.
             TOKEN.set(next(reversed(self._tokens.values()), None))
@@ -192,7 +192,7 @@ class ConsulMesh:
                 self._last_error = f"{path}: {error.__cause__ or error}"
                 await asyncio.sleep(RETRY_S)
                 continue
-            self._heard_at = asyncio.get_running_loop().time()
+            self._last_contact_at = asyncio.get_running_loop().time()
             # The index can go backward after a snapshot restore.
             index = latest_index if latest_index >= index else 0
 
@@ -233,7 +233,7 @@ class ConsulMesh:
                 return
         self._outdated.difference_update(services)
         intentions = dict(self._snapshot.intentions)
-        wildcard_intentions = self._snapshot.of_all
+        wildcard_intentions = self._snapshot.wildcard_intentions
         for service in services:
             matches = found.get(service, [])
             intentions[service] = [
@@ -243,7 +243,9 @@ class ConsulMesh:
                 intention for intention in matches if intention.destination == ALL
             ]
         self._apply(
-            structs.replace(self._snapshot, intentions=intentions, of_all=wildcard_intentions)
+            structs.replace(
+                self._snapshot, intentions=intentions, wildcard_intentions=wildcard_intentions
+            )
         )
 
     async def _fetch_intentions(
@@ -255,18 +257,18 @@ class ConsulMesh:
         response = await self._reads.read(self._datacenter, MATCH, parameters, is_stale=False)
         return intentions_untrusted(response.body)
 
-    def _apply(self, kept: _Snapshot) -> None:
-        if kept != self._snapshot:
-            self._snapshot = kept
+    def _apply(self, snapshot: _Snapshot) -> None:
+        if snapshot != self._snapshot:
+            self._snapshot = snapshot
             self._update_table()
             self._watches.fire(("",))
-            self._saving.soon()
+            self._saving.schedule()
 
     def _update_table(self) -> None:
         snapshot = self._snapshot
         records: dict[Key, Record] = {
             key_of(record): record
-            for many in (*snapshot.intentions.values(), snapshot.of_all)
+            for many in (*snapshot.intentions.values(), snapshot.wildcard_intentions)
             for record in many
         }
         records |= {key_of(record): record for many in snapshot.entries.values() for record in many}
@@ -279,4 +281,4 @@ class ConsulMesh:
         self.table.change(version, written, deleted)
 
     def _save(self) -> None:
-        self._tasks.spawn(self._file.keep(msgspec.msgpack.encode(self._snapshot)))
+        self._tasks.spawn(self._file.save(msgspec.msgpack.encode(self._snapshot)))

@@ -6,10 +6,10 @@ import msgspec
 from msgspec import Struct, field
 
 from svcmesh.errors import DecodeError
-from svcmesh.lib.golang.formats import parse_instant_ns
+from svcmesh.lib.golang.formats import parse_rfc3339_ns
 from svcmesh.mesh.records import SETTINGS, CertificateAuthority, ConfigEntry, Intention, Root
 from svcmesh.migration.coexistence.rows import REASON
-from svcmesh.net.rpc.bodies import decoded_untrusted
+from svcmesh.net.rpc.bodies import decode_untrusted
 
 DOMAIN: Final = ".consul"
 _NANOS: Final = 1_000_000_000
@@ -51,16 +51,14 @@ class _Intention(Struct, rename="pascal"):
     source_sameness_group: str = ""
 
     @property
-    def is_about_us(self) -> bool:
+    def is_local(self) -> bool:
         """Whether the intention applies to local sources, not to same-named services elsewhere.
 
         A sameness group may or may not include the local cluster, so its deny intentions apply and
         its allow intentions do not.
         """
-        is_elsewhere = (
-            self.source_peer or not {self.source_ns, self.source_partition} <= _LOCAL_SCOPES
-        )
-        return not (is_elsewhere or (self.source_sameness_group and self.action == "allow"))
+        is_remote = self.source_peer or not {self.source_ns, self.source_partition} <= _LOCAL_SCOPES
+        return not (is_remote or (self.source_sameness_group and self.action == "allow"))
 
 
 _LOCAL_SCOPES: Final = frozenset({"", "default", "*"})
@@ -76,7 +74,7 @@ def authority_untrusted(body: bytes) -> CertificateAuthority | None:
     Raises:
         DecodeError: The response is malformed.
     """
-    found = decoded_untrusted(_ROOTS.decode, body, REASON)
+    found = decode_untrusted(_ROOTS.decode, body, REASON)
     if not found.roots:
         return None
     try:
@@ -98,9 +96,9 @@ def intentions_untrusted(body: bytes) -> dict[str, list[Intention]]:
     Raises:
         DecodeError: The response is malformed.
     """
-    found = decoded_untrusted(_MATCHES.decode, body, REASON)
+    found = decode_untrusted(_MATCHES.decode, body, REASON)
     return {
-        service: [_intention(match) for match in many or () if match.is_about_us]
+        service: [_intention(match) for match in many or () if match.is_local]
         for service, many in found.items()
     }
 
@@ -117,7 +115,7 @@ def entries_untrusted(body: bytes, kind: str) -> list[ConfigEntry]:
             str(entry.get("Name")),
             {name: value for name, value in entry.items() if value and name not in _OF_ENTRY},
         )
-        for entry in decoded_untrusted(_ENTRIES.decode, body, REASON) or ()
+        for entry in decode_untrusted(_ENTRIES.decode, body, REASON) or ()
     ]
 
 
@@ -142,6 +140,6 @@ def _root(given: _Root) -> Root:
         given.signing_key_id,
         given.private_key_type or "ec",
         given.private_key_bits or 256,
-        parse_instant_ns(given.not_before) // _NANOS,
-        parse_instant_ns(given.not_after) // _NANOS,
+        parse_rfc3339_ns(given.not_before) // _NANOS,
+        parse_rfc3339_ns(given.not_after) // _NANOS,
     )

@@ -35,14 +35,14 @@ class _WatchedNode(Struct, eq=False):
     """The node's checks, or None if the node does not exist."""
     watches: dict[object, Callable[[], None]] = field(default_factory=dict)
 
-    def tell(self) -> None:
+    def notify(self) -> None:
         """Call and remove all registered callbacks."""
         watches, self.watches = self.watches, {}
         for on_change in watches.values():
             on_change()
 
 
-class GuestNodes:
+class CoexistenceNodes:
     """Runs a blocking query against Consul for each node that an alias check watches.
 
     After the cutover, it delegates to `own`.
@@ -72,7 +72,7 @@ class GuestNodes:
 
     def checks(self, node: str, service_id: str) -> list[CheckRecord] | None:
         """Return the checks of a node and one of its services; see `OtherNodes.checks`."""
-        if self._active_store.is_ours:
+        if self._active_store.is_svcmesh:
             return self._own.checks(node, service_id)
         watched = self._watched.get(node.lower())
         if watched is None or not watched.is_known:
@@ -81,7 +81,7 @@ class GuestNodes:
 
     def watch(self, node: str, on_change: Callable[[], None]) -> Callable[[], None]:
         """Call `on_change` once when the node's checks change. Return a cancel function."""
-        if self._active_store.is_ours:
+        if self._active_store.is_svcmesh:
             return self._own.watch(node, on_change)
         name, key = node.lower(), object()
         watched = self._watched.get(name)
@@ -97,7 +97,7 @@ class GuestNodes:
 
     def _notify_all(self) -> None:
         for watched in [*self._watched.values()]:
-            watched.tell()
+            watched.notify()
 
     def _token(self, name: str) -> str:
         """Return the token of an alias check that targets node `name`, or "" for the default."""
@@ -111,7 +111,7 @@ class GuestNodes:
 
     async def _watch_node(self, name: str, watched: _WatchedNode) -> None:
         index = 0
-        while watched.watches and not self._active_store.is_ours:
+        while watched.watches and not self._active_store.is_svcmesh:
             TOKEN.set(self._token(name))
             try:
                 response = await self._reads.read(
@@ -127,7 +127,7 @@ class GuestNodes:
             index = index_of(response)
             if not watched.is_known or found != watched.found:
                 watched.is_known, watched.found = True, found
-                watched.tell()
+                watched.notify()
                 # Yield, so that the notified alias checks can register their next watch.
                 await asyncio.sleep(0)
             if not index:

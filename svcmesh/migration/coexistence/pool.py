@@ -25,7 +25,7 @@ DEBOUNCE_S: Final = 0.1
 """Delay after a membership change, because a pool that is forming changes many times."""
 
 
-class GuestPool:
+class CoexistencePool:
     """Reacts to Consul servers joining or leaving the LAN pool, and to active store changes."""
 
     def __init__(
@@ -50,7 +50,7 @@ class GuestPool:
         self._on_found, self._on_lost, self._on_alone = on_found, on_lost, on_alone
         self._alive: dict[str, str] = {}
         """The hosts of the alive Consul servers, by node name."""
-        self._debounced_check = Coalesced(self._look, delay_s=DEBOUNCE_S)
+        self._debounced_check = Coalesced(self._check_members, delay_s=DEBOUNCE_S)
         self._tasks = BackgroundTasks()
         self._is_in_wan = False
         """Whether this agent should be in the WAN pool. The join may still be in progress."""
@@ -59,20 +59,20 @@ class GuestPool:
     def start(self, set_wan_membership: Callable[[bool], Awaitable[None]]) -> None:
         """Start monitoring. `set_wan_membership` joins or leaves the WAN pool, idempotently."""
         self._set_wan_membership = set_wan_membership
-        self._lan.listen(self._debounced_check.soon)
+        self._lan.listen(self._debounced_check.schedule)
         self._active_store.listen(self._on_store_change)
         self._on_store_change()
 
     async def close(self) -> None:
         self._debounced_check.close()
-        await self._tasks.end()
+        await self._tasks.cancel_all()
 
     def _on_store_change(self) -> None:
         # Change the role immediately: restarting Consul servers would add this server as a voter.
         self._choose_role()
-        self._debounced_check.soon()
+        self._debounced_check.schedule()
 
-    def _look(self) -> None:
+    def _check_members(self) -> None:
         before, self._alive = (
             self._alive,
             {
@@ -85,7 +85,7 @@ class GuestPool:
             self._on_lost(before[name])
         if self._alive.keys() - before.keys():
             self._on_found()
-        uses_consul = not self._active_store.is_ours
+        uses_consul = not self._active_store.is_svcmesh
         svcmesh_members = (
             member
             for member in self._lan.members()
@@ -96,13 +96,13 @@ class GuestPool:
         self._choose_role()
 
     def _choose_role(self) -> None:
-        is_coexisting = self._active_store.now is not ActiveStore.SVCMESH or bool(
+        is_coexisting = self._active_store.current is not ActiveStore.SVCMESH or bool(
             self._lan.consul_servers
         )
-        self._lan.be_guest(is_guest=is_coexisting)
+        self._lan.set_coexistence(is_coexisting=is_coexisting)
         if not is_coexisting:
             self._change_wan(is_in=True)
-        elif self._lan.consul_servers or not self._active_store.is_ours:
+        elif self._lan.consul_servers or not self._active_store.is_svcmesh:
             self._change_wan(is_in=False)
 
     def _change_wan(self, *, is_in: bool) -> None:

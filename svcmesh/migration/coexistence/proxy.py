@@ -28,11 +28,18 @@ from svcmesh.config import AgentConfig
 from svcmesh.lib.golang.formats import parse_duration, parse_uint
 from svcmesh.migration.coexistence.active_store import ActiveStore, ActiveStoreTracker
 from svcmesh.migration.coexistence.blocking import WAIT_SPREAD, ConsulBlockingQueries
-from svcmesh.migration.coexistence.request import GUEST_HEADER, ConsulRequest
+from svcmesh.migration.coexistence.request import COEXISTENCE_HEADER, ConsulRequest
 from svcmesh.migration.coexistence.server import MISDIRECTED, ConsulUnreachableError
-from svcmesh.migration.coexistence.servers import ConsulServers, ConsulSilentError
+from svcmesh.migration.coexistence.servers import ConsulOutcomeUnknownError, ConsulServers
 from svcmesh.migration.coexistence.url_rewrite import near_node, with_flag, without
-from svcmesh.net.http.messages import Answer, ApiError, Request, Response, awaited, without_token
+from svcmesh.net.http.messages import (
+    ApiError,
+    HandlerResult,
+    Request,
+    Response,
+    await_result,
+    without_token,
+)
 from svcmesh.net.rpc.token_context import ANONYMOUS
 
 EVENTS: Final = "/v1/event/"
@@ -63,7 +70,7 @@ FORWARDED_HEADERS: Final = frozenset(
 TOKEN_HEADER: Final = "X-Consul-Token"  # noqa: S105 -- a header name
 CLIENT_HEADER: Final = "X-Forwarded-For"
 
-LocalHandler = Callable[[Request], Answer | Awaitable[Answer]]
+LocalHandler = Callable[[Request], HandlerResult | Awaitable[HandlerResult]]
 """Handles a request on this agent instead of forwarding it."""
 Parameters = Mapping[str, Sequence[str]]
 
@@ -76,7 +83,7 @@ class _ClientRequest(Struct, frozen=True):
     params: Parameters
     secret: str
     """The request's ACL token, or empty."""
-    here: LocalHandler
+    handle_locally: LocalHandler
     """The handler to use if svcmesh's store is authoritative."""
 
     @property
@@ -84,7 +91,7 @@ class _ClientRequest(Struct, frozen=True):
         return self.request.method in READS
 
     @property
-    def moves(self) -> bool:
+    def is_pausable(self) -> bool:
         """Whether the request is paused during a cutover or rollback."""
         return not self.is_read or self.path.startswith(STORE_PREFIXES)
 
@@ -96,8 +103,8 @@ class _ClientRequest(Struct, frozen=True):
         except ValueError:
             return 0
 
-    async def answer_here(self) -> Answer:
-        return await awaited(self.here(self.request))
+    async def serve_locally(self) -> HandlerResult:
+        return await await_result(self.handle_locally(self.request))
 
 
 class ConsulProxy:
@@ -125,89 +132,100 @@ class ConsulProxy:
         self._node_name, self._wait_s = config.node_name, config.default_query_time_s
         self._datacenter = config.datacenter.lower()
         self._active_store, self._default_token = active_store, default_token
-        self._waiting = {
+        self._clients = {
             name: ConsulBlockingQueries(client, rng) for name, client in servers.items()
         }
-        self._blocked: set[asyncio.Task[Answer]] = set()
+        self._blocked: set[asyncio.Task[HandlerResult]] = set()
         """Reads that this agent is serving locally, which a rollback must interrupt."""
         active_store.listen(self._release)
 
     def close(self) -> None:
         """Interrupt all blocking queries that were forwarded to Consul."""
-        for waiting in self._waiting.values():
-            waiting.end()
+        for waiting in self._clients.values():
+            waiting.cancel_all()
 
     def _release(self) -> None:
         """Interrupt blocking queries on the inactive store, so that the active one serves them."""
-        if not self._active_store.is_ours:
+        if not self._active_store.is_svcmesh:
             for answering in self._blocked:
                 answering.cancel()
-        elif self._datacenter in self._waiting:
-            self._waiting[self._datacenter].end()
+        elif self._datacenter in self._clients:
+            self._clients[self._datacenter].cancel_all()
 
-    def take(
-        self, request: Request, path: str, params: Parameters, secret: str, here: LocalHandler
-    ) -> Awaitable[Answer] | None:
+    def forward(
+        self,
+        request: Request,
+        path: str,
+        params: Parameters,
+        secret: str,
+        handle_locally: LocalHandler,
+    ) -> Awaitable[HandlerResult] | None:
         """Return an awaitable response, or None if the caller should handle the request itself.
 
         `secret` is the request's ACL token. `handle_locally` is used if svcmesh's store turns out
         to be authoritative.
         """
-        incoming = _ClientRequest(request, path, params, secret, here)
-        if GUEST_HEADER.lower() in request.headers:
+        incoming = _ClientRequest(request, path, params, secret, handle_locally)
+        if COEXISTENCE_HEADER.lower() in request.headers:
             raise ApiError(MISDIRECTED, "This is a svcmesh agent, not a Consul server")
         if path == "/" or request.method == "OPTIONS":
             return None
         datacenter = params.get("dc", [""])[0].lower()
-        is_elsewhere = datacenter not in ("", self._datacenter)
-        if path.startswith(LOCAL_PREFIXES) and not (is_elsewhere and path.startswith(EVENTS)):
+        is_remote = datacenter not in ("", self._datacenter)
+        if path.startswith(LOCAL_PREFIXES) and not (is_remote and path.startswith(EVENTS)):
             return None
-        if not self._active_store.is_ours:
+        if not self._active_store.is_svcmesh:
             return self._serve_before_cutover(incoming)
-        if is_elsewhere:
+        if is_remote:
             return (
                 self._forward_to_datacenter(datacenter, incoming)
-                if datacenter in self._waiting
+                if datacenter in self._clients
                 else None
             )
-        is_settled = not incoming.moves or self._active_store.now is ActiveStore.SVCMESH
+        is_settled = not incoming.is_pausable or self._active_store.current is ActiveStore.SVCMESH
         if incoming.is_read and is_settled and not incoming.index:
             return None
         return self._serve_after_cutover(incoming)
 
-    async def _serve_after_cutover(self, asked: _ClientRequest) -> Answer:
+    async def _serve_after_cutover(self, incoming: _ClientRequest) -> HandlerResult:
         """Serve a request locally, but forward it to Consul if a rollback happens first."""
-        if not asked.moves or await self._wait_for_active_store() is ActiveStore.SVCMESH:
-            if not asked.is_read:
+        if not incoming.is_pausable or await self._wait_for_active_store() is ActiveStore.SVCMESH:
+            if not incoming.is_read:
                 with self._active_store.writing():
-                    return await asked.answer_here()
-            task = asyncio.create_task(asked.answer_here())
+                    return await incoming.serve_locally()
+            task = asyncio.create_task(incoming.serve_locally())
             self._blocked.add(task)
             try:
                 return await task
             except asyncio.CancelledError:
                 current_task = asyncio.current_task()
-                if current_task is None or current_task.cancelling() or self._active_store.is_ours:
+                if (
+                    current_task is None
+                    or current_task.cancelling()
+                    or self._active_store.is_svcmesh
+                ):
                     raise
-                asked.request.target = without(asked.request.target, "index")
+                incoming.request.target = without(incoming.request.target, "index")
             finally:
                 self._blocked.discard(task)
-        return await self._serve_before_cutover(asked)
+        return await self._serve_before_cutover(incoming)
 
-    async def _serve_before_cutover(self, asked: _ClientRequest) -> Answer:
-        forwarded, is_pausable = await self._question(asked), asked.moves
+    async def _serve_before_cutover(self, incoming: _ClientRequest) -> HandlerResult:
+        forwarded, is_pausable = await self._build_request(incoming), incoming.is_pausable
         while not (
             await self._wait_for_active_store() is ActiveStore.SVCMESH
             if is_pausable
-            else self._active_store.is_ours
+            else self._active_store.is_svcmesh
         ):
             try:
                 # Do not yield between the check above and the write: the cutover waits only for
                 # writes that are already registered.
-                response = await (self._read if asked.is_read else self._write)(forwarded, asked)
+                response = await (self._read if incoming.is_read else self._write)(
+                    forwarded, incoming
+                )
             except ApiError as error:
                 is_lost = isinstance(error.__cause__, ConsulUnreachableError)
-                if not is_lost or self._active_store.now is ActiveStore.CONSUL:
+                if not is_lost or self._active_store.current is ActiveStore.CONSUL:
                     raise
                 if is_pausable:
                     continue
@@ -216,39 +234,41 @@ class ConsulProxy:
             if response is not None:
                 return response
         # The index came from Consul and is meaningless here. Without it, the query returns at once.
-        asked.request.target = without(asked.request.target, "index")
-        with nullcontext() if asked.is_read else self._active_store.writing():
-            return await asked.answer_here()
+        incoming.request.target = without(incoming.request.target, "index")
+        with nullcontext() if incoming.is_read else self._active_store.writing():
+            return await incoming.serve_locally()
 
-    async def _write(self, question: ConsulRequest, _: _ClientRequest) -> Response | None:
+    async def _write(self, forwarded: ConsulRequest, _: _ClientRequest) -> Response | None:
         with self._active_store.writing():
-            return await self._send(self._datacenter, question, 0)
+            return await self._send(self._datacenter, forwarded, 0)
 
-    async def _read(self, question: ConsulRequest, asked: _ClientRequest) -> Response | None:
-        has_mode = not {"stale", "consistent"}.isdisjoint(asked.params)
-        if self._active_store.now is not ActiveStore.CONSUL and not has_mode:
+    async def _read(self, forwarded: ConsulRequest, incoming: _ClientRequest) -> Response | None:
+        has_mode = not {"stale", "consistent"}.isdisjoint(incoming.params)
+        if self._active_store.current is not ActiveStore.CONSUL and not has_mode:
             # The Consul servers may have no leader during the cutover.
-            question = replace(question, target=with_flag(question.target, "stale"))
-        return await self._send(self._datacenter, question, asked.index)
+            forwarded = replace(forwarded, target=with_flag(forwarded.target, "stale"))
+        return await self._send(self._datacenter, forwarded, incoming.index)
 
-    async def _forward_to_datacenter(self, datacenter: str, asked: _ClientRequest) -> Answer:
-        index = asked.index if asked.is_read else 0
-        response = await self._send(datacenter, await self._question(asked), index)
+    async def _forward_to_datacenter(
+        self, datacenter: str, incoming: _ClientRequest
+    ) -> HandlerResult:
+        index = incoming.index if incoming.is_read else 0
+        response = await self._send(datacenter, await self._build_request(incoming), index)
         if response is None:
             raise ApiError(500, "The agent is shutting down")
         return response
 
-    async def _send(self, datacenter: str, question: ConsulRequest, index: int) -> Response | None:
+    async def _send(self, datacenter: str, forwarded: ConsulRequest, index: int) -> Response | None:
         """Send a request to Consul. Return None if it was a blocking query that was interrupted.
 
         Raises:
             ApiError: 500 if no Consul server responded.
         """
         try:
-            return await self._waiting[datacenter].ask(question, index)
+            return await self._clients[datacenter].send(forwarded, index)
         except ConsulUnreachableError as error:
             raise ApiError(500, f"No known Consul servers: {error}") from error
-        except ConsulSilentError as error:
+        except ConsulOutcomeUnknownError as error:
             raise ApiError(500, f"rpc error making call: {error}") from error
 
     async def _wait_for_active_store(self) -> ActiveStore:
@@ -274,23 +294,23 @@ class ConsulProxy:
             )
         return active
 
-    async def _question(self, asked: _ClientRequest) -> ConsulRequest:
-        request, path = asked.request, asked.path
+    async def _build_request(self, incoming: _ClientRequest) -> ConsulRequest:
+        request, path = incoming.request, incoming.path
         headers = {
             name: value
             for name, value in request.headers.items()
             if name in FORWARDED_HEADERS or name.startswith("x-consul-")
         }
         headers.pop(TOKEN_HEADER.lower(), None)
-        headers[TOKEN_HEADER] = asked.secret or self._default_token() or ANONYMOUS
+        headers[TOKEN_HEADER] = incoming.secret or self._default_token() or ANONYMOUS
         if path.endswith("/execute"):
             headers[CLIENT_HEADER] = request.headers.get(CLIENT_HEADER.lower(), request.remote)
         waits_s, body = 0.0, b""
         if path == SNAPSHOT:
             waits_s = SNAPSHOT_S
-        elif asked.index:
-            waits_s = self._wait(asked.params) * WAIT_SPREAD
-        if not asked.is_read:
+        elif incoming.index:
+            waits_s = self._wait(incoming.params) * WAIT_SPREAD
+        if not incoming.is_read:
             request.body_bytes_max = SNAPSHOT_BYTES_MAX if path == SNAPSHOT else BODY_BYTES_MAX
             body = await request.read()
         if path == "/v1/session/create":

@@ -21,7 +21,7 @@ from svcmesh.queries.selection import Selection
 ROWS_MAX: Final = 8192
 
 
-async def execute_there(
+async def execute_in_consul(
     reads: ConsulReads, query: str, datacenter: str, *, client: str = "", is_connect: bool = False
 ) -> Selected | None:
     """Execute a prepared query in Consul. Return None if the query does not exist.
@@ -43,12 +43,12 @@ def query_methods(reads: ConsulReads) -> Mapping[str, Method]:
         selection = Selection.of(unpack_query_untrusted(packed))
         path = f"/v1/health/service/{path_segment(selection.service)}"
         found = instances_untrusted((await reads.read(datacenter, path)).body)
-        rows = [row for row in found if selection.takes(row)][: limit or ROWS_MAX]
+        rows = [row for row in found if selection.matches(row)][: limit or ROWS_MAX]
         return await collect(pack_rows(rows))
 
     async def execute_named(datacenter: str, body: Body) -> Body:
         name, client, _ = read_call_untrusted(body, tuple[str, str, int], failover.NAMED)
-        found = await execute_there(reads, name, datacenter, client=client)
+        found = await execute_in_consul(reads, name, datacenter, client=client)
         if found is None:
             raise RpcError(failover.NOT_FOUND, f"no query {name} in {datacenter}")
         query = QueryRecord(id="", name=name, claim=0, service=found.service, dns_ttl=found.ttl)

@@ -41,26 +41,26 @@ class ConsulReads:
         """`datacenter` is the local datacenter. `servers` is keyed by datacenter name."""
         self._datacenter, self._active_store = datacenter, active_store
         self._default_token = default_token
-        self._waiting = {
+        self._clients = {
             name: ConsulBlockingQueries(client, rng) for name, client in servers.items()
         }
 
     def close(self) -> None:
         """Interrupt all blocking queries."""
-        for waiting in self._waiting.values():
-            waiting.end()
+        for waiting in self._clients.values():
+            waiting.cancel_all()
 
     def listen(self, on_change: Callable[[], None]) -> None:
         """Call `on_change` whenever the local datacenter's authoritative store may have changed."""
         self._active_store.listen(on_change)
 
-    def is_ours(self, datacenter: str) -> bool:
+    def is_local(self, datacenter: str) -> bool:
         return datacenter == self._datacenter
 
-    def is_consuls(self, datacenter: str) -> bool:
+    def uses_consul(self, datacenter: str) -> bool:
         """Return whether reads for `datacenter` go to Consul servers."""
-        return not self._active_store.is_ours or (
-            datacenter != self._datacenter and datacenter in self._waiting
+        return not self._active_store.is_svcmesh or (
+            datacenter != self._datacenter and datacenter in self._clients
         )
 
     async def read(
@@ -89,7 +89,7 @@ class ConsulReads:
             NoPathError: Consul has no route to the datacenter.
             UnreachableError: The request failed for any other reason.
         """
-        via_local_servers = not self._active_store.is_ours
+        via_local_servers = not self._active_store.is_svcmesh
         query: dict[str, str | Sequence[str]] = {"stale": ""} if is_stale else {}
         query |= parameters or {}
         if via_local_servers and datacenter != self._datacenter:
@@ -105,9 +105,9 @@ class ConsulReads:
             headers,
             waits_s=wait_s * WAIT_SPREAD if index else 0.0,
         )
-        consul = self._waiting[self._datacenter if via_local_servers else datacenter]
+        consul = self._clients[self._datacenter if via_local_servers else datacenter]
         try:
-            response = await consul.ask(request, index)
+            response = await consul.send(request, index)
         except SvcmeshError as error:
             raise UnreachableError from error
         if response is None:
@@ -119,7 +119,7 @@ class ConsulReads:
         return response
 
 
-class GuestCalls:
+class CoexistenceCalls:
     """Routes cross-datacenter calls to Consul's HTTP API or to svcmesh RPC."""
 
     def __init__(self, remote: Calls, reads: ConsulReads, methods: Mapping[str, Method]) -> None:
@@ -137,9 +137,9 @@ class GuestCalls:
         waits_s: float = 0.0,
     ) -> Body:
         """Call `method` in `datacenter`; see `DatacenterRpc.call` for the parameters."""
-        if method in self._methods and self._reads.is_consuls(datacenter.lower()):
+        if method in self._methods and self._reads.uses_consul(datacenter.lower()):
             return await self._methods[method](datacenter.lower(), body)
-        if self._reads.is_ours(datacenter.lower()):
+        if self._reads.is_local(datacenter.lower()):
             # The cutover has just finished. A retry will be served locally.
             raise UnreachableError
         return await self._remote.call(

@@ -52,7 +52,7 @@ class Entry(Struct, frozen=True):
     """
 
 
-class Own(Struct, frozen=True):
+class LocalState(Struct, frozen=True):
     """The local node, services and checks that the Consul catalog should contain."""
 
     node: Json
@@ -68,7 +68,7 @@ class Write(Struct, frozen=True):
     body: Json
     token: str
     """The ACL token to use. Empty means the agent token."""
-    says: Mapping[Key, Json | None]
+    effects: Mapping[Key, Json | None]
     """The catalog entries after the write. None means that the entry is deleted."""
 
 
@@ -79,7 +79,7 @@ class Registrations:
         self._name, self._datacenter = node_name, datacenter
         self._remote: dict[Key, Json] = {}
 
-    def take(self, node: Json | None, checks: list[Json]) -> None:
+    def load(self, node: Json | None, checks: list[Json]) -> None:
         """Replace the tracked entries with `/v1/catalog/node/` and `/v1/health/node/` responses.
 
         Raises:
@@ -95,9 +95,9 @@ class Registrations:
             if check["CheckID"] != SERF_HEALTH:
                 self._remote["CheckID", check["CheckID"]] = _comparable(check, _CHECK)
 
-    def note(self, write: Write) -> None:
+    def record(self, write: Write) -> None:
         """Update the tracked entries as if `write` had been applied."""
-        for key, value in write.says.items():
+        for key, value in write.effects.items():
             if value is None:
                 self._remote.pop(key, None)
                 for other, remote in [*self._remote.items()]:
@@ -106,9 +106,9 @@ class Registrations:
             else:
                 self._remote[key] = value
 
-    def writes(self, own: Own) -> Iterator[Write]:
+    def writes(self, local: LocalState) -> Iterator[Write]:
         """Yield the writes that make the catalog match `local`, in order, with the node first."""
-        node = _comparable(own.node, _NODE)
+        node = _comparable(local.node, _NODE)
         base: Json = {"Datacenter": self._datacenter, "Node": self._name, **node}
         base["NodeMeta"] = base.pop("Meta")
         if self._remote.get(NODE) != node:
@@ -116,21 +116,21 @@ class Registrations:
         # As in Consul agents, so that a service's token does not need node write permission.
         base = {**base, "SkipNodeUpdate": True}
         checks: dict[tuple[str, str], list[Entry]] = {}
-        for check_id, check in own.checks.items():
+        for check_id, check in local.checks.items():
             if self._differs("CheckID", check_id, check):
                 of_service = check.value["ServiceID"]
                 checks.setdefault((of_service, check.token), []).append(check)
-        for service_id, service in own.services.items():
+        for service_id, service in local.services.items():
             if self._differs("ServiceID", service_id, service):
                 # Include the checks, or the service would appear healthy until they arrive.
                 service_checks = checks.pop((service_id, service.token), [])
                 yield self._register(base, service, service_id, service_checks)
         for (_, token), group in checks.items():
             yield self._register(base, None, "", group, token=token)
-        yield from self._removals(own)
+        yield from self._removals(local)
 
-    def _removals(self, own: Own) -> Iterator[Write]:
-        wanted = {"ServiceID": own.services, "CheckID": own.checks}
+    def _removals(self, local: LocalState) -> Iterator[Write]:
+        wanted = {"ServiceID": local.services, "CheckID": local.checks}
         obsolete = dict.fromkeys(
             key for key in self._remote if key != NODE and key[1] not in wanted[key[0]]
         )

@@ -5,7 +5,7 @@ from typing import Final
 
 from msgspec import Struct
 
-GUEST_HEADER: Final = "X-Svcmesh-Guest"
+COEXISTENCE_HEADER: Final = "X-Svcmesh-Guest"
 """Marks every request to Consul, so that two svcmesh agents never forward one in a loop."""
 
 
@@ -19,7 +19,7 @@ class ConsulRequest(Struct, frozen=True):
     body: bytes = b""
     waits_s: float = 0.0
     """How long the server may intentionally delay the response, as in a blocking query."""
-    is_harmless: bool = False
+    is_idempotent: bool = False
     """Whether the request is safe to repeat even though it is not a read."""
 
     @property
@@ -29,7 +29,7 @@ class ConsulRequest(Struct, frozen=True):
     @property
     def may_repeat(self) -> bool:
         """Whether the request can safely be sent to a second server."""
-        return self.is_read or self.is_harmless
+        return self.is_read or self.is_idempotent
 
     def fields(self, host: str) -> list[tuple[str, str]]:
         """Return the HTTP/2 header list. The request must not have a body."""
@@ -38,12 +38,15 @@ class ConsulRequest(Struct, frozen=True):
             (":scheme", "https"),
             (":authority", host),
             (":path", self.target),
-            *((name.lower(), value) for name, value in {GUEST_HEADER: "1", **self.headers}.items()),
+            *(
+                (name.lower(), value)
+                for name, value in {COEXISTENCE_HEADER: "1", **self.headers}.items()
+            ),
         ]
 
     def pack(self, host: str) -> bytes:
         """Encode the request for HTTP/1.1."""
-        fields = {"Host": host, GUEST_HEADER: "1", **self.headers}
+        fields = {"Host": host, COEXISTENCE_HEADER: "1", **self.headers}
         if self.body or not self.is_read:
             fields["Content-Length"] = str(len(self.body))
         lines = [f"{self.method} {self.target} HTTP/1.1", *map(": ".join, fields.items()), "", ""]

@@ -14,7 +14,7 @@ from svcmesh.catalog.records import (
     TaggedAddress,
 )
 from svcmesh.catalog.view.rows import CheckRow, NodeRow, ServiceRow
-from svcmesh.net.rpc.bodies import decoded_untrusted
+from svcmesh.net.rpc.bodies import decode_untrusted
 
 REASON: Final = "consul-answer"
 NUMBER_MAX: Final = 65535
@@ -124,7 +124,7 @@ def instances_untrusted(body: bytes) -> list[ServiceRow]:
     Raises:
         DecodeError: The response is malformed.
     """
-    return [_instance(instance) for instance in decoded_untrusted(_INSTANCES.decode, body, REASON)]
+    return [_instance(instance) for instance in decode_untrusted(_INSTANCES.decode, body, REASON)]
 
 
 def selected_untrusted(body: bytes) -> Selected:
@@ -133,7 +133,7 @@ def selected_untrusted(body: bytes) -> Selected:
     Raises:
         DecodeError: The response is malformed.
     """
-    found = decoded_untrusted(_SELECTED.decode, body, REASON)
+    found = decode_untrusted(_SELECTED.decode, body, REASON)
     rows = [_instance(instance) for instance in found.nodes or ()]
     return Selected(found.service, rows, found.datacenter, found.dns.get("TTL", ""))
 
@@ -144,7 +144,7 @@ def node_untrusted(body: bytes) -> NodeRow | None:
     Raises:
         DecodeError: The response is malformed.
     """
-    found = decoded_untrusted(_ONE_NODE.decode, body, REASON)
+    found = decode_untrusted(_ONE_NODE.decode, body, REASON)
     return None if found is None else _node(found.node)
 
 
@@ -154,7 +154,7 @@ def node_checks_untrusted(body: bytes) -> NodeChecks | None:
     Raises:
         DecodeError: The response is malformed.
     """
-    found = decoded_untrusted(_NODE_INFO.decode, body or b"null", REASON)
+    found = decode_untrusted(_NODE_INFO.decode, body or b"null", REASON)
     if found is None:
         return None
     checks: dict[str, list[CheckRecord]] = {"": []}
@@ -171,7 +171,7 @@ def nodes_untrusted(body: bytes) -> list[NodeRow]:
     Raises:
         DecodeError: The response is malformed.
     """
-    return [_node(node) for node in decoded_untrusted(_NODES.decode, body, REASON)]
+    return [_node(node) for node in decode_untrusted(_NODES.decode, body, REASON)]
 
 
 def _node(given: _Node) -> NodeRow:

@@ -10,12 +10,12 @@ from typing import TYPE_CHECKING, Final, TypeVar
 from svcmesh.config.settings.consul import ConsulAddress
 from svcmesh.errors import SvcmeshError
 from svcmesh.lib.loop.tasks import SharedTasks
-from svcmesh.lib.loop.threads import imported
-from svcmesh.migration.coexistence.connection import BrokenError, Connection
+from svcmesh.lib.loop.threads import import_in_thread
+from svcmesh.migration.coexistence.connection import Connection, IncompleteResponseError
 from svcmesh.migration.coexistence.request import ConsulRequest
 from svcmesh.net.http.messages import Response
 from svcmesh.net.rpc import OutgoingTlsPolicy
-from svcmesh.net.rpc.security import dns_names, refusal_of
+from svcmesh.net.rpc.security import dns_names, explain_handshake_error
 from svcmesh.net.rpc.sockets import keep_alive
 
 if TYPE_CHECKING:
@@ -87,13 +87,13 @@ class ConsulServer:
         self._is_expiry_scheduled = False
         """Whether a timer is set to close connections that have been idle too long."""
         self._busy: set[Connection] = set()
-        self._shared: Http2Connection | None = None
+        self._http2: Http2Connection | None = None
         """The HTTP/2 connection for blocking queries, once it has been opened."""
         self._may_support_http2 = address.has_tls
         """True for HTTPS servers until ALPN shows that they lack HTTP/2."""
         self._http2_opener = SharedTasks[None, "Http2Connection | None"]()
         """Lets concurrent callers share one attempt to open the HTTP/2 connection."""
-        self._turns = asyncio.Semaphore(IN_FLIGHT_MAX)
+        self._slots = asyncio.Semaphore(IN_FLIGHT_MAX)
         """Limits concurrent non-blocking requests."""
         self.waiting = 0
         """The number of blocking queries in progress."""
@@ -103,16 +103,16 @@ class ConsulServer:
         self._backoff_until = 0.0
 
     @property
-    def is_away(self) -> bool:
+    def is_backing_off(self) -> bool:
         """Whether other servers should be tried before this one."""
         return self._backoff_until > self._loop.time()
 
     @property
-    def has_room(self) -> bool:
+    def can_block(self) -> bool:
         """Whether this server has capacity for another blocking query."""
-        return self.waiting < (BLOCKING_MAX if self._shared is None else HTTP2_BLOCKING_MAX)
+        return self.waiting < (BLOCKING_MAX if self._http2 is None else HTTP2_BLOCKING_MAX)
 
-    async def ask(self, question: ConsulRequest, asked: list[Connection]) -> Response:
+    async def send(self, request: ConsulRequest, in_flight: list[Connection]) -> Response:
         """Send a request to this server and return the response.
 
         An HTTP/1.1 connection is listed in `in_flight` while its response is pending.
@@ -121,53 +121,53 @@ class ConsulServer:
             ConsulUnreachableError: The request was not sent.
             IncompleteResponseError: The request was sent, but no complete response arrived.
         """
-        if not question.waits_s:
-            async with self._turns:
-                return await self._exchange(question, asked)
+        if not request.waits_s:
+            async with self._slots:
+                return await self._exchange(request, in_flight)
         self.waiting += 1
         try:
             http2 = (
                 await self._http2_connection()
-                if question.is_read and self._may_support_http2
+                if request.is_read and self._may_support_http2
                 else None
             )
             if http2 is None:
-                return await self._exchange(question, asked)
-            timeout_s = RESPONSE_TIMEOUT_S + question.waits_s
-            return await self._track_outcome(http2.ask(question, self._host, patience_s=timeout_s))
+                return await self._exchange(request, in_flight)
+            timeout_s = RESPONSE_TIMEOUT_S + request.waits_s
+            return await self._track_outcome(http2.send(request, self._host, timeout_s=timeout_s))
         finally:
             self.waiting -= 1
 
     def drop(self) -> None:
         """Record a failure and close all connections, because the server's host has failed."""
         self._record_failure()
-        self.hang_up()
+        self.close_connections()
 
-    def hang_up(self) -> None:
+    def close_connections(self) -> None:
         for connection in [*self._busy, *(idle for idle, _ in self._idle)]:
             with suppress(RuntimeError):
                 connection.abort()
         self._idle.clear()
-        if self._shared is not None:
-            self._shared.abort()
+        if self._http2 is not None:
+            self._http2.abort()
 
     @property
     def _host(self) -> str:
         return str(self.address).partition("//")[2]
 
-    async def _exchange(self, question: ConsulRequest, asked: list[Connection]) -> Response:
+    async def _exchange(self, request: ConsulRequest, in_flight: list[Connection]) -> Response:
         connection = await self._connection()
         self._busy.add(connection)
-        pending = connection.ask(
-            question.pack(self._host),
-            patience_s=RESPONSE_TIMEOUT_S + question.waits_s,
-            is_head=question.method == "HEAD",
+        pending = connection.send(
+            request.pack(self._host),
+            timeout_s=RESPONSE_TIMEOUT_S + request.waits_s,
+            is_head=request.method == "HEAD",
         )
-        asked.append(connection)
+        in_flight.append(connection)
         try:
             response = await self._track_outcome(pending)
         finally:
-            asked.remove(connection)
+            in_flight.remove(connection)
             self._busy.discard(connection)
         self._release(connection)
         return response
@@ -176,9 +176,9 @@ class ConsulServer:
         """Await a response and update the server's backoff according to the outcome."""
         try:
             response = await pending
-        except BrokenError as error:
+        except IncompleteResponseError as error:
             self._record_failure()
-            raise BrokenError(f"{self.address}: {error}") from error
+            raise IncompleteResponseError(f"{self.address}: {error}") from error
         self._consecutive_failures = 0
         is_migrated = response.status == MISDIRECTED
         self._backoff_until = self._loop.time() + MIGRATED_BACKOFF_S if is_migrated else 0.0
@@ -187,7 +187,7 @@ class ConsulServer:
     def _record_failure(self) -> None:
         self._counters["failed"] += 1
         self._total_failures += 1
-        if self.is_away:
+        if self.is_backing_off:
             return  # concurrent requests fail together and count as one failure
         backoff_s = min(BACKOFF_S * 2**self._consecutive_failures, BACKOFF_S_MAX)
         self._backoff_until = self._loop.time() + backoff_s
@@ -223,22 +223,22 @@ class ConsulServer:
 
     async def _http2_connection(self) -> "Http2Connection | None":
         """Return the HTTP/2 connection, opening it if needed, or None if it is not supported."""
-        if self._shared is not None and self._shared.is_open:
-            return self._shared
-        return await asyncio.shield(self._http2_opener.begin(None, self._open_http2))
+        if self._http2 is not None and self._http2.is_open:
+            return self._http2
+        return await asyncio.shield(self._http2_opener.get_or_start(None, self._open_http2))
 
     async def _open_http2(self) -> "Http2Connection | None":
         # Imported lazily, because most agents never need HTTP/2 and it costs memory and time.
-        module = await imported("svcmesh.migration.coexistence.http2")
+        module = await import_in_thread("svcmesh.migration.coexistence.http2")
         rules = self._rules()
         transport, connection = await self._dial(module.Http2Connection, rules, rules.shared_tls)
         if transport.get_extra_info("ssl_object").selected_alpn_protocol() == "h2":
             connection.begin()
-            self._shared = connection
+            self._http2 = connection
         else:
             connection.abort()
             self._may_support_http2 = False
-        return self._shared
+        return self._http2
 
     async def _dial(
         self, protocol: Callable[[], P], rules: OutgoingTlsPolicy, tls: ssl.SSLContext | None
@@ -255,7 +255,11 @@ class ConsulServer:
                 )
         except (OSError, TimeoutError) as error:
             self._record_failure()
-            reason = refusal_of(error).text if isinstance(error, ssl.SSLError) else str(error)
+            reason = (
+                explain_handshake_error(error).text
+                if isinstance(error, ssl.SSLError)
+                else str(error)
+            )
             raise ConsulUnreachableError(
                 f"{address}: {reason or 'connection timed out'}"
             ) from error

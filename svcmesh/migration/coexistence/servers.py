@@ -20,7 +20,7 @@ from typing import Final
 
 from svcmesh.config.settings.consul import ConsulAddress
 from svcmesh.errors import SvcmeshError
-from svcmesh.migration.coexistence.connection import BrokenError, Connection
+from svcmesh.migration.coexistence.connection import Connection, IncompleteResponseError
 from svcmesh.migration.coexistence.request import ConsulRequest
 from svcmesh.migration.coexistence.server import MISDIRECTED, ConsulServer, ConsulUnreachableError
 from svcmesh.net.http.messages import Response
@@ -43,7 +43,7 @@ class ConsulReplacedError(ConsulUnreachableError):
     """Every address in `consul.servers` responded, but all of them now run svcmesh."""
 
 
-class ConsulSilentError(SvcmeshError):
+class ConsulOutcomeUnknownError(SvcmeshError):
     """A write was sent to Consul but got no response, so it may have been applied."""
 
 
@@ -79,7 +79,7 @@ class ConsulServers:
     def close(self) -> None:
         """Close all connections, failing the requests in progress."""
         for server in self._servers:
-            server.hang_up()
+            server.close_connections()
 
     def drop(self, host: str) -> None:
         """Close the connections to a failed host, and try its server last."""
@@ -88,11 +88,11 @@ class ConsulServers:
                 server.drop()
 
     @property
-    def may_wait(self) -> bool:
+    def can_block(self) -> bool:
         """Whether any server has capacity for another blocking query."""
-        return any(server.has_room for server in self._servers)
+        return any(server.can_block for server in self._servers)
 
-    async def ask(self, question: ConsulRequest) -> Response:
+    async def send(self, request: ConsulRequest) -> Response:
         """Send a request to the first server that accepts it, and return the response.
 
         Raises:
@@ -103,7 +103,7 @@ class ConsulServers:
         deadline_at = self._loop.time() + HOLD_S
         while True:
             try:
-                return await self._try_each_server(question)
+                return await self._try_each_server(request)
             except ConsulUnreachableError:
                 if self._loop.time() >= deadline_at or not self._is_needed():
                     self.counters["unreachable"] += 1
@@ -116,18 +116,18 @@ class ConsulServers:
         Raises:
             SvcmeshError: No server responded successfully.
         """
-        response = await self.ask(ConsulRequest("GET", LEADER))
+        response = await self.send(ConsulRequest("GET", LEADER))
         if response.status != 200:
             raise SvcmeshError(f"{LEADER}: {response.status}")
         return response.body.strip() not in NO_LEADER
 
-    async def know_leader(self) -> bool:
+    async def any_reports_leader(self) -> bool:
         """Query all servers concurrently and return whether any of them reports a leader.
 
         This tolerates partitioned and unresponsive servers, and returns within `SLOW_S`.
         """
         request = ConsulRequest("GET", LEADER)
-        tasks = [self._loop.create_task(server.ask(request, [])) for server in self._servers]
+        tasks = [self._loop.create_task(server.send(request, [])) for server in self._servers]
         done, pending = await asyncio.wait(tasks, timeout=SLOW_S)
         for task in pending:
             task.cancel()
@@ -145,20 +145,20 @@ class ConsulServers:
                     return
             await asyncio.sleep(RETRY_S)
 
-    def _in_order(self, question: ConsulRequest) -> Sequence[ConsulServer]:
+    def _in_order(self, request: ConsulRequest) -> Sequence[ConsulServer]:
         """Return the servers in the order in which to try them, with failed servers last.
 
         Blocking queries go to the least loaded server. Other requests use a fixed order, so that
         successive stale reads do not go back in time.
         """
-        if question.waits_s:
-            return sorted(self._servers, key=lambda server: (server.is_away, server.waiting))
-        return sorted(self._servers, key=lambda server: server.is_away)
+        if request.waits_s:
+            return sorted(self._servers, key=lambda server: (server.is_backing_off, server.waiting))
+        return sorted(self._servers, key=lambda server: server.is_backing_off)
 
-    async def _try_each_server(self, question: ConsulRequest) -> Response:
+    async def _try_each_server(self, request: ConsulRequest) -> Response:
         """Try each server in order. If one is slow, also send a repeatable request to the next."""
-        remaining = [*self._in_order(question)]
-        slow_s = SLOW_S if question.may_repeat and not question.waits_s else None
+        remaining = [*self._in_order(request)]
+        slow_s = SLOW_S if request.may_repeat and not request.waits_s else None
         tasks: dict[asyncio.Task[Response], ConsulServer] = {}
         in_flight: list[Connection] = []
         rejection: Response | None = None
@@ -168,7 +168,7 @@ class ConsulServers:
                 # A server that has started to send a long response is not considered slow.
                 if remaining and not any(connection.has_begun for connection in in_flight):
                     server = remaining.pop(0)
-                    tasks[self._loop.create_task(server.ask(question, in_flight))] = server
+                    tasks[self._loop.create_task(server.send(request, in_flight))] = server
                 done, _ = await asyncio.wait(
                     tasks,
                     timeout=slow_s if remaining else None,
@@ -178,10 +178,10 @@ class ConsulServers:
                     server = tasks.pop(task)
                     try:
                         response = task.result()
-                    except (ConsulUnreachableError, BrokenError) as error:
-                        if isinstance(error, BrokenError) and not question.may_repeat:
+                    except (ConsulUnreachableError, IncompleteResponseError) as error:
+                        if isinstance(error, IncompleteResponseError) and not request.may_repeat:
                             text = f"write to {server.address} has an unknown outcome: {error}"
-                            raise ConsulSilentError(text) from error
+                            raise ConsulOutcomeUnknownError(text) from error
                         reason = str(error)
                         continue
                     if response.status not in NOT_DONE:
@@ -193,13 +193,13 @@ class ConsulServers:
         raise _failure(rejection, reason)
 
 
-def _failure(refused: Response | None, why: str) -> ConsulUnreachableError:
+def _failure(rejection: Response | None, reason: str) -> ConsulUnreachableError:
     """Build the error for a request that no server accepted.
 
-    `rejection` is the last 421 or 429 response, and `why` is the last connection error.
+    `rejection` is the last 421 or 429 response, and `reason` is the last connection error.
     """
-    if refused is not None and refused.status == MISDIRECTED and not why:
+    if rejection is not None and rejection.status == MISDIRECTED and not reason:
         return ConsulReplacedError("all hosts in consul.servers now run svcmesh")
-    if refused is not None and refused.status == TOO_MANY:
-        why = f"connection limit reached: {refused.body.decode('utf-8', 'replace'):.200}"
-    return ConsulUnreachableError(why)
+    if rejection is not None and rejection.status == TOO_MANY:
+        reason = f"connection limit reached: {rejection.body.decode('utf-8', 'replace'):.200}"
+    return ConsulUnreachableError(reason)

@@ -58,30 +58,30 @@ class ConsulToken(Struct, eq=False):
     """The cached identity and authorization decisions of one Consul token."""
 
     secret: str
-    bearer: ResolvedToken | None = None
+    resolved: ResolvedToken | None = None
     """None if the token does not exist."""
-    ends_utc: float | None = None
-    good_until: float = 0.0
-    verdicts: dict[RequiredAccess, bool] = {}
-    wanted: dict[RequiredAccess, None] = {}
+    expires_utc: float | None = None
+    cached_until: float = 0.0
+    decisions: dict[RequiredAccess, bool] = {}
+    pending: dict[RequiredAccess, None] = {}
     """Permissions that are queued for a background check, as an ordered set."""
 
     @property
-    def holder(self) -> ResolvedToken | None:
+    def unexpired(self) -> ResolvedToken | None:
         """The resolved token, or None if it does not exist or has expired."""
-        has_expired = self.ends_utc is not None and time.time() >= self.ends_utc
-        return None if has_expired else self.bearer
+        has_expired = self.expires_utc is not None and time.time() >= self.expires_utc
+        return None if has_expired else self.resolved
 
 
 class ConsulAuthorizer(Authorizer):
     """An authorizer for one token that uses cached decisions from the Consul servers."""
 
     def __init__(
-        self, token: ConsulToken, tokens: "ConsulTokens", more: Authorizer | None = None
+        self, token: ConsulToken, tokens: "ConsulTokens", extra: Authorizer | None = None
     ) -> None:
         """`extra` grants permissions in addition to the token's."""
         super().__init__(())
-        self._token, self._tokens, self._extra = token, tokens, more
+        self._token, self._tokens, self._extra = token, tokens, extra
 
     def allows(self, resource: Resource, access: AccessLevel, name: str = "") -> bool:
         """Return whether the token has `access` to the resource `name`.
@@ -95,7 +95,7 @@ class ConsulAuthorizer(Authorizer):
         if self._extra is not None and self._extra.allows(resource, access, name):
             return True
         need = RequiredAccess(resource, access, name)
-        found = self._token.verdicts.get(need)
+        found = self._token.decisions.get(need)
         if found is None:
             if IS_DECIDING.get():
                 raise UndecidedError(lambda: self._tokens.decide(self._token, need))
@@ -110,7 +110,7 @@ class ConsulAuthorizer(Authorizer):
         """Return True, because only Consul knows whether any name under `prefix` is allowed."""
         return True
 
-    def with_more(self, rules: Iterable[Rule]) -> Authorizer:
+    def with_rules(self, rules: Iterable[Rule]) -> Authorizer:
         """Return an authorizer that also allows what `rules` allow."""
         return ConsulAuthorizer(self._token, self._tokens, Authorizer(rules))
 
@@ -142,11 +142,11 @@ class ConsulTokens:
         """Cancel all lookups in progress."""
         for task in self._finding.values():
             task.cancel()
-        await self._tasks.end()
+        await self._tasks.cancel_all()
 
     @property
     def _is_cut_over(self) -> bool:
-        return self._active_store.is_ours
+        return self._active_store.is_svcmesh
 
     # -- TokenSource methods -- --------------------------------------------------------------------
 
@@ -155,12 +155,12 @@ class ConsulTokens:
         if self._is_cut_over:
             return self._own.known(secret)
         token, now = self._tokens.get(secret), self._loop.time()
-        if token is None or now < token.good_until:
-            return None if token is None else token.holder
+        if token is None or now < token.cached_until:
+            return None if token is None else token.unexpired
         policy = self._config.down_policy
         if policy == "async-cache" or (policy == "extend-cache" and now < self._backoff_until):
-            self._finding.begin(secret, lambda: self._find(secret))
-            return token.holder
+            self._finding.get_or_start(secret, lambda: self._find(secret))
+            return token.unexpired
         return None
 
     async def find(self, secret: str) -> ResolvedToken | None:
@@ -174,13 +174,13 @@ class ConsulTokens:
         if (known := self.known(secret)) is not None:
             return known
         token = self._tokens.get(secret)
-        finding = self._finding.begin(secret, lambda: self._find(secret))
-        if token is not None and token.holder and self._config.down_policy == "extend-cache":
+        finding = self._finding.get_or_start(secret, lambda: self._find(secret))
+        if token is not None and token.unexpired and self._config.down_policy == "extend-cache":
             await asyncio.wait({finding}, timeout=REFRESH_WAIT_S)
             if not finding.done():
                 self._backoff_until = self._loop.time() + BACKOFF_S
-                return token.holder
-        elif token is not None and self._loop.time() < token.good_until:
+                return token.unexpired
+        elif token is not None and self._loop.time() < token.cached_until:
             return None
         return await asyncio.shield(finding)
 
@@ -207,7 +207,9 @@ class ConsulTokens:
         if self._is_cut_over:
             return self._own.left_s(secret)
         token = self._tokens.get(secret)
-        return None if token is None or token.ends_utc is None else token.ends_utc - time.time()
+        return (
+            None if token is None or token.expires_utc is None else token.expires_utc - time.time()
+        )
 
     # -- token resolution-------------------------------------------------------------------------
 
@@ -216,19 +218,19 @@ class ConsulTokens:
         try:
             status, result = await self._request("GET", SELF, secret)
             if status == 200:
-                token.bearer = ResolvedToken(
+                token.resolved = ResolvedToken(
                     str(result["AccessorID"]), ConsulAuthorizer(token, self)
                 )
                 if ends := result.get("ExpirationTime"):
-                    token.ends_utc = datetime.fromisoformat(ends).timestamp()
+                    token.expires_utc = datetime.fromisoformat(ends).timestamp()
             elif DISABLED in str(result):
-                token.bearer = ResolvedToken("", EVERYTHING)
+                token.resolved = ResolvedToken("", EVERYTHING)
         except (LookupError, TypeError, ValueError, SvcmeshError) as error:
             return self._while_down(secret, error)
-        good_s = self._config.token_ttl_s if token.bearer else UNKNOWN_S
-        token.good_until = self._loop.time() + good_s
+        good_s = self._config.token_ttl_s if token.resolved else UNKNOWN_S
+        token.cached_until = self._loop.time() + good_s
         self._tokens[secret] = token
-        return token.bearer
+        return token.resolved
 
     def _while_down(self, secret: str, error: Exception) -> ResolvedToken | None:
         """Apply `acl.down_policy` to resolve a token while no Consul server is reachable.
@@ -242,7 +244,7 @@ class ConsulTokens:
             return ResolvedToken("", Authorizer((), default=AccessLevel.WRITE))
         if token is None or policy == "deny":
             raise AclUnavailableError from error
-        return token.holder
+        return token.unexpired
 
     # -- authorization ---------------------------------------------------------------------------
 
@@ -255,18 +257,18 @@ class ConsulTokens:
         names = dict.fromkeys([need.name])
         if need.access is AccessLevel.READ:
             names |= dict.fromkeys(self._companions(need.resource))
-        if len(token.verdicts) > DECISIONS_MAX:
-            token.verdicts.clear()
+        if len(token.decisions) > DECISIONS_MAX:
+            token.decisions.clear()
         needs = [RequiredAccess(need.resource, need.access, name) for name in names]
-        needs = [access for access in needs if access not in token.verdicts]
+        needs = [access for access in needs if access not in token.decisions]
         parts = [needs[at : at + NEEDS_MAX] for at in range(0, len(needs), NEEDS_MAX)]
         for found in await asyncio.gather(*(self._authorize(token, part) for part in parts)):
-            token.verdicts |= found
+            token.decisions |= found
 
     def decide_soon(self, token: ConsulToken, need: RequiredAccess) -> None:
         """Fetch the decision on `need` in the background, for callers that cannot wait."""
-        token.wanted[need] = None
-        if len(token.wanted) == 1:
+        token.pending[need] = None
+        if len(token.pending) == 1:
             self._tasks.spawn(self._decide_pending(token))
 
     async def _decide_pending(self, token: ConsulToken) -> None:
@@ -277,16 +279,16 @@ class ConsulTokens:
         has_changed = False
         try:
             with suppress(AclUnavailableError):
-                while token.wanted:
-                    need = next(iter(token.wanted))
-                    if need not in token.verdicts:
+                while token.pending:
+                    need = next(iter(token.pending))
+                    if need not in token.decisions:
                         await self.decide(token, need)
-                    del token.wanted[need]
+                    del token.pending[need]
                     has_changed = True
         finally:
-            token.wanted.clear()
-        if has_changed and token.bearer is not None:
-            token.bearer = ResolvedToken(token.bearer.accessor, ConsulAuthorizer(token, self))
+            token.pending.clear()
+        if has_changed and token.resolved is not None:
+            token.resolved = ResolvedToken(token.resolved.accessor, ConsulAuthorizer(token, self))
 
     async def _authorize(
         self, token: ConsulToken, needs: Sequence[RequiredAccess]
@@ -322,8 +324,10 @@ class ConsulTokens:
             ValueError: A successful response is not valid JSON.
         """
         content = b"" if body is None else json.dumps(body).encode()
-        request = ConsulRequest(method, path, {"X-Consul-Token": secret}, content, is_harmless=True)
-        response = await self._servers.ask(request)
+        request = ConsulRequest(
+            method, path, {"X-Consul-Token": secret}, content, is_idempotent=True
+        )
+        response = await self._servers.send(request)
         text = response.body.decode("utf-8", "replace")
         if response.status == 200:
             return 200, json.loads(text)

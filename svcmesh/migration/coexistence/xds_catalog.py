@@ -7,7 +7,7 @@ from dnsserver.names import CONNECT, ServiceName
 from svcmesh.catalog.view.rows import ServiceRow
 from svcmesh.lib.golang.urls import path_segment
 from svcmesh.migration.coexistence.blocking import index_of
-from svcmesh.migration.coexistence.queries import execute_there
+from svcmesh.migration.coexistence.queries import execute_in_consul
 from svcmesh.migration.coexistence.reads import ConsulReads
 from svcmesh.migration.coexistence.rows import Selected, instances_untrusted
 from svcmesh.net.rpc.token_context import TOKEN
@@ -30,7 +30,7 @@ class ConsulXdsCatalog:
         self._reads.listen(on_change)
 
     def serves(self, datacenter: str) -> bool:
-        return self._reads.is_consuls(datacenter)
+        return self._reads.uses_consul(datacenter)
 
     async def instances(
         self, service: ServiceName, datacenter: str, token: str, index: int
@@ -47,4 +47,4 @@ class ConsulXdsCatalog:
 
     async def execute_query(self, query: str, datacenter: str, token: str) -> Selected | None:
         TOKEN.set(token or None)
-        return await execute_there(self._reads, query, datacenter, is_connect=True)
+        return await execute_in_consul(self._reads, query, datacenter, is_connect=True)

@@ -34,11 +34,11 @@ class ConsulError(SvcmeshError):
     """A Consul server is unreachable, rejected a request, or returned an unexpected response."""
 
 
-class NoAccessControlError(ConsulError):
+class AclsDisabledError(ConsulError):
     """An ACL endpoint was called, but ACLs are disabled in the cluster."""
 
 
-class Read(Struct, frozen=True):
+class ReadResult(Struct, frozen=True):
     """The decoded response to a read request, with its `X-Consul-Index`."""
 
     value: Any
@@ -128,7 +128,7 @@ class ConsulCluster:
                 raise ConsulError(f"cannot get the leader status from {address}: {found}")
         return False
 
-    async def look(self) -> None:
+    async def discover(self) -> None:
         """Find each server's node name and the Raft peers, and verify the token's permissions.
 
         Raises:
@@ -144,14 +144,14 @@ class ConsulCluster:
             raise ConsulError(
                 f"no Consul server responded: {reason or 'all hosts now run svcmesh'}"
             )
-        await self.look_who_leads()
+        await self.refresh_peers()
         check_reads_all(await self._token_authorizer())
 
     async def _token_authorizer(self) -> Authorizer:
         """Build an authorizer from the policies of the operator's token and of its roles."""
         try:
             holders = [(await self.get("/v1/acl/token/self")).value]
-        except NoAccessControlError:
+        except AclsDisabledError:
             return EVERYTHING
         roles = [link["ID"] for link in holders[0].get("Roles") or ()]
         holders += [(await self.get(f"/v1/acl/role/{id_}")).value for id_ in roles]
@@ -163,7 +163,7 @@ class ConsulCluster:
                 rules += parse_policy(policy["Rules"]).rules
         return Authorizer(rules)
 
-    async def look_who_leads(self) -> None:
+    async def refresh_peers(self) -> None:
         """Reload `peers` from Consul's Raft configuration.
 
         Raises:
@@ -183,7 +183,7 @@ class ConsulCluster:
             return ""
         return str(self._read(response).value["Config"]["NodeName"])
 
-    async def has_ended(self, node: str) -> bool:
+    async def has_stopped(self, node: str) -> bool:
         """Return True only if the Consul server on `node` has definitely stopped.
 
         A timeout does not prove that, because the server may only be partitioned from this agent.
@@ -215,7 +215,7 @@ class ConsulCluster:
         agent_self = (await self.get("/v1/agent/self", at=self.leader)).value
         return consul_protections(agent_self.get("DebugConfig") or {})
 
-    async def get(self, path: str, *flags: str, at: str = "") -> Read:
+    async def get(self, path: str, *flags: str, at: str = "") -> ReadResult:
         """Read `path` from the Consul server on node `at`, or from any server if `at` is empty.
 
         `flags` are appended to the query string as they are.
@@ -248,19 +248,19 @@ class ConsulCluster:
     ) -> Response:
         headers = {"X-Consul-Token": self._token} if self._token else {}
         try:
-            return await server.ask(ConsulRequest("GET", target, headers, waits_s=waits_s))
+            return await server.send(ConsulRequest("GET", target, headers, waits_s=waits_s))
         except ConsulReplacedError:
             raise
         except SvcmeshError as error:
             raise ConsulError(f"Consul did not respond: {error}") from error
 
-    def _read(self, response: Response) -> Read:
+    def _read(self, response: Response) -> ReadResult:
         at = index_of(response)
         if response.status == 404:
-            return Read(None, at)
+            return ReadResult(None, at)
         self._check(response)
         try:
-            return Read(msgspec.json.decode(response.body), at)
+            return ReadResult(msgspec.json.decode(response.body), at)
         except (msgspec.DecodeError, UnicodeDecodeError) as error:
             raise ConsulError(f"Consul's response is not valid JSON: {error}") from error
 
@@ -271,18 +271,18 @@ class ConsulCluster:
         if response.status != 200:
             text = response.body.decode(errors="replace").strip()
             if response.status == 401:
-                raise NoAccessControlError(text)
+                raise AclsDisabledError(text)
             raise ConsulError(f"Consul returned HTTP {response.status}: {text:.200}")
 
 
-def check_reads_all(rights: Authorizer) -> None:
+def check_reads_all(authorizer: Authorizer) -> None:
     """Verify that a token can read all keys, nodes, services and sessions.
 
     Raises:
         ConsulError: It cannot, so ACL filtering would silently drop data.
     """
     for resource in FILTERED_RESOURCES:
-        if not rights.allows_tree(resource, AccessLevel.READ, ""):
+        if not authorizer.allows_tree(resource, AccessLevel.READ, ""):
             raise ConsulError(
                 f"the token is not allowed to read every {resource}, so hidden entries would be "
                 f"lost: {PERMISSION_HINT}"

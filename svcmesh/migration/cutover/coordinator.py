@@ -12,20 +12,20 @@ from uuid import uuid4
 from svcmesh.errors import SvcmeshError
 from svcmesh.lib.loop.bounded_dict import BoundedDict
 from svcmesh.lib.loop.tasks import BackgroundTasks
-from svcmesh.migration.cutover.hosts import AGAIN_S, say_moved
+from svcmesh.migration.cutover.hosts import RESEND_S, announce_cutover
 from svcmesh.migration.cutover.preflight import consul_servers
 from svcmesh.migration.cutover.request import (
-    BACK,
+    ROLLBACK_ID_PREFIX,
     CutoverContext,
+    CutoverLog,
     CutoverRequest,
     CutoverStatus,
-    Group,
 )
-from svcmesh.migration.cutover.rollback import BACK_ALREADY, StoreRollback
+from svcmesh.migration.cutover.rollback import ALREADY_ROLLED_BACK, StoreRollback
 from svcmesh.migration.cutover.rollback_transfer import RollbackTransfer
 from svcmesh.migration.cutover.to_svcmesh import MOVED_ALREADY, StoreCutover
 from svcmesh.store.cutover import attempt
-from svcmesh.store.cutover.driver import give_up_others
+from svcmesh.store.cutover.driver import abort_abandoned_attempts
 from svcmesh.store.results import NoLeaderError
 from svcmesh.store.state.cutover_component import CutoverPhase
 
@@ -45,12 +45,12 @@ class CutoverCoordinator:
         """Set while an attempt by this server is in its switchover phase."""
         self._reports: BoundedDict[str, CutoverStatus] = BoundedDict(REPORTS_MAX)
         self._current: CutoverStatus | None = None
-        self.offering = RollbackTransfer()
+        self.transfer = RollbackTransfer()
         """Serves the exported state to the Consul servers' hosts during a rollback."""
 
     def start(self) -> None:
         """Start the tasks that abort a former leader's attempt and stop leftover Consul servers."""
-        self._tasks.spawn(give_up_others(Group(self._agent), self._attempt_running))
+        self._tasks.spawn(abort_abandoned_attempts(CutoverLog(self._agent), self._attempt_running))
         self._tasks.spawn(self._stop_leftover_consul())
 
     async def _stop_leftover_consul(self) -> None:
@@ -58,54 +58,54 @@ class CutoverCoordinator:
 
         The server that ran the cutover announces it too, but may crash before it can.
         """
-        pause_s = AGAIN_S
+        pause_s = RESEND_S
         while True:
             await asyncio.sleep(pause_s)
             pause_s = min(2 * pause_s, ANNOUNCE_INTERVAL_S_MAX)
             try:
-                has_moved = Group(self._agent).said().phase is CutoverPhase.SVCMESH
+                has_moved = CutoverLog(self._agent).committed_state().phase is CutoverPhase.SVCMESH
             except NoLeaderError:
                 has_moved = False
             if has_moved and consul_servers(self._agent.members()):
-                say_moved(self._agent.events)
+                announce_cutover(self._agent.events)
             else:
-                pause_s = AGAIN_S
+                pause_s = RESEND_S
 
     async def close(self) -> None:
         """Cancel all tasks. The next leader aborts any attempt that is in progress."""
-        await self._tasks.end()
-        self.offering.close()
+        await self._tasks.cancel_all()
+        self.transfer.close()
 
     @property
     def _node(self) -> str:
         return self._agent.config().node_name
 
     @property
-    def leads(self) -> bool:
+    def is_leader(self) -> bool:
         return self._agent.server.consensus.is_leader
 
-    def begin(self, order: CutoverRequest) -> CutoverStatus:
+    def begin(self, request: CutoverRequest) -> CutoverStatus:
         """Start a cutover in the background and return its status report.
 
         Raises:
             SvcmeshError: This server is not the leader, or another attempt is in progress.
         """
-        return self._begin(CutoverStatus(), partial(self._run_cutover, order))
+        return self._begin(CutoverStatus(), partial(self._run_cutover, request))
 
-    def begin_return(self, order: CutoverRequest) -> CutoverStatus:
+    def begin_rollback(self, request: CutoverRequest) -> CutoverStatus:
         """Start a rollback in the background and return its status report; raises like `begin`.
 
         The caller must have authorized the request, because a rollback exposes all data.
         """
-        rollback = StoreRollback(self._agent, self.offering, order, self._attempt_running)
-        if self.leads and not (order.is_dry or order.is_undone):
-            rollback.hand_over()
-        return self._begin(CutoverStatus(f"{BACK}{uuid4()}"), rollback.run)
+        rollback = StoreRollback(self._agent, self.transfer, request, self._attempt_running)
+        if self.is_leader and not (request.is_dry or request.is_undone):
+            rollback.transfer_leadership()
+        return self._begin(CutoverStatus(f"{ROLLBACK_ID_PREFIX}{uuid4()}"), rollback.run)
 
     def _begin(
         self, report: CutoverStatus, work: Callable[[CutoverStatus], Awaitable[None]]
     ) -> CutoverStatus:
-        if not self.leads:
+        if not self.is_leader:
             raise NoLeaderError
         if self._current is not None and not self._current.is_over:
             raise SvcmeshError("a store cutover or rollback is already in progress")
@@ -125,13 +125,16 @@ class CutoverCoordinator:
         if report_id in self._reports:
             return self._reports[report_id]
         report = CutoverStatus(report_id, is_over=True, is_inherited=True)
-        match Group(self._agent).said().phase, report_id.startswith(BACK):
+        match (
+            CutoverLog(self._agent).committed_state().phase,
+            report_id.startswith(ROLLBACK_ID_PREFIX),
+        ):
             case CutoverPhase.SVCMESH, False:
                 report.lines.append(MOVED_ALREADY)
-            case CutoverPhase.RETURNED, True:
-                report.lines.append(BACK_ALREADY)
+            case CutoverPhase.ROLLED_BACK, True:
+                report.lines.append(ALREADY_ROLLED_BACK)
             case _, is_back:
-                report.failure = (attempt.BACK if is_back else attempt.THERE).lost
+                report.failure = (attempt.TO_CONSUL if is_back else attempt.TO_SVCMESH).lost
         return report
 
     async def _run(
@@ -147,11 +150,11 @@ class CutoverCoordinator:
             report.failure = f"internal svcmesh error: see the log of {self._node}"
             raise
         finally:
-            report.end()
+            report.finish()
 
-    async def _run_cutover(self, order: CutoverRequest, report: CutoverStatus) -> None:
-        consul = self._agent.consul(order.token)
+    async def _run_cutover(self, request: CutoverRequest, report: CutoverStatus) -> None:
+        consul = self._agent.consul(request.token)
         try:
-            await StoreCutover(self._agent, consul, order, report, self._attempt_running).run()
+            await StoreCutover(self._agent, consul, request, report, self._attempt_running).run()
         finally:
             consul.close()

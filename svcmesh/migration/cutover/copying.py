@@ -9,8 +9,8 @@ from svcmesh.catalog.catalog import Catalog
 from svcmesh.lib.loop.threads import in_thread
 from svcmesh.migration.cutover.consul import ConsulCluster
 from svcmesh.migration.cutover.keys import Changes, find_changes
-from svcmesh.migration.cutover.non_kv_records import read_others, records_to_keep
-from svcmesh.migration.cutover.rollback_records import RollbackRecords, Voter, records_to_leave
+from svcmesh.migration.cutover.non_kv_records import read_non_kv_records, records_to_keep
+from svcmesh.migration.cutover.rollback_records import RollbackRecords, Voter, consul_only_records
 from svcmesh.migration.snapshot.builder import StateBuilder
 from svcmesh.migration.snapshot.conversion import collect_untrusted, convert_untrusted, state_head
 from svcmesh.migration.snapshot.stream import RawRecord
@@ -26,7 +26,7 @@ ROWS: Final = 500
 """The number of KV rows per msgpack message."""
 
 
-class Copy:
+class StoreCopy:
     """A copy of Consul's store in progress: call `begin`, `catch_up` repeatedly, then `finish`."""
 
     def __init__(
@@ -49,7 +49,7 @@ class Copy:
             agents: Returns the lowercase names of the nodes that run a svcmesh agent.
             skipped: Categories of unsupported records to omit instead of failing.
         """
-        self._consul, self.restoration, self._catalog = consul, restore, catalog
+        self._consul, self.restore, self._catalog = consul, restore, catalog
         self._datacenter, self._agents, self._skipped = datacenter, agents, skipped
         self.keys: dict[str, int] = {}
         """The modify index of each copied key."""
@@ -77,12 +77,12 @@ class Copy:
                 self.keys = await in_thread(partial(_indexes, state))
                 self._index = state.meta.index
                 external = await in_thread(state.external_records)
-                await self.restoration.begin()
-                await self.restoration.add(state.state(PIECE_BYTES))
+                await self.restore.begin()
+                await self.restore.add(state.state(PIECE_BYTES))
         # Publish these now, so that they reach all agents before the cutover.
         await external_records.replace_all(self._catalog, external or {})
 
-    async def follow(self, *, at: str) -> int:
+    async def catch_up(self, *, at: str) -> int:
         """Copy the KV changes since the last pass from server `at`, and return their number.
 
         Raises:
@@ -90,8 +90,8 @@ class Copy:
         """
         changes = await find_changes(self._consul, self.keys, self._index, at=at)
         if changes:
-            await self.restoration.add(_pieces(_pack(changes)))
-        for key in changes.gone:
+            await self.restore.add(_pieces(_pack(changes)))
+        for key in changes.deleted:
             del self.keys[key]
         self.keys |= {row[0]: row[MODIFY_INDEX] for row in changes.written}
         self._index = max(self._index, changes.index)
@@ -103,14 +103,16 @@ class Copy:
         Raises:
             ConsulError, SvcmeshError: As for `begin`.
         """
-        records = await read_others(self._consul, self._known, datacenter=self._datacenter, at=at)
+        records = await read_non_kv_records(
+            self._consul, self._known, datacenter=self._datacenter, at=at
+        )
         builder = StateBuilder(BytesIO(), self._skipped, self._agents())
         await in_thread(partial(collect_untrusted, records, builder))
         rollback_records = RollbackRecords(
-            term, tuple(voters), await in_thread(partial(records_to_leave, records))
+            term, tuple(voters), await in_thread(partial(consul_only_records, records))
         )
         head = {**state_head(builder, self._index), LEFT_KEY: rollback_records.pack()}
-        await self.restoration.add(_pieces([pack([HEAD, head])]))
+        await self.restore.add(_pieces([pack([HEAD, head])]))
         await external_records.replace_all(self._catalog, builder.external)
 
 
@@ -124,14 +126,14 @@ def _indexes(state: SnapshotArchive) -> dict[str, int]:
     return found
 
 
-def _pieces(parts: Iterable[bytes]) -> Iterator[bytes]:
-    for part in parts:
+def _pieces(chunks: Iterable[bytes]) -> Iterator[bytes]:
+    for part in chunks:
         for start in range(0, len(part), PIECE_BYTES):
             yield part[start : start + PIECE_BYTES]
 
 
 def _pack(found: Changes) -> Iterator[bytes]:
-    yield from _packed(GONE, found.gone)
+    yield from _packed(GONE, found.deleted)
     yield from _packed(LATER, found.written)
 
 

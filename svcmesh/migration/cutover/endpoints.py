@@ -37,24 +37,28 @@ NOTHING_TO_FORCE: Final = (
 
 def add_routes(endpoints: Endpoints, calls: "CutoverRpc | None") -> None:
     """Add the endpoints. If `calls` is None, they respond with 400."""
-    endpoints.add("PUT", "/v1/agent/store-move", partial(begin, calls), OPEN, DcForwarding.OURS)
+    endpoints.add("PUT", "/v1/agent/store-move", partial(begin, calls), OPEN, DcForwarding.LOCAL)
     # Needs no token, because only the client that started the attempt knows its ID.
-    endpoints.add("GET", "/v1/agent/store-move/", partial(follow, calls), OPEN, DcForwarding.OURS)
+    endpoints.add("GET", "/v1/agent/store-move/", partial(follow, calls), OPEN, DcForwarding.LOCAL)
     endpoints.add(
         "PUT",
         "/v1/agent/store-return",
         partial(begin_rollback, calls),
         ACL_WRITE,
-        DcForwarding.OURS,
+        DcForwarding.LOCAL,
     )
     endpoints.add(
-        "GET", "/v1/agent/store-return/offer", partial(offer, calls), ACL_WRITE, DcForwarding.OURS
+        "GET", "/v1/agent/store-return/offer", partial(offer, calls), ACL_WRITE, DcForwarding.LOCAL
     )
     endpoints.add(
-        "GET", "/v1/agent/store-return/state", partial(state, calls), ACL_WRITE, DcForwarding.OURS
+        "GET", "/v1/agent/store-return/state", partial(state, calls), ACL_WRITE, DcForwarding.LOCAL
     )
     endpoints.add(
-        "PUT", "/v1/agent/store-return/force", partial(force, calls), AGENT_WRITE, DcForwarding.OURS
+        "PUT",
+        "/v1/agent/store-return/force",
+        partial(force, calls),
+        AGENT_WRITE,
+        DcForwarding.LOCAL,
     )
 
 
@@ -67,7 +71,7 @@ async def begin(calls: "CutoverRpc | None", call: Call) -> Response:
 
 async def begin_rollback(calls: "CutoverRpc | None", call: Call) -> Response:
     """Start a rollback on the svcmesh leader. With `dry-run`, only check that it is possible."""
-    progress = await _await_leader(_required(calls).begin_return(_parse_request(call)))
+    progress = await _await_leader(_required(calls).begin_rollback(_parse_request(call)))
     return await json_response(call, _progress_json(progress))
 
 
@@ -104,7 +108,7 @@ async def offer(calls: "CutoverRpc | None", call: Call) -> Response:
     from svcmesh.migration.cutover.rpc import Host
 
     host = Host(call.param("node") or "", _number(call, "has"))
-    found = await _await_leader(calls.ask_for_state(host))
+    found = await _await_leader(calls.poll_state(host))
     return await json_response(
         call,
         {

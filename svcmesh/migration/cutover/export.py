@@ -18,12 +18,12 @@ from svcmesh.acl.records import ANONYMOUS, Token
 from svcmesh.errors import SvcmeshError
 from svcmesh.lib.loop.threads import in_thread
 from svcmesh.migration.cutover.consul import (
+    AclsDisabledError,
     ConsulError,
-    NoAccessControlError,
-    Read,
+    ReadResult,
     check_reads_all,
 )
-from svcmesh.migration.cutover.non_kv_records import read_others
+from svcmesh.migration.cutover.non_kv_records import read_non_kv_records
 from svcmesh.migration.cutover.request import CutoverContext
 from svcmesh.migration.cutover.rollback_records import RollbackRecords
 from svcmesh.migration.snapshot import writing
@@ -55,7 +55,7 @@ class ExportedState(Struct):
     """The byte ranges of the pre-exported KV entries that have since changed or been deleted."""
 
 
-class KeysAhead:
+class KeyPreExport:
     """Tracks the KV entries exported before requests are paused, which keeps the pause short."""
 
     def __init__(self) -> None:
@@ -92,33 +92,33 @@ class LocalStoreReader:
     def __init__(self, agent: CutoverContext, token: str) -> None:
         self._read, self._token = agent.read, token
 
-    async def get(self, path: str, *_: str, at: str = "") -> Read:
+    async def get(self, path: str, *_: str, at: str = "") -> ReadResult:
         """Read `path` from this server. Flags and `at` are ignored, and the index is always 0."""
         del at
         try:
             response = await self._read(path, self._token)
         except SvcmeshError as error:
             if error.http_status == 401:
-                raise NoAccessControlError(str(error)) from error
+                raise AclsDisabledError(str(error)) from error
             raise ConsulError(f"{path}: {error}") from error
-        return Read(msgspec.json.decode(response.body), 0)
+        return ReadResult(msgspec.json.decode(response.body), 0)
 
 
-async def compose_keys(agent: CutoverContext, pre_export: KeysAhead) -> ExportedState:
+async def export_keys(agent: CutoverContext, pre_export: KeyPreExport) -> ExportedState:
     """Export all KV entries. Concurrent writes may or may not be included."""
-    await agent.server.consensus.whole()
+    await agent.server.consensus.wait_until_readable()
     file = await in_thread(partial(_write, pre_export.pack(_rows(agent))))
     return ExportedState(file, file.tell())
 
 
 def _rows(agent: CutoverContext) -> Iterator[Row]:
     """Return an iterator over the current KV entries, to be consumed in a worker thread."""
-    parts = agent.server.state.keys.walk().parts()
-    return chain.from_iterable(agent.server.consensus.on_loop.parts(parts))
+    batches = agent.server.state.keys.walk().batches()
+    return chain.from_iterable(agent.server.consensus.on_loop.chunks(batches))
 
 
-async def compose(
-    agent: CutoverContext, left: RollbackRecords, token: str, pre_export: KeysAhead
+async def export_rest(
+    agent: CutoverContext, rollback_records: RollbackRecords, token: str, pre_export: KeyPreExport
 ) -> ExportedState:
     """Export everything except the KV entries that are unchanged since the pre-export.
 
@@ -137,22 +137,24 @@ async def compose(
         )
     if has_tokens:
         secret, wall_ms = token or config.acl.tokens.default, time.time_ns() // 1_000_000
-        check_reads_all(access.rights_of(secret, wall_ms=wall_ms) or Authorizer(()))
+        check_reads_all(access.authorizer_for(secret, wall_ms=wall_ms) or Authorizer(()))
     store = LocalStoreReader(agent, token)
-    non_kv = await read_others(store, {}, datacenter=config.datacenter, at="")
+    non_kv = await read_non_kv_records(store, {}, datacenter=config.datacenter, at="")
     # Each agent has its own catalog index, which starts from the clock if it has no data_dir.
     index = max(state.index, agent.catalog.view.index, time.time_ns() // 1_000_000)
     after = [
-        bytes([type_]) + packed for type_, packed in left.records if type_ != RecordType.AUTH_METHOD
+        bytes([type_]) + packed
+        for type_, packed in rollback_records.records
+        if type_ != RecordType.AUTH_METHOD
     ]
     after += [writing.table_index(table, index) for table in TABLES]
     if access.bootstrap_index:
         after.append(writing.table_index(BOOTSTRAP.decode(), access.bootstrap_index))
-    await server.consensus.whole()
+    await server.consensus.wait_until_readable()
     gone = list[Span]()
     records = chain(
         [writing.header(index)],
-        map(writing.record_of_answer, left.originals(non_kv)),
+        map(writing.api_record, rollback_records.originals(non_kv)),
         pre_export.pack_changed(_rows(agent), gone),
         starmap(writing.deleted_key, state.keys.deletions()),
         after,

@@ -13,12 +13,12 @@ from svcmesh.migration.host.events import (
     StoreEvent,
     StoreEventType,
     pack,
-    speaker_untrusted,
+    waiting_node_untrusted,
 )
 
 RESPONSE_TIMEOUT_S: Final = 3.0
 """How long to wait for the commands to report that they are waiting."""
-AGAIN_S: Final = 1.0
+RESEND_S: Final = 1.0
 POLL_S: Final = 0.05
 STOP_TIMEOUT_S: Final = 20.0
 """How long to wait for the Consul servers to stop after the cutover."""
@@ -30,32 +30,34 @@ class ConsulHosts:
     def __init__(self, events: UserEvents, consul: ConsulCluster) -> None:
         self._events, self._consul = events, consul
 
-    async def who_waits(self, nodes: Collection[str]) -> set[str]:
+    async def waiting_nodes(self, nodes: Collection[str]) -> set[str]:
         """Return those of `nodes` on which `svcmesh migrate host` reports that it is waiting."""
         before = {event.id for event in self._events.recent(HOST_EVENT)}
 
         async def waits(node: str) -> bool:
             new = (event for event in self._events.recent(HOST_EVENT) if event.id not in before)
-            return any(speaker_untrusted(event.payload) == node for event in new)
+            return any(waiting_node_untrusted(event.payload) == node for event in new)
 
         message = StoreEvent(StoreEventType.WHO)
         return {*nodes} - await self._send_until_done(
             message, nodes, waits, within_s=RESPONSE_TIMEOUT_S
         )
 
-    async def end_followers(self, *, attempt: int, leader: str, followers: Collection[str]) -> None:
+    async def stop_followers(
+        self, *, attempt: int, leader: str, followers: Collection[str]
+    ) -> None:
         """Tell the hosts to stop the Consul followers, and wait until all of them have stopped."""
         message = StoreEvent(StoreEventType.END, attempt, leader)
-        await self._send_until_done(message, followers, self._consul.has_ended)
+        await self._send_until_done(message, followers, self._consul.has_stopped)
 
-    async def end_all(self, servers: Collection[str]) -> set[str]:
+    async def stop_all(self, servers: Collection[str]) -> set[str]:
         """Announce the finished cutover and wait for the Consul servers to stop.
 
         Return the servers that have not stopped within `STOP_TIMEOUT_S`.
         """
         message = StoreEvent(StoreEventType.MOVED)
         return await self._send_until_done(
-            message, servers, self._consul.has_ended, within_s=STOP_TIMEOUT_S
+            message, servers, self._consul.has_stopped, within_s=STOP_TIMEOUT_S
         )
 
     async def _send_until_done(
@@ -75,7 +77,7 @@ class ConsulHosts:
         while remaining and time() < deadline_at:
             if time() >= send_at:
                 self._send(message)
-                send_at = time() + AGAIN_S
+                send_at = time() + RESEND_S
             await asyncio.sleep(POLL_S)
             remaining = {node for node in sorted(remaining) if not await is_done(node)}
         return remaining
@@ -84,6 +86,6 @@ class ConsulHosts:
         self._events.fire(STORE_EVENT, pack(message))
 
 
-def say_moved(events: UserEvents) -> None:
+def announce_cutover(events: UserEvents) -> None:
     """Notify the waiting `migrate host` commands that svcmesh's store is authoritative."""
     events.fire(STORE_EVENT, pack(StoreEvent(StoreEventType.MOVED)))

@@ -16,7 +16,7 @@ from svcmesh.lib.golang.urls import key_path
 from svcmesh.lib.loop.threads import in_thread
 from svcmesh.migration.cutover.consul import ConsulCluster
 from svcmesh.migration.cutover.raw_names import find_rows
-from svcmesh.net.http.encoding import MARK, marked
+from svcmesh.net.http.encoding import REPLACEMENT_CHAR, replace_surrogates
 from svcmesh.store.state import Row
 from svcmesh.store.state.records import MODIFY_INDEX
 
@@ -32,12 +32,12 @@ class Changes:
 
     def __init__(self) -> None:
         self.written: list[Row] = []
-        self.gone: list[str] = []
+        self.deleted: list[str] = []
         self.index = 0
         """The Consul index that the copy reaches once these changes are applied."""
 
     def __len__(self) -> int:
-        return len(self.written) + len(self.gone)
+        return len(self.written) + len(self.deleted)
 
 
 async def find_changes(
@@ -63,7 +63,7 @@ async def find_changes(
     listed = await consul.get(key_path(""), "keys", "stale", at=at)
     changes.index = listed.index
     names: list[str] = listed.value or []
-    changes.gone, groups = await in_thread(partial(_compare, copied, names))
+    changes.deleted, groups = await in_thread(partial(_compare, copied, names))
     slots = asyncio.Semaphore(CONCURRENCY)
 
     lossy: dict[str, list[int]] = {}
@@ -81,7 +81,7 @@ async def find_changes(
                 response = await consul.get(path, "recurse", "stale", at=at)
         for entry in response.value or ():
             name, index = entry["Key"], entry["ModifyIndex"]
-            if MARK in name:
+            if REPLACEMENT_CHAR in name:
                 lossy.setdefault(name, []).append(index)
             # Most keys are unchanged, so their values are not decoded.
             elif copied.get(name) != index:
@@ -106,7 +106,7 @@ async def find_changes(
         raise errors.exceptions[0] from None
     for name, row in (await find_rows(lossy, copied, read, has_prefix)).items():
         if row is None:
-            changes.gone.append(name)
+            changes.deleted.append(name)
         elif copied.get(name) != row[MODIFY_INDEX]:
             changes.written.append(row)
     return changes
@@ -130,31 +130,33 @@ def _compare(copied: Mapping[str, int], names: Sequence[str]) -> tuple[list[str]
         is_covered = groups and not groups[-1].is_key and group.prefix.startswith(groups[-1].prefix)
         if not is_covered:
             groups.append(group)
-    deleted = [key for key in copied if key not in existing and marked(key) not in existing]
+    deleted = [
+        key for key in copied if key not in existing and replace_surrogates(key) not in existing
+    ]
     return deleted, groups
 
 
-def _groups(names: Sequence[str], most: int) -> Iterator[_Group]:
+def _groups(names: Sequence[str], size_max: int) -> Iterator[_Group]:
     """Split the sorted `names` into prefix groups, of at most `size_max` keys where possible."""
     if not names:
         return
     common = os.path.commonprefix((names[0], names[-1]))  # noqa: RUF071  # no paths
-    readable = common.partition(MARK)[0]
+    readable = common.partition(REPLACEMENT_CHAR)[0]
     if readable != common or len(names) == 1:
         yield _Group(readable, is_key=readable == common)
         return
-    if len(names) <= most:
+    if len(names) <= size_max:
         yield _Group(common)
         return
     length, start = len(common) + 1, 0
     for end in range(1, len(names) + 1):
         if end == len(names) or names[end][:length] != names[start][:length]:
-            yield from _groups(names[start:end], most)
+            yield from _groups(names[start:end], size_max)
             start = end
 
 
-def _row(one: Mapping[str, Any]) -> Row:
+def _row(entry: Mapping[str, Any]) -> Row:
     return (
-        one["Key"], b64decode(one["Value"] or b""), one["Flags"], one["LockIndex"],
-        one.get("Session", ""), one["CreateIndex"], one["ModifyIndex"],
+        entry["Key"], b64decode(entry["Value"] or b""), entry["Flags"], entry["LockIndex"],
+        entry.get("Session", ""), entry["CreateIndex"], entry["ModifyIndex"],
     )  # fmt: skip

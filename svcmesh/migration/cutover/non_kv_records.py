@@ -8,9 +8,9 @@ import asyncio
 from collections.abc import Iterable, Mapping
 from typing import Final, Protocol
 
-from svcmesh.migration.cutover.consul import NoAccessControlError, Read
-from svcmesh.migration.cutover.rollback_records import PASSING
-from svcmesh.migration.snapshot.api_records import Answer, record_of, records_of_node
+from svcmesh.migration.cutover.consul import AclsDisabledError, ReadResult
+from svcmesh.migration.cutover.rollback_records import TRANSIENT
+from svcmesh.migration.snapshot.api_records import ApiObject, record_of, records_of_node
 from svcmesh.migration.snapshot.kinds import HEADER, RecordType
 from svcmesh.migration.snapshot.stream import RawRecord, read_untrusted
 from svcmesh.store.forwarding.archive import SnapshotArchive
@@ -19,7 +19,7 @@ from svcmesh.store.forwarding.archive import SnapshotArchive
 class Reads(Protocol):
     """A store that can be read through Consul's HTTP API paths."""
 
-    async def get(self, path: str, *flags: str, at: str = "") -> Read:
+    async def get(self, path: str, *flags: str, at: str = "") -> ReadResult:
         """Read `path` from the server on node `at`, or from any server if `at` is empty.
 
         `flags` are query string parameters.
@@ -60,7 +60,7 @@ def records_to_keep(archive: SnapshotArchive) -> dict[tuple[int, str], RawRecord
     """
     found: dict[tuple[int, str], RawRecord] = {}
     for number, record in enumerate(read_untrusted(archive.file())):
-        if record.type == HEADER or record.type in ALWAYS_REREAD | PASSING:
+        if record.type == HEADER or record.type in ALWAYS_REREAD | TRANSIENT:
             continue
         id_ = ""
         if record.type in ACCESS:
@@ -71,7 +71,9 @@ def records_to_keep(archive: SnapshotArchive) -> dict[tuple[int, str], RawRecord
     return found
 
 
-async def read_others(consul: Reads, known: Known, *, datacenter: str, at: str) -> list[RawRecord]:
+async def read_non_kv_records(
+    consul: Reads, known: Known, *, datacenter: str, at: str
+) -> list[RawRecord]:
     """Return all non-KV records from server `at`, reusing those in `known` that are unchanged.
 
     Raises:
@@ -109,16 +111,16 @@ async def _read_access(consul: Reads, known: Known, at: str) -> list[RawRecord]:
                 elif item[name]:
                     new.append(item[name])
             found += (record_of(kind, item) for item in await _read_each(consul, path, new, at))
-    except NoAccessControlError:
+    except AclsDisabledError:
         # Keep the snapshot's ACL records: ACLs may have been enabled before and may be again.
         return [record for (_, id_), record in known.items() if not id_.startswith("#")]
     return found
 
 
-async def _list(consul: Reads, path: str, at: str) -> list[Answer]:
+async def _list(consul: Reads, path: str, at: str) -> list[ApiObject]:
     return (await consul.get(f"/v1/acl/{path}", "stale", at=at)).value or []
 
 
-async def _read_each(consul: Reads, path: str, ids: Iterable[str], at: str) -> list[Answer]:
+async def _read_each(consul: Reads, path: str, ids: Iterable[str], at: str) -> list[ApiObject]:
     reads = (consul.get(f"/v1/acl/{path}/{id_}", "stale", at=at) for id_ in ids)
     return [read.value for read in await asyncio.gather(*reads) if read.value is not None]

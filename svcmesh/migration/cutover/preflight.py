@@ -6,9 +6,9 @@ from typing import Final
 from gossip.serf.events import Member, MemberStatus
 from svcmesh.cluster.lan.servers import known_server
 from svcmesh.cluster.lan.tags import CLIENT_ROLE, is_consul_server
-from svcmesh.lib.phrases import first_of
-from svcmesh.store.cutover.cutover_state import COUNTS_TAG
-from svcmesh.store.server.mismatch_monitor import unfounded
+from svcmesh.lib.phrases import join_truncated
+from svcmesh.store.cutover.cutover_state import CUTOVER_TAG
+from svcmesh.store.server.mismatch_monitor import bootstrap_problem
 
 NAMED_MAX: Final = 10
 PRESENT: Final = (MemberStatus.ALIVE, MemberStatus.FAILED)
@@ -20,7 +20,7 @@ def unknown(without: Collection[str], nodes: Collection[str]) -> Iterator[str]:
         yield f"{name} is not a cluster member: check the -without flag"
 
 
-def guests_of(members: Sequence[Member], without: Collection[str]) -> list[str]:
+def agents_to_pause(members: Sequence[Member], without: Collection[str]) -> list[str]:
     """Return the names of the alive or failed svcmesh agents, except those in `without`."""
     return [
         member.name
@@ -53,7 +53,7 @@ def missing_hosts(members: Sequence[Member], without: Collection[str]) -> Iterat
     unconfigured = [
         member.name
         for member in alive
-        if "svcmesh" in member.tags and COUNTS_TAG not in member.tags
+        if "svcmesh" in member.tags and CUTOVER_TAG not in member.tags
     ]
     if unconfigured:
         yield f"{_listed(unconfigured)} not in coexistence mode: set consul.servers there"
@@ -90,11 +90,11 @@ def missing_store(members: Sequence[Member]) -> str | None:
         return (
             "svcmesh has no server: set server and bootstrap_expect on some of the migrated hosts"
         )
-    waits_for = unfounded(servers)
+    waits_for = bootstrap_problem(servers)
     return waits_for and f"svcmesh servers: {waits_for}"
 
 
-def missing_to_return(
+def missing_for_rollback(
     members: Sequence[Member],
     without: Collection[str],
     servers: Sequence[str],
@@ -111,7 +111,7 @@ def missing_to_return(
     migrated = [member for member in present if "svcmesh" in member.tags]
     if down := [member.name for member in migrated if member.status is MemberStatus.FAILED]:
         yield f"{_listed(down)} down: {_start_or_leave(down)}"
-    unconfigured = [member.name for member in migrated if COUNTS_TAG not in member.tags]
+    unconfigured = [member.name for member in migrated if CUTOVER_TAG not in member.tags]
     if unconfigured:
         yield (
             f"{_listed(unconfigured)} no longer in coexistence mode: put the consul block back "
@@ -143,4 +143,4 @@ def _is_client(member: Member) -> bool:
 
 def _listed(names: Sequence[str]) -> str:
     """Format `names` as a list followed by "is" or "are"."""
-    return f"{first_of(sorted(names), NAMED_MAX)} {'is' if len(names) == 1 else 'are'}"
+    return f"{join_truncated(sorted(names), NAMED_MAX)} {'is' if len(names) == 1 else 'are'}"

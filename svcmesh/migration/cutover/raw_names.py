@@ -9,10 +9,10 @@ import asyncio
 from collections.abc import Awaitable, Callable, Iterable, Mapping
 from typing import Final
 
-from svcmesh.net.http.encoding import MARK, marked
+from svcmesh.net.http.encoding import REPLACEMENT_CHAR, replace_surrogates
 from svcmesh.store.state import Row
 
-_BYTES: Final = (*(chr(0xDC00 + byte) for byte in range(0x80, 0x100)), MARK)
+_BYTES: Final = (*(chr(0xDC00 + byte) for byte in range(0x80, 0x100)), REPLACEMENT_CHAR)
 """Everything that a replacement character can stand for, including itself."""
 
 
@@ -34,7 +34,7 @@ async def find_rows(
     """
     known: dict[str, list[str]] = {}
     for name in copied if lossy else ():
-        if not name.isascii() and MARK in (lossy_name := marked(name)):
+        if not name.isascii() and REPLACEMENT_CHAR in (lossy_name := replace_surrogates(name)):
             known.setdefault(lossy_name, []).append(name)
     found: dict[str, Row | None] = {}
     for lossy_name, indexes in lossy.items():
@@ -54,10 +54,10 @@ async def _candidate_names(
     lossy_name: str, has_prefix: Callable[[str], Awaitable[bool]]
 ) -> list[str]:
     """Return the expansions of `lossy_name` that are a prefix of at least one existing key."""
-    first, *rest = lossy_name.split(MARK)
+    first, *rest = lossy_name.split(REPLACEMENT_CHAR)
     heads = [first]
     for part in rest:
         tried = [f"{head}{byte}{part}" for head in heads for byte in _BYTES]
         exists = await asyncio.gather(*map(has_prefix, tried))
-        heads = [name for name, is_there in zip(tried, exists, strict=True) if is_there]
+        heads = [name for name, is_present in zip(tried, exists, strict=True) if is_present]
     return heads

@@ -20,7 +20,7 @@ from svcmesh.net.http.messages import Response
 from svcmesh.net.rpc import OutgoingTlsPolicy
 from svcmesh.store.cutover.attempt import Attempt
 from svcmesh.store.cutover.cutover_state import CutoverState
-from svcmesh.store.cutover.driver import Stores, carry_out
+from svcmesh.store.cutover.driver import Stores, run_attempt
 from svcmesh.store.cutover.pause_tracker import PauseTracker
 from svcmesh.store.results import NoLeaderError
 from svcmesh.store.server.server import StoreServer
@@ -33,7 +33,7 @@ PROGRESS_WAIT_S: Final = 1.0
 """How long a progress request blocks while there are no new lines."""
 
 
-BACK: Final = "back-"
+ROLLBACK_ID_PREFIX: Final = "back-"
 """The prefix that marks a status report's ID as that of a rollback."""
 
 
@@ -63,24 +63,24 @@ class CutoverStatus(Struct):
     failure: str = ""
     is_inherited: bool = False
     """Whether a previous leader started the attempt, so its progress lines are unavailable."""
-    news: asyncio.Event = field(default_factory=asyncio.Event)
+    updated: asyncio.Event = field(default_factory=asyncio.Event)
 
-    def say(self, line: str) -> None:
+    def add_line(self, line: str) -> None:
         """Log a progress line and publish it to waiting clients."""
         logger.info("%s", line)
         self.lines.append(line)
-        self.news.set()
+        self.updated.set()
 
-    def end(self) -> None:
+    def finish(self) -> None:
         """Mark the attempt as finished and wake waiting clients."""
         self.is_over = True
-        self.news.set()
+        self.updated.set()
 
-    async def wait_for_news(self, seen: int) -> None:
+    async def wait_for_update(self, seen: int) -> None:
         """Wait up to `PROGRESS_WAIT_S` for more than `seen` lines or for the attempt to finish."""
         if len(self.lines) <= seen and not self.is_over:
-            self.news.clear()
-            await is_set_within(self.news, PROGRESS_WAIT_S)
+            self.updated.clear()
+            await is_set_within(self.updated, PROGRESS_WAIT_S)
 
 
 class CutoverContext(Struct, frozen=True):
@@ -88,7 +88,7 @@ class CutoverContext(Struct, frozen=True):
 
     config: Callable[[], AgentConfig]
     server: StoreServer
-    attendance: PauseTracker
+    pause_tracker: PauseTracker
     catalog: Catalog
     events: UserEvents
     members: Callable[[], Sequence[Member]]
@@ -109,22 +109,22 @@ class CutoverContext(Struct, frozen=True):
         )
 
 
-class Group:
+class CutoverLog:
     """The leader's access to the cutover state in the Raft log; implements `driver.Log`."""
 
     def __init__(self, agent: CutoverContext) -> None:
-        self._server, self._pause_tracker = agent.server, agent.attendance
+        self._server, self._pause_tracker = agent.server, agent.pause_tracker
 
-    def said(self) -> CutoverState:
+    def committed_state(self) -> CutoverState:
         """Return the committed cutover state. Raises `NoLeaderError` unless this server leads."""
         if not self._server.consensus.is_leader:
             raise NoLeaderError
         active_store = self._server.state.part(CutoverComponent)
-        return CutoverState(active_store.edition, active_store.phase)
+        return CutoverState(active_store.version, active_store.phase)
 
-    async def say(self, phase: CutoverPhase, *, seen: CutoverState) -> None:
+    async def commit_phase(self, phase: CutoverPhase, *, seen: CutoverState) -> None:
         """Commit `phase` as the next cutover state, provided the current state is still `seen`."""
-        await self.do(CommandKind.COUNTS_SET, [seen.edition, phase.value])
+        await self.propose(CommandKind.CUTOVER_SET, [seen.version, phase.value])
 
     async def switch(
         self, attempt: Attempt, stores: Stores, attempt_running: asyncio.Event
@@ -137,20 +137,20 @@ class Group:
             SvcmeshError: The attempt failed, or this server lost leadership.
         """
         time = asyncio.get_running_loop().time
-        self._pause_tracker.on_held = lambda node, edition: attempt.note_held(
-            node, edition, now=time()
+        self._pause_tracker.on_paused = lambda node, version: attempt.record_paused(
+            node, version, now=time()
         )
         attempt_running.set()
         try:
-            has_moved = await carry_out(attempt, self, stores)
+            has_moved = await run_attempt(attempt, self, stores)
         except NoLeaderError as error:
-            raise SvcmeshError(attempt.way.lost) from error
+            raise SvcmeshError(attempt.direction.lost) from error
         finally:
             attempt_running.clear()
         if not has_moved:
-            raise SvcmeshError(f"{attempt.failure}. {attempt.way.stays}")
+            raise SvcmeshError(f"{attempt.failure}. {attempt.direction.stays}")
 
-    async def do(self, kind: CommandKind, body: Sequence[object]) -> Any:  # noqa: ANN401 -- the command's result
+    async def propose(self, kind: CommandKind, body: Sequence[object]) -> Any:  # noqa: ANN401 -- the command's result
         """Commit a command on this server as leader, without forwarding, and return its result."""
         outcome, value = await self._server.commands.propose(kind, body)
         if outcome == "error":

@@ -17,15 +17,20 @@ from typing import Final
 
 from gossip.serf.events import MemberStatus
 from svcmesh.errors import SvcmeshError
-from svcmesh.migration.coexistence.consul_rpc import have_vote
+from svcmesh.migration.coexistence.consul_rpc import trigger_election
 from svcmesh.migration.cutover.consul import ConsulError
-from svcmesh.migration.cutover.export import ExportedState, KeysAhead, compose, compose_keys
-from svcmesh.migration.cutover.preflight import guests_of, missing_to_return, unknown
-from svcmesh.migration.cutover.request import CutoverContext, CutoverRequest, CutoverStatus, Group
+from svcmesh.migration.cutover.export import ExportedState, KeyPreExport, export_keys, export_rest
+from svcmesh.migration.cutover.preflight import agents_to_pause, missing_for_rollback, unknown
+from svcmesh.migration.cutover.request import (
+    CutoverContext,
+    CutoverLog,
+    CutoverRequest,
+    CutoverStatus,
+)
 from svcmesh.migration.cutover.rollback_records import RollbackRecords
 from svcmesh.migration.cutover.rollback_transfer import RollbackState, RollbackTransfer
 from svcmesh.raft.types import ServerId
-from svcmesh.store.cutover.attempt import BACK, PROGRESS_S, Attempt, Step
+from svcmesh.store.cutover.attempt import PROGRESS_S, TO_CONSUL, Attempt, Step
 from svcmesh.store.cutover.cutover_state import CutoverState
 from svcmesh.store.results import NoLeaderError
 from svcmesh.store.state import CommandKind
@@ -34,7 +39,7 @@ from svcmesh.store.state.mesh_component import MeshComponent
 
 logger = logging.getLogger("store")
 
-BACK_ALREADY: Final = "Consul's store is already authoritative"
+ALREADY_ROLLED_BACK: Final = "Consul's store is already authoritative"
 CONSUL_STARTUP_S: Final = 30.0
 """How long to wait for the Consul servers to start before giving up on an early election."""
 POLL_S: Final = 0.05
@@ -53,16 +58,16 @@ class StoreRollback:
         self,
         agent: CutoverContext,
         transfer: RollbackTransfer,
-        order: CutoverRequest,
+        request: CutoverRequest,
         attempt_running: asyncio.Event,
     ) -> None:
         """`attempt_running` is set during the switchover, so that it is not aborted."""
-        self._agent, self._transfer, self._order = agent, transfer, order
+        self._agent, self._transfer, self._request = agent, transfer, request
         self._attempt_running = attempt_running
-        self._log = Group(agent)
+        self._log = CutoverLog(agent)
         self._active_store = agent.server.state.part(CutoverComponent)
         self._records = RollbackRecords(0, (), ())
-        self._pre_export, self._pre_export_version = KeysAhead(), time.time_ns() // 1_000_000
+        self._pre_export, self._pre_export_version = KeyPreExport(), time.time_ns() // 1_000_000
         """The KV entries sent before requests are paused, and the version that identifies them."""
         self._targets: list[str] = []
         """The nodes on which Consul servers will start."""
@@ -74,31 +79,31 @@ class StoreRollback:
         Raises:
             SvcmeshError: A precondition is not met, or the attempt failed.
         """
-        if self._order.is_undone:
+        if self._request.is_undone:
             await self._undo(report)
             return
-        if self._log.said().phase is not CutoverPhase.SVCMESH:
-            report.say(BACK_ALREADY)
+        if self._log.committed_state().phase is not CutoverPhase.SVCMESH:
+            report.add_line(ALREADY_ROLLED_BACK)
             return
         self._records = RollbackRecords.unpack(self._active_store.left)
         self._targets = [
-            voter.node for voter in self._records.voters if voter.node not in self._order.without
+            voter.node for voter in self._records.voters if voter.node not in self._request.without
         ]
         await self._transfer.wait_for(self._targets)
         if missing := self._missing():
             raise SvcmeshError("the store cannot be rolled back yet\n" + "\n".join(missing))
         began_at = self._time()
-        keys, read_at = await compose_keys(self._agent, self._pre_export), self._time()
+        keys, read_at = await export_keys(self._agent, self._pre_export), self._time()
         rest = await self._export()
         rest.file.close()
         took_s, size_bytes = self._time() - read_at, keys.size_bytes + rest.size_bytes
-        report.say(
+        report.add_line(
             f"Read everything in {self._time() - began_at:.1f} s: {size_bytes / 1e6:.1f} MB for "
             f"{', '.join(self._targets)}"
         )
-        if self._order.is_dry:
+        if self._request.is_dry:
             keys.file.close()
-            report.say(
+            report.add_line(
                 f"The store can be rolled back. Requests would pause for about {took_s + 1:.0f} s, "
                 "plus the time for the Consul servers to start and elect a leader"
             )
@@ -107,22 +112,22 @@ class StoreRollback:
         await self._demote_leaving_servers()
         try:
             async with asyncio.timeout(timeout_s):
-                await self._transfer.bring(
+                await self._transfer.deliver(
                     keys, RollbackState(self._pre_export_version, keys.size_bytes), self._targets
                 )
             # The remaining data is exported again, and each host merges the two parts.
             await self._switch(timeout_s)
         except TimeoutError:
-            late = f"{BACK.words[Step.READ]} took more than {timeout_s:.0f} s"
-            raise SvcmeshError(f"{late}. {BACK.stays}") from None
+            late = f"{TO_CONSUL.words[Step.READ]} took more than {timeout_s:.0f} s"
+            raise SvcmeshError(f"{late}. {TO_CONSUL.stays}") from None
         finally:
             self._transfer.close()
-        report.say("The store was rolled back. Requests are paused until Consul has a leader")
+        report.add_line("The store was rolled back. Requests are paused until Consul has a leader")
         # Finish the report now, because this host may be among those that are rolled back.
-        report.end()
+        report.finish()
         await self._speed_up_election()
 
-    def hand_over(self) -> None:
+    def transfer_leadership(self) -> None:
         """If this server's host will be rolled back, transfer leadership to a server that stays.
 
         Raises:
@@ -135,7 +140,7 @@ class StoreRollback:
 
     def _split_servers(self) -> tuple[set[ServerId], list[ServerId]]:
         """Return the IDs of the servers being rolled back, and the alive voters that remain."""
-        without, records = self._order.without, RollbackRecords.unpack(self._active_store.left)
+        without, records = self._request.without, RollbackRecords.unpack(self._active_store.left)
         leaving = {ServerId(voter.id) for voter in records.voters if voter.node not in without}
         members, voters = self._agent.members(), self._agent.server.consensus.raft.members.voters
         alive = {member.tags.get("id") for member in members if member.status is MemberStatus.ALIVE}
@@ -147,14 +152,16 @@ class StoreRollback:
         if staying:
             try:
                 async with asyncio.timeout(PROGRESS_S):
-                    await self._agent.server.group.take_votes(leaving)
+                    await self._agent.server.cluster.demote(leaving)
             except TimeoutError:
-                raise SvcmeshError(f"timed out changing the svcmesh voters. {BACK.stays}") from None
+                raise SvcmeshError(
+                    f"timed out changing the svcmesh voters. {TO_CONSUL.stays}"
+                ) from None
 
     async def _undo(self, report: CutoverStatus) -> None:
         """Make svcmesh's store authoritative again if Consul has no leader after a rollback."""
-        state, consul = self._log.said(), self._agent.consul(self._order.token)
-        if state.phase is not CutoverPhase.RETURNED:
+        state, consul = self._log.committed_state(), self._agent.consul(self._request.token)
+        if state.phase is not CutoverPhase.ROLLED_BACK:
             raise SvcmeshError("the store has not been rolled back: there is nothing to undo")
         try:
             if await consul.has_leader():
@@ -163,17 +170,17 @@ class StoreRollback:
                     "lost: run the cutover without -force"
                 )
         except ConsulError as error:
-            if not self._order.is_sure:
+            if not self._request.is_sure:
                 raise SvcmeshError(
                     f"the Consul servers may have a leader: {error}. If that host is off, pass -yes"
                 ) from error
         finally:
             consul.close()
-        await self._log.say(CutoverPhase.SVCMESH, seen=state)
-        report.say("The rollback was undone: svcmesh's store is authoritative again")
+        await self._log.commit_phase(CutoverPhase.SVCMESH, seen=state)
+        report.add_line("The rollback was undone: svcmesh's store is authoritative again")
 
     async def _export(self) -> ExportedState:
-        return await compose(self._agent, self._records, self._order.token, self._pre_export)
+        return await export_rest(self._agent, self._records, self._request.token, self._pre_export)
 
     async def _speed_up_election(self) -> None:
         """Trigger a Consul leader election as soon as all Consul servers have started.
@@ -188,7 +195,7 @@ class StoreRollback:
                     if True in found:
                         return
                     await asyncio.sleep(POLL_S)
-            await have_vote(voter.address, agent.call_rules(), agent.config().datacenter)
+            await trigger_election(voter.address, agent.call_rules(), agent.config().datacenter)
         except (OSError, TimeoutError, SvcmeshError) as error:
             logger.info("cannot trigger an early Consul election, so it will be slower: %s", error)
         finally:
@@ -196,18 +203,22 @@ class StoreRollback:
 
     def _missing(self) -> list[str]:
         members, state = self._agent.members(), self._agent.server.state
-        without, waiting = self._order.without, self._transfer.waiting
+        without, waiting = self._request.without, self._transfer.waiting
         nodes = [entry.node for entry in self._records.voters] + [entry.name for entry in members]
-        missing = [*self._agent.server.group.apart, *unknown(without, nodes)]
-        missing += missing_to_return(members, without, self._targets, waiting)
-        if state.part(MeshComponent).index > state.moved_index and not self._order.is_sure:
+        missing = [*self._agent.server.cluster.membership_problems, *unknown(without, nodes)]
+        missing += missing_for_rollback(members, without, self._targets, waiting)
+        if state.part(MeshComponent).index > state.moved_index and not self._request.is_sure:
             missing.append(MESH_CHANGED)
         return missing
 
-    async def _switch(self, patience_s: float) -> None:
-        agents = guests_of(self._agent.members(), self._order.without)
+    async def _switch(self, timeout_s: float) -> None:
+        agents = agents_to_pause(self._agent.members(), self._request.without)
         attempt = Attempt(
-            agents, self._log.said(), now=self._time(), way=BACK, patience_s=patience_s
+            agents,
+            self._log.committed_state(),
+            now=self._time(),
+            way=TO_CONSUL,
+            timeout_s=timeout_s,
         )
         await self._log.switch(attempt, self, self._attempt_running)
 
@@ -215,17 +226,17 @@ class StoreRollback:
 
     async def take_over(self, *, seen: CutoverState) -> None:
         """Make Consul's store authoritative."""
-        await self._log.say(CutoverPhase.RETURNED, seen=seen)
+        await self._log.commit_phase(CutoverPhase.ROLLED_BACK, seen=seen)
 
     async def close(self) -> None:
         """Make svcmesh's store reject all further writes."""
-        await self._log.do(CommandKind.COUNTS_CLOSE, [self._active_store.edition])
+        await self._log.propose(CommandKind.CUTOVER_CLOSE, [self._active_store.version])
 
     async def read_last(self) -> None:
         """Export the remaining state and wait until every Consul server host has it on disk."""
         rest, records = await self._export(), self._records
         voters = tuple(voter for voter in records.voters if voter.node in self._targets)
-        fields = self._active_store.edition, rest.size_bytes, rest.index, records.term, voters
-        await self._transfer.bring(
+        fields = self._active_store.version, rest.size_bytes, rest.index, records.term, voters
+        await self._transfer.deliver(
             rest, RollbackState(*fields, self._pre_export_version, rest.gone), self._targets
         )

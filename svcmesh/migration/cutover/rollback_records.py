@@ -15,7 +15,7 @@ from svcmesh.migration.snapshot.acl import BOOTSTRAP
 from svcmesh.migration.snapshot.kinds import HEADER, RecordType
 from svcmesh.migration.snapshot.oidc import OIDC
 from svcmesh.migration.snapshot.stream import RawRecord
-from svcmesh.net.rpc.bodies import decoded_untrusted
+from svcmesh.net.rpc.bodies import decode_untrusted
 
 EXPORTED: Final = frozenset(
     {
@@ -25,7 +25,7 @@ EXPORTED: Final = frozenset(
     }
 )  # fmt: skip
 """Record types that a rollback exports from svcmesh's current state."""
-PASSING: Final = frozenset({5, 6, 29})
+TRANSIENT: Final = frozenset({5, 6, 29})
 """Tombstones, network coordinates and partial chunked writes, which need not be preserved."""
 
 
@@ -71,15 +71,15 @@ class RollbackRecords(Struct, frozen=True):
         Raises:
             DecodeError: The data is malformed.
         """
-        return decoded_untrusted(msgspec.msgpack.Decoder(cls).decode, packed, "consul-leftovers")
+        return decode_untrusted(msgspec.msgpack.Decoder(cls).decode, packed, "consul-leftovers")
 
 
-def records_to_leave(records: Iterable[RawRecord]) -> tuple[tuple[int, bytes], ...]:
+def consul_only_records(records: Iterable[RawRecord]) -> tuple[tuple[int, bytes], ...]:
     """Encode the records that a rollback could not reproduce from svcmesh's state."""
     return tuple(
         (record.type, msgpack.packb(record.value, use_bin_type=False))
         for record in records
-        if (record.type not in EXPORTED | PASSING or _is_converted(record))
+        if (record.type not in EXPORTED | TRANSIENT or _is_converted(record))
         # The rollback generates the other table indexes with sufficiently high values.
         and (record.type != RecordType.INDEX or record.value[b"Key"] == BOOTSTRAP)
     )

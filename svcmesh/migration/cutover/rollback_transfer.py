@@ -46,10 +46,10 @@ NOTHING: Final = RollbackState()
 
 
 class _Host(Struct):
-    heard_at: float
+    polled_at: float
     has: int = 0
     """The version of the state that the host has on disk."""
-    takes: int = 0
+    offered: int = 0
     """The version last offered to the host, which does not poll while it downloads."""
 
 
@@ -82,9 +82,9 @@ class RollbackTransfer:
     def waiting(self) -> set[str]:
         """The nodes on which `svcmesh migrate host -back` has polled recently."""
         now = self._time()
-        return {node for node, host in self._hosts.items() if now < host.heard_at + HOST_TIMEOUT_S}
+        return {node for node, host in self._hosts.items() if now < host.polled_at + HOST_TIMEOUT_S}
 
-    async def ask(self, node: str, has: int) -> RollbackState:
+    async def poll(self, node: str, has: int) -> RollbackState:
         """Record that `node` has version `has` on disk, and return the current offer.
 
         Blocks briefly if there is nothing new to offer.
@@ -93,22 +93,22 @@ class RollbackTransfer:
         self._polled.set()
         if self._offer.edition in (0, has):
             await is_set_within(self._offered, POLL_WAIT_S)
-        self._hosts[node].takes = self._offer.edition
+        self._hosts[node].offered = self._offer.edition
         return self._offer
 
-    async def read(self, edition: int, offset: int) -> bytes:
+    async def read(self, version: int, offset: int) -> bytes:
         """Return a chunk of the offered state at `offset`, or empty bytes at the end.
 
         Raises:
-            SvcmeshError: The version `edition` is no longer offered.
+            SvcmeshError: The version `version` is no longer offered.
         """
         exported = self._exported
-        if exported is None or edition != self._offer.edition:
+        if exported is None or version != self._offer.edition:
             raise SvcmeshError("this rollback state is no longer offered: its attempt has ended")
         return await read_at(exported.file, offset, PIECE_BYTES)
 
-    async def bring(
-        self, exported: ExportedState, offer: RollbackState, to: Collection[str]
+    async def deliver(
+        self, exported: ExportedState, offer: RollbackState, nodes: Collection[str]
     ) -> None:
         """Offer a state and wait until all `nodes` have it on disk. Takes ownership of its file.
 
@@ -118,10 +118,10 @@ class RollbackTransfer:
         self.close()
         self._exported, self._offer = exported, offer
         self._wake()
-        while missing := [node for node in to if self._hosts[node].has != offer.edition]:
+        while missing := [node for node in nodes if self._hosts[node].has != offer.edition]:
             # A command that has restarted no longer has the KV pre-export.
             lost = (node for node in missing if offer.after not in (0, self._hosts[node].has))
-            silent = (node for node in missing if self._hosts[node].takes != offer.edition)
+            silent = (node for node in missing if self._hosts[node].offered != offer.edition)
             if gone := sorted({*lost} | {*silent} - self.waiting):
                 raise SvcmeshError(
                     f"`svcmesh migrate host -back` is no longer waiting on {', '.join(gone)}"

@@ -22,7 +22,7 @@ from svcmesh.store.forwarding.leader_wait import LeaderWaitPolicy
 from svcmesh.store.results import NoLeaderError
 
 METHOD: Final = "store.move"
-BACK_METHOD: Final = "store.return"
+ROLLBACK_METHOD: Final = "store.return"
 TIMEOUT_S: Final = 10.0
 
 T = TypeVar("T")
@@ -64,53 +64,53 @@ class CutoverRpc:
         Returns False outside a cutover.
         """
 
-    async def begin(self, order: CutoverRequest) -> Progress:
+    async def begin(self, request: CutoverRequest) -> Progress:
         """Start a cutover on the leader.
 
         Raises:
             SvcmeshError: There is no leader, or it rejected the request.
         """
         try:
-            return await self._call_leader(METHOD, "begin", order, Progress)
+            return await self._call_leader(METHOD, "begin", request, Progress)
         except NoLeaderError:
             if reason := await self._missing():
                 raise SvcmeshError(reason) from None
             raise
 
-    async def follow(self, move_id: str, seen: int) -> Progress:
-        """Return the progress after the first `seen` lines. `move_id` is a `Progress.id`.
+    async def follow(self, cutover_id: str, seen: int) -> Progress:
+        """Return the progress after the first `seen` lines. `cutover_id` is a `Progress.id`.
 
         Raises:
             SvcmeshError: No leader is reachable.
         """
-        return await self._call_leader(METHOD, "follow", (move_id, seen), Progress)
+        return await self._call_leader(METHOD, "follow", (cutover_id, seen), Progress)
 
-    async def begin_return(self, order: CutoverRequest) -> Progress:
+    async def begin_rollback(self, request: CutoverRequest) -> Progress:
         """Start a rollback on the leader; raises like `begin`."""
-        return await self._call_leader(BACK_METHOD, "begin", order, Progress)
+        return await self._call_leader(ROLLBACK_METHOD, "begin", request, Progress)
 
-    async def ask_for_state(self, host: Host) -> RollbackState:
+    async def poll_state(self, host: Host) -> RollbackState:
         """Report that `host` is waiting, and return the rollback state that the leader offers.
 
         Raises:
             SvcmeshError: No leader is reachable.
         """
-        return await self._call_leader(BACK_METHOD, "wait", host, RollbackState)
+        return await self._call_leader(ROLLBACK_METHOD, "wait", host, RollbackState)
 
-    async def read_state(self, edition: int, offset: int) -> bytes:
+    async def read_state(self, version: int, offset: int) -> bytes:
         """Return a chunk of the offered rollback state, or empty bytes at the end.
 
         Raises:
             SvcmeshError: No leader is reachable, or the state is no longer offered.
         """
-        return await self._call_leader(BACK_METHOD, "read", (edition, offset), bytes)
+        return await self._call_leader(ROLLBACK_METHOD, "read", (version, offset), bytes)
 
-    async def _call_leader(self, method: str, verb: str, body: object, form: type[T]) -> T:
+    async def _call_leader(self, method: str, verb: str, body: object, result_type: type[T]) -> T:
         # Wait for a leader, because a rollback may begin with a leadership transfer.
-        response = await self._leader_wait.ask(
+        response = await self._leader_wait.retry(
             partial(self._serve_or_forward, method, verb, msgspec.to_builtins(body), hops=0)
         )
-        found: T = read_untrusted(response, form, method)
+        found: T = read_untrusted(response, result_type, method)
         return found
 
     async def _serve_or_forward(self, method: str, verb: str, body: object, *, hops: int) -> object:
@@ -131,12 +131,12 @@ class CutoverRpc:
         """Handle `store.move`, whose body is [verb, body, hops]. Return a `Progress`."""
         return await self._handle(METHOD, body)
 
-    async def handle_back(self, body: Body, _: float) -> object:
+    async def handle_rollback(self, body: Body, _: float) -> object:
         """Handle `store.return`, whose body is [verb, body, hops].
 
         Return a `Progress`, a `RollbackState` or bytes, depending on the verb.
         """
-        return await self._handle(BACK_METHOD, body)
+        return await self._handle(ROLLBACK_METHOD, body)
 
     async def _handle(self, method: str, body: Body) -> object:
         verb, inner, hops = read_call_untrusted(body, tuple[str, Any, int], method)
@@ -161,25 +161,25 @@ async def _serve(coordinator: CutoverCoordinator, method: str, verb: str, body: 
                 coordinator.begin(read_untrusted(body, CutoverRequest, method)), 0
             )
         case "store.move", "follow":
-            move_id, seen = read_untrusted(body, tuple[str, int], method)
-            report = coordinator.find(move_id)
+            cutover_id, seen = read_untrusted(body, tuple[str, int], method)
+            report = coordinator.find(cutover_id)
             return await _next_progress(report, 0 if report.is_inherited else seen)
-        case "store.return", _ if not coordinator.leads:
+        case "store.return", _ if not coordinator.is_leader:
             raise NoLeaderError
         case "store.return", "begin":
             return await _next_progress(
-                coordinator.begin_return(read_untrusted(body, CutoverRequest, method)), 0
+                coordinator.begin_rollback(read_untrusted(body, CutoverRequest, method)), 0
             )
         case "store.return", "wait":
             host = read_untrusted(body, Host, method)
-            return await coordinator.offering.ask(host.node, host.has)
+            return await coordinator.transfer.poll(host.node, host.has)
         case "store.return", "read":
-            return await coordinator.offering.read(*read_untrusted(body, tuple[int, int], method))
+            return await coordinator.transfer.read(*read_untrusted(body, tuple[int, int], method))
         case _:
             raise RpcError(REFUSED, f"{method}: unknown verb {verb!r:.40}")
 
 
 async def _next_progress(report: CutoverStatus, seen: int) -> Progress:
     """Wait briefly for new progress, and return the lines after the first `seen`."""
-    await report.wait_for_news(seen)
+    await report.wait_for_update(seen)
     return Progress(report.id, report.lines[seen:], report.is_over, report.failure)

@@ -14,9 +14,9 @@ from msgspec import Struct
 from gossip import Gossip, GossipError, IncomingQuery, QueryOptions
 from svcmesh.errors import DecodeError, SvcmeshError
 from svcmesh.lib.loop.tasks import BackgroundTasks
-from svcmesh.lib.phrases import first_of
+from svcmesh.lib.phrases import join_truncated
 from svcmesh.migration.host.protections import ON_ALL_AGENTS, ON_SERVERS, Protection
-from svcmesh.net.rpc.bodies import decoded_untrusted
+from svcmesh.net.rpc.bodies import decode_untrusted
 
 logger = logging.getLogger("guest")
 
@@ -58,7 +58,7 @@ class SurveyResponder:
 
     async def close(self) -> None:
         """Cancel the response in progress."""
-        await self._tasks.end()
+        await self._tasks.cancel_all()
 
     async def _respond(self, query: IncomingQuery) -> None:
         try:
@@ -97,7 +97,7 @@ async def survey(gossip: Gossip, nodes: Collection[str]) -> dict[str, AgentRepor
 
 def _decode_untrusted(payload: bytes) -> AgentReport | None:
     try:
-        return decoded_untrusted(_DECODER.decode, payload, QUERY)
+        return decode_untrusted(_DECODER.decode, payload, QUERY)
     except DecodeError:
         return None
 
@@ -119,5 +119,5 @@ def cutover_risks(
         if lacking:
             yield (
                 f"Less secure than the Consul servers: set {protection} on "
-                f"{first_of(lacking, NAMED_MAX)}"
+                f"{join_truncated(lacking, NAMED_MAX)}"
             )

@@ -7,19 +7,24 @@ from typing import Final
 
 from gossip.serf.events import MemberStatus
 from svcmesh.errors import SvcmeshError
-from svcmesh.lib.phrases import first_of
+from svcmesh.lib.phrases import join_truncated
 from svcmesh.migration.cutover.consul import ConsulCluster
-from svcmesh.migration.cutover.copying import Copy
+from svcmesh.migration.cutover.copying import StoreCopy
 from svcmesh.migration.cutover.hosts import ConsulHosts
 from svcmesh.migration.cutover.preflight import (
     NAMED_MAX,
+    agents_to_pause,
     consul_servers,
-    guests_of,
     missing_hosts,
     missing_servers,
     unknown,
 )
-from svcmesh.migration.cutover.request import CutoverContext, CutoverRequest, CutoverStatus, Group
+from svcmesh.migration.cutover.request import (
+    CutoverContext,
+    CutoverLog,
+    CutoverRequest,
+    CutoverStatus,
+)
 from svcmesh.migration.cutover.rollback_records import Voter
 from svcmesh.migration.cutover.survey import cutover_risks
 from svcmesh.store.cutover.attempt import Attempt
@@ -42,21 +47,21 @@ class StoreCutover:
         self,
         agent: CutoverContext,
         consul: ConsulCluster,
-        order: CutoverRequest,
+        request: CutoverRequest,
         report: CutoverStatus,
         attempt_running: asyncio.Event,
     ) -> None:
-        self._agent, self._consul, self._order = agent, consul, order
+        self._agent, self._consul, self._request = agent, consul, request
         self._report, self._attempt_running = report, attempt_running
-        self._log = Group(agent)
+        self._log = CutoverLog(agent)
         self._hosts = ConsulHosts(agent.events, consul)
-        self._copy = Copy(
+        self._copy = StoreCopy(
             consul,
-            SnapshotRestore(self._log.do),
+            SnapshotRestore(self._log.propose),
             agent.catalog,
             datacenter=agent.config().datacenter,
-            agents=lambda: {name.lower() for name in guests_of(agent.members(), ())},
-            skipped=order.skipped,
+            agents=lambda: {name.lower() for name in agents_to_pause(agent.members(), ())},
+            skipped=request.skipped,
         )
         self._leader = ""
         """The node name of the Consul leader."""
@@ -73,36 +78,41 @@ class StoreCutover:
         Raises:
             SvcmeshError: A precondition is not met, or the attempt failed.
         """
-        if self._log.said().phase is CutoverPhase.SVCMESH:
-            self._report.say(MOVED_ALREADY)
+        if self._log.committed_state().phase is CutoverPhase.SVCMESH:
+            self._report.add_line(MOVED_ALREADY)
             return
-        await self._consul.look()
+        await self._consul.discover()
         self._leader = self._consul.leader
         if missing := [*await self._missing(), *await self._risks()]:
             raise SvcmeshError("the store cannot move yet\n" + "\n".join(missing))
         try:
             last_s = await self._copy_all()
-            if not self._order.is_dry:
+            if not self._request.is_dry:
                 await self._switch()
                 return
         except SvcmeshError:
             await self._drop_copy()
             raise
         await self._drop_copy()
-        self._report.say(f"The store can move. Requests would pause for about {last_s + 1:.0f} s")
+        self._report.add_line(
+            f"The store can move. Requests would pause for about {last_s + 1:.0f} s"
+        )
 
     async def _drop_copy(self) -> None:
         """Discard the staged copy, so that it does not stay in the servers' memory."""
         with suppress(SvcmeshError):
-            await SnapshotRestore(self._log.do).begin()
+            await SnapshotRestore(self._log.propose).begin()
 
     async def _missing(self) -> list[str]:
-        members, request = self._agent.members(), self._order
-        missing = [*self._agent.server.group.apart, *missing_hosts(members, request.without)]
+        members, request = self._agent.members(), self._request
+        missing = [
+            *self._agent.server.cluster.membership_problems,
+            *missing_hosts(members, request.without),
+        ]
         missing += unknown(request.without, [member.name for member in members])
         servers = consul_servers(members) or [self._leader]
         if not (self._is_single and request.is_sure):
-            waiting = await self._hosts.who_waits(servers)
+            waiting = await self._hosts.waiting_nodes(servers)
             missing += missing_servers(servers, self._consul.nodes, waiting)
         self._servers = [node for node in servers if node in self._consul.nodes]
         return missing
@@ -110,27 +120,29 @@ class StoreCutover:
     async def _risks(self) -> list[str]:
         """Return faults and weaker security settings of agents. With `-yes`, only warn."""
         alive = [member for member in self._agent.members() if member.status is MemberStatus.ALIVE]
-        nodes = guests_of(alive, self._order.without)
+        nodes = agents_to_pause(alive, self._request.without)
         reports = await self._agent.survey(nodes)
         if silent := sorted({*nodes} - reports.keys()):
-            self._report.say(
-                f"Warning: no report from {first_of(silent, NAMED_MAX)} (older release, or "
+            self._report.add_line(
+                f"Warning: no report from {join_truncated(silent, NAMED_MAX)} (older release, or "
                 "unreachable). Disks, certificates and security settings were not checked there"
             )
         risks = [*cutover_risks(reports, await self._consul.protections())]
-        if risks and not self._order.is_sure:
+        if risks and not self._request.is_sure:
             return [*risks, "To accept these risks, pass -yes"]
         for risk in risks:
-            self._report.say(f"Warning: {risk}")
+            self._report.add_line(f"Warning: {risk}")
         return []
 
     async def _copy_all(self) -> float:
         """Copy the snapshot and catch up on changes. Return the last pass's duration in seconds."""
         began_at = self._time()
         await self._copy.begin()
-        self._report.say(f"Copied {len(self._copy.keys)} keys in {self._time() - began_at:.1f} s")
+        self._report.add_line(
+            f"Copied {len(self._copy.keys)} keys in {self._time() - began_at:.1f} s"
+        )
         for note in self._copy.notes:
-            self._report.say(f"{note[0].upper()}{note[1:]}")
+            self._report.add_line(f"{note[0].upper()}{note[1:]}")
         took_s = await self._catch_up()
         for _ in range(PASSES_MAX):
             before_s, took_s = took_s, await self._catch_up()
@@ -140,19 +152,21 @@ class StoreCutover:
 
     async def _catch_up(self) -> float:
         began_at = self._time()
-        await self._copy.follow(at=self._leader)
+        await self._copy.catch_up(at=self._leader)
         return self._time() - began_at
 
     async def _switch(self) -> None:
         began_at = self._time()
-        agents = guests_of(self._agent.members(), self._order.without)
-        attempt = self._attempt = Attempt(agents, self._log.said(), now=self._time())
+        agents = agents_to_pause(self._agent.members(), self._request.without)
+        attempt = self._attempt = Attempt(agents, self._log.committed_state(), now=self._time())
         await self._log.switch(attempt, self, self._attempt_running)
         took_s = self._time() - began_at
-        self._report.say(f"The store has moved: requests waited for {took_s:.1f} s")
-        running = await self._hosts.end_all(self._servers)
+        self._report.add_line(f"The store has moved: requests waited for {took_s:.1f} s")
+        running = await self._hosts.stop_all(self._servers)
         if running:
-            self._report.say(f"Consul is still running on {', '.join(sorted(running))}: stop it")
+            self._report.add_line(
+                f"Consul is still running on {', '.join(sorted(running))}: stop it"
+            )
 
     # -- `driver.Stores` methods ----------------------------------------------------------------
 
@@ -162,12 +176,12 @@ class StoreCutover:
             # A single Consul server keeps accepting writes, so agents that have just joined must
             # pause too.
             assert self._attempt is not None
-            agents = guests_of(self._agent.members(), self._order.without)
+            agents = agents_to_pause(self._agent.members(), self._request.without)
             self._attempt.expect(agents, now=self._time())
             if not self._attempt.is_held:
                 return
-        body = [self._copy.restoration.id, seen.edition]
-        await self._log.do(CommandKind.RESTORE_MOVED, body)
+        body = [self._copy.restore.id, seen.version]
+        await self._log.propose(CommandKind.RESTORE_MOVED, body)
 
     @property
     def _is_single(self) -> bool:
@@ -176,13 +190,13 @@ class StoreCutover:
     async def close(self) -> None:
         """Stop the Consul followers, so that the leader loses quorum and cannot commit writes."""
         assert self._attempt is not None
-        await self._consul.look_who_leads()
+        await self._consul.refresh_peers()
         self._leader = leader = self._consul.leader
         self._term = term = await self._consul.last_term(leader)
         if self._is_single:
             return
-        await self._hosts.end_followers(
-            attempt=self._attempt.edition,
+        await self._hosts.stop_followers(
+            attempt=self._attempt.version,
             leader=leader,
             followers=[node for node in self._servers if node != leader],
         )
@@ -192,10 +206,14 @@ class StoreCutover:
 
     async def read_last(self) -> None:
         """Copy the final changes from the former Consul leader, which still serves stale reads."""
-        await self._copy.follow(at=self._leader)
+        await self._copy.catch_up(at=self._leader)
         voters = [Voter(peer.node, peer.id, peer.address) for peer in self._consul.peers]
         await self._copy.finish(at=self._leader, term=self._term, voters=voters)
-        if self._is_single and await self._copy.follow(at=self._leader) and not self._order.is_sure:
+        if (
+            self._is_single
+            and await self._copy.catch_up(at=self._leader)
+            and not self._request.is_sure
+        ):
             raise SvcmeshError(
                 f"a client is writing directly to the only Consul server, {self._leader}, and its "
                 "last writes would be lost: stop that client, or pass -yes"

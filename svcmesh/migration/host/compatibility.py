@@ -30,7 +30,7 @@ _EVERYWHERE: Final = frozenset({"0.0.0.0", "::"})  # noqa: S104 -- only compared
 class RunningConsul(Struct, frozen=True):
     """The state that a running Consul agent reports through its HTTP API."""
 
-    itself: JsonObject
+    agent_self: JsonObject
     """`/v1/agent/self`."""
     services: Mapping[str, JsonObject]
     """`/v1/agent/services`."""
@@ -41,20 +41,20 @@ class RunningConsul(Struct, frozen=True):
 
     @property
     def is_server(self) -> bool:
-        return bool(self.itself["Config"]["Server"])
+        return bool(self.agent_self["Config"]["Server"])
 
 
-def losses(config: AgentConfig, running: RunningConsul, kept: ConsulState) -> Iterator[str]:
+def losses(config: AgentConfig, running: RunningConsul, on_disk: ConsulState) -> Iterator[str]:
     """Yield a message for each setting, service or check that would not survive the migration.
 
     `config` is the svcmesh agent's configuration. `on_disk` is the Consul agent's saved state.
     """
-    yield from _settings(config, running.itself)
-    yield from kept.refusals
+    yield from _settings(config, running.agent_self)
+    yield from on_disk.unsupported
     # Do not report an unsupported service or check a second time.
-    already_reported = " ".join(kept.refusals)
+    already_reported = " ".join(on_disk.unsupported)
     configured = [*_with_sidecars(config.services)]
-    services = {service.id for service in (*kept.services, *configured)}
+    services = {service.id for service in (*on_disk.services, *configured)}
     for service_id, service in running.services.items():
         if service_id in services or f'"{service_id}"' in already_reported:
             continue
@@ -63,17 +63,17 @@ def losses(config: AgentConfig, running: RunningConsul, kept: ConsulState) -> It
         else:
             reason = "is in Consul's configuration files, but not in svcmesh's"
         yield f'service "{service_id}": {reason}'
-    debug = running.itself.get("DebugConfig") or {}
+    debug = running.agent_self.get("DebugConfig") or {}
     for protection in sorted(consul_protections(debug) - protections(config)):
         yield f"less secure than the Consul agent: set {protection}"
     yield from sidecar_losses(config, running.services, debug, running.chains)
     of_services = (check for service in configured for check in service.checks)
-    checks = {check.id for check in (*kept.checks, *config.checks, *of_services)}
+    checks = {check.id for check in (*on_disk.checks, *config.checks, *of_services)}
     for check_id, check in running.checks.items():
         has_service = check.get("ServiceID", "") in (services | {""})
         if has_service and check_id not in checks and f'"{check_id}"' not in already_reported:
             yield f"check \"{check_id}\": is in Consul's configuration files, but not in svcmesh's"
-    for definition in kept.checks:
+    for definition in on_disk.checks:
         if definition.runs_commands and not config.enable_script_checks:
             yield f'check "{definition.id}": runs a command: set enable_script_checks'
 

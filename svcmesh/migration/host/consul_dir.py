@@ -62,56 +62,56 @@ class ConsulState(Struct, frozen=True):
     files: Mapping[str, bytes] = {}
     """The token and keyring files, which have the same names and formats in svcmesh's `data_dir`.
     """
-    refusals: tuple[str, ...] = ()
+    unsupported: tuple[str, ...] = ()
     """A message for each service or check that cannot be migrated.
 
     Any entry blocks the migration.
     """
 
 
-def read_consul_dir(folder: Path) -> ConsulState:
+def read_consul_dir(directory: Path) -> ConsulState:
     """Read the saved state from a Consul agent's data directory.
 
     Raises:
         StorageError: A file is unreadable, or the directory has no valid `node-id`.
     """
-    raw_id = _read(folder / NODE_ID)
+    raw_id = _read(directory / NODE_ID)
     if raw_id is None:
         raise StorageError(
-            f"{folder}: not a Consul data directory, because it has no {NODE_ID} file. Use the "
+            f"{directory}: not a Consul data directory, because it has no {NODE_ID} file. Use the "
             "Consul agent's data_dir, which `svcmesh migrate check` prints"
         )
     try:
         node_id = str(UUID(raw_id.decode("ascii").strip()))
     except ValueError as error:
-        raise StorageError(f"{folder / NODE_ID}: {error}") from error
+        raise StorageError(f"{directory / NODE_ID}: {error}") from error
     services: list[ServiceDefinition] = []
     checks: list[CheckDefinition] = []
     unsupported: list[str] = []
-    for content in _objects(folder / SERVICES):
+    for content in _objects(directory / SERVICES):
         service = _object(content, "Service")
         try:
             services.append(read_service(service, content))
         except ConfigError as error:
             unsupported.append(f'service "{service.get("ID")}": {error}')
-    for content in _objects(folder / CHECKS):
+    for content in _objects(directory / CHECKS):
         check = _object(content, "Check")
         try:
             checks.append(_check(check, content))
         except ConfigError as error:
             unsupported.append(f'check "{check.get("CheckID")}": {error}')
-    files = {name: _read(folder / name) for name in (TOKENS, *KEYRINGS)}
+    files = {name: _read(directory / name) for name in (TOKENS, *KEYRINGS)}
     return ConsulState(
         node_id=node_id,
         services=tuple(services),
         checks=tuple(checks),
-        last_states=tuple(filter(None, map(_last_state, _objects(folder / STATES)))),
+        last_states=tuple(filter(None, map(_last_state, _objects(directory / STATES)))),
         files={name: content for name, content in files.items() if content is not None},
-        refusals=tuple(unsupported),
+        unsupported=tuple(unsupported),
     )
 
 
-def copied_files(folder: Path) -> dict[str, bytes]:
+def copied_files(directory: Path) -> dict[str, bytes]:
     """Return the contents of the files that `read_consul_dir` needs, keyed by relative path.
 
     Raises:
@@ -120,11 +120,11 @@ def copied_files(folder: Path) -> dict[str, bytes]:
     names = [NODE_ID, TOKENS, *KEYRINGS]
     try:
         for inner in (SERVICES, CHECKS, STATES):
-            if (folder / inner).is_dir():
-                names += [f"{inner}/{path.name}" for path in (folder / inner).iterdir()]
+            if (directory / inner).is_dir():
+                names += [f"{inner}/{path.name}" for path in (directory / inner).iterdir()]
     except OSError as error:
-        raise StorageError(f"cannot read {folder}: {error.strerror}") from error
-    found = {name: _read(folder / name) for name in names if not (folder / name).is_dir()}
+        raise StorageError(f"cannot read {directory}: {error.strerror}") from error
+    found = {name: _read(directory / name) for name in names if not (directory / name).is_dir()}
     return {name: content for name, content in found.items() if content is not None}
 
 
@@ -137,14 +137,14 @@ def _read(path: Path) -> bytes | None:
         raise StorageError(f"cannot read {path}: {error.strerror}") from error
 
 
-def _objects(folder: Path) -> Iterator[JsonObject]:
+def _objects(directory: Path) -> Iterator[JsonObject]:
     """Yield the JSON object in each file of `directory`, in name order, skipping invalid files."""
     try:
-        paths = sorted(path for path in folder.iterdir() if path.suffix != _UNFINISHED)
+        paths = sorted(path for path in directory.iterdir() if path.suffix != _UNFINISHED)
     except FileNotFoundError:
         return
     except OSError as error:
-        raise StorageError(f"cannot read {folder}: {error.strerror}") from error
+        raise StorageError(f"cannot read {directory}: {error.strerror}") from error
     for path in paths:
         if path.is_dir() or (raw := _read(path)) is None:
             continue

@@ -22,13 +22,13 @@ def fastest() -> Crc64:
 
         found = ctypes.CDLL(_lzma.__file__).lzma_crc64
     except (ImportError, OSError, AttributeError):
-        return reckoned()
+        return pure_python()
     found.restype = ctypes.c_uint64
     found.argtypes = [ctypes.c_char_p, ctypes.c_size_t, ctypes.c_uint64]
     return lambda data, before: int(found(data, len(data), before))
 
 
-def reckoned() -> Crc64:
+def pure_python() -> Crc64:
     """Return a table-driven CRC-64 function written in Python."""
     table = []
     for value in range(256):

@@ -14,7 +14,7 @@ token). The svcmesh servers use `cluster/lan/events.py`.
 
 The sender repeats `who` until all hosts have responded, and `end` and `moved` until the affected
 servers have stopped. After stopping its server, the command learns the outcome from the gossip tag
-(`COUNTS_TAG`) of the svcmesh agent that replaced it. If the cutover was aborted, the command
+(`CUTOVER_TAG`) of the svcmesh agent that replaced it. If the cutover was aborted, the command
 restarts the Consul server.
 """
 
@@ -25,7 +25,7 @@ import msgspec
 from msgspec import Struct
 
 from svcmesh.errors import DecodeError
-from svcmesh.net.rpc.bodies import decoded_untrusted
+from svcmesh.net.rpc.bodies import decode_untrusted
 
 STORE_EVENT: Final = "svcmesh-store"
 HOST_EVENT: Final = "svcmesh-host"
@@ -71,16 +71,16 @@ def pack(event: StoreEvent | HostEvent) -> bytes:
     return msgspec.json.encode(event)
 
 
-def unpack_untrusted(payload: bytes, form: type[T]) -> T:
+def unpack_untrusted(payload: bytes, event_type: type[T]) -> T:
     """Decode an event payload, which any member of the gossip pool may have sent.
 
     Raises:
         DecodeError: The payload is not a valid `event_type`.
     """
-    return decoded_untrusted(msgspec.json.Decoder(form).decode, payload, "migration-word")
+    return decode_untrusted(msgspec.json.Decoder(event_type).decode, payload, "migration-word")
 
 
-def speaker_untrusted(payload: bytes) -> str:
+def waiting_node_untrusted(payload: bytes) -> str:
     """Return the node name in a `HostEvent` payload, or "" if the payload is invalid."""
     try:
         return unpack_untrusted(payload, HostEvent).node

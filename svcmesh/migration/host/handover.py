@@ -27,7 +27,7 @@ from msgspec import Struct
 
 from svcmesh.catalog.records import HealthStatus
 from svcmesh.errors import StorageError
-from svcmesh.lib.disk.durable import fsync_folder, replace_file
+from svcmesh.lib.disk.durable import fsync_directory, replace_file
 from svcmesh.lib.files import STATE_FILE, read_limited
 
 DIRECTORY: Final = "takeover"
@@ -45,7 +45,7 @@ class Waiting(Struct, frozen=True):
     pid: int
 
 
-class CheckSaid(Struct, frozen=True):
+class LastCheckResult(Struct, frozen=True):
     """A check's last result on the Consul agent."""
 
     status: HealthStatus
@@ -56,7 +56,7 @@ class Go(Struct, frozen=True):
     """The contents of `go.json`: the Consul agent's state just before it is stopped."""
 
     at_utc: float
-    checks: Mapping[str, CheckSaid] = {}
+    checks: Mapping[str, LastCheckResult] = {}
     """The last results by check ID."""
     sidecars: tuple[dict[str, Any], ...] = ()
     """The sidecar services in API format.
@@ -69,14 +69,14 @@ class Handover:
     """Reads and writes the handover files in one agent's `data_dir`."""
 
     def __init__(self, data_dir: Path) -> None:
-        self._folder = data_dir / DIRECTORY
-        self.copy = self._folder / "copy"
-        self.over_file = self._folder / "over"
+        self._directory = data_dir / DIRECTORY
+        self.copy = self._directory / "copy"
+        self.over_file = self._directory / "over"
 
     # -- the agent --------------------------------------------------------------------------
 
     @property
-    def is_over(self) -> bool:
+    def is_migrated(self) -> bool:
         """Whether this host has been migrated to svcmesh."""
         return self.over_file.exists()
 
@@ -87,11 +87,11 @@ class Handover:
             StorageError: A write failed.
         """
         with self._writing():
-            self._folder.mkdir(mode=0o700, exist_ok=True)
+            self._directory.mkdir(mode=0o700, exist_ok=True)
             self._remove(_WAITING, _GO, _COPY_WANTED)
             shutil.rmtree(self.copy, ignore_errors=True)
 
-    def say_waiting(self, waiting: Waiting) -> None:
+    def mark_waiting(self, waiting: Waiting) -> None:
         """Signal that the standby agent is ready.
 
         Raises:
@@ -99,7 +99,7 @@ class Handover:
         """
         self._write(_WAITING, waiting)
 
-    def say_over(self) -> None:
+    def mark_migrated(self) -> None:
         """Durably record that this host is migrated, and remove the other handover files.
 
         Raises:
@@ -107,7 +107,7 @@ class Handover:
         """
         with self._writing():
             replace_file(self.over_file, b"")
-            fsync_folder(self._folder)
+            fsync_directory(self._directory)
         self.begin()
 
     def want_copy(self) -> None:
@@ -117,7 +117,7 @@ class Handover:
             StorageError: The write failed.
         """
         with self._writing():
-            (self._folder / _COPY_WANTED).touch()
+            (self._directory / _COPY_WANTED).touch()
 
     @property
     def go(self) -> Go | None:
@@ -136,9 +136,9 @@ class Handover:
     @property
     def wants_copy(self) -> bool:
         """Whether the agent is waiting for `put_copy`."""
-        return (self._folder / _COPY_WANTED).exists()
+        return (self._directory / _COPY_WANTED).exists()
 
-    def say_go(self, go: Go | None) -> None:
+    def set_go(self, go: Go | None) -> None:
         """Signal that the Consul agent is being stopped, or withdraw the signal if `go` is None.
 
         Raises:
@@ -165,7 +165,7 @@ class Handover:
                 (part / name).write_bytes(content)
             part.rename(self.copy)
 
-    def go_back(self) -> None:
+    def mark_rolled_back(self) -> None:
         """Record that this host runs Consul again, so that the next agent starts in standby.
 
         Raises:
@@ -173,32 +173,34 @@ class Handover:
         """
         with self._writing():
             self.over_file.unlink(missing_ok=True)
-            fsync_folder(self._folder)
+            fsync_directory(self._directory)
 
     # ---------------------------------------------------------------------------------------
 
-    def _read(self, name: str, form: Any) -> Any:  # noqa: ANN401 -- an instance of `result_type`
+    def _read(self, name: str, result_type: Any) -> Any:  # noqa: ANN401 -- an instance of `result_type`
         try:
-            return msgspec.json.decode(read_limited(self._folder / name, STATE_FILE), type=form)
+            return msgspec.json.decode(
+                read_limited(self._directory / name, STATE_FILE), type=result_type
+            )
         except FileNotFoundError:
             return None
         except (OSError, msgspec.DecodeError) as error:
-            raise StorageError(f"cannot read {self._folder / name}: {error}") from error
+            raise StorageError(f"cannot read {self._directory / name}: {error}") from error
 
     def _write(self, name: str, value: Struct) -> None:
         with self._writing():
-            replace_file(self._folder / name, msgspec.json.encode(value))
+            replace_file(self._directory / name, msgspec.json.encode(value))
 
     def _remove(self, *names: str) -> None:
         for name in names:
-            (self._folder / name).unlink(missing_ok=True)
+            (self._directory / name).unlink(missing_ok=True)
 
     def _writing(self) -> AbstractContextManager[None]:
-        return writing_below(self._folder, self._folder.parent)
+        return writing_under(self._directory, self._directory.parent)
 
 
 @contextmanager
-def writing_below(folder: Path, owned: Path) -> Generator[None, None, None]:
+def writing_under(directory: Path, owned: Path) -> Generator[None, None, None]:
     """Run writes under `directory` as the owner of the path `owned`.
 
     Raises:
@@ -208,7 +210,7 @@ def writing_below(folder: Path, owned: Path) -> Generator[None, None, None]:
         with as_owner_of(owned):
             yield
     except OSError as error:
-        raise StorageError(f"cannot write to {folder}: {error.strerror}") from error
+        raise StorageError(f"cannot write to {directory}: {error.strerror}") from error
 
 
 @contextmanager

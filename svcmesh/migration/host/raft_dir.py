@@ -19,9 +19,9 @@ from typing import IO, Any, Final
 from msgspec import Struct
 
 from svcmesh.errors import StorageError
-from svcmesh.lib.disk.durable import fsync_folder
+from svcmesh.lib.disk.durable import fsync_directory
 from svcmesh.migration.host.crc64 import fastest
-from svcmesh.migration.host.handover import writing_below
+from svcmesh.migration.host.handover import writing_under
 
 DIRECTORY: Final = "raft"
 WAL_DIRECTORY: Final = "wal"
@@ -54,33 +54,33 @@ class RaftDir:
     """
 
     def __init__(self, consul_dir: Path) -> None:
-        self._folder = consul_dir / DIRECTORY
-        self._snapshots = self._folder / "snapshots"
-        self._backup = self._folder / "snapshots-before-return"
-        self._given = self._folder / "given-by-svcmesh"
-        self._staged_keys = self._folder / "keys-of-svcmesh"
+        self._directory = consul_dir / DIRECTORY
+        self._snapshots = self._directory / "snapshots"
+        self._backup = self._directory / "snapshots-before-return"
+        self._installed_marker = self._directory / "given-by-svcmesh"
+        self._staged_keys = self._directory / "keys-of-svcmesh"
 
     @property
-    def is_there(self) -> bool:
+    def exists(self) -> bool:
         """Whether the directory exists, which means that this Consul agent was a server."""
-        return self._folder.is_dir()
+        return self._directory.is_dir()
 
     @property
-    def is_given(self) -> bool:
+    def is_installed(self) -> bool:
         """Whether the server would start from a snapshot that `put` installed."""
-        return self._given.exists()
+        return self._installed_marker.exists()
 
     @property
-    def refusal(self) -> str | None:
+    def incompatibility(self) -> str | None:
         """The reason why no snapshot can be installed, or None if one can."""
-        if (self._folder / WAL_DIRECTORY).exists():
+        if (self._directory / WAL_DIRECTORY).exists():
             return (
-                f"{self._folder / WAL_DIRECTORY}: this Consul server uses the WAL log store, which "
+                f"{self._directory / WAL_DIRECTORY}: this Consul server uses the WAL log store, which "
                 "cannot continue from a snapshot that svcmesh exports"
             )
         return None
 
-    def keep_ahead(self, keys: Iterable[bytes]) -> None:
+    def stage_keys(self, keys: Iterable[bytes]) -> None:
         """Write the pre-exported KV records to disk in advance, so that `put` is fast."""
         with self._writing():
             self._staged_keys.unlink(missing_ok=True)
@@ -104,64 +104,64 @@ class RaftDir:
     def put(
         self,
         state: Iterable[bytes],
-        about: RaftState,
+        raft: RaftState,
         gone: Iterable[list[int]] = (),
     ) -> None:
         """Install a snapshot as the only one that the server can start from.
 
         The snapshot consists of `state` and the staged KV records, minus the byte ranges in `gone`.
         """
-        part = self._folder / "snapshots.part"
-        snapshot_id = f"{about.term}-{about.index}-{time.time_ns() // 1_000_000}"
+        part = self._directory / "snapshots.part"
+        snapshot_id = f"{raft.term}-{raft.index}-{time.time_ns() // 1_000_000}"
         with self._writing():
             shutil.rmtree(part, ignore_errors=True)
             directory = part / snapshot_id
             directory.mkdir(mode=0o700, parents=True)
-            _write(directory, snapshot_id, chain(state, self._read_staged(gone)), about)
-            fsync_folder(directory)
-            fsync_folder(part)
+            _write(directory, snapshot_id, chain(state, self._read_staged(gone)), raft)
+            fsync_directory(directory)
+            fsync_directory(part)
             if self._backup.exists():
                 shutil.rmtree(self._snapshots, ignore_errors=True)
             else:
                 self._snapshots.rename(self._backup)
             part.rename(self._snapshots)
-            self._given.touch()
+            self._installed_marker.touch()
 
-    def take_back(self) -> None:
+    def revert(self) -> None:
         """Restore the server's own snapshots after an aborted rollback."""
         with self._writing():
-            self._given.unlink(missing_ok=True)
+            self._installed_marker.unlink(missing_ok=True)
             if self._backup.exists():
                 shutil.rmtree(self._snapshots, ignore_errors=True)
                 self._backup.rename(self._snapshots)
             self._staged_keys.unlink(missing_ok=True)
 
-    def settle(self) -> None:
+    def commit(self) -> None:
         """Delete the old snapshots and the staged keys after a successful rollback."""
         with self._writing():
             shutil.rmtree(self._backup, ignore_errors=True)
             self._staged_keys.unlink(missing_ok=True)
 
-    def leave_out(self) -> None:
+    def set_aside(self) -> None:
         """Move the Raft directory aside, because the rollback went ahead without this server."""
-        aside = self._folder.with_name(f"{DIRECTORY}-before-return")
+        backup_path = self._directory.with_name(f"{DIRECTORY}-before-return")
         with self._writing():
-            shutil.rmtree(aside, ignore_errors=True)
-            self._folder.rename(aside)
+            shutil.rmtree(backup_path, ignore_errors=True)
+            self._directory.rename(backup_path)
 
     @contextmanager
     def _writing(self) -> Iterator[None]:
         """Write as the directory's owner, then fsync the directory."""
-        with writing_below(self._folder, self._folder):
+        with writing_under(self._directory, self._directory):
             yield
-            if self._folder.exists():
-                fsync_folder(self._folder)
+            if self._directory.exists():
+                fsync_directory(self._directory)
 
 
-def _write(folder: Path, snapshot_id: str, state: Iterable[bytes], about: RaftState) -> None:
+def _write(directory: Path, snapshot_id: str, state: Iterable[bytes], raft: RaftState) -> None:
     size_bytes, checksum, update_crc = 0, 0, fastest()
-    with (folder / "state.bin").open("xb") as file:
-        (folder / "state.bin").chmod(0o600)
+    with (directory / "state.bin").open("xb") as file:
+        (directory / "state.bin").chmod(0o600)
         for piece in state:
             file.write(piece)
             checksum = update_crc(piece, checksum)
@@ -170,20 +170,20 @@ def _write(folder: Path, snapshot_id: str, state: Iterable[bytes], about: RaftSt
     meta = {
         "Version": 1,
         "ID": snapshot_id,
-        "Index": about.index,
-        "Term": about.term,
+        "Index": raft.index,
+        "Term": raft.term,
         "Peers": None,
         "Configuration": {
             "Servers": [
                 {"Suffrage": _VOTER, "ID": id_, "Address": address}
-                for id_, address in about.voters.items()
+                for id_, address in raft.voters.items()
             ]
         },
         "ConfigurationIndex": 1,
         "Size": size_bytes,
         "CRC": b64encode(checksum.to_bytes(8, "big")).decode(),
     }
-    with (folder / "meta.json").open("x") as file:
+    with (directory / "meta.json").open("x") as file:
         json.dump(meta, file)
         _sync(file)
 

@@ -17,7 +17,7 @@ from svcmesh.services.definitions.check_parsing import check_to_json
 from svcmesh.services.definitions.checks import Alias, CheckDefinition, Maintenance, Ttl
 from svcmesh.services.definitions.mesh import SIDECAR
 from svcmesh.services.definitions.services import ServiceDefinition, definition_to_json
-from svcmesh.services.persistence import KeptState, LastState
+from svcmesh.services.persistence import LastState, PersistedState
 
 _DERIVED_FIELDS: Final = ("ID", "Kind", "Token")
 """Sidecar fields that Consul derives from the parent service."""
@@ -43,12 +43,12 @@ class ReplayRequest(Struct, frozen=True):
 
 
 def changes_since(
-    consul: ConsulState, kept: KeptState, *, now_utc: float
+    consul: ConsulState, local: PersistedState, *, now_utc: float
 ) -> Iterator[ReplayRequest]:
     """Yield the requests that turn the Consul agent's saved state into svcmesh's `local` state."""
-    states = {state.check_id: state for state in kept.last_states}
-    services = {service.id: service for service in kept.services}
-    checks = {check.id: _as_last_seen(check, states.get(check.id)) for check in kept.checks}
+    states = {state.check_id: state for state in local.last_states}
+    services = {service.id: service for service in local.services}
+    checks = {check.id: _as_last_seen(check, states.get(check.id)) for check in local.checks}
     old_services = {service.id: service.record for service in consul.services}
     old_checks = {check.id: check for check in consul.checks}
     removed = old_services.keys() - services.keys()
@@ -77,7 +77,7 @@ def changes_since(
 
     changed = {
         service.id: service
-        for service in kept.services
+        for service in local.services
         if service.record != old_services.get(service.id)
     }
     for service_id, service in changed.items():
@@ -106,7 +106,7 @@ def changes_since(
         yield _maintenance(check, "true") or ReplayRequest(
             "check/register", check_to_json(check), token=check.token, is_needed=not is_same
         )
-    for state in kept.last_states:
+    for state in local.last_states:
         # A check from a configuration file has no saved definition, so it may be a TTL check unless
         # its state has a boot ID. Other check types have one, except after a graceful shutdown.
         source = checks[state.check_id].source if state.check_id in checks else None

@@ -11,7 +11,7 @@ JsonObject = dict[str, Any]
 QUERY: Final = "prepared_query"
 
 
-def to_start_anew(services: Iterable[JsonObject]) -> Iterator[str]:
+def restart_advice(services: Iterable[JsonObject]) -> Iterator[str]:
     """Yield, for each sidecar, instructions for restarting Envoy after the migration."""
     for service in services:
         if service.get("Kind") == PROXY_KIND:
@@ -24,7 +24,7 @@ def to_start_anew(services: Iterable[JsonObject]) -> Iterator[str]:
             )
 
 
-def called_by_sidecars(services: Iterable[JsonObject]) -> list[str]:
+def upstream_services(services: Iterable[JsonObject]) -> list[str]:
     """Return the names of the sidecars' upstream services, excluding prepared queries."""
     proxies = [
         service.get("Proxy") or {} for service in services if service.get("Kind") == PROXY_KIND
@@ -60,7 +60,7 @@ def sidecar_losses(
         yield f'service "{proxies[0]}": sidecars need ports.grpc for xDS, but it is not set'
     elif consul_port > 0 and port != consul_port:
         yield f'ports.grpc is "{port}": the Consul agent has "{consul_port}"'
-    for name in called_by_sidecars(services.values()):
+    for name in upstream_services(services.values()):
         if name in chains and not _is_plain(chains[name]):
             yield (
                 f'upstream "{name}": has a service-router, service-splitter or service-resolver, '

@@ -34,7 +34,7 @@ def takes_over(config: AgentConfig) -> bool:
     """Return whether an agent with this configuration still has to replace a Consul agent."""
     if config.consul.data_dir is None or config.data_dir is None:
         return False
-    return not Handover(config.data_dir).is_over
+    return not Handover(config.data_dir).is_migrated
 
 
 class StandbyAgent:
@@ -60,11 +60,11 @@ class StandbyAgent:
             if not isinstance(error.__cause__, PermissionError):
                 raise
             logger.warning("%s: `svcmesh migrate host`, run as root, will copy the files", error)
-            self._reads = False
+            self._can_read_source = False
         else:
-            for problem in state.refusals:
+            for problem in state.unsupported:
                 logger.warning("%s: this host cannot be migrated from Consul", problem)
-            self._reads = True
+            self._can_read_source = True
             self._import_state(state, None)
 
     async def wait(self) -> None:
@@ -74,7 +74,7 @@ class StandbyAgent:
             StorageError: A handover file cannot be accessed, or Consul's files were not copied.
         """
         handover = self._handover
-        handover.say_waiting(Waiting(os.getpid()))
+        handover.mark_waiting(Waiting(os.getpid()))
         logger.info(
             "ready: everything is loaded. This agent takes over the ports when "
             "`svcmesh migrate host` stops the Consul agent"
@@ -85,7 +85,7 @@ class StandbyAgent:
                 break
             await asyncio.sleep(PORT_POLL_S if is_signaled else SIGNAL_POLL_S)
         listen_early(http_listeners(self._config))
-        if self._reads:
+        if self._can_read_source:
             return
         self._source = handover.copy
         handover.want_copy()
@@ -94,17 +94,17 @@ class StandbyAgent:
                 raise StorageError("`svcmesh migrate host` did not copy the Consul agent's files")
             await asyncio.sleep(PORT_POLL_S)
 
-    def take(self) -> None:
+    def take_over(self) -> None:
         """Import the stopped Consul agent's final state and mark the host as migrated. Blocks.
 
         Raises:
             StorageError: A file cannot be read or written.
         """
         state = read_consul_dir(self._source)
-        for problem in state.refusals:
+        for problem in state.unsupported:
             logger.error("%s: not migrated from the Consul agent", problem)
         self._import_state(state, self._handover.go)
-        self._handover.say_over()
+        self._handover.mark_migrated()
         logger.info(
             "took over from the Consul agent: services=%d checks=%d",
             len(state.services),

@@ -4,7 +4,7 @@ from contextlib import suppress
 from typing import Final
 
 from svcmesh.errors import ConfigError
-from svcmesh.lib.disk.data_dir import DataDir, Plan
+from svcmesh.lib.disk.data_dir import DataDir, FileChanges
 from svcmesh.migration.host.consul_dir import NODE_ID, ConsulState, read_service
 from svcmesh.migration.host.handover import Go
 from svcmesh.services.last_states import boot_id
@@ -20,14 +20,14 @@ from svcmesh.services.persistence import (
 _SIDECAR_RECORD: Final = {IS_SIDECAR: True}
 
 
-def takeover_plan(state: ConsulState, go: Go | None, data_dir: DataDir) -> Plan:
+def takeover_plan(state: ConsulState, go: Go | None, data_dir: DataDir) -> FileChanges:
     """Return the file changes that replace the state in `data_dir` with the Consul agent's.
 
     `go` provides the last results of all checks, because Consul saves only those of TTL checks.
     These results apply until each check first runs.
     """
     results = {} if go is None else go.checks
-    plan: Plan = dict.fromkeys(data_dir.names(REGISTRATIONS))
+    plan: FileChanges = dict.fromkeys(data_dir.names(REGISTRATIONS))
     plan |= {NODE_ID: state.node_id.encode(), **state.files}
     for sidecar in () if go is None else go.sidecars:
         with suppress(ConfigError):  # In that case, svcmesh's configuration defines it.

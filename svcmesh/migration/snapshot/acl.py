@@ -26,7 +26,7 @@ from svcmesh.migration.snapshot.builder import (
 )
 from svcmesh.migration.snapshot.kinds import RecordType
 from svcmesh.migration.snapshot.oidc import OIDC, advice, check_rules, jwt_config
-from svcmesh.migration.snapshot.stream import Fields, Raw, RawRecord, moment_ns, texts
+from svcmesh.migration.snapshot.stream import Fields, Raw, RawRecord, decode_strings, go_time_ns
 from svcmesh.migration.snapshot.templates import policy_of
 
 BOOTSTRAP: Final = b"acl-token-bootstrap"
@@ -53,13 +53,13 @@ class Reader:
         self._template_policy_ids: set[str] = set()
         """IDs of the policies that have already been generated from templates."""
 
-    def take(self, record: RawRecord) -> None:
+    def add(self, record: RawRecord) -> None:
         raw: Raw = record.value
         if record.type == RecordType.INDEX:
             if raw[b"Key"] == BOOTSTRAP:
                 self._builder.bootstrap_index = raw[b"Value"]
             return
-        fields = texts(raw)
+        fields = decode_strings(raw)
         indexes = fields["CreateIndex"], fields["ModifyIndex"]
         found: Record
         match record.type:
@@ -114,55 +114,57 @@ class Reader:
                 logins[record.auth_method] += 1
         self._builder.access[:] = supported
         for name, reason in self._unsupported.items():
-            what = f"auth method {name!r:.100} with {logins[name]} login tokens: {reason}"
-            self._builder.refuse(UnsupportedRecordError(AUTH_METHODS, what))
+            description = f"auth method {name!r:.100} with {logins[name]} login tokens: {reason}"
+            self._builder.reject(UnsupportedRecordError(AUTH_METHODS, description))
 
-    def _token(self, one: Fields, raw: Raw, indexes: tuple[int, int]) -> Token:
+    def _token(self, fields: Fields, raw: Raw, indexes: tuple[int, int]) -> Token:
         # Just after a Consul upgrade, a legacy token may not have an accessor ID yet.
-        accessor = one["AccessorID"] or str(uuid5(NAMESPACE_OID, one["SecretID"]))
-        policies = self._policies(one, f"token {accessor}", indexes)
-        if one.get("Rules"):
-            legacy_policy = _legacy_policy(accessor, one["Rules"], indexes)
+        accessor = fields["AccessorID"] or str(uuid5(NAMESPACE_OID, fields["SecretID"]))
+        policies = self._policies(fields, f"token {accessor}", indexes)
+        if fields.get("Rules"):
+            legacy_policy = _legacy_policy(accessor, fields["Rules"], indexes)
             self._builder.access.append(legacy_policy)
             policies = (*policies, legacy_policy.id)
-        if one.get("Type") == "management" and GLOBAL_MANAGEMENT not in policies:
+        if fields.get("Type") == "management" and GLOBAL_MANAGEMENT not in policies:
             policies = (GLOBAL_MANAGEMENT, *policies)
-        services, nodes = _identities(one)
+        services, nodes = _identities(fields)
         id_ = accessor.lower()
         return Token(
             id_,
-            one["SecretID"],
-            one["Description"],
+            fields["SecretID"],
+            fields["Description"],
             policies,
-            _links(one["Roles"]),
+            _links(fields["Roles"]),
             services,
             nodes,
-            one["Local"],
-            one["AuthMethod"],
-            moment_ns(raw[b"CreateTime"]),
-            moment_ns(raw[b"ExpirationTime"]),
+            fields["Local"],
+            fields["AuthMethod"],
+            go_time_ns(raw[b"CreateTime"]),
+            go_time_ns(raw[b"ExpirationTime"]),
             *indexes,
             given_id="" if accessor == id_ else accessor,
         )
 
-    def _policies(self, one: Fields, holder: str, indexes: tuple[int, int]) -> tuple[str, ...]:
+    def _policies(self, fields: Fields, holder: str, indexes: tuple[int, int]) -> tuple[str, ...]:
         """Return the linked policy IDs, plus a generated one for each non-identity template."""
-        ids = [*_links(one["Policies"])]
-        for template in one.get("TemplatedPolicies") or ():
+        ids = [*_links(fields["Policies"])]
+        for template in fields.get("TemplatedPolicies") or ():
             if _is_identity(template):
                 continue
             if (policy := policy_of(template, indexes)) is None:
                 name = template["TemplateName"]
-                what = f"{holder} has the templated policy {name!r:.60}: give it a policy instead"
-                raise UnsupportedRecordError(ACCESS, what)
+                description = (
+                    f"{holder} has the templated policy {name!r:.60}: give it a policy instead"
+                )
+                raise UnsupportedRecordError(ACCESS, description)
             if policy.id not in self._template_policy_ids:
                 self._template_policy_ids.add(policy.id)
                 self._builder.access.append(policy)
             ids.append(policy.id)
         return tuple(ids)
 
-    def _add_method(self, one: Fields, indexes: tuple[int, int]) -> None:
-        name, kind, config = one["Name"], one["Type"], one["Config"] or {}
+    def _add_method(self, fields: Fields, indexes: tuple[int, int]) -> None:
+        name, kind, config = fields["Name"], fields["Type"], fields["Config"] or {}
         self._methods[name.lower()] = name
         try:
             if kind not in (JWT, OIDC):
@@ -176,22 +178,24 @@ class Reader:
         method = AuthMethod(
             name,
             JWT,
-            one.get("DisplayName") or "",
-            one["Description"],
-            one.get("MaxTokenTTL") or 0,
-            one.get("TokenLocality") or "",
+            fields.get("DisplayName") or "",
+            fields["Description"],
+            fields.get("MaxTokenTTL") or 0,
+            fields.get("TokenLocality") or "",
             config,
             *indexes,
         )
         (self._oidc_methods if kind == OIDC else self._builder.access).append(method)
 
 
-def _binding_rule(one: Fields, indexes: tuple[int, int]) -> BindingRule:
-    if one["BindType"] not in BIND_TYPES:
-        what = f"binding rule {one['ID']} has the unsupported type {one['BindType']!r:.40}"
-        raise UnsupportedRecordError(AUTH_METHODS, what)
-    about = one["AuthMethod"], one["BindType"], one["BindName"], one["Selector"]
-    return BindingRule(one["ID"].lower(), *about, one["Description"], *indexes)
+def _binding_rule(fields: Fields, indexes: tuple[int, int]) -> BindingRule:
+    if fields["BindType"] not in BIND_TYPES:
+        description = (
+            f"binding rule {fields['ID']} has the unsupported type {fields['BindType']!r:.40}"
+        )
+        raise UnsupportedRecordError(AUTH_METHODS, description)
+    about = fields["AuthMethod"], fields["BindType"], fields["BindName"], fields["Selector"]
+    return BindingRule(fields["ID"].lower(), *about, fields["Description"], *indexes)
 
 
 def _legacy_policy(accessor: str, rules: str, indexes: tuple[int, int]) -> Policy:
@@ -218,17 +222,17 @@ def _is_identity(template: Fields) -> bool:
     return name == SERVICE_TEMPLATE or bool(name == NODE_TEMPLATE and template.get("Datacenters"))
 
 
-def _identities(one: Fields) -> tuple[tuple[ServiceIdentity, ...], tuple[NodeIdentity, ...]]:
+def _identities(fields: Fields) -> tuple[tuple[ServiceIdentity, ...], tuple[NodeIdentity, ...]]:
     """Return the service and node identities, including those expressed as templated policies."""
     services = [
         ServiceIdentity(each["ServiceName"], tuple(each["Datacenters"] or ()))
-        for each in one["ServiceIdentities"] or ()
+        for each in fields["ServiceIdentities"] or ()
     ]
     nodes = [
         NodeIdentity(each["NodeName"], each["Datacenter"])
-        for each in one.get("NodeIdentities") or ()
+        for each in fields.get("NodeIdentities") or ()
     ]
-    for each in filter(_is_identity, one.get("TemplatedPolicies") or ()):
+    for each in filter(_is_identity, fields.get("TemplatedPolicies") or ()):
         name, datacenters = each["TemplateVariables"]["Name"], tuple(each.get("Datacenters") or ())
         if each["TemplateName"] == SERVICE_TEMPLATE:
             services.append(ServiceIdentity(name, datacenters))

@@ -7,14 +7,14 @@ readers as the snapshot.
 from collections.abc import Iterator, Mapping
 from typing import Any, Final
 
-from svcmesh.lib.golang.formats import parse_duration, parse_instant_ns
+from svcmesh.lib.golang.formats import parse_duration, parse_rfc3339_ns
 from svcmesh.migration.snapshot.kinds import RecordType
 from svcmesh.migration.snapshot.stream import YEAR_1_S, RawRecord
 
-Answer = Mapping[str, Any]
+ApiObject = Mapping[str, Any]
 """One object from a Consul API response."""
 
-_DEFAULTS: Final[Mapping[int, Answer]] = {
+_DEFAULTS: Final[Mapping[int, ApiObject]] = {
     RecordType.SESSION: {"TTL": "", "Behavior": "", "Name": "", "LockDelay": 0},
     RecordType.QUERY: {"Name": "", "Session": "", "Token": "", "DNS": None, "Template": None},
     RecordType.TOKEN: {
@@ -33,9 +33,9 @@ _TIME_FIELDS: Final = ("CreateTime", "ExpirationTime")
 _IN_LISTS: Final = {"ServiceIdentities": {"Datacenters": None}}
 
 
-def record_of(kind: int, answer: Answer) -> RawRecord:
+def record_of(kind: int, api_object: ApiObject) -> RawRecord:
     """Build a snapshot record of type `kind`, other than a node, from an API object."""
-    fields = {**_DEFAULTS[kind], **answer}
+    fields = {**_DEFAULTS[kind], **api_object}
     for name, always in _IN_LISTS.items():
         if fields.get(name):
             fields[name] = [{**always, **item} for item in fields[name]]
@@ -44,26 +44,26 @@ def record_of(kind: int, answer: Answer) -> RawRecord:
     value = _raw(fields)
     if kind == RecordType.TOKEN:
         for name in _TIME_FIELDS:
-            value[name.encode()] = _go_time(answer.get(name))
+            value[name.encode()] = _go_time(api_object.get(name))
     return RawRecord(kind, value, 0)
 
 
-def records_of_node(answer: Answer, datacenter: str) -> Iterator[RawRecord]:
+def records_of_node(api_object: ApiObject, datacenter: str) -> Iterator[RawRecord]:
     """Yield the records for a node and its services and checks, from `/v1/internal/ui/nodes`."""
     node = {
-        "Node": answer["Node"],
-        "ID": answer.get("ID") or "",
-        "Address": answer["Address"],
+        "Node": api_object["Node"],
+        "ID": api_object.get("ID") or "",
+        "Address": api_object["Address"],
         "Datacenter": datacenter,
-        "TaggedAddresses": answer.get("TaggedAddresses"),
-        "NodeMeta": answer.get("Meta"),
+        "TaggedAddresses": api_object.get("TaggedAddresses"),
+        "NodeMeta": api_object.get("Meta"),
         "Service": None,
         "Check": None,
     }
     yield RawRecord(RecordType.NODE, _raw(node), 0)
-    for service in answer.get("Services") or ():
+    for service in api_object.get("Services") or ():
         yield RawRecord(RecordType.NODE, _raw({**node, "Service": service}), 0)
-    for check in answer.get("Checks") or ():
+    for check in api_object.get("Checks") or ():
         yield RawRecord(RecordType.NODE, _raw({**node, "Check": check}), 0)
 
 
@@ -80,7 +80,7 @@ def _raw(value: Any) -> Any:  # noqa: ANN401 -- whatever JSON has
 
 def _go_time(text: str | None) -> bytes | None:
     """Encode a timestamp in Go's binary time format. Return None for a missing or zero time."""
-    if not (found_ns := parse_instant_ns(text) if text else 0):
+    if not (found_ns := parse_rfc3339_ns(text) if text else 0):
         return None
     seconds, nanoseconds = divmod(found_ns, 10**9)
     parts = (seconds + YEAR_1_S).to_bytes(8, "big", signed=True), nanoseconds.to_bytes(4, "big")

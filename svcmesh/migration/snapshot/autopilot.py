@@ -4,7 +4,7 @@ from typing import Final
 
 from svcmesh.lib.golang.formats import duration_string
 from svcmesh.migration.snapshot.builder import StateBuilder
-from svcmesh.migration.snapshot.stream import RawRecord, texts
+from svcmesh.migration.snapshot.stream import RawRecord, decode_strings
 from svcmesh.store.state.autopilot_component import AUTOPILOT_UNSET
 
 PLAIN: Final = {
@@ -27,9 +27,9 @@ class Reader:
     def __init__(self, builder: StateBuilder) -> None:
         self._builder = builder
 
-    def take(self, record: RawRecord) -> None:
+    def add(self, record: RawRecord) -> None:
         """Convert the settings that are present, which vary with the Consul version."""
-        fields = texts(record.value)
+        fields = decode_strings(record.value)
         self._builder.autopilot = {
             name: fields[key] for name, key in PLAIN.items() if key in fields
         } | {

@@ -8,7 +8,7 @@ from svcmesh.acl.records import Record
 from svcmesh.catalog.records import Body
 from svcmesh.catalog.replica.entries import RecordKey
 from svcmesh.errors import SvcmeshError
-from svcmesh.lib.phrases import first_of
+from svcmesh.lib.phrases import join_truncated
 from svcmesh.mesh import records as mesh
 from svcmesh.migration.snapshot.stream import RawRecord
 
@@ -31,8 +31,8 @@ SKIPPABLE: Final = (TENANTS, PEERS, UNKNOWN, KEYS, NODES, QUERIES, AUTH_METHODS,
 class UnsupportedRecordError(SvcmeshError):
     """A record cannot be converted. The restore fails unless its category `kind` is skipped."""
 
-    def __init__(self, kind: str, what: str) -> None:
-        super().__init__(what)
+    def __init__(self, kind: str, description: str) -> None:
+        super().__init__(description)
         self.kind = kind
 
 
@@ -66,7 +66,7 @@ class StateBuilder:
         self._rejected: dict[str, list[str]] = {}
         self._counts: Counter[str] = Counter()
 
-    def refuse(self, error: UnsupportedRecordError) -> None:
+    def reject(self, error: UnsupportedRecordError) -> None:
         """Record an unsupported record, unless its category is skipped."""
         if error.kind in self._skipped:
             return
@@ -79,7 +79,7 @@ class StateBuilder:
         """Describe the unsupported records and their `-skip` flags, or return None if none."""
         reasons = []
         for kind, named in self._rejected.items():
-            listed = first_of(named, NAMED_MAX, count=self._counts[kind])
+            listed = join_truncated(named, NAMED_MAX, count=self._counts[kind])
             reasons.append(f"{listed} (leave out with -skip={kind})")
         return "; ".join(reasons) or None
 
@@ -89,7 +89,7 @@ class RecordReader(Protocol):
 
     def __init__(self, builder: StateBuilder) -> None: ...
 
-    def take(self, record: RawRecord) -> None:
+    def add(self, record: RawRecord) -> None:
         """Convert one record.
 
         Raises:

@@ -21,12 +21,12 @@ from svcmesh.migration.snapshot.builder import (
     StateBuilder,
     UnsupportedRecordError,
 )
-from svcmesh.migration.snapshot.kinds import HEADER, SKIPPED, TAKEN, WITHOUT_PLACE, RecordType
+from svcmesh.migration.snapshot.kinds import CONVERTED, HEADER, OMITTED, SKIPPED, RecordType
 from svcmesh.migration.snapshot.stream import RawRecord, read_untrusted
 from svcmesh.net.rpc.packing import pack
 from svcmesh.store.forwarding import external_records
 from svcmesh.store.forwarding.archive import ArchiveError, SnapshotArchive
-from svcmesh.store.state.acl_component import pack_access
+from svcmesh.store.state.acl_component import pack_acls
 from svcmesh.store.state.cluster_version import ACCESS_KEY, MESH_KEY, RAW_NAMES_KEY
 from svcmesh.store.state.mesh_component import pack_mesh
 from svcmesh.store.state.snapshot import FORMAT
@@ -82,7 +82,7 @@ def convert_untrusted(
         raise
     for warning in builder.notes:
         note(warning)
-    meta = replace(given.meta, index=index, size_bytes=len(head) + keys.tell(), is_ours=True)
+    meta = replace(given.meta, index=index, size_bytes=len(head) + keys.tell(), is_svcmesh=True)
     return SnapshotArchive(meta, keys, head=head)
 
 
@@ -97,7 +97,7 @@ def collect_untrusted(records: Iterable[RawRecord], builder: StateBuilder) -> in
     except DecodeError as error:
         raise _unreadable(error) from error
     if len(builder.external) > ReplicaConfig().external_records_max:
-        builder.refuse(
+        builder.reject(
             UnsupportedRecordError(NODES, "there are more nodes, services and checks than allowed")
         )
     if (problem := builder.problem()) is not None:
@@ -110,24 +110,24 @@ def _collect(records: Iterable[RawRecord], builder: StateBuilder) -> int:
     for record in records:
         kind = record.type
         try:
-            if kind in TAKEN:
+            if kind in CONVERTED:
                 _check_owner(record)
-                name, _ = TAKEN[kind]
+                name, _ = CONVERTED[kind]
                 if name not in readers:
                     readers[name] = import_module(f"svcmesh.migration.snapshot.{name}").Reader(
                         builder
                     )
-                readers[name].take(record)
+                readers[name].add(record)
             elif kind == HEADER:
                 index = int(record.value[b"LastIndex"])
-            elif kind not in SKIPPED and kind not in WITHOUT_PLACE:
-                what = f"a record of type {kind}, which this release does not know"
-                raise UnsupportedRecordError(UNKNOWN, what)
+            elif kind not in SKIPPED and kind not in OMITTED:
+                description = f"a record of type {kind}, which this release does not know"
+                raise UnsupportedRecordError(UNKNOWN, description)
         except UnsupportedRecordError as error:
-            builder.refuse(error)
+            builder.reject(error)
         except MALFORMED_ERRORS as error:
             raise _malformed(f"a record of type {kind}", error) from error
-    for name in dict.fromkeys(module for module, _ in TAKEN.values()):
+    for name in dict.fromkeys(module for module, _ in CONVERTED.values()):
         try:
             if name in readers:
                 readers[name].finish()
@@ -140,8 +140,8 @@ def _unreadable(error: DecodeError) -> ArchiveError:
     return ArchiveError(f"failed to read snapshot file: {error}")
 
 
-def _malformed(what: str, error: Exception) -> DecodeError:
-    text = f"{what} has an unexpected structure: {type(error).__name__}"
+def _malformed(description: str, error: Exception) -> DecodeError:
+    text = f"{description} has an unexpected structure: {type(error).__name__}"
     return DecodeError("consul-state", text)
 
 
@@ -156,10 +156,10 @@ def _check_owner(record: RawRecord) -> None:
     for part in parts:
         if OWNERS.isdisjoint(part):
             continue
-        for field, what in TENANTS_OF.items():
+        for field, noun in TENANTS_OF.items():
             if part.get(field) not in NO_TENANT:
                 tenant = part[field].decode("utf-8", "replace")
-                raise UnsupportedRecordError(TENANTS, f"a record of the {what} {tenant!r:.60}")
+                raise UnsupportedRecordError(TENANTS, f"a record of the {noun} {tenant!r:.60}")
         if part.get(b"PeerName"):
             peer = part[b"PeerName"].decode("utf-8", "replace")
             raise UnsupportedRecordError(
@@ -189,7 +189,7 @@ def state_head(builder: StateBuilder, index: int) -> dict[str, Any]:
     if builder.has_raw_names:
         head[RAW_NAMES_KEY] = True
     if builder.access:
-        head[ACCESS_KEY] = pack_access(
+        head[ACCESS_KEY] = pack_acls(
             builder.access, index=index, bootstrap_index=builder.bootstrap_index
         )
     if builder.mesh:

@@ -2,7 +2,7 @@
 
 from svcmesh.errors import DecodeError
 from svcmesh.migration.snapshot.conversion import convert_untrusted
-from svcmesh.migration.snapshot.kinds import is_left_out, name_of
+from svcmesh.migration.snapshot.kinds import is_omitted, name_of
 from svcmesh.migration.snapshot.stream import read_untrusted
 from svcmesh.store.forwarding.archive import ArchiveError, SnapshotArchive
 
@@ -26,7 +26,7 @@ def count_untrusted(given: SnapshotArchive) -> tuple[Counts, list[str], list[str
             if (name := name_of(record)) is not None:
                 count, size_bytes = found.get(name, (0, 0))
                 found[name] = count + 1, size_bytes + record.size_bytes
-                if is_left_out(record):
+                if is_omitted(record):
                     left_out[name] = None
     except DecodeError as error:
         raise ArchiveError(f"failed to read snapshot file: {error}") from error

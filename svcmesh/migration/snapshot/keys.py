@@ -18,7 +18,7 @@ class Reader:
         self._rows: list[Row] = []
         self._bytes = 0
 
-    def take(self, record: RawRecord) -> None:
+    def add(self, record: RawRecord) -> None:
         """Convert a KV entry. Its key may contain arbitrary bytes."""
         fields = record.value
         key, value, session = fields[b"Key"], fields[b"Value"] or b"", fields[b"Session"]

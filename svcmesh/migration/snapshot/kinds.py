@@ -6,7 +6,7 @@ from typing import Any, Final
 
 import msgpack
 
-from svcmesh.migration.snapshot.stream import RawRecord, texts
+from svcmesh.migration.snapshot.stream import RawRecord, decode_strings
 from svcmesh.services.definitions.config_entries import KINDS
 
 HEADER: Final = -1
@@ -34,7 +34,7 @@ class RecordType(IntEnum):
     AUTH_METHOD = 27
 
 
-TAKEN: Final[Mapping[int, tuple[str, str | None]]] = {
+CONVERTED: Final[Mapping[int, tuple[str, str | None]]] = {
     RecordType.KEY: ("keys", "Keys"),
     RecordType.SESSION: ("sessions", "Sessions"),
     RecordType.NODE: ("nodes", "Nodes, services and checks"),
@@ -57,7 +57,7 @@ TAKEN: Final[Mapping[int, tuple[str, str | None]]] = {
 Readers finish in this order, because prepared queries refer to tokens.
 """
 
-WITHOUT_PLACE: Final = {
+OMITTED: Final = {
     32: "Virtual IPs",
     33: "Virtual IPs",
     35: "Peerings",
@@ -75,20 +75,20 @@ def name_of(record: RawRecord) -> str | None:
     """Return the display name of a record's type, or None for internal records."""
     if record.type == RecordType.CONFIG_ENTRY:
         return f"Config entries: {config_kind(record.value)}"
-    if record.type in TAKEN:
-        return TAKEN[record.type][1]
-    if record.type in WITHOUT_PLACE:
-        return WITHOUT_PLACE[record.type]
+    if record.type in CONVERTED:
+        return CONVERTED[record.type][1]
+    if record.type in OMITTED:
+        return OMITTED[record.type]
     if record.type in SKIPPED or record.type == HEADER:
         return None
     return f"Unknown type {record.type}"
 
 
-def is_left_out(record: RawRecord) -> bool:
+def is_omitted(record: RawRecord) -> bool:
     """Return whether a record is omitted because svcmesh has no equivalent of it."""
     if record.type == RecordType.CONFIG_ENTRY:
         return config_kind(record.value) not in KINDS
-    return record.type in WITHOUT_PLACE
+    return record.type in OMITTED
 
 
 def config_kind(value: Any) -> str:  # noqa: ANN401 -- not yet validated
@@ -96,7 +96,7 @@ def config_kind(value: Any) -> str:  # noqa: ANN401 -- not yet validated
     unpacker = msgpack.Unpacker(raw=True)
     try:
         unpacker.feed(value)
-        kind = texts(unpacker.unpack())
+        kind = decode_strings(unpacker.unpack())
     except (ValueError, TypeError, msgpack.UnpackException):
         return "unknown"
     return kind if isinstance(kind, str) and kind.isprintable() else "unknown"

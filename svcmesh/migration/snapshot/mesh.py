@@ -9,12 +9,12 @@ from msgspec.structs import replace
 from svcmesh.errors import IntentionError
 from svcmesh.lib.golang.formats import parse_duration
 from svcmesh.lib.golang.json_fields import FieldError, JsonFields
-from svcmesh.mesh.entries import as_kept
+from svcmesh.mesh.entries import entry_changes
 from svcmesh.mesh.records import SETTINGS, CertificateAuthority, Intention, Root
 from svcmesh.mesh.table import MeshTable
 from svcmesh.migration.snapshot.builder import MESH, StateBuilder, UnsupportedRecordError
 from svcmesh.migration.snapshot.kinds import RecordType
-from svcmesh.migration.snapshot.stream import Fields, RawRecord, moment_ns, texts
+from svcmesh.migration.snapshot.stream import Fields, RawRecord, decode_strings, go_time_ns
 from svcmesh.services.definitions.config_entries import KINDS, parse_entry
 
 
@@ -30,14 +30,14 @@ class Reader:
         self._cluster_id, self._settings = "", dict(SETTINGS)
         self._indexes = 1, 1
 
-    def take(self, record: RawRecord) -> None:
+    def add(self, record: RawRecord) -> None:
         if record.type == RecordType.CONFIG_ENTRY:
             self._add_entry(record.value)
             return
-        fields, raw = texts(record.value), record.value
+        fields, raw = decode_strings(record.value), record.value
         match record.type:
             case RecordType.INTENTION:
-                times = moment_ns(raw[b"CreatedAt"]), moment_ns(raw[b"UpdatedAt"])
+                times = go_time_ns(raw[b"CreatedAt"]), go_time_ns(raw[b"UpdatedAt"])
                 indexes = fields["CreateIndex"], fields["ModifyIndex"]
                 about = fields["SourceName"], fields["DestinationName"], fields["Action"]
                 meta = fields["Meta"] or {}
@@ -71,19 +71,19 @@ class Reader:
             )
             self._builder.mesh.append(authority)
 
-    def _root(self, one: Fields, raw: Any) -> Root:  # noqa: ANN401 -- msgpack
-        rotated_out_ns = moment_ns(raw[b"RotatedOutAt"]) if raw.get(b"RotatedOutAt") else 0
+    def _root(self, fields: Fields, raw: Any) -> Root:  # noqa: ANN401 -- msgpack
+        rotated_out_ns = go_time_ns(raw[b"RotatedOutAt"]) if raw.get(b"RotatedOutAt") else 0
         life_s = parse_duration(self._settings["LeafCertTTL"])
         return Root(
-            one["ID"],
-            one["Name"],
-            one["RootCert"],
-            one["SerialNumber"],
-            one["SigningKeyID"],
-            one.get("PrivateKeyType") or "ec",
-            one.get("PrivateKeyBits") or 256,
-            moment_ns(raw[b"NotBefore"]) // 1_000_000_000,
-            moment_ns(raw[b"NotAfter"]) // 1_000_000_000,
+            fields["ID"],
+            fields["Name"],
+            fields["RootCert"],
+            fields["SerialNumber"],
+            fields["SigningKeyID"],
+            fields.get("PrivateKeyType") or "ec",
+            fields.get("PrivateKeyBits") or 256,
+            go_time_ns(raw[b"NotBefore"]) // 1_000_000_000,
+            go_time_ns(raw[b"NotAfter"]) // 1_000_000_000,
             last_leaf_ends_s_utc=int(rotated_out_ns / 1e9 + life_s) if rotated_out_ns else 0,
         )
 
@@ -91,17 +91,17 @@ class Reader:
         """Convert a config entry, encoded as its kind followed by a request that contains it."""
         unpacker = msgpack.Unpacker(raw=True)
         unpacker.feed(packed)
-        kind, raw = texts(unpacker.unpack()), unpacker.unpack()[b"Entry"]
+        kind, raw = decode_strings(unpacker.unpack()), unpacker.unpack()[b"Entry"]
         if kind not in KINDS:
             return
-        fields = texts(msgpack.unpackb(raw, raw=True) if isinstance(raw, bytes) else raw)
+        fields = decode_strings(msgpack.unpackb(raw, raw=True) if isinstance(raw, bytes) else raw)
         try:
             entry = parse_entry(JsonFields(fields))
         except (FieldError, IntentionError) as error:
-            what = f"config entry {kind}/{fields['Name']!r:.100}: {error}"
-            raise UnsupportedRecordError(MESH, what) from error
+            description = f"config entry {kind}/{fields['Name']!r:.100}: {error}"
+            raise UnsupportedRecordError(MESH, description) from error
         ids = {source["Name"]: source.get("LegacyID") for source in fields.get("Sources") or ()}
-        for record in as_kept(entry, MeshTable(), now_ns=time.time_ns())[0]:
+        for record in entry_changes(entry, MeshTable(), now_ns=time.time_ns())[0]:
             indexes = {"create_index": fields["CreateIndex"], "modify_index": fields["ModifyIndex"]}
             if isinstance(record, Intention) and ids[record.source]:
                 indexes["id"] = ids[record.source].lower()

@@ -14,7 +14,7 @@ from svcmesh.catalog.view.rows import SERF_CHECK_ID
 from svcmesh.lib.golang.formats import duration_string
 from svcmesh.lib.golang.json_fields import FieldError, JsonFields
 from svcmesh.migration.snapshot.builder import NODES, StateBuilder, UnsupportedRecordError
-from svcmesh.migration.snapshot.stream import Fields, Raw, RawRecord, texts
+from svcmesh.migration.snapshot.stream import Fields, Raw, RawRecord, decode_strings
 from svcmesh.services.definitions.external import (
     RegistrationError,
     parse_check,
@@ -45,7 +45,7 @@ class Reader:
         self._nodes: dict[str, list[Raw]] = {}
         self._members: set[str] = set()
 
-    def take(self, record: RawRecord) -> None:
+    def add(self, record: RawRecord) -> None:
         """Collect a node, service or check record, unless it belongs to an agent."""
         fields: Raw = record.value
         service, check = fields.get(b"Service"), fields.get(b"Check")
@@ -71,8 +71,8 @@ class Reader:
                     if (problem := replication_problem(record)) is not None:
                         raise RegistrationError(f"a record {problem}")
                 except (FieldError, RegistrationError) as error:
-                    what = f"node {_name(raw)!r:.100}: {error}"
-                    self._builder.refuse(UnsupportedRecordError(NODES, what))
+                    description = f"node {_name(raw)!r:.100}: {error}"
+                    self._builder.reject(UnsupportedRecordError(NODES, description))
                 else:
                     self._builder.external[body_key(record, node=name)] = record
 
@@ -92,14 +92,16 @@ def _record(one: Raw) -> NodeRecord | ServiceRecord | CheckRecord:
     return parse_registration(_given(one, OF_NODE)).node_record
 
 
-def _name(one: Raw) -> str:
-    name: str = one[b"Node"].decode("utf-8", "replace")
+def _name(raw: Raw) -> str:
+    name: str = raw[b"Node"].decode("utf-8", "replace")
     return name
 
 
-def _given(one: Raw, names: Iterable[bytes]) -> Fields:
+def _given(raw: Raw, names: Iterable[bytes]) -> Fields:
     """Return the named fields as strings, omitting nil values as a request body would."""
-    fields: Fields = texts({name: value for name in names if (value := one.get(name)) is not None})
+    fields: Fields = decode_strings(
+        {name: value for name in names if (value := raw.get(name)) is not None}
+    )
     return fields
 
 

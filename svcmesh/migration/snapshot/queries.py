@@ -7,7 +7,7 @@ from svcmesh.catalog.records import QueryRecord
 from svcmesh.catalog.replica.bodies import body_key
 from svcmesh.lib.golang.json_fields import FieldError
 from svcmesh.migration.snapshot.builder import QUERIES, StateBuilder, UnsupportedRecordError
-from svcmesh.migration.snapshot.stream import RawRecord, given, texts
+from svcmesh.migration.snapshot.stream import RawRecord, decode_strings, without_nil
 from svcmesh.queries.definition import QueryError, check_query, check_template, parse_query
 from svcmesh.queries.prepared import BY_ACCESSOR
 
@@ -21,9 +21,9 @@ class Reader:
         self._builder = builder
         self._queries: list[QueryRecord] = []
 
-    def take(self, record: RawRecord) -> None:
-        fields = texts(record.value)
-        body = {name: given(fields[name]) for name in FIELDS if fields.get(name) is not None}
+    def add(self, record: RawRecord) -> None:
+        fields = decode_strings(record.value)
+        body = {name: without_nil(fields[name]) for name in FIELDS if fields.get(name) is not None}
         try:
             query, _ = parse_query(body)
             query = replace(query, id=fields["ID"].lower(), claim=fields["CreateIndex"])

@@ -1,7 +1,7 @@
 """Converts sessions, keeping their IDs. TTLs restart, as snapshots omit the remaining time."""
 
 from svcmesh.migration.snapshot.builder import StateBuilder
-from svcmesh.migration.snapshot.stream import RawRecord, texts
+from svcmesh.migration.snapshot.stream import RawRecord, decode_strings
 from svcmesh.store.state.records import Session
 
 
@@ -9,8 +9,8 @@ class Reader:
     def __init__(self, builder: StateBuilder) -> None:
         self._sessions = builder.sessions
 
-    def take(self, record: RawRecord) -> None:
-        fields = texts(record.value)
+    def add(self, record: RawRecord) -> None:
+        fields = decode_strings(record.value)
         of_services = fields.get("ServiceChecks") or ()
         session = Session(
             fields["ID"],

@@ -63,21 +63,21 @@ def read_untrusted(state: IO[bytes]) -> Iterator[RawRecord]:
         raise DecodeError("consul-state", f"a record of type {kind}: {text}") from error
 
 
-def texts(value: Any) -> Any:  # noqa: ANN401 -- whatever was decoded
+def decode_strings(value: Any) -> Any:  # noqa: ANN401 -- whatever was decoded
     """Return a copy of `value` with all bytes decoded to strings, replacing invalid UTF-8."""
     # A msgpack round trip takes a tenth of the time of a traversal in Python.
     packed = msgpack.packb(value, use_bin_type=False)
     return msgpack.unpackb(packed, unicode_errors="replace", strict_map_key=False)
 
 
-def given(value: Any) -> Any:  # noqa: ANN401 -- whatever was decoded
+def without_nil(value: Any) -> Any:  # noqa: ANN401 -- whatever was decoded
     """Remove None values from nested maps, because request bodies omit those fields."""
     if isinstance(value, dict):
-        return {name: given(inner) for name, inner in value.items() if inner is not None}
+        return {name: without_nil(inner) for name, inner in value.items() if inner is not None}
     return value
 
 
-def moment_ns(raw: bytes | None) -> int:
+def go_time_ns(raw: bytes | None) -> int:
     """Decode Go's binary time format to nanoseconds since 1970. Return 0 for an unset time."""
     if not raw:
         return 0

@@ -25,14 +25,14 @@ def record(type_: int, value: Any) -> bytes:  # noqa: ANN401 -- whatever a recor
     return bytes([type_]) + _packed(value)
 
 
-def record_of_answer(one: RawRecord) -> bytes:
+def api_record(raw: RawRecord) -> bytes:
     """Encode a record that `api_records.py` built from an API response."""
-    value: Raw = one.value
-    if one.type == RecordType.NODE and value[b"Check"] is not None:
+    value: Raw = raw.value
+    if raw.type == RecordType.NODE and value[b"Check"] is not None:
         value = {**value, b"Check": _check(value[b"Check"])}
     if isinstance(digest := value.get(b"Hash"), bytes):
         value = {**value, b"Hash": b64decode(digest)}
-    return record(one.type, value)
+    return record(raw.type, value)
 
 
 def key(row: Row) -> bytes:

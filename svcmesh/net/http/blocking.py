@@ -15,8 +15,8 @@ from typing import Final
 
 from msgspec import Struct, field
 
-from svcmesh.net.http.cache import CachedResponse, Question, Source, Topics
-from svcmesh.net.http.messages import Pending, Request
+from svcmesh.net.http.cache import CachedResponse, ChangeSource, QueryKey, Topics
+from svcmesh.net.http.messages import DeferredResponse, Request
 
 WAKE_BATCH: Final = 50
 """Maximum queries resumed individually per event loop iteration: a few milliseconds of work."""
@@ -24,37 +24,37 @@ WAKE_BATCH: Final = 50
 SLICE_S: Final = 0.004
 """How long to write responses before yielding to the event loop."""
 
-CacheLookup = Callable[[Question], CachedResponse | None]
+CacheLookup = Callable[[QueryKey], CachedResponse | None]
 
 _TIMERS: Final = Context()
 """A context shared by all timers, so that asyncio does not copy one for each."""
 
 
-class Waiter(Pending):
+class Waiter(DeferredResponse):
     """The pending response to a blocking query.
 
     It resolves to None if a shared response was written directly to the client. Otherwise, `resume`
     is called to produce the response.
     """
 
-    __slots__ = ("deadline_at", "group", "index", "question", "request", "timer", "topics")
+    __slots__ = ("deadline_at", "group", "index", "query_key", "request", "timer", "topics")
 
     def __init__(
-        self, request: Request, question: Question, topics: Topics, index: int, deadline_at: float
+        self, request: Request, query_key: QueryKey, topics: Topics, index: int, deadline_at: float
     ) -> None:
         """Create a waiter for a change to `topics` that raises the query's index above `index`."""
         super().__init__()
-        self.request, self.question, self.topics = request, question, topics
+        self.request, self.query_key, self.topics = request, query_key, topics
         self.index, self.deadline_at = index, deadline_at
         self.group: _Group | None = None
         """The group of identical queries, or None while this query is not waiting."""
         self.timer: asyncio.TimerHandle
 
-    def is_let_in(self) -> bool:
+    def is_authorized(self) -> bool:
         """Return whether the client is still allowed to read the group's shared response."""
         return True
 
-    def go_on(self) -> None:
+    def resume(self) -> None:
         """Continue the query after a change, a timeout or server shutdown."""
         raise NotImplementedError
 
@@ -76,31 +76,31 @@ class Waiter(Pending):
 class _Group(Struct, eq=False):
     """Identical blocking queries that share one watch."""
 
-    question: Question
+    query_key: QueryKey
     topics: Topics
-    forget: Callable[["_Group"], None]
+    on_empty: Callable[["_Group"], None]
     """Called if the last waiter leaves before the watch fires."""
     waiters: dict[Waiter, None] = field(default_factory=dict)
     cancel: Callable[[], object] | None = None
     """Cancels the watch; None when it has fired."""
-    in_turn: deque[Waiter] = field(default_factory=deque)
+    unserved: deque[Waiter] = field(default_factory=deque)
     """Waiters that have not been handled since the watch fired."""
-    has_sent_one: bool = False
+    has_builder: bool = False
     """Whether one waiter has been resumed to build the shared response."""
 
     def remove(self, waiter: Waiter) -> None:
         del self.waiters[waiter]
         if not self.waiters and self.cancel is not None:
-            self.forget(self)
+            self.on_empty(self)
 
 
 class BlockingQueries:
     """Tracks all blocking queries that wait for changes to one data source."""
 
-    def __init__(self, source: Source, lookup_cached: CacheLookup) -> None:
+    def __init__(self, source: ChangeSource, lookup_cached: CacheLookup) -> None:
         """`lookup_cached` returns the up-to-date cached response for a query, or None."""
         self._source, self._lookup_cached = source, lookup_cached
-        self._groups: dict[tuple[Question, Topics], _Group] = {}
+        self._groups: dict[tuple[QueryKey, Topics], _Group] = {}
         self._fired: deque[_Group] = deque()
         self._due: deque[Callable[[], object]] = deque()
         """Callbacks that resume queries, to be run in this or a later event loop iteration."""
@@ -122,7 +122,7 @@ class BlockingQueries:
         """Whether `close` has been called, after which queries no longer block."""
         return self._is_closed
 
-    def is_known(self, topics: Topics, index: int) -> bool:
+    def should_block(self, topics: Topics, index: int) -> bool:
         """Return whether a query at `index` should block because `topics` are unchanged since.
 
         Always False if `index` is 0 or ahead of the source's index, or after `close`.
@@ -138,10 +138,10 @@ class BlockingQueries:
         After a change, the query receives the cached response if that has a higher index and the
         client is still authorized. Otherwise it is resumed, unless it can keep waiting.
         """
-        key = (waiter.question, waiter.topics)
+        key = (waiter.query_key, waiter.topics)
         group = self._groups.get(key)
         if group is None:
-            group = self._groups[key] = _Group(waiter.question, waiter.topics, self._remove_group)
+            group = self._groups[key] = _Group(waiter.query_key, waiter.topics, self._remove_group)
             watch = self._source.watch(waiter.topics, partial(self._fire, group))
             group.cancel = partial(self._source.cancel_watch, watch)
         group.waiters[waiter] = None
@@ -183,12 +183,12 @@ class BlockingQueries:
     def _fire(self, group: _Group) -> None:
         # Queries that arrive from now on form a new group and wait for the next change.
         self._remove_group(group)
-        group.in_turn.extend(group.waiters)
+        group.unserved.extend(group.waiters)
         self._fired.append(group)
         self._work_soon()
 
     def _remove_group(self, group: _Group) -> None:
-        del self._groups[group.question, group.topics]
+        del self._groups[group.query_key, group.topics]
         cancel = group.cancel
         assert cancel is not None
         # Break the reference cycle between the watch and the group.
@@ -221,26 +221,26 @@ class BlockingQueries:
 
     def _serve(self, group: _Group, ends_at: float) -> bool:
         """Respond to or resume a group's waiters until `ends_at`. Return whether any remain."""
-        unserved = group.in_turn
-        cached = None if self._is_closed else self._lookup_cached(group.question)
+        unserved = group.unserved
+        cached = None if self._is_closed else self._lookup_cached(group.query_key)
         if cached is None:
-            if group.has_sent_one:
+            if group.has_builder:
                 # The response is slow to build or not cacheable. Resume the other waiters, which
                 # share any build that is in progress.
                 self._due.extend(partial(self._resume, waiter) for waiter in unserved)
                 return False
-            while unserved and not group.has_sent_one:
-                group.has_sent_one = self._resume(unserved.popleft())
+            while unserved and not group.has_builder:
+                group.has_builder = self._resume(unserved.popleft())
             return bool(unserved)
-        group.has_sent_one = False
+        group.has_builder = False
         while unserved:
             waiter = unserved.popleft()
             if waiter.group is not group:
                 continue
-            can_respond = waiter.index < cached.index and waiter.is_let_in()
-            if can_respond and waiter.request.answer(cached.response):
+            can_respond = waiter.index < cached.index and waiter.is_authorized()
+            if can_respond and waiter.request.try_respond(cached.response):
                 waiter.leave()
-                waiter.settle(None)
+                waiter.resolve(None)
                 if perf_counter() >= ends_at:
                     break
             else:
@@ -252,10 +252,10 @@ class BlockingQueries:
         if not waiter.leave():
             return False
         has_timed_out = asyncio.get_running_loop().time() >= waiter.deadline_at
-        if not has_timed_out and self.is_known(waiter.topics, waiter.index):
+        if not has_timed_out and self.should_block(waiter.topics, waiter.index):
             self.add(waiter)
             return False
-        waiter.go_on()
+        waiter.resume()
         return True
 
 

@@ -6,7 +6,7 @@ from typing import Final
 
 import orjson
 
-from svcmesh.lib.golang.json_fields import DecodeOptions, JsonFields, with_marks
+from svcmesh.lib.golang.json_fields import DecodeOptions, JsonFields, replace_lone_surrogates
 from svcmesh.net.http.messages import ApiError, Request
 
 DECODE_FAILED: Final = "Request decode failed"
@@ -46,7 +46,7 @@ def _first_value(body: bytes, template: str, problem: str) -> object:
     text = body.decode("utf-8", "replace").lstrip(" \t\r\n")
     try:
         value, _ = _DECODER.raw_decode(text)
-        return with_marks(value)
+        return replace_lone_surrogates(value)
     except (ValueError, RecursionError) as error:
         at_end = isinstance(error, json.JSONDecodeError) and error.pos >= len(text.rstrip())
         raise ApiError(400, template.format("unexpected EOF" if at_end else problem)) from None

@@ -12,12 +12,12 @@ from msgspec import Struct
 
 from svcmesh.net.http.messages import Request, Response
 
-KEPT_BYTES_MAX: Final = 8 * 1024 * 1024
+CACHE_BYTES_MAX: Final = 8 * 1024 * 1024
 BODY_BYTES_MAX: Final = 512 * 1024
 OVERHEAD_BYTES: Final = 1400
 
 Topics = tuple[Hashable, ...]
-Question = tuple[str, bool] | tuple[str, bool, Hashable]
+QueryKey = tuple[str, bool] | tuple[str, bool, Hashable]
 """A cache key: the request target without `index`, `wait` and `token`, whether the client accepts
 gzip, and its ACL visibility if results are filtered.
 """
@@ -25,7 +25,7 @@ _IGNORED_PARAMETERS: Final = ("index=", "wait=", "token=")
 """Query parameters that are not part of the cache key."""
 
 
-class Source(Protocol):
+class ChangeSource(Protocol):
     """The data that responses are built from, with change indexes and watches by topic."""
 
     @property
@@ -50,71 +50,71 @@ class CachedResponse(Struct):
     index: int
     """The index of `topics` when the response was built."""
     response: Response
-    seen_at: int = -1
+    validated_index: int = -1
     """The source's overall index when the response was last confirmed to be current."""
 
 
 class ResponseCache:
     """An LRU cache of HTTP responses by query, limited to `CACHE_BYTES_MAX`."""
 
-    def __init__(self, source: Source) -> None:
-        self.recalled = 0
+    def __init__(self, source: ChangeSource) -> None:
+        self.fast_hits = 0
         """The number of cache hits in `get_fast`."""
         self._source = source
-        self._entries: OrderedDict[Question, CachedResponse] = OrderedDict()
+        self._entries: OrderedDict[QueryKey, CachedResponse] = OrderedDict()
         self._size_bytes = 0
 
-    def get(self, question: Question) -> CachedResponse | None:
+    def get(self, dependency: QueryKey) -> CachedResponse | None:
         """Return the cached entry for `key`, or None if it is missing or out of date."""
-        entry = self._entries.get(question)
+        entry = self._entries.get(dependency)
         if entry is None:
             return None
         index = self._source.index
-        if entry.seen_at != index:
+        if entry.validated_index != index:
             if self._source.topic_index(entry.topics) != entry.index:
-                self._drop(question)
+                self._drop(dependency)
                 return None
-            entry.seen_at = index
-        self._entries.move_to_end(question)
+            entry.validated_index = index
+        self._entries.move_to_end(dependency)
         return entry
 
-    def recall(self, question: Question) -> Response | None:
+    def get_fast(self, key: QueryKey) -> Response | None:
         """Return the cached response for `key`, or None if it is missing or out of date.
 
         This is the hot path. Unlike `get`, it skips the LRU update while the source is unchanged.
         """
-        entry = self._entries.get(question)
+        entry = self._entries.get(key)
         if entry is None:
             return None
-        if entry.seen_at != self._source.index and self.get(question) is None:
+        if entry.validated_index != self._source.index and self.get(key) is None:
             return None
-        self.recalled += 1
+        self.fast_hits += 1
         return entry.response
 
-    def put(self, question: Question, answer: CachedResponse) -> None:
+    def put(self, key: QueryKey, entry: CachedResponse) -> None:
         """Cache a response, unless its body exceeds `BODY_BYTES_MAX`."""
-        size_bytes = len(answer.response.body)
+        size_bytes = len(entry.response.body)
         if size_bytes > BODY_BYTES_MAX:
             return
-        if question in self._entries:
-            self._drop(question)
-        self._entries[question] = answer
+        if key in self._entries:
+            self._drop(key)
+        self._entries[key] = entry
         self._size_bytes += size_bytes + OVERHEAD_BYTES
-        while self._size_bytes > KEPT_BYTES_MAX:
+        while self._size_bytes > CACHE_BYTES_MAX:
             self._drop(next(iter(self._entries)))
 
-    def _drop(self, question: Question) -> None:
-        entry = self._entries.pop(question, None)
+    def _drop(self, key: QueryKey) -> None:
+        entry = self._entries.pop(key, None)
         if entry is not None:
             self._size_bytes -= len(entry.response.body) + OVERHEAD_BYTES
 
 
-def question_of(request: Request) -> Question:
+def query_key_of(request: Request) -> QueryKey:
     """Return the response cache key for a request."""
     target, mark, query = request.target.partition("?")
     if query:
         parameters = [part for part in query.split("&") if not part.startswith(_IGNORED_PARAMETERS)]
         target += mark + "&".join(parameters) if parameters else ""
-    if request.sight is None:
-        return target, request.takes_gzip
-    return target, request.takes_gzip, request.sight
+    if request.visibility is None:
+        return target, request.accepts_gzip
+    return target, request.accepts_gzip, request.visibility

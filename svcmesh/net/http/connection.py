@@ -13,7 +13,7 @@ from functools import partial
 from http import HTTPStatus
 from typing import Final
 
-from svcmesh.lib.loop.transports import receiving, release
+from svcmesh.lib.loop.transports import break_transport_cycle, socket_transport
 from svcmesh.net.http.encoding import TEXT_HEADERS
 from svcmesh.net.http.guard import LOOPBACK
 from svcmesh.net.http.limits import (
@@ -24,21 +24,27 @@ from svcmesh.net.http.limits import (
     LINGER_S,
     PIPELINED_MAX,
     STALL_S,
-    ConnectionBounds,
+    ConnectionLimiter,
 )
 from svcmesh.net.http.messages import (
-    AT_ONCE,
-    Answer,
-    Handle,
-    Pending,
+    IMMEDIATE_RESULTS,
+    DeferredResponse,
+    HandlerResult,
     Request,
+    RequestHandler,
     Response,
     Stream,
-    for_log,
+    redact_target,
 )
-from svcmesh.net.http.reader import Asked, NoRequestError, RequestReader
-from svcmesh.net.http.states import ANSWERING, RECEIVING, Event, ReceiveState, ResponseState
-from svcmesh.net.http.writing import head_of
+from svcmesh.net.http.reader import FastPathKey, InvalidRequestError, RequestReader
+from svcmesh.net.http.states import (
+    RECEIVE_TRANSITIONS,
+    RESPONSE_TRANSITIONS,
+    Event,
+    ReceiveState,
+    ResponseState,
+)
+from svcmesh.net.http.writing import format_response_head
 
 logger = logging.getLogger("http")
 
@@ -53,7 +59,7 @@ READY, DROPPED = ResponseState.READY, ReceiveState.DROPPED
 _CONTINUE: Final = b"HTTP/1.1 100 Continue\r\n\r\n"
 
 
-Recall = Callable[[Asked], Response | None]
+FastPathLookup = Callable[[FastPathKey], Response | None]
 """Returns the cached response to a GET request, or None if there is no current one."""
 
 
@@ -62,22 +68,22 @@ class ServerContext:
 
     def __init__(
         self,
-        handle: Handle,
-        recall: Recall,
-        minded: frozenset[str],
+        handle: RequestHandler,
+        fast_path: FastPathLookup,
+        slow_path_headers: frozenset[str],
         hosts: Collection[bytes] | None,
-        bounds: ConnectionBounds,
+        limiter: ConnectionLimiter,
         headers: Mapping[str, str],
         *,
         has_tokens: bool,
     ) -> None:
-        self.handle, self.recall, self.bounds = handle, recall, bounds
-        self.minded, self.hosts, self.has_tokens = minded, hosts, has_tokens
+        self.handle, self.fast_path, self.limiter = handle, fast_path, limiter
+        self.slow_path_headers, self.hosts, self.has_tokens = slow_path_headers, hosts, has_tokens
         self.headers = dict(headers)
         """Headers added to every response."""
         self.now = 0.0
         self.date = b""
-        self.is_logged = False
+        self.logs_requests = False
         """The event loop time, the Date header line, and whether every request is logged.
 
         `HttpServer.check_timeouts` refreshes all three periodically.
@@ -92,9 +98,22 @@ class Connection(asyncio.Protocol):
     """
 
     __slots__ = (
-        "_client", "_current", "_drained", "_is_unread", "_line", "_loop",
-        "_quiet_since", "_reader", "_receiver", "_shared", "_task", "_transport",
-        "_turn", "_unsent_bytes", "answering", "receiving",
+        "_batch_remaining",
+        "_client",
+        "_current",
+        "_drained",
+        "_is_write_paused",
+        "_last_active_at",
+        "_loop",
+        "_queue",
+        "_reader",
+        "_receiver",
+        "_shared",
+        "_task",
+        "_transport",
+        "_unsent_bytes",
+        "receive_state",
+        "response_state",
     )  # fmt: skip
 
     def __init__(self, shared: ServerContext) -> None:
@@ -105,17 +124,17 @@ class Connection(asyncio.Protocol):
         self._reader: RequestReader
         self._client: str | None = None
         """The address counted by the connection limiter. None if rejected or already released."""
-        self._quiet_since = shared.now
+        self._last_active_at = shared.now
         """When the client last sent or read data, or started the headers that it is sending."""
-        self.receiving = ReceiveState.READ
-        self.answering = ResponseState.READY
-        self._line: deque[Request] = deque()
-        self._turn = PIPELINE_BATCH
+        self.receive_state = ReceiveState.READ
+        self.response_state = ResponseState.READY
+        self._queue: deque[Request] = deque()
+        self._batch_remaining = PIPELINE_BATCH
         self._current: Request | None = None
         """The request being handled. Set while the state is `BUSY` or `LAST`."""
-        self._task: asyncio.Task[None] | Pending | None = None
+        self._task: asyncio.Task[None] | DeferredResponse | None = None
         """The task or pending result that will produce the current response."""
-        self._is_unread = False
+        self._is_write_paused = False
         """Whether the write buffer is full, so that writing must wait for the client to read."""
         self._drained: asyncio.Future[None] | None = None
         self._unsent_bytes = 0
@@ -126,7 +145,7 @@ class Connection(asyncio.Protocol):
         """Set up the connection, or respond with 429 and close it if a limit is reached."""
         assert isinstance(transport, asyncio.Transport)
         self._transport = transport
-        self._receiver = receiving(transport)
+        self._receiver = socket_transport(transport)
         # asyncio allocates 256 KiB for every read otherwise: that takes longer than a small answer.
         transport.max_size = BUFFER_BYTES  # type: ignore[attr-defined]  # private to asyncio
         peer = transport.get_extra_info("peername")
@@ -136,13 +155,13 @@ class Connection(asyncio.Protocol):
         self._reader = RequestReader(
             self,
             client,
-            begin=self._enqueue,
-            recall=self._recall,
-            minded=self._shared.minded,
+            on_request=self._enqueue,
+            fast_path=self._try_fast_path,
+            slow_path_headers=self._shared.slow_path_headers,
             hosts=self._shared.hosts if client.startswith(LOOPBACK) else None,
             has_tokens=self._shared.has_tokens,
         )
-        if self._shared.bounds.take(client):
+        if self._shared.limiter.try_acquire(client):
             self._client = client
             self._shared.connections.add(self)
         else:
@@ -154,52 +173,52 @@ class Connection(asyncio.Protocol):
         if self._task is not None:
             self._task.cancel()
         if self._client is not None:
-            self._shared.bounds.give_back(self._client)
+            self._shared.limiter.release(self._client)
             self._shared.connections.discard(self)
             self._client = None
         self._transition(Event.CUT)
         # Break reference cycles, because the garbage collector skips long-lived objects
         # (`lib/loop/gc_tuning.py`).
         self._current = self._task = None
-        self._reader.end()
-        release(self._receiver)
+        self._reader.close()
+        break_transport_cycle(self._receiver)
 
     def data_received(self, data: bytes) -> None:
         """Parse received bytes and start handling the requests in them."""
-        if self.receiving is DROPPED:
+        if self.receive_state is DROPPED:
             return
         reader = self._reader
         if not reader.url:
-            self._quiet_since = self._shared.now
-        self._turn = PIPELINE_BATCH
+            self._last_active_at = self._shared.now
+        self._batch_remaining = PIPELINE_BATCH
         try:
             reader.feed(data)
-        except NoRequestError as error:
-            if self.answering is not ResponseState.OVER:
+        except InvalidRequestError as error:
+            if self.response_state is not ResponseState.OVER:
                 logger.debug(
                     "invalid HTTP request: from=%s error=%s", self._client, error.__cause__
                 )
                 if error.status is HTTPStatus.REQUEST_HEADER_FIELDS_TOO_LARGE:
-                    self._shared.bounds.refused["refused.head"] += 1
+                    self._shared.limiter.rejections["refused.head"] += 1
                 self._reject(error.status)
-        if reader.incoming is not None and reader.incoming.ahead_bytes > BODY_AHEAD_BYTES_MAX:
+        if reader.incoming is not None and reader.incoming.buffered_bytes > BODY_AHEAD_BYTES_MAX:
             self._set_receive_state(ReceiveState.HELD)
 
     def pause_writing(self) -> None:
         """Stop writing until the client has read the buffered data."""
-        self._is_unread = True
+        self._is_write_paused = True
 
     def resume_writing(self) -> None:
         """Resume writing and handling queued requests after the write buffer has drained."""
-        self._is_unread = False
+        self._is_write_paused = False
         if self._drained is not None and not self._drained.done():
             self._drained.set_result(None)
         self._process_queue()
 
-    def end(self) -> None:
+    def close_gracefully(self) -> None:
         """Close the connection after the current response, or immediately if it is idle."""
         self._transition(Event.ENDED)
-        if self._current is None and not self._reader.holds_back:
+        if self._current is None and not self._reader.has_undispatched_request:
             self._transport.close()
 
     def abort(self) -> None:
@@ -211,14 +230,14 @@ class Connection(asyncio.Protocol):
         """The request being handled, or None."""
         return self._current
 
-    def look(self, now: float) -> None:
+    def check_timeouts(self, now: float) -> None:
         """Close the connection if the client has been idle or stalled for too long."""
         reason = ""
         unsent_bytes = self._transport.get_write_buffer_size()
         if unsent_bytes != self._unsent_bytes:
-            self._unsent_bytes, self._quiet_since = unsent_bytes, now
+            self._unsent_bytes, self._last_active_at = unsent_bytes, now
         if unsent_bytes or (
-            self._reader.incoming is not None and self.receiving is not ReceiveState.HELD
+            self._reader.incoming is not None and self.receive_state is not ReceiveState.HELD
         ):
             timeout_s, reason = STALL_S, "stalled"
         elif self._reader.url:
@@ -227,110 +246,122 @@ class Connection(asyncio.Protocol):
             timeout_s = KEEP_ALIVE_S
         else:
             # The client is waiting for the server, so no timeout applies.
-            self._quiet_since = now
+            self._last_active_at = now
             return
-        if now - self._quiet_since > timeout_s:
+        if now - self._last_active_at > timeout_s:
             self._drop(reason)
 
     def _drop(self, reason: str) -> None:
         """Abort the connection and count it under `reason`. An empty reason is not counted."""
         if reason:
-            self._shared.bounds.refused[f"refused.{reason}"] += 1
+            self._shared.limiter.rejections[f"refused.{reason}"] += 1
         self._transport.abort()
 
     # -- requests ---------------------------------------------------------------------------
 
-    def want_body(self) -> None:
+    def request_body(self) -> None:
         """Resume reading the current request's body, sending `100 Continue` if it is expected."""
         assert self._current is not None
-        if self._current.expects_invitation:
-            self._current.expects_invitation = False
+        if self._current.expects_continue:
+            self._current.expects_continue = False
             self._transport.write(_CONTINUE)
-        if not self._line:
+        if not self._queue:
             self._set_receive_state(ReceiveState.READ)
 
     # -- states -----------------------------------------------------------------------------
 
     def _transition(self, event: Event) -> None:
-        self.answering = ANSWERING[self.answering, event]
+        self.response_state = RESPONSE_TRANSITIONS[self.response_state, event]
 
     def _set_receive_state(self, wanted: ReceiveState) -> None:
         """Change how incoming data is handled, if the state transition is allowed."""
-        if wanted in RECEIVING[self.receiving]:
+        if wanted in RECEIVE_TRANSITIONS[self.receive_state]:
             if wanted is ReceiveState.HELD:
                 self._transport.pause_reading()
-            elif self.receiving is ReceiveState.HELD:
+            elif self.receive_state is ReceiveState.HELD:
                 self._transport.resume_reading()
-            self.receiving = wanted
+            self.receive_state = wanted
 
     # -- responses --------------------------------------------------------------------------
 
-    def _recall(self, question: Asked) -> bool:
+    def _try_fast_path(self, key: FastPathKey) -> bool:
         """Write a cached response to a GET if the connection is idle. Return True if written."""
         shared = self._shared
-        if self.answering is not READY or self._line or self._is_unread or shared.is_logged:
+        if (
+            self.response_state is not READY
+            or self._queue
+            or self._is_write_paused
+            or shared.logs_requests
+        ):
             return False
-        response = shared.recall(question)
+        response = shared.fast_path(key)
         if response is None or not response.head:
             return False
         self._transport.write(b"%s%s\r\n%s" % (response.head, shared.date, response.body))
         return True
 
     def _enqueue(self, request: Request) -> None:
-        if self.answering is ResponseState.OVER:
+        if self.response_state is ResponseState.OVER:
             return
-        if self._current is None and not self._line and not self._is_unread and self._turn:
-            self._turn -= 1
-            self._begin(request)
+        if (
+            self._current is None
+            and not self._queue
+            and not self._is_write_paused
+            and self._batch_remaining
+        ):
+            self._batch_remaining -= 1
+            self._start_request(request)
             return
-        self._line.append(request)
-        if len(self._line) > PIPELINED_MAX:
+        self._queue.append(request)
+        if len(self._queue) > PIPELINED_MAX:
             self._drop("pipelined")
         self._process_queue()
 
     def _process_queue(self) -> None:
         """Start queued requests until one is in progress, writing pauses or the batch ends."""
-        while self._line and self._current is None and not self._is_unread:
-            if not self._turn:
+        while self._queue and self._current is None and not self._is_write_paused:
+            if not self._batch_remaining:
                 self._loop.call_soon(self._next_batch)
                 break
-            self._turn -= 1
-            self._begin(self._line.popleft())
-        wanted = ReceiveState.HELD if self._line else ReceiveState.READ
-        if wanted is not self.receiving:
+            self._batch_remaining -= 1
+            self._start_request(self._queue.popleft())
+        wanted = ReceiveState.HELD if self._queue else ReceiveState.READ
+        if wanted is not self.receive_state:
             self._set_receive_state(wanted)
 
     def _next_batch(self) -> None:
-        self._turn = PIPELINE_BATCH
+        self._batch_remaining = PIPELINE_BATCH
         self._process_queue()
 
-    def _begin(self, request: Request) -> None:
+    def _start_request(self, request: Request) -> None:
         self._current = request
-        self.answering = ANSWERING[self.answering, Event.BEGUN]
+        self.response_state = RESPONSE_TRANSITIONS[self.response_state, Event.BEGUN]
         answer = self._shared.handle(request)
-        if isinstance(answer, Pending):
+        if isinstance(answer, DeferredResponse):
             self._task = answer
             answer.then(partial(self._on_resolved, request))
         else:
             self._respond(request, answer)
 
-    def _on_resolved(self, request: Request, answer: Answer | Exception) -> None:
+    def _on_resolved(self, request: Request, answer: HandlerResult | Exception) -> None:
         """Send a deferred response, if the client is still waiting for it."""
         assert not isinstance(answer, Exception), "the handler must convert errors to responses"
         if self._current is request and not self._transport.is_closing():
             self._respond(request, answer)
             self._process_queue()
 
-    def _respond(self, request: Request, answer: Answer | Awaitable[Answer]) -> None:
+    def _respond(self, request: Request, answer: HandlerResult | Awaitable[HandlerResult]) -> None:
         if isinstance(answer, Response) and len(answer.body) <= CHUNK_BYTES:
             self._write(request, answer)
             self._finish(request)
         else:
             self._task = self._loop.create_task(self._respond_async(request, answer))
 
-    async def _respond_async(self, request: Request, answer: Answer | Awaitable[Answer]) -> None:
+    async def _respond_async(
+        self, request: Request, answer: HandlerResult | Awaitable[HandlerResult]
+    ) -> None:
         try:
-            if not isinstance(answer, AT_ONCE):
+            if not isinstance(answer, IMMEDIATE_RESULTS):
                 answer = await answer
             match answer:
                 case Response(body=body) if len(body) > CHUNK_BYTES:
@@ -344,14 +375,14 @@ class Connection(asyncio.Protocol):
         except Exception:
             # It is too late to send an error response.
             logger.exception(
-                "failed to send the response: %s %s", request.method, for_log(request.target)
+                "failed to send the response: %s %s", request.method, redact_target(request.target)
             )
             self._transport.abort()
         if self._current is request:
             self._finish(request)
             self._process_queue()
 
-    def answer(self, request: Request, response: Response) -> bool:
+    def try_respond(self, request: Request, response: Response) -> bool:
         """Write a response from outside the request's handler. Return True if it was written.
 
         Nothing is written if `request` is no longer current, earlier data is still unsent, or the
@@ -369,7 +400,11 @@ class Connection(asyncio.Protocol):
 
     def _write(self, request: Request, response: Response) -> None:
         head = response.head or self._make_head(response)
-        if self.answering is ResponseState.LAST or request.is_open or not request.is_plain:
+        if (
+            self.response_state is ResponseState.LAST
+            or request.is_receiving
+            or not request.is_plain
+        ):
             body = response.body if request.method != "HEAD" else b""
             self._transport.write(b"%s\r\n%s" % (self._complete_head(request, head), body))
         else:
@@ -384,12 +419,12 @@ class Connection(asyncio.Protocol):
 
     async def _write_stream(self, request: Request, stream: Stream) -> None:
         size_bytes = stream.size_bytes
-        is_chunked = size_bytes is None and not request.is_old
+        is_chunked = size_bytes is None and not request.is_http10
         request.keeps_alive &= is_chunked or size_bytes is not None
         headers = stream.headers | ({"Transfer-Encoding": "chunked"} if is_chunked else {})
-        head = head_of(200, headers | self._shared.headers, size_bytes)
+        head = format_response_head(200, headers | self._shared.headers, size_bytes)
         self._transport.write(self._complete_head(request, head) + b"\r\n")
-        async with aclosing(stream.pieces) as pieces:
+        async with aclosing(stream.chunks) as pieces:
             async for piece in pieces:
                 if piece:
                     await self._write_chunk(
@@ -400,7 +435,7 @@ class Connection(asyncio.Protocol):
 
     async def _write_chunk(self, chunk: bytes | memoryview) -> None:
         self._transport.write(chunk)
-        if self._is_unread:
+        if self._is_write_paused:
             self._drained = self._loop.create_future()
             await self._drained
         else:
@@ -411,29 +446,29 @@ class Connection(asyncio.Protocol):
         headers = response.headers
         if self._shared.headers:
             headers = headers | self._shared.headers
-        response.head = head_of(response.status, headers, len(response.body))
+        response.head = format_response_head(response.status, headers, len(response.body))
         return response.head
 
     def _complete_head(self, request: Request, head: bytes) -> bytes:
         """Append the Date header and, if needed, the Connection header to `head`."""
-        if request.is_open and not _can_drain_body(request):
+        if request.is_receiving and not _can_drain_body(request):
             request.keeps_alive = False
-        if self.answering is ResponseState.LAST or not request.keeps_alive:
+        if self.response_state is ResponseState.LAST or not request.keeps_alive:
             return b"%s%sConnection: close\r\n" % (head, self._shared.date)
-        if request.is_old:
+        if request.is_http10:
             return b"%s%sConnection: keep-alive\r\n" % (head, self._shared.date)
         return head + self._shared.date
 
     def _finish(self, request: Request) -> None:
         """Mark the request as completed, and close the connection if it was the last one."""
         self._current = self._task = None
-        if request.is_open:
-            request.skip()
+        if request.is_receiving:
+            request.discard_body()
         if not request.keeps_alive:
             self._transition(Event.ENDED)
-        self.answering = ANSWERING[self.answering, Event.ANSWERED]
-        if self.answering is ResponseState.OVER:
-            self._close(is_sending=request.is_open)
+        self.response_state = RESPONSE_TRANSITIONS[self.response_state, Event.ANSWERED]
+        if self.response_state is ResponseState.OVER:
+            self._close(is_sending=request.is_receiving)
 
     def _reject(self, status: HTTPStatus, text: str = "") -> None:
         """Send an error response that does not echo the input, and close the connection."""
@@ -447,7 +482,7 @@ class Connection(asyncio.Protocol):
             self._task.cancel()
             self._current = self._task = None
         body = text or f"{status} {status.phrase}"
-        head = head_of(status, TEXT_HEADERS, len(body))
+        head = format_response_head(status, TEXT_HEADERS, len(body))
         self._transport.write(b"%sConnection: close\r\n\r\n%s" % (head, body.encode()))
         self._close(is_sending=True)
 
@@ -457,7 +492,7 @@ class Connection(asyncio.Protocol):
         An immediate close would reset the connection, and the client could lose the response.
         """
         self._set_receive_state(ReceiveState.DROPPED)
-        self._line.clear()
+        self._queue.clear()
         if is_sending and self._transport.can_write_eof():
             self._transport.write_eof()
             self._loop.call_later(LINGER_S, self._transport.close)
@@ -468,4 +503,4 @@ class Connection(asyncio.Protocol):
 def _can_drain_body(request: Request) -> bool:
     """Return whether the rest of the body is small and sure to arrive, so it can be discarded."""
     size_bytes = int(request.headers.get("content-length", BODY_BYTES_MAX + 1))
-    return size_bytes <= BODY_BYTES_MAX and not request.expects_invitation
+    return size_bytes <= BODY_BYTES_MAX and not request.expects_continue

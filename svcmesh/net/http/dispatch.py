@@ -14,21 +14,21 @@ from svcmesh.errors import SvcmeshError
 from svcmesh.net.http.encoding import TEXT_HEADERS, error_response
 from svcmesh.net.http.guard import RequestGuard
 from svcmesh.net.http.messages import (
-    AT_ONCE,
-    Answer,
-    Handle,
-    Pending,
+    IMMEDIATE_RESULTS,
+    DeferredResponse,
+    HandlerResult,
     Request,
+    RequestHandler,
     Response,
-    awaited,
-    for_log,
+    await_result,
+    redact_target,
 )
 from svcmesh.net.http.routing import (
-    NotAddedError,
     Parts,
     RequestContext,
     Route,
     Router,
+    RoutesNotLoadedError,
     split_target,
 )
 
@@ -36,7 +36,7 @@ logger = logging.getLogger("http")
 
 ERROR_STATUS_MIN: Final = 400
 
-IMMEDIATE_OUTCOMES: Final = (*AT_ONCE, Exception)
+IMMEDIATE_OUTCOMES: Final = (*IMMEDIATE_RESULTS, Exception)
 """The types of handler outcomes that do not need to be awaited."""
 
 
@@ -50,7 +50,9 @@ class Meter(Protocol):
         """Record a sample. Durations are in milliseconds."""
 
 
-ForwardHook = Callable[[Request, str, Mapping[str, list[str]], Handle], Awaitable[Answer] | None]
+ForwardHook = Callable[
+    [Request, str, Mapping[str, list[str]], RequestHandler], Awaitable[HandlerResult] | None
+]
 """A hook that may forward a request, given its path and query parameters.
 
 It returns None to have the request handled locally. It can also fall back to local handling later,
@@ -63,24 +65,24 @@ class Dispatcher(Generic[Parts]):
 
     def __init__(
         self,
-        parts: Parts,
+        components: Parts,
         router: Router[Parts],
         guard: RequestGuard,
         meter: Meter,
         forward: ForwardHook | None = None,
     ) -> None:
-        self._parts, self._router, self._guard, self._meter = parts, router, guard, meter
+        self._components, self._router, self._guard, self._meter = components, router, guard, meter
         self._forward = forward
 
     @property
-    def handle(self) -> Handle:
+    def handle(self) -> RequestHandler:
         """The request handler to pass to `HttpServer`. It returns errors as responses."""
         forward = self._forward
         return self._dispatch if forward is None else partial(self._forward_or_dispatch, forward)
 
     def _forward_or_dispatch(
         self, forward: ForwardHook, request: Request
-    ) -> Answer | Awaitable[Answer]:
+    ) -> HandlerResult | Awaitable[HandlerResult]:
         finish = partial(self._finish, request, None, perf_counter())
         try:
             path, _, params = split_target(request.target)
@@ -90,21 +92,21 @@ class Dispatcher(Generic[Parts]):
             return finish(error)
         return self._dispatch(request) if answer is None else _await_and_finish(answer, finish)
 
-    def _dispatch(self, request: Request) -> Answer | Awaitable[Answer]:
+    def _dispatch(self, request: Request) -> HandlerResult | Awaitable[HandlerResult]:
         started_at = perf_counter()
         route: Route[Parts] | None = None
         method = request.method
-        answer: Answer | Awaitable[Answer] | Exception
+        answer: HandlerResult | Awaitable[HandlerResult] | Exception
         try:
             path, query, params = split_target(request.target)
             found, rest = self._router.resolve(method, path, query)
             self._guard.check_request(method, path, request.remote, request.headers)
             route = found
             if method != "GET":
-                request.body_bytes_max = route.body_max(self._parts)
+                request.body_bytes_max = route.body_max(self._components)
             handler = route.handler if params or not request.is_ordinary else route.plain_handler
-            answer = handler(RequestContext(self._parts, request, route, rest, params))
-        except NotAddedError as error:
+            answer = handler(RequestContext(self._components, request, route, rest, params))
+        except RoutesNotLoadedError as error:
             return self._load_and_dispatch(request, error.add)
         except Exception as error:
             answer = error
@@ -113,28 +115,28 @@ class Dispatcher(Generic[Parts]):
         finish = partial(self._finish, request, route, started_at)
         return (
             answer.then(finish)
-            if isinstance(answer, Pending)
+            if isinstance(answer, DeferredResponse)
             else _await_and_finish(answer, finish)
         )
 
     async def _load_and_dispatch(
         self, request: Request, add: Callable[[], Awaitable[None]]
-    ) -> Answer:
+    ) -> HandlerResult:
         """Load lazily registered routes, then dispatch the request again."""
         started_at = perf_counter()
         try:
             await add()
         except Exception as error:
             return self._finish(request, None, started_at, error)
-        return await awaited(self._dispatch(request))
+        return await await_result(self._dispatch(request))
 
     def _finish(
         self,
         request: Request,
         route: Route[Parts] | None,
         started_at: float,
-        outcome: Answer | Exception,
-    ) -> Answer:
+        outcome: HandlerResult | Exception,
+    ) -> HandlerResult:
         """Record a request's duration, log it, and return its response."""
         answer = self._failure(request, outcome) if isinstance(outcome, Exception) else outcome
         if route is not None:
@@ -142,7 +144,7 @@ class Dispatcher(Generic[Parts]):
         if logger.isEnabledFor(logging.DEBUG):
             status = answer.status if isinstance(answer, Response) else 200
             line = "%s %s from=%s status=%d"
-            target = for_log(request.target)
+            target = redact_target(request.target)
             logger.debug(line, request.method, target, request.remote, status)
         return answer
 
@@ -153,7 +155,7 @@ class Dispatcher(Generic[Parts]):
                 self._meter.count("http.refused", (("reason", bound),))
         else:
             # Last line of defense: one bad request must not take the API down.
-            target = for_log(request.target)
+            target = redact_target(request.target)
             logger.error("request failed: %s %s", request.method, target, exc_info=error)
             response = Response(b"Internal error", TEXT_HEADERS, 500)
         if response.status >= ERROR_STATUS_MIN:
@@ -162,8 +164,8 @@ class Dispatcher(Generic[Parts]):
 
 
 async def _await_and_finish(
-    pending: Awaitable[Answer], finish: Callable[[Answer | Exception], Answer]
-) -> Answer:
+    pending: Awaitable[HandlerResult], finish: Callable[[HandlerResult | Exception], HandlerResult]
+) -> HandlerResult:
     try:
         answer = await pending
     except Exception as error:

@@ -22,7 +22,7 @@ JSON_HEADERS: Final = {**BASE_HEADERS, "Content-Type": "application/json"}
 TEXT_HEADERS: Final = {**BASE_HEADERS, "Content-Type": "text/plain; charset=utf-8"}
 
 
-MARK: Final = "\ufffd"
+REPLACEMENT_CHAR: Final = "\ufffd"
 _SURROGATE: Final = re.compile("[\ud800-\udfff]")
 """Matches surrogates, which represent bytes that are not valid UTF-8."""
 
@@ -36,7 +36,7 @@ def json_bytes(value: object, *, is_exact: bool = False) -> bytes:
     try:
         body = orjson.dumps(value)
     except TypeError:
-        body = orjson.dumps(_encodable(value, _escaped if is_exact else marked))
+        body = orjson.dumps(_encodable(value, _escaped if is_exact else replace_surrogates))
     # orjson's result may retain its whole output buffer, which is at least 4 kB. Tens of thousands
     # of bodies are cached, so make an exact-size copy.
     return bytes(memoryview(body)) if len(body) <= COPY_BYTES_MAX else body
@@ -52,7 +52,7 @@ def prettify(body: bytes) -> bytes:
 
 def error_response(error: SvcmeshError) -> Response:
     """Convert an error to a plain text response. An empty body gets no Content-Type."""
-    body = marked(str(error)).encode()
+    body = replace_surrogates(str(error)).encode()
     headers = TEXT_HEADERS if body else BASE_HEADERS
     more = error.headers if isinstance(error, ApiError) else {}
     return Response(body, {**headers, **more}, error.http_status)
@@ -63,9 +63,9 @@ def compress(body: bytes) -> bytes:
     return zlib.compress(body, level=1, wbits=GZIP)
 
 
-def marked(text: str) -> str:
+def replace_surrogates(text: str) -> str:
     """Replace each escaped non-UTF-8 byte in `text` with U+FFFD, for display."""
-    return _SURROGATE.sub(MARK, text)
+    return _SURROGATE.sub(REPLACEMENT_CHAR, text)
 
 
 def _escaped(text: str) -> object:
@@ -77,7 +77,9 @@ def _encodable(value: object, convert: Callable[[str], object]) -> object:
         case str():
             return convert(value)
         case dict():
-            return {marked(key): _encodable(inner, convert) for key, inner in value.items()}
+            return {
+                replace_surrogates(key): _encodable(inner, convert) for key, inner in value.items()
+            }
         case list() | tuple():
             return [_encodable(inner, convert) for inner in value]
         case _:

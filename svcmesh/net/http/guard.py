@@ -42,11 +42,11 @@ class RequestGuard:
         """`Host` header values that have already passed `check_host`."""
         self._blocked = settings.blocked_prefixes
         self._writers = settings.write_networks
-        self.is_open = not self._blocked and not self._writers
+        self.is_unrestricted = not self._blocked and not self._writers
         """Whether no endpoints are blocked and writes are allowed from any network."""
         self.headers: Mapping[str, str] = settings.response_headers
         """Headers added to every response."""
-        self._is_shared = any(name.lower() == ALLOW_ORIGIN for name in self.headers)
+        self._allows_cors = any(name.lower() == ALLOW_ORIGIN for name in self.headers)
 
     def check_request(
         self, method: str, path: str, client: str, headers: Mapping[str, str]
@@ -56,7 +56,7 @@ class RequestGuard:
         Raises:
             ApiError: 403 if any check fails.
         """
-        if not self.is_open:
+        if not self.is_unrestricted:
             self.check(method, path, client)
         if client.startswith(LOOPBACK):
             host = headers.get("host", "")
@@ -88,7 +88,7 @@ class RequestGuard:
         Raises:
             ApiError: 403 for a cross-origin POST whose content type is not JSON.
         """
-        if method != "POST" or self._is_shared or "origin" not in headers:
+        if method != "POST" or self._allows_cors or "origin" not in headers:
             return
         needs_preflight = headers.get("content-type", "").partition(";")[0].strip().lower() == JSON
         is_same_origin = (
@@ -137,7 +137,7 @@ class RequestGuard:
         )
 
 
-def names_of_host(hosts_file: Path = HOSTS_FILE) -> set[str]:
+def local_host_names(hosts_file: Path = HOSTS_FILE) -> set[str]:
     """Return this machine's host name, plus its aliases and loopback names in the hosts file."""
     hostname = platform.node()
     names = {hostname}

@@ -29,8 +29,8 @@ LINGER_S: Final = 1.0
 """Delay before closing while the client is still sending, so that it receives the response."""
 SHUTDOWN_S: Final = 1.0
 """How long responses in progress may take to finish when the server closes."""
-LOOK_S: Final = 1.0
-LOOKED_AT_MAX: Final = 500
+TIMEOUT_CHECK_S: Final = 1.0
+TIMEOUT_CHECK_BATCH: Final = 500
 """Connections checked per round. Checking 10,000 every round would use 2% of a core."""
 
 CONNECTIONS_MAX: Final = 16_384
@@ -41,7 +41,7 @@ BACKLOG: Final = 512
 """Maximum established connections that wait in the kernel to be accepted."""
 
 
-class ConnectionBounds:
+class ConnectionLimiter:
     """Limits the number of open HTTP connections, in total and per client address."""
 
     def __init__(
@@ -55,24 +55,24 @@ class ConnectionBounds:
             descriptors, _ = resource.getrlimit(resource.RLIMIT_NOFILE)
             total_max = min(CONNECTIONS_MAX, max(descriptors // 2, 1))
         self._total_max, self._per_client_max = total_max, per_client_max
-        self.refused: Counter[str] = Counter()
+        self.rejections: Counter[str] = Counter()
         """Counts of connection-level rejections, by the limit that was exceeded."""
         self._total = 0
         self._by_client: dict[str, int] = {}
 
-    def take(self, client: str) -> bool:
+    def try_acquire(self, client: str) -> bool:
         """Count a new connection from `client`. Return False if that would exceed a limit."""
         count = self._by_client.get(client, 0)
         is_local = client == "" or ip_address(client).is_loopback
         client_max = self._per_client_max() or self._total_max
         if self._total >= self._total_max or (count >= client_max and not is_local):
-            self.refused["refused.connections"] += 1
+            self.rejections["refused.connections"] += 1
             return False
         self._total += 1
         self._by_client[client] = count + 1
         return True
 
-    def give_back(self, client: str) -> None:
+    def release(self, client: str) -> None:
         """Stop counting a closed connection that `try_acquire` had admitted."""
         self._total -= 1
         if self._by_client[client] == 1:

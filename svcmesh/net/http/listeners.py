@@ -40,13 +40,13 @@ class UnixAddress(Struct, frozen=True):
         return f"unix://{self.path}"
 
 
-Listen = TcpAddress | UnixAddress
+ListenAddress = TcpAddress | UnixAddress
 
 _early: Final[dict[TcpAddress, socket.socket]] = {}
 """Sockets bound by `listen_early` that the server has not yet taken over."""
 
 
-def listen_early(addresses: Sequence[Listen]) -> None:
+def listen_early(addresses: Sequence[ListenAddress]) -> None:
     """Bind the TCP addresses before the server starts, so that clients wait instead of failing.
 
     Errors are ignored here. The server retries the bind when it starts, and reports them then.
@@ -57,7 +57,7 @@ def listen_early(addresses: Sequence[Listen]) -> None:
                 _early[address] = listening_tcp_socket(address, addresses)
 
 
-def listening_tcp_socket(address: TcpAddress, others: Sequence[Listen]) -> socket.socket:
+def listening_tcp_socket(address: TcpAddress, others: Sequence[ListenAddress]) -> socket.socket:
     """Return a listening socket for `address`, reusing one from `listen_early` if possible.
 
     `::` serves both IPv4 and IPv6, unless `others` has an IPv4 address with the same port.
@@ -114,7 +114,7 @@ def _set_owner_and_mode(path: Path, config: UnixSocketSettings) -> None:
         raise ConfigError(f"unix_sockets: {path}: {error.strerror}") from error
 
 
-def _resolve_id(name: str, what: str, find: Callable[[str], int]) -> int:
+def _resolve_id(name: str, kind: str, find: Callable[[str], int]) -> int:
     """Resolve a user or group name, or a numeric string, to an ID. Return -1 if it is empty."""
     if not name:
         return -1
@@ -123,4 +123,4 @@ def _resolve_id(name: str, what: str, find: Callable[[str], int]) -> int:
     try:
         return find(name)
     except KeyError:
-        raise ConfigError(f"unix_sockets.{what}: there is no {what} {name}") from None
+        raise ConfigError(f"unix_sockets.{kind}: there is no {kind} {name}") from None

@@ -35,7 +35,7 @@ class Rows(Struct, frozen=True):
 
     rows: Sequence[Any]
     render: Render
-    is_of_row: bool = False
+    is_cacheable: bool = False
     """Whether a row's JSON depends only on the row, and `RowJsonCache` sees its changes."""
     expand: Callable[[Any], Iterable[Any]] | None = None
     """If set, expands each of `rows` into the rows to which all other options apply."""
@@ -58,7 +58,7 @@ class IncrementalJson(Struct, frozen=True):
     """Returns a generator that builds a JSON value or `Rows` in short steps."""
 
 
-class Fragments:
+class RowJsonCache:
     """Caches the encoded JSON of each row until the row changes.
 
     The whole cache is cleared when it would exceed `bytes_max`.
@@ -69,13 +69,13 @@ class Fragments:
         self._size_bytes = 0
         self._rendered: dict[Render, _Rendered] = {}
 
-    def of(self, render: Render) -> Callable[[Any], bytes]:
+    def encoder_for(self, render: Render) -> Callable[[Any], bytes]:
         """Return a caching function that encodes a row as JSON using `render`."""
         if render not in self._rendered:
             self._rendered[render] = _Rendered(render, self._make_room)
         return self._rendered[render].__getitem__
 
-    def forget(self, rows: Iterable[Any]) -> None:
+    def invalidate(self, rows: Iterable[Any]) -> None:
         """Evict the cached JSON of rows that have changed or been deleted."""
         if self._size_bytes:
             for rendered in self._rendered.values():
@@ -111,7 +111,7 @@ def encode(
     *,
     pretty: bool = False,
     is_exact: bool = False,
-    fragments: Fragments | None = None,
+    fragments: RowJsonCache | None = None,
 ) -> Steps:
     """Return a generator that encodes a response value as JSON in short steps.
 
@@ -132,7 +132,7 @@ def encode_short(value: object, *, pretty: bool = False, is_exact: bool = False)
 
 
 def _encode_rows(
-    value: Rows, to_json: ToJson, *, pretty: bool, fragments: Fragments | None
+    value: Rows, to_json: ToJson, *, pretty: bool, fragments: RowJsonCache | None
 ) -> Steps:
     keep, expand, distance = value.keep, value.expand, value.distance
     to_item = _item_encoder(value, to_json, pretty=pretty, fragments=fragments)
@@ -171,14 +171,14 @@ def _encode_rows(
 
 
 def _item_encoder(
-    value: Rows, to_json: ToJson, *, pretty: bool, fragments: Fragments | None
+    value: Rows, to_json: ToJson, *, pretty: bool, fragments: RowJsonCache | None
 ) -> ToJson:
     render, key = value.render, value.key
     rendered: ToJson
-    if fragments is None or not value.is_of_row:
+    if fragments is None or not value.is_cacheable:
         rendered = lambda row: to_json(render(row))  # noqa: E731 -- shorter than a def
     else:
-        rendered = fragments.of(render)
+        rendered = fragments.encoder_for(render)
     if key is None and not pretty:
         return rendered
     depth = 2 if value.name else 1

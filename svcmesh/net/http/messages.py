@@ -49,7 +49,7 @@ class Response(Struct):
 class Stream(Struct, frozen=True):
     """A streamed response with status 200, generated as fast as the client reads it."""
 
-    pieces: AsyncGenerator[bytes, None]
+    chunks: AsyncGenerator[bytes, None]
     """The body. The generator is closed when the response ends, even after an error."""
     headers: dict[str, str]
     size_bytes: int | None = None
@@ -59,10 +59,10 @@ class Stream(Struct, frozen=True):
 class ClientConnection(Protocol):
     """The operations that a `Request` needs from its connection."""
 
-    def want_body(self) -> None:
+    def request_body(self) -> None:
         """Resume reading the request body, sending `100 Continue` if the client expects it."""
 
-    def answer(self, request: "Request", response: Response) -> bool:
+    def try_respond(self, request: "Request", response: Response) -> bool:
         """Write a response from outside the request's handler. Return True if it was written."""
 
     def abort(self) -> None:
@@ -89,27 +89,27 @@ class Request(Struct, eq=False):
     """Headers by lowercase name. If a header is repeated, the first value is used."""
     remote: str = ""
     """The client's IP address. Empty if the request did not arrive over TCP."""
-    line: ClientConnection | None = None
+    connection: ClientConnection | None = None
     body: bytes | None = None
     """The complete body, once it has been read."""
     is_ordinary: bool = False
     """Whether the request has none of the headers that rule out `RequestReader`'s fast path."""
-    sight: Hashable = None
+    visibility: Hashable = None
     """A key that is equal for clients whose ACLs filter results alike. None means unfiltered."""
     body_bytes_max: int = BODY_BYTES_MAX
     """The maximum body size that `read` accepts."""
     # -- used by the connection
-    is_open: bool = True
+    is_receiving: bool = True
     """Whether more of the body may still arrive."""
     _buffered: list[bytes] = []
     """Body chunks that have arrived but have not been read."""
-    ahead_bytes: int = 0
+    buffered_bytes: int = 0
     keeps_alive: bool = True
-    is_old: bool = False
+    is_http10: bool = False
     """Whether the request uses HTTP/1.0."""
     is_plain: bool = False
     """Whether the response includes its body (not HEAD) and needs no Connection header."""
-    expects_invitation: bool = False
+    expects_continue: bool = False
     """Whether the client waits for `100 Continue` before sending the body."""
     _is_discarding: bool = False
     """Whether the response has been sent, so that the rest of the body is discarded."""
@@ -117,10 +117,10 @@ class Request(Struct, eq=False):
     """A future that wakes the reader when more of the body arrives."""
 
     def __post_init__(self) -> None:
-        self.is_open = self.body is None
+        self.is_receiving = self.body is None
 
     @property
-    def takes_gzip(self) -> bool:
+    def accepts_gzip(self) -> bool:
         """Whether the client accepts a gzip-compressed response."""
         return accepts_gzip(self.headers.get("accept-encoding", ""))
 
@@ -135,7 +135,7 @@ class Request(Struct, eq=False):
         size_bytes = int(declared_length or 0) if body is None else len(body)
         if body is None and size_bytes <= self.body_bytes_max:
             size_bytes = 0
-            async for chunk in self.pieces():
+            async for chunk in self.chunks():
                 parts.append(chunk)
                 size_bytes += len(chunk)
                 if size_bytes > self.body_bytes_max:
@@ -148,60 +148,60 @@ class Request(Struct, eq=False):
             body = self.body = b"".join(parts)
         return body
 
-    async def pieces(self) -> AsyncIterator[bytes]:
+    async def chunks(self) -> AsyncIterator[bytes]:
         """Yield the request body in chunks as they arrive. The body can be streamed only once."""
         while True:
             while self._buffered:
                 chunk = self._buffered.pop(0)
-                self.ahead_bytes -= len(chunk)
+                self.buffered_bytes -= len(chunk)
                 yield chunk
-            if not self.is_open:
+            if not self.is_receiving:
                 return
             self._body_waiter = asyncio.get_running_loop().create_future()
-            assert self.line is not None
-            self.line.want_body()
+            assert self.connection is not None
+            self.connection.request_body()
             await self._body_waiter
 
-    def answer(self, response: Response) -> bool:
+    def try_respond(self, response: Response) -> bool:
         """Write a response from outside the handler, which must then return None.
 
         Return False, without writing, if the client is gone, has unread data, or the response is
         too large to write at once.
         """
-        return self.line is not None and self.line.answer(self, response)
+        return self.connection is not None and self.connection.try_respond(self, response)
 
     def abort(self) -> None:
         """Close the client's connection immediately, discarding unsent data."""
-        if self.line is not None:
-            self.line.abort()
+        if self.connection is not None:
+            self.connection.abort()
 
     # -- for the connection -----------------------------------------------------------------
 
     @property
     def whole_body(self) -> bytes | None:
         """The body if it has arrived completely, otherwise None."""
-        if self.body is None and not self.is_open:
+        if self.body is None and not self.is_receiving:
             self.body = b"".join(self._buffered)
         return self.body
 
-    def take_in(self, chunk: bytes) -> None:
+    def feed_body(self, chunk: bytes) -> None:
         """Buffer a received chunk of the body and wake the reader."""
         if self._is_discarding:
             return
         self._buffered.append(chunk)
-        self.ahead_bytes += len(chunk)
+        self.buffered_bytes += len(chunk)
         if self._body_waiter is not None:
             self._wake_reader()
 
-    def skip(self) -> None:
+    def discard_body(self) -> None:
         """Discard the buffered and remaining body, because the response has been sent."""
         self._is_discarding = True
         self._buffered.clear()
-        self.ahead_bytes = 0
+        self.buffered_bytes = 0
 
-    def end(self) -> None:
+    def finish_body(self) -> None:
         """Mark the body as completely received and wake the reader."""
-        self.is_open = False
+        self.is_receiving = False
         if self._body_waiter is not None:
             self._wake_reader()
 
@@ -211,27 +211,27 @@ class Request(Struct, eq=False):
             waiter.set_result(None)
 
 
-Answer = Response | Stream | None
+HandlerResult = Response | Stream | None
 """The result of a handler. None means that the response has already been written."""
-AT_ONCE: Final = (Response, Stream, type(None))
+IMMEDIATE_RESULTS: Final = (Response, Stream, type(None))
 """The types of `HandlerResult`. Anything else that a handler returns must be awaited."""
 
 
-async def awaited(answer: Answer | Awaitable[Answer]) -> Answer:
+async def await_result(result: HandlerResult | Awaitable[HandlerResult]) -> HandlerResult:
     """Return a handler's result, awaiting it first if it is awaitable."""
-    return await answer if isinstance(answer, Awaitable) else answer
+    return await result if isinstance(result, Awaitable) else result
 
 
 UNRESOLVED: Final = object()
 
 
-class Pending:
+class DeferredResponse:
     """A future-like handler result that can be awaited, or consumed with `then` without a task."""
 
-    __slots__ = ("_asked_in", "_outcome", "_steps", "_task")
+    __slots__ = ("_outcome", "_request_context", "_steps", "_task")
 
     def __init__(self) -> None:
-        self._asked_in = copy_context()
+        self._request_context = copy_context()
         """The request's context variables, including its ACL token (`net/rpc/token_context.py`).
 
         The code that resolves this object may be running on behalf of a different request.
@@ -240,13 +240,13 @@ class Pending:
         self._outcome: object = UNRESOLVED
         self._task: asyncio.Future[None] | None = None
 
-    def settle(self, outcome: Answer | Exception) -> None:
+    def resolve(self, outcome: HandlerResult | Exception) -> None:
         """Set the response or exception, and run the callbacks registered with `then`."""
         self._outcome = outcome
         for step in self._steps:
             self._outcome = step(self._outcome)
 
-    def then(self, step: Callable[[Any], Any]) -> "Pending":
+    def then(self, step: Callable[[Any], Any]) -> "DeferredResponse":
         """Call `step` with the outcome, now or once resolved. Its result replaces the outcome."""
         if self._outcome is UNRESOLVED:
             self._steps.append(step)
@@ -254,29 +254,31 @@ class Pending:
             self._outcome = step(self._outcome)
         return self
 
-    def settle_by(self, work: Callable[[], Awaitable[Answer]]) -> None:
+    def resolve_in_task(self, work: Callable[[], Awaitable[HandlerResult]]) -> None:
         """Run `work` in a new task, in the request's context, and resolve with its outcome."""
         loop = asyncio.get_running_loop()
-        self._task = loop.create_task(self._run_and_resolve(work), context=self._asked_in)
+        self._task = loop.create_task(self._run_and_resolve(work), context=self._request_context)
 
-    async def _run_and_resolve(self, work: Callable[[], Awaitable[Answer]]) -> None:
+    async def _run_and_resolve(self, work: Callable[[], Awaitable[HandlerResult]]) -> None:
         try:
             answer = await work()
         except Exception as error:
             # The consumer handles every type of exception.
-            self.settle(error)
+            self.resolve(error)
         else:
-            self.settle(answer)
+            self.resolve(answer)
 
     def cancel(self) -> None:
         """Cancel the task that is producing the response, if there is one."""
         if self._task is not None:
             self._task.cancel()
 
-    def __await__(self) -> Generator[Any, None, Answer]:
-        future: asyncio.Future[Answer | Exception] = asyncio.get_running_loop().create_future()
+    def __await__(self) -> Generator[Any, None, HandlerResult]:
+        future: asyncio.Future[HandlerResult | Exception] = (
+            asyncio.get_running_loop().create_future()
+        )
 
-        def on_resolved(outcome: Answer | Exception) -> None:
+        def on_resolved(outcome: HandlerResult | Exception) -> None:
             if not future.done():
                 future.set_result(outcome)
 
@@ -296,7 +298,7 @@ class Pending:
         return outcome
 
 
-Handle = Callable[[Request], Answer | Awaitable[Answer]]
+RequestHandler = Callable[[Request], HandlerResult | Awaitable[HandlerResult]]
 
 
 def without_token(target: str) -> str:
@@ -308,7 +310,7 @@ def without_token(target: str) -> str:
     return path + mark + "&".join(parts) if parts else path
 
 
-def for_log(target: str) -> str:
+def redact_target(target: str) -> str:
     """Return a request target for logging, without `?token=` and with token IDs truncated.
 
     An ID in an ACL path should be an accessor ID, but a user may pass the secret ID by mistake.
@@ -316,10 +318,10 @@ def for_log(target: str) -> str:
     return _TOKEN_PATH.sub(r"\1...", without_token(target))
 
 
-def described(request: Request, *, origin: str = "") -> str:
+def describe_request(request: Request, *, origin: str = "") -> str:
     """Describe a request for the log. `origin` is the agent that forwarded it, if any."""
     where = origin or request.remote or "a socket"
-    return f"{request.method} {for_log(request.target)[:TARGET_SHOWN_MAX]} from {where}"
+    return f"{request.method} {redact_target(request.target)[:TARGET_SHOWN_MAX]} from {where}"
 
 
 TARGET_SHOWN_MAX: Final = 200

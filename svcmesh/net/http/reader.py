@@ -31,11 +31,11 @@ _CONNECTION_HEADERS: Final = frozenset({"connection", "expect", "upgrade"})
 _NO_ASCII: Final = re.compile(rb"[^\x00-\x7f]")
 
 
-Asked = tuple[str, bool] | tuple[str, bool, str]
+FastPathKey = tuple[str, bool] | tuple[str, bool, str]
 """The request target, whether gzip is accepted and, if ACLs are enabled, the request's token."""
 
 
-class NoRequestError(SvcmeshError):
+class InvalidRequestError(SvcmeshError):
     """The received data is not a valid HTTP request. The connection cannot be read further."""
 
     def __init__(self, status: HTTPStatus) -> None:
@@ -47,20 +47,37 @@ class RequestReader:
     """Parses the stream of HTTP requests on one connection."""
 
     __slots__ = (
-        "_begin", "_fields", "_has_begun", "_has_head", "_has_tokens", "_head_bytes", "_hosts",
-        "_last", "_line", "_minded",
-        "_parser", "_question", "_recall", "_recalled", "_remote", "_requests", "_skipped_body",
-        "incoming", "on_header", "on_url", "url",
+        "_connection",
+        "_fast_path",
+        "_fast_path_hits",
+        "_fields",
+        "_has_head",
+        "_has_tokens",
+        "_head_bytes",
+        "_hosts",
+        "_is_dispatched",
+        "_last",
+        "_last_key",
+        "_on_request",
+        "_parser",
+        "_remote",
+        "_requests",
+        "_skipped_body",
+        "_slow_path_headers",
+        "incoming",
+        "on_header",
+        "on_url",
+        "url",
     )  # fmt: skip
 
     def __init__(
         self,
-        line: ClientConnection,
+        connection: ClientConnection,
         remote: str,
         *,
-        begin: Callable[[Request], None],
-        recall: Callable[[Asked], bool],
-        minded: frozenset[str],
+        on_request: Callable[[Request], None],
+        fast_path: Callable[[FastPathKey], bool],
+        slow_path_headers: frozenset[str],
         hosts: Collection[bytes] | None = None,
         has_tokens: bool = False,
     ) -> None:
@@ -75,8 +92,12 @@ class RequestReader:
             hosts: The `Host` values that are allowed on the fast path. None allows any.
             has_tokens: Whether the ACL token is part of the fast path key.
         """
-        self._line, self._remote = line, remote
-        self._begin, self._recall, self._minded = begin, recall, minded
+        self._connection, self._remote = connection, remote
+        self._on_request, self._fast_path, self._slow_path_headers = (
+            on_request,
+            fast_path,
+            slow_path_headers,
+        )
         self._hosts, self._has_tokens = hosts, has_tokens
         self.url: list[bytes] = []
         """Fragments of the request target. Nonempty until the `Request` has been created."""
@@ -86,16 +107,16 @@ class RequestReader:
         self._head_bytes = 0
         self.incoming: Request | None = None
         """The request whose body is being received."""
-        self._has_begun = False
+        self._is_dispatched = False
         self._skipped_body = b""
         """A synthetic request head, used to parse the body that httptools skips on an upgrade."""
         # httptools callbacks for target fragments and headers. As in Go, the first value of a
         # repeated header is used.
         self.on_url, self.on_header = self.url.append, self._fields.setdefault
         self._parser = HttpRequestParser(self)
-        self._requests = self._recalled = 0
+        self._requests = self._fast_path_hits = 0
         """Requests completed in the current `feed` call, and how many the fast path served."""
-        self._question: Asked = ("", False)
+        self._last_key: FastPathKey = ("", False)
         """The key of the last request that the fast path served."""
         self._last = b""
         """The previous input, if it was exactly one request served by the fast path.
@@ -109,23 +130,23 @@ class RequestReader:
         Raises:
             InvalidRequestError: The data is not valid HTTP, or the headers are too large.
         """
-        if data == self._last and self._recall(self._question):
+        if data == self._last and self._fast_path(self._last_key):
             return
         begins = data.startswith(b"GET ") and not self.url and self.incoming is None
-        self._last, self._requests, self._recalled = b"", 0, 0
+        self._last, self._requests, self._fast_path_hits = b"", 0, 0
         self._parse(data)
-        is_alone = self._recalled == self._requests == 1 and self.incoming is None
+        is_alone = self._fast_path_hits == self._requests == 1 and self.incoming is None
         if begins and is_alone and data.endswith(b"\r\n\r\n"):
             self._last = data
 
     @property
-    def holds_back(self) -> bool:
+    def has_undispatched_request(self) -> bool:
         """Whether a request is waiting for the rest of its body before it is dispatched."""
-        return self.incoming is not None and not self._has_begun
+        return self.incoming is not None and not self._is_dispatched
 
-    def end(self) -> None:
+    def close(self) -> None:
         """Release the connection and the parser to break reference cycles. Do not feed again."""
-        del self._line, self._begin, self._recall, self._parser
+        del self._connection, self._on_request, self._fast_path, self._parser
 
     def _parse(self, data: bytes) -> None:
         is_first = not self.url and self.incoming is None
@@ -137,7 +158,7 @@ class RequestReader:
             # Some clients send non-ASCII characters in the URL without escaping them.
             escaped = escape_line(data) if is_first else data
             if escaped == data:
-                raise NoRequestError(HTTPStatus.BAD_REQUEST) from None
+                raise InvalidRequestError(HTTPStatus.BAD_REQUEST) from None
             self._parser = HttpRequestParser(self)
             self._parse(escaped)
         except HttpParserCallbackError:
@@ -145,20 +166,20 @@ class RequestReader:
         except HttpParserError as error:
             is_method = isinstance(error, HttpParserInvalidMethodError)
             status = HTTPStatus.METHOD_NOT_ALLOWED if is_method else HTTPStatus.BAD_REQUEST
-            raise NoRequestError(status) from error
+            raise InvalidRequestError(status) from error
         if self.url:
             if self._has_head:
                 self._make_request()
             else:
                 self._count_head(len(data))
-        if self.incoming is not None and not self._has_begun and not _is_short(self.incoming):
-            self._has_begun = True
-            self._begin(self.incoming)
+        if self.incoming is not None and not self._is_dispatched and not _is_short(self.incoming):
+            self._is_dispatched = True
+            self._on_request(self.incoming)
 
     def _count_head(self, size_bytes: int) -> None:
         self._head_bytes += size_bytes
         if self._head_bytes > HEAD_BYTES_MAX:
-            raise NoRequestError(HTTPStatus.REQUEST_HEADER_FIELDS_TOO_LARGE)
+            raise InvalidRequestError(HTTPStatus.REQUEST_HEADER_FIELDS_TOO_LARGE)
 
     def _ignore_upgrade(self, rest: bytes) -> None:
         """Ignore a protocol upgrade, and parse `rest` as the body or as the next request."""
@@ -173,7 +194,7 @@ class RequestReader:
 
     def _make_request(self) -> Request:
         parser = self._parser
-        names, known = _names_of(tuple(self._fields), self._minded)
+        names, known = _names_of(tuple(self._fields), self._slow_path_headers)
         values = [value.decode("utf-8", "replace") for value in self._fields.values()]
         fields = dict(zip(names, values, strict=True))
         request = self.incoming = Request(
@@ -181,25 +202,27 @@ class RequestReader:
             b"".join(self.url).decode(),
             fields,
             self._remote,
-            self._line,
+            self._connection,
             is_ordinary=known is not None,
             keeps_alive=parser.should_keep_alive(),
         )
         self.url.clear()
         self._fields.clear()
-        self._has_head = self._has_begun = False
+        self._has_head = self._is_dispatched = False
         self._head_bytes = 0
         if not (request.is_ordinary and request.keeps_alive):
             self._apply_connection_headers(fields, request)
-        request.is_plain = request.keeps_alive and not request.is_old and request.method != "HEAD"
+        request.is_plain = (
+            request.keeps_alive and not request.is_http10 and request.method != "HEAD"
+        )
         return request
 
     def _apply_connection_headers(self, fields: Mapping[str, str], request: Request) -> None:
         """Apply the HTTP version and the Expect and Upgrade headers."""
         parser = self._parser
-        request.is_old = parser.get_http_version() != "1.1"
+        request.is_http10 = parser.get_http_version() != "1.1"
         if "expect" in fields:
-            request.expects_invitation = fields["expect"].lower() == "100-continue"
+            request.expects_continue = fields["expect"].lower() == "100-continue"
         if "upgrade" in fields and parser.should_upgrade():
             for name in ("content-length", "transfer-encoding"):
                 if fields.get(name, "0") != "0":
@@ -213,7 +236,7 @@ class RequestReader:
 
     def on_body(self, chunk: bytes) -> None:
         request = self.incoming or self._make_request()
-        request.take_in(chunk)
+        request.feed_body(chunk)
 
     def on_message_complete(self) -> None:
         """Serve a completed request on the fast path, dispatch it, or mark its body as complete."""
@@ -221,18 +244,18 @@ class RequestReader:
         request = self.incoming
         if request is None:
             parser, fields, url = self._parser, self._fields, self.url
-            _, known = _names_of(tuple(fields), self._minded)
+            _, known = _names_of(tuple(fields), self._slow_path_headers)
             if known is not None and parser.get_method() == b"GET" and parser.should_keep_alive():
                 coding, host, token = known
                 target = (url[0] if len(url) == 1 else b"".join(url)).decode()
                 gzip = coding != b"" and _accepts_gzip(fields[coding])
-                key: Asked = target, gzip
+                key: FastPathKey = target, gzip
                 if self._has_tokens:
                     key = target, gzip, fields.get(token, b"").decode("utf-8", "replace")
                 is_host_allowed = self._hosts is None or fields.get(host) in self._hosts
-                if is_host_allowed and self._recall(key):
-                    self._question = key
-                    self._recalled += 1
+                if is_host_allowed and self._fast_path(key):
+                    self._last_key = key
+                    self._fast_path_hits += 1
                     url.clear()
                     fields.clear()
                     self._has_head, self._head_bytes = False, 0
@@ -242,11 +265,11 @@ class RequestReader:
             return
         self.incoming = None
         self._fields.clear()  # discard trailers
-        if self._has_begun:
-            request.end()
+        if self._is_dispatched:
+            request.finish_body()
         else:
-            request.is_open = False
-            self._begin(request)
+            request.is_receiving = False
+            self._on_request(request)
 
 
 def _is_short(request: Request) -> bool:
@@ -255,7 +278,7 @@ def _is_short(request: Request) -> bool:
     Many clients send the headers and the body in separate writes.
     """
     size_bytes = int(request.headers.get("content-length", BODY_AHEAD_BYTES_MAX))
-    return size_bytes < BODY_AHEAD_BYTES_MAX and not request.expects_invitation
+    return size_bytes < BODY_AHEAD_BYTES_MAX and not request.expects_continue
 
 
 def escape_line(data: bytes) -> bytes:
@@ -266,7 +289,7 @@ def escape_line(data: bytes) -> bytes:
 
 @lru_cache(maxsize=1024)
 def _names_of(
-    fields: tuple[bytes, ...], minded: frozenset[str]
+    fields: tuple[bytes, ...], slow_path_headers: frozenset[str]
 ) -> tuple[tuple[str, ...], tuple[bytes, bytes, bytes] | None]:
     """Return the lowercase header names, and how each of `FAST_PATH_HEADERS` was spelled.
 
@@ -274,7 +297,7 @@ def _names_of(
     path.
     """
     names = tuple([field.decode("ascii").lower() for field in fields])
-    if not (_CONNECTION_HEADERS | minded).isdisjoint(names):
+    if not (_CONNECTION_HEADERS | slow_path_headers).isdisjoint(names):
         return names, None
     sent = dict(zip(names, fields, strict=True))
     coding, host, token = (sent.get(name, b"") for name in FAST_PATH_HEADERS)

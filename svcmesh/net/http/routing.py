@@ -16,10 +16,10 @@ from urllib.parse import quote, unquote, unquote_plus
 from msgspec import Struct
 
 from svcmesh.errors import SvcmeshError
-from svcmesh.lib.loop.threads import imported
+from svcmesh.lib.loop.threads import import_in_thread
 from svcmesh.net.http.encoding import BASE_HEADERS
 from svcmesh.net.http.limits import BODY_BYTES_MAX
-from svcmesh.net.http.messages import Answer, ApiError, Request
+from svcmesh.net.http.messages import ApiError, HandlerResult, Request
 
 PARAMETERS_MAX: Final = 256
 
@@ -34,7 +34,7 @@ Parts = TypeVar("Parts")
 class RequestContext(Struct, Generic[Parts], eq=False):
     """Everything that a route handler receives: the request, its route and its parameters."""
 
-    parts: Parts
+    components: Parts
     request: Request
     route: "Route[Parts]"
     rest: str
@@ -42,7 +42,7 @@ class RequestContext(Struct, Generic[Parts], eq=False):
     params: Mapping[str, list[str]]
     origin: str | None = None
     """The node in another datacenter that forwarded the request. None for a direct request."""
-    asker: Any = None
+    identity: Any = None
     """The caller's identity, as resolved by the authorization layer in front of the handlers."""
 
     def param(self, name: str) -> str | None:
@@ -51,7 +51,7 @@ class RequestContext(Struct, Generic[Parts], eq=False):
         return values[0] if values else None
 
 
-Handler = Callable[[RequestContext[Parts]], Answer | Awaitable[Answer]]
+Handler = Callable[[RequestContext[Parts]], HandlerResult | Awaitable[HandlerResult]]
 
 
 class Route(Struct, Generic[Parts], frozen=True):
@@ -69,7 +69,7 @@ class Route(Struct, Generic[Parts], frozen=True):
     """The name of the argument that must follow a prefix, for errors. Empty if optional."""
 
 
-class NotAddedError(SvcmeshError):
+class RoutesNotLoadedError(SvcmeshError):
     """The routes for a path are loaded lazily and are not loaded yet. Await `add`, then retry."""
 
     def __init__(self, add: Callable[[], Awaitable[None]]) -> None:
@@ -110,18 +110,18 @@ class Router(Generic[Parts]):
         assert method not in routes, f"{method} {path} has a handler already"
         routes[method] = Route(handler, plain or handler, path, metric, body_max, argument)
 
-    def refuse_others(self, prefix: str, make_error: Callable[[str, str], ApiError]) -> None:
+    def set_method_error(self, prefix: str, make_error: Callable[[str, str], ApiError]) -> None:
         """Use `make_error(method, subpath)` for methods that have no route under `prefix`."""
         self._method_errors[prefix] = make_error
 
-    def add_later(self, prefixes: tuple[str, ...], module: str, add: Callable[[], object]) -> None:
+    def add_lazy(self, prefixes: tuple[str, ...], module: str, add: Callable[[], object]) -> None:
         """Register routes that are loaded on the first unmatched request under one of `prefixes`.
 
         At that point, `module` is imported in a worker thread, and `add` is called to add them.
         """
         self._lazy[prefixes] = module, add
 
-    def add_all(self) -> None:
+    def load_all(self) -> None:
         """Load all lazily registered routes now."""
         while self._lazy:
             self._lazy.popitem()[1][1]()
@@ -129,7 +129,7 @@ class Router(Generic[Parts]):
     async def _load(self, prefixes: tuple[str, ...]) -> None:
         if prefixes in self._lazy:
             with suppress(ImportError):  # `add` will fail too, with a clearer error.
-                await imported(self._lazy[prefixes][0])
+                await import_in_thread(self._lazy[prefixes][0])
         # A concurrent request may have loaded the routes during the import.
         if prefixes in self._lazy:
             self._lazy[prefixes][1]()
@@ -143,7 +143,7 @@ class Router(Generic[Parts]):
         """
         try:
             return self.resolve(method, path, query)
-        except NotAddedError as error:
+        except RoutesNotLoadedError as error:
             await error.add()
             return self.resolve(method, path, query)
 
@@ -175,7 +175,7 @@ class Router(Generic[Parts]):
             end = path.rfind("/", 0, end)
         for prefixes in self._lazy:
             if path.startswith(prefixes):
-                raise NotAddedError(partial(self._load, prefixes))
+                raise RoutesNotLoadedError(partial(self._load, prefixes))
         raise ApiError(404, "")
 
 

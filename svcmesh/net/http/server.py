@@ -10,18 +10,24 @@ from pathlib import Path
 from typing import Final
 
 from svcmesh.errors import ConfigError
-from svcmesh.lib.loop.accepting import stop_accepting, take_connections
+from svcmesh.lib.loop.accepting import start_accepting, stop_accepting
 from svcmesh.lib.loop.ticks import next_tick_at
-from svcmesh.net.http.connection import Connection, Recall, ServerContext
-from svcmesh.net.http.limits import BACKLOG, LOOK_S, LOOKED_AT_MAX, SHUTDOWN_S, ConnectionBounds
+from svcmesh.net.http.connection import Connection, FastPathLookup, ServerContext
+from svcmesh.net.http.limits import (
+    BACKLOG,
+    SHUTDOWN_S,
+    TIMEOUT_CHECK_BATCH,
+    TIMEOUT_CHECK_S,
+    ConnectionLimiter,
+)
 from svcmesh.net.http.listeners import (
-    Listen,
+    ListenAddress,
     TcpAddress,
     UnixAddress,
     listening_tcp_socket,
     listening_unix_socket,
 )
-from svcmesh.net.http.messages import Handle, Request
+from svcmesh.net.http.messages import Request, RequestHandler
 from svcmesh.net.http.settings import UnixSocketSettings
 from svcmesh.net.http.writing import date_line
 
@@ -35,13 +41,13 @@ class HttpServer:
 
     def __init__(
         self,
-        handle: Handle,
-        recall: Recall,
+        handle: RequestHandler,
+        fast_path: FastPathLookup,
         *,
-        minded: frozenset[str] = frozenset(),
+        slow_path_headers: frozenset[str] = frozenset(),
         hosts: Collection[bytes] | None = None,
         has_tokens: bool = False,
-        bounds: ConnectionBounds,
+        limiter: ConnectionLimiter,
         headers: Mapping[str, str],
         unix_sockets: UnixSocketSettings,
         tls: ssl.SSLContext | None = None,
@@ -63,7 +69,7 @@ class HttpServer:
             handshake_timeout_s: The timeout of TLS handshakes.
         """
         self._shared = ServerContext(
-            handle, recall, minded, hosts, bounds, headers, has_tokens=has_tokens
+            handle, fast_path, slow_path_headers, hosts, limiter, headers, has_tokens=has_tokens
         )
         self._connect = partial(Connection, self._shared)
         self._unix_sockets = unix_sockets
@@ -74,7 +80,7 @@ class HttpServer:
         self._unchecked: list[Connection] = []
         """Connections whose timeouts have not yet been checked in this round."""
 
-    async def start(self, addresses: Sequence[Listen]) -> list[tuple[str, int]]:
+    async def start(self, addresses: Sequence[ListenAddress]) -> list[tuple[str, int]]:
         """Listen on all addresses, and return the bound host and port of each TCP listener.
 
         After an error, the server is not listening on any address.
@@ -96,13 +102,15 @@ class HttpServer:
             raise
         return bound
 
-    async def _listen(self, address: Listen, others: Sequence[Listen]) -> asyncio.Server:
+    async def _listen(
+        self, address: ListenAddress, others: Sequence[ListenAddress]
+    ) -> asyncio.Server:
         if isinstance(address, UnixAddress):
             sock = listening_unix_socket(address, self._unix_sockets)
             self._unix_paths.append(address.path)
-            return await take_connections(self._connect, sock, backlog=BACKLOG)
+            return await start_accepting(self._connect, sock, backlog=BACKLOG)
         assert self._tls is not None or not address.is_tls
-        return await take_connections(
+        return await start_accepting(
             self._connect,
             listening_tcp_socket(address, others),
             backlog=BACKLOG,
@@ -124,7 +132,7 @@ class HttpServer:
             self._check_timer.cancel()
         loop, connections = asyncio.get_running_loop(), self._shared.connections
         for connection in [*connections]:
-            connection.end()
+            connection.close_gracefully()
         ends_at = loop.time() + SHUTDOWN_S
         while connections:
             if loop.time() >= ends_at:
@@ -132,28 +140,33 @@ class HttpServer:
                     connection.abort()
             await asyncio.sleep(SHUTDOWN_POLL_S)
 
-    def under_way(self) -> list[Request]:
+    def active_requests(self) -> list[Request]:
         """Return the requests that are being handled, at most one per connection."""
         requests = [connection.current for connection in self._shared.connections]
         return [request for request in requests if request is not None]
 
-    def look(self, now: float) -> None:
+    def check_timeouts(self, now: float) -> None:
         """Refresh the cached time and check the next batch of connections for timeouts.
 
         `now` is the event loop's time.
         """
         self._shared.now, self._shared.date = now, date_line(time.time())
-        self._shared.is_logged = logger.isEnabledFor(logging.DEBUG)
+        self._shared.logs_requests = logger.isEnabledFor(logging.DEBUG)
         connections = self._shared.connections
         if not self._unchecked:
             self._unchecked = [*connections]
-        batch, self._unchecked = self._unchecked[:LOOKED_AT_MAX], self._unchecked[LOOKED_AT_MAX:]
+        batch, self._unchecked = (
+            self._unchecked[:TIMEOUT_CHECK_BATCH],
+            self._unchecked[TIMEOUT_CHECK_BATCH:],
+        )
         for connection in batch:
             if connection in connections:
-                connection.look(now)
+                connection.check_timeouts(now)
 
     def _check_periodically(self) -> None:
         loop = asyncio.get_running_loop()
         now = loop.time()
-        self.look(now)
-        self._check_timer = loop.call_at(next_tick_at(LOOK_S, now=now), self._check_periodically)
+        self.check_timeouts(now)
+        self._check_timer = loop.call_at(
+            next_tick_at(TIMEOUT_CHECK_S, now=now), self._check_periodically
+        )

@@ -11,7 +11,7 @@ from functools import partial
 from typing import Any, Final, Generic, TypeVar
 
 RETAIN_S: Final = 1.0
-KEPT_MAX: Final = 16
+RETAINED_MAX: Final = 16
 """Maximum finished results retained. Each may be megabytes in size and never used again."""
 
 T = TypeVar("T")
@@ -25,33 +25,33 @@ class SingleFlight(Generic[T]):
         self._retained: deque[tuple[Hashable, asyncio.Task[T], asyncio.TimerHandle]] = deque()
         """Finished tasks, oldest first."""
 
-    def find(self, question: Hashable, source: object = None) -> Awaitable[T] | None:
+    def find(self, key: Hashable, source: object = None) -> Awaitable[T] | None:
         """Return the running or recent result for `key` and an equal `source`, or None."""
-        entry = self._tasks.get(question)
+        entry = self._tasks.get(key)
         if entry is None or not (entry[0] is source or entry[0] == source):
             return None
         # Shield the task, because other clients still need it if this one disconnects.
         return asyncio.shield(entry[1])
 
     def get(
-        self, question: Hashable, source: object, make: Callable[[], Coroutine[Any, Any, T]]
+        self, key: Hashable, source: object, make: Callable[[], Coroutine[Any, Any, T]]
     ) -> Awaitable[T]:
         """Return the shared result for `key` and `source`, starting `make` if there is none."""
-        if (found := self.find(question, source)) is not None:
+        if (found := self.find(key, source)) is not None:
             return found
         task = asyncio.create_task(make())
-        self._tasks[question] = (source, task)
-        task.add_done_callback(partial(self._retain, question))
+        self._tasks[key] = (source, task)
+        task.add_done_callback(partial(self._retain, key))
         return asyncio.shield(task)
 
-    def _retain(self, question: Hashable, task: "asyncio.Task[T]") -> None:
+    def _retain(self, key: Hashable, task: "asyncio.Task[T]") -> None:
         if task.cancelled() or task.exception() is not None:
             # Current waiters receive the error. The next caller starts a new attempt.
-            self._drop(question, task)
+            self._drop(key, task)
             return
         timer = asyncio.get_running_loop().call_later(RETAIN_S, self._drop_oldest)
-        self._retained.append((question, task, timer))
-        if len(self._retained) > KEPT_MAX:
+        self._retained.append((key, task, timer))
+        if len(self._retained) > RETAINED_MAX:
             self._drop_oldest()
 
     def _drop_oldest(self) -> None:
@@ -59,6 +59,6 @@ class SingleFlight(Generic[T]):
         timer.cancel()
         self._drop(key, task)
 
-    def _drop(self, question: Hashable, task: "asyncio.Task[T]") -> None:
-        if question in self._tasks and self._tasks[question][1] is task:
-            del self._tasks[question]
+    def _drop(self, key: Hashable, task: "asyncio.Task[T]") -> None:
+        if key in self._tasks and self._tasks[key][1] is task:
+            del self._tasks[key]

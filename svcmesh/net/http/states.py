@@ -36,7 +36,7 @@ class Event(StrEnum):
     """The connection was lost or rejected, so nothing more can be sent."""
 
 
-ANSWERING: Final[Mapping[tuple[ResponseState, Event], ResponseState]] = {
+RESPONSE_TRANSITIONS: Final[Mapping[tuple[ResponseState, Event], ResponseState]] = {
     (ResponseState.READY, Event.BEGUN): ResponseState.BUSY,
     (ResponseState.READY, Event.ENDED): ResponseState.ENDING,
     (ResponseState.BUSY, Event.ANSWERED): ResponseState.READY,
@@ -60,7 +60,7 @@ class ReceiveState(StrEnum):
     """Data is read and discarded, so that the client can finish sending and read the response."""
 
 
-RECEIVING: Final[Mapping[ReceiveState, frozenset[ReceiveState]]] = {
+RECEIVE_TRANSITIONS: Final[Mapping[ReceiveState, frozenset[ReceiveState]]] = {
     ReceiveState.READ: frozenset({ReceiveState.HELD, ReceiveState.DROPPED}),
     ReceiveState.HELD: frozenset({ReceiveState.READ, ReceiveState.DROPPED}),
     ReceiveState.DROPPED: frozenset(),

@@ -16,7 +16,7 @@ def date_line(now_utc: float) -> bytes:
     return time.strftime("Date: %a, %d %b %Y %H:%M:%S GMT\r\n", time.gmtime(now_utc)).encode()
 
 
-def head_of(status: int, headers: Mapping[str, str], size_bytes: int | None) -> bytes:
+def format_response_head(status: int, headers: Mapping[str, str], size_bytes: int | None) -> bytes:
     """Serialize the status line and headers, except Date, Connection and the final blank line.
 
     Content-Length is omitted if `size_bytes` is None.

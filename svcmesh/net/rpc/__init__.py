@@ -26,7 +26,7 @@ The protocol is symmetric, but among agents only the side that dialed makes call
 msgpack value, and each method validates its own.
 """
 
-from svcmesh.net.rpc.connection import Bounds, Connection
+from svcmesh.net.rpc.connection import Connection, RpcLimits
 from svcmesh.net.rpc.errors import (
     OutcomeUnknownError,
     RpcClosedError,
@@ -43,7 +43,6 @@ from svcmesh.net.rpc.serving import Methods, seconds_untrusted
 __all__ = [
     "Address",
     "Body",
-    "Bounds",
     "Callers",
     "Connection",
     "IncomingTlsPolicy",
@@ -52,6 +51,7 @@ __all__ = [
     "OutgoingTlsPolicy",
     "RpcClosedError",
     "RpcError",
+    "RpcLimits",
     "RpcPool",
     "RpcRefusedError",
     "RpcServer",

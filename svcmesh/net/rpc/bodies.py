@@ -36,7 +36,7 @@ def read_untrusted(body: object, form: Any, reason: str) -> Any:  # noqa: ANN401
         raise DecodeError(reason, str(error).replace("`$[0]", "`$")) from error
 
 
-def decoded_untrusted(decode: Callable[[Any], T], data: object, reason: str) -> T:
+def decode_untrusted(decode: Callable[[Any], T], data: object, reason: str) -> T:
     """Decode `data` with the `decode` method of a msgspec decoder.
 
     Raises:

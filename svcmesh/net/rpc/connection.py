@@ -27,10 +27,10 @@ from typing import Any, Final
 
 from msgspec import Struct
 
-from svcmesh.lib.loop.callbacks import Done, settle
+from svcmesh.lib.loop.callbacks import Done, resolve_future
 from svcmesh.lib.loop.tasks import BackgroundTasks
-from svcmesh.lib.loop.time_slicing import in_turns
-from svcmesh.lib.loop.transports import receiving, release
+from svcmesh.lib.loop.time_slicing import run_sliced
+from svcmesh.lib.loop.transports import break_transport_cycle, socket_transport
 from svcmesh.net.rpc.errors import RpcError, RpcRefusedError
 from svcmesh.net.rpc.frames import (
     LENGTH,
@@ -39,19 +39,19 @@ from svcmesh.net.rpc.frames import (
     ControlMessage,
     FrameBuffer,
     FrameError,
-    Kind,
-    is_answer,
-    is_long,
-    pack_about,
-    pack_in_steps,
-    unpack_in_steps,
+    FrameType,
+    has_long_list,
+    is_response,
+    pack_control,
+    pack_incrementally,
+    unpack_incrementally,
     unpack_untrusted,
 )
 from svcmesh.net.rpc.outgoing import PendingCalls
 from svcmesh.net.rpc.packing import pack
 from svcmesh.net.rpc.security import HUNG_UP
 from svcmesh.net.rpc.serving import DEADLINE_S_MAX, NO_METHODS, Methods, ServedCalls
-from svcmesh.net.rpc.sockets import is_unheard
+from svcmesh.net.rpc.sockets import is_unacknowledged
 from svcmesh.net.rpc.token_context import TOKEN
 
 LEAVING_S: Final = 15.0
@@ -75,7 +75,7 @@ class State(Enum):
     LOST = auto()
 
 
-STEPS: Final = {
+TRANSITIONS: Final = {
     State.NEW: {State.GREETING, State.OPEN},
     State.GREETING: {State.OPEN, State.ENDING, State.LOST},
     State.OPEN: {State.LEAVING, State.ENDING, State.LOST},
@@ -86,7 +86,7 @@ STEPS: Final = {
 """The allowed next states of each state."""
 
 
-class Bounds(Struct, frozen=True, kw_only=True):
+class RpcLimits(Struct, frozen=True, kw_only=True):
     """Size limits, concurrency limits and the stall timeout of one RPC connection."""
 
     frame_bytes_max: int = 16 * 1024 * 1024
@@ -114,9 +114,9 @@ class Connection(asyncio.Protocol):
         self,
         methods: Methods = NO_METHODS,
         *,
-        bounds: Bounds | None = None,
+        limits: RpcLimits | None = None,
         counters: Counter[str] | None = None,
-        dialled: bool = True,
+        is_dialer: bool = True,
         on_made: Callable[["Connection", asyncio.Transport], None] = lambda _, __: None,
         on_lost: Callable[["Connection"], None] = lambda _: None,
         on_large: Callable[["Connection"], None] = lambda _: None,
@@ -134,29 +134,29 @@ class Connection(asyncio.Protocol):
             on_lost: Called once when the connection closes, if `on_made` was called.
             on_large: Called when the connection buffers a lot of data (see `held_bytes`).
         """
-        self._limits = bounds = bounds or Bounds()
+        self._limits = limits = limits or RpcLimits()
         self._counters: Counter[str] = Counter() if counters is None else counters
         self._on_made, self._on_lost, self._on_large = on_made, on_lost, on_large
         self._loop = asyncio.get_running_loop()
         self._transport: asyncio.Transport | None = None
         self._socket_transport: asyncio.Transport
         """`_transport`, or its underlying transport with TLS. See `lib/loop/transports.py`."""
-        self._is_dialer = dialled
-        sizes = bounds.call_bytes_max, bounds.frame_bytes_max
-        self._bytes_out_max, bytes_in_max = sizes if dialled else reversed(sizes)
+        self._is_dialer = is_dialer
+        sizes = limits.call_bytes_max, limits.frame_bytes_max
+        self._bytes_out_max, bytes_in_max = sizes if is_dialer else reversed(sizes)
         self._incoming = FrameBuffer(bytes_in_max)
         # The dialer does not limit the containers in responses, which can be large.
-        self._containers_max = None if dialled else bounds.call_containers_max
+        self._containers_max = None if is_dialer else limits.call_containers_max
         self._unwritten: list[bytes] = []
         self._unwritten_bytes = self._written_bytes = 0
         self._waiting = PendingCalls(
-            bounds.waiting_max, self._counters, on_ended=self._close_when_idle
+            limits.waiting_max, self._counters, on_ended=self._close_when_idle
         )
         self._served = ServedCalls(
             methods,
-            bounds.calls_max,
+            limits.calls_max,
             counters=self._counters,
-            answer=self._respond,
+            respond=self._respond,
             on_ended=self._close_when_idle,
         )
         self._sends_tokens = True
@@ -183,12 +183,12 @@ class Connection(asyncio.Protocol):
         return self.state is State.OPEN and transport is not None and not transport.is_closing()
 
     @property
-    def is_unheard(self) -> bool:
+    def is_unacknowledged(self) -> bool:
         """Whether the peer's host has stopped acknowledging TCP retransmissions."""
         transport = self._transport
         if transport is None or not self.is_open:
             return False
-        return is_unheard(transport.get_extra_info("socket"))
+        return is_unacknowledged(transport.get_extra_info("socket"))
 
     @property
     def peer_certificate(self) -> Mapping[str, Any] | None:
@@ -203,7 +203,7 @@ class Connection(asyncio.Protocol):
         unsent = 0 if transport is None else transport.get_write_buffer_size()
         return len(self._incoming.unfinished) + self._unwritten_bytes + unsent
 
-    def name_caller(self, address: str) -> None:
+    def set_caller_address(self, address: str) -> None:
         """Record the peer's address, which method handlers can read from `CALLER`."""
         self._served.caller = address
 
@@ -211,23 +211,23 @@ class Connection(asyncio.Protocol):
         """Treat the peer as a client agent, which cannot call server-only methods."""
         self._served.is_server = False
 
-    def challenge(self, question: str, proofs: Callable[[str], Collection[str]]) -> None:
+    def challenge(self, nonce: str, proofs: Callable[[str], Collection[str]]) -> None:
         """Deny server-only methods until the peer sends one of `proofs(nonce)`.
 
         The requirement is waived as soon as `proofs` returns no values.
         """
         self.distrust()
-        self._challenge, self._proofs = question, proofs
-        self._served.is_excused = lambda: not proofs(question)
+        self._challenge, self._proofs = nonce, proofs
+        self._served.is_proof_waived = lambda: not proofs(nonce)
 
-    def keep_secrets(self) -> None:
+    def withhold_tokens(self) -> None:
         """Never send ACL tokens on this connection, because it could be intercepted."""
         self._sends_tokens = False
 
-    def prove(self, answer: Callable[[str], str]) -> None:
+    def prove(self, respond: Callable[[str], str]) -> None:
         """Send the response to the peer's challenge, if it sent one. Call this after `ready`."""
         if self._challenge:
-            self._send_control(ControlMessage.SERVER, answer(self._challenge))
+            self._send_control(ControlMessage.SERVER, respond(self._challenge))
 
     # -- calling ----------------------------------------------------------------------------------
 
@@ -240,16 +240,18 @@ class Connection(asyncio.Protocol):
             RpcClosedError, RpcTimeoutError: The outcome of the call is unknown.
         """
         response: asyncio.Future[Body] = self._loop.create_future()
-        call_id = self.begin_call(method, body, partial(settle, response), timeout_s=timeout_s)
+        call_id = self.start_call(
+            method, body, partial(resolve_future, response), timeout_s=timeout_s
+        )
         try:
             return await response
         finally:
-            self._waiting.forget(call_id)
+            self._waiting.discard(call_id)
             # Break the cycle through the exception's traceback, which would keep `self` alive.
             del response
 
-    def begin_call(
-        self, method: str, body: Body, done: Done, *, timeout_s: float, at_once: bool = False
+    def start_call(
+        self, method: str, body: Body, done: Done, *, timeout_s: float, flush: bool = False
     ) -> int:
         """Start a call without a task and return its ID. `done` receives the response or error.
 
@@ -265,24 +267,24 @@ class Connection(asyncio.Protocol):
             self._send_control(ControlMessage.TOKEN, token)
             self._sent_token = token
         try:
-            self._send([Kind.CALL, call_id, method, body, int(timeout_s * 1000)])
+            self._send([FrameType.CALL, call_id, method, body, int(timeout_s * 1000)])
         except RpcRefusedError:
-            self._waiting.forget(call_id)
+            self._waiting.discard(call_id)
             raise
-        if at_once:
+        if flush:
             self._flush()
         return call_id
 
-    def note(self, method: str, body: Body, *, at_once: bool = False) -> bool:
+    def notify(self, method: str, body: Body, *, flush: bool = False) -> bool:
         """Send a one-way notification to the peer. Return False if it was dropped.
 
         With `flush`, the frame is written immediately instead of being batched.
         """
         try:
-            self._send([Kind.NOTE, method, body])
+            self._send([FrameType.NOTIFICATION, method, body])
         except RpcRefusedError:
             return False
-        if at_once:
+        if flush:
             self._flush()
         return True
 
@@ -321,17 +323,17 @@ class Connection(asyncio.Protocol):
 
     def _transition(self, state: State) -> bool:
         """Change to `state` if `TRANSITIONS` allows it. Return whether the state changed."""
-        is_allowed = state in STEPS[self.state]
+        is_allowed = state in TRANSITIONS[self.state]
         if is_allowed:
             self.state = state
         return is_allowed
 
-    def _start_timeout(self, what: str, seconds: float, end: Callable[[], None]) -> None:
+    def _start_timeout(self, name: str, seconds: float, on_timeout: Callable[[], None]) -> None:
         """Call `on_timeout` after `seconds`, unless the timeout `name` is canceled first."""
-        self._timers[what] = self._loop.call_later(seconds, end)
+        self._timers[name] = self._loop.call_later(seconds, on_timeout)
 
-    def _cancel_timeout(self, what: str) -> None:
-        timer = self._timers.pop(what, None)
+    def _cancel_timeout(self, name: str) -> None:
+        timer = self._timers.pop(name, None)
         if timer is not None:
             timer.cancel()
 
@@ -381,19 +383,19 @@ class Connection(asyncio.Protocol):
             raise RpcRefusedError("RPC send buffer is full: the peer is not reading")
         self._write(packed)
 
-    def _respond(self, frame: list[Body], *, at_once: bool = False) -> None:
+    def _respond(self, frame: list[Body], *, flush: bool = False) -> None:
         """Send a response. Drop the connection if the buffer is full, so the caller fails fast."""
         if self._is_closing:
             return
-        if is_long(frame):
+        if has_long_list(frame):
             self._spawn(self._respond_incrementally(frame))
             return
         self._write_response(frame, pack(frame))
-        if at_once:
+        if flush:
             self._flush()
 
     async def _respond_incrementally(self, frame: list[Body]) -> None:
-        packed = await in_turns(pack_in_steps(frame))
+        packed = await run_sliced(pack_incrementally(frame))
         if not self._is_closing:
             self._write_response(frame, packed)
 
@@ -402,7 +404,7 @@ class Connection(asyncio.Protocol):
             self._counters["dropped.answer-too-large"] += 1
             limit = self._bytes_out_max
             text = f"the response has {len(packed)} bytes, which exceeds the RPC limit of {limit}"
-            packed = pack([Kind.ERROR, frame[1], "too-large", text])
+            packed = pack([FrameType.ERROR, frame[1], "too-large", text])
         if not self._has_room(len(packed)):
             self.drop("unsent")
             return
@@ -410,7 +412,7 @@ class Connection(asyncio.Protocol):
 
     def _send_control(self, name: str, text: str = "") -> None:
         if not self._is_closing:
-            self._write(pack_about(name, text))
+            self._write(pack_control(name, text))
 
     def _has_room(self, size: int) -> bool:
         assert self._transport is not None
@@ -440,7 +442,7 @@ class Connection(asyncio.Protocol):
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         """Send the opening control message, once connected and after any TLS handshake."""
         assert isinstance(transport, asyncio.Transport)
-        self._transport, self._socket_transport = transport, receiving(transport)
+        self._transport, self._socket_transport = transport, socket_transport(transport)
         self._transition(State.GREETING if self._is_dialer else State.OPEN)
         bounds = self._limits
         self._on_made(self, transport)
@@ -460,7 +462,7 @@ class Connection(asyncio.Protocol):
         if not self._large_responses:
             self._waiting.close()
         self._served.cancel()
-        release(self._socket_transport)
+        break_transport_cycle(self._socket_transport)
         self._on_lost(self)
 
     def pause_writing(self) -> None:
@@ -498,7 +500,7 @@ class Connection(asyncio.Protocol):
             self._cancel_timeout("frame-unfinished")
         try:
             for frame in self._incoming.feed_untrusted(data):
-                if len(frame) > LONG_BYTES and self._is_dialer and is_answer(frame):
+                if len(frame) > LONG_BYTES and self._is_dialer and is_response(frame):
                     self._spawn(self._receive_large_response(frame))
                 else:
                     self._handle_frame(unpack_untrusted(frame, containers_max=self._containers_max))
@@ -514,21 +516,21 @@ class Connection(asyncio.Protocol):
 
     async def _receive_large_response(self, frame: bytes | bytearray) -> None:
         try:
-            self._handle_frame(await in_turns(unpack_in_steps(frame)))
+            self._handle_frame(await run_sliced(unpack_incrementally(frame)))
         except FrameError as error:
             self.drop(error.reason)
 
-    def _handle_frame(self, said: Body) -> None:
-        match said:
-            case [Kind.CALL, int() as call_id, str() as method, body, int() as milliseconds]:
+    def _handle_frame(self, frame: Body) -> None:
+        match frame:
+            case [FrameType.CALL, int() as call_id, str() as method, body, int() as milliseconds]:
                 self._served.serve(call_id, method, body, milliseconds / 1000)
-            case [Kind.ANSWER, int() as call_id, body]:
+            case [FrameType.RESPONSE, int() as call_id, body]:
                 self._waiting.resolve(call_id, body)
-            case [Kind.ERROR, int() as call_id, str() as code, str() as text]:
+            case [FrameType.ERROR, int() as call_id, str() as code, str() as text]:
                 self._waiting.resolve(call_id, RpcError(code, text))
-            case [Kind.NOTE, str() as method, body]:
-                self._served.take_note(method, body)
-            case [Kind.ABOUT, str() as word, str() as text]:
+            case [FrameType.NOTIFICATION, str() as method, body]:
+                self._served.handle_notification(method, body)
+            case [FrameType.CONTROL, str() as word, str() as text]:
                 self._handle_control(word, text)
             case _:
                 raise FrameError("frame-unreadable")
@@ -560,9 +562,9 @@ class Connection(asyncio.Protocol):
                 # Ignore `hello`, and control messages from newer versions.
                 return
 
-    def _fail_greeting(self, why: Exception | None) -> None:
+    def _fail_greeting(self, cause: Exception | None) -> None:
         """Make `ready` raise, unless the peer has already accepted the connection."""
         if not self._greeted.done():
-            error = why or RpcRefusedError(HUNG_UP)
+            error = cause or RpcRefusedError(HUNG_UP)
             self._greeted.set_exception(error)
             self._greeted.exception()  # Mark it as retrieved, in case there is no waiter.

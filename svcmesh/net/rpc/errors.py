@@ -21,9 +21,9 @@ class RpcRefusedError(SvcmeshError):
     Typically the peer is unreachable, the connection was rejected, or too many calls are pending.
     """
 
-    def __init__(self, text: str, *, listens: bool | None = None, reason: str = "") -> None:
+    def __init__(self, text: str, *, is_listening: bool | None = None, reason: str = "") -> None:
         super().__init__(text)
-        self.listens = listens
+        self.is_listening = is_listening
         """Whether a process accepts connections at the address. None if that is unknown."""
         self.reason = reason
         """The reason code if the connection was rejected (see `security.py`), otherwise empty."""

@@ -28,14 +28,14 @@ LONG_ITEMS: Final = 5000
 ITEMS_PER_STEP: Final = 200
 
 
-class Kind:
+class FrameType:
     """The type of an RPC frame, which is the first element of its array."""
 
     CALL: Final = 0
-    ANSWER: Final = 1
+    RESPONSE: Final = 1
     ERROR: Final = 2
-    NOTE: Final = 3
-    ABOUT: Final = 4
+    NOTIFICATION: Final = 3
+    CONTROL: Final = 4
 
 
 class ControlMessage:
@@ -52,7 +52,7 @@ class ControlMessage:
 _FIXARRAY_SIZES: Final = 16
 _FIXARRAY, _LONG_ARRAYS = 0x90, (0xDC, 0xDD)
 """msgpack array markers: fixarray, to which the length is added, and array 16 and array 32."""
-_RESPONSE_PREFIX: Final = bytes((_FIXARRAY + 3, Kind.ANSWER))
+_RESPONSE_PREFIX: Final = bytes((_FIXARRAY + 3, FrameType.RESPONSE))
 
 
 class FrameError(SvcmeshError):
@@ -63,14 +63,16 @@ class FrameError(SvcmeshError):
         self.reason = reason
 
 
-def is_long(said: Body) -> bool:
+def has_long_list(value: Body) -> bool:
     """Return whether `value` is a long list, or has one nested inside short lists."""
-    if not isinstance(said, list | tuple):
+    if not isinstance(value, list | tuple):
         return False
-    return len(said) > LONG_ITEMS or (len(said) < _FIXARRAY_SIZES and any(map(is_long, said)))
+    return len(value) > LONG_ITEMS or (
+        len(value) < _FIXARRAY_SIZES and any(map(has_long_list, value))
+    )
 
 
-def pack_in_steps(parts: list[Body]) -> Generator[None, None, bytes]:
+def pack_incrementally(parts: list[Body]) -> Generator[None, None, bytes]:
     """Pack a frame in short steps. Long lists are copied, so they may change between steps."""
     packed: list[bytes] = []
     yield from _pack_next(parts, packed)
@@ -78,7 +80,7 @@ def pack_in_steps(parts: list[Body]) -> Generator[None, None, bytes]:
 
 
 def _pack_next(value: Body, packed: list[bytes]) -> Generator[None, None, None]:
-    if not is_long(value):
+    if not has_long_list(value):
         packed.append(pack(value))
         return
     packed.append(msgpack.Packer().pack_array_header(len(value)))
@@ -93,14 +95,14 @@ def _pack_next(value: Body, packed: list[bytes]) -> Generator[None, None, None]:
         yield
 
 
-def pack_about(name: str, text: str = "") -> bytes:
+def pack_control(name: str, text: str = "") -> bytes:
     """Pack a control message, without the length prefix."""
-    return pack([Kind.ABOUT, name, text])
+    return pack([FrameType.CONTROL, name, text])
 
 
-def refusal_frame(text: str) -> bytes:
+def rejection_frame(text: str) -> bytes:
     """Return a complete `refused` frame that tells a peer why its connection is rejected."""
-    packed = pack_about(ControlMessage.REFUSED, text)
+    packed = pack_control(ControlMessage.REFUSED, text)
     return LENGTH.pack(len(packed)) + packed
 
 
@@ -136,12 +138,12 @@ def unpack_untrusted(frame: bytes | bytearray, *, containers_max: int | None) ->
         raise FrameError("frame-unreadable") from None
 
 
-def is_answer(frame: bytes | bytearray) -> bool:
+def is_response(frame: bytes | bytearray) -> bool:
     """Return whether a packed frame is a successful response, without unpacking it."""
     return frame.startswith(_RESPONSE_PREFIX)
 
 
-def unpack_in_steps(frame: bytes | bytearray) -> Generator[None, None, Body]:
+def unpack_incrementally(frame: bytes | bytearray) -> Generator[None, None, Body]:
     """Unpack a large frame from a trusted peer in short steps, without a container limit.
 
     Raises:

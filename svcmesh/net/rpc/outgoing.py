@@ -60,7 +60,7 @@ class PendingCalls:
             self._schedule_expiry(ends_at)
         return self._last_id
 
-    def forget(self, call_id: int) -> None:
+    def discard(self, call_id: int) -> None:
         """Remove a call without invoking its callback. Unknown IDs are ignored."""
         if self._waiting.pop(call_id, None) is not None:
             self._on_ended()

@@ -50,7 +50,7 @@ unpack_untrusted: Final[Callable[[Packed], Any]] = msgspec.msgpack.Decoder(
 """Decodes any msgpack value. Raises ValueError if the data is not valid msgpack."""
 
 
-def reader_of(form: Any) -> Callable[[Packed], Any]:  # noqa: ANN401 -- a type
+def typed_decoder(form: Any) -> Callable[[Packed], Any]:  # noqa: ANN401 -- a type
     """Return a function that decodes msgpack into the type `form`, or raises ValueError."""
     read = msgspec.msgpack.Decoder(form).decode
 

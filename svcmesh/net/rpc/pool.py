@@ -7,8 +7,8 @@ from collections import Counter
 from typing import Final
 
 from svcmesh.lib.golang.formats import join_host_port
-from svcmesh.lib.loop.callbacks import Done, seen
-from svcmesh.net.rpc.connection import Bounds, Connection
+from svcmesh.lib.loop.callbacks import Done, retrieve_exception
+from svcmesh.net.rpc.connection import Connection, RpcLimits
 from svcmesh.net.rpc.errors import RpcRefusedError
 from svcmesh.net.rpc.frames import Body
 from svcmesh.net.rpc.security import ConnectionRejection, OutgoingTlsPolicy, dns_names
@@ -18,9 +18,9 @@ from svcmesh.net.rpc.throttled_log import ThrottledLog
 DIAL_TIMEOUT_S: Final = 1.0
 REDIAL_S: Final = 0.25
 """Minimum interval between dial attempts triggered by notifications. Calls dial immediately."""
-AGAIN_S: Final = 0.02
+RECONNECT_DELAY_S: Final = 0.02
 """The delay before redialing after a new connection turned out to be unusable."""
-NOTES_MAX: Final = 64
+QUEUED_NOTIFICATIONS_MAX: Final = 64
 """Maximum notifications queued for a peer while it is being dialed. More are dropped."""
 
 Address = tuple[str, int]
@@ -37,11 +37,11 @@ class RpcPool:
     """An RPC client that keeps one connection to each server."""
 
     def __init__(
-        self, *, bounds: Bounds | None = None, rules: OutgoingTlsPolicy | None = None
+        self, *, limits: RpcLimits | None = None, policy: OutgoingTlsPolicy | None = None
     ) -> None:
         self.counters: Counter[str] = Counter()
-        self._limits = bounds
-        self._policy = rules or OutgoingTlsPolicy()
+        self._limits = limits
+        self._policy = policy or OutgoingTlsPolicy()
         self._warnings = ThrottledLog(asyncio.get_running_loop().time)
         self._open: dict[Peer, Connection] = {}
         """The connections used for new calls."""
@@ -82,11 +82,11 @@ class RpcPool:
                 why = "nothing listens there" if is_closed else _describe_dial_error(error)
                 raise RpcRefusedError(
                     f"cannot reach {join_host_port(*to)}: {why}",
-                    listens=False if is_closed else None,
+                    is_listening=False if is_closed else None,
                 ) from error
         return await connection.call(method, body, timeout_s=max(0.001, ends_at - loop.time()))
 
-    def begin_call(
+    def start_call(
         self, to: Address, method: str, body: Body, done: Done, *, timeout_s: float
     ) -> bool:
         """Start a call on an existing connection, without a task. Return True if it was sent.
@@ -97,19 +97,19 @@ class RpcPool:
         if connection is None:
             return False
         try:
-            connection.begin_call(method, body, done, timeout_s=timeout_s, at_once=True)
+            connection.start_call(method, body, done, timeout_s=timeout_s, flush=True)
         except RpcRefusedError:
             return False
         return True
 
-    def note(
+    def notify(
         self,
         to: Address,
         method: str,
         body: Body,
         *,
         datacenter: str = "",
-        at_once: bool = False,
+        flush: bool = False,
     ) -> None:
         """Send a one-way notification to the agent at `to`. Delivery is not guaranteed.
 
@@ -119,7 +119,7 @@ class RpcPool:
         peer = self._peer(to, datacenter)
         connection = self._open.get(peer)
         if connection is not None and connection.is_open:
-            if not connection.note(method, body, at_once=at_once):
+            if not connection.notify(method, body, flush=flush):
                 self.counters["dropped.notes"] += 1
             return
         now = asyncio.get_running_loop().time()
@@ -127,15 +127,15 @@ class RpcPool:
             self._dialed_at[peer] = now
             self._dial(peer)
         waiting = self._queued_notifications.get(peer)
-        if waiting is not None and len(waiting) < NOTES_MAX:
+        if waiting is not None and len(waiting) < QUEUED_NOTIFICATIONS_MAX:
             waiting.append((method, body))
         else:
             self.counters["dropped.notes"] += 1
 
-    def is_unheard(self, to: Address) -> bool:
+    def is_unacknowledged(self, to: Address) -> bool:
         """Return whether a connected host in this datacenter has stopped acknowledging TCP data."""
         connection = self._open.get(self._peer(to, ""))
-        return connection is not None and connection.is_unheard
+        return connection is not None and connection.is_unacknowledged
 
     def drop(self, to: Address) -> None:
         """Abort all connections to an address. Their pending calls fail."""
@@ -144,19 +144,19 @@ class RpcPool:
         ]:
             connection.abort()
 
-    async def loss(self) -> None:
+    async def wait_for_disconnect(self) -> None:
         """Wait until the next time that any connection in the pool closes."""
         await self._loss.wait()
 
-    def reconfigure(self, rules: OutgoingTlsPolicy) -> None:
+    def reconfigure(self, policy: OutgoingTlsPolicy) -> None:
         """Use a new TLS policy. If it differs, existing connections drain and close."""
-        if rules == self._policy:
+        if policy == self._policy:
             return
-        self._policy = rules
+        self._policy = policy
         for connection in list(self._open.values()):
             connection.leave()
 
-    def certificate_ends(self) -> dict[Address, float]:
+    def peer_certificate_expiries(self) -> dict[Address, float]:
         """Return the expiry of each connected peer's certificate as Unix time, by address."""
         certificates = {
             peer[:2]: connection.peer_certificate for connection, peer in self._connections.items()
@@ -183,7 +183,7 @@ class RpcPool:
         if task is None:
             self._queued_notifications[peer] = []
             task = asyncio.get_running_loop().create_task(self._connect(peer))
-            task.add_done_callback(seen)
+            task.add_done_callback(retrieve_exception)
             self._dialing[peer] = task
         return task
 
@@ -197,17 +197,17 @@ class RpcPool:
                         break
                     # The local or the peer's TLS policy changed during the handshake.
                     connection.leave()
-                    await asyncio.sleep(AGAIN_S)
+                    await asyncio.sleep(RECONNECT_DELAY_S)
             self._open[peer] = connection
             self._dialed_at.pop(peer, None)
             for method, body in self._queued_notifications.pop(peer):
-                connection.note(method, body)
+                connection.notify(method, body)
             return connection
         finally:
             self._dialing.pop(peer, None)
             self.counters["dropped.notes"] += len(self._queued_notifications.pop(peer, ()))
 
-    async def _open_connection(self, peer: Peer, rules: OutgoingTlsPolicy) -> Connection:
+    async def _open_connection(self, peer: Peer, policy: OutgoingTlsPolicy) -> Connection:
         """Connect to a peer, verify its certificate name, and wait until it accepts.
 
         Raises:
@@ -216,13 +216,13 @@ class RpcPool:
         """
         host, port, datacenter = peer
         to = (host, port)
-        tls, names = rules.tls, rules.server_names(datacenter)
+        tls, names = policy.tls, policy.server_names(datacenter)
         loop = asyncio.get_running_loop()
         self.counters["dialled"] += 1
         try:
             transport, connection = await loop.create_connection(
                 lambda: Connection(
-                    bounds=self._limits,
+                    limits=self._limits,
                     counters=self.counters,
                     on_made=lambda made, _: self._connections.update({made: peer}),
                     on_lost=self._on_lost,
@@ -235,7 +235,7 @@ class RpcPool:
         except OSError as error:
             if tls is not None and not isinstance(error, ConnectionRefusedError):
                 raise self._rejection_error(
-                    to, rules.refusal(error, now_utc=time.time())
+                    to, policy.explain_failure(error, now_utc=time.time())
                 ) from error
             raise
         try:
@@ -248,23 +248,25 @@ class RpcPool:
                 await connection.ready()
             except (RpcRefusedError, OSError) as error:
                 raise self._rejection_error(
-                    to, rules.refusal(error, now_utc=time.time())
+                    to, policy.explain_failure(error, now_utc=time.time())
                 ) from error
-            if tls is None and datacenter != rules.datacenter.lower():
-                connection.keep_secrets()
-            if rules.prove is not None:
-                connection.prove(rules.prove)
+            if tls is None and datacenter != policy.datacenter.lower():
+                connection.withhold_tokens()
+            if policy.prove is not None:
+                connection.prove(policy.prove)
         except BaseException:
             transport.abort()
             raise
         return connection
 
-    def _rejection_error(self, to: Address, why: ConnectionRejection) -> RpcRefusedError:
-        self.counters[f"not_connected.{why.reason}"] += 1
+    def _rejection_error(self, to: Address, rejection: ConnectionRejection) -> RpcRefusedError:
+        self.counters[f"not_connected.{rejection.reason}"] += 1
         where = join_host_port(*to)
-        self._warnings.warn(where, why.reason, f"no connection to {where}: {why.text}")
+        self._warnings.warn(where, rejection.reason, f"no connection to {where}: {rejection.text}")
         return RpcRefusedError(
-            f"no connection to {where}: {why.text}", listens=True, reason=why.reason
+            f"no connection to {where}: {rejection.text}",
+            is_listening=True,
+            reason=rejection.reason,
         )
 
     def _on_lost(self, lost: Connection) -> None:

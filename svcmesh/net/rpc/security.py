@@ -38,7 +38,7 @@ class IncomingTlsPolicy(Struct, frozen=True, kw_only=True):
     per_address_max: int = 100
     """Maximum connections from one IP address."""
 
-    def has_tls_of(self, other: "IncomingTlsPolicy") -> bool:
+    def has_same_tls(self, other: "IncomingTlsPolicy") -> bool:
         """Return whether `other` has the same TLS settings, so its connections can stay open."""
         return (self.tls, self.requires_tls, self.server_names) == (
             other.tls,
@@ -70,7 +70,7 @@ class OutgoingTlsPolicy(Struct, frozen=True, kw_only=True):
         """Return the certificate names accepted for a datacenter's servers. Empty means any."""
         return server_names(datacenter or self.datacenter, self.domains)
 
-    def refusal(self, error: Exception, *, now_utc: float) -> "ConnectionRejection":
+    def explain_failure(self, error: Exception, *, now_utc: float) -> "ConnectionRejection":
         """Explain why an outgoing connection failed after the peer was reached.
 
         A peer that rejects this agent's certificate usually disconnects without giving a reason.
@@ -80,7 +80,7 @@ class OutgoingTlsPolicy(Struct, frozen=True, kw_only=True):
         elif self.tls is None:
             rejection = ConnectionRejection("refused-by-peer", HUNG_UP)
         else:
-            rejection = refusal_of(error)
+            rejection = explain_handshake_error(error)
         if self.tls is None or (rejection.reason != "hung-up" and rejection.text != HUNG_UP):
             return rejection
         if now_utc >= self.expires_utc:
@@ -146,7 +146,7 @@ _REASONS: Final = {
 """Reason codes and messages, by OpenSSL error reason."""
 
 
-def refusal_of(error: Exception) -> ConnectionRejection:
+def explain_handshake_error(error: Exception) -> ConnectionRejection:
     """Convert a TLS handshake error to a reason code and a message. "It" there is the peer."""
     match error:
         case ssl.SSLCertVerificationError():

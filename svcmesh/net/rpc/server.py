@@ -15,14 +15,14 @@ from typing import Final
 from msgspec import Struct
 
 from svcmesh.lib.loop.tasks import BackgroundTasks
-from svcmesh.net.rpc.connection import Bounds, Connection
-from svcmesh.net.rpc.frames import refusal_frame
+from svcmesh.net.rpc.connection import Connection, RpcLimits
+from svcmesh.net.rpc.frames import rejection_frame
 from svcmesh.net.rpc.security import (
     TLS_RECORD,
     ConnectionRejection,
     IncomingTlsPolicy,
     dns_names,
-    refusal_of,
+    explain_handshake_error,
 )
 from svcmesh.net.rpc.serving import Methods
 from svcmesh.net.rpc.sockets import keep_alive
@@ -53,13 +53,13 @@ class RpcServer:
         self,
         methods: Methods,
         *,
-        bounds: Bounds | None = None,
-        rules: IncomingTlsPolicy | None = None,
+        limits: RpcLimits | None = None,
+        policy: IncomingTlsPolicy | None = None,
         held_bytes_max: int = HELD_BYTES_MAX,
     ) -> None:
         self.counters: Counter[str] = Counter()
-        self._methods, self._limits = methods, bounds or Bounds()
-        self._policy = rules or IncomingTlsPolicy()
+        self._methods, self._limits = methods, limits or RpcLimits()
+        self._policy = policy or IncomingTlsPolicy()
         self._held_bytes_max = held_bytes_max
         self._warnings = ThrottledLog(asyncio.get_running_loop().time)
         self._listener: socket.socket | None = None
@@ -92,13 +92,13 @@ class RpcServer:
         name: tuple[str, int] = listener.getsockname()[:2]
         return name
 
-    def reconfigure(self, rules: IncomingTlsPolicy) -> None:
+    def reconfigure(self, policy: IncomingTlsPolicy) -> None:
         """Use a new policy. If its TLS settings differ, tell all connected peers to reconnect.
 
         Calls in progress finish first, even on plaintext connections that the new policy forbids.
         """
-        previous, self._policy = self._policy, rules
-        if not rules.has_tls_of(previous):
+        previous, self._policy = self._policy, policy
+        if not policy.has_same_tls(previous):
             for connection in list(self.connections):
                 connection.leave()
 
@@ -113,7 +113,7 @@ class RpcServer:
                     await asyncio.sleep(DRAIN_POLL_S)
 
     async def _stop_listening(self) -> None:
-        await self._tasks.end()
+        await self._tasks.cancel_all()
         if self._listener is not None:
             self._listener.close()
             self._listener = None
@@ -191,11 +191,11 @@ class RpcServer:
                 nonce = secrets.token_hex(CHALLENGE_BYTES)
                 if policy.proofs(nonce):
                     connection.challenge(nonce, policy.proofs)
-            connection.name_caller(host)
+            connection.set_caller_address(host)
             self.connections.add(connection)
             if not is_encrypted:
                 self._plain[connection] = host
-            if not self._policy.has_tls_of(policy):
+            if not self._policy.has_same_tls(policy):
                 # The policy changed during the handshake. Leave after `ready` has been sent.
                 asyncio.get_running_loop().call_soon(connection.leave)
 
@@ -214,9 +214,9 @@ class RpcServer:
             await asyncio.get_running_loop().connect_accepted_socket(
                 lambda: Connection(
                     self._methods,
-                    bounds=self._limits,
+                    limits=self._limits,
                     counters=self.counters,
-                    dialled=False,
+                    is_dialer=False,
                     on_made=on_made,
                     on_lost=on_lost,
                     on_large=lambda _: self._enforce_memory_limit(),
@@ -227,20 +227,20 @@ class RpcServer:
             )
         except OSError as error:
             # The handshake failed. TLS errors and timeouts are OSErrors too.
-            self._record_rejection(host, refusal_of(error))
+            self._record_rejection(host, explain_handshake_error(error))
         finally:
             if not is_made:
                 self._forget_address(host)
 
     async def _first_byte(
-        self, sock: socket.socket, host: str, rules: IncomingTlsPolicy
+        self, sock: socket.socket, host: str, policy: IncomingTlsPolicy
     ) -> int | None:
         """Peek at the peer's first byte. Return None if the peer left or was rejected."""
         try:
-            async with asyncio.timeout(rules.handshake_timeout_s):
+            async with asyncio.timeout(policy.handshake_timeout_s):
                 first = await _peek(sock)
         except OSError as error:
-            self._reject(sock, host, refusal_of(error))
+            self._reject(sock, host, explain_handshake_error(error))
             return None
         except asyncio.CancelledError:
             sock.close()
@@ -248,7 +248,7 @@ class RpcServer:
         if first is None:
             # The peer closed without sending anything, as a port check does.
             self.counters["silent"] += 1
-        elif first == TLS_RECORD and rules.tls is None:
+        elif first == TLS_RECORD and policy.tls is None:
             self._reject(
                 sock,
                 host,
@@ -256,7 +256,7 @@ class RpcServer:
                     "tls-unknown", "it uses TLS, but the server has no cert_file and key_file"
                 ),
             )
-        elif first != TLS_RECORD and rules.requires_tls:
+        elif first != TLS_RECORD and policy.requires_tls:
             self._reject(
                 sock,
                 host,
@@ -266,20 +266,22 @@ class RpcServer:
             return first
         return None
 
-    def _reject(self, sock: socket.socket, host: str, why: ConnectionRejection) -> None:
+    def _reject(self, sock: socket.socket, host: str, rejection: ConnectionRejection) -> None:
         """Send the rejection reason in plaintext and close the socket."""
-        self._record_rejection(host, why)
+        self._record_rejection(host, rejection)
         with suppress(OSError):
             # Unread data would make the close reset the connection and lose the reason.
             sock.setblocking(False)
             with suppress(BlockingIOError):
                 sock.recv(65_536)
-            sock.send(refusal_frame(why.text))
+            sock.send(rejection_frame(rejection.text))
         sock.close()
 
-    def _record_rejection(self, host: str, why: ConnectionRejection) -> None:
-        self.counters[f"refused.{why.reason}"] += 1
-        self._warnings.warn(host, why.reason, f"refused a connection from {host}: {why.text}")
+    def _record_rejection(self, host: str, rejection: ConnectionRejection) -> None:
+        self.counters[f"refused.{rejection.reason}"] += 1
+        self._warnings.warn(
+            host, rejection.reason, f"refused a connection from {host}: {rejection.text}"
+        )
 
     # -- bookkeeping ------------------------------------------------------------------------------
 

@@ -9,7 +9,7 @@ from typing import Final, Protocol
 from msgspec import Struct, field
 
 from svcmesh.net.rpc.errors import RpcError
-from svcmesh.net.rpc.frames import Body, Kind
+from svcmesh.net.rpc.frames import Body, FrameType
 from svcmesh.net.rpc.token_context import ANONYMOUS, CALLER, TOKEN
 
 logger = logging.getLogger("rpc")
@@ -23,9 +23,9 @@ Reply = Callable[[Body], None]
 """Sends a response body, or an error response if given an `RpcError`."""
 
 
-def seconds_untrusted(seconds: float, *, most_s: float) -> float:
+def seconds_untrusted(seconds: float, *, max_s: float) -> float:
     """Clamp a duration from a peer to between 0 and `max_s`. NaN, which breaks timers, is 0."""
-    return min(float(seconds), most_s) if seconds > 0 else 0.0
+    return min(float(seconds), max_s) if seconds > 0 else 0.0
 
 
 class Methods(Struct, frozen=True):
@@ -35,7 +35,7 @@ class Methods(Struct, frozen=True):
     """
 
     calls: Mapping[str, Callable[[Body, float], Awaitable[Body]]] = field(default_factory=dict)
-    notes: Mapping[str, Callable[[Body], None]] = field(default_factory=dict)
+    notifications: Mapping[str, Callable[[Body], None]] = field(default_factory=dict)
     servers_only: frozenset[str] = frozenset()
     """The names of calls and notifications that only servers may send."""
     direct: Mapping[str, Callable[[Body, Reply], bool]] = field(default_factory=dict)
@@ -52,7 +52,7 @@ NO_METHODS: Final = Methods()
 class SendResponse(Protocol):
     """Sends a response frame. With `flush`, it is written immediately instead of batched."""
 
-    def __call__(self, frame: list[Body], /, *, at_once: bool = False) -> None: ...
+    def __call__(self, frame: list[Body], /, *, flush: bool = False) -> None: ...
 
 
 class ServedCalls:
@@ -67,14 +67,14 @@ class ServedCalls:
         count_max: int,
         *,
         counters: Counter[str],
-        answer: SendResponse,
+        respond: SendResponse,
         on_ended: Callable[[], None],
     ) -> None:
         self._methods, self._count_max = methods, count_max
-        self._counters, self._respond, self._on_ended = counters, answer, on_ended
+        self._counters, self._respond, self._on_ended = counters, respond, on_ended
         self.is_server = True
         """Whether the peer may call server-only methods."""
-        self.is_excused: Callable[[], bool] = lambda: False
+        self.is_proof_waived: Callable[[], bool] = lambda: False
         """Returns whether the peer may call them without proving that it is a server."""
         self.caller = ""
         """The peer's address."""
@@ -106,15 +106,15 @@ class ServedCalls:
         TOKEN.set(self.token or (None if self.is_server else ANONYMOUS))
         CALLER.set(self.caller)
         if not self._serve_directly(call_id, method, body):
-            seconds_left = seconds_untrusted(timeout_s, most_s=DEADLINE_S_MAX)
+            seconds_left = seconds_untrusted(timeout_s, max_s=DEADLINE_S_MAX)
             loop = asyncio.get_running_loop()
             task = loop.create_task(self._work(call_id, call(body, seconds_left)))
             self._working.add(task)
             task.add_done_callback(self._on_task_done)
 
-    def take_note(self, method: str, body: Body) -> None:
+    def handle_notification(self, method: str, body: Body) -> None:
         """Run the handler for a one-way notification. Errors are logged, not sent to the peer."""
-        handler = self._methods.notes.get(method)
+        handler = self._methods.notifications.get(method)
         if handler is None:
             self._counters["dropped.unknown-note"] += 1
         elif self.is_server or self._may_call(method):
@@ -138,12 +138,12 @@ class ServedCalls:
         # A separate marker: using `reply` itself would create a reference cycle for every call.
         call = object()
 
-        def reply(answer: Body) -> None:
+        def reply(response: Body) -> None:
             self._replying.discard(call)
-            if isinstance(answer, RpcError):
-                self._respond_error(call_id, answer.code, answer.text)
+            if isinstance(response, RpcError):
+                self._respond_error(call_id, response.code, response.text)
             else:
-                self._respond([Kind.ANSWER, call_id, answer], at_once=True)
+                self._respond([FrameType.RESPONSE, call_id, response], flush=True)
             self._on_ended()
 
         self._replying.add(call)
@@ -161,7 +161,7 @@ class ServedCalls:
 
     async def _work(self, call_id: int, work: Awaitable[Body]) -> None:
         try:
-            self._respond([Kind.ANSWER, call_id, await work])
+            self._respond([FrameType.RESPONSE, call_id, await work])
         except RpcError as error:
             self._respond_error(call_id, error.code, error.text)
         except Exception:
@@ -169,23 +169,23 @@ class ServedCalls:
             self._log_failure("call")
             self._respond_error(call_id, "internal", "internal error")
 
-    def _log_failure(self, what: str) -> None:
+    def _log_failure(self, kind: str) -> None:
         """Log the exception that is being handled, and count it."""
-        self._counters[f"failed.{what}"] += 1
-        logger.exception("unexpected error in an RPC %s handler", what)
+        self._counters[f"failed.{kind}"] += 1
+        logger.exception("unexpected error in an RPC %s handler", kind)
 
     def _on_task_done(self, task: "asyncio.Task[None]") -> None:
         self._working.discard(task)
         self._on_ended()
 
     def _respond_error(self, call_id: int, code: str, text: str) -> None:
-        self._respond([Kind.ERROR, call_id, code, text])
+        self._respond([FrameType.ERROR, call_id, code, text])
 
     def _may_call(self, method: str) -> bool:
         """Return whether a peer that has not authenticated as a server may call `method`."""
         if method not in self._methods.servers_only:
             return True
-        if self.is_excused():
+        if self.is_proof_waived():
             # A server that has just started may only now have learned of older servers, which
             # cannot send a proof. Its leader may be one of them.
             self.is_server = True
@@ -194,5 +194,5 @@ class ServedCalls:
         return False
 
 
-def _ignore(_: object = None, *, at_once: bool = False) -> None:
+def _ignore(_: object = None, *, flush: bool = False) -> None:
     """Do nothing. This replaces the callbacks after the connection has closed."""

@@ -19,7 +19,7 @@ def keep_alive(sock: socket.socket) -> None:
     sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPCNT, PROBES)
 
 
-def is_unheard(sock: socket.socket) -> bool:
+def is_unacknowledged(sock: socket.socket) -> bool:
     """Return whether the peer's host has failed to acknowledge repeated TCP retransmissions."""
     info = sock.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, _BACKOFF_AT + 1)
     return info[_BACKOFF_AT] >= RETRANSMITS_MIN

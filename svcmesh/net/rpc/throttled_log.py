@@ -29,9 +29,9 @@ class ThrottledLog:
         self._lines = self._suppressed = 0
         """The numbers of lines logged and suppressed in the current window."""
 
-    def warn(self, who: str, reason: str, text: str) -> None:
+    def warn(self, source: str, reason: str, text: str) -> None:
         """Log `text`, unless this `source` and `reason` were logged recently or too much was."""
-        now, key = self._clock(), (who, reason)
+        now, key = self._clock(), (source, reason)
         if now - self._logged_at.get(key, -REPEAT_S) < REPEAT_S:
             self._repeats[key] = self._repeats.get(key, 0) + 1
             return

@@ -18,7 +18,7 @@ from cryptography.x509.oid import ExtendedKeyUsageOID
 from msgspec import Struct
 
 from svcmesh.errors import SvcmeshError
-from svcmesh.net.tls.signing import SIGNS, common_name, key_pem, sign
+from svcmesh.net.tls.signing import CA_KEY_USAGES, common_name, key_pem, sign
 
 SERIAL_BITS: Final = 127
 """The most random bits that fit in a positive 16-byte serial number."""
@@ -38,7 +38,7 @@ class Purpose(Enum):
     CLI = "cli"
 
 
-class Pair(Struct, frozen=True):
+class CertificatePair(Struct, frozen=True):
     """A certificate and its private key, in PEM."""
 
     certificate: bytes
@@ -71,9 +71,9 @@ class Subject(Struct, frozen=True, kw_only=True):
         return [*self.addresses, *([] if self.purpose is Purpose.CLI else [LOOPBACK])]
 
 
-def make_authority(
+def create_ca(
     *, days: int, permitted: Sequence[str] = (), now_utc: datetime | None = None
-) -> Pair:
+) -> CertificatePair:
     """Create a self-signed CA. If `permitted` is given, it can sign only for those domains."""
     key = ec.generate_private_key(ec.SECP256R1())
     serial = secrets.randbits(SERIAL_BITS)
@@ -84,17 +84,17 @@ def make_authority(
         key,
         name=common_name(f"svcmesh Agent CA {serial}"),
         serial=serial,
-        begins=now,
-        ends=now + timedelta(days=days),
-        uses=("digital_signature", *SIGNS),
-        also=[x509.NameConstraints(subtrees, None)] if permitted else (),
+        not_before=now,
+        not_after=now + timedelta(days=days),
+        key_usages=("digital_signature", *CA_KEY_USAGES),
+        extensions=[x509.NameConstraints(subtrees, None)] if permitted else (),
     )
-    return Pair(certificate.public_bytes(serialization.Encoding.PEM), key_pem(key))
+    return CertificatePair(certificate.public_bytes(serialization.Encoding.PEM), key_pem(key))
 
 
-def make_certificate(
-    authority: Pair, subject: Subject, *, days: int, now_utc: datetime | None = None
-) -> Pair:
+def issue_certificate(
+    ca: CertificatePair, subject: Subject, *, days: int, now_utc: datetime | None = None
+) -> CertificatePair:
     """Generate a key and issue a certificate for `subject`, signed by the given CA.
 
     Raises:
@@ -103,8 +103,8 @@ def make_certificate(
     """
     now = now_utc or datetime.now(UTC)
     try:
-        issuer = x509.load_pem_x509_certificate(authority.certificate)
-        issuer_key = serialization.load_pem_private_key(authority.key, None)
+        issuer = x509.load_pem_x509_certificate(ca.certificate)
+        issuer_key = serialization.load_pem_private_key(ca.key, None)
     except (ValueError, TypeError) as error:
         raise CertificateError(f"no PEM-encoded data found: {error}") from error
     if not isinstance(issuer_key, ec.EllipticCurvePrivateKey):
@@ -131,12 +131,12 @@ def make_certificate(
         issuer,
         name=name,
         serial=secrets.randbits(SERIAL_BITS),
-        begins=now,
-        ends=not_after,
-        uses=("digital_signature", "key_encipherment"),
-        also=extensions,
+        not_before=now,
+        not_after=not_after,
+        key_usages=("digital_signature", "key_encipherment"),
+        extensions=extensions,
     )
-    return Pair(certificate.public_bytes(serialization.Encoding.PEM), key_pem(key))
+    return CertificatePair(certificate.public_bytes(serialization.Encoding.PEM), key_pem(key))
 
 
 def parse_address(text: str) -> IPv4Address | IPv6Address:
@@ -156,14 +156,14 @@ def _check_may_sign(
     key: ec.EllipticCurvePrivateKey,
     subject: Subject,
     now: datetime,
-    ends: datetime,
+    not_after: datetime,
 ) -> None:
     """Check the CA's key, expiry and name constraints. Errors use Go's wording if it has one."""
     if key.public_key() != issuer.public_key():
         raise CertificateError(
             "x509: certificate signed by unknown authority (the key is not the CA certificate's)"
         )
-    for end in (ends, issuer.not_valid_after_utc):
+    for end in (not_after, issuer.not_valid_after_utc):
         if end <= now:
             raise CertificateError(
                 "x509: certificate has expired or is not yet valid: current time "

@@ -19,7 +19,7 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from svcmesh.errors import ConfigError
-from svcmesh.lib.disk.config_dir import files_of
+from svcmesh.lib.disk.config_dir import list_config_files
 from svcmesh.lib.files import CREDENTIAL_FILE, read_limited
 from svcmesh.net.rpc import Callers, IncomingTlsPolicy, OutgoingTlsPolicy
 from svcmesh.net.rpc.security import server_names
@@ -87,7 +87,7 @@ class TlsMaterial:
         """
         return _load(settings)
 
-    def take_up(self, settings: TlsSettings, prepared: Contexts) -> bool:
+    def apply(self, settings: TlsSettings, prepared: Contexts) -> bool:
         """Switch to the contexts from `prepare`. Return False if nothing has changed."""
         if prepared.fingerprint == self._contexts.fingerprint:
             return False
@@ -96,7 +96,7 @@ class TlsMaterial:
         self._warn()
         return True
 
-    def accept_rules(self) -> IncomingTlsPolicy:
+    def incoming_policy(self) -> IncomingTlsPolicy:
         """Return the TLS policy for incoming RPC connections."""
         settings = self._settings
         is_checked = settings.internal_rpc.verify_incoming and settings.verify_server_hostname
@@ -108,7 +108,7 @@ class TlsMaterial:
             per_address_max=settings.rpc_max_conns_per_client or sys.maxsize,
         )
 
-    def dial_rules(self) -> OutgoingTlsPolicy:
+    def outgoing_policy(self) -> OutgoingTlsPolicy:
         """Return the TLS policy for outgoing RPC connections to servers."""
         settings = self._settings
         return OutgoingTlsPolicy(
@@ -125,10 +125,12 @@ class TlsMaterial:
             ),
         )
 
-    def consul_rules(self) -> OutgoingTlsPolicy:
+    def consul_policy(self) -> OutgoingTlsPolicy:
         """Return the TLS policy for HTTPS requests to Consul servers."""
         contexts = self._contexts
-        return replace(self.dial_rules(), tls=contexts.consul, shared_tls=contexts.consul_shared)
+        return replace(
+            self.outgoing_policy(), tls=contexts.consul, shared_tls=contexts.consul_shared
+        )
 
     @property
     def expires_utc(self) -> datetime | None:
@@ -185,7 +187,7 @@ class TlsMaterial:
             )
 
 
-class CallInsight:
+class RpcStatus:
     """The RPC connection summary and certificate expiry that the HTTP API reports."""
 
     def __init__(self, tls: TlsMaterial, callers: Callable[[], Callers]) -> None:
@@ -320,7 +322,7 @@ def _authorities(tls: TlsProfile) -> list[bytes]:
     if not tls.ca_path:
         return []
     try:
-        paths = files_of(Path(tls.ca_path))
+        paths = list_config_files(Path(tls.ca_path))
     except OSError as error:
         raise ConfigError(f"ca_path: {tls.ca_path}: {_error_text(error)}") from error
     if not paths:

@@ -12,26 +12,26 @@ from cryptography.x509.oid import NameOID
 PrivateKey = ec.EllipticCurvePrivateKey | rsa.RSAPrivateKey
 PublicKey = ec.EllipticCurvePublicKey | rsa.RSAPublicKey
 
-SIGNS: Final = ("key_cert_sign", "crl_sign")
+CA_KEY_USAGES: Final = ("key_cert_sign", "crl_sign")
 """The key usages that make a certificate a CA."""
 _USES: Final = (
     *("digital_signature", "content_commitment", "key_encipherment", "data_encipherment"),
-    *("key_agreement", *SIGNS, "encipher_only", "decipher_only"),
+    *("key_agreement", *CA_KEY_USAGES, "encipher_only", "decipher_only"),
 )
 _CRITICAL: Final = (x509.KeyUsage, x509.BasicConstraints, x509.NameConstraints)
 
 
 def sign(
-    public: PublicKey,
-    by: PrivateKey,
+    public_key: PublicKey,
+    issuer_key: PrivateKey,
     issuer: x509.Certificate | None = None,
     *,
     name: x509.Name,
     serial: int,
-    begins: datetime,
-    ends: datetime,
-    uses: Collection[str],
-    also: Iterable[x509.ExtensionType] = (),
+    not_before: datetime,
+    not_after: datetime,
+    key_usages: Collection[str],
+    extensions: Iterable[x509.ExtensionType] = (),
     path_length: int | None = None,
     key_id: bytes = b"",
 ) -> x509.Certificate:
@@ -50,25 +50,25 @@ def sign(
         path_length: For a CA, the maximum number of intermediate CAs below it.
         key_id: The subject key identifier. Defaults to the SHA-256 hash of the key.
     """
-    key_id = key_id or _id_of(public)
+    key_id = key_id or _id_of(public_key)
     builder = (
         x509.CertificateBuilder()
         .issuer_name(name if issuer is None else issuer.subject)
         .subject_name(name)
-        .public_key(public)
+        .public_key(public_key)
         .serial_number(serial)
-        .not_valid_before(begins)
-        .not_valid_after(ends)
+        .not_valid_before(not_before)
+        .not_valid_after(not_after)
     )
     for extension in (
-        *also,
-        x509.KeyUsage(**{use: use in uses for use in _USES}),
-        x509.BasicConstraints(ca=set(SIGNS) <= set(uses), path_length=path_length),
+        *extensions,
+        x509.KeyUsage(**{use: use in key_usages for use in _USES}),
+        x509.BasicConstraints(ca=set(CA_KEY_USAGES) <= set(key_usages), path_length=path_length),
         x509.SubjectKeyIdentifier(key_id),
         x509.AuthorityKeyIdentifier(key_id if issuer is None else key_id_of(issuer), None, None),
     ):
         builder = builder.add_extension(extension, critical=isinstance(extension, _CRITICAL))
-    return builder.sign(by, hashes.SHA256())
+    return builder.sign(issuer_key, hashes.SHA256())
 
 
 def key_id_of(certificate: x509.Certificate) -> bytes:

@@ -130,7 +130,7 @@ class AliasFollower:
         self._watches.clear()
         self._aliases.clear()
 
-    def follow_by(self, nodes: OtherNodes) -> None:
+    def set_node_source(self, nodes: OtherNodes) -> None:
         """Use `nodes` as the source of other nodes' checks, and re-evaluate all aliases."""
         self._nodes = nodes
         self._refresh(self._aliases)
@@ -215,7 +215,7 @@ class AliasFollower:
                     result = self._remote_result(alias)
                 except NotKnownYetError:
                     continue  # Keep the previous state.
-            self._runner.carry_out(
+            self._runner.apply_effects(
                 self._local.table.follow(
                     alias_id, result.status, result.output, now=self._loop.time()
                 )

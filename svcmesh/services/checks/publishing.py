@@ -39,7 +39,7 @@ def check_record(
     )
 
 
-def log_turn(state: CheckState) -> None:
+def log_status_change(state: CheckState) -> None:
     level = logging.INFO if state.status is HealthStatus.PASSING else logging.WARNING
     first_line = redact_text(state.output).strip().partition("\n")[0][:LOGGED_OUTPUT_CHARS_MAX]
     logger.log(level, "check %s is now %s: %s", state.definition.id, state.status.value, first_line)

@@ -8,7 +8,7 @@ from typing import Final
 
 from gossip import LoopMonitor
 from svcmesh.catalog.records import HealthStatus
-from svcmesh.lib.loop.tasks import end_all
+from svcmesh.lib.loop.tasks import cancel_and_wait
 from svcmesh.lib.loop.timer import DeadlineTimer
 from svcmesh.services.checks.table import (
     LATE_S,
@@ -26,13 +26,13 @@ from svcmesh.services.probes.kind import ProbeContext, ProbeResult
 
 logger = logging.getLogger("agent.checks")
 
-Fact = CheckChanged | ServiceExpired
+CheckEvent = CheckChanged | ServiceExpired
 
 
 PROBES_MAX: Final = 4096
 
 
-def most_probes() -> int:
+def concurrent_probes_max() -> int:
     """Return the limit on concurrent probes: 1/8 of the open file limit, from 16 to 4096."""
     descriptors, _ = resource.getrlimit(resource.RLIMIT_NOFILE)
     return max(16, min(PROBES_MAX, descriptors // 8))
@@ -42,7 +42,7 @@ class CheckRunner:
     """Starts and cancels probes for a `CheckTable`, and passes other effects to `on_fact`."""
 
     def __init__(
-        self, table: CheckTable, *, on_fact: Callable[[Fact], None], docker_socket: str = ""
+        self, table: CheckTable, *, on_fact: Callable[[CheckEvent], None], docker_socket: str = ""
     ) -> None:
         self.table = table
         self._on_fact = on_fact
@@ -55,12 +55,12 @@ class CheckRunner:
 
     async def close(self) -> None:
         """Cancel all probes and timers."""
-        self._alarm.end()
+        self._alarm.close()
         self._monitor.close()
-        await end_all(self._tasks.values())
+        await cancel_and_wait(self._tasks.values())
         self._dialer.close()
 
-    def carry_out(self, effects: Iterable[CheckEffect]) -> None:
+    def apply_effects(self, effects: Iterable[CheckEffect]) -> None:
         """Apply the effects that the check table returned, and re-arm its timer."""
         for effect in effects:
             match effect:
@@ -75,7 +75,7 @@ class CheckRunner:
         self._alarm.set(self.table.next_deadline_at)
 
     def _on_timer(self) -> None:
-        self.carry_out(self.table.handle_timer(now=self._loop.time()))
+        self.apply_effects(self.table.handle_timer(now=self._loop.time()))
 
     def _on_stall(self, late_s: float) -> None:
         # Part of every stall counts, so that checks still expire on an overloaded host.
@@ -101,7 +101,7 @@ class CheckRunner:
             logger.exception("check %s: internal error in the probe", start.check_id)
             result = ProbeResult(HealthStatus.CRITICAL, "Internal error")
         self._tasks.pop(start.run, None)
-        self.carry_out(
+        self.apply_effects(
             self.table.handle_result(start.check_id, start.run, result, now=self._loop.time())
         )
 

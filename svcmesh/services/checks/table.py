@@ -31,7 +31,7 @@ from svcmesh.lib.golang.strings import valid_utf8
 from svcmesh.services.definitions.checks import OUTPUT_BYTES_MAX, CheckDefinition, Ttl
 from svcmesh.services.probes.kind import ProbeResult
 
-FIRST_AT_ONCE: Final = 4
+FIRST_RUN_SLOTS: Final = 4
 """Limit on concurrent early first runs, which may all target the same small server."""
 
 FIRST_S_MIN: Final = 0.01
@@ -90,7 +90,7 @@ class CheckChanged(Struct, frozen=True):
     """Effect: publish a check, because it was added or its status or output changed."""
 
     check_id: str
-    has_turned: bool = False
+    is_status_change: bool = False
     """Whether the status changed. False if a new check's first result is passing."""
 
 
@@ -146,9 +146,9 @@ class _Check(Struct, eq=False):
     """When the next fixed-rate run is due. The first run may be earlier."""
     is_untried: bool = False
     """Whether there has been no result since it was scheduled."""
-    was_put_off: bool = False
+    was_postponed: bool = False
     """Whether the pending run was already postponed because this process was paused."""
-    was_given_time: bool = False
+    was_extended: bool = False
     """Whether a process pause has extended the deadlines since the last result."""
     started_at: float = 0.0
     """When the current run was started."""
@@ -220,7 +220,7 @@ class CheckTable:
             return -inf
         at = self._heap[0][0] if self._heap else inf
         if self._untried:
-            is_full = len(self._first) >= FIRST_AT_ONCE
+            is_full = len(self._first) >= FIRST_RUN_SLOTS
             at = min(at, min(self._first.values()) if is_full else -inf)
         return at
 
@@ -270,7 +270,7 @@ class CheckTable:
             self._cancel_run(old)
         return self._drain_effects()
 
-    def hurry(self, check_id: str) -> None:
+    def run_soon(self, check_id: str) -> None:
         """Queue a newly added check for an early first run, as its saved state may be stale."""
         self._untried.append(check_id)
 
@@ -286,7 +286,7 @@ class CheckTable:
         if old is not None and _schedule_of(old.definition) == _schedule_of(definition):
             check.run_at, check.due_at, check.next_at = old.run_at, old.due_at, old.next_at
             check.run, check.started_at, check.is_slow = old.run, old.started_at, old.is_slow
-            check.is_untried, check.was_put_off = old.is_untried, old.was_put_off
+            check.is_untried, check.was_postponed = old.is_untried, old.was_postponed
             check.successes, check.failures = old.successes, old.failures
             return
         check.is_untried = True
@@ -375,7 +375,7 @@ class CheckTable:
 
     def _advance(self, check: _Check, now: float) -> None:
         is_late = now - min(check.expire_at, check.deregister_at) > LATE_S
-        if is_late and not check.was_given_time:
+        if is_late and not check.was_extended:
             self._restart_deadlines(check, now)
         if check.expire_at <= now:
             check.expire_at = inf
@@ -391,9 +391,9 @@ class CheckTable:
             check.deregister_at = now + check.definition.deregister_after_s
             self._effects.append(ServiceExpired(check.definition.service_id, check.definition.id))
         late_s = now - check.run_at
-        if late_s > LATE_S and not check.was_put_off:
+        if late_s > LATE_S and not check.was_postponed:
             # This process was paused. Spread the missed runs to avoid a burst.
-            check.was_put_off = True
+            check.was_postponed = True
             check.run_at = now + self._rng.uniform(
                 0, min(check.definition.interval_s, SPREAD_S_MAX)
             )
@@ -406,7 +406,7 @@ class CheckTable:
 
         The whole host may have been paused, so the service had no chance to report or recover.
         """
-        check.was_given_time = True
+        check.was_extended = True
         if isinstance(check.definition.source, Ttl) and check.expire_at < inf:
             check.expire_at = now + check.definition.source.ttl_s
         if check.deregister_at < inf:
@@ -415,7 +415,7 @@ class CheckTable:
     def _queue(self, check: _Check, due_at: float) -> None:
         self._runs += 1
         check.run, check.due_at, check.run_at = self._runs, due_at, inf
-        check.was_put_off = False
+        check.was_postponed = False
         if check.next_at <= due_at:
             check.next_at = due_at + check.definition.interval_s
         queue = self._slow_waiting if check.is_slow else self._waiting
@@ -425,7 +425,7 @@ class CheckTable:
         """Queue early first runs while slots are free."""
         if self._first:
             self._first = {run: until for run, until in self._first.items() if until > now}
-        while self._untried and len(self._first) < FIRST_AT_ONCE:
+        while self._untried and len(self._first) < FIRST_RUN_SLOTS:
             check = self._checks.get(self._untried.popleft())
             if check is not None and check.is_untried and not check.run:
                 self._queue(check, now)
@@ -449,13 +449,13 @@ class CheckTable:
     def _set(self, check: _Check, status: HealthStatus, output: str, now: float) -> None:
         output = "" if self._config.discards_output else output
         check_id = check.definition.id
-        check.was_given_time = False
+        check.was_extended = False
         if status is not check.status:
             check.status, check.output, check.since = status, output, now
             check.publish_at = inf
             self._schedule_deregistration(check, now)
             is_status_change = not check.is_new or status is not HealthStatus.PASSING
-            self._effects.append(CheckChanged(check_id, has_turned=is_status_change))
+            self._effects.append(CheckChanged(check_id, is_status_change=is_status_change))
         elif output != check.output:
             check.output = output
             # Publish a new check's first failure immediately, so that operators see the reason.

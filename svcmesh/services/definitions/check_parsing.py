@@ -30,7 +30,7 @@ Consul has none, but each check takes a fraction of a millisecond, and a 512 KiB
 to block the agent for seconds.
 """
 
-NOT_BUILT: Final = {
+UNSUPPORTED: Final = {
     "checks of operating system services": ("OSService",),
     "HTTP/2 ping checks": ("H2Ping", "H2PingUseTLS"),
     "HTTP checks without redirects": ("DisableRedirects",),
@@ -57,7 +57,7 @@ def parse_check_definition(obj: object, *, where: str, strict: bool) -> CheckDef
     Raises:
         FieldError: The definition is invalid or uses an unsupported feature.
     """
-    fields = JsonFields(obj, DecodeOptions(where, takes_snake_case=True, is_strict=strict))
+    fields = JsonFields(obj, DecodeOptions(where, accepts_snake_case=True, is_strict=strict))
     check_id, name = fields.string("ID"), fields.string("Name")
     return _definition(
         fields,
@@ -77,7 +77,7 @@ def parse_service_check(
         FieldError: The definition is invalid or uses an unsupported feature.
     """
     check_id = fields.string("CheckID")
-    if fields.form.where:
+    if fields.options.where:
         check_id = fields.string("ID") or check_id
     fields.string("ServiceID")  # Ignored: the check belongs to the enclosing service.
     return _definition(
@@ -160,7 +160,7 @@ def _definition(
     )
     # Consul's clients echo these internal fields back.
     fields.skip("ProxyHTTP", "ProxyGRPC")
-    fields.refuse(NOT_BUILT)
+    fields.reject_unsupported(UNSUPPORTED)
     fields.finish()
     if not name:
         raise fields.error("Missing check name")

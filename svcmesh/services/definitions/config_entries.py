@@ -13,7 +13,7 @@ INTENTIONS: Final = "service-intentions"
 RESOLVER: Final = "service-resolver"
 GLOBAL: Final = "global"
 KINDS: Final = (DEFAULTS, PROXY, INTENTIONS)
-NOT_BUILT: Final = (
+UNSUPPORTED_KINDS: Final = (
     "service-router", "service-splitter", RESOLVER, "ingress-gateway",
     "terminating-gateway", "mesh", "exported-services", "sameness-group", "api-gateway",
     "http-route", "tcp-route", "inline-certificate", "file-system-certificate", "jwt-provider",
@@ -45,7 +45,7 @@ def parse_entry(fields: JsonFields) -> EntryDefinition:
     kind, name = fields.string("Kind").lower(), fields.string("Name")
     if problem := kind_problem(kind):
         raise FieldError(problem)
-    refuse_tenants(fields, "Namespace", "Partition")
+    require_default_tenant(fields, "Namespace", "Partition")
     parsed: dict[str, Any] = {}
     if kind == PROXY:
         name = GLOBAL
@@ -61,7 +61,7 @@ def parse_entry(fields: JsonFields) -> EntryDefinition:
         raise FieldError("Bad request: Name: a config entry requires a name")
     if meta := fields.strings_map("Meta"):
         parsed["Meta"] = meta
-    fields.refuse(
+    fields.reject_unsupported(
         {
             "mesh gateways": ("MeshGateway",),
             "exposed paths in config entries": ("Expose",),
@@ -99,8 +99,8 @@ def _sources(fields: JsonFields) -> list[dict[str, Any]]:
         source_fields.skip(
             "Precedence", "LegacyID", "LegacyMeta", "LegacyCreateTime", "LegacyUpdateTime"
         )
-        refuse_tenants(source_fields, "Namespace", "Partition")
-        source_fields.refuse({"cluster peerings": ("Peer", "SamenessGroup")})
+        require_default_tenant(source_fields, "Namespace", "Partition")
+        source_fields.reject_unsupported({"cluster peerings": ("Peer", "SamenessGroup")})
         source_fields.finish()
         check_intention(source["Name"], "any", source["Action"], kind)
         sources.append(source)
@@ -110,7 +110,7 @@ def _sources(fields: JsonFields) -> list[dict[str, Any]]:
     return sources
 
 
-def refuse_tenants(fields: JsonFields, *names: str) -> None:
+def require_default_tenant(fields: JsonFields, *names: str) -> None:
     """Raise `FieldError` unless each namespace or partition field is empty or `default`."""
     for name in names:
         if (given := fields.string(name)) not in ("", "default"):
@@ -121,7 +121,7 @@ def kind_problem(kind: str) -> str:
     """Return an error message if a config entry kind is unsupported or invalid, else ""."""
     if kind in KINDS:
         return ""
-    if kind in NOT_BUILT:
+    if kind in UNSUPPORTED_KINDS:
         hint = ": for failover to another datacenter, use a prepared query as the upstream"
         return (
             f"config entries of kind {kind!r} are not supported{hint if kind == RESOLVER else ''}"

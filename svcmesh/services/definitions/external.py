@@ -12,13 +12,13 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from svcmesh.catalog.records import CheckRecord, HealthStatus, NodeRecord, ServiceRecord
-from svcmesh.errors import SvcmeshError, beyond
+from svcmesh.errors import SvcmeshError, limit_exceeded
 from svcmesh.lib.golang.formats import duration_string
 from svcmesh.lib.golang.json_fields import JsonFields, is_empty
 from svcmesh.services.definitions.check_parsing import CHECKS_MAX
 from svcmesh.services.definitions.mesh import read_connect
 from svcmesh.services.definitions.services import (
-    NOT_BUILT,
+    UNSUPPORTED,
     check_metadata,
     read_service,
     service_problem,
@@ -74,9 +74,9 @@ def parse_registration(body: object) -> Registration:
     check_fields = [check for check in given_checks if check is not None]
     if len(check_fields) > CHECKS_MAX:
         text = f"Checks: at most {CHECKS_MAX} may be given, got {len(check_fields)}"
-        raise beyond("checks", RegistrationError(text))
+        raise limit_exceeded("checks", RegistrationError(text))
     fields.string("Token")
-    fields.refuse(NOT_BUILT)
+    fields.reject_unsupported(UNSUPPORTED)
     fields.finish()
     service = None if service_fields is None else parse_service(service_fields)
     checks = [parse_check(check, name) for check in check_fields]
@@ -113,7 +113,7 @@ def parse_deregistration(body: object) -> Deregistration:
     # Go clients still send the obsolete `Address`. The request's token is used, not `Token`.
     fields.skip("Address")
     fields.string("Token")
-    fields.refuse(NOT_BUILT)
+    fields.reject_unsupported(UNSUPPORTED)
     fields.finish()
     if not deregistration.node:
         raise RegistrationError("Must provide node")
@@ -148,10 +148,10 @@ def check_service_meta(service: ServiceRecord, node: str) -> None:
             f"failed inserting service: Invalid Service Meta for node {node} and serviceID "
             f"{service.id}: {problem}"
         )
-        raise beyond("meta", RegistrationError(text))
+        raise limit_exceeded("meta", RegistrationError(text))
 
 
-def parse_check(fields: JsonFields, node: str, *, finds_type: bool = True) -> CheckRecord:
+def parse_check(fields: JsonFields, node: str, *, infers_type: bool = True) -> CheckRecord:
     """Parse a check of a catalog registration or transaction.
 
     With `infers_type`, a missing `Type` is inferred from the check's `Definition`.
@@ -170,11 +170,11 @@ def parse_check(fields: JsonFields, node: str, *, finds_type: bool = True) -> Ch
         service_id=fields.string("ServiceID"),
         service_name=fields.string("ServiceName"),
         service_tags=fields.strings("ServiceTags"),
-        type=fields.string("Type") or (_check_type(definition) if finds_type else ""),
+        type=fields.string("Type") or (_check_type(definition) if infers_type else ""),
         definition=orjson.dumps(definition).decode() if definition else "",
     )
     fields.skip("CreateIndex", "ModifyIndex")
-    fields.refuse(NOT_BUILT | {"exposed checks": ("ExposedPort",)})
+    fields.reject_unsupported(UNSUPPORTED | {"exposed checks": ("ExposedPort",)})
     fields.finish()
     if of_node and of_node != node:
         raise RegistrationError(f'check node "{of_node}" does not match node "{node}"')

@@ -9,7 +9,7 @@ from typing import Any, Final
 import orjson
 from msgspec.structs import asdict, replace
 
-from dnsserver.addresses import spell_address
+from dnsserver.addresses import normalize_address
 from svcmesh.catalog.records import PROXY_KIND, MeshServiceRecord, ServiceRecord
 from svcmesh.lib.golang.formats import PORT_MAX, join_host_port
 from svcmesh.lib.golang.json_fields import DecodeOptions, JsonFields
@@ -25,7 +25,9 @@ LISTENING: Final = "Connect Sidecar Listening"
 LISTENING_RETRY_S: Final = 1.0
 """Retry interval of a failing sidecar check, so that clients find the proxy soon after it starts.
 """
-SAID: Final = DecodeOptions(failed="Connect.SidecarService", takes_snake_case=True)
+SIDECAR_DECODE_OPTIONS: Final = DecodeOptions(
+    failed="Connect.SidecarService", accepts_snake_case=True
+)
 """Options for decoding `Connect.SidecarService`, from a request or a file."""
 
 
@@ -42,7 +44,7 @@ def read_connect(fields: JsonFields) -> tuple[bool, Mapping[str, Any] | None]:
     sidecar = connect.raw("SidecarService")
     if sidecar is not None and not isinstance(sidecar, dict):
         raise fields.error("Connect.SidecarService: expected an object")
-    connect.refuse({"managed proxies": ("Proxy",)})
+    connect.reject_unsupported({"managed proxies": ("Proxy",)})
     connect.finish()
     return is_native, sidecar
 
@@ -89,7 +91,7 @@ def sidecar_body(record: ServiceRecord, given: Mapping[str, Any], *, port: int) 
     Raises:
         FieldError: `given` is not a valid sidecar definition.
     """
-    fields = JsonFields(given, SAID)
+    fields = JsonFields(given, SIDECAR_DECODE_OPTIONS)
     if fields.string("ID"):
         raise fields.error(
             "Connect.SidecarService: ID: cannot be set; it is derived from the service ID"
@@ -97,7 +99,7 @@ def sidecar_body(record: ServiceRecord, given: Mapping[str, Any], *, port: int) 
     if fields.raw("Connect"):
         raise fields.error("Connect.SidecarService: a sidecar cannot have its own Connect block")
     address, port = fields.string("Address"), fields.integer("Port") or port
-    if not address and spell_address(record.address):
+    if not address and normalize_address(record.address):
         # Use the service's address, not the node's. Envoy can bind only an IP address.
         address = record.address
     body: dict[str, Any] = {
@@ -106,7 +108,7 @@ def sidecar_body(record: ServiceRecord, given: Mapping[str, Any], *, port: int) 
         "Tags": list(record.tags),
         "Meta": dict(record.meta),
     }
-    if not fields.asking("Check"):
+    if not fields.first_nonempty("Check"):
         listening_check = {
             "Name": LISTENING,
             "TCP": join_host_port(_listening_host(given, address), port),
@@ -127,14 +129,16 @@ def sidecar_body(record: ServiceRecord, given: Mapping[str, Any], *, port: int) 
 
 def _listening_host(sidecar: Mapping[str, Any], address: str) -> str:
     """Return the host that the default check of a sidecar connects to."""
-    proxy = JsonFields(sidecar, SAID).nested("Proxy") or JsonFields({}, SAID)
+    proxy = JsonFields(sidecar, SIDECAR_DECODE_OPTIONS).nested("Proxy") or JsonFields(
+        {}, SIDECAR_DECODE_OPTIONS
+    )
     bound = proxy.mapping("Config").get("bind_address")
-    if isinstance(bound, str) and bound not in ("0.0.0.0", "::") and spell_address(bound):  # noqa: S104
+    if isinstance(bound, str) and bound not in ("0.0.0.0", "::") and normalize_address(bound):  # noqa: S104
         return bound
     # As in Consul, a sidecar without an address is expected next to its service. It listens on
     # all IPv4 addresses, so a host name or an IPv6 address of the service would not reach it.
     service = proxy.string("LocalServiceAddress")
-    return address or (service if ":" not in service and spell_address(service) else LOOPBACK)
+    return address or (service if ":" not in service and normalize_address(service) else LOOPBACK)
 
 
 def with_listening_defaults(check: CheckDefinition) -> CheckDefinition:
@@ -155,10 +159,12 @@ def listener_ports(proxy: JsonFields) -> Iterator[int]:
 
 def _with_defaults(given: object, defaults: Mapping[str, Any]) -> dict[str, Any]:
     """Return the JSON object `given` with `defaults` for its missing or empty fields."""
-    fields = JsonFields(given, SAID)
+    fields = JsonFields(given, SIDECAR_DECODE_OPTIONS)
     assert isinstance(given, dict)
     # If a field appears in two spellings, the last one takes precedence.
-    return given | {name: default for name, default in defaults.items() if not fields.asking(name)}
+    return given | {
+        name: default for name, default in defaults.items() if not fields.first_nonempty(name)
+    }
 
 
 def _read_proxy(fields: JsonFields) -> dict[str, Any]:
@@ -177,7 +183,7 @@ def _read_proxy(fields: JsonFields) -> dict[str, Any]:
         parsed["Upstreams"] = upstreams
     if (expose := fields.nested("Expose")) is not None and (found := _read_expose(expose)):
         parsed["Expose"] = found
-    fields.refuse(
+    fields.reject_unsupported(
         {
             "mesh gateways": ("MeshGateway",),
             "Unix sockets of services": ("LocalServiceSocketPath",),
@@ -215,7 +221,7 @@ def _read_upstream(fields: JsonFields) -> dict[str, Any]:
         raise fields.error("Upstreams.LocalBindPort: an upstream requires a local port")
     if config := fields.mapping("Config"):
         parsed["Config"] = config
-    fields.refuse(
+    fields.reject_unsupported(
         {
             "mesh gateways": ("MeshGateway",),
             "namespaces": ("DestinationNamespace",),

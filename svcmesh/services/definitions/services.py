@@ -13,9 +13,9 @@ import orjson
 from msgspec import Struct
 from msgspec.structs import replace
 
-from dnsserver.addresses import spell_address
+from dnsserver.addresses import normalize_address
 from svcmesh.catalog.records import MeshServiceRecord, ServiceRecord, TaggedAddress
-from svcmesh.errors import beyond
+from svcmesh.errors import limit_exceeded
 from svcmesh.lib.golang.json_fields import DecodeOptions, JsonFields, is_empty
 from svcmesh.services.definitions.check_parsing import (
     CHECKS_MAX,
@@ -44,7 +44,7 @@ _DNS_LABEL: Final = re.compile(r"[A-Za-z0-9-]+")
 _HOST_NAME: Final = re.compile(r"(?:[\w-]+\.)*[\w-]*[^\W\d][\w-]*\.?")
 _ANY_ADDRESSES: Final = frozenset({"0.0.0.0", "::"})  # noqa: S104 -- rejected, not bound
 
-NOT_BUILT: Final = {
+UNSUPPORTED: Final = {
     "Unix sockets of services": ("SocketPath",),
     "namespaces": ("Namespace",),
     "admin partitions": ("Partition",),
@@ -80,13 +80,13 @@ class ServiceDefinition(Struct, frozen=True):
         return self.record.name
 
 
-def are_two(one: ServiceDefinition, other: ServiceDefinition) -> bool:
+def are_different_services(first: ServiceDefinition, second: ServiceDefinition) -> bool:
     """Return whether two definitions with the same ID differ in both name and nonzero port.
 
     Such a pair is an ID collision rather than an update of one service.
     """
-    ports = one.record.port, other.record.port
-    return one.name != other.name and all(ports) and ports[0] != ports[1]
+    ports = first.record.port, second.record.port
+    return first.name != second.name and all(ports) and ports[0] != ports[1]
 
 
 def with_id(service: ServiceDefinition, service_id: str) -> ServiceDefinition:
@@ -108,7 +108,7 @@ class CheckIds:
         """`owners` maps the ID of each existing check to its service ID."""
         self._owners = {} if owners is None else owners
 
-    def own(self, check: CheckDefinition) -> CheckDefinition:
+    def claim(self, check: CheckDefinition) -> CheckDefinition:
         """Return `check`, with a suffix on its ID if another service or the node uses that ID."""
         if self._owners.setdefault(check.id, check.service_id) == check.service_id:
             return check
@@ -121,7 +121,7 @@ def parse_service_definition(obj: object, *, where: str, strict: bool) -> Servic
     Raises:
         FieldError: The definition is invalid or uses an unsupported feature.
     """
-    options = DecodeOptions(where, takes_snake_case=True, is_strict=strict)
+    options = DecodeOptions(where, accepts_snake_case=True, is_strict=strict)
     fields = JsonFields(obj, options)
     is_native, sidecar = read_connect(fields)
     token = fields.string("Token")
@@ -136,12 +136,12 @@ def parse_service_definition(obj: object, *, where: str, strict: bool) -> Servic
         raise fields.error("Missing service name")
     # Persisted definitions were validated when they were registered.
     if strict and (problem := check_metadata(record.meta)):
-        raise beyond("meta", fields.error(f"Invalid Service Meta: {problem}"))
+        raise limit_exceeded("meta", fields.error(f"Invalid Service Meta: {problem}"))
     if problem := _weights_problem(record) or service_problem(record):
         raise fields.error(problem)
     if len(given) > CHECKS_MAX:
         text = f"Checks: at most {CHECKS_MAX} may be given, got {len(given)}"
-        raise beyond("checks", fields.error(text))
+        raise limit_exceeded("checks", fields.error(text))
     found = {}
     for number, check_fields in enumerate(given, 1):
         # If two checks have the same ID, the later one takes precedence.
@@ -152,7 +152,7 @@ def parse_service_definition(obj: object, *, where: str, strict: bool) -> Servic
     from svcmesh.catalog.replica.bodies import replication_problem
 
     if (problem := replication_problem(record)) is not None:
-        raise beyond("record", fields.error(f"a service {problem}"))
+        raise limit_exceeded("record", fields.error(f"a service {problem}"))
     return ServiceDefinition(record, tuple(found.values()), sidecar, token)
 
 
@@ -205,14 +205,14 @@ def read_service(
         enable_tag_override=fields.boolean("EnableTagOverride"),
     )
     record = with_role(record, fields, is_native=is_native)
-    fields.refuse(NOT_BUILT)
+    fields.reject_unsupported(UNSUPPORTED)
     fields.finish()
     return record
 
 
 def service_problem(record: ServiceRecord) -> str | None:
     """Return an error message if the address, a port or a weight is invalid, else None."""
-    if spell_address(record.address.strip("[]")) in _ANY_ADDRESSES:
+    if normalize_address(record.address.strip("[]")) in _ANY_ADDRESSES:
         return "Invalid service address"
     # Differs from Consul, which accepts any number and uses its low 16 bits in DNS responses.
     numbers = {
@@ -259,7 +259,7 @@ def definition_to_json(definition: ServiceDefinition) -> dict[str, object]:
 def definition_warnings(definition: ServiceDefinition) -> tuple[str, ...]:
     """Return warnings about a service name that DNS cannot serve or an unusable address."""
     found, address = dns_warnings("Service", definition.name), definition.record.address
-    if address and not (spell_address(address) or _HOST_NAME.fullmatch(address)):
+    if address and not (normalize_address(address) or _HOST_NAME.fullmatch(address)):
         found.append(
             f'Service "{definition.id}" cannot be reached: its address "{address}" is neither an '
             "IP address nor a host name"

@@ -88,7 +88,7 @@ class WatchDefinition(Struct, frozen=True):
     """A validated entry of the agent's `watches` setting."""
 
     type: str
-    question: "WatchRequest"
+    request: "WatchRequest"
     handler: ScriptHandler | HttpHandler
 
 
@@ -109,11 +109,11 @@ def parse_watch_definition(obj: object, *, where: str) -> WatchDefinition:
         )
         http.finish()
     given: dict[str, str | bool | tuple[str, ...]] = {name: fields.string(name) for name in _TEXTS}
-    given["tag"] = (fields.string("tag"),) if fields.is_text("tag") else fields.strings("tag")
+    given["tag"] = (fields.string("tag"),) if fields.is_string("tag") else fields.strings("tag")
     given["passingonly"] = fields.boolean("passingonly")
     fields.finish()
     try:
-        request = question(
+        request = watch_request(
             kind, Parameters({name: parameter for name, parameter in given.items() if parameter})
         )
     except ConfigError as error:
@@ -131,7 +131,7 @@ def parse_watch_definition(obj: object, *, where: str) -> WatchDefinition:
     return WatchDefinition(kind, replace(request, query=query), handler)
 
 
-def question(kind: str, parameters: Parameters) -> WatchRequest:
+def watch_request(kind: str, parameters: Parameters) -> WatchRequest:
     """Return the API request for a watch of type `kind`.
 
     Raises:

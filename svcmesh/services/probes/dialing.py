@@ -72,12 +72,12 @@ class Dialer:
         assert first_error is not None
         raise first_error
 
-    async def reach(self, address: str) -> None:
+    async def probe_tcp(self, address: str) -> None:
         """Open a TCP connection and close it immediately. Raise `ProbeError` on failure."""
         protocol = await self.connect(_Closing, address)
         protocol.transport.abort()
 
-    async def knock(self, address: str, *, wait_s: float) -> None:
+    async def probe_udp(self, address: str, *, wait_s: float) -> None:
         """Send an empty UDP datagram and wait up to `wait_s` for a reply. No reply is success.
 
         Raises:

@@ -21,10 +21,10 @@ class DockerProbe(Struct, frozen=True):
     args: Texts = field(name="Args")
 
     async def probe(self, context: ProbeContext) -> ProbeResult:
-        from svcmesh.lib.loop.threads import imported
+        from svcmesh.lib.loop.threads import import_in_thread
 
         # Imported lazily: most agents have no Docker check, and aiohttp uses a lot of memory.
-        api = await imported("svcmesh.services.probes.docker_api")
+        api = await import_in_thread("svcmesh.services.probes.docker_api")
         docker = api.Docker(context.dialer.docker_socket)
         command = {"AttachStdout": True, "AttachStderr": True, "Cmd": self.args}
         try:

@@ -137,11 +137,11 @@ def container_path(container: str, what: str) -> str:
 
 
 async def _read_body(
-    answer: aiohttp.ClientResponse, within_s: float | None = RESPONSE_TIMEOUT_S
+    response: aiohttp.ClientResponse, within_s: float | None = RESPONSE_TIMEOUT_S
 ) -> bytes:
     parts, size = [], 0
     async with asyncio.timeout(within_s):
-        async for part in answer.content.iter_any():
+        async for part in response.content.iter_any():
             parts.append(part)
             size += len(part)
             if size > RESPONSE_BYTES_MAX:
@@ -149,10 +149,10 @@ async def _read_body(
     return b"".join(parts)
 
 
-async def _values(answer: aiohttp.ClientResponse) -> AsyncIterator[Any]:
+async def _values(response: aiohttp.ClientResponse) -> AsyncIterator[Any]:
     """Yield the JSON values of a streamed response, regardless of chunk boundaries."""
     text = ""
-    async for part in answer.content.iter_any():
+    async for part in response.content.iter_any():
         text += part.decode("utf-8", "replace")
         while text := text.lstrip():
             try:

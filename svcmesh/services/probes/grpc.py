@@ -21,10 +21,10 @@ class GrpcProbe(Struct, frozen=True):
 
     async def probe(self, context: ProbeContext) -> ProbeResult:
         """Request the health of the service named in `target`, or of the whole server."""
-        from svcmesh.lib.loop.threads import imported
+        from svcmesh.lib.loop.threads import import_in_thread
 
         # Imported lazily: most agents have no gRPC check, and HTTP/2 costs memory and time.
-        calls = await imported("svcmesh.services.probes.grpc_call")
+        calls = await import_in_thread("svcmesh.services.probes.grpc_call")
         result: ProbeResult = await calls.probe_grpc(self, context.dialer)
         return result
 

@@ -13,7 +13,7 @@ from msgspec import Struct
 from svcmesh.catalog.records import HealthStatus
 from svcmesh.lib.golang.urls import ascii_host, check_url, escaped_path, escaped_query
 from svcmesh.lib.redaction import redact_url
-from svcmesh.net.http_response import NoAnswerError, ResponseReader
+from svcmesh.net.http_response import InvalidResponseError, ResponseReader
 from svcmesh.services.probes.errors import ProbeError
 from svcmesh.services.probes.kind import Header, ProbeContext, ProbeResult
 
@@ -89,17 +89,17 @@ async def probe_http(target: HttpTarget, context: ProbeContext) -> ProbeResult:
 
 
 def _result(
-    method: str, shown_url: str, answer: ResponseReader, output_bytes_max: int
+    method: str, shown_url: str, response: ResponseReader, output_bytes_max: int
 ) -> ProbeResult:
     status = HealthStatus.CRITICAL
-    if 200 <= answer.status < 300:
+    if 200 <= response.status < 300:
         status = HealthStatus.PASSING
-    elif answer.status == 429:
+    elif response.status == 429:
         status = HealthStatus.WARNING
-    reason = answer.reason.decode("utf-8", "replace")
-    line = f"HTTP {method} {shown_url}: {answer.status} {reason} Output: "
+    reason = response.reason.decode("utf-8", "replace")
+    line = f"HTTP {method} {shown_url}: {response.status} {reason} Output: "
     # Keep the end of the output, as Consul does.
-    return ProbeResult(status, line + answer.body[-output_bytes_max:].decode("utf-8", "replace"))
+    return ProbeResult(status, line + response.body[-output_bytes_max:].decode("utf-8", "replace"))
 
 
 class _Request(Struct, frozen=True):
@@ -223,14 +223,14 @@ class _Exchange(asyncio.Protocol):
         response = self._response
         try:
             response.feed(data)
-        except NoAnswerError as error:
+        except InvalidResponseError as error:
             if response.has_header:
                 self._accept_response()
             else:
                 self._fail(f"net/http: HTTP/1.x transport connection broken: {error}")
             return
         is_enough = response.read_bytes > READ_BYTES_MAX
-        if response.is_whole or (is_enough and response.has_header):
+        if response.is_complete or (is_enough and response.has_header):
             self.done.set_result(response)
         elif is_enough:
             self._fail("net/http: server response headers exceeded their limit")

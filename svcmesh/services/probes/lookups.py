@@ -16,18 +16,18 @@ from pathlib import Path
 from typing import Final, Generic, TypeVar
 
 from svcmesh.lib.files import SYSTEM_FILE, read_limited
-from svcmesh.lib.loop.callbacks import seen
+from svcmesh.lib.loop.callbacks import retrieve_exception
 from svcmesh.lib.loop.threads import in_thread
 
 FRESH_S: Final = 5.0
 """How long a lookup result is used before it is refreshed."""
-PATIENCE_S: Final = 0.3
+REFRESH_WAIT_S: Final = 0.3
 """How long to wait for a refresh before falling back to a stale result."""
 STALE_S_MAX: Final = 600.0
 """Maximum age of a stale result that can be used as a fallback."""
 NAMES_MAX: Final = 1024
 """Maximum number of cached host names."""
-AT_ONCE_MAX: Final = 128
+CONCURRENT_LOOKUPS_MAX: Final = 128
 """Maximum number of concurrent lookups. Each uses a thread."""
 HOSTS_FILE: Final = Path("/etc/hosts")
 
@@ -41,7 +41,7 @@ class Lookups:
     def __init__(self) -> None:
         self._listed = _CachedLookup(lambda: in_thread(_read_hosts))
         self._names: dict[str, _CachedLookup[Addresses]] = {}
-        self._slots = asyncio.Semaphore(AT_ONCE_MAX)
+        self._slots = asyncio.Semaphore(CONCURRENT_LOOKUPS_MAX)
 
     def close(self) -> None:
         """Cancel all pending lookups."""
@@ -62,7 +62,7 @@ class Lookups:
         if host not in self._names:
             if len(self._names) >= NAMES_MAX:
                 self._names = {
-                    name: cached for name, cached in self._names.items() if cached.is_asking
+                    name: cached for name, cached in self._names.items() if cached.is_refreshing
                 }
             self._names[host] = _CachedLookup(partial(self._lookup, host))
         return await self._names[host].get()
@@ -75,14 +75,14 @@ class Lookups:
 class _CachedLookup(Generic[T]):
     """A cached lookup result that is refreshed when old, and served stale in the meantime."""
 
-    def __init__(self, ask: Callable[[], Awaitable[T]]) -> None:
-        self._ask = ask
+    def __init__(self, fetch: Callable[[], Awaitable[T]]) -> None:
+        self._fetch = fetch
         self._task: asyncio.Task[T] | None = None
         self._started_at = self._succeeded_at = -inf
         self._last: T | None = None
 
     @property
-    def is_asking(self) -> bool:
+    def is_refreshing(self) -> bool:
         return self._task is not None and not self._task.done()
 
     def close(self) -> None:
@@ -100,9 +100,9 @@ class _CachedLookup(Generic[T]):
         if self._task is None or (self._task.done() and now >= self._started_at + FRESH_S):
             self._started_at = now
             self._task = asyncio.create_task(self._refresh())
-            self._task.add_done_callback(seen)
+            self._task.add_done_callback(retrieve_exception)
         last = self._last if now < self._succeeded_at + STALE_S_MAX else None
-        await asyncio.wait((self._task,), timeout=None if last is None else PATIENCE_S)
+        await asyncio.wait((self._task,), timeout=None if last is None else REFRESH_WAIT_S)
         if last is not None and (
             not self._task.done() or _is_temporary_failure(self._task.exception())
         ):
@@ -110,7 +110,7 @@ class _CachedLookup(Generic[T]):
         return self._task.result()
 
     async def _refresh(self) -> T:
-        self._last = await self._ask()
+        self._last = await self._fetch()
         self._succeeded_at = asyncio.get_running_loop().time()
         return self._last
 

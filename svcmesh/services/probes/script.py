@@ -27,11 +27,13 @@ class ScriptProbe(Struct, frozen=True):
         """Run the command. On cancellation, kill its whole process group."""
         from asyncio.subprocess import DEVNULL, PIPE, STDOUT
 
-        from svcmesh.lib.loop.children import running
+        from svcmesh.lib.loop.children import managed_child
 
         tail, total = bytearray(), 0
         try:
-            async with running(self.args, stdin=DEVNULL, stdout=PIPE, stderr=STDOUT) as process:
+            async with managed_child(
+                self.args, stdin=DEVNULL, stdout=PIPE, stderr=STDOUT
+            ) as process:
                 assert process.stdout is not None
                 while chunk := await process.stdout.read(READ_BYTES):
                     total += len(chunk)
@@ -53,11 +55,11 @@ def command_timed_out(timeout_s: float) -> str:
     return f"Timed out ({duration_string(timeout_s)}) running check"
 
 
-def command_result(code: int, kept: bytes | bytearray, *, total_bytes: int) -> ProbeResult:
+def command_result(code: int, tail: bytes | bytearray, *, total_bytes: int) -> ProbeResult:
     """Map an exit code to a check result. `tail` is the end of `total_bytes` of output."""
-    output = kept.decode("utf-8", "replace")
-    if total_bytes > len(kept):
-        output = f"Captured {len(kept)} of {total_bytes} bytes\n...\n{output}"
+    output = tail.decode("utf-8", "replace")
+    if total_bytes > len(tail):
+        output = f"Captured {len(tail)} of {total_bytes} bytes\n...\n{output}"
     return ProbeResult(_STATUSES.get(code, HealthStatus.CRITICAL), output)
 
 

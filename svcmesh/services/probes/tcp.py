@@ -21,7 +21,7 @@ class TcpProbe(Struct, frozen=True):
     """`host:port`."""
 
     async def probe(self, context: ProbeContext) -> ProbeResult:
-        await context.dialer.reach(self.address)
+        await context.dialer.probe_tcp(self.address)
         return ProbeResult(HealthStatus.PASSING, f"TCP connect {self.address}: Success")
 
     def timed_out(self, timeout_s: float) -> str:

@@ -22,7 +22,9 @@ class UdpProbe(Struct, frozen=True):
 
     async def probe(self, context: ProbeContext) -> ProbeResult:
         """Send an empty datagram, and pass unless the network reports an error."""
-        await context.dialer.knock(self.address, wait_s=min(REPLY_WAIT_S, context.timeout_s / 2))
+        await context.dialer.probe_udp(
+            self.address, wait_s=min(REPLY_WAIT_S, context.timeout_s / 2)
+        )
         return ProbeResult(HealthStatus.PASSING, f"UDP connect {self.address}: Success")
 
     def timed_out(self, timeout_s: float) -> str:

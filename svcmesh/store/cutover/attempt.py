@@ -14,11 +14,11 @@ from collections.abc import Iterable, Mapping
 from enum import Enum, auto
 from typing import Final, NamedTuple
 
-from svcmesh.lib.phrases import first_of
+from svcmesh.lib.phrases import join_truncated
 from svcmesh.store.cutover.cutover_state import CutoverState
 from svcmesh.store.state.cutover_component import CutoverPhase
 
-HELD_S: Final = 2.0
+PAUSE_TIMEOUT_S: Final = 2.0
 """Time within which all agents in coexistence mode must confirm that requests are paused."""
 PROGRESS_S: Final = 10.0
 """Default timeout for each of the other steps."""
@@ -37,7 +37,7 @@ class Step(Enum):
     DONE = auto()
 
 
-class Way(NamedTuple):
+class Direction(NamedTuple):
     """The phases and messages for one direction of a store switch: cutover or rollback."""
 
     held: CutoverPhase
@@ -62,8 +62,8 @@ _COMMON_STEP_NAMES: Final = {
     Step.WAIT: "waiting for agents to pause requests",
     Step.GIVE_UP: "aborting the attempt",
 }
-THERE: Final = Way(
-    CutoverPhase.MOVING,
+TO_SVCMESH: Final = Direction(
+    CutoverPhase.MIGRATING,
     CutoverPhase.SVCMESH,
     CutoverPhase.CONSUL,
     {
@@ -75,9 +75,9 @@ THERE: Final = Way(
     "Consul's store remains authoritative",
 )
 """The cutover from Consul's store to the svcmesh store."""
-BACK: Final = Way(
-    CutoverPhase.RETURNING,
-    CutoverPhase.RETURNED,
+TO_CONSUL: Final = Direction(
+    CutoverPhase.ROLLING_BACK,
+    CutoverPhase.ROLLED_BACK,
     CutoverPhase.SVCMESH,
     {
         **_COMMON_STEP_NAMES,
@@ -102,8 +102,8 @@ class Attempt:
         seen: CutoverState,
         *,
         now: float,
-        way: Way = THERE,
-        patience_s: float = PROGRESS_S,
+        way: Direction = TO_SVCMESH,
+        timeout_s: float = PROGRESS_S,
     ) -> None:
         """Start an attempt.
 
@@ -112,13 +112,13 @@ class Attempt:
             seen: The cutover state in the Raft log before the attempt.
             now: Monotonic seconds.
             way: Whether this is a cutover or a rollback.
-            patience_s: The timeout for each step.
+            timeout_s: The timeout for each step.
         """
-        self.patience_s = patience_s
-        self._agents, self._seen, self.way = frozenset(agents), seen, way
+        self.timeout_s = timeout_s
+        self._agents, self._seen, self.direction = frozenset(agents), seen, way
         self._paused: set[str] = set()
         self._progress_at = now
-        self._is_holding = self._is_closed = self._is_read = False
+        self._is_pausing = self._is_closed = self._is_read = False
         self.failure = ""
         """The reason why the attempt was aborted, or empty."""
 
@@ -128,40 +128,40 @@ class Attempt:
         return not self._agents - self._paused
 
     @property
-    def edition(self) -> int:
+    def version(self) -> int:
         """The version of the cutover state that tells agents to pause for this attempt."""
-        return self._seen.edition + 1
+        return self._seen.version + 1
 
-    def next_step(self, said: CutoverState, *, now: float) -> Step:
+    def next_step(self, state: CutoverState, *, now: float) -> Step:
         """Return the next step, given the current cutover state in the Raft log."""
-        if said.edition > self.edition:
-            if said.phase is not self.way.new:
+        if state.version > self.version:
+            if state.phase is not self.direction.new:
                 self.fail("another server became the leader and aborted the attempt")
             return Step.DONE
-        if said.edition == self.edition and not self._is_holding:
-            self._is_holding = True
+        if state.version == self.version and not self._is_pausing:
+            self._is_pausing = True
             self._record_progress(now)
         step = self._next(now)
-        if step is Step.GIVE_UP and not self._is_holding:
+        if step is Step.GIVE_UP and not self._is_pausing:
             return Step.DONE
         return step
 
     def _next(self, now: float) -> Step:
         step, late_s = self._due, now - self._progress_at
-        if step is Step.WAIT and late_s > HELD_S:
-            missing = first_of(sorted(self._agents - self._paused), NAMED_MAX)
+        if step is Step.WAIT and late_s > PAUSE_TIMEOUT_S:
+            missing = join_truncated(sorted(self._agents - self._paused), NAMED_MAX)
             self.fail(
-                f"{missing} did not pause requests within {HELD_S:g} s: check that svcmesh is "
+                f"{missing} did not pause requests within {PAUSE_TIMEOUT_S:g} s: check that svcmesh is "
                 "running there and can reach the servers. A full disk or an expired certificate "
                 "can cause this: run `svcmesh doctor` there"
             )
-        elif late_s > self.patience_s:
+        elif late_s > self.timeout_s:
             self.fail_late(step)
         return Step.GIVE_UP if self.failure else step
 
     @property
     def _due(self) -> Step:
-        if not self._is_holding:
+        if not self._is_pausing:
             return Step.HOLD
         if self._agents - self._paused:
             return Step.WAIT
@@ -179,30 +179,30 @@ class Attempt:
             self._is_read = False
             self._record_progress(now)
 
-    def note_held(self, guest: str, edition: int, *, now: float) -> None:
-        """Record that an agent has paused for version `edition` and has no requests in flight."""
-        if edition == self.edition and guest in self._agents and guest not in self._paused:
-            self._paused.add(guest)
+    def record_paused(self, agent: str, version: int, *, now: float) -> None:
+        """Record that an agent has paused for version `version` and has no requests in flight."""
+        if version == self.version and agent in self._agents and agent not in self._paused:
+            self._paused.add(agent)
             if self._paused == self._agents:
                 self._record_progress(now)
 
-    def note_closed(self, *, now: float) -> None:
+    def record_closed(self, *, now: float) -> None:
         """Record that the old store no longer accepts writes."""
         self._is_closed = True
         self._record_progress(now)
 
-    def note_read(self, *, now: float) -> None:
+    def record_read(self, *, now: float) -> None:
         """Record that all data from the old store has been transferred."""
         self._is_read = True
         self._record_progress(now)
 
-    def fail(self, why: str) -> None:
+    def fail(self, reason: str) -> None:
         """Abort the attempt. Only the first reason is retained."""
-        self.failure = self.failure or why
+        self.failure = self.failure or reason
 
     def fail_late(self, step: Step) -> None:
         """Abort the attempt because `step` timed out."""
-        self.fail(f"{self.way.words[step]} took more than {self.patience_s:.0f} s")
+        self.fail(f"{self.direction.words[step]} took more than {self.timeout_s:.0f} s")
 
     def _record_progress(self, now: float) -> None:
         self._progress_at = now

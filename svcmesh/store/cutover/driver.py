@@ -4,7 +4,7 @@ import asyncio
 from typing import Final, Protocol
 
 from svcmesh.errors import SvcmeshError
-from svcmesh.store.cutover.attempt import BACK, THERE, Attempt, Step
+from svcmesh.store.cutover.attempt import TO_CONSUL, TO_SVCMESH, Attempt, Step
 from svcmesh.store.cutover.cutover_state import CutoverState
 from svcmesh.store.results import NoLeaderError
 from svcmesh.store.state.cutover_component import CutoverPhase
@@ -18,14 +18,14 @@ RETRY_S: Final = 0.1
 class Log(Protocol):
     """The leader's access to the cutover state in the svcmesh Raft log."""
 
-    def said(self) -> CutoverState:
+    def committed_state(self) -> CutoverState:
         """Return the current cutover state.
 
         Raises:
             NoLeaderError: This server is not the leader or cannot confirm that it still is.
         """
 
-    async def say(self, phase: CutoverPhase, *, seen: CutoverState) -> None:
+    async def commit_phase(self, phase: CutoverPhase, *, seen: CutoverState) -> None:
         """Propose `phase` as the next cutover phase, provided that the state is still `seen`.
 
         Raises:
@@ -58,7 +58,7 @@ class Stores(Protocol):
         """
 
 
-async def carry_out(attempt: Attempt, log: Log, stores: Stores) -> bool:
+async def run_attempt(attempt: Attempt, log: Log, stores: Stores) -> bool:
     """Run a cutover attempt. Return True if it succeeded, or False if it was aborted.
 
     Raises:
@@ -66,28 +66,28 @@ async def carry_out(attempt: Attempt, log: Log, stores: Stores) -> bool:
     """
     time = asyncio.get_running_loop().time
     while True:
-        state = log.said()
+        state = log.committed_state()
         step = attempt.next_step(state, now=time())
         try:
             # A step that hangs would leave all requests paused.
-            async with asyncio.timeout(attempt.patience_s):
+            async with asyncio.timeout(attempt.timeout_s):
                 match step:
                     case Step.DONE:
-                        return state.phase is attempt.way.new
+                        return state.phase is attempt.direction.new
                     case Step.WAIT:
                         await asyncio.sleep(POLL_INTERVAL_S)
                     case Step.HOLD:
-                        await log.say(attempt.way.held, seen=state)
+                        await log.commit_phase(attempt.direction.held, seen=state)
                     case Step.CLOSE:
                         await stores.close()
-                        attempt.note_closed(now=time())
+                        attempt.record_closed(now=time())
                     case Step.READ:
                         await stores.read_last()
-                        attempt.note_read(now=time())
+                        attempt.record_read(now=time())
                     case Step.SWITCH:
                         await stores.take_over(seen=state)
                     case Step.GIVE_UP:
-                        await log.say(attempt.way.old, seen=state)
+                        await log.commit_phase(attempt.direction.old, seen=state)
         except NoLeaderError:
             raise
         except TimeoutError:
@@ -97,17 +97,17 @@ async def carry_out(attempt: Attempt, log: Log, stores: Stores) -> bool:
             await asyncio.sleep(RETRY_S)
 
 
-async def give_up_others(log: Log, own: "asyncio.Event") -> None:
+async def abort_abandoned_attempts(log: Log, own: "asyncio.Event") -> None:
     """Abort cutover attempts left by previous leaders whenever this server is the leader.
 
     This runs on every server until cancelled. `own` is set while a local attempt is running.
     """
-    old = {way.held: way.old for way in (THERE, BACK)}
+    old = {way.held: way.old for way in (TO_SVCMESH, TO_CONSUL)}
     while True:
         try:
-            state = log.said()
+            state = log.committed_state()
             if state.phase in old and not own.is_set():
-                await log.say(old[state.phase], seen=state)
+                await log.commit_phase(old[state.phase], seen=state)
         except SvcmeshError:
             pass  # not the leader, or the next iteration retries
         await asyncio.sleep(RETRY_S)

@@ -11,11 +11,16 @@ from svcmesh.net.rpc import Body, RpcError
 from svcmesh.net.rpc.bodies import read_call_untrusted
 from svcmesh.store.cutover.cutover_state import CutoverState
 from svcmesh.store.forwarding.forwarder import REFUSED, Forwarder, for_rpc
-from svcmesh.store.forwarding.local_reads import be_fresh, wait_for_news
+from svcmesh.store.forwarding.local_reads import wait_for_change, wait_until_current
 from svcmesh.store.results import ConsistencyMode
 from svcmesh.store.state import CommandKind
-from svcmesh.store.state.component import COUNTS
-from svcmesh.store.state.cutover_component import HELD, NEXT, CutoverComponent, CutoverPhase
+from svcmesh.store.state.component import CUTOVER
+from svcmesh.store.state.cutover_component import (
+    NEXT,
+    PAUSED_PHASES,
+    CutoverComponent,
+    CutoverPhase,
+)
 
 if TYPE_CHECKING:
     from svcmesh.store.server.server import StoreServer
@@ -32,11 +37,11 @@ class PauseTracker:
     def __init__(self, forwarder: Forwarder, server: "StoreServer | None") -> None:
         """Create the tracker. `server` is None on a client agent."""
         self._forwarder, self._server = forwarder, server
-        self.on_held: Callable[[str, int], None] = lambda _guest, _edition: None
+        self.on_paused: Callable[[str, int], None] = lambda _agent, _version: None
         """Called with an agent's name and the state version for which it has paused requests."""
 
-    async def ask(
-        self, guest: str, known: CutoverState, *, is_held: bool, hops: int = 0
+    async def poll(
+        self, agent: str, known: CutoverState, *, is_held: bool, hops: int = 0
     ) -> CutoverState:
         """Return the leader's cutover state, blocking up to `WAIT_S` while it equals `known`.
 
@@ -49,9 +54,9 @@ class PauseTracker:
         """
         server = self._server
         if server is not None and server.consensus.is_leader:
-            return await self._respond(server, guest, known, is_held=is_held)
+            return await self._respond(server, agent, known, is_held=is_held)
         response = await self._forwarder.call(
-            METHOD, guest, known.pack(), is_held, hops=hops, timeout_s=TIMEOUT_S
+            METHOD, agent, known.pack(), is_held, hops=hops, timeout_s=TIMEOUT_S
         )
         try:
             return CutoverState.unpack(str(response))
@@ -59,17 +64,17 @@ class PauseTracker:
             raise SvcmeshError(f"a server returned an invalid cutover state: {error}") from error
 
     async def _respond(
-        self, server: "StoreServer", guest: str, known: CutoverState, *, is_held: bool
+        self, server: "StoreServer", agent: str, known: CutoverState, *, is_held: bool
     ) -> CutoverState:
-        await be_fresh(server, ConsistencyMode.DEFAULT)
+        await wait_until_current(server, ConsistencyMode.DEFAULT)
         cutover = server.state.part(CutoverComponent)
-        if known.phase is CutoverPhase.FORCED and known.edition > cutover.edition:
+        if known.phase is CutoverPhase.FORCED and known.version > cutover.version:
             await self._record_forced_rollback(server, cutover)
         if is_held:
-            self.on_held(guest, known.edition)
+            self.on_paused(agent, known.version)
         # An agent that has yet to pause must not block, so that it can call again once it has.
-        if is_held or known.phase not in HELD:
-            await wait_for_news(server, COUNTS, lambda: _current_state(cutover) != known, WAIT_S)
+        if is_held or known.phase not in PAUSED_PHASES:
+            await wait_for_change(server, CUTOVER, lambda: _current_state(cutover) != known, WAIT_S)
         return _current_state(cutover)
 
     @staticmethod
@@ -82,9 +87,9 @@ class PauseTracker:
             NoLeaderError, OutcomeUnknownError: The agent retries with the current leader.
         """
         if CutoverPhase.FORCED in NEXT[cutover.phase]:
-            body = [cutover.edition, CutoverPhase.FORCED.value]
+            body = [cutover.version, CutoverPhase.FORCED.value]
             # A rejection means that a concurrent call has already recorded it.
-            await server.commands.propose(CommandKind.COUNTS_SET, body)
+            await server.commands.propose(CommandKind.CUTOVER_SET, body)
 
     async def handle(self, body: Body, _: float) -> object:
         """Handle `counts.attend`: [agent, known state, is paused, hops]. Return the new state."""
@@ -93,8 +98,8 @@ class PauseTracker:
             known = CutoverState.unpack(text)
         except ValueError as error:
             raise RpcError(REFUSED, f"{METHOD}: {error}") from error
-        return (await for_rpc(self.ask(agent, known, is_held=is_held, hops=hops))).pack()
+        return (await for_rpc(self.poll(agent, known, is_held=is_held, hops=hops))).pack()
 
 
 def _current_state(cutover: CutoverComponent) -> CutoverState:
-    return CutoverState(cutover.edition, cutover.phase)
+    return CutoverState(cutover.version, cutover.phase)

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING
 
 from svcmesh.store.forwarding.forwarder import Forwarder
 from svcmesh.store.forwarding.leader_wait import LeaderWaitPolicy
-from svcmesh.store.forwarding.local_reads import wait_for_news
+from svcmesh.store.forwarding.local_reads import wait_for_change
 from svcmesh.store.results import NoLeaderError
 from svcmesh.store.state import ACCESS, AclComponent
 
@@ -29,7 +29,7 @@ class AclStore:
         self._leader_wait = LeaderWaitPolicy()
 
     @property
-    def is_here(self) -> bool:
+    def is_leader(self) -> bool:
         """Whether this agent is the leader."""
         return self._server is not None and self._server.consensus.is_leader
 
@@ -48,7 +48,9 @@ class AclStore:
             lambda part: not max(1, part.index) <= index <= state.index, wait_s=wait_s
         )
 
-    async def wait(self, is_news: Callable[[AclComponent], bool], *, wait_s: float) -> AclComponent:
+    async def wait(
+        self, has_changed: Callable[[AclComponent], bool], *, wait_s: float
+    ) -> AclComponent:
         """Return the ACL state once `has_changed` returns True for it, or after `wait_s`.
 
         Raises:
@@ -57,10 +59,10 @@ class AclStore:
         if self._server is None:
             raise NoLeaderError
         part = self._server.state.part(AclComponent)
-        await wait_for_news(self._server, ACCESS, lambda: is_news(part), wait_s)
+        await wait_for_change(self._server, ACCESS, lambda: has_changed(part), wait_s)
         return part
 
-    async def pass_on(
+    async def forward(
         self, method: str, request: object, *, hops: int, is_write: bool, waits_s: float = 0.0
     ) -> object:
         """Forward a request that has passed `hops` agents to the leader, and return the response.
@@ -77,4 +79,4 @@ class AclStore:
             timeout_s=TIMEOUT_S + waits_s,
             is_write=is_write,
         )
-        return await self._leader_wait.ask(call)
+        return await self._leader_wait.retry(call)

@@ -24,11 +24,11 @@ from msgspec import Struct
 from svcmesh.catalog.records import Body
 from svcmesh.catalog.replica.entries import RecordKey
 from svcmesh.errors import DecodeError, SvcmeshError
-from svcmesh.lib.loop.threads import ahead
+from svcmesh.lib.loop.threads import prefetch
 from svcmesh.net.rpc.packing import pack
 from svcmesh.raft.types import SnapshotMeta
 from svcmesh.store.forwarding import external_records
-from svcmesh.store.state.acl_component import count_access
+from svcmesh.store.state.acl_component import acl_stats
 from svcmesh.store.state.snapshot import DELETIONS, ENTRIES, HISTORY, StateReader
 
 VERSION: Final = 1
@@ -67,7 +67,7 @@ class ArchiveMeta(Struct, frozen=True):
     version: int
     size_bytes: int
     """The uncompressed size of the state."""
-    is_ours: bool
+    is_svcmesh: bool
     """Whether svcmesh wrote the archive. Consul's state has a different format."""
     cluster_id: str = ""
     """The ID of the Raft cluster that created the snapshot.
@@ -173,7 +173,7 @@ def write_archive(
             },
             "Size": size_bytes,
             "Program": PROGRAM,
-            "ClusterID": meta.charter.group,
+            "ClusterID": meta.cluster_meta.cluster_id,
         }
         packed = json.dumps(metadata, separators=(",", ":")).encode()
         sums = "".join(
@@ -224,27 +224,27 @@ def _read_untrusted(
 ) -> SnapshotArchive:
     header = file.read(GZIP_HEADER_BYTES)
     if len(header) < GZIP_HEADER_BYTES:
-        what = "unexpected EOF" if header else "EOF"
-        raise ArchiveError(f"failed to decompress snapshot: {what}")
+        description = "unexpected EOF" if header else "EOF"
+        raise ArchiveError(f"failed to decompress snapshot: {description}")
     if not header.startswith(GZIP_MAGIC):
         raise ArchiveError("failed to decompress snapshot: gzip: invalid header")
     file.seek(-len(header), os.SEEK_CUR)
     with ExitStack() as opened:
-        archive = _read_tar_untrusted(_Unzipped(file), convert, open_spool, opened)
+        archive = _read_tar_untrusted(_GzipReader(file), convert, open_spool, opened)
         opened.pop_all()
         return archive
 
 
-def is_consuls_untrusted(file: IO[bytes]) -> bool:
+def is_consul_snapshot_untrusted(file: IO[bytes]) -> bool:
     """Return whether the file's metadata is readable and identifies it as a Consul snapshot."""
     meta = read_meta_untrusted(file)
-    return meta is not None and not meta.is_ours
+    return meta is not None and not meta.is_svcmesh
 
 
 def read_meta_untrusted(file: IO[bytes]) -> ArchiveMeta | None:
     """Return a snapshot file's metadata without verifying the rest, or None if it has none."""
     try:
-        for name, size_bytes, pieces in _files_untrusted(_Unzipped(file)):
+        for name, size_bytes, pieces in _files_untrusted(_GzipReader(file)):
             if name == META:
                 return _meta(b"".join(pieces)) if size_bytes <= META_BYTES_MAX else None
     except (ArchiveError, *_DAMAGE):
@@ -253,7 +253,7 @@ def read_meta_untrusted(file: IO[bytes]) -> ArchiveMeta | None:
 
 
 def _read_tar_untrusted(
-    zipped: "_Unzipped",
+    zipped: "_GzipReader",
     convert: Convert | None,
     open_spool: Callable[[], BinaryIO],
     opened: ExitStack,
@@ -275,12 +275,14 @@ def _read_tar_untrusted(
             if name != STATE:
                 (meta if name == META else listed).writelines(content)
             elif (
-                convert is None or META not in sums or (metadata := _meta(meta.getvalue())).is_ours
+                convert is None
+                or META not in sums
+                or (metadata := _meta(meta.getvalue())).is_svcmesh
             ):
                 state = opened.enter_context(open_spool())
                 state.writelines(content)
             else:
-                content = ahead(content)
+                content = prefetch(content)
                 streamed = SnapshotArchive(metadata, cast("BinaryIO", _StreamedState(content)))
                 try:
                     converted = opened.enter_context(convert(streamed))
@@ -293,9 +295,9 @@ def _read_tar_untrusted(
         while zipped.read(PIECE_BYTES):
             pass
     except _DAMAGE as error:
-        why = "unexpected EOF" if isinstance(error, EOFError) else str(error)
+        reason = "unexpected EOF" if isinstance(error, EOFError) else str(error)
         kind = "write snapshot state" if name == STATE else "read snapshot metadata"
-        raise _unreadable(f"failed to {kind}: {why}") from error
+        raise _unreadable(f"failed to {kind}: {reason}") from error
     _check_sums(listed.getvalue(), sums)
     if problem is not None:
         raise problem
@@ -306,7 +308,7 @@ def _read_tar_untrusted(
     return converted
 
 
-class _Unzipped:
+class _GzipReader:
     """Decompresses a gzip file in large blocks, during which the GIL is released."""
 
     def __init__(self, file: IO[bytes]) -> None:
@@ -358,7 +360,7 @@ def _digested(pieces: Iterable[bytes], digest: "hashlib._Hash") -> Iterator[byte
         yield piece
 
 
-def _files_untrusted(zipped: _Unzipped) -> Iterator[tuple[str, int, Iterator[bytes]]]:
+def _files_untrusted(zipped: _GzipReader) -> Iterator[tuple[str, int, Iterator[bytes]]]:
     """Yield (name, size, content chunks) for each regular file in a tar stream.
 
     The chunks are valid until the next file is requested. Only the header parser of `tarfile` is
@@ -390,7 +392,7 @@ def _files_untrusted(zipped: _Unzipped) -> Iterator[tuple[str, int, Iterator[byt
         zipped.read(-entry.size % tarfile.BLOCKSIZE)
 
 
-def _pieces(zipped: _Unzipped, size_bytes: int) -> Iterator[bytes]:
+def _pieces(zipped: _GzipReader, size_bytes: int) -> Iterator[bytes]:
     while size_bytes > 0:
         piece = zipped.read(min(size_bytes, UNZIPPED_BYTES))
         if not piece:
@@ -423,15 +425,15 @@ def _meta(packed: bytes) -> ArchiveMeta:
             int(metadata["Term"]),
             int(metadata["Version"]),
             int(metadata["Size"]),
-            is_ours=metadata.get("Program") == PROGRAM,
+            is_svcmesh=metadata.get("Program") == PROGRAM,
             cluster_id=str(metadata.get("ClusterID", "")),
         )
     except (ValueError, TypeError, KeyError, AttributeError) as error:
         raise _unreadable(f"failed to decode snapshot metadata: {error!r}") from error
 
 
-def _unreadable(what: str) -> ArchiveError:
-    return ArchiveError(f"failed to read snapshot file: {what}")
+def _unreadable(description: str) -> ArchiveError:
+    return ArchiveError(f"failed to read snapshot file: {description}")
 
 
 KINDS: Final = {ENTRIES: "Keys", DELETIONS: "Deleted keys", HISTORY: "Earlier values"}
@@ -462,5 +464,5 @@ def count_state(pieces: Iterable[bytes]) -> Counts:
         ("Sessions", len(sessions), len(pack(sessions))),
         ("Sequences", len(head["sequences"]), len(pack(head["sequences"]))),
         *external_records.count(external),
-        *count_access(head),
+        *acl_stats(head),
     ]

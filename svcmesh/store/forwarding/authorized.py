@@ -10,24 +10,24 @@ from svcmesh.store.forwarding.batches import unpack_write_untrusted
 from svcmesh.store.forwarding.forwarder import REFUSED, WRITES
 from svcmesh.store.forwarding.permissions import (
     TRANSACTION,
+    filter_result,
     missing_for_query,
     missing_for_write,
-    seen,
 )
 from svcmesh.store.state import CommandKind, StoreState
 
 
-def judged_queries(handler: Handler) -> SelfAuthorizing:
+def authorize_queries(handler: Handler) -> SelfAuthorizing:
     """Wrap the `store.query` handler to authorize each query and filter its result."""
     return SelfAuthorizing(partial(_query, handler))
 
 
-def judged_writes(handler: Handler, state: StoreState) -> SelfAuthorizing:
+def authorize_writes(handler: Handler, state: StoreState) -> SelfAuthorizing:
     """Wrap the `store.writes` handler to authorize each write in a batch separately."""
     return SelfAuthorizing(partial(_write, handler, state))
 
 
-def judged_renewals(handler: Handler, state: StoreState) -> SelfAuthorizing:
+def authorize_renewals(handler: Handler, state: StoreState) -> SelfAuthorizing:
     """Wrap the `session.renew` handler to require `session:write` on the session's node."""
     return SelfAuthorizing(partial(_renew, handler, state))
 
@@ -35,19 +35,21 @@ def judged_renewals(handler: Handler, state: StoreState) -> SelfAuthorizing:
 async def _query(handler: Handler, caller: Caller, body: Body, timeout_s: float) -> Body:
     match body:
         case [str() as name, list() as arguments, *_]:
-            caller.check(_first_missing(await caller.rights(), name, arguments))
+            caller.check(_first_missing(await caller.authorizer(), name, arguments))
         case _:
             return await handler(body, timeout_s)
     index, value, *more = await handler(body, timeout_s)
     # Authorize again, because the query may have blocked for a long time.
-    authorizer = await caller.rights()
+    authorizer = await caller.authorizer()
     caller.check(_first_missing(authorizer, name, arguments))
-    return [index, await seen(authorizer, name, value), *more]
+    return [index, await filter_result(authorizer, name, value), *more]
 
 
-def _first_missing(rights: Authorizer, name: str, arguments: list[Body]) -> RequiredAccess | None:
+def _first_missing(
+    authorizer: Authorizer, name: str, arguments: list[Body]
+) -> RequiredAccess | None:
     try:
-        return missing_for_query(rights, name, arguments)
+        return missing_for_query(authorizer, name, arguments)
     except (LookupError, TypeError, ValueError) as error:
         raise RpcError(REFUSED, f"{name}: invalid arguments") from error
 
@@ -55,7 +57,7 @@ def _first_missing(rights: Authorizer, name: str, arguments: list[Body]) -> Requ
 async def _write(
     handler: Handler, state: StoreState, caller: Caller, body: Body, timeout_s: float
 ) -> Body:
-    authorizer = await caller.rights()
+    authorizer = await caller.authorizer()
     match body:
         case [[_, *_] as writes, int() as hops]:
             denied, allowed, kinds = dict[int, Body](), list[Body](), list[CommandKind]()
@@ -68,7 +70,7 @@ async def _write(
         except (DecodeError, LookupError, TypeError, ValueError) as error:
             raise RpcError(REFUSED, f"{WRITES}: {error!r:.100}") from error
         if need is not None:
-            denied[number] = ["error", caller.refusal(need)]
+            denied[number] = ["error", caller.record_denial(need)]
         else:
             allowed.append(packed)
             kinds.append(kind)
@@ -80,10 +82,10 @@ async def _write(
     return [denied.get(number) or next(rest) for number in range(len(writes))]
 
 
-async def _filter_verdict(rights: Authorizer, kind: CommandKind, verdict: Body) -> Body:
+async def _filter_verdict(authorizer: Authorizer, kind: CommandKind, verdict: Body) -> Body:
     match verdict:
         case ["ok", value] if kind is CommandKind.TRANSACTION:
-            return ["ok", await seen(rights, TRANSACTION, value)]
+            return ["ok", await filter_result(authorizer, TRANSACTION, value)]
         case _:
             return verdict
 
@@ -91,7 +93,7 @@ async def _filter_verdict(rights: Authorizer, kind: CommandKind, verdict: Body) 
 async def _renew(
     handler: Handler, state: StoreState, caller: Caller, body: Body, timeout_s: float
 ) -> Body:
-    authorizer = await caller.rights()
+    authorizer = await caller.authorizer()
     session = None
     if isinstance(body, list) and body and isinstance(body[0], str):
         session = state.sessions.get(body[0])

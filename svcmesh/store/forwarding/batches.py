@@ -10,12 +10,12 @@ from functools import partial
 from typing import Any, Final
 
 from svcmesh.errors import DecodeError, SvcmeshError
-from svcmesh.lib.loop.callbacks import Done, awaited, tell
+from svcmesh.lib.loop.callbacks import Done, callback_to_future, invoke_callback
 from svcmesh.lib.loop.tasks import BackgroundTasks
 from svcmesh.net.rpc import OutcomeUnknownError
 from svcmesh.net.rpc.packing import pack, unpack_untrusted
 from svcmesh.net.rpc.token_context import TOKEN
-from svcmesh.store.forwarding.leader_wait import ASK_AGAIN_S, LeaderWaitPolicy
+from svcmesh.store.forwarding.leader_wait import RETRY_S, LeaderWaitPolicy
 from svcmesh.store.results import NoLeaderError
 from svcmesh.store.state import CommandAnswer, CommandKind
 
@@ -52,7 +52,7 @@ def unpack_write_untrusted(packed: object) -> tuple[CommandKind, list[Any]]:
     return command, body
 
 
-def formless() -> OutcomeUnknownError:
+def malformed_response_error() -> OutcomeUnknownError:
     """Return the error for a write whose outcome is unknown because the response was malformed."""
     return OutcomeUnknownError("the server's response to the write was malformed")
 
@@ -81,11 +81,11 @@ class WriteBatches:
 
     def __init__(
         self,
-        pass_on: Callable[[list[PackedWrite]], Awaitable[list[Any]]],
+        forward: Callable[[list[PackedWrite]], Awaitable[list[Any]]],
         begin: Callable[[list[PackedWrite], Done], bool],
         leader_wait: LeaderWaitPolicy,
     ) -> None:
-        self._forward, self._begin, self._leader_wait = pass_on, begin, leader_wait
+        self._forward, self._begin, self._leader_wait = forward, begin, leader_wait
         self._loop = asyncio.get_running_loop()
         self._waiting: list[_Waiting] = []
         self._tasks = BackgroundTasks()
@@ -95,7 +95,7 @@ class WriteBatches:
 
         The future may fail with `NoLeaderError` or `OutcomeUnknownError`.
         """
-        return awaited(partial(self.begin, kind, body))
+        return callback_to_future(partial(self.begin, kind, body))
 
     def begin(self, kind: CommandKind, body: Sequence[object], done: Done) -> None:
         """Queue a write. `done` is called with its result or an error."""
@@ -151,26 +151,26 @@ class WriteBatches:
             self._deliver(write, _read_verdict(verdict))
 
     def _deliver(self, write: _Waiting, answer: CommandAnswer | SvcmeshError) -> None:
-        if isinstance(answer, NoLeaderError) and self._leader_wait.is_left():
+        if isinstance(answer, NoLeaderError) and self._leader_wait.should_retry():
             # The write was not applied, so it is safe to retry with the next leader.
-            self._loop.call_later(ASK_AGAIN_S, self._enqueue, write)
+            self._loop.call_later(RETRY_S, self._enqueue, write)
             return
         if not isinstance(answer, SvcmeshError):
-            self._leader_wait.note_leader()
+            self._leader_wait.record_leader()
         _, done, _ = write
-        tell(done, answer)
+        invoke_callback(done, answer)
 
 
 def _read_verdict(verdict: object) -> CommandAnswer | SvcmeshError:
     match verdict:
         case ["ok" | "error", _]:
             return list(verdict)
-        case ["no-leader", str() as why]:
-            return NoLeaderError.told(why)
-        case ["outcome-unknown", str() as why]:
-            return OutcomeUnknownError(why)
+        case ["no-leader", str() as reason]:
+            return NoLeaderError.from_message(reason)
+        case ["outcome-unknown", str() as reason]:
+            return OutcomeUnknownError(reason)
         case _:
-            return formless()
+            return malformed_response_error()
 
 
 def _batches(waiting: Sequence[_Waiting]) -> Iterator[Sequence[_Waiting]]:

@@ -16,7 +16,7 @@ from svcmesh.net.rpc.bodies import read_call_untrusted
 from svcmesh.store.forwarding.batches import (
     PackedWrite,
     WriteBatches,
-    formless,
+    malformed_response_error,
     unpack_write_untrusted,
     verdict_of,
 )
@@ -31,7 +31,7 @@ from svcmesh.store.forwarding.forwarder import (
     for_rpc,
 )
 from svcmesh.store.forwarding.leader_wait import LeaderWaitPolicy
-from svcmesh.store.forwarding.local_reads import LocalReads, be_fresh
+from svcmesh.store.forwarding.local_reads import LocalReads, wait_until_current
 from svcmesh.store.results import ConsistencyMode, NoLeaderError, ReadResult, StoreError
 from svcmesh.store.state import CommandAnswer, CommandKind, KeySpace
 from svcmesh.store.state.queries import QUERIES
@@ -78,14 +78,14 @@ class StoreClient:
                 return _value(await self._propose_settled(kind, body))
             except NoLeaderError:
                 # This server is losing leadership, so forward the write to the next leader.
-                self._leader_wait.note_leader()
-        if (why := self._forwarder.refusal(kind, body)) is not None:
-            raise StoreError(why)
+                self._leader_wait.record_leader()
+        if (reason := self._forwarder.rejection_reason(kind, body)) is not None:
+            raise StoreError(reason)
         return _value(await self._batches.add(kind, body))
 
-    def refusal(self, kind: CommandKind, body: Sequence[object]) -> str | None:
+    def rejection_reason(self, kind: CommandKind, body: Sequence[object]) -> str | None:
         """Return why the command is too new for some server's version, or None if it is not."""
-        return self._forwarder.refusal(kind, body)
+        return self._forwarder.rejection_reason(kind, body)
 
     async def query(
         self,
@@ -111,7 +111,9 @@ class StoreClient:
             left_s = max(0.0, ends_at - self._loop.time())
             return self.serve_query(name, arguments, mode=mode, index=index, wait_s=left_s)
 
-        return await self._leader_wait.ask(attempt, shows_leader=mode is not ConsistencyMode.STALE)
+        return await self._leader_wait.retry(
+            attempt, shows_leader=mode is not ConsistencyMode.STALE
+        )
 
     def _try_local_read(
         self, name: str, arguments: Sequence[Any], mode: ConsistencyMode
@@ -124,8 +126,8 @@ class StoreClient:
         if mode is ConsistencyMode.DEFAULT:
             if not self.is_fresh:
                 return None
-            self._leader_wait.note_leader()
-        return self._reads.answer_at_once(QUERIES[name], arguments, mode)
+            self._leader_wait.record_leader()
+        return self._reads.try_answer(QUERIES[name], arguments, mode)
 
     async def renew(self, session_id: str) -> list[Any] | None:
         """Reset a session's TTL. Return the packed session, or None if it does not exist.
@@ -133,7 +135,7 @@ class StoreClient:
         Raises:
             NoLeaderError: There is no leader.
         """
-        return await self._leader_wait.ask(partial(self.serve_renew, session_id, hops=0))
+        return await self._leader_wait.retry(partial(self.serve_renew, session_id, hops=0))
 
     # -- for the API and for other agents ---------------------------------------------------------
 
@@ -142,10 +144,10 @@ class StoreClient:
         if server is None:
             raise NoLeaderError
         if server.consensus.is_leader:
-            await server.keeper.settle()
+            await server.session_invalidator.settle()
         answer = await server.commands.propose(kind, body)
         if kind is CommandKind.SESSION_CREATE:
-            server.keeper.note_created(answer[1])
+            server.session_invalidator.handle_created(answer[1])
         return answer
 
     async def _serve_writes(self, writes: list[PackedWrite], *, hops: int) -> list[CommandAnswer]:
@@ -169,7 +171,7 @@ class StoreClient:
             WRITES, writes, hops=hops, timeout_s=WRITE_TIMEOUT_S, is_write=True
         )
         if not isinstance(verdicts, list):
-            raise formless()
+            raise malformed_response_error()
         return verdicts
 
     @property
@@ -204,7 +206,7 @@ class StoreClient:
         return (
             server is not None
             and server.consensus.is_leader
-            and server.keeper.is_settled
+            and server.session_invalidator.is_settled
             and server.consensus.has_lease
         )
 
@@ -215,7 +217,7 @@ class StoreClient:
         Reads on the normal path wait for that command to finish.
         """
         assert self._server is not None
-        return self._server.state.keys if self._server.consensus.is_whole else None
+        return self._server.state.keys if self._server.consensus.is_readable else None
 
     def begin_set(self, key: str, value: bytes, done: Done) -> bool:
         """Start an unconditional KV write on the fast path. `done` receives the result or error.
@@ -226,17 +228,17 @@ class StoreClient:
         body = [key, value, 0]
         server = self._server
         if server is None or not server.consensus.is_leader:
-            if self._forwarder.refusal(CommandKind.SET, body) is not None:
+            if self._forwarder.rejection_reason(CommandKind.SET, body) is not None:
                 return False
             self._batches.begin(CommandKind.SET, body, done)
             return True
-        if not server.keeper.is_settled:
+        if not server.session_invalidator.is_settled:
             return False
 
         def ended(outcome: CommandAnswer | SvcmeshError) -> None:
             if isinstance(outcome, NoLeaderError):
                 # This server is losing leadership. The normal path will reach the next leader.
-                self._leader_wait.note_leader()
+                self._leader_wait.record_leader()
             done(outcome)
 
         server.commands.begin(CommandKind.SET, body, ended)
@@ -274,9 +276,9 @@ class StoreClient:
                 # This server is lagging or is not a Raft member, so forward the query to the
                 # leader.
                 self._lags_until = self._loop.time() + LAG_S
-        if (why := self._forwarder.refusal(None, arguments)) is not None:
-            raise StoreError(why)
-        responder, packed = await self._forwarder.ask(
+        if (reason := self._forwarder.rejection_reason(None, arguments)) is not None:
+            raise StoreError(reason)
+        responder, packed = await self._forwarder.send(
             QUERY,
             [name, list(arguments), mode.value, index, wait_s, hops + 1],
             hops=hops,
@@ -302,8 +304,8 @@ class StoreClient:
         """
         server = self._server
         if server is not None and server.consensus.is_leader:
-            await be_fresh(server, ConsistencyMode.DEFAULT)
-            session = server.keeper.renew(session_id)
+            await wait_until_current(server, ConsistencyMode.DEFAULT)
+            session = server.session_invalidator.renew(session_id)
             return None if session is None else session.pack()
         packed: list[Any] | None = await self._forwarder.call(
             RENEW, session_id, hops=hops, timeout_s=READ_TIMEOUT_S
@@ -318,7 +320,11 @@ class StoreClient:
         Return False if that is not possible.
         """
         server = self._server
-        if server is None or not server.consensus.is_leader or not server.keeper.is_settled:
+        if (
+            server is None
+            or not server.consensus.is_leader
+            or not server.session_invalidator.is_settled
+        ):
             return False
         match body:
             case [[_, *_] as packed, int()]:
@@ -354,9 +360,9 @@ class StoreClient:
         """Handle the `store.query` RPC, [name, arguments, mode, index, wait seconds, hops]."""
         name, arguments, mode, index, wait_s, hops = read_call_untrusted(body, _Query, QUERY)
         query = QUERIES.get(name)
-        if query is not None and not query.takes_untrusted(arguments):
+        if query is not None and not query.accepts_untrusted(arguments):
             raise RpcError(REFUSED, f"{name}: invalid arguments")
-        wait_s = seconds_untrusted(wait_s, most_s=QUERY_WAIT_S_MAX)
+        wait_s = seconds_untrusted(wait_s, max_s=QUERY_WAIT_S_MAX)
         answer = await for_rpc(
             self.serve_query(name, arguments, mode=mode, index=index, wait_s=wait_s, hops=hops)
         )

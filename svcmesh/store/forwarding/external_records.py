@@ -14,7 +14,7 @@ from svcmesh.catalog.records import Body, Kind
 from svcmesh.catalog.replica.bodies import decode_body_untrusted, encode_body
 from svcmesh.catalog.replica.entries import RecordKey
 from svcmesh.errors import DecodeError
-from svcmesh.lib.loop.time_slicing import collect, in_turns
+from svcmesh.lib.loop.time_slicing import collect, run_sliced
 
 HEAD_KEY: Final = "external"
 
@@ -80,12 +80,12 @@ async def replace_all(catalog: Catalog, wanted: Mapping[RecordKey, Body]) -> Non
                 catalog.put_all_external(batch)
                 yield
 
-    await in_turns(changes())
+    await run_sliced(changes())
 
 
 def count(rows: Iterable[Row]) -> list[tuple[str, int, int]]:
     """Return (label, count, size in bytes) for each type of external record in `rows`."""
-    sizes: dict[str, list[int]] = {what: [] for what in SHOWN.values()}
+    sizes: dict[str, list[int]] = {noun: [] for noun in SHOWN.values()}
     for _, kind, _, raw in rows:
         sizes[SHOWN.get(kind, OTHER)].append(len(raw))
-    return [(what, len(each), sum(each)) for what, each in sizes.items() if each]
+    return [(noun, len(each), sum(each)) for noun, each in sizes.items() if each]

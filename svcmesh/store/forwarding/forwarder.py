@@ -21,11 +21,11 @@ from svcmesh.net.rpc import (
     RpcRefusedError,
     RpcTimeoutError,
 )
-from svcmesh.store.forwarding.batches import NO_LEADER, UNKNOWN, formless
+from svcmesh.store.forwarding.batches import NO_LEADER, UNKNOWN, malformed_response_error
 from svcmesh.store.forwarding.rate import CallRate
 from svcmesh.store.results import NoLeaderError, RateLimitedError, StoreError
 from svcmesh.store.state import CommandKind
-from svcmesh.store.state.cluster_version import LATEST, new_in, refusal
+from svcmesh.store.state.cluster_version import LATEST, features_in, rejection_reason
 
 if TYPE_CHECKING:
     from svcmesh.store.server.consensus import Consensus
@@ -59,7 +59,7 @@ class Forwarder:
         rng: Random,
         *,
         rate: CallRate | None = None,
-        why_alone: Callable[[], str] = str,
+        isolation_reason: Callable[[], str] = str,
     ) -> None:
         """Create the forwarder.
 
@@ -69,9 +69,9 @@ class Forwarder:
             consensus: This server's Raft node, or None on a client agent.
             rng: Orders the servers.
             rate: Limits the rate of RPCs to servers.
-            why_alone: Returns why this agent cannot reach servers that may be running, or "".
+            isolation_reason: Returns why this agent cannot reach servers that may be running, or "".
         """
-        self._why_alone = why_alone
+        self._isolation_reason = isolation_reason
         self._rate = rate
         self.counters = {"rpc": 0, "rpc_exceeded": 0, "rpc_failed": 0}
         """Calls to servers: all, those that `rate` rejected, and those that failed."""
@@ -95,10 +95,10 @@ class Forwarder:
             NoLeaderError, StoreError, OutcomeUnknownError: See `send`.
         """
         body = [*arguments, hops + 1]
-        _, answer = await self.ask(method, body, hops=hops, timeout_s=timeout_s, is_write=is_write)
+        _, answer = await self.send(method, body, hops=hops, timeout_s=timeout_s, is_write=is_write)
         return answer
 
-    async def ask(
+    async def send(
         self, method: str, body: object, *, hops: int = 0, timeout_s: float, is_write: bool = False
     ) -> tuple[KnownServer, Any]:
         """Try servers one at a time while retrying is safe. Return the server and its response.
@@ -111,7 +111,7 @@ class Forwarder:
         """
         self.counters["rpc"] += 1
         now = self._loop.time()
-        if self._rate is not None and not self._rate.take(now):
+        if self._rate is not None and not self._rate.try_acquire(now):
             self.counters["rpc_exceeded"] += 1
             raise RateLimitedError
         try:
@@ -144,15 +144,17 @@ class Forwarder:
                     raise failure from error
         raise NoLeaderError(cause=next(iter(causes), ""))
 
-    def refusal(self, kind: CommandKind | None, body: object) -> str | None:
+    def rejection_reason(self, kind: CommandKind | None, body: object) -> str | None:
         """Return why a write (or a query, if `kind` is None) is too new for some server, or None.
 
         An older leader would neither reject such a write nor understand such a query.
         """
-        self._look()
+        self._refresh_servers()
         if not self._has_older_servers:
             return None
-        return refusal(new_in(kind, body), level=None, reads=levels_read(self._known))
+        return rejection_reason(
+            features_in(kind, body), version=None, reads=levels_read(self._known)
+        )
 
     def begin_writes(self, writes: list[Any], done: Done) -> bool:
         """Forward `store.writes` without a task, if a connection to the target server is open.
@@ -163,22 +165,26 @@ class Forwarder:
             server = self._targets(0)[0]
         except NoLeaderError:
             return False
-        if self._rate is not None and not self._rate.take(self._loop.time()):
+        if self._rate is not None and not self._rate.try_acquire(self._loop.time()):
             return False
 
         def on_response(verdicts: Body) -> None:
             if isinstance(verdicts, SvcmeshError):
                 self.counters["rpc_failed"] += 1
                 verdicts = _failure(verdicts, server)
-            done(verdicts if isinstance(verdicts, SvcmeshError | list) else formless())
+            done(
+                verdicts
+                if isinstance(verdicts, SvcmeshError | list)
+                else malformed_response_error()
+            )
 
-        is_sent = self._pool.begin_call(
+        is_sent = self._pool.start_call(
             server.address, WRITES, [writes, 1], on_response, timeout_s=WRITE_TIMEOUT_S
         )
         if is_sent:
             self.counters["rpc"] += 1
         elif self._rate is not None:
-            self._rate.give_back()
+            self._rate.refund()
         return is_sent
 
     def _targets(self, hops: int) -> list[KnownServer]:
@@ -187,9 +193,9 @@ class Forwarder:
         Raises:
             NoLeaderError: There is no such server, or the hop limit is reached.
         """
-        self._look()
+        self._refresh_servers()
         consensus = self._consensus
-        if consensus is not None and consensus.takes_part:
+        if consensus is not None and consensus.is_active:
             found = [server for server in self._others if server.id == consensus.leader]
         else:
             found = self._rng.sample(self._others, len(self._others))
@@ -198,10 +204,10 @@ class Forwarder:
                 found.sort(key=lambda server: server.address in self._unresponsive)
         if not found or hops >= HOPS_MAX:
             self._refresh_at = 0.0
-            raise NoLeaderError(cause=self._why_alone())
+            raise NoLeaderError(cause=self._isolation_reason())
         return found
 
-    def _look(self) -> None:
+    def _refresh_servers(self) -> None:
         """Refresh the cached server list unless it is recent."""
         now = self._loop.time()
         if now >= self._refresh_at:
@@ -209,7 +215,7 @@ class Forwarder:
             self._known = self._servers()
             self._others = [server for server in self._known if server.id != own_id]
             addresses = {server.address for server in self._others}
-            self._unresponsive = set(filter(self._pool.is_unheard, addresses))
+            self._unresponsive = set(filter(self._pool.is_unacknowledged, addresses))
             self._has_older_servers = any(server.store.reads < LATEST for server in self._known)
             self._refresh_at = now + REFRESH_S
 
@@ -233,7 +239,7 @@ def _failure(error: SvcmeshError, server: KnownServer) -> SvcmeshError:
             f"server {server.name} did not confirm the write, which may have happened: {error}"
         )
     if error.code == NO_LEADER:
-        return NoLeaderError.told(error.text)
+        return NoLeaderError.from_message(error.text)
     if error.code == "unknown-method":
         return StoreError(f"server {server.name} is too old for this request: upgrade it")
     return OutcomeUnknownError(error.text) if error.code == UNKNOWN else StoreError(error.text)

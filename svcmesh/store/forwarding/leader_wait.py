@@ -17,7 +17,7 @@ T = TypeVar("T")
 
 ELECTION_S: Final = 3.0
 """How long to retry after first finding no leader. Some elections need a second round."""
-ASK_AGAIN_S: Final = 0.03
+RETRY_S: Final = 0.03
 RETRY_S_MAX: Final = 0.25
 QUIET_S: Final = 30.0
 """A failure to find the leader is forgotten after this long."""
@@ -38,11 +38,11 @@ class LeaderWaitPolicy:
         """When requests started failing for lack of a leader."""
         self._missed_at = -inf
 
-    def note_leader(self) -> None:
+    def record_leader(self) -> None:
         """Record that a leader just responded or just stepped down, which restarts the wait."""
         self._missed_since = None
 
-    def is_left(self) -> bool:
+    def should_retry(self) -> bool:
         """Record that a request found no leader, and return whether to retry it."""
         now = self._loop.time()
         pause_s = now - self._missed_at
@@ -53,7 +53,7 @@ class LeaderWaitPolicy:
         self._missed_at = now
         return now - self._missed_since < self._lasts_s
 
-    async def ask(self, once: Callable[[], Awaitable[T]], *, shows_leader: bool = True) -> T:
+    async def retry(self, attempt: Callable[[], Awaitable[T]], *, shows_leader: bool = True) -> T:
         """Call `attempt` until it finds a leader or the wait is over, and return its result.
 
         `shows_leader` means that a successful attempt proves that there is a leader.
@@ -61,16 +61,16 @@ class LeaderWaitPolicy:
         Raises:
             NoLeaderError: No leader was found in time.
         """
-        pause_s = ASK_AGAIN_S
+        pause_s = RETRY_S
         while True:
             try:
-                answer = await once()
+                answer = await attempt()
             except NoLeaderError:
-                if not self.is_left():
+                if not self.should_retry():
                     raise
             else:
                 if shows_leader:
-                    self.note_leader()
+                    self.record_leader()
                 return answer
             await asyncio.sleep(pause_s)
             # Back off, because thousands of requests may be waiting.

@@ -14,10 +14,10 @@ from typing import TYPE_CHECKING, Any, Final
 from msgspec import Struct, field
 
 from svcmesh.errors import SvcmeshError
-from svcmesh.lib.loop.callbacks import settle
-from svcmesh.lib.loop.events import holds_within
+from svcmesh.lib.loop.callbacks import resolve_future
+from svcmesh.lib.loop.events import is_true_within
 from svcmesh.lib.loop.tasks import BackgroundTasks
-from svcmesh.lib.loop.time_slicing import in_turns
+from svcmesh.lib.loop.time_slicing import run_sliced
 from svcmesh.lib.loop.watches import Watch
 from svcmesh.net.rpc.packing import pack
 from svcmesh.store.results import ConsistencyMode, NoLeaderError, ReadResult, StoreError
@@ -45,7 +45,7 @@ class _Read(Struct, frozen=True):
 class _WaiterGroup(Struct, eq=False):
     """The identical blocking queries that are waiting for the next change."""
 
-    question: _Read
+    read: _Read
     waiting: dict["asyncio.Future[StateQueryResult]", None] = field(default_factory=dict)
     watch: Watch[Topic] | None = None
 
@@ -56,7 +56,7 @@ class LocalReads:
     def __init__(self, server: "StoreServer") -> None:
         self._server = server
         self._groups: dict[bytes, _WaiterGroup] = {}
-        self._making: dict[bytes, asyncio.Task[StateQueryResult]] = {}
+        self._in_progress: dict[bytes, asyncio.Task[StateQueryResult]] = {}
         """Large results being computed, whose data has not changed since they were started."""
         self._tasks = BackgroundTasks()
 
@@ -72,19 +72,19 @@ class LocalReads:
         """
         key = pack([name, list(arguments), mode.value])
         read = _Read(query, arguments, mode, key)
-        await be_fresh(self._server, mode)
+        await wait_until_current(self._server, mode)
         if index > self._server.state.index:
             # The client has seen a later index on another server. Catch up, so that it never goes
             # back.
             with suppress(NoLeaderError):
-                await be_fresh(self._server, ConsistencyMode.DEFAULT)
+                await wait_until_current(self._server, ConsistencyMode.DEFAULT)
         if index and wait_s > 0:
             found = await self._find_changed(read, index, wait_s)
         else:
             found = await self._find(read)
         return self._to_read_result(found, mode)
 
-    def answer_at_once(
+    def try_answer(
         self, query: StoreQuery, arguments: Sequence[Any], mode: ConsistencyMode
     ) -> ReadResult | None:
         """Run a query synchronously. Return None if it is slow or a command is half applied.
@@ -92,7 +92,7 @@ class LocalReads:
         Raises:
             StoreError: The query was rejected.
         """
-        if not self._server.consensus.is_whole:
+        if not self._server.consensus.is_readable:
             return None
         found = self._begin(query, arguments)
         return self._to_read_result(found, mode) if isinstance(found, StateQueryResult) else None
@@ -106,14 +106,14 @@ class LocalReads:
 
     # -- finding --------------------------------------------------------------------------------
 
-    async def _find(self, question: _Read) -> StateQueryResult:
-        await self._server.consensus.whole()
-        task = self._making.get(question.key)
+    async def _find(self, read: _Read) -> StateQueryResult:
+        await self._server.consensus.wait_until_readable()
+        task = self._in_progress.get(read.key)
         if task is None:
-            found = self._begin(question.query, question.arguments)
+            found = self._begin(read.query, read.arguments)
             if isinstance(found, StateQueryResult):
                 return found
-            task = self._make(question, found)
+            task = self._start_shared(read, found)
         # Other clients may still need the result if this one disconnects.
         return await asyncio.shield(task)
 
@@ -133,65 +133,67 @@ class LocalReads:
             return short
         return found
 
-    def _make(
-        self, question: _Read, steps: Steps[StateQueryResult]
+    def _start_shared(
+        self, read: _Read, steps: Steps[StateQueryResult]
     ) -> "asyncio.Task[StateQueryResult]":
-        key, store = question.key, self._server.state
-        task = self._making[key] = asyncio.create_task(
-            in_turns(steps, before=self._server.consensus.whole)
+        key, store = read.key, self._server.state
+        task = self._in_progress[key] = asyncio.create_task(
+            run_sliced(steps, before=self._server.consensus.wait_until_readable)
         )
 
         def unshare() -> None:
-            if self._making.get(key) is task:
-                del self._making[key]
+            if self._in_progress.get(key) is task:
+                del self._in_progress[key]
 
         def end(_: "asyncio.Task[StateQueryResult]") -> None:
             store.cancel_watch(watch)
             unshare()
 
         # A query that arrives after a change must not share a result started before it.
-        watch = store.watch(question.query.topics(*question.arguments), unshare)
+        watch = store.watch(read.query.topics(*read.arguments), unshare)
         task.add_done_callback(end)
         return task
 
     # -- waiting --------------------------------------------------------------------------------
 
-    async def _find_changed(self, question: _Read, index: int, wait_s: float) -> StateQueryResult:
+    async def _find_changed(self, read: _Read, index: int, wait_s: float) -> StateQueryResult:
         """Return the query's result once it has changed since `index`, or after `wait_s`."""
         store = self._server.state
         try:
             async with asyncio.timeout(wait_s):
                 while True:
                     # Compute only the index if possible, because the result may be large.
-                    if question.query.index is None:
-                        found = await self._find(question)
+                    if read.query.index is None:
+                        found = await self._find(read)
                     else:
-                        steps = question.query.index(store, *question.arguments)
-                        at = await in_turns(steps, before=self._server.consensus.whole)
+                        steps = read.query.index(store, *read.arguments)
+                        at = await run_sliced(
+                            steps, before=self._server.consensus.wait_until_readable
+                        )
                         found = StateQueryResult(at, None)
                     if not self._is_known(found, index):
                         break
-                    found = await self._next(question)
+                    found = await self._next(read)
                     if not self._is_known(found, index):
                         return found
         except TimeoutError:
-            await be_fresh(self._server, question.mode)
-        return await self._find(question)
+            await wait_until_current(self._server, read.mode)
+        return await self._find(read)
 
     def _is_known(self, found: StateQueryResult, index: int) -> bool:
         # An index above the local one is from a different store or predates a restore. Do not
         # block.
         return max(1, found.index) <= index <= max(1, self._server.state.index)
 
-    async def _next(self, question: _Read) -> StateQueryResult:
+    async def _next(self, read: _Read) -> StateQueryResult:
         """Wait for the next change, and return the query's result after it.
 
         The caller must not yield to the event loop between reading the state and calling this.
         """
-        group = self._groups.get(question.key)
+        group = self._groups.get(read.key)
         if group is None:
-            group = self._groups[question.key] = _WaiterGroup(question)
-            topics = question.query.topics(*question.arguments)
+            group = self._groups[read.key] = _WaiterGroup(read)
+            topics = read.query.topics(*read.arguments)
             group.watch = self._server.state.watch(topics, partial(self._on_change, group))
         waiting: asyncio.Future[StateQueryResult] = asyncio.get_running_loop().create_future()
         group.waiting[waiting] = None
@@ -199,12 +201,12 @@ class LocalReads:
             return await waiting
         finally:
             group.waiting.pop(waiting, None)
-            if not group.waiting and self._groups.get(question.key) is group:
+            if not group.waiting and self._groups.get(read.key) is group:
                 self._close(group)
 
     def _close(self, group: _WaiterGroup) -> None:
         """Unregister a waiter group, so that later queries wait for the following change."""
-        del self._groups[group.question.key]
+        del self._groups[group.read.key]
         watch = group.watch
         assert watch is not None
         # Break the reference cycle between the watch and the group.
@@ -218,17 +220,17 @@ class LocalReads:
     async def _wake(self, group: _WaiterGroup) -> None:
         found: StateQueryResult | SvcmeshError
         try:
-            await be_fresh(self._server, group.question.mode)
-            found = await self._find(group.question)
+            await wait_until_current(self._server, group.read.mode)
+            found = await self._find(group.read)
         except SvcmeshError as error:
             found = error
         for number, waiting in enumerate(tuple(group.waiting), start=1):
-            settle(waiting, found)
+            resolve_future(waiting, found)
             if number % WAKEUPS_PER_PASS == 0:
                 await asyncio.sleep(0)
 
 
-async def be_fresh(server: "StoreServer", mode: ConsistencyMode) -> None:
+async def wait_until_current(server: "StoreServer", mode: ConsistencyMode) -> None:
     """Wait until the server's local state is current enough for the consistency mode.
 
     A stale read is treated as a default read until the state is loaded. Otherwise it would report
@@ -241,14 +243,14 @@ async def be_fresh(server: "StoreServer", mode: ConsistencyMode) -> None:
         return
     consensus = server.consensus
     if consensus.is_leader:
-        await server.keeper.settle()
+        await server.session_invalidator.settle()
     by_lease = mode is not ConsistencyMode.CONSISTENT
     if not by_lease or not consensus.has_lease:
         await consensus.barrier(by_lease=by_lease)
 
 
-async def wait_for_news(
-    server: "StoreServer", topic: Topic, is_news: Callable[[], bool], wait_s: float
+async def wait_for_change(
+    server: "StoreServer", topic: Topic, has_changed: Callable[[], bool], wait_s: float
 ) -> None:
     """Wait until `has_changed` returns True or `wait_s` elapses, and the state is current.
 
@@ -260,7 +262,7 @@ async def wait_for_news(
     def watch(on_change: Callable[[], None]) -> Callable[[], object]:
         return partial(state.cancel_watch, state.watch((topic,), on_change))
 
-    await be_fresh(server, ConsistencyMode.DEFAULT)
-    if not is_news():
-        await holds_within(is_news, wait_s, watch)
-        await be_fresh(server, ConsistencyMode.DEFAULT)
+    await wait_until_current(server, ConsistencyMode.DEFAULT)
+    if not has_changed():
+        await is_true_within(has_changed, wait_s, watch)
+        await wait_until_current(server, ConsistencyMode.DEFAULT)

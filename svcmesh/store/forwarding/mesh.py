@@ -9,7 +9,7 @@ from svcmesh.mesh.state import MeshUnknownError
 from svcmesh.mesh.table import MeshTable
 from svcmesh.store.forwarding.client import StoreClient
 from svcmesh.store.forwarding.leader_wait import LeaderWaitPolicy
-from svcmesh.store.forwarding.local_reads import be_fresh, wait_for_news
+from svcmesh.store.forwarding.local_reads import wait_for_change, wait_until_current
 from svcmesh.store.results import ConsistencyMode, NoLeaderError
 from svcmesh.store.state import MESH, CommandKind, MeshComponent
 
@@ -37,7 +37,7 @@ class StoredMesh:
         return 0.0 if consensus.is_leader else consensus.last_contact_ms / 1000
 
     @property
-    def leads(self) -> bool:
+    def is_leader(self) -> bool:
         """Whether this server is the leader."""
         return self._server.consensus.is_leader
 
@@ -49,7 +49,9 @@ class StoredMesh:
         """
         if not self._server.is_loaded:
             try:
-                await self._leader_wait.ask(partial(be_fresh, self._server, ConsistencyMode.STALE))
+                await self._leader_wait.retry(
+                    partial(wait_until_current, self._server, ConsistencyMode.STALE)
+                )
             except NoLeaderError as error:
                 text = f"this server has not loaded the service mesh configuration yet: {error}"
                 raise MeshUnknownError(text) from error
@@ -69,7 +71,7 @@ class StoredMesh:
         state = self._server.state
         # An index above the local one is from a different store or predates a restore. Do not
         # block.
-        await wait_for_news(
+        await wait_for_change(
             self._server,
             MESH,
             lambda: not max(1, self.table.index) <= index <= state.index,

@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 from svcmesh.acl.authorizer import AccessLevel, Authorizer, RequiredAccess, Resource
 from svcmesh.acl.denials import strict
-from svcmesh.acl.rpc_methods import takes
+from svcmesh.acl.rpc_methods import requires
 from svcmesh.cluster.lan.servers import KnownServer, ServerLiveness
 from svcmesh.errors import StorageError, SvcmeshError
 from svcmesh.lib.golang.formats import join_host_port
@@ -33,34 +33,34 @@ POLL_S: Final = 0.02
 Facts = dict[str, Any]
 
 
-def missing_to_operate(rights: Authorizer, body: Body) -> RequiredAccess | None:
+def missing_to_operate(authorizer: Authorizer, body: Body) -> RequiredAccess | None:
     """Return the permission that a `raft.operate` call lacks, or None.
 
     Any agent may query server health. Other operations need `operator` permissions.
     """
     verb = body[0] if isinstance(body, list) and body else None
     # Many agents have no token before ACLs are enforced.
-    is_agent = rights is not strict(rights) or rights.allows_some(
+    is_agent = authorizer is not strict(authorizer) or authorizer.allows_some(
         Resource.NODE, AccessLevel.WRITE, ""
     )
     if verb == "health" and is_agent:
         return None
     is_read = verb in ("configuration", "health")
-    return takes(Resource.OPERATOR, AccessLevel.READ if is_read else AccessLevel.WRITE)(
-        rights, body
+    return requires(Resource.OPERATOR, AccessLevel.READ if is_read else AccessLevel.WRITE)(
+        authorizer, body
     )
 
 
-class GroupOperator:
+class RaftOperator:
     """Runs Raft operator commands from any agent. `group` is None on a client agent."""
 
     def __init__(
         self,
         forwarder: Forwarder,
-        group: "RaftCluster | None",
+        cluster: "RaftCluster | None",
         known_servers: Callable[[], Sequence[KnownServer]],
     ) -> None:
-        self._forwarder, self._group = forwarder, group
+        self._forwarder, self._cluster = forwarder, cluster
         self._leader_wait = LeaderWaitPolicy()
         self._known_servers = known_servers
 
@@ -82,10 +82,10 @@ class GroupOperator:
         """
         return await self._execute("health")
 
-    def own_view(self) -> Facts | None:
+    def local_health(self) -> Facts | None:
         """Return the health of each server if this agent is the leader, else None."""
-        group = self._group
-        return self._health(group) if group is not None and group.is_leader else None
+        cluster = self._cluster
+        return self._health(cluster) if cluster is not None and cluster.is_leader else None
 
     async def remove(self, kind: str, value: str) -> None:
         """Remove a server from the Raft configuration. `kind` is "id" or "address".
@@ -114,20 +114,20 @@ class GroupOperator:
             StoreError: This agent is not a server, recovery is not needed, or disk I/O failed.
                 Nothing was changed.
         """
-        group = self._group
-        if group is None:
+        cluster = self._cluster
+        if cluster is None:
             raise StoreError("this agent is not a server: run the recovery on the surviving server")
         try:
-            return await group.recovery.go_on_alone(self._known_servers())
+            return await cluster.recovery.recover_alone(self._known_servers())
         except StorageError as error:
             raise StoreError(str(error)) from error
 
-    async def hand_over(self) -> None:
+    async def step_down(self) -> None:
         """If this agent is the leader, try to transfer leadership. Call before shutting down."""
-        group = self._group
-        if group is not None and group.is_leader:
+        cluster = self._cluster
+        if cluster is not None and cluster.is_leader:
             with suppress(SvcmeshError):
-                await self._transfer(group, "")
+                await self._transfer(cluster, "")
 
     async def handle(self, body: Any, _: float) -> object:  # noqa: ANN401 -- not validated yet
         """Handle the `raft.operate` RPC, [verb, arguments, hops]."""
@@ -135,23 +135,27 @@ class GroupOperator:
         return await for_rpc(self._execute(verb, *arguments, hops=hops))
 
     async def _execute(self, verb: str, *arguments: str, hops: int = 0) -> Facts:
-        group = self._group
+        cluster = self._cluster
         is_stale = arguments == (ConsistencyMode.STALE.value,)
-        if group is not None and verb == "health" and (group.is_apart or group.is_leaderless):
+        if (
+            cluster is not None
+            and verb == "health"
+            and (cluster.is_excluded or cluster.is_leaderless)
+        ):
             # There is no leader to query, so report the local view.
-            return self._health(group)
-        if group is not None and (group.is_leader or is_stale):
+            return self._health(cluster)
+        if cluster is not None and (cluster.is_leader or is_stale):
             if not is_stale:
-                await group.consensus.barrier()
+                await cluster.consensus.barrier()
             match verb, arguments:
                 case "configuration", (_,):
-                    return self._configuration(group)
+                    return self._configuration(cluster)
                 case "health", ():
-                    return self._health(group)
+                    return self._health(cluster)
                 case "remove", (kind, value):
-                    return await self._remove(group, kind, value)
+                    return await self._remove(cluster, kind, value)
                 case "transfer", (to,):
-                    return await self._transfer(group, to)
+                    return await self._transfer(cluster, to)
                 case _:
                     raise StoreError(f"unknown operation {verb!r:.50}")
         forward = partial(
@@ -163,15 +167,15 @@ class GroupOperator:
             timeout_s=TIMEOUT_S,
             is_write=verb in {"remove", "transfer"},
         )
-        answer = await (forward() if hops else self._leader_wait.ask(forward))
+        answer = await (forward() if hops else self._leader_wait.retry(forward))
         if not isinstance(answer, dict):
             raise StoreError("a server returned a malformed response to a Raft operation")
         return answer
 
     # -- on a server ----------------------------------------------------------------------------
 
-    def _configuration(self, group: "RaftCluster") -> Facts:
-        raft, known = group.raft, self._known()
+    def _configuration(self, cluster: "RaftCluster") -> Facts:
+        raft, known = cluster.raft, self._known()
         servers = [
             {
                 "id": server,
@@ -184,36 +188,37 @@ class GroupOperator:
         ]
         return {"servers": servers, "index": raft.log.members_index}
 
-    def _health(self, group: "RaftCluster") -> Facts:
-        raft, known, problems = group.raft, self._known(), group.problems
+    def _health(self, cluster: "RaftCluster") -> Facts:
+        raft, known, problems = cluster.raft, self._known(), cluster.problems
         servers = [
-            self._server_health(group, server, known.get(server)) for server in raft.members.servers
+            self._server_health(cluster, server, known.get(server))
+            for server in raft.members.servers
         ]
         healthy_voters = sum(bool(s["is_healthy"]) for s in servers if s["is_voter"])
         return {
             "is_healthy": all(server["is_healthy"] for server in servers) and not problems,
             "tolerance": max(0, healthy_voters - raft.members.quorum),
-            "leader": group.id if group.is_leader else "",
+            "leader": cluster.id if cluster.is_leader else "",
             "servers": servers,
             "problems": problems,
         }
 
     def _server_health(
-        self, group: "RaftCluster", server: ServerId, known: KnownServer | None
+        self, cluster: "RaftCluster", server: ServerId, known: KnownServer | None
     ) -> Facts:
-        raft, settings = group.raft, group.settings
-        is_own = server == group.id
-        contact_s = 0.0 if is_own else min(group.contact_s(server), 1e9)
+        raft, settings = cluster.raft, cluster.settings
+        is_own = server == cluster.id
+        contact_s = 0.0 if is_own else min(cluster.contact_s(server), 1e9)
         match = raft.match_of(server) or 0
         threshold_s = max(settings.last_contact_threshold_s, 3 * raft.config.heartbeat_s)
-        stable_since = datetime.now(UTC) - timedelta(seconds=group.stable_s(server))
+        stable_since = datetime.now(UTC) - timedelta(seconds=cluster.stable_s(server))
         return {
             "id": server,
             "name": known.name if known else "",
             "address": shown_address(known),
             "presence": "none" if known is None else known.presence.value,
             "version": known.version if known else "",
-            "is_leader": is_own and group.is_leader,
+            "is_leader": is_own and cluster.is_leader,
             "is_voter": server in raft.members.voters,
             "last_contact_s": contact_s,
             "last_term": raft.term,
@@ -227,8 +232,8 @@ class GroupOperator:
             "stable_since": stable_since.strftime("%Y-%m-%dT%H:%M:%SZ"),
         }
 
-    async def _remove(self, group: "RaftCluster", kind: str, value: str) -> Facts:
-        raft, known = group.raft, self._known()
+    async def _remove(self, cluster: "RaftCluster", kind: str, value: str) -> Facts:
+        raft, known = cluster.raft, self._known()
         members = raft.members
         wanted = next(
             (
@@ -243,9 +248,9 @@ class GroupOperator:
         left = Membership.of(set(members.voters) - {wanted}, set(members.learners) - {wanted})
         if not left.voters:
             raise StoreError("Need at least one voter in configuration: {[]}")
-        why_not = group.change_members(left)
-        if why_not is not None:
-            raise StoreError(why_not)
+        rejection = cluster.change_members(left)
+        if rejection is not None:
+            raise StoreError(rejection)
         index = raft.log.members_index
         if not await _holds_within(lambda: raft.log.commit >= index, TIMEOUT_S):
             raise OutcomeUnknownError(
@@ -253,26 +258,26 @@ class GroupOperator:
             )
         return {}
 
-    async def _transfer(self, group: "RaftCluster", to: str) -> Facts:
-        raft = group.raft
-        others = [server for server in raft.members.voters if server != group.id]
+    async def _transfer(self, cluster: "RaftCluster", to: str) -> Facts:
+        raft = cluster.raft
+        others = [server for server in raft.members.voters if server != cluster.id]
         alive = {s.id for s in self._known_servers() if s.presence is ServerLiveness.ALIVE}
         if not to:
             others = [server for server in others if server in alive]
             if not others:
                 raise StoreError("cannot transfer leadership: no other voter is alive")
             wanted = max(others, key=lambda server: raft.match_of(server) or 0)
-        elif to == group.id:
+        elif to == cluster.id:
             raise StoreError(f'id "{to}" is the leader already')
         elif to not in others:
             raise StoreError(f'id "{to}" was not found among the voters of the Raft configuration')
         else:
             wanted = ServerId(to)
-        if not group.consensus.transfer(wanted):
+        if not cluster.consensus.transfer(wanted):
             return {"is_done": False}
         # The target takes over within an election timeout, or this server remains the leader.
         wait_s = 2 * raft.config.election_timeout_s
-        return {"is_done": await _holds_within(lambda: not group.is_leader, wait_s)}
+        return {"is_done": await _holds_within(lambda: not cluster.is_leader, wait_s)}
 
     def _known(self) -> dict[ServerId, KnownServer]:
         return {ServerId(server.id): server for server in self._known_servers()}

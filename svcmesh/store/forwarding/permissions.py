@@ -34,41 +34,41 @@ _TREE_WRITES: Final = frozenset({CommandKind.DELETE_TREE, CommandKind.SEQUENCE})
 
 
 def missing_for_write(
-    rights: Authorizer, kind: CommandKind, body: Sequence[Any], sessions: SessionTable
+    authorizer: Authorizer, kind: CommandKind, body: Sequence[Any], sessions: SessionTable
 ) -> RequiredAccess | None:
     """Return a permission that the command needs and the token lacks, or None if it is allowed."""
     if kind in _KEY_WRITES:
-        return rights.missing(RequiredAccess(KEY, WRITE, body[0]))
+        return authorizer.missing(RequiredAccess(KEY, WRITE, body[0]))
     if kind in _TREE_WRITES:
-        return rights.missing(RequiredPrefixAccess(KEY, WRITE, body[0]))
+        return authorizer.missing(RequiredPrefixAccess(KEY, WRITE, body[0]))
     match kind:
         case CommandKind.TRANSACTION:
-            found = (_missing_operation(rights, verb, key) for verb, key, *_ in body)
+            found = (_missing_operation(authorizer, verb, key) for verb, key, *_ in body)
             return next(filter(None, found), None)
         case CommandKind.SESSION_CREATE:
-            return rights.missing(RequiredAccess(SESSION, WRITE, body[_SESSION_NODE]))
+            return authorizer.missing(RequiredAccess(SESSION, WRITE, body[_SESSION_NODE]))
         case CommandKind.SESSION_DESTROY:
             session = sessions.get(body[0])
-            return session and rights.missing(RequiredAccess(SESSION, WRITE, session.node))
+            return session and authorizer.missing(RequiredAccess(SESSION, WRITE, session.node))
         case CommandKind.AUTOPILOT_SET:
-            return rights.missing(RequiredAccess(Resource.OPERATOR, WRITE))
+            return authorizer.missing(RequiredAccess(Resource.OPERATOR, WRITE))
         case _:
             # Snapshot restores, ACL changes and all other commands.
-            return rights.missing(RequiredAccess(Resource.ACL, WRITE))
+            return authorizer.missing(RequiredAccess(Resource.ACL, WRITE))
 
 
-def _missing_operation(rights: Authorizer, verb: str, key: str) -> RequiredAccess | None:
+def _missing_operation(authorizer: Authorizer, verb: str, key: str) -> RequiredAccess | None:
     match verb:
         case "get-tree":
             return None  # The result is filtered by `filter_result`.
         case "delete-tree":
-            return rights.missing(RequiredPrefixAccess(KEY, WRITE, key))
+            return authorizer.missing(RequiredPrefixAccess(KEY, WRITE, key))
         case _:
-            return rights.missing(RequiredAccess(KEY, WRITE if verb in WRITES else READ, key))
+            return authorizer.missing(RequiredAccess(KEY, WRITE if verb in WRITES else READ, key))
 
 
 def missing_for_query(
-    rights: Authorizer, name: str, arguments: Sequence[Any]
+    authorizer: Authorizer, name: str, arguments: Sequence[Any]
 ) -> RequiredAccess | None:
     """Return a permission that the query needs and the token lacks, or None.
 
@@ -76,41 +76,41 @@ def missing_for_query(
     """
     match name, arguments:
         case ("kv.get" | "kv.revisions", [key]) | ("kv.at" | "kv.changes", [key, _, True]):
-            return rights.missing(RequiredAccess(KEY, READ, key))
+            return authorizer.missing(RequiredAccess(KEY, READ, key))
         case "kv.listed", [prefix, True]:
             # A folder's summary reveals information about every key in it.
-            return rights.missing(RequiredPrefixAccess(KEY, READ, prefix))
+            return authorizer.missing(RequiredPrefixAccess(KEY, READ, prefix))
         case "autopilot.get", _:
-            return rights.missing(RequiredAccess(Resource.OPERATOR, READ))
+            return authorizer.missing(RequiredAccess(Resource.OPERATOR, READ))
         case "txn.read", [operations]:
-            found = (_missing_operation(rights, verb, key) for verb, key, *_ in operations)
+            found = (_missing_operation(authorizer, verb, key) for verb, key, *_ in operations)
             return next(filter(None, found), None)
         case _ if name in _ROW_FILTERS:
             return None
         case _:
-            return rights.missing(RequiredAccess(Resource.ACL, WRITE))
+            return authorizer.missing(RequiredAccess(Resource.ACL, WRITE))
 
 
-async def seen(rights: Authorizer, name: str, value: Any) -> Any:  # noqa: ANN401 -- what msgpack carries
+async def filter_result(authorizer: Authorizer, name: str, value: Any) -> Any:  # noqa: ANN401 -- what msgpack carries
     """Return the result of the query `name` without the rows that the token cannot read."""
     match name, value:
         case ("kv.at" | "kv.changes", [floor, rows]):
-            return [floor, rows and await _readable_rows(rights, name, rows)]
+            return [floor, rows and await _readable_rows(authorizer, name, rows)]
         case "txn.read", [results, problems]:
-            return [await _readable_rows(rights, name, results), problems]
+            return [await _readable_rows(authorizer, name, results), problems]
         case "session.get", [*_]:
-            return next(iter(await _readable_rows(rights, name, [value])), None)
+            return next(iter(await _readable_rows(authorizer, name, [value])), None)
         case _, [*_] if name in _ROW_FILTERS:
-            return await _readable_rows(rights, name, value)
+            return await _readable_rows(authorizer, name, value)
         case _:
             return value
 
 
-async def _readable_rows(rights: Authorizer, name: str, rows: list[Any]) -> list[Any]:
+async def _readable_rows(authorizer: Authorizer, name: str, rows: list[Any]) -> list[Any]:
     resource, name_of = _ROW_FILTERS[name]
-    if rights.reads_all(resource):
+    if authorizer.reads_all(resource):
         return rows
-    return await collect(rows, lambda row: rights.allows(resource, READ, name_of(row)))
+    return await collect(rows, lambda row: authorizer.allows(resource, READ, name_of(row)))
 
 
 _KEY_OF_ROW: Final = KEY, itemgetter(0)

@@ -13,7 +13,7 @@ class CallRate:
         self._limits = limits
         self._left, self._at = float(limits().rpc_max_burst), now
 
-    def take(self, now: float) -> bool:
+    def try_acquire(self, now: float) -> bool:
         """Consume one call from the budget. Return False if the rate limit is exceeded."""
         limits = self._limits()
         if limits.rpc_rate <= 0:
@@ -25,6 +25,6 @@ class CallRate:
         self._left -= 1.0
         return True
 
-    def give_back(self) -> None:
+    def refund(self) -> None:
         """Refund a call that was acquired but not made."""
         self._left += 1.0

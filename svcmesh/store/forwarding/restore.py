@@ -33,9 +33,9 @@ class SnapshotRestore:
         """Start the upload, discarding any other in progress. Errors from `write` propagate."""
         await self._write(CommandKind.RESTORE_BEGIN, [self.id])
 
-    async def add(self, parts: Iterable[bytes]) -> None:
+    async def add(self, chunks: Iterable[bytes]) -> None:
         """Upload chunks, reading them in a worker thread. Read and write errors propagate."""
-        read = partial(_next, iter(parts))
+        read = partial(_next, iter(chunks))
         following = ensure_future(in_thread(read))
         try:
             while batch := await following:

@@ -12,15 +12,15 @@ from msgspec import Struct, to_builtins
 from svcmesh.acl.authorizer import EVERYTHING, AccessLevel, Authorizer, Resource
 from svcmesh.acl.records import AuthMethod, BindingRule, Policy, Role, Token, kind_of
 from svcmesh.acl.result_filter import ResultFilter
-from svcmesh.acl.rpc_methods import Caller, Offers, RpcMethod, SelfAuthorizing
+from svcmesh.acl.rpc_methods import Caller, RpcMethod, RpcMethods, SelfAuthorizing
 from svcmesh.errors import DecodeError
-from svcmesh.lib.loop.time_slicing import in_turns
-from svcmesh.lib.ranking import SHOWN_MAX, TopMatches
-from svcmesh.lib.search_terms import WHOLE, WITHIN, place_in
+from svcmesh.lib.loop.time_slicing import run_sliced
+from svcmesh.lib.ranking import MATCHES_MAX, TopMatches
+from svcmesh.lib.search_terms import EXACT_MATCH, SUBSTRING_MATCH, match_rank
 from svcmesh.net.rpc import Body
 from svcmesh.net.rpc.bodies import read_call_untrusted, read_untrusted
 from svcmesh.store.forwarding.forwarder import Forwarder, for_rpc
-from svcmesh.store.forwarding.local_reads import be_fresh
+from svcmesh.store.forwarding.local_reads import wait_until_current
 from svcmesh.store.results import ConsistencyMode, StoreError
 from svcmesh.store.state import AclComponent, StoreState
 
@@ -38,13 +38,13 @@ ROWS_PER_STEP: Final = 100
 class SearchRequest(Struct, frozen=True, array_like=True):
     """The parameters of a search of the state store."""
 
-    texts: tuple[str, ...]
+    terms: tuple[str, ...]
     """Lowercase search terms. A result must match all of them."""
-    most: int
+    limit: int
     """Maximum results per type."""
     in_values: bool = False
     """Whether to search KV values as well as keys."""
-    takes_list: bool = False
+    requires_list: bool = False
     """Whether keys are visible only with `list` permission."""
 
 
@@ -55,7 +55,7 @@ class StoreMatch(Struct, frozen=True, array_like=True):
     rank: int
     name: str
     id: str = ""
-    why: str = ""
+    reason: str = ""
     node: str = ""
 
 
@@ -73,19 +73,19 @@ class StoreSearch:
         self._forwarder, self._server = forwarder, server
 
     @property
-    def methods(self) -> Offers:
+    def methods(self) -> RpcMethods:
         """The search RPC method, which only servers offer."""
         return {FIND: RpcMethod(self._handle, SelfAuthorizing(self._handle_authorized))}
 
-    async def find(self, asked: SearchRequest, rights: Authorizer) -> StoreFound:
+    async def find(self, request: SearchRequest, authorizer: Authorizer) -> StoreFound:
         """Search the store, and return only results that the token can read.
 
         Raises:
             NoLeaderError, StoreError: No server returned a result.
         """
-        if self._server is not None and self._server.consensus.takes_part:
-            return await self._find(self._server, asked, rights)
-        _, answer = await self._forwarder.ask(FIND, to_builtins(asked), timeout_s=TIMEOUT_S)
+        if self._server is not None and self._server.consensus.is_active:
+            return await self._find(self._server, request, authorizer)
+        _, answer = await self._forwarder.send(FIND, to_builtins(request), timeout_s=TIMEOUT_S)
         try:
             found: StoreFound = read_untrusted(answer, StoreFound, FIND)
         except DecodeError as error:
@@ -93,35 +93,35 @@ class StoreSearch:
         return found
 
     async def _find(
-        self, server: "StoreServer", asked: SearchRequest, rights: Authorizer
+        self, server: "StoreServer", request: SearchRequest, authorizer: Authorizer
     ) -> StoreFound:
-        await be_fresh(server, ConsistencyMode.STALE)
-        best: TopMatches[StoreMatch] = TopMatches(asked.most)
-        steps = search(server.state, asked, rights, best)
-        await in_turns(steps, before=server.consensus.whole)
+        await wait_until_current(server, ConsistencyMode.STALE)
+        best: TopMatches[StoreMatch] = TopMatches(request.limit)
+        steps = search(server.state, request, authorizer, best)
+        await run_sliced(steps, before=server.consensus.wait_until_readable)
         return StoreFound([match for _, _, match in best.ranked()], best.totals)
 
     async def _handle(self, body: Body, _: float) -> Body:
         return await self._answer(body, EVERYTHING)
 
     async def _handle_authorized(self, caller: Caller, body: Body, _: float) -> Body:
-        return await self._answer(body, await caller.rights())
+        return await self._answer(body, await caller.authorizer())
 
-    async def _answer(self, body: Body, rights: Authorizer) -> Body:
+    async def _answer(self, body: Body, authorizer: Authorizer) -> Body:
         request: SearchRequest = read_call_untrusted(body, SearchRequest, FIND)
         assert self._server is not None
-        return to_builtins(await for_rpc(self._find(self._server, request, rights)))
+        return to_builtins(await for_rpc(self._find(self._server, request, authorizer)))
 
 
 def search(
-    store: StoreState, asked: SearchRequest, rights: Authorizer, best: TopMatches[StoreMatch]
+    store: StoreState, request: SearchRequest, authorizer: Authorizer, best: TopMatches[StoreMatch]
 ) -> Generator[None, None, None]:
     """Add matching keys, sessions and ACL records to `best`, yielding between short steps."""
-    terms, result_filter = asked.texts, ResultFilter(rights)
-    if not terms or not 0 < asked.most <= SHOWN_MAX:
+    terms, result_filter = request.terms, ResultFilter(authorizer)
+    if not terms or not 0 < request.limit <= MATCHES_MAX:
         return
-    sees_key = _sees_key(result_filter, rights, takes_list=asked.takes_list)
-    yield from _keys(store, asked, sees_key, best)
+    sees_key = _sees_key(result_filter, authorizer, requires_list=request.requires_list)
+    yield from _keys(store, request, sees_key, best)
     # Avoid sorting sessions and tokens, because there may be a hundred thousand.
     for count, session in enumerate(chain.from_iterable(store.sessions.by_node().values())):
         rank = _rank(terms, (session.name, session.id, session.node))
@@ -131,7 +131,7 @@ def search(
             best.add("session", rank, name, match)
         if count % ROWS_PER_STEP == 0:
             yield
-    if not rights.allows(Resource.ACL, AccessLevel.READ):
+    if not authorizer.allows(Resource.ACL, AccessLevel.READ):
         return
     fields: tuple[str, ...]
     for count, record in enumerate(store.part(AclComponent).every()):
@@ -154,56 +154,56 @@ def search(
 
 
 def _sees_key(
-    sight: ResultFilter, rights: Authorizer, *, takes_list: bool
+    result_filter: ResultFilter, authorizer: Authorizer, *, requires_list: bool
 ) -> Callable[[str], bool]:
-    if takes_list:
-        return lambda key: rights.allows(Resource.KEY, AccessLevel.LIST, key)
-    return sight.named(Resource.KEY, str) or (lambda _: True)
+    if requires_list:
+        return lambda key: authorizer.allows(Resource.KEY, AccessLevel.LIST, key)
+    return result_filter.named(Resource.KEY, str) or (lambda _: True)
 
 
 def _keys(
     store: StoreState,
-    asked: SearchRequest,
+    request: SearchRequest,
     sees: Callable[[str], bool],
     best: TopMatches[StoreMatch],
 ) -> Generator[None, None, None]:
-    terms = asked.texts
+    terms = request.terms
     sought = [text.encode(errors="surrogateescape") for text in terms]
     looked_bytes = 0
-    for rows in store.keys.walk().parts():
+    for rows in store.keys.walk().batches():
         for count, row in enumerate(rows, start=1):
             key, value = row[0], row[1]
             folded = key.lower()
             rank: int | None = None
-            why = ""
+            reason = ""
             if all(text in folded for text in terms):
                 # Rank by the last segment of the key.
                 name = folded.rstrip("/").rpartition("/")[2]
                 rank = _rank(terms, (name,))
-                rank = WITHIN + 1 if rank is None else rank
-            elif asked.in_values and value:
+                rank = SUBSTRING_MATCH + 1 if rank is None else rank
+            elif request.in_values and value:
                 looked_bytes += len(value)
                 low = value.lower()
                 if all(
                     text in folded or encoded in low
                     for text, encoded in zip(terms, sought, strict=True)
                 ):
-                    rank, why = VALUE_MATCH_RANK, "has it in its value"
+                    rank, reason = VALUE_MATCH_RANK, "has it in its value"
             if rank is not None and sees(key):
-                best.add("key", rank, key, StoreMatch("key", rank, key, why=why))
+                best.add("key", rank, key, StoreMatch("key", rank, key, reason=reason))
             if count % ROWS_PER_STEP == 0 or looked_bytes > BYTES_PER_STEP:
                 looked_bytes = 0
                 yield
 
 
-def _rank(texts: Iterable[str], fields: tuple[str, ...]) -> int | None:
+def _rank(terms: Iterable[str], fields: tuple[str, ...]) -> int | None:
     """Rank how well `fields` match all terms (lower is better). None if a term is missing."""
-    worst = WHOLE
-    for text in texts:
+    worst = EXACT_MATCH
+    for text in terms:
         places = [
             place + 3 * number
             for number, field in enumerate(fields)
-            if (place := place_in(field, text)) is not None
+            if (place := match_rank(field, text)) is not None
         ]
         if not places:
             return None

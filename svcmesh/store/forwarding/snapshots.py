@@ -99,7 +99,7 @@ class SnapshotService:
         self._server = server
         self._loop = asyncio.get_running_loop()
         self._held: dict[str, _OpenSnapshot] = {}
-        self._making = 0
+        self._creating = 0
         """The number of snapshots being created for other agents."""
         self._committing: set[asyncio.Task[None]] = set()
         """Restores that are being committed to the store and the catalog."""
@@ -115,7 +115,7 @@ class SnapshotService:
         if own is not None and (
             (mode is ConsistencyMode.STALE and own.is_loaded) or own.consensus.is_leader
         ):
-            file, found = await self._make(mode)
+            file, found = await self._create(mode)
             return _saved(found, _pieces(file))
         server, found = await self._open(mode)
         try:
@@ -146,14 +146,16 @@ class SnapshotService:
             ending = await self._commit_command(head["index"])
             # Each chunk is checked for version-gated features too, but a header key may span two
             # chunks.
-            if why := self._service.refusal(CommandKind.RESTORE_PART, ["", *map(pack, head)]):
-                raise StoreError(why)
+            if reason := self._service.rejection_reason(
+                CommandKind.RESTORE_PART, ["", *map(pack, head)]
+            ):
+                raise StoreError(reason)
             restore_id = await self._upload(archive)
         # Shield the commit, so that it completes even if the client disconnects.
-        taking_effect = self._loop.create_task(self._commit(ending, restore_id, external))
-        self._committing.add(taking_effect)
-        taking_effect.add_done_callback(self._committing.discard)
-        await asyncio.shield(taking_effect)
+        committing = self._loop.create_task(self._commit(ending, restore_id, external))
+        self._committing.add(committing)
+        committing.add_done_callback(self._committing.discard)
+        await asyncio.shield(committing)
 
     async def _commit_command(self, index: int) -> CommandKind:
         """Return the command that commits a restored snapshot whose index is `index`.
@@ -161,12 +163,12 @@ class SnapshotService:
         Raises:
             StoreError: Some server is too old for the required command.
         """
-        why = self._service.refusal(CommandKind.RESTORE_ABOVE, [""])
-        if why is None:
+        reason = self._service.rejection_reason(CommandKind.RESTORE_ABOVE, [""])
+        if reason is None:
             return CommandKind.RESTORE_ABOVE
-        here = await self._service.query("kv.at", "", RESTORED_INDEX_MAX, True)
-        if here.index <= index:
-            raise StoreError(why)
+        result = await self._service.query("kv.at", "", RESTORED_INDEX_MAX, True)
+        if result.index <= index:
+            raise StoreError(reason)
         # The next index is already above the snapshot's.
         return CommandKind.RESTORE_END
 
@@ -200,7 +202,7 @@ class SnapshotService:
 
     # -- on a server ----------------------------------------------------------------------------
 
-    async def _make(self, mode: ConsistencyMode) -> tuple[BinaryIO, dict[str, Any]]:
+    async def _create(self, mode: ConsistencyMode) -> tuple[BinaryIO, dict[str, Any]]:
         """Write the local state to a temporary snapshot archive. Return it and its metadata."""
         server = self._server
         if server is None or (mode is not ConsistencyMode.STALE and not server.consensus.is_leader):
@@ -209,11 +211,11 @@ class SnapshotService:
         external = await external_records.pack(self._catalog.external_records())
         if mode is not ConsistencyMode.STALE or not server.is_loaded:
             await consensus.barrier()
-        await consensus.whole()
+        await consensus.wait_until_readable()
         meta = consensus.raft.snapshot_meta(consensus.applied)
         # Operators see this file, so use the index that clients see.
         meta = replace(meta, index=LogIndex(state.index_at(meta.index)))
-        parts = state.freeze({external_records.HEAD_KEY: external})
+        chunks = state.freeze({external_records.HEAD_KEY: external})
         found = {
             "index": max(1, meta.index),
             "has_leader": consensus.leader is not None,
@@ -230,8 +232,8 @@ class SnapshotService:
             raise StoreError(f"cannot write the snapshot: {error.strerror}") from error
 
         def write() -> None:
-            elsewhere = consensus.on_loop.parts(parts)
-            write_archive(file, meta, elsewhere, now_ms=time.time_ns() // 1_000_000)
+            state_chunks = consensus.on_loop.chunks(chunks)
+            write_archive(file, meta, state_chunks, now_ms=time.time_ns() // 1_000_000)
             file.flush()
 
         try:
@@ -252,13 +254,13 @@ class SnapshotService:
     async def handle_open(self, body: Any, _: float) -> object:  # noqa: ANN401 -- not validated yet
         """Handle `snapshot.open`: create a snapshot, and return its ID, size and metadata."""
         mode = read_call_untrusted(body, ConsistencyMode, OPEN)
-        if len(self._held) + self._making >= OPEN_MAX:
+        if len(self._held) + self._creating >= OPEN_MAX:
             raise RpcError(REFUSED, "too many snapshots are being saved at once")
-        self._making += 1
+        self._creating += 1
         try:
-            file, found = await for_rpc(self._make(mode))
+            file, found = await for_rpc(self._create(mode))
         finally:
-            self._making -= 1
+            self._creating -= 1
         held_id = str(uuid4())
         self._held[held_id] = _OpenSnapshot(file, found["bytes"], self._close_later(held_id))
         return {**found, "id": held_id}

@@ -12,16 +12,24 @@ from svcmesh.acl.authorizer import Authorizer, RequiredAccess
 from svcmesh.acl.denials import strict
 from svcmesh.acl.records import ANONYMOUS, Policy, Record, Role, Token
 from svcmesh.acl.resolver import AclUnavailableError
-from svcmesh.acl.rpc_methods import Offers, RpcMethod, takes_node
+from svcmesh.acl.rpc_methods import RpcMethod, RpcMethods, requires_node_write
 from svcmesh.acl.token_cache import pack_rules
-from svcmesh.acl.token_sync import METHOD, WAIT_S, Edition, TokenUpdate, Told, hash_of, is_random
+from svcmesh.acl.token_sync import (
+    METHOD,
+    WAIT_S,
+    ReplicatedToken,
+    StateRevision,
+    TokenUpdate,
+    hash_of,
+    is_random,
+)
 from svcmesh.lib.loop.tasks import BackgroundTasks
-from svcmesh.lib.loop.time_slicing import in_turns
+from svcmesh.lib.loop.time_slicing import run_sliced
 from svcmesh.net.rpc import Body, RpcError
 from svcmesh.net.rpc.serving import Reply
 from svcmesh.store.forwarding.batches import NO_LEADER
 from svcmesh.store.forwarding.forwarder import REFUSED
-from svcmesh.store.forwarding.local_reads import be_fresh
+from svcmesh.store.forwarding.local_reads import wait_until_current
 from svcmesh.store.forwarding.tokens import left_ms
 from svcmesh.store.results import ConsistencyMode, NoLeaderError
 from svcmesh.store.state import AclComponent
@@ -32,7 +40,7 @@ if TYPE_CHECKING:
 
 PACK_S: Final = 0.1
 """Changes within this interval are sent together, and a response is cached for this long."""
-CALM_S: Final = 2.0
+NON_URGENT_DELAY_S: Final = 2.0
 """Delay for non-urgent changes: new tokens, which agents fetch on first use, and deletions of
 expired tokens. Every login causes both.
 """
@@ -47,7 +55,7 @@ BYTES_PER_S: Final = 100 * 1024 * 1024
 When all agents fetch a large token set together, it keeps the server responsive and bounds the
 memory used by unsent data.
 """
-MAKING_SHARE: Final = 0.1
+ENCODING_SHARE: Final = 0.1
 """Maximum fraction of time spent on re-encoding a large response."""
 BYTES_MAX: Final = 12 * 1024 * 1024
 """Maximum response size. Agents resolve the remaining tokens individually."""
@@ -57,13 +65,13 @@ TOKEN_BYTES: Final = 80
 
 class _Waiting(NamedTuple):
     since: float
-    edition: Edition
+    revision: StateRevision
     reply: Reply
 
 
-def missing_to_follow(rights: Authorizer, body: Body) -> RequiredAccess | None:
+def missing_sync_permission(authorizer: Authorizer, body: Body) -> RequiredAccess | None:
     # Enforced even in permissive mode, because this exposes ACL data.
-    return takes_node(strict(rights), body)
+    return requires_node_write(strict(authorizer), body)
 
 
 class TokenSyncEndpoint:
@@ -72,7 +80,7 @@ class TokenSyncEndpoint:
     def __init__(self, server: "StoreServer") -> None:
         self._server, self._part = server, server.state.part(AclComponent)
         self._loop = asyncio.get_running_loop()
-        self._answers: dict[Edition, asyncio.Task[bytes]] = {}
+        self._answers: dict[StateRevision, asyncio.Task[bytes]] = {}
         """Cached responses, by the requester's version."""
         self._waiting: deque[_Waiting] = deque()
         """Blocked requests that have seen all urgent changes, oldest first."""
@@ -81,29 +89,29 @@ class TokenSyncEndpoint:
         self._tasks = BackgroundTasks()
 
     @property
-    def methods(self) -> Offers:
+    def methods(self) -> RpcMethods:
         """The token replication RPC method."""
-        return {METHOD: RpcMethod(self._handle, missing_to_follow, self.begin)}
+        return {METHOD: RpcMethod(self._handle, missing_sync_permission, self.begin)}
 
     async def close(self) -> None:
         """Stop replying to blocked requests."""
-        await self._tasks.end()
+        await self._tasks.cancel_all()
 
     def begin(self, body: Body, reply: Reply) -> bool:
         """Handle a request without a task: reply from the cache, or block for up to `WAIT_S`.
 
         Return False if `_handle` must handle the request instead.
         """
-        edition = _edition_untrusted(body)
-        if edition is None or not self._server.consensus.has_caught_up:
+        revision = _revision_untrusted(body)
+        if revision is None or not self._server.consensus.has_caught_up:
             return False
-        if not self._part.is_urgent_since(edition):
-            self._waiting.append(_Waiting(self._loop.time(), edition, reply))
+        if not self._part.is_urgent_since(revision):
+            self._waiting.append(_Waiting(self._loop.time(), revision, reply))
             if not self._is_replying:
                 self._is_replying = True
                 self._tasks.spawn(self._reply_to_waiting())
             return True
-        answer = self._answers.get(edition)
+        answer = self._answers.get(revision)
         if answer is None or not answer.done() or len(answer.result()) > SMALL_BYTES:
             return False
         reply(answer.result())
@@ -111,17 +119,17 @@ class TokenSyncEndpoint:
 
     async def _handle(self, body: Body, _: float) -> Body:
         """Return the token update for a request, without blocking for changes."""
-        edition = _edition_untrusted(body)
-        if edition is None:
+        revision = _revision_untrusted(body)
+        if revision is None:
             raise RpcError(REFUSED, f"{METHOD}: expected [node, index, milliseconds]")
-        is_unknown = edition not in self._answers and self._part.changed_since(edition) is None
+        is_unknown = revision not in self._answers and self._part.changed_since(revision) is None
         if is_unknown or not self._server.consensus.has_caught_up:
             # This server may be behind the requester.
             try:
-                await be_fresh(self._server, ConsistencyMode.DEFAULT)
+                await wait_until_current(self._server, ConsistencyMode.DEFAULT)
             except NoLeaderError as error:
                 raise RpcError(NO_LEADER, str(AclUnavailableError())) from error
-        return await self._answer(edition)
+        return await self._answer(revision)
 
     async def _reply_to_waiting(self) -> None:
         """Reply to blocked requests as they become due, until none is left."""
@@ -137,9 +145,9 @@ class TokenSyncEndpoint:
                 )
                 replied = 0
                 while self._waiting and (not has_leader or self._is_due(self._waiting[0], now)):
-                    _, edition, reply = self._waiting.popleft()
+                    _, revision, reply = self._waiting.popleft()
                     if has_leader:
-                        reply(await self._answer(edition))
+                        reply(await self._answer(revision))
                     else:
                         reply(RpcError(NO_LEADER, str(AclUnavailableError())))
                     replied += 1
@@ -152,16 +160,16 @@ class TokenSyncEndpoint:
         """Return whether a blocked request is due. If the oldest is not, none is."""
         part, waited_s = self._part, now - waiting.since
         return (
-            part.is_urgent_since(waiting.edition)
+            part.is_urgent_since(waiting.revision)
             or waited_s >= WAIT_S
-            or (waited_s >= CALM_S and waiting.edition != part.edition)
+            or (waited_s >= NON_URGENT_DELAY_S and waiting.revision != part.revision)
         )
 
-    async def _answer(self, edition: Edition) -> bytes:
-        """Return the encoded token changes since `edition`."""
-        task = self._answers.get(edition)
+    async def _answer(self, revision: StateRevision) -> bytes:
+        """Return the encoded token changes since `revision`."""
+        task = self._answers.get(revision)
         if task is None:
-            task = self._answers[edition] = self._loop.create_task(self._make(edition))
+            task = self._answers[revision] = self._loop.create_task(self._encode(revision))
         # Other agents may still need the response if this one disconnects.
         answer = await asyncio.shield(task)
         if len(answer) > SMALL_BYTES:
@@ -169,19 +177,21 @@ class TokenSyncEndpoint:
                 await asyncio.sleep(len(answer) / BYTES_PER_S)
         return answer
 
-    async def _make(self, edition: Edition) -> bytes:
+    async def _encode(self, revision: StateRevision) -> bytes:
         began_at, cache_s = self._loop.time(), PACK_S
         try:
-            changed = self._part.changed_since(edition)
-            answer = await in_turns(self._pack(self._part.edition, changed))
+            changed = self._part.changed_since(revision)
+            answer = await run_sliced(self._pack(self._part.revision, changed))
             if len(answer) > SMALL_BYTES:
-                cache_s = max(PACK_S, (self._loop.time() - began_at) / MAKING_SHARE)
+                cache_s = max(PACK_S, (self._loop.time() - began_at) / ENCODING_SHARE)
             return answer
         finally:
-            self._loop.call_later(cache_s, self._answers.pop, edition)
+            self._loop.call_later(cache_s, self._answers.pop, revision)
 
-    def _pack(self, edition: Edition, changed: set[Changed] | None) -> Generator[None, None, bytes]:
-        """Encode a token update incrementally. Changes after `edition` are resent in the next."""
+    def _pack(
+        self, revision: StateRevision, changed: set[Changed] | None
+    ) -> Generator[None, None, bytes]:
+        """Encode a token update incrementally. Changes after `revision` are resent in the next."""
         part = self._part
         ids: dict[type[Record], set[str]] = {Policy: set(), Role: set(), Token: set()}
         for kind, id_ in changed or ():
@@ -192,7 +202,7 @@ class TokenSyncEndpoint:
         rules: dict[bytes, int] = {}
         packed: dict[object, bytes] = {}
         """Packed rules, by the combination of policies, roles and identities."""
-        tokens, size_bytes = list[Told](), 0
+        tokens, size_bytes = list[ReplicatedToken](), 0
         for token in part.all(Token) if scans_all_tokens else part.known(Token, sorted(removed)):
             yield
             if not (
@@ -211,7 +221,7 @@ class TokenSyncEndpoint:
                 if changed is None:
                     break
                 # A truncated delta would leave outdated tokens in the replica, so send a full set.
-                return (yield from self._pack(edition, None))
+                return (yield from self._pack(revision, None))
             if token.id != ANONYMOUS and not is_random(token.secret):
                 continue
             removed.discard(token.id)
@@ -219,10 +229,10 @@ class TokenSyncEndpoint:
             tokens.append(
                 (hash_of(token.secret), token.id, rules_index, left_ms(token.expires_ns_utc))
             )
-        return TokenUpdate(edition, changed is None, [*rules], tokens, sorted(removed)).pack()
+        return TokenUpdate(revision, changed is None, [*rules], tokens, sorted(removed)).pack()
 
 
-def _edition_untrusted(body: Body) -> Edition | None:
+def _revision_untrusted(body: Body) -> StateRevision | None:
     match body:
         case [str(), int() as index, int() as changed_ms]:
             return index, changed_ms

@@ -9,14 +9,14 @@ from msgspec import Meta
 from svcmesh.acl.authorizer import AccessLevel, Resource
 from svcmesh.acl.records import ANONYMOUS, Token
 from svcmesh.acl.resolver import AclUnavailableError, ResolvedToken
-from svcmesh.acl.rpc_methods import AllowedCallers, Offers, RpcMethod, takes
+from svcmesh.acl.rpc_methods import AllowedCallers, RpcMethod, RpcMethods, requires
 from svcmesh.acl.token_cache import ACCESSOR, METHOD, SECRETS, pack_rules
 from svcmesh.acl.token_sync import is_random
 from svcmesh.net.rpc import Body, RpcError
 from svcmesh.net.rpc.bodies import read_call_untrusted
 from svcmesh.net.rpc.token_context import TOKEN
 from svcmesh.raft.types import EntryKind
-from svcmesh.store.forwarding.local_reads import be_fresh, wait_for_news
+from svcmesh.store.forwarding.local_reads import wait_for_change, wait_until_current
 from svcmesh.store.results import ConsistencyMode, NoLeaderError
 from svcmesh.store.state import ACCESS, AclComponent
 from svcmesh.store.state.uncommitted_acls import access_ahead
@@ -56,43 +56,45 @@ class StoredTokens:
         """The state version and log position from which `_recalled` was built."""
 
     @property
-    def methods(self) -> Offers:
+    def methods(self) -> RpcMethods:
         """The RPC methods for resolving tokens and fetching their secret IDs."""
         return {
             # Authorized by knowing the secret ID, or an accessor ID that a prepared query uses.
             METHOD: RpcMethod(self._handle, AllowedCallers.ALL),
-            SECRETS: RpcMethod(self._handle_secrets, takes(Resource.ACL, AccessLevel.WRITE)),
+            SECRETS: RpcMethod(self._handle_secrets, requires(Resource.ACL, AccessLevel.WRITE)),
         }
 
     def known(self, secret: str) -> ResolvedToken | None:
         """Resolve a token from the local state. Return None if the leader must be asked."""
-        bearer = self._applied(secret)
+        token = self._applied(secret)
         consensus = self._server.consensus
-        if bearer is None or consensus.has_caught_up:
-            return bearer
+        if token is None or consensus.has_caught_up:
+            return token
         # The state is that of the last snapshot, or empty. Outdated rules would hide data or admit
         # a deleted token, so use them only without a leader, and if the log on disk confirms them.
         if consensus.leader is not None or not consensus.has_state:
             return None
         logged = self._logged(secret)
-        is_current = logged is not None and [*logged.rights.rules()] == [*bearer.rights.rules()]
-        return bearer if is_current else None
+        is_current = logged is not None and [*logged.authorizer.rules()] == [
+            *token.authorizer.rules()
+        ]
+        return token if is_current else None
 
     def _applied(self, secret: str) -> ResolvedToken | None:
         if self._version != self._part.version:
             self._version, self._known = self._part.version, {}
         wall_ns = time.time_ns()
-        bearer, expires_ns = self._known.get(secret, (None, 0))
-        if bearer is not None and (not expires_ns or wall_ns < expires_ns):
-            return bearer
+        resolved, expires_ns = self._known.get(secret, (None, 0))
+        if resolved is not None and (not expires_ns or wall_ns < expires_ns):
+            return resolved
         wall_ms = wall_ns // 1_000_000
         token = self._part.token(secret, wall_ms=wall_ms)
-        authorizer = self._part.rights_of(secret, wall_ms=wall_ms)
+        authorizer = self._part.authorizer_for(secret, wall_ms=wall_ms)
         if token is None or authorizer is None:
             return None
-        bearer = ResolvedToken(token.id, authorizer)
-        self._known[secret] = bearer, token.expires_ns_utc
-        return bearer
+        resolved = ResolvedToken(token.id, authorizer)
+        self._known[secret] = resolved, token.expires_ns_utc
+        return resolved
 
     def recall(self, secret: str) -> ResolvedToken | None:
         """While there is no leader, resolve a token from this server's whole log. Else None.
@@ -101,7 +103,7 @@ class StoredTokens:
         only for diagnostics, and for recovery, which is rejected while other servers are alive
         (`recovery.py`).
         """
-        return self._logged(secret) if self._server.group.is_leaderless else None
+        return self._logged(secret) if self._server.cluster.is_leaderless else None
 
     def _logged(self, secret: str) -> ResolvedToken | None:
         """Resolve a token as if the whole log on disk were applied."""
@@ -117,14 +119,14 @@ class StoredTokens:
             return None
         wall_ms = time.time_ns() // 1_000_000
         token = self._recalled.token(secret, wall_ms=wall_ms)
-        authorizer = self._recalled.rights_of(secret, wall_ms=wall_ms)
+        authorizer = self._recalled.authorizer_for(secret, wall_ms=wall_ms)
         return None if token is None or authorizer is None else ResolvedToken(token.id, authorizer)
 
-    def author(self) -> str:
+    def current_accessor(self) -> str:
         """Return the accessor ID of the current request's token, or "" if none or unknown."""
         secret = TOKEN.get()
-        bearer = self.known(secret) if secret else None
-        return "" if bearer is None else bearer.accessor
+        token = self.known(secret) if secret else None
+        return "" if token is None else token.accessor
 
     def known_accessor(self, accessor: str) -> ResolvedToken | None:
         """Resolve an accessor ID from the local state, or return None if that is not possible."""
@@ -147,7 +149,7 @@ class StoredTokens:
         Raises:
             AclUnavailableError: The state is not loaded, and there is no leader.
         """
-        await self._be_fresh(ConsistencyMode.STALE)
+        await self._wait_until_current(ConsistencyMode.STALE)
         return {
             accessor: secret
             for accessor in accessors
@@ -168,14 +170,14 @@ class StoredTokens:
         Raises:
             AclUnavailableError: There is no leader, or the cluster is about to create this token.
         """
-        keeper = self._server.tokens
+        token_manager = self._server.tokens
         try:
-            await wait_for_news(
-                self._server, ACCESS, lambda: not keeper.will_make(secret), CREATION_WAIT_S
+            await wait_for_change(
+                self._server, ACCESS, lambda: not token_manager.will_create(secret), CREATION_WAIT_S
             )
         except NoLeaderError as error:
             raise AclUnavailableError from error
-        if keeper.will_make(secret):
+        if token_manager.will_create(secret):
             raise AclUnavailableError
         return self._applied(secret)
 
@@ -185,15 +187,15 @@ class StoredTokens:
         Raises:
             AclUnavailableError: There is no leader.
         """
-        if (bearer := self.known_accessor(accessor)) is not None:
-            return bearer
-        await self._be_fresh(ConsistencyMode.DEFAULT)
+        if (resolved := self.known_accessor(accessor)) is not None:
+            return resolved
+        await self._wait_until_current(ConsistencyMode.DEFAULT)
         token = self._part.get(Token, accessor)
         return None if token is None else self._applied(token.secret)
 
-    async def _be_fresh(self, mode: ConsistencyMode) -> None:
+    async def _wait_until_current(self, mode: ConsistencyMode) -> None:
         try:
-            await be_fresh(self._server, mode)
+            await wait_until_current(self._server, mode)
         except NoLeaderError as error:
             raise AclUnavailableError from error
 
@@ -207,15 +209,15 @@ class StoredTokens:
         resources = CATALOG_RESOURCES if kind == ACCESSOR else frozenset(Resource)
         try:
             if kind == ACCESSOR:
-                bearer = await self.find_accessor(token_id)
+                resolved = await self.find_accessor(token_id)
             else:
-                bearer = self.known(token_id) or await self.find(token_id)
+                resolved = self.known(token_id) or await self.find(token_id)
         except AclUnavailableError as error:
             raise RpcError(NOT_KNOWN, str(error)) from error
-        token = None if bearer is None else self._part.get(Token, bearer.accessor)
-        if bearer is None or token is None:
+        token = None if resolved is None else self._part.get(Token, resolved.accessor)
+        if resolved is None or token is None:
             return None
-        rules = [rule for rule in bearer.rights.rules() if rule.resource in resources]
+        rules = [rule for rule in resolved.authorizer.rules() if rule.resource in resources]
         return [token.id, pack_rules(rules), left_ms(token.expires_ns_utc)]
 
     async def _handle_secrets(self, body: Body, _: float) -> Body:

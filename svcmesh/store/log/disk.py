@@ -33,9 +33,9 @@ import msgspec
 from msgspec import Struct
 
 from svcmesh.errors import DecodeError, StorageError
-from svcmesh.lib.disk.durable import fsync_folder, is_for_want_of_room, replace_file, write_all
+from svcmesh.lib.disk.durable import fsync_directory, is_out_of_space, replace_file, write_all
 from svcmesh.lib.files import RAFT_LOG, STATE_FILE, read_limited
-from svcmesh.raft.log import of_log
+from svcmesh.raft.log import entries_matching_snapshot
 from svcmesh.raft.types import (
     EntryKind,
     HardState,
@@ -45,7 +45,7 @@ from svcmesh.raft.types import (
     SnapshotMeta,
     Term,
 )
-from svcmesh.store.log.snapshot_format import SnapshotFile, sealed, sealed_in_memory
+from svcmesh.store.log.snapshot_format import SnapshotFile, encode_snapshot, open_snapshot_bytes
 
 LOG_HEADER: Final = b"svcmesh raft log 1\n"
 FRAME_BYTES_MAX: Final = 256 * 1024 * 1024
@@ -55,10 +55,10 @@ FRAME_BYTES: Final = 1024 * 1024
 """Larger batches are split into frames, because encoding a frame blocks all other threads."""
 ENTRY_BYTES: Final = 16
 """Approximate size of an entry, excluding its data."""
-ROOM_BYTES: Final = 256 * 1024
+PREALLOCATE_BYTES: Final = 256 * 1024
 """The log file grows in increments of this size."""
 
-LOOK_S: Final = 0.1
+FILE_CHECK_INTERVAL_S: Final = 0.1
 """Minimum interval between checks, made during writes, that the files still exist."""
 
 _FRAME: Final = struct.Struct(">III")
@@ -67,9 +67,9 @@ _FRAME: Final = struct.Struct(">III")
 class CorruptLogError(StorageError):
     """The log or snapshot is damaged in a way that may have lost acknowledged writes."""
 
-    def __init__(self, path: Path, what: str) -> None:
+    def __init__(self, path: Path, description: str) -> None:
         super().__init__(
-            f"{path}: {what}. Acknowledged writes may be missing, so this server will not start. "
+            f"{path}: {description}. Acknowledged writes may be missing, so this server will not start. "
             "If the other servers are healthy (run svcmesh operator raft list-peers on one of "
             f"them), stop this server, move {path.parent} away, and start it again to replicate "
             "all data from them. Otherwise, keep the directory and restore a snapshot."
@@ -89,11 +89,11 @@ class LoadedState(Struct, frozen=True):
 class RaftDisk:
     """A server's Raft log and snapshot files, in a dedicated directory."""
 
-    def __init__(self, folder: Path) -> None:
-        self._folder = folder
-        self._log = folder / "log"
-        self._snapshot = folder / "snapshot"
-        self._leaving = folder / "leaving"
+    def __init__(self, directory: Path) -> None:
+        self._directory = directory
+        self._log = directory / "log"
+        self._snapshot = directory / "snapshot"
+        self._leaving = directory / "leaving"
         self._snapshot_lock = threading.Lock()
         self._snapshot_index = LogIndex(0)
         self._fd: int | None = None
@@ -124,14 +124,14 @@ class RaftDisk:
             StorageError: The files cannot be read or created.
         """
         try:
-            self._folder.mkdir(mode=0o700, parents=True, exist_ok=True)
-            aside = self._move_aside()
+            self._directory.mkdir(mode=0o700, parents=True, exist_ok=True)
+            backup_path = self._move_aside()
             snapshot = self._load_meta()
             content = read_limited(self._log, RAFT_LOG) if self._log.exists() else b""
             hard_state, entries, valid_bytes = self._parse(content)
             warnings = []
-            if aside is not None:
-                warnings.append(f"Raft state was reset; the previous data is in {aside}")
+            if backup_path is not None:
+                warnings.append(f"Raft state was reset; the previous data is in {backup_path}")
             torn_bytes = len(content[valid_bytes:].rstrip(b"\0"))
             if torn_bytes:
                 warnings.append(f"{self._log}: truncated {torn_bytes} bytes of an incomplete write")
@@ -139,7 +139,7 @@ class RaftDisk:
                 raise CorruptLogError(
                     self._log, "the log is missing or empty, but a snapshot exists"
                 )
-            if valid_bytes == 0 and aside is None and self._has_files():
+            if valid_bytes == 0 and backup_path is None and self._has_files():
                 warnings.append(
                     f"{self._log} is missing or empty: this server has lost its Raft log "
                     "and starts without data"
@@ -149,14 +149,14 @@ class RaftDisk:
             else:
                 self._open(valid_bytes, is_cut=bool(torn_bytes))
         except OSError as error:
-            path = error.filename or self._folder
+            path = error.filename or self._directory
             raise StorageError(f"cannot read {path}: {error.strerror}") from error
         if snapshot is not None:
             self._snapshot_index, self._has_snapshot = snapshot.index, True
         first_index = self._snapshot_index + 1
         if entries and entries[0].index > first_index:
             raise CorruptLogError(self._log, f"entries from {first_index} on are missing")
-        if snapshot is not None and entries and not of_log(snapshot, entries):
+        if snapshot is not None and entries and not entries_matching_snapshot(snapshot, entries):
             # The server crashed after storing a leader's snapshot but before rewriting the log.
             # Defer the rewrite, so that the agent can start even on a full disk.
             self._is_outdated, entries = True, []
@@ -164,7 +164,7 @@ class RaftDisk:
 
     def _has_files(self) -> bool:
         """Return whether an earlier run left files. A new log is complete before it is renamed."""
-        return any(path.is_file() and path.suffix != ".tmp" for path in self._folder.iterdir())
+        return any(path.is_file() and path.suffix != ".tmp" for path in self._directory.iterdir())
 
     def close(self) -> None:
         fd, self._fd = self._fd, None
@@ -180,7 +180,7 @@ class RaftDisk:
             StorageError: The marker could not be written. The state is unchanged.
         """
         try:
-            (self._folder / name).mkdir(mode=0o700, exist_ok=True)
+            (self._directory / name).mkdir(mode=0o700, exist_ok=True)
             replace_file(self._leaving, name.encode())
         except OSError as error:
             raise StorageError(f"cannot write {self._leaving}: {error.strerror}") from error
@@ -190,18 +190,18 @@ class RaftDisk:
         if not self._leaving.exists():
             return None
         with self._snapshot_lock:
-            fsync_folder(self._folder)
-            aside = self._folder / read_limited(self._leaving, STATE_FILE).decode()
+            fsync_directory(self._directory)
+            backup_path = self._directory / read_limited(self._leaving, STATE_FILE).decode()
             for path in (self._snapshot, self._log):
                 if path.exists():
-                    path.replace(aside / path.name)
-            fsync_folder(aside)
-            fsync_folder(self._folder)
+                    path.replace(backup_path / path.name)
+            fsync_directory(backup_path)
+            fsync_directory(self._directory)
             # Remove the marker before creating a new log, which would otherwise be moved too.
             self._leaving.unlink()
-            fsync_folder(self._folder)
+            fsync_directory(self._directory)
             self._snapshot_index, self._has_snapshot = LogIndex(0), False
-        return aside
+        return backup_path
 
     # -- the log --------------------------------------------------------------------------------
 
@@ -218,11 +218,11 @@ class RaftDisk:
         try:
             for frame in _frames_of(hard_state, entries):
                 end = self.log_bytes + len(frame)
-                padding = bytes(-end % ROOM_BYTES) if end > self._file_bytes else b""
+                padding = bytes(-end % PREALLOCATE_BYTES) if end > self._file_bytes else b""
                 _write_at(self._fd, frame + padding, self.log_bytes)
                 self.log_bytes, self._file_bytes = end, max(end + len(padding), self._file_bytes)
             if (now := time.monotonic()) >= self._check_files_at:
-                self._check_files_at = now + LOOK_S
+                self._check_files_at = now + FILE_CHECK_INTERVAL_S
                 files = (self._log, self._snapshot) if self._has_snapshot else (self._log,)
                 self.is_gone = not all(map(Path.exists, files))
         except OSError as error:
@@ -244,17 +244,17 @@ class RaftDisk:
                 self._create(hard_state, entries)
             except OSError as error:
                 needed = [entry for entry in entries if entry.index > self._snapshot_index]
-                if not is_for_want_of_room(error) or len(needed) == len(entries):
+                if not is_out_of_space(error) or len(needed) == len(entries):
                     raise
                 self._create(hard_state, needed)
         except OSError as error:
             raise StorageError(f"cannot write {self._log}: {error.strerror}") from error
 
     def _create(self, hard_state: HardState, entries: Sequence[LogEntry]) -> None:
-        temp_path = self._folder / "log.tmp"
+        temp_path = self._directory / "log.tmp"
         size_bytes = _write_file(temp_path, chain([LOG_HEADER], _frames_of(hard_state, entries)))
         temp_path.replace(self._log)
-        fsync_folder(self._folder)
+        fsync_directory(self._directory)
         self._open(size_bytes, is_cut=False)
         self.is_gone = self._is_outdated = False
 
@@ -300,15 +300,15 @@ class RaftDisk:
         Raises:
             StorageError: The write failed. The previous snapshot is intact.
         """
-        temp_path = self._folder / "snapshot.tmp"
+        temp_path = self._directory / "snapshot.tmp"
         try:
             with self._snapshot_lock:
                 if meta.index < self._snapshot_index:
                     return
-                self._folder.mkdir(mode=0o700, parents=True, exist_ok=True)
-                _write_file(temp_path, sealed(meta, state))
+                self._directory.mkdir(mode=0o700, parents=True, exist_ok=True)
+                _write_file(temp_path, encode_snapshot(meta, state))
                 temp_path.replace(self._snapshot)
-                fsync_folder(self._folder)
+                fsync_directory(self._directory)
                 self._snapshot_index, self._has_snapshot = meta.index, True
         except OSError as error:
             raise StorageError(f"cannot write {self._snapshot}: {error.strerror}") from error
@@ -373,7 +373,7 @@ class MemoryDisk:
 
     def write_snapshot(self, meta: SnapshotMeta, state: Iterable[bytes]) -> None:
         """Store the snapshot in memory."""
-        self._content = b"".join(sealed(meta, state))
+        self._content = b"".join(encode_snapshot(meta, state))
 
     def open_snapshot(self) -> SnapshotFile:
         """Open the latest snapshot.
@@ -383,7 +383,7 @@ class MemoryDisk:
         """
         if self._content is None:
             raise StorageError("there is no snapshot")
-        return sealed_in_memory(self._content)
+        return open_snapshot_bytes(self._content)
 
     def corrupt_snapshot(self, error: DecodeError) -> StorageError:
         """Return the error to raise when the stored snapshot cannot be decoded."""
@@ -453,12 +453,12 @@ def _decode_payload(payload: bytes, path: Path) -> tuple[HardState, list[LogEntr
     return HardState(Term(term), ServerId(voted_for) if voted_for else None), decoded
 
 
-def _write_file(path: Path, parts: Iterable[bytes]) -> int:
+def _write_file(path: Path, chunks: Iterable[bytes]) -> int:
     """Write and fsync a file and return its size. On failure, delete the partial file."""
     size_bytes = 0
     fd = os.open(path, os.O_WRONLY | os.O_CREAT | os.O_TRUNC | os.O_CLOEXEC, 0o600)
     try:
-        for part in parts:
+        for part in chunks:
             write_all(fd, part)
             size_bytes += len(part)
         os.fsync(fd)

@@ -51,11 +51,11 @@ class OnLoop:
         except TimeoutError as error:
             raise StorageError("this server is shutting down") from error
 
-    def parts(self, parts: Iterator[T]) -> Iterator[T]:
-        """Iterate over `parts` from a worker thread, producing each item on the event loop.
+    def chunks(self, chunks: Iterator[T]) -> Iterator[T]:
+        """Iterate over `chunks` from a worker thread, producing each item on the event loop.
 
         Raises:
             StorageError: The server is shutting down.
         """
-        while (part := self.call(lambda: next(parts, None))) is not None:
+        while (part := self.call(lambda: next(chunks, None))) is not None:
             yield part

@@ -16,7 +16,7 @@ from svcmesh.errors import DecodeError, StorageError
 from svcmesh.lib.loop.threads import in_thread
 from svcmesh.raft.types import ServerId, SnapshotMeta, Term
 from svcmesh.store.log.disk import MemoryDisk, RaftDisk
-from svcmesh.store.log.snapshot_format import SnapshotFile, nameless_file
+from svcmesh.store.log.snapshot_format import SnapshotFile, anonymous_file
 from svcmesh.store.log.writer import RaftWriter
 
 logger = logging.getLogger("raft")
@@ -51,7 +51,7 @@ class SnapshotInbox:
     def __init__(self) -> None:
         self._incoming: Incoming | None = None
 
-    def take(
+    def add_chunk(
         self, sender: ServerId, term: Term, offset: int, part: bytes, *, is_last: bool
     ) -> Incoming | bool:
         """Store a chunk and return whether it was accepted, or the snapshot after the last one."""
@@ -59,7 +59,7 @@ class SnapshotInbox:
             if offset == 0:
                 self.drop()
                 # An anonymous file leaves nothing behind after a crash.
-                self._incoming = Incoming(sender, term, nameless_file())
+                self._incoming = Incoming(sender, term, anonymous_file())
             incoming = self._incoming
             if (
                 incoming is None
@@ -111,7 +111,7 @@ class SnapshotReceiver:
         self._disk, self._writer, self._load = disk, writer, load
         self._inbox, self._lock = SnapshotInbox(), asyncio.Lock()
 
-    async def take(
+    async def receive_chunk(
         self,
         sender: ServerId,
         term: Term,
@@ -119,19 +119,21 @@ class SnapshotReceiver:
         part: bytes,
         *,
         is_last: bool,
-        is_news: Callable[[SnapshotMeta], bool],
+        is_newer: Callable[[SnapshotMeta], bool],
     ) -> Received | bool:
         """Receive a chunk and return whether it was accepted.
 
         After the last chunk, persist and return the snapshot instead if `is_newer` accepts it.
         """
         async with self._lock:
-            take = partial(self._inbox.take, sender, term, offset, part, is_last=is_last)
-            incoming = await in_thread(take)
+            write_chunk = partial(
+                self._inbox.add_chunk, sender, term, offset, part, is_last=is_last
+            )
+            incoming = await in_thread(write_chunk)
         if isinstance(incoming, bool):
             return incoming
         with incoming.file:
-            return await self._persist(incoming, is_news)
+            return await self._persist(incoming, is_newer)
 
     def close(self) -> None:
         """Discard any partially received snapshot, unless a chunk is being written."""
@@ -139,14 +141,14 @@ class SnapshotReceiver:
             self._inbox.drop()
 
     async def _persist(
-        self, incoming: Incoming, is_news: Callable[[SnapshotMeta], bool]
+        self, incoming: Incoming, is_newer: Callable[[SnapshotMeta], bool]
     ) -> Received | bool:
         try:
             snapshot, state = await incoming.load(self._load)
         except DecodeError as error:
             logger.warning("rejected an invalid snapshot from %.60r: %s", incoming.sender, error)
             return False
-        if not is_news(snapshot.meta):
+        if not is_newer(snapshot.meta):
             return True
         try:
             await self._writer.run(

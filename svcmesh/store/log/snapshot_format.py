@@ -13,7 +13,7 @@ from typing import BinaryIO, Final
 import msgpack
 
 from svcmesh.errors import DecodeError
-from svcmesh.raft.cluster_meta import NAMELESS, ClusterMeta
+from svcmesh.raft.cluster_meta import NO_CLUSTER_META, ClusterMeta
 from svcmesh.raft.types import LogIndex, Membership, SnapshotMeta, Term
 
 HEADER: Final = b"svcmesh raft snapshot 1\n"
@@ -89,13 +89,13 @@ class SnapshotFile:
         return self._file.read(count)
 
 
-def sealed(meta: SnapshotMeta, state: Iterable[bytes]) -> Iterator[bytes]:
+def encode_snapshot(meta: SnapshotMeta, state: Iterable[bytes]) -> Iterator[bytes]:
     """Yield the contents of a snapshot file in chunks, ending with the checksum."""
     fields = [meta.index, meta.term, meta.members.encode()]
-    if meta.charter != NAMELESS:
+    if meta.cluster_meta != NO_CLUSTER_META:
         # Versions without cluster metadata cannot read this snapshot, but cannot read the log
         # either.
-        fields.append(meta.charter.encode())
+        fields.append(meta.cluster_meta.encode())
     packed = msgpack.packb(fields)
     digest = hashlib.sha256()
     for part in (HEADER, _LENGTH.pack(len(packed)), packed):
@@ -107,7 +107,7 @@ def sealed(meta: SnapshotMeta, state: Iterable[bytes]) -> Iterator[bytes]:
     yield digest.digest()
 
 
-def sealed_in_memory(content: bytes) -> SnapshotFile:
+def open_snapshot_bytes(content: bytes) -> SnapshotFile:
     """Open a snapshot that is held in memory.
 
     Raises:
@@ -116,7 +116,7 @@ def sealed_in_memory(content: bytes) -> SnapshotFile:
     return SnapshotFile(io.BytesIO(content))
 
 
-def nameless_file() -> BinaryIO:
+def anonymous_file() -> BinaryIO:
     """Return an anonymous temporary file. The caller must close it."""
     from tempfile import TemporaryFile  # most servers never need it
 

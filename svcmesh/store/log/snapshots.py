@@ -18,7 +18,7 @@ from svcmesh.raft.machine import Raft
 from svcmesh.raft.types import LogIndex, SnapshotMeta
 from svcmesh.store.log.disk import CHUNK_BYTES, MemoryDisk, RaftDisk
 from svcmesh.store.log.on_loop import OnLoop
-from svcmesh.store.log.snapshot_format import SnapshotFile, nameless_file, sealed
+from svcmesh.store.log.snapshot_format import SnapshotFile, anonymous_file, encode_snapshot
 from svcmesh.store.log.writer import RaftWriter
 from svcmesh.store.results import NoLeaderError
 
@@ -36,7 +36,7 @@ LOG_BYTES_MAX: Final = 64 * 1024 * 1024
 RESTORING_BYTES_MAX: Final = 4 * LOG_BYTES_MAX
 """During a restore, which passes through the log, snapshots wait until the log is this large."""
 
-REFUSED_REST_S: Final = 30
+RETRY_S: Final = 30
 """Delay before retrying after a snapshot could not be written."""
 
 
@@ -44,7 +44,7 @@ class SnapshotParts(Protocol):
     """Transport for sending snapshot chunks to another server."""
 
     async def send_snapshot_part(
-        self, ask: SendSnapshot, offset: int, part: bytes, *, is_last: bool
+        self, request: SendSnapshot, offset: int, part: bytes, *, is_last: bool
     ) -> bool:
         """Send one snapshot chunk to a follower. Return True if it was accepted."""
 
@@ -58,7 +58,7 @@ class SnapshotOwner(Protocol):
     def applied(self) -> LogIndex:
         """The index of the last entry applied to the state machine."""
 
-    async def whole(self) -> None:
+    async def wait_until_readable(self) -> None:
         """Wait until no entry is partially applied, so that `freeze` does not block.
 
         Raises:
@@ -73,7 +73,7 @@ class SnapshotOwner(Protocol):
         """Whether a snapshot restore that will replace the current state is in progress."""
 
     @property
-    def takes_part(self) -> bool:
+    def is_active(self) -> bool:
         """Whether the server is running and its disk is writable."""
 
 
@@ -92,7 +92,7 @@ class SnapshotMaker:
         self._replica, self._disk, self._writer = replica, disk, writer
         self._on_loop, self._loop = on_loop, asyncio.get_running_loop()
         self._is_making = False
-        self._rests_until = 0.0
+        self._retry_at = 0.0
 
     @property
     def is_due(self) -> bool:
@@ -112,7 +112,7 @@ class SnapshotMaker:
 
     def begin_if_due(self) -> bool:
         """Return True if a snapshot is due, in which case the caller must run `make` as a task."""
-        if self._is_making or not self.is_due or self._loop.time() < self._rests_until:
+        if self._is_making or not self.is_due or self._loop.time() < self._retry_at:
             return False
         self._is_making = True
         return True
@@ -124,12 +124,12 @@ class SnapshotMaker:
         trigger it could take indefinitely.
         """
         try:
-            while self._replica.takes_part and self.is_due:
+            while self._replica.is_active and self.is_due:
                 await self._make_one()
         except StorageError as error:
             # The log keeps growing until a later attempt succeeds.
-            logger.error("Raft snapshot failed: %s; retrying in %d seconds", error, REFUSED_REST_S)
-            self._rests_until = self._loop.time() + REFUSED_REST_S
+            logger.error("Raft snapshot failed: %s; retrying in %d seconds", error, RETRY_S)
+            self._retry_at = self._loop.time() + RETRY_S
         except NoLeaderError:
             logger.debug("Raft snapshot cancelled: this server has stopped")
         finally:
@@ -139,17 +139,17 @@ class SnapshotMaker:
         replica = self._replica
         if self._disk.is_gone:
             logger.error("files under raft/ were deleted: rewriting the Raft snapshot and log")
-        await replica.whole()
+        await replica.wait_until_readable()
         raft = replica.raft
-        meta, parts = replica.freeze()
+        meta, chunks = replica.freeze()
 
-        def parts_until_reset() -> Iterator[bytes]:
-            for part in parts:
+        def chunks_until_reset() -> Iterator[bytes]:
+            for part in chunks:
                 if replica.raft is not raft:
                     raise StorageError("the Raft state was replaced during the snapshot")
                 yield part
 
-        state = self._on_loop.parts(parts_until_reset())
+        state = self._on_loop.chunks(chunks_until_reset())
         sizes: list[int] = []
         began_at = self._loop.time()
         await self._writer.run(
@@ -157,7 +157,7 @@ class SnapshotMaker:
         )
         # A newer snapshot may have arrived from the leader in the meantime.
         is_late = replica.raft is not raft or meta.index <= raft.log.snapshot.index
-        if is_late or not replica.takes_part:
+        if is_late or not replica.is_active:
             return
         raft.compact(meta.index, trailing=trailing_entries(raft.log, meta.index))
         self.size_bytes = sum(sizes)
@@ -176,7 +176,7 @@ class SnapshotMaker:
         entries = tuple(log.between(LogIndex(log.first_index - 1), log.last_index))
         self._writer.rewrite(raft.hard_state, entries)
 
-    async def send(self, ask: SendSnapshot, transport: SnapshotParts) -> tuple[LogIndex, bool]:
+    async def send(self, request: SendSnapshot, transport: SnapshotParts) -> tuple[LogIndex, bool]:
         """Send the latest snapshot to a follower. Return its index and whether that succeeded."""
         index = LogIndex(0)
         try:
@@ -185,10 +185,12 @@ class SnapshotMaker:
                 for offset in range(0, size_bytes, CHUNK_BYTES):
                     part = await in_thread(partial(snapshot.read, offset, CHUNK_BYTES))
                     is_last = offset + CHUNK_BYTES >= size_bytes
-                    if not await transport.send_snapshot_part(ask, offset, part, is_last=is_last):
+                    if not await transport.send_snapshot_part(
+                        request, offset, part, is_last=is_last
+                    ):
                         return index, False
         except (StorageError, OSError) as error:
-            logger.error("failed to read the snapshot to send to %s: %s", ask.to, error)
+            logger.error("failed to read the snapshot to send to %s: %s", request.to, error)
             return index, False
         return index, True
 
@@ -200,12 +202,15 @@ class SnapshotMaker:
         """
         replica = self._replica
         log = replica.raft.log
-        if log.snapshot.index and log.snapshot.charter.group == log.charter.group:
+        if (
+            log.snapshot.index
+            and log.snapshot.cluster_meta.cluster_id == log.cluster_meta.cluster_id
+        ):
             return self._disk.open_snapshot()
 
-        meta, parts = self._on_loop.call(replica.freeze)
-        file = nameless_file()
-        for part in sealed(meta, self._on_loop.parts(parts)):
+        meta, chunks = self._on_loop.call(replica.freeze)
+        file = anonymous_file()
+        for part in encode_snapshot(meta, self._on_loop.chunks(chunks)):
             file.write(part)
         return SnapshotFile(file)
 
@@ -226,7 +231,7 @@ def _nothing() -> None:
     """Do nothing. Awaiting this job waits for all earlier writer jobs."""
 
 
-def _counted(parts: Iterable[bytes], sizes: list[int]) -> Iterable[bytes]:
-    for part in parts:
+def _counted(chunks: Iterable[bytes], sizes: list[int]) -> Iterable[bytes]:
+    for part in chunks:
         sizes.append(len(part))
         yield part

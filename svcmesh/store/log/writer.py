@@ -20,7 +20,7 @@ from queue import SimpleQueue
 from typing import Final
 
 from svcmesh.errors import StorageError
-from svcmesh.lib.loop.callbacks import settle
+from svcmesh.lib.loop.callbacks import resolve_future
 from svcmesh.lib.loop.threads import in_thread
 from svcmesh.raft.effects import Save
 from svcmesh.raft.types import HardState, LogEntry, SaveToken
@@ -62,15 +62,15 @@ class RaftWriter:
         disk: RaftDisk | MemoryDisk,
         *,
         on_saved: Callable[[SaveToken], None],
-        on_refused: Callable[[StorageError], None],
-        on_accepted: Callable[[], None],
+        on_failure: Callable[[StorageError], None],
+        on_recovery: Callable[[], None],
     ) -> None:
         self._disk, self._loop = disk, asyncio.get_running_loop()
         self._on_saved = on_saved
-        self._on_failure, self._on_recovery = on_refused, on_accepted
+        self._on_failure, self._on_recovery = on_failure, on_recovery
         self._sleep_at = 0.0
         """The earliest time at which the event loop may block on a write again."""
-        self._turn: list[Save] = []
+        self._batch: list[Save] = []
         """The saves requested in the current event loop iteration."""
         self._pending_count = 0
         """The number of jobs submitted to the thread and not yet reported as done."""
@@ -97,10 +97,10 @@ class RaftWriter:
 
         Unless `at_once` is set, it is batched with other saves from this event loop iteration.
         """
-        self._turn.append(save)
+        self._batch.append(save)
         if at_once:
             self._flush_batch()
-        elif len(self._turn) == 1:
+        elif len(self._batch) == 1:
             self._loop.call_soon(self._flush_batch)
 
     def rewrite(self, hard_state: HardState, entries: Sequence[LogEntry]) -> None:
@@ -129,9 +129,9 @@ class RaftWriter:
                 job()
             # The exception is re-raised in the awaiting task.
             except Exception as error:
-                self._reports.add(settle, done, error)
+                self._reports.add(resolve_future, done, error)
             else:
-                self._reports.add(settle, done, None)
+                self._reports.add(resolve_future, done, None)
 
         self._lengthy += 1
         self._submit(run)
@@ -152,7 +152,7 @@ class RaftWriter:
     # -- on the loop ------------------------------------------------------------------------------
 
     def _flush_batch(self) -> None:
-        saves, self._turn = self._turn, []
+        saves, self._batch = self._batch, []
         if not saves:
             return
         if isinstance(self._disk, MemoryDisk) and not self._pending_count:
@@ -169,18 +169,18 @@ class RaftWriter:
             self._sleep_at = sleep_again_at(began_at, self._loop.time())
 
     def _submit(self, job: Callable[[], None] | None) -> None:
-        if self._turn:
-            self._put(self._turn)
-            self._turn = []
+        if self._batch:
+            self._put(self._batch)
+            self._batch = []
         self._put(job)
 
     def _put(self, job: list[Save] | Callable[[], None] | None) -> None:
         self._pending_count += 1
         self._jobs.put(job)
         if self._watch is None:
-            self._watch = self._loop.call_later(STALLED_S, self._look, self._reported)
+            self._watch = self._loop.call_later(STALLED_S, self._check_stalled, self._reported)
 
-    def _look(self, reported: int) -> None:
+    def _check_stalled(self, reported: int) -> None:
         self._watch = None
         if not self._pending_count:
             return
@@ -188,7 +188,7 @@ class RaftWriter:
             self._handle_failure(
                 StorageError(f"no Raft log write has completed for {STALLED_S:g} s")
             )
-        self._watch = self._loop.call_later(STALLED_S, self._look, self._reported)
+        self._watch = self._loop.call_later(STALLED_S, self._check_stalled, self._reported)
 
     def _handle_failure(self, error: StorageError) -> None:
         if not self._is_failing:
@@ -210,21 +210,21 @@ class RaftWriter:
     # -- on the thread ----------------------------------------------------------------------------
 
     def _work(self) -> None:
-        saves, turns = list[Save](), 0
+        saves, iterations = list[Save](), 0
         while True:
             # Saves that arrived during the last write are batched into the next one.
             job = self._jobs.get() if not saves or not self._jobs.empty() else _FLUSH
             if isinstance(job, list):
                 saves += job
-                turns += 1
+                iterations += 1
                 continue
             try:
                 if saves:
                     began_at = time.monotonic()
                     self._retry_until_written(partial(self._disk.append, *_merged(saves)))
                     took_s = time.monotonic() - began_at
-                    self._reports.add(self._handle_saves, saves[-1].token, turns, took_s)
-                    saves, turns = [], 0
+                    self._reports.add(self._handle_saves, saves[-1].token, iterations, took_s)
+                    saves, iterations = [], 0
                 if job is None:
                     return
                 if job is not _FLUSH:

@@ -2,7 +2,7 @@
 
 Time slicing keeps a long run of entries, or one expensive command, from delaying gossip and DNS. An
 expensive command is applied incrementally, and the state must not be read between its steps.
-Readers wait until `is_whole` is true, or call `finish` if they cannot wait.
+Readers wait until `is_readable` is true, or call `finish` if they cannot wait.
 """
 
 import asyncio
@@ -10,7 +10,7 @@ from collections.abc import Callable, Generator, Iterable, Iterator
 from types import GeneratorType
 from typing import Any, Final, Protocol
 
-from svcmesh.lib.loop.callbacks import settle
+from svcmesh.lib.loop.callbacks import resolve_future
 from svcmesh.raft.machine import Raft
 from svcmesh.raft.types import EntryKind, LogEntry, LogIndex
 
@@ -30,11 +30,11 @@ class StateMachine(Protocol):
         """
 
     @property
-    def is_tidy(self) -> bool:
+    def is_cleaned_up(self) -> bool:
         """Whether the last command has no deferred cleanup left."""
 
-    def tidy(self, is_over: Callable[[], bool]) -> None:
-        """Run deferred cleanup until `is_over` returns True. Reads are not affected."""
+    def clean_up(self, should_pause: Callable[[], bool]) -> None:
+        """Run deferred cleanup until `should_pause` returns True. Reads are not affected."""
 
     @property
     def is_restoring(self) -> bool:
@@ -85,7 +85,7 @@ class Applier:
         self._readers: list[asyncio.Future[None]] = []
         """Futures to resolve when no entry is partially applied."""
 
-    def go_on(self, *, is_urgent: bool) -> None:
+    def apply_committed(self, *, is_urgent: bool) -> None:
         """Apply committed entries now if `is_urgent`, otherwise after `resume` is called."""
         if self._is_scheduled:
             return
@@ -101,11 +101,11 @@ class Applier:
             self._loop.call_soon(self._loop.call_soon, self._apply_slice)
 
     @property
-    def is_whole(self) -> bool:
+    def is_readable(self) -> bool:
         """Whether the state is safe to read because no entry is partially applied."""
         return self._steps is None
 
-    def wait_until_whole(self, reader: "asyncio.Future[None]") -> None:
+    def wait_until_readable(self, reader: "asyncio.Future[None]") -> None:
         """Resolve `reader` as soon as no entry is partially applied."""
         self._readers.append(reader)
 
@@ -146,22 +146,22 @@ class Applier:
         machine, log = self._machine, self._owner.raft.log
         through = LogIndex(min(log.commit, self.applied + APPLY_ENTRIES))
         for entry in log.between(self.applied, through):
-            was_whole = self._steps is None
-            if was_whole and not machine.is_tidy:
-                machine.tidy(is_over)
-                if not machine.is_tidy:
+            was_readable = self._steps is None
+            if was_readable and not machine.is_cleaned_up:
+                machine.clean_up(is_over)
+                if not machine.is_cleaned_up:
                     break
             self._apply(entry, is_over)
             # Check the time after every entry, because a transaction can contain 64 writes. After
             # an incremental entry, stop so that waiting readers can run.
-            if not (was_whole and self._steps is None) or self._loop.time() > ends_at:
+            if not (was_readable and self._steps is None) or self._loop.time() > ends_at:
                 break
         else:
-            if not machine.is_tidy:
-                machine.tidy(is_over)
+            if not machine.is_cleaned_up:
+                machine.clean_up(is_over)
         if self._readers or self._waiting:
             self._wake()
-        if self.applied < log.commit or not machine.is_tidy:
+        if self.applied < log.commit or not machine.is_cleaned_up:
             self._is_scheduled = True
             self._loop.call_soon(self._apply_slice)
         self._on_slice()
@@ -189,10 +189,10 @@ class Applier:
 
     def _wake(self) -> None:
         ready: list[asyncio.Future[None]] = []
-        if self._readers and self.is_whole:
+        if self._readers and self.is_readable:
             ready, self._readers = self._readers, ready
         if self._waiting:
             ready += [waiting for index, waiting in self._waiting if index <= self.applied]
             self._waiting = [item for item in self._waiting if item[0] > self.applied]
         for waiting in ready:
-            settle(waiting, None)
+            resolve_future(waiting, None)

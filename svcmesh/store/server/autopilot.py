@@ -13,7 +13,7 @@ from svcmesh.store.state import AUTOPILOT_UNSET, AutopilotComponent, CommandKind
 
 logger = logging.getLogger("raft")
 
-LOOK_S: Final = 1.0
+POLL_INTERVAL_S: Final = 1.0
 """Interval between leadership checks while the store has no autopilot settings."""
 
 Packed = dict[str, Any]
@@ -64,7 +64,7 @@ class InitialAutopilot:
             if self._consensus.has_lease:
                 await self._write()
             else:
-                await asyncio.sleep(LOOK_S)
+                await asyncio.sleep(POLL_INTERVAL_S)
 
     async def _write(self) -> None:
         body = [pack_settings(self._settings), AUTOPILOT_UNSET]
@@ -72,4 +72,4 @@ class InitialAutopilot:
             await self._propose(CommandKind.AUTOPILOT_SET, body)
         except SvcmeshError as error:
             logger.warning("failed to write the initial autopilot settings: %s", error)
-            await asyncio.sleep(LOOK_S)
+            await asyncio.sleep(POLL_INTERVAL_S)

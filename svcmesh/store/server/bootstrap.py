@@ -2,7 +2,7 @@
 
 from msgspec.structs import replace
 
-from svcmesh.raft.cluster_meta import ClusterMeta, GroupId
+from svcmesh.raft.cluster_meta import ClusterId, ClusterMeta
 from svcmesh.raft.machine import Raft
 from svcmesh.raft.types import (
     EntryKind,
@@ -18,22 +18,22 @@ from svcmesh.raft.types import (
 FIRST_TERM = Term(1)
 
 
-def founding_log(
-    own_id: ServerId, charter: ClusterMeta
+def bootstrap_state(
+    own_id: ServerId, cluster_meta: ClusterMeta
 ) -> tuple[HardState, SnapshotMeta, list[LogEntry]]:
     """Return the initial Raft state of a new single-server cluster.
 
     The cluster ID is in the first entry, so every server that replicates the log learns it first.
     """
     meta = SnapshotMeta(LogIndex(0), Term(0), Membership((own_id,)))
-    if not charter.group:
+    if not cluster_meta.cluster_id:
         return HardState(), meta, []
-    first = LogEntry(LogIndex(1), FIRST_TERM, EntryKind.CHARTER, charter.encode())
+    first = LogEntry(LogIndex(1), FIRST_TERM, EntryKind.CLUSTER_META, cluster_meta.encode())
     return HardState(FIRST_TERM), meta, [first]
 
 
-def successor(
-    raft: Raft, applied: LogIndex, group: GroupId, *, level: int
+def recovery_state(
+    raft: Raft, applied: LogIndex, cluster_id: ClusterId, *, cluster_version: int
 ) -> tuple[HardState, SnapshotMeta, list[LogEntry]]:
     """Return the Raft state of a single-server cluster that replaces one that lost quorum.
 
@@ -44,7 +44,9 @@ def successor(
     meta = replace(
         log.meta_at(applied),
         members=Membership((raft.own_id,)),
-        charter=log.charter.succeeded_by(group, level=max(level, log.charter.level)),
+        cluster_meta=log.cluster_meta.succeeded_by(
+            cluster_id, version=max(cluster_version, log.cluster_meta.version)
+        ),
     )
     entries = [
         # Drop old membership and metadata changes, which do not apply to the new cluster.

@@ -22,13 +22,13 @@ from svcmesh.store.results import NoLeaderError
 from svcmesh.store.server.autopilot import unpack_settings
 from svcmesh.store.server.consensus import Consensus
 from svcmesh.store.server.membership_rules import AutopilotSettings
-from svcmesh.store.server.mismatch_monitor import MismatchMonitor, unfounded
+from svcmesh.store.server.mismatch_monitor import MismatchMonitor, bootstrap_problem
 from svcmesh.store.server.no_leader import NoLeaderDiagnosis
 from svcmesh.store.server.peer_discovery import PeerDiscovery
 from svcmesh.store.server.peers_file import PeersFile
 from svcmesh.store.server.reconciler import Bootstrap, MembershipReconciler
-from svcmesh.store.server.recovery import Recovery, draw_group
-from svcmesh.store.server.status import RPC_FAILURES, ServerStatus, ask_standing
+from svcmesh.store.server.recovery import Recovery, new_cluster_id
+from svcmesh.store.server.status import RPC_FAILURES, ServerStatus, fetch_status
 from svcmesh.store.state import AutopilotComponent, StoreState
 from svcmesh.store.state.cluster_version import LATEST
 
@@ -46,7 +46,7 @@ ELECTION_S: Final = 2.0
 """Time without a leader after which the other servers are probed to find the cause."""
 PROBE_INTERVAL_S: Final = 5.0
 """Minimum interval between diagnostic probes of other servers."""
-NO_PART: Final = "this server is suspended from the Raft cluster until its disk is writable"
+SUSPENDED: Final = "this server is suspended from the Raft cluster until its disk is writable"
 
 
 class RaftCluster:
@@ -62,8 +62,8 @@ class RaftCluster:
         expects: int,
         has_searched: Callable[[], bool] = lambda: True,
         announce: Callable[[StoreTag], None] = lambda _: None,
-        hears_most: Callable[[], bool] = lambda: False,
-        folder: Path | None = None,
+        most_clients_alive: Callable[[], bool] = lambda: False,
+        directory: Path | None = None,
     ) -> None:
         """Load the recovery files. Call `run` to start reconciling.
 
@@ -75,8 +75,8 @@ class RaftCluster:
             expects: The `bootstrap_expect` value. With 0, wait to be added by a leader.
             has_searched: Returns True once the initial join has succeeded or been abandoned.
             announce: Publishes this server's cluster ID as a gossip tag.
-            hears_most: Returns True if enough agents are reachable to trust gossip's failures.
-            folder: The Raft data directory, or None if the state is in memory.
+            most_clients_alive: Returns True if enough agents are reachable to trust gossip's failures.
+            directory: The Raft data directory, or None if the state is in memory.
 
         Raises:
             StorageError: `peers.json` exists but is unreadable or invalid.
@@ -85,7 +85,7 @@ class RaftCluster:
         self._pool, self._servers = pool, servers
         self._has_searched, self._announce = has_searched, announce
         self._discovery = PeerDiscovery(
-            consensus, pool, servers, hears_most=hears_most, folder=folder
+            consensus, pool, servers, most_clients_alive=most_clients_alive, directory=directory
         )
         self._diagnosis: NoLeaderDiagnosis | None = None
         """The latest diagnosis of why there is no leader. None while there is one."""
@@ -97,16 +97,19 @@ class RaftCluster:
         self.recovery = Recovery(
             consensus,
             pool,
-            None if folder is None else PeersFile.find(folder),
+            None if directory is None else PeersFile.find(directory),
             self._discovery,
             has_searched=has_searched,
         )
         self._announced: StoreTag | None = None
         self._loop = asyncio.get_running_loop()
         self._reconciler = MembershipReconciler(
-            consensus.id, expects=expects, draw_group=draw_group
+            consensus.id, expects=expects, new_cluster_id=new_cluster_id
         )
-        self._mismatch_monitor, self._newest = MismatchMonitor(), NewestLeads(consensus, pool)
+        self._mismatch_monitor, self._newest = (
+            MismatchMonitor(),
+            UpgradeLeaderTransfer(consensus, pool),
+        )
         self._led_at = self._loop.time()
         """When this server last knew of a leader."""
 
@@ -128,13 +131,13 @@ class RaftCluster:
         """Propose a new membership. Return the reason if it is rejected, otherwise None."""
         return self.consensus.change_members(members)
 
-    async def take_votes(self, servers: Collection[ServerId]) -> None:
+    async def demote(self, servers: Collection[ServerId]) -> None:
         """Demote `servers` ahead of their removal, and wait until none of them is a voter.
 
         Raises:
             NoLeaderError: This server is not the leader.
         """
-        self._reconciler.take_votes(servers, now=self._loop.time())
+        self._reconciler.demote(servers, now=self._loop.time())
         while True:
             if not self.is_leader:
                 raise NoLeaderError
@@ -148,8 +151,8 @@ class RaftCluster:
 
     def contact_s(self, server: ServerId) -> float:
         """Return the seconds since a follower last replied to this leader, or infinity."""
-        heard_at = self.consensus.raft.heard_at(server)
-        return inf if heard_at is None else max(0.0, self._loop.time() - heard_at)
+        last_contact_at = self.consensus.raft.last_contact_at(server)
+        return inf if last_contact_at is None else max(0.0, self._loop.time() - last_contact_at)
 
     @property
     def settings(self) -> AutopilotSettings:
@@ -160,7 +163,7 @@ class RaftCluster:
         """Reconcile the cluster membership periodically until cancelled."""
         while True:
             try:
-                has_changed = await self.look()
+                has_changed = await self.reconcile()
             except StorageError as error:
                 logger.error("failed to bootstrap or recover the Raft cluster: %s", error)
                 await asyncio.sleep(DISK_ERROR_RETRY_S)
@@ -171,20 +174,20 @@ class RaftCluster:
     @property
     def problems(self) -> list[str]:
         """Messages that describe current Raft cluster problems and how to fix them."""
-        if self.apart or not self.consensus.has_state:
-            return self.apart
+        if self.membership_problems or not self.consensus.has_state:
+            return self.membership_problems
         diagnosis = self._diagnosis if self._leaderless_s > LEADERLESS_S else None
         return [] if diagnosis is None else [diagnosis.text]
 
     @property
-    def apart(self) -> list[str]:
+    def membership_problems(self) -> list[str]:
         """Messages on why this or another server is not taking part in the Raft cluster."""
-        if not self.consensus.takes_part:
-            return [NO_PART]
+        if not self.consensus.is_active:
+            return [SUSPENDED]
         # An excluded server also has no leader, but must not be advised to run outage recovery.
         if self._mismatch_monitor.problems or self.consensus.has_state:
             return self._mismatch_monitor.problems
-        waits_for = unfounded(self._servers())
+        waits_for = bootstrap_problem(self._servers())
         return [] if waits_for is None else [waits_for]
 
     @property
@@ -199,20 +202,20 @@ class RaftCluster:
         is_without = consensus.has_state and consensus.leader is None
         return is_without and self._leaderless_s > ELECTION_S
 
-    async def look_around(self) -> NoLeaderDiagnosis:
+    async def diagnose(self) -> NoLeaderDiagnosis:
         """Probe the other servers and return a diagnosis of why there is no leader."""
         self._diagnosed_at = self._loop.time()
-        diagnosis = await self._discovery.look()
+        diagnosis = await self._discovery.diagnose()
         self._diagnosis = None if self.consensus.leader is not None else diagnosis
         return diagnosis
 
     @property
-    def why_alone(self) -> str:
+    def isolation_reason(self) -> str:
         """Why this server cannot reach peers that may be alive, or empty if not diagnosed."""
         return "" if self._diagnosis is None else self._diagnosis.cause
 
     @property
-    def is_apart(self) -> bool:
+    def is_excluded(self) -> bool:
         """Whether this server has Raft state but no leader, and a cluster mismatch is detected."""
         return (
             self.consensus.has_state
@@ -220,22 +223,24 @@ class RaftCluster:
             and bool(self._mismatch_monitor.problems)
         )
 
-    async def look(self) -> bool:
+    async def reconcile(self) -> bool:
         """Run one reconciliation round. Return True if a change was attempted."""
-        if not self.consensus.takes_part:
+        if not self.consensus.is_active:
             self._led_at = self._loop.time()  # a suspended server cannot tell
             return False
         servers, reconciler = self._servers(), self._reconciler
-        reconciler.see(servers, now=self._loop.time())
+        reconciler.update_servers(servers, now=self._loop.time())
         self._measure_contact()
-        await self._discovery.keep(servers)
+        await self._discovery.save_addresses(servers)
         await self._check_for_problems(self._announce_cluster_id(), servers)
-        await self._newest.look(servers, now=self._loop.time())
-        if self.recovery.is_asked_for:
-            await self.recovery.go_by_file(servers)
+        await self._newest.maybe_request_transfer(servers, now=self._loop.time())
+        if self.recovery.has_peers_file:
+            await self.recovery.recover_from_file(servers)
             return True
         await asyncio.gather(
-            *map(self._refresh_status, reconciler.to_ask(self.raft, now=self._loop.time()))
+            *map(
+                self._refresh_status, reconciler.servers_to_probe(self.raft, now=self._loop.time())
+            )
         )
         step = reconciler.next_step(
             self.raft, self.settings, has_searched=self._has_searched(), now=self._loop.time()
@@ -244,11 +249,11 @@ class RaftCluster:
         with suppress(NoLeaderError):
             match step:
                 case Bootstrap(cluster_meta):
-                    await self.consensus.found(cluster_meta)
+                    await self.consensus.bootstrap(cluster_meta)
                 case Membership():
                     self.consensus.change_members(step)
                 case ClusterMeta():
-                    self.consensus.amend(step)
+                    self.consensus.change_cluster_meta(step)
                 case None:
                     return False
         return True
@@ -258,18 +263,20 @@ class RaftCluster:
         if self.consensus.leader is not None:
             self._led_at, self._diagnosis = self._loop.time(), None
         elif self.is_leaderless and self._loop.time() - self._diagnosed_at > PROBE_INTERVAL_S:
-            await self.look_around()
+            await self.diagnose()
         await self._probe_predecessors(own, servers)
         led = (
             self._live_predecessors
             if self.consensus.leader is None
             else {self.id, *self._live_predecessors}
         )
-        cluster_meta = self.raft.charter if self.consensus.has_state else None
-        self._mismatch_monitor.look(self.id, cluster_meta, servers, led=led, now=self._loop.time())
+        cluster_meta = self.raft.cluster_meta if self.consensus.has_state else None
+        self._mismatch_monitor.update(
+            self.id, cluster_meta, servers, led=led, now=self._loop.time()
+        )
         if self._leaderless_s > LEADERLESS_S and not self._mismatch_monitor.problems:
             for problem in self.problems:
-                self._mismatch_monitor.say(problem, now=self._loop.time())
+                self._mismatch_monitor.log_problem(problem, now=self._loop.time())
 
     async def _probe_predecessors(self, own: StoreTag, servers: Iterable[KnownServer]) -> None:
         """Check whether servers of clusters that this one replaced still have a leader."""
@@ -281,7 +288,7 @@ class RaftCluster:
         if self._loop.time() - self._predecessors_probed_at > PROBE_INTERVAL_S:
             self._predecessors_probed_at = self._loop.time()
             statuses = await asyncio.gather(
-                *(ask_standing(self._pool, s.address) for s in predecessors)
+                *(fetch_status(self._pool, s.address) for s in predecessors)
             )
             self._live_predecessors = {
                 server.id
@@ -293,20 +300,22 @@ class RaftCluster:
         others = [server for server in self.raft.members.voters if server != self.id]
         silent_s = max(map(self.contact_s, others), default=inf)
         if self.is_leader and silent_s < inf:
-            self.consensus.measures.note_contact(silent_s)
+            self.consensus.metrics.record_last_contact(silent_s)
 
     async def _refresh_status(self, server: KnownServer) -> None:
-        result = await ask_standing(self._pool, server.address)
+        result = await fetch_status(self._pool, server.address)
         status = result if isinstance(result, ServerStatus) else None
-        self._reconciler.note(ServerId(server.id), status, now=self._loop.time())
+        self._reconciler.record_status(ServerId(server.id), status, now=self._loop.time())
 
     def _announce_cluster_id(self) -> StoreTag:
         """Publish this server's cluster ID in gossip if it changed, and return the tag."""
-        cluster_meta = self.raft.charter
-        cluster_id = cluster_meta.group or (STATE_WITHOUT_GROUP if self.consensus.has_state else "")
-        tag = StoreTag(LATEST, cluster_id, cluster_meta.former)
+        cluster_meta = self.raft.cluster_meta
+        cluster_id = cluster_meta.cluster_id or (
+            STATE_WITHOUT_GROUP if self.consensus.has_state else ""
+        )
+        tag = StoreTag(LATEST, cluster_id, cluster_meta.predecessors)
         if tag != self._announced:
-            if cluster_meta.group and (
+            if cluster_meta.cluster_id and (
                 self._announced is None or self._announced.group != cluster_id
             ):
                 logger.info("this server belongs to Raft cluster %s", cluster_id)
@@ -325,7 +334,7 @@ STEADY_S: Final = 10.0
 TRANSFER_TIMEOUT_S: Final = 2.0
 
 
-class NewestLeads:
+class UpgradeLeaderTransfer:
     """Requests a leadership transfer to this server if the leader runs an older version."""
 
     def __init__(self, consensus: Consensus, pool: RpcPool, *, reads: int = LATEST) -> None:
@@ -333,7 +342,7 @@ class NewestLeads:
         self._consensus, self._pool, self._reads = consensus, pool, reads
         self._leader, self._since = "", 0.0
 
-    async def look(self, servers: Sequence[KnownServer], *, now: float) -> None:
+    async def maybe_request_transfer(self, servers: Sequence[KnownServer], *, now: float) -> None:
         """Request a transfer if the leader is older and this is the lowest-ID upgraded voter.
 
         `servers` are all servers known through gossip.
@@ -350,7 +359,7 @@ class NewestLeads:
             if server.id in voters and server.presence is ServerLiveness.ALIVE
         }
         older = alive.get(leader)
-        newest = [id_ for id_, one in alive.items() if one.store.reads >= self._reads]
+        newest = [id_ for id_, server in alive.items() if server.store.reads >= self._reads]
         if older is None or older.store.reads >= self._reads:
             return
         if min(newest, default="") != self._consensus.id:

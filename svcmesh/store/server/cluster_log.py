@@ -6,7 +6,7 @@ from typing import Final
 
 from svcmesh.lib.loop.bounded_dict import RepeatSuppressor
 from svcmesh.raft.cluster_meta import ClusterMeta
-from svcmesh.raft.effects import RoleChanged, StrangerHeard
+from svcmesh.raft.effects import ClusterMismatchDetected, RoleChanged
 from svcmesh.raft.types import Membership, ServerId
 
 logger = logging.getLogger("raft")
@@ -26,7 +26,7 @@ class ClusterLogger:
         self._leader: ServerId | None = None
         self._mismatch_suppressor = RepeatSuppressor(MISMATCH_LOG_INTERVAL_S)
 
-    def note_role(self, change: RoleChanged) -> None:
+    def log_role_change(self, change: RoleChanged) -> None:
         """Log the new leader, or the loss of the leader, if it changed."""
         if change.leader == self._leader:
             return
@@ -40,18 +40,18 @@ class ClusterLogger:
         else:
             logger.info("%s is now the leader: term=%d", self._name_of(change.leader), change.term)
 
-    def note_stranger(self, event: StrangerHeard, own: ClusterMeta, *, now: float) -> None:
+    def log_mismatch(self, event: ClusterMismatchDetected, own: ClusterMeta, *, now: float) -> None:
         """Log a rate-limited warning that a message from a different cluster was dropped."""
         if not self._mismatch_suppressor.is_due(event.sender, now=now):
             return
         logger.warning(
             "dropping messages from %.60s: it is in a different Raft cluster: local=%s remote=%s",
             self._name_of(event.sender),
-            own.group or "(no ID)",
-            event.heading.group if event.heading else "(no ID)",
+            own.cluster_id or "(no ID)",
+            event.header.cluster_id if event.header else "(no ID)",
         )
 
-    def who_serves_without_us(self) -> str:
+    def describe_outage_impact(self) -> str:
         """Describe whether the other voters can form a quorum while this server is suspended."""
         others = len([server for server in self._members.voters if server != self._id])
         quorum = self._members.quorum
@@ -59,7 +59,7 @@ class ClusterLogger:
             return "keys, sessions and locks are unavailable until then: quorum needs this server"
         return f"keys, sessions and locks need {quorum} of the {others} other voters until then"
 
-    def note_members(self, members: Membership) -> None:
+    def log_membership(self, members: Membership) -> None:
         """Log the servers that a new membership adds, promotes, demotes or removes."""
         before, self._members = self._members, members
         changes = [
@@ -68,7 +68,7 @@ class ClusterLogger:
             (_new(before.servers, members.servers), "was removed from the Raft cluster"),
         ]
         descriptions = [
-            f"{self._name_of(server)} {what}" for servers, what in changes for server in servers
+            f"{self._name_of(server)} {change}" for servers, change in changes for server in servers
         ]
         if descriptions:
             voters = ",".join(sorted(self._name_of(server) for server in members.voters))

@@ -7,15 +7,15 @@ problems (`mismatch_monitor.py`).
 | --- | --- | --- |
 | none, or the same cluster ID | any | can join if it supports the cluster version |
 | predates cluster IDs | predates cluster IDs | can join, because no mismatch is detectable |
-| predates cluster IDs | cluster version 1 or later | `NAMELESS` |
-| has a cluster ID | no cluster ID | `WE_ARE_NAMELESS` |
-| has a cluster ID | a different ID | `PREDECESSOR`, `SUCCESSOR` or `STRANGER` |
+| predates cluster IDs | cluster version 1 or later | `NO_CLUSTER_META` |
+| has a cluster ID | no cluster ID | `LOCAL_HAS_NO_ID` |
+| has a cluster ID | a different ID | `PREDECESSOR`, `SUCCESSOR` or `UNRELATED` |
 """
 
 from enum import Enum, auto
 
 from svcmesh.cluster.lan.tags import STATE_WITHOUT_GROUP, StoreTag
-from svcmesh.raft.cluster_meta import NAMELESS, ClusterMeta, GroupId
+from svcmesh.raft.cluster_meta import NO_CLUSTER_META, ClusterId, ClusterMeta
 
 
 class ClusterMismatch(Enum):
@@ -23,19 +23,21 @@ class ClusterMismatch(Enum):
 
     OLDER_RELEASE = auto()
     """The other server does not support the current cluster version."""
-    NAMELESS = auto()
+    PEER_HAS_NO_ID = auto()
     """The other server's state predates the cluster ID."""
-    WE_ARE_NAMELESS = auto()
+    LOCAL_HAS_NO_ID = auto()
     """The local state predates the cluster ID."""
     PREDECESSOR = auto()
     """The other server's cluster was replaced by the local one in an outage recovery."""
     SUCCESSOR = auto()
     """The other server's cluster replaced the local one in an outage recovery."""
-    STRANGER = auto()
+    UNRELATED = auto()
     """The other server belongs to an unrelated cluster."""
 
 
-def kinship(own: ClusterMeta, state: ClusterMeta | None, reads: int) -> ClusterMismatch | None:
+def find_mismatch(
+    own: ClusterMeta, state: ClusterMeta | None, reads: int
+) -> ClusterMismatch | None:
     """Return why another server cannot be in the local Raft cluster, or None if it can.
 
     Args:
@@ -44,25 +46,29 @@ def kinship(own: ClusterMeta, state: ClusterMeta | None, reads: int) -> ClusterM
         reads: The highest cluster version that the other server supports.
     """
     mismatch = None if state is None else _between(own, state)
-    return mismatch or (ClusterMismatch.OLDER_RELEASE if reads < own.level else None)
+    return mismatch or (ClusterMismatch.OLDER_RELEASE if reads < own.version else None)
 
 
 def _between(own: ClusterMeta, other: ClusterMeta) -> ClusterMismatch | None:
-    if other.group == own.group:
+    if other.cluster_id == own.cluster_id:
         return None
-    if not other.level:
-        return ClusterMismatch.NAMELESS if own.level else None
-    if not own.group:
-        return ClusterMismatch.WE_ARE_NAMELESS
-    if other.group in own.former:
+    if not other.version:
+        return ClusterMismatch.PEER_HAS_NO_ID if own.version else None
+    if not own.cluster_id:
+        return ClusterMismatch.LOCAL_HAS_NO_ID
+    if other.cluster_id in own.predecessors:
         return ClusterMismatch.PREDECESSOR
-    return ClusterMismatch.SUCCESSOR if own.group in other.former else ClusterMismatch.STRANGER
+    return (
+        ClusterMismatch.SUCCESSOR
+        if own.cluster_id in other.predecessors
+        else ClusterMismatch.UNRELATED
+    )
 
 
-def state_told(tag: StoreTag) -> ClusterMeta | None:
+def cluster_meta_from_tag(tag: StoreTag) -> ClusterMeta | None:
     """Return the cluster metadata in a server's gossip tag, or None if it reports no state."""
     if not tag.group:
         return None
     if tag.group == STATE_WITHOUT_GROUP:
-        return NAMELESS
-    return ClusterMeta(GroupId(tag.group), 1, tuple(map(GroupId, tag.former)))
+        return NO_CLUSTER_META
+    return ClusterMeta(ClusterId(tag.group), 1, tuple(map(ClusterId, tag.former)))

@@ -6,16 +6,16 @@ from functools import partial
 from typing import Final
 
 from svcmesh.cluster.lan.servers import KnownServer, levels_read
-from svcmesh.lib.loop.callbacks import Done, awaited
+from svcmesh.lib.loop.callbacks import Done, callback_to_future
 from svcmesh.store.server.consensus import Consensus
 from svcmesh.store.state import CommandAnswer, CommandKind, StoreState, encode_command
 from svcmesh.store.state.cluster_version import (
-    MARKS,
-    NOVELTIES,
+    KEY_AUDIT,
     SEQUENCE_PRUNING,
+    VERSIONED_FEATURES,
     VersionedFeature,
-    new_in,
-    refusal,
+    features_in,
+    rejection_reason,
 )
 
 MEASURED: Final = {
@@ -45,12 +45,12 @@ class Commands:
         consensus: Consensus,
         state: StoreState,
         servers: Callable[[], Iterable[KnownServer]],
-        features: Sequence[VersionedFeature] = NOVELTIES,
+        features: Sequence[VersionedFeature] = VERSIONED_FEATURES,
     ) -> None:
         """Create the proposer. `servers` is used to name servers too old for a command."""
         self._consensus, self._state = consensus, state
         self._servers, self._features = servers, features
-        self._latest = max((feature.level for feature in features), default=0)
+        self._latest = max((feature.version for feature in features), default=0)
         """The cluster version at which all features are available."""
         self._last_wall_ms, self._last_stamped_at = 0.0, 0.0
         """The last command's timestamp, and the monotonic time at which it was assigned."""
@@ -64,24 +64,26 @@ class Commands:
             NoLeaderError: This server is not the leader. The command was not applied.
             OutcomeUnknownError: The command may or may not have been applied.
         """
-        answer = await awaited(partial(self.begin, kind, body))
+        answer = await callback_to_future(partial(self.begin, kind, body))
         assert isinstance(answer, list)
         return answer
 
     def begin(self, kind: CommandKind, body: Sequence[object], done: Done) -> None:
         """Like `propose`, but pass the result or exception to `done` instead of using a task."""
-        level = self._consensus.raft.log.charter.level
-        new = new_in(kind, body, self._features) if level < self._latest else ()
+        cluster_version = self._consensus.raft.log.cluster_meta.version
+        new = features_in(kind, body, self._features) if cluster_version < self._latest else ()
         if new and self._consensus.is_leader:
-            why = refusal(new, level=level, reads=levels_read(self._servers()))
-            if why is not None:
-                done(["error", why])
+            reason = rejection_reason(
+                new, version=cluster_version, reads=levels_read(self._servers())
+            )
+            if reason is not None:
+                done(["error", reason])
                 return
-        if level >= SEQUENCE_PRUNING and self._state.sequences.needs_pruning_enabled:
+        if cluster_version >= SEQUENCE_PRUNING and self._state.sequences.needs_pruning_enabled:
             # The command is idempotent. If it is lost, the next write proposes it again.
             prune = encode_command(CommandKind.PRUNE_SEQUENCES, [], wall_ms=self._wall_ms())
             self._consensus.begin(prune, lambda _: None)
-        accessor = self.accessor() if level >= MARKS else None
+        accessor = self.accessor() if cluster_version >= KEY_AUDIT else None
         command = encode_command(kind, body, wall_ms=self._wall_ms(), accessor=accessor)
         self._consensus.begin(command, done, MEASURED.get(kind, ""))
 

@@ -15,12 +15,13 @@ from random import Random
 from typing import Any, Final, Protocol
 
 from svcmesh.errors import DecodeError, StorageError
-from svcmesh.lib.loop.callbacks import Done, awaited, settle
-from svcmesh.lib.loop.gc_tuning import paused
+from svcmesh.lib.loop.callbacks import Done, callback_to_future, resolve_future
+from svcmesh.lib.loop.gc_tuning import freezing_new_objects
 from svcmesh.lib.loop.tasks import BackgroundTasks
-from svcmesh.raft.cluster_meta import NAMELESS, ClusterHeader, ClusterMeta, GroupId
+from svcmesh.raft.cluster_meta import NO_CLUSTER_META, ClusterHeader, ClusterId, ClusterMeta
 from svcmesh.raft.config import RaftConfig
 from svcmesh.raft.effects import (
+    ClusterMismatchDetected,
     Committed,
     Effect,
     MembersChanged,
@@ -32,7 +33,6 @@ from svcmesh.raft.effects import (
     Send,
     SendSnapshot,
     SnapshotInstalled,
-    StrangerHeard,
 )
 from svcmesh.raft.machine import Busy, NotLeader, Raft
 from svcmesh.raft.messages import Message, ReadRequest
@@ -54,7 +54,7 @@ from svcmesh.store.log.snapshots import SnapshotMaker, SnapshotParts
 from svcmesh.store.log.writer import RaftWriter
 from svcmesh.store.results import NoLeaderError
 from svcmesh.store.server.applying import Applier, StateMachine
-from svcmesh.store.server.bootstrap import founding_log, successor
+from svcmesh.store.server.bootstrap import bootstrap_state, recovery_state
 from svcmesh.store.server.cluster_log import ClusterLogger
 from svcmesh.store.server.metrics import RaftMetrics, Sample
 from svcmesh.store.server.proposals import Proposals
@@ -73,7 +73,7 @@ EMPTY_SNAPSHOT: Final = SnapshotMeta(LogIndex(0), Term(0), Membership(()))
 class Transport(SnapshotParts, Protocol):
     """Delivers Raft messages and snapshot chunks to other servers."""
 
-    def send(self, to: ServerId, message: Message, heading: ClusterHeader | None) -> None:
+    def send(self, to: ServerId, message: Message, header: ClusterHeader | None) -> None:
         """Send a Raft message with its cluster header. Delivery is not guaranteed."""
 
 
@@ -124,7 +124,7 @@ class Consensus:
         self._machine, self._disk, self._transport = machine, disk, transport
         self._on_role = on_role
         self._has_led, self._led_until = False, -inf
-        self.measures = RaftMetrics(sample)
+        self.metrics = RaftMetrics(sample)
         self._loop = asyncio.get_running_loop()
         loaded = disk.load()
         for warning in loaded.warnings:
@@ -134,7 +134,7 @@ class Consensus:
         if loaded.snapshot is not None:
             with disk.open_snapshot() as snapshot_file:
                 try:
-                    with paused():
+                    with freezing_new_objects():
                         machine.restore(machine.load(snapshot_file.state()))
                 except DecodeError as error:
                     raise disk.corrupt_snapshot(error) from error
@@ -152,7 +152,7 @@ class Consensus:
             machine,
             self,
             applied=snapshot.index,
-            on_applied=self._proposals.note_applied,
+            on_applied=self._proposals.handle_applied,
             on_slice=self._make_snapshot_if_due,
         )
         self._log = ClusterLogger(own_id, self.raft.members, name_of)
@@ -160,8 +160,8 @@ class Consensus:
         self._writer = RaftWriter(
             disk,
             on_saved=self._handle_saved,
-            on_refused=self._handle_disk_failure,
-            on_accepted=self._handle_disk_recovery,
+            on_failure=self._handle_disk_failure,
+            on_recovery=self._handle_disk_recovery,
         )
         self.on_loop = OnLoop()
         """Lets worker threads run calls on the event loop."""
@@ -202,7 +202,7 @@ class Consensus:
 
     # -- lifecycle ------------------------------------------------------------------------------
 
-    async def found(self, charter: ClusterMeta = NAMELESS) -> None:
+    async def bootstrap(self, cluster_meta: ClusterMeta = NO_CLUSTER_META) -> None:
         """Bootstrap a single-server cluster. This server must not have any Raft state.
 
         Raises:
@@ -211,18 +211,19 @@ class Consensus:
         """
         self._require_active()
         assert not self.has_state
-        hard_state, meta, entries = founding_log(self.id, charter)
+        hard_state, meta, entries = bootstrap_state(self.id, cluster_meta)
         self._is_replacing_log = True
         try:
             await self._writer.run(lambda: self._disk.write_snapshot(meta, self._machine.freeze()))
             logger.info(
-                "bootstrapping a new Raft cluster: cluster_id=%s", charter.group or "(no ID yet)"
+                "bootstrapping a new Raft cluster: cluster_id=%s",
+                cluster_meta.cluster_id or "(no ID yet)",
             )
             self._replace_raft(hard_state, meta, entries)
         finally:
             self._is_replacing_log = False
 
-    async def succeed(self, group: GroupId) -> None:
+    async def recover(self, cluster_id: ClusterId) -> None:
         """Recover from a loss of quorum by starting a single-server cluster from local data.
 
         Entries that only the other servers had are lost.
@@ -233,12 +234,14 @@ class Consensus:
         self._is_replacing_log = True
         try:
             self._applier.finish()
-            hard_state, meta, entries = successor(self.raft, self.applied, group, level=LATEST)
-            state = self.on_loop.parts(self._machine.freeze())
+            hard_state, meta, entries = recovery_state(
+                self.raft, self.applied, cluster_id, cluster_version=LATEST
+            )
+            state = self.on_loop.chunks(self._machine.freeze())
             await self._writer.run(lambda: self._disk.write_snapshot(meta, state))
             logger.warning(
                 "recovering as a single-server cluster: cluster_id=%s replaces=%s last_index=%d",
-                group, ",".join(meta.charter.former) or "(no ID)", self.raft.log.last_index,
+                cluster_id, ",".join(meta.cluster_meta.predecessors) or "(no ID)", self.raft.log.last_index,
             )  # fmt: skip
             self._replace_raft(hard_state, meta, entries)
         finally:
@@ -252,7 +255,7 @@ class Consensus:
         """
         self._is_replacing_log = True
         try:
-            where = f"replaced-{self.raft.charter.group or 'unnamed'}-{self.raft.log.last_index}"
+            where = f"replaced-{self.raft.cluster_meta.cluster_id or 'unnamed'}-{self.raft.log.last_index}"
             await self._writer.run(lambda: self._disk.set_aside(where))
             logger.warning("Raft state was reset; the previous data is in raft/%s", where)
             self.has_caught_up, self._catch_up_read = False, None
@@ -276,14 +279,14 @@ class Consensus:
             now=self._loop.time() - 1000.0,
             rng=Random(),
         )
-        self._log.note_members(snapshot.members)
+        self._log.log_membership(snapshot.members)
         # No other server can be elected, so skip the election timeout.
-        self._act(self.raft.handle_timer(now=self._loop.time()))
+        self._handle_effects(self.raft.handle_timer(now=self._loop.time()))
 
     async def close(self) -> None:
         """Stop Raft, wait for pending writes, and close the log."""
         self.stop()
-        await self._tasks.end()
+        await self._tasks.cancel_all()
         self._receiver.close()
         if await self._writer.close():
             self._disk.close()
@@ -296,21 +299,21 @@ class Consensus:
         return self._applier.applied
 
     @property
-    def is_whole(self) -> bool:
+    def is_readable(self) -> bool:
         """Whether the state is safe to read because no entry is partially applied."""
-        return self._applier.is_whole
+        return self._applier.is_readable
 
-    async def whole(self) -> None:
+    async def wait_until_readable(self) -> None:
         """Wait until no entry is partially applied. This holds until the caller's next `await`.
 
         Raises:
             NoLeaderError: This server has stopped.
         """
-        while not self.is_whole:
+        while not self.is_readable:
             if self._is_stopped:
                 raise NoLeaderError
             reader: asyncio.Future[None] = self._loop.create_future()
-            self._applier.wait_until_whole(reader)
+            self._applier.wait_until_readable(reader)
             await reader
 
     @property
@@ -319,7 +322,7 @@ class Consensus:
         return not self.raft.log.is_blank
 
     @property
-    def takes_part(self) -> bool:
+    def is_active(self) -> bool:
         """Whether this server is participating in Raft: not stopped, and its disk is writable."""
         return not self._is_stopped and self._disk_failed_at is None
 
@@ -334,13 +337,13 @@ class Consensus:
     @property
     def leader(self) -> ServerId | None:
         """The known leader's ID, or None if there is none or this server is inactive."""
-        return self.raft.leader if self.takes_part else None
+        return self.raft.leader if self.is_active else None
 
     @property
     def last_contact_ms(self) -> int:
         """Milliseconds since this server last heard from a leader or stepped down as leader."""
-        heard_at = max(self.raft.leader_heard_at, self._led_until)
-        return max(0, int(1000 * (self._loop.time() - heard_at)))
+        last_contact_at = max(self.raft.leader_contact_at, self._led_until)
+        return max(0, int(1000 * (self._loop.time() - last_contact_at)))
 
     @property
     def log_bytes(self) -> int:
@@ -362,7 +365,7 @@ class Consensus:
             OutcomeUnknownError: Leadership was lost or the proposal timed out. The command may
                 still be applied.
         """
-        return await awaited(partial(self.begin, command))
+        return await callback_to_future(partial(self.begin, command))
 
     def begin(self, command: bytes, done: Done, metric: str = "") -> None:
         """Like `propose`, but pass the result or exception to `done` instead of using a task.
@@ -401,7 +404,7 @@ class Consensus:
             raise NoLeaderError(read.leader)
         waiting: asyncio.Future[None] = self._loop.create_future()
         self._reads[read] = waiting
-        self._act(effects)
+        self._handle_effects(effects)
         return waiting
 
     def _catch_up(self) -> None:
@@ -426,23 +429,23 @@ class Consensus:
         """
         self._require_active()
         result, effects = self.raft.change_members(members, now=self._loop.time())
-        self._act(effects)
+        self._handle_effects(effects)
         if isinstance(result, NotLeader):
             raise NoLeaderError(result.leader)
-        return result.why if isinstance(result, Busy) else None
+        return result.reason if isinstance(result, Busy) else None
 
-    def amend(self, charter: ClusterMeta) -> str | None:
+    def change_cluster_meta(self, cluster_meta: ClusterMeta) -> str | None:
         """Propose a cluster ID or version. Return the reason if rejected, otherwise None.
 
         Raises:
             NoLeaderError: This server is not the leader.
         """
         self._require_active()
-        result, effects = self.raft.amend(charter, now=self._loop.time())
-        self._act(effects)
+        result, effects = self.raft.change_cluster_meta(cluster_meta, now=self._loop.time())
+        self._handle_effects(effects)
         if isinstance(result, NotLeader):
             raise NoLeaderError(result.leader)
-        return result.why if isinstance(result, Busy) else None
+        return result.reason if isinstance(result, Busy) else None
 
     def transfer(self, to: ServerId) -> bool:
         """Start a leadership transfer. Return False if `to` is not another voter.
@@ -452,34 +455,36 @@ class Consensus:
         """
         self._require_active()
         result, effects = self.raft.transfer(to, now=self._loop.time())
-        self._act(effects)
+        self._handle_effects(effects)
         if isinstance(result, NotLeader):
             raise NoLeaderError(result.leader)
         return result
 
     def _require_active(self) -> None:
-        if not self.takes_part:
+        if not self.is_active:
             raise NoLeaderError
 
     def handle_message(
-        self, sender: ServerId, message: Message, heading: ClusterHeader | None = None
+        self, sender: ServerId, message: Message, header: ClusterHeader | None = None
     ) -> None:
         """Process a Raft message from another server."""
         if isinstance(message, ReadRequest) and self.is_leader and not self._readiness.is_settled:
-            self._tasks.spawn(self._settle_first(sender, message, heading))
+            self._tasks.spawn(self._settle_first(sender, message, header))
         else:
-            self._deliver(sender, message, heading)
+            self._deliver(sender, message, header)
 
     async def _settle_first(
-        self, sender: ServerId, message: ReadRequest, heading: ClusterHeader | None
+        self, sender: ServerId, message: ReadRequest, header: ClusterHeader | None
     ) -> None:
         """Finish the leader's pending work first, so that follower reads see its results."""
         await self._readiness.settle()
-        self._deliver(sender, message, heading)
+        self._deliver(sender, message, header)
 
-    def _deliver(self, sender: ServerId, message: Message, heading: ClusterHeader | None) -> None:
-        if self.takes_part and not self._is_replacing_log:
-            self._act(self.raft.handle_message(sender, message, heading, now=self._loop.time()))
+    def _deliver(self, sender: ServerId, message: Message, header: ClusterHeader | None) -> None:
+        if self.is_active and not self._is_replacing_log:
+            self._handle_effects(
+                self.raft.handle_message(sender, message, header, now=self._loop.time())
+            )
 
     async def handle_snapshot_part(
         self,
@@ -489,47 +494,49 @@ class Consensus:
         part: bytes,
         *,
         is_last: bool,
-        heading: ClusterHeader | None = None,
+        header: ClusterHeader | None = None,
     ) -> bool:
         """Receive a snapshot chunk from the leader. Return False if it was not accepted."""
-        is_same_cluster, effects = self.raft.takes_snapshot(sender, heading)
-        self._act(effects)
-        if not is_same_cluster or self._is_replacing_log or not self.takes_part:
+        is_same_cluster, effects = self.raft.accepts_snapshot(sender, header)
+        self._handle_effects(effects)
+        if not is_same_cluster or self._is_replacing_log or not self.is_active:
             return False
-        received = await self._receiver.take(
-            sender, term, offset, part, is_last=is_last, is_news=self._is_newer
+        received = await self._receiver.receive_chunk(
+            sender, term, offset, part, is_last=is_last, is_newer=self._is_newer
         )
         if isinstance(received, bool):
-            return received and self.takes_part
+            return received and self.is_active
         self._received, self._snapshots.size_bytes = received.state, received.size_bytes
-        self._act(self.raft.handle_snapshot(sender, term, received.meta, now=self._loop.time()))
+        self._handle_effects(
+            self.raft.handle_snapshot(sender, term, received.meta, now=self._loop.time())
+        )
         self._received = None
         return True
 
     def _is_newer(self, snapshot: SnapshotMeta) -> bool:
-        return self.takes_part and snapshot.index > self.raft.log.commit
+        return self.is_active and snapshot.index > self.raft.log.commit
 
     # -- effects --------------------------------------------------------------------------------
 
     def _propose_all(self) -> None:
-        proposed = self._proposals.take_new()
+        proposed = self._proposals.drain_new()
         if not proposed:
             return
         self._was_batched = len(proposed) > 1
         now = self._loop.time()
         if not self.is_leader:
-            self._proposals.refuse(proposed)
+            self._proposals.reject(proposed)
             return
         first, effects = self.raft.propose([proposal.command for proposal in proposed], now=now)
         if isinstance(first, NotLeader | Busy):
-            self._proposals.refuse(proposed)
+            self._proposals.reject(proposed)
             return
-        self._proposals.note_logged(proposed, first=first, term=self.raft.term)
+        self._proposals.record_appended(proposed, first=first, term=self.raft.term)
         through = LogIndex(first + len(proposed) - 1)
-        self.measures.note_proposed(len(proposed), through=through, now=now)
-        self._act(effects, at_once=True)
+        self.metrics.record_proposed(len(proposed), through=through, now=now)
+        self._handle_effects(effects, at_once=True)
 
-    def _act(self, effects: Iterable[Effect], *, at_once: bool = False) -> None:
+    def _handle_effects(self, effects: Iterable[Effect], *, at_once: bool = False) -> None:
         """Carry out Raft effects. With `at_once`, write saves without waiting to batch more."""
         saves: list[Save] = []
         for effect in effects:
@@ -539,11 +546,11 @@ class Consensus:
                     # does not take the GIL while messages are still to be sent.
                     saves.append(effect)
                 case Send():
-                    self._transport.send(effect.to, effect.message, effect.heading)
+                    self._transport.send(effect.to, effect.message, effect.header)
                 case Committed(through):
-                    self.measures.note_committed(through, now=self._loop.time())
+                    self.metrics.record_committed(through, now=self._loop.time())
                     # A follower first sends the acknowledgment that the leader is waiting for.
-                    self._applier.go_on(is_urgent=self.is_leader)
+                    self._applier.apply_committed(is_urgent=self.is_leader)
                 case ReadReady():
                     self._finish_read(effect)
                 case ReadFailed():
@@ -558,9 +565,9 @@ class Consensus:
                     self._save_all(saves)
                     self._install(effect)
                 case MembersChanged():
-                    self._log.note_members(effect.members)
-                case StrangerHeard():
-                    self._log.note_stranger(effect, self.raft.charter, now=self._loop.time())
+                    self._log.log_membership(effect.members)
+                case ClusterMismatchDetected():
+                    self._log.log_mismatch(effect, self.raft.cluster_meta, now=self._loop.time())
         self._save_all(saves, at_once=at_once)
         self._applier.resume()
         self._arm()
@@ -571,8 +578,8 @@ class Consensus:
         saves.clear()
 
     def _handle_role(self, change: RoleChanged) -> None:
-        self._log.note_role(change)
-        self.measures.note_role(change.role)
+        self._log.log_role_change(change)
+        self.metrics.record_role(change.role)
         if self._has_led and change.role is not Role.LEADER:
             self._led_until = self._loop.time()
         self._has_led = change.role is Role.LEADER
@@ -586,8 +593,8 @@ class Consensus:
 
     def _handle_saved(self, token: SaveToken) -> None:
         if not self._is_stopped:
-            self.measures.note_saved(self._writer.took_s)
-            self._act(self.raft.handle_saved(token, now=self._loop.time()))
+            self.metrics.record_saved(self._writer.took_s)
+            self._handle_effects(self.raft.handle_saved(token, now=self._loop.time()))
 
     def _handle_disk_failure(self, error: StorageError) -> None:
         """Suspend this server, because it cannot vote or acknowledge without writing to disk."""
@@ -596,12 +603,12 @@ class Consensus:
         self._disk_failed_at = self._loop.time()
         logger.error(
             "%s: this server is suspended from the Raft cluster until its disk is writable; %s",
-            error, self._log.who_serves_without_us(),
+            error, self._log.describe_outage_impact(),
         )  # fmt: skip
         if self._timer is not None:
             self._timer.cancel()
             self._timer = None
-        self._act(self.raft.stand_aside(now=self._disk_failed_at))
+        self._handle_effects(self.raft.step_down(now=self._disk_failed_at))
 
     def _handle_disk_recovery(self) -> None:
         """Resume participating in Raft after the failed disk writes have succeeded."""
@@ -614,7 +621,7 @@ class Consensus:
             "after %.0f seconds; no data was lost", suspended_s,
         )  # fmt: skip
         # Restart the election timer, so that a current leader has time to make contact.
-        self._act(self.raft.stand_aside(now=now))
+        self._handle_effects(self.raft.step_down(now=now))
 
     def stop(self) -> None:
         """Stop participating in Raft, and fail all pending proposals and reads."""
@@ -625,7 +632,7 @@ class Consensus:
         self._proposals.close("this server has stopped")
         waiting = [*self._reads.values(), *self._applier.close()]
         for future in waiting:
-            settle(future, NoLeaderError())
+            resolve_future(future, NoLeaderError())
         self._reads.clear()
 
     def _finish_read(self, read: ReadReady) -> None:
@@ -669,16 +676,18 @@ class Consensus:
         if self._snapshots.begin_if_due():
             self._tasks.spawn(self._snapshots.make())
 
-    async def _send_snapshot(self, ask: SendSnapshot) -> None:
-        index, is_ok = await self._snapshots.send(ask, self._transport)
+    async def _send_snapshot(self, request: SendSnapshot) -> None:
+        index, is_ok = await self._snapshots.send(request, self._transport)
         if not self._is_stopped:
             now = self._loop.time()
-            self._act(self.raft.handle_snapshot_sent(ask.to, index, is_ok=is_ok, now=now))
+            self._handle_effects(
+                self.raft.handle_snapshot_sent(request.to, index, is_ok=is_ok, now=now)
+            )
 
     # -- timer ----------------------------------------------------------------------------------
 
     def _arm(self) -> None:
-        if not self.takes_part:
+        if not self.is_active:
             return
         deadline_at = self.raft.next_deadline_at
         if self._timer is not None:
@@ -691,4 +700,4 @@ class Consensus:
     def _on_timer(self) -> None:
         self._timer = None
         if not self._is_replacing_log:
-            self._act(self.raft.handle_timer(now=self._loop.time()))
+            self._handle_effects(self.raft.handle_timer(now=self._loop.time()))

@@ -38,7 +38,7 @@ class DuplicateIdDetector:
         self.problem: str | None = None
         """The error message if this server stopped because of a duplicate ID, otherwise None."""
 
-    def meet(self, address: Address) -> None:
+    def check_address(self, address: Address) -> None:
         """Probe a server that advertises this server's node ID. It may be this server itself."""
         now = asyncio.get_running_loop().time()
         self._probed_at = {
@@ -65,7 +65,7 @@ class DuplicateIdDetector:
     @property
     def _claim(self) -> Claim:
         consensus = self._consensus
-        return consensus.takes_part, consensus.leader is not None, -self._started_ns
+        return consensus.is_active, consensus.leader is not None, -self._started_ns
 
     async def _probe(self, address: Address) -> None:
         is_active, has_leader, _ = self._claim

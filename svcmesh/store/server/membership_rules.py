@@ -10,12 +10,12 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from svcmesh.cluster.lan.servers import ServerLiveness
-from svcmesh.raft.cluster_meta import ClusterMeta, GroupId
+from svcmesh.raft.cluster_meta import ClusterId, ClusterMeta
 from svcmesh.raft.types import LogIndex, Membership, ServerId
 
 
-def next_charter(
-    own: ClusterMeta, reads: Iterable[int], new_cluster_id: GroupId
+def next_cluster_meta(
+    own: ClusterMeta, reads: Iterable[int], new_cluster_id: ClusterId
 ) -> ClusterMeta | None:
     """Return the cluster metadata that the leader should propose next, or None.
 
@@ -24,12 +24,12 @@ def next_charter(
         reads: The highest cluster version supported by each current or prospective member.
         new_cluster_id: The ID to assign if the cluster has none.
     """
-    level = min(reads, default=0)
-    if level <= own.level:
+    version = min(reads, default=0)
+    if version <= own.version:
         return None
-    if own.group:
-        return replace(own, level=level)
-    return replace(own, group=new_cluster_id)
+    if own.cluster_id:
+        return replace(own, version=version)
+    return replace(own, cluster_id=new_cluster_id)
 
 
 class Candidate(Struct, frozen=True):
@@ -51,7 +51,7 @@ class AutopilotSettings(Struct, frozen=True):
     last_contact_threshold_s: float = 0.2
 
 
-def may_found(own_id: ServerId, expects: int, alive: Sequence[Candidate]) -> bool:
+def should_bootstrap(own_id: ServerId, expects: int, alive: Sequence[Candidate]) -> bool:
     """Return True if this server should bootstrap the cluster.
 
     At least `expects` live servers must share that `bootstrap_expect` value. The first of them by

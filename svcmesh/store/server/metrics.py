@@ -21,29 +21,29 @@ class RaftMetrics:
         self._proposed = deque[tuple[LogIndex, float]]()
         """The last index and proposal time of each uncommitted batch."""
 
-    def note_role(self, role: Role) -> None:
+    def record_role(self, role: Role) -> None:
         """Count a transition into `role`, unless the role is unchanged."""
         if role is not self._role:
             self._role = role
             self.counters[f"state_{role}"] += 1
             self._proposed.clear()
 
-    def note_proposed(self, count: int, *, through: LogIndex, now: float) -> None:
+    def record_proposed(self, count: int, *, through: LogIndex, now: float) -> None:
         """Record that a batch of `count` commands ending at index `through` was appended."""
         self.counters["apply"] += count
         self._proposed.append((through, now))
 
-    def note_committed(self, through: LogIndex, *, now: float) -> None:
+    def record_committed(self, through: LogIndex, *, now: float) -> None:
         """Sample `raft.commitTime` for each batch committed up to index `through`."""
         while self._proposed and self._proposed[0][0] <= through:
             self.sample("raft.commitTime", (now - self._proposed.popleft()[1]) * 1000)
 
-    def note_saved(self, took_s: float) -> None:
+    def record_saved(self, took_s: float) -> None:
         """Sample the duration of a log write, under the leader's or the follower's metric."""
         is_leader = self._role is Role.LEADER
-        what = "leader.dispatchLog" if is_leader else "rpc.appendEntries.storeLogs"
-        self.sample(f"raft.{what}", took_s * 1000)
+        metric = "leader.dispatchLog" if is_leader else "rpc.appendEntries.storeLogs"
+        self.sample(f"raft.{metric}", took_s * 1000)
 
-    def note_contact(self, silent_s: float) -> None:
+    def record_last_contact(self, silent_s: float) -> None:
         """Sample `raft.leader.lastContact`, the longest time since any voter's last reply."""
         self.sample("raft.leader.lastContact", silent_s * 1000)

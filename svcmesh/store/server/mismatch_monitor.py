@@ -13,7 +13,11 @@ from msgspec.structs import replace
 from svcmesh.cluster.lan.servers import KnownServer, ServerLiveness
 from svcmesh.lib.loop.bounded_dict import RepeatSuppressor
 from svcmesh.raft.cluster_meta import ClusterMeta
-from svcmesh.store.server.cluster_mismatch import ClusterMismatch, kinship, state_told
+from svcmesh.store.server.cluster_mismatch import (
+    ClusterMismatch,
+    cluster_meta_from_tag,
+    find_mismatch,
+)
 
 logger = logging.getLogger("raft")
 
@@ -61,7 +65,7 @@ MISMATCH_MESSAGES: Final = {
         "{names}: this svcmesh version is too old to read the cluster's Raft log. Upgrade the "
         "server, and it is added automatically"
     ),
-    ClusterMismatch.NAMELESS: (
+    ClusterMismatch.PEER_HAS_NO_ID: (
         "{names}: excluded because its Raft data predates the cluster ID. If it belongs in this "
         f"cluster, {START_OVER}"
     ),
@@ -69,13 +73,13 @@ MISMATCH_MESSAGES: Final = {
         "{names}: excluded because this cluster was recovered from an outage without it. "
         f"To add it back, {START_OVER}"
     ),
-    ClusterMismatch.STRANGER: (
+    ClusterMismatch.UNRELATED: (
         "{names}: a server from a different Raft cluster is in this datacenter. Each cluster has "
         "its own data, and neither adds new servers while the other is present. If the server was "
         "joined by mistake, run svcmesh leave on it and remove this cluster from its retry_join. "
         f"To discard its data and add it to this cluster, {START_OVER}"
     ),
-    ClusterMismatch.WE_ARE_NAMELESS: (
+    ClusterMismatch.LOCAL_HAS_NO_ID: (
         "this server is excluded from the Raft cluster of {names} because its data predates that "
         f"cluster's ID. If it belongs in that cluster, {START_OVER}"
     ),
@@ -97,12 +101,12 @@ class MismatchMonitor:
         """When each (message template, server name) pair was first seen."""
         self._suppressor = RepeatSuppressor(REPEAT_S)
 
-    def say(self, problem: str, *, now: float) -> None:
+    def log_problem(self, problem: str, *, now: float) -> None:
         """Log a problem unless it was logged within the last `REPEAT_S` seconds."""
         if self._suppressor.is_due(problem, now=now):
             logger.error("%s", problem)
 
-    def look(
+    def update(
         self,
         own_id: str,
         own: ClusterMeta | None,
@@ -122,10 +126,10 @@ class MismatchMonitor:
             mismatch for mismatch, since in self._since.items() if now - since >= LASTS_S
         )
         for problem in self.problems:
-            self.say(f"Raft cluster mismatch: {problem}", now=now)
+            self.log_problem(f"Raft cluster mismatch: {problem}", now=now)
 
 
-def unfounded(servers: Iterable[KnownServer]) -> str | None:
+def bootstrap_problem(servers: Iterable[KnownServer]) -> str | None:
     """Return why the Raft cluster cannot bootstrap, or None if it has or is about to."""
     expecting: dict[int, list[str]] = {}
     for server in servers:
@@ -157,7 +161,7 @@ def problems_of(followed: Sequence[KnownServer], servers: Sequence[KnownServer])
 
     `followed` are the servers of the cluster that the agent uses, and `servers` are all servers.
     """
-    if (waits_for := unfounded(servers)) is not None:
+    if (waits_for := bootstrap_problem(servers)) is not None:
         return [waits_for]
     if not followed:
         alive = [
@@ -166,11 +170,11 @@ def problems_of(followed: Sequence[KnownServer], servers: Sequence[KnownServer])
             if server.presence is ServerLiveness.ALIVE and server.store.group
         ]
         return [ALL_FAILED.format(names=", ".join(sorted(alive)))] if alive else []
-    followed_meta = state_told(followed[0].store)
+    followed_meta = cluster_meta_from_tag(followed[0].store)
     if followed_meta is None:
         return []
     # During a rolling upgrade, some servers do not advertise the cluster ID yet.
-    own = replace(followed_meta, level=0)
+    own = replace(followed_meta, version=0)
     others = [name for _, name in _find_mismatches(followed[0].id, own, servers, ())]
     return [OTHER_CLUSTER.format(names=", ".join(sorted(others)))] if others else []
 
@@ -182,7 +186,7 @@ def _find_mismatches(
     for server in servers:
         if server.id == own_id or server.presence is not ServerLiveness.ALIVE:
             continue
-        mismatch = kinship(own, state_told(server.store), server.store.reads)
+        mismatch = find_mismatch(own, cluster_meta_from_tag(server.store), server.store.reads)
         # If the replaced cluster still has a leader, both clusters are accepting writes.
         is_split_brain = (mismatch is ClusterMismatch.SUCCESSOR and own_id in led) or (
             mismatch is ClusterMismatch.PREDECESSOR and server.id in led

@@ -36,31 +36,31 @@ class PeerObservation(Struct, frozen=True):
     answer: ServerStatus | StatusUnavailable
     """The result of the `raft.status` RPC."""
 
-    def is_here_for(self, own: ClusterMeta) -> bool:
+    def is_live_member(self, own: ClusterMeta) -> bool:
         """Return True if the server is alive and appears to have this cluster's Raft state."""
         if isinstance(self.answer, ServerStatus):
-            return self.answer.has_state and self.answer.charter.group == own.group
+            return self.answer.has_state and self.answer.cluster_meta.cluster_id == own.cluster_id
         if self.server.presence is not ServerLiveness.ALIVE and not self.answer.listens:
             return False
         tag = self.server.store
         # An older version without the gossip tag is assumed to have it.
-        return not tag.reads or tag.group == (own.group or STATE_WITHOUT_GROUP)
+        return not tag.reads or tag.group == (own.cluster_id or STATE_WITHOUT_GROUP)
 
-    def may_be_here(self, *, hears_most: bool) -> bool:
+    def may_be_alive(self, *, most_clients_alive: bool) -> bool:
         """Return True if the server is unreachable but there is no evidence that it is down."""
         return (
             isinstance(self.answer, StatusUnavailable)
             and self.answer.listens is None
             and self.server.presence is ServerLiveness.FAILED
-            and not hears_most
+            and not most_clients_alive
         )
 
 
 class NoLeaderDiagnosis(Struct, frozen=True):
     """The reason why an agent has no Raft leader, with advice for the operator."""
 
-    fate: NoLeaderCause
-    why: str
+    category: NoLeaderCause
+    reason: str
     """A description of what was observed."""
     advice: str
     """What the operator should do, in complete sentences."""
@@ -70,9 +70,9 @@ class NoLeaderDiagnosis(Struct, frozen=True):
     """The other voters that are alive."""
 
     @property
-    def may_be_well_elsewhere(self) -> bool:
+    def may_have_leader_elsewhere(self) -> bool:
         """Whether the Raft cluster may be healthy and only unavailable to this agent."""
-        return self.fate in (
+        return self.category in (
             NoLeaderCause.LED,
             NoLeaderCause.CUT_OFF,
             NoLeaderCause.OUTSIDE,
@@ -82,7 +82,7 @@ class NoLeaderDiagnosis(Struct, frozen=True):
     @property
     def text(self) -> str:
         """The description followed by the advice."""
-        return f"{self.why}. {self.advice}"
+        return f"{self.reason}. {self.advice}"
 
 
 WAIT_FOR_LEADER: Final = (
@@ -100,13 +100,13 @@ RECOVER: Final = (
 )
 
 
-def outlook(
+def diagnose_no_leader(
     own_id: ServerId,
     own: ClusterMeta,
     wanted: int,
     others: Sequence[PeerObservation],
     *,
-    hears_most: bool,
+    most_clients_alive: bool,
 ) -> NoLeaderDiagnosis:
     """Diagnose why this server has no leader.
 
@@ -115,65 +115,69 @@ def outlook(
         own: The local cluster metadata.
         wanted: The number of other voters needed for a quorum.
         others: Observations of all other voters.
-        hears_most: Whether enough agents are reachable to trust gossip's failure detection.
+        most_clients_alive: Whether enough agents are reachable to trust gossip's failure detection.
     """
     if len(others) < wanted:
-        why = "this server does not know the members of its Raft cluster"
-        return NoLeaderDiagnosis(NoLeaderCause.OUTSIDE, why, WAIT_FOR_LEADER)
-    alive = tuple(peer for peer in others if peer.is_here_for(own))
+        reason = "this server does not know the members of its Raft cluster"
+        return NoLeaderDiagnosis(NoLeaderCause.OUTSIDE, reason, WAIT_FOR_LEADER)
+    alive = tuple(peer for peer in others if peer.is_live_member(own))
     missing = [peer for peer in others if peer not in alive]
     cause = "; ".join(
-        peer.answer.why for peer in alive if isinstance(peer.answer, StatusUnavailable)
+        peer.answer.detail for peer in alive if isinstance(peer.answer, StatusUnavailable)
     )
     if (leader := _leader(own_id, alive, others)) is not None:
-        why = cause or "check that it can reach this server's RPC port and accepts its certificate"
-        why = f"{leader} is the leader, but this server has no contact with it: {why}"
-        return NoLeaderDiagnosis(NoLeaderCause.LED, why, FIX_CONNECTIVITY, cause, alive)
+        reason = (
+            cause or "check that it can reach this server's RPC port and accepts its certificate"
+        )
+        reason = f"{leader} is the leader, but this server has no contact with it: {reason}"
+        return NoLeaderDiagnosis(NoLeaderCause.LED, reason, FIX_CONNECTIVITY, cause, alive)
     if len(alive) >= wanted:
         if cause:
-            why = f"this server cannot reach a quorum, although {_alive(alive)}: {cause}"
-            return NoLeaderDiagnosis(NoLeaderCause.CUT_OFF, why, FIX_CONNECTIVITY, cause, alive)
-        why = f", although {_alive(alive)}, enough for a quorum" if alive else " yet"
+            reason = f"this server cannot reach a quorum, although {_alive(alive)}: {cause}"
+            return NoLeaderDiagnosis(NoLeaderCause.CUT_OFF, reason, FIX_CONNECTIVITY, cause, alive)
+        reason = f", although {_alive(alive)}, enough for a quorum" if alive else " yet"
         return NoLeaderDiagnosis(
-            NoLeaderCause.UNDECIDED, f"no leader is elected{why}", SEE_LOGS, rest=alive
+            NoLeaderCause.UNDECIDED, f"no leader is elected{reason}", SEE_LOGS, rest=alive
         )
-    doubtful = [peer for peer in missing if peer.may_be_here(hears_most=hears_most)]
+    doubtful = [
+        peer for peer in missing if peer.may_be_alive(most_clients_alive=most_clients_alive)
+    ]
     if len(alive) + len(doubtful) >= wanted:
         return uncertain([peer.server.name for peer in missing], alive)
-    why = f"there is no leader because {_silent([peer.server.name for peer in missing])}"
-    return NoLeaderDiagnosis(NoLeaderCause.DOWN, why, RECOVER, rest=alive)
+    reason = f"there is no leader because {_silent([peer.server.name for peer in missing])}"
+    return NoLeaderDiagnosis(NoLeaderCause.DOWN, reason, RECOVER, rest=alive)
 
 
 def uncertain(missing: Sequence[str], rest: tuple[PeerObservation, ...] = ()) -> NoLeaderDiagnosis:
     """Return the diagnosis for unresponsive servers that may be either down or partitioned."""
     cause = _silent(missing)
-    why = f"{cause}, and no other agent can confirm whether this is an outage or a partition"
-    return NoLeaderDiagnosis(NoLeaderCause.UNCERTAIN, why, REACH, cause, rest)
+    reason = f"{cause}, and no other agent can confirm whether this is an outage or a partition"
+    return NoLeaderDiagnosis(NoLeaderCause.UNCERTAIN, reason, REACH, cause, rest)
 
 
-def renamed(former: ServerId) -> NoLeaderDiagnosis:
-    """Return the diagnosis for a server that the cluster knows by its `former` node ID."""
-    why = f"this server has lost the node ID under which it is a Raft member: {former}"
+def lost_node_id(former_id: ServerId) -> NoLeaderDiagnosis:
+    """Return the diagnosis for a server that the cluster knows by its `former_id` node ID."""
+    reason = f"this server has lost the node ID under which it is a Raft member: {former_id}"
     advice = "Write that ID to the node-id file in its data directory, and restart it."
-    return NoLeaderDiagnosis(NoLeaderCause.OUTSIDE, why, f"{advice} No data is lost.")
+    return NoLeaderDiagnosis(NoLeaderCause.OUTSIDE, reason, f"{advice} No data is lost.")
 
 
 def _leader(
-    own_id: ServerId, here: Iterable[PeerObservation], others: Iterable[PeerObservation]
+    own_id: ServerId, alive: Iterable[PeerObservation], others: Iterable[PeerObservation]
 ) -> str | None:
     """Return the name of the leader that a live peer reports, unless it is this server."""
     names = {peer.server.id: peer.server.name for peer in others}
-    leader_ids = (peer.answer.leader for peer in here if isinstance(peer.answer, ServerStatus))
+    leader_ids = (peer.answer.leader for peer in alive if isinstance(peer.answer, ServerStatus))
     return next((names.get(id_, id_) for id_ in leader_ids if id_ and id_ != own_id), None)
 
 
-def further(own_end: LogEnd, rest: Iterable[PeerObservation]) -> str | None:
+def newer_log_problem(own_end: LogEnd, rest: Iterable[PeerObservation]) -> str | None:
     """Return an error message if a live peer has or may have a newer log, otherwise None."""
     for peer in rest:
         if isinstance(peer.answer, StatusUnavailable):
             return (
                 f"{peer.server.name} is alive and may have a newer log than this server, but its "
-                f"status is unavailable: {peer.answer.why}"
+                f"status is unavailable: {peer.answer.detail}"
             )
         if peer.answer.end > own_end:
             return f"{peer.server.name} has a newer log than this server: run the recovery there"

@@ -20,8 +20,13 @@ from svcmesh.lib.loop.threads import in_thread
 from svcmesh.net.rpc import Address, RpcPool
 from svcmesh.raft.types import ServerId
 from svcmesh.store.server.consensus import Consensus
-from svcmesh.store.server.no_leader import NoLeaderDiagnosis, PeerObservation, outlook, renamed
-from svcmesh.store.server.status import StatusUnavailable, ask_standing
+from svcmesh.store.server.no_leader import (
+    NoLeaderDiagnosis,
+    PeerObservation,
+    diagnose_no_leader,
+    lost_node_id,
+)
+from svcmesh.store.server.status import StatusUnavailable, fetch_status
 
 logger = logging.getLogger("raft")
 
@@ -48,8 +53,8 @@ class PeerDiscovery:
         pool: RpcPool,
         servers: Callable[[], Sequence[KnownServer]],
         *,
-        hears_most: Callable[[], bool] = lambda: False,
-        folder: Path | None = None,
+        most_clients_alive: Callable[[], bool] = lambda: False,
+        directory: Path | None = None,
     ) -> None:
         """Load the saved peer addresses (blocking).
 
@@ -57,17 +62,17 @@ class PeerDiscovery:
             consensus: This server's Raft driver.
             pool: RPC connections to other servers.
             servers: Returns all servers known through gossip, including this one.
-            hears_most: Returns True if enough agents are reachable to trust gossip's failures.
-            folder: Where to persist peer addresses, or None to keep them in memory.
+            most_clients_alive: Returns True if enough agents are reachable to trust gossip's failures.
+            directory: Where to persist peer addresses, or None to keep them in memory.
         """
         self._consensus, self._pool, self._servers = consensus, pool, servers
-        self._hears_most = hears_most
-        self._path = None if folder is None else folder / FILE
+        self._most_clients_alive = most_clients_alive
+        self._path = None if directory is None else directory / FILE
         self._saved_peers: dict[ServerId, _SavedPeer] = (
             {} if self._path is None else _load(self._path)
         )
 
-    async def keep(self, servers: Iterable[KnownServer]) -> None:
+    async def save_addresses(self, servers: Iterable[KnownServer]) -> None:
         """Persist the Raft members' addresses from `servers` if they have changed."""
         members = self._consensus.raft.members.servers
         found = {peer.id: _SavedPeer(peer.id, peer.name, peer.address) for peer in servers}
@@ -83,17 +88,21 @@ class PeerDiscovery:
             except OSError as error:
                 logger.debug("cannot write %s: %s", path, error)  # `doctor` reports disk problems
 
-    async def look(self) -> NoLeaderDiagnosis:
+    async def diagnose(self) -> NoLeaderDiagnosis:
         """Probe the other voters and return a diagnosis of why there is no leader."""
         raft = self._consensus.raft
         members = raft.members
         others = [id_ for id_ in members.voters if id_ != raft.own_id]
         if len(others) <= members.quorum and (former := self._former_id()) is not None:
-            return renamed(former)
+            return lost_node_id(former)
         wanted = members.quorum - (raft.own_id in members.voters)
         observations = await asyncio.gather(*map(self._observe, others))
-        return outlook(
-            raft.own_id, raft.charter, wanted, observations, hears_most=self._hears_most()
+        return diagnose_no_leader(
+            raft.own_id,
+            raft.cluster_meta,
+            wanted,
+            observations,
+            most_clients_alive=self._most_clients_alive(),
         )
 
     def _former_id(self) -> ServerId | None:
@@ -113,7 +122,7 @@ class PeerDiscovery:
                 unknown = KnownServer(id_, id_, ("", 0), 0, ServerLiveness.FAILED)
                 return PeerObservation(unknown, StatusUnavailable("its address is unknown"))
             known = KnownServer(id_, saved.name, saved.address, 0, ServerLiveness.FAILED)
-        return PeerObservation(known, await ask_standing(self._pool, known.address))
+        return PeerObservation(known, await fetch_status(self._pool, known.address))
 
 
 def _load(path: Path) -> dict[ServerId, _SavedPeer]:

@@ -13,7 +13,7 @@ from pathlib import Path
 from typing import Any, Final
 from uuid import UUID
 
-from dnsserver.addresses import spell_address
+from dnsserver.addresses import normalize_address
 from svcmesh.cluster.lan.servers import KnownServer
 from svcmesh.errors import StorageError
 from svcmesh.lib.files import CONFIG_FILE, read_limited
@@ -26,7 +26,7 @@ from svcmesh.store.server.status import LogEnd, ServerStatus
 FILE: Final = "peers.json"
 
 
-class Verdict(Enum):
+class RecoveryAction(Enum):
     """The action that a server with a `peers.json` file takes next."""
 
     GO_ON = "recover as a single-server cluster"
@@ -42,13 +42,13 @@ class PeersFile:
         self._path, self._listed = path, frozenset(listed)
 
     @classmethod
-    def find(cls, folder: Path) -> "PeersFile | None":
+    def find(cls, directory: Path) -> "PeersFile | None":
         """Read `peers.json` from the Raft directory. Return None if it does not exist.
 
         Raises:
             StorageError: The file is unreadable or malformed, or lists no servers.
         """
-        path = folder / FILE
+        path = directory / FILE
         try:
             entries = parse_json(read_limited(path, CONFIG_FILE))
             if not isinstance(entries, list):
@@ -83,7 +83,7 @@ class PeersFile:
             for voter in members.voters
         )
 
-    def done(self) -> None:
+    def remove(self) -> None:
         """Delete the file so that the next start does not repeat the recovery.
 
         Raises:
@@ -95,26 +95,35 @@ class PeersFile:
             raise StorageError(f"cannot remove {self._path}: {error.strerror}") from error
 
 
-def verdict(
+def choose_recovery_action(
     own_id: ServerId,
     own_end: LogEnd,
     own: ClusterMeta,
     others: Mapping[ServerId, ServerStatus | None],
-) -> Verdict:
+) -> RecoveryAction:
     """Decide this server's next `peers.json` recovery action.
 
     `others` has the status of each other listed server, or None if it did not respond.
     """
     known = [other for other in others.values() if other is not None]
-    other_clusters = [other.charter for other in known if other.charter.group != own.group]
-    if any(own.group in charter.former or not own.group for charter in other_clusters):
-        return Verdict.START_OVER
+    other_clusters = [
+        other.cluster_meta for other in known if other.cluster_meta.cluster_id != own.cluster_id
+    ]
+    if any(
+        own.cluster_id in cluster_meta.predecessors or not own.cluster_id
+        for cluster_meta in other_clusters
+    ):
+        return RecoveryAction.START_OVER
     if len(known) < len(others) or any(
         other.has_state and not other.has_peers_file for other in known
     ):
-        return Verdict.WAIT
+        return RecoveryAction.WAIT
     ends = [(other.end, id_) for id_, other in others.items() if other and other.has_state]
-    return Verdict.GO_ON if all((own_end, own_id) > end for end in ends) else Verdict.WAIT
+    return (
+        RecoveryAction.GO_ON
+        if all((own_end, own_id) > end for end in ends)
+        else RecoveryAction.WAIT
+    )
 
 
 def _peer(listed: Any) -> str:  # noqa: ANN401 -- JSON
@@ -125,11 +134,11 @@ def _peer(listed: Any) -> str:  # noqa: ANN401 -- JSON
     text = listed.get("id") if isinstance(listed, dict) else listed
     if not isinstance(text, str) or not text:
         raise ValueError(f'the entry {json.dumps(listed):.100} has no "id" string')
-    if spell_address(text) is not None:
+    if normalize_address(text) is not None:
         raise ValueError(f"the address {text} has no port")
     with suppress(ValueError):
         return str(UUID(text.strip()))
     host, _, port = text.rpartition(":")
     # Match the canonical form in which servers advertise their addresses.
-    spelled = spell_address(host.strip("[]"))
+    spelled = normalize_address(host.strip("[]"))
     return text if spelled is None else join_host_port(spelled, int(port))

@@ -10,7 +10,7 @@ from typing import Final
 
 from msgspec import Struct
 
-from svcmesh.lib.loop.callbacks import Done, tell
+from svcmesh.lib.loop.callbacks import Done, invoke_callback
 from svcmesh.net.rpc import OutcomeUnknownError
 from svcmesh.raft.types import LogEntry, LogIndex, ServerId, Term
 from svcmesh.store.results import NoLeaderError
@@ -51,17 +51,17 @@ class Proposals:
         self._new.append(Proposal(command, done, metric, self._loop.time()))
         return len(self._new) == 1
 
-    def take_new(self) -> list[Proposal]:
+    def drain_new(self) -> list[Proposal]:
         """Remove and return the queued proposals that are not yet in the log."""
         new, self._new = self._new, []
         return new
 
-    def refuse(self, proposed: list[Proposal]) -> None:
+    def reject(self, proposed: list[Proposal]) -> None:
         """Fail proposals that were never appended to the log with `NoLeaderError`."""
         for proposal in proposed:
-            tell(proposal.done, NoLeaderError(self._leader()))
+            invoke_callback(proposal.done, NoLeaderError(self._leader()))
 
-    def note_logged(self, proposed: list[Proposal], *, first: LogIndex, term: Term) -> None:
+    def record_appended(self, proposed: list[Proposal], *, first: LogIndex, term: Term) -> None:
         """Record that `proposed` were appended to the log, starting at index `first`."""
         for index, proposal in enumerate(proposed, first):
             proposal.term = term
@@ -69,7 +69,7 @@ class Proposals:
         if self._expiry is None:
             self._expiry = self._loop.call_later(PROPOSAL_TIMEOUT_S, self._expire)
 
-    def note_applied(self, entry: LogEntry, result: object) -> None:
+    def handle_applied(self, entry: LogEntry, result: object) -> None:
         """Deliver an applied entry's result, or `NoLeaderError` if the proposal was overwritten."""
         proposal = self._logged.pop(entry.index, None)
         if proposal is None:
@@ -77,20 +77,20 @@ class Proposals:
         if proposal.metric:
             self._sample(proposal.metric, (self._loop.time() - proposal.began_at) * 1000)
         is_same_entry = proposal.term == entry.term
-        tell(proposal.done, result if is_same_entry else NoLeaderError(self._leader()))
+        invoke_callback(proposal.done, result if is_same_entry else NoLeaderError(self._leader()))
 
-    def fail_logged(self, why: str, *, after: LogIndex = NO_INDEX) -> None:
+    def fail_logged(self, reason: str, *, after: LogIndex = NO_INDEX) -> None:
         """Fail the proposals at indexes greater than `after` with `OutcomeUnknownError`."""
-        message = f"{why} before the write was confirmed; it may still be applied"
+        message = f"{reason} before the write was confirmed; it may still be applied"
         for index in [index for index in self._logged if index > after]:
-            tell(self._logged.pop(index).done, OutcomeUnknownError(message))
+            invoke_callback(self._logged.pop(index).done, OutcomeUnknownError(message))
 
-    def close(self, why: str) -> None:
+    def close(self, reason: str) -> None:
         """Fail all pending proposals."""
         if self._expiry is not None:
             self._expiry.cancel()
-        self.refuse(self.take_new())
-        self.fail_logged(why)
+        self.reject(self.drain_new())
+        self.fail_logged(reason)
 
     def _expire(self) -> None:
         """Fail the proposals that are older than `PROPOSAL_TIMEOUT_S`."""
@@ -102,7 +102,7 @@ class Proposals:
                 self._expiry = self._loop.call_at(ends_at, self._expire)
                 return
             del self._logged[index]
-            tell(
+            invoke_callback(
                 proposal.done,
                 OutcomeUnknownError(
                     "timed out waiting for a quorum to confirm the write; it may still be applied"

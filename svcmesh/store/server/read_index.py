@@ -8,7 +8,7 @@ import asyncio
 from collections.abc import Callable
 from typing import Final
 
-from svcmesh.lib.loop.callbacks import seen, settle
+from svcmesh.lib.loop.callbacks import resolve_future, retrieve_exception
 from svcmesh.store.results import NoLeaderError
 
 LEADER_TIMEOUT_S: Final = 10.0
@@ -53,7 +53,7 @@ class ReadRounds:
             self._finish(joined, error)
             return
         timeout_s = LEADER_TIMEOUT_S if self._is_leader() else FOLLOWER_TIMEOUT_S
-        timer = self._loop.call_later(timeout_s, settle, confirmed, NoLeaderError())
+        timer = self._loop.call_later(timeout_s, resolve_future, confirmed, NoLeaderError())
 
         def finish(confirmed: "asyncio.Future[None]") -> None:
             timer.cancel()
@@ -63,7 +63,7 @@ class ReadRounds:
 
     def _finish(self, joined: "asyncio.Future[None]", error: BaseException | None) -> None:
         self._running = None
-        settle(joined, error)
-        seen(joined)
+        resolve_future(joined, error)
+        retrieve_exception(joined)
         if self._next is not None:
             self._start()

@@ -12,25 +12,29 @@ from typing import Final
 from msgspec import Struct
 
 from svcmesh.cluster.lan.servers import KnownServer, ServerLiveness
-from svcmesh.raft.cluster_meta import ClusterMeta, GroupId
+from svcmesh.raft.cluster_meta import ClusterId, ClusterMeta
 from svcmesh.raft.effects import Role
 from svcmesh.raft.machine import Raft
 from svcmesh.raft.types import Membership, ServerId
-from svcmesh.store.server.cluster_mismatch import ClusterMismatch, kinship, state_told
+from svcmesh.store.server.cluster_mismatch import (
+    ClusterMismatch,
+    cluster_meta_from_tag,
+    find_mismatch,
+)
 from svcmesh.store.server.membership_rules import (
     AutopilotSettings,
     Candidate,
     lag_of,
-    may_found,
-    next_charter,
+    next_cluster_meta,
     next_members,
+    should_bootstrap,
 )
 from svcmesh.store.server.status import ServerStatus
 from svcmesh.store.state.cluster_version import LATEST
 
 SILENT_S: Final = 0.5
 """A member that has not replied to the leader for this long is probed for lost state."""
-HEARD_S: Final = 5.0
+RECENT_CONTACT_S: Final = 5.0
 """A member that replied to the leader this recently is alive, even if gossip says it failed."""
 STATUS_TTL_S: Final = 1.0
 """How long a server's status response is cached."""
@@ -45,7 +49,7 @@ RESTART_S: Final = 30.0
 class Bootstrap(Struct, frozen=True):
     """The step of bootstrapping a new Raft cluster with the given metadata."""
 
-    charter: ClusterMeta
+    cluster_meta: ClusterMeta
 
 
 Step = Bootstrap | Membership | ClusterMeta
@@ -59,14 +63,14 @@ class MembershipReconciler:
         own_id: ServerId,
         *,
         expects: int,
-        draw_group: Callable[[], GroupId],
+        new_cluster_id: Callable[[], ClusterId],
         reads: int = LATEST,
     ) -> None:
         """Create the reconciler. `expects` is `bootstrap_expect`; 0 waits to be added."""
         self._id, self._expects, self._new_cluster_id, self._reads = (
             own_id,
             expects,
-            draw_group,
+            new_cluster_id,
             reads,
         )
         self._now = 0.0
@@ -81,15 +85,15 @@ class MembershipReconciler:
 
     # -- state ----------------------------------------------------------------------------------
 
-    def see(self, servers: Iterable[KnownServer], *, now: float) -> None:
+    def update_servers(self, servers: Iterable[KnownServer], *, now: float) -> None:
         """Record the current gossip state of all servers, including this one."""
         self._now, self._known = now, {ServerId(server.id): server for server in servers}
         self._alive_since = self._since(ServerLiveness.ALIVE, self._alive_since, now)
         self._failed_since = self._since(ServerLiveness.FAILED, self._failed_since, now)
         self._left_since = self._since(ServerLiveness.LEFT, self._left_since, now)
         self._statuses = {
-            id_: (standing, at)
-            for id_, (standing, at) in self._statuses.items()
+            id_: (status, at)
+            for id_, (status, at) in self._statuses.items()
             if id_ in self._known and now - at < STATUS_TTL_S
         }
 
@@ -106,7 +110,7 @@ class MembershipReconciler:
         """Return how many seconds `server` has been continuously seen alive in gossip."""
         return now - self._alive_since.get(server, now)
 
-    def to_ask(self, raft: Raft, *, now: float) -> list[KnownServer]:
+    def servers_to_probe(self, raft: Raft, *, now: float) -> list[KnownServer]:
         """Return the servers whose Raft status must be fetched before the next step."""
         if raft.log.is_blank:
             wanted = set(self._alive_since) if self._should_bootstrap() else set()
@@ -115,13 +119,13 @@ class MembershipReconciler:
                 server
                 for server in self._alive_since
                 if server not in raft.members.servers
-                or now - (raft.heard_at(server) or 0.0) > SILENT_S
+                or now - (raft.last_contact_at(server) or 0.0) > SILENT_S
             }
         else:
             wanted = set()
         return [self._known[id_] for id_ in sorted(wanted - {self._id} - set(self._statuses))]
 
-    def note(self, server: ServerId, status: ServerStatus | None, *, now: float) -> None:
+    def record_status(self, server: ServerId, status: ServerStatus | None, *, now: float) -> None:
         """Cache a server's Raft status. None means that the request failed."""
         self._statuses[server] = (status, now)
 
@@ -129,17 +133,17 @@ class MembershipReconciler:
         """Return the live servers that must not be in this Raft cluster, at least for now."""
         excluded, is_divided = set[ServerId](), self._is_divided(raft)
         for server in self._alive_since:
-            standing, is_member = self._status(server), server in raft.members.servers
+            status, is_member = self._status(server), server in raft.members.servers
             if server == self._id:
                 continue
-            if standing is None:
+            if status is None:
                 # The server's Raft state is not known yet.
                 is_outside = not is_member
-            elif kinship(raft.charter, standing.state, self._known[server].store.reads):
+            elif find_mismatch(raft.cluster_meta, status.state, self._known[server].store.reads):
                 is_outside = True
             else:
                 # With two clusters present, a server without state could be meant for either.
-                is_outside = is_divided and not is_member and not standing.has_state
+                is_outside = is_divided and not is_member and not status.has_state
             if is_outside:
                 excluded.add(server)
         return excluded
@@ -155,7 +159,8 @@ class MembershipReconciler:
             present |= {id_ for id_, at in self._failed_since.items() if self._now - at < FAILED_S}
         tags = [self._known[id_].store for id_ in present]
         return any(
-            kinship(raft.charter, state_told(tag), tag.reads) is ClusterMismatch.STRANGER
+            find_mismatch(raft.cluster_meta, cluster_meta_from_tag(tag), tag.reads)
+            is ClusterMismatch.UNRELATED
             for tag in tags
         )
 
@@ -166,7 +171,7 @@ class MembershipReconciler:
     def _status(self, server: ServerId) -> ServerStatus | None:
         return self._statuses.get(server, (None, 0.0))[0]
 
-    def take_votes(self, servers: Iterable[ServerId], *, now: float) -> None:
+    def demote(self, servers: Iterable[ServerId], *, now: float) -> None:
         """Make `servers` non-voters for up to `VOTELESS_S` seconds, ahead of their removal."""
         self._voteless, self._voteless_until = frozenset(servers), now + VOTELESS_S
 
@@ -202,7 +207,7 @@ class MembershipReconciler:
             )
             for id_ in self._alive_since
         ]
-        return may_found(self._id, self._expects, alive)
+        return should_bootstrap(self._id, self._expects, alive)
 
     def _all_blank(self) -> bool:
         """Return True if every other live server has confirmed that it has no Raft state."""
@@ -210,8 +215,8 @@ class MembershipReconciler:
         return all(status is not None and not status.has_state for status in statuses)
 
     def _initial_cluster_meta(self) -> ClusterMeta:
-        level = min(self._levels_of_all())
-        return ClusterMeta(self._new_cluster_id(), level) if level else ClusterMeta()
+        version = min(self._levels_of_all())
+        return ClusterMeta(self._new_cluster_id(), version) if version else ClusterMeta()
 
     def _levels_of_all(self) -> list[int]:
         return [
@@ -239,7 +244,7 @@ class MembershipReconciler:
             settings,
             is_forming=self._is_forming(raft),
             outsiders=self.outsiders(raft),
-            blank=self._blank(raft) if raft.charter.level else (),
+            blank=self._blank(raft) if raft.cluster_meta.version else (),
             voteless=self._voteless if now < self._voteless_until else (),
         )
 
@@ -248,10 +253,10 @@ class MembershipReconciler:
 
         The override applies only to servers that gossip reports as failed or does not know.
         """
-        known, heard_at = self._known.get(server), raft.heard_at(server)
+        known, last_contact_at = self._known.get(server), raft.last_contact_at(server)
         if known is not None and known.presence is not ServerLiveness.FAILED:
             return known.presence
-        if heard_at is not None and now - heard_at < HEARD_S:
+        if last_contact_at is not None and now - last_contact_at < RECENT_CONTACT_S:
             return ServerLiveness.ALIVE
         return ServerLiveness.LEFT if known is None else known.presence
 
@@ -262,7 +267,7 @@ class MembershipReconciler:
             for id_, (status, reported_at) in self._statuses.items()
             if status is not None
             and not status.has_state
-            and reported_at > (raft.heard_at(id_) or -inf)
+            and reported_at > (raft.last_contact_at(id_) or -inf)
         ]
 
     def _next_cluster_meta(self, raft: Raft, *, now: float) -> ClusterMeta | None:
@@ -275,4 +280,4 @@ class MembershipReconciler:
             and now - self._left_since.get(id_, now) < RESTART_S
         ]
         reads += [0 for server in raft.members.servers if server not in self._known]
-        return next_charter(raft.charter, reads, self._new_cluster_id())
+        return next_cluster_meta(raft.cluster_meta, reads, self._new_cluster_id())

@@ -10,14 +10,14 @@ from typing import Final
 from svcmesh.cluster.lan.servers import KnownServer, ServerLiveness
 from svcmesh.cluster.lan.tags import STATE_WITHOUT_GROUP
 from svcmesh.net.rpc import RpcPool
-from svcmesh.raft.cluster_meta import GroupId
+from svcmesh.raft.cluster_meta import ClusterId
 from svcmesh.raft.types import ServerId
 from svcmesh.store.results import StoreError
 from svcmesh.store.server.consensus import Consensus
-from svcmesh.store.server.no_leader import NoLeaderCause, further
+from svcmesh.store.server.no_leader import NoLeaderCause, newer_log_problem
 from svcmesh.store.server.peer_discovery import PeerDiscovery
-from svcmesh.store.server.peers_file import PeersFile, Verdict, verdict
-from svcmesh.store.server.status import ServerStatus, ask_standing
+from svcmesh.store.server.peers_file import PeersFile, RecoveryAction, choose_recovery_action
+from svcmesh.store.server.status import ServerStatus, fetch_status
 
 logger = logging.getLogger("raft")
 
@@ -52,11 +52,11 @@ class Recovery:
         self._last_warning: str | None = None
 
     @property
-    def is_asked_for(self) -> bool:
+    def has_peers_file(self) -> bool:
         """Whether a `peers.json` file was found at startup and has not been processed yet."""
         return self._file is not None
 
-    async def go_on_alone(self, servers: Sequence[KnownServer]) -> GroupId:
+    async def recover_alone(self, servers: Sequence[KnownServer]) -> ClusterId:
         """Recover as a single-server cluster and return the new cluster ID.
 
         `servers` are all servers known through gossip.
@@ -72,26 +72,31 @@ class Recovery:
             raise StoreError("the Raft cluster has a leader: recovery is not needed")
         if recovered := self._already_recovered(servers):
             raise StoreError(f"the Raft cluster was already recovered on {', '.join(recovered)}")
-        diagnosis = await self._discovery.look()
-        if diagnosis.fate is NoLeaderCause.UNCERTAIN:
+        diagnosis = await self._discovery.diagnose()
+        if diagnosis.category is NoLeaderCause.UNCERTAIN:
             content = json.dumps([{"id": consensus.id}])
             raise StoreError(
-                f"{diagnosis.why}. {diagnosis.advice} {BY_FILE.format(content=content)}"
+                f"{diagnosis.reason}. {diagnosis.advice} {BY_FILE.format(content=content)}"
             )
-        if diagnosis.fate is not NoLeaderCause.DOWN:
+        if diagnosis.category is not NoLeaderCause.DOWN:
             raise StoreError(f"recovery is not needed: {diagnosis.text}")
         log = consensus.raft.log
-        if (why_not := further((log.last_term, log.last_index), diagnosis.rest)) is not None:
-            raise StoreError(why_not)
+        if (
+            rejection := newer_log_problem((log.last_term, log.last_index), diagnosis.rest)
+        ) is not None:
+            raise StoreError(rejection)
         if consensus.leader is not None:
             raise StoreError("the Raft cluster has a leader again: recovery is not needed")
-        cluster_id = draw_group()
-        await consensus.succeed(cluster_id)
+        cluster_id = new_cluster_id()
+        await consensus.recover(cluster_id)
         return cluster_id
 
     def _already_recovered(self, servers: Sequence[KnownServer]) -> list[str]:
         """Return the names of servers in a cluster that has replaced this one."""
-        own, voters = self._consensus.raft.charter.group, self._consensus.raft.members.voters
+        own, voters = (
+            self._consensus.raft.cluster_meta.cluster_id,
+            self._consensus.raft.members.voters,
+        )
         return sorted(
             peer.name
             for peer in servers
@@ -103,7 +108,7 @@ class Recovery:
             )
         )
 
-    async def go_by_file(self, servers: Sequence[KnownServer]) -> None:
+    async def recover_from_file(self, servers: Sequence[KnownServer]) -> None:
         """Recover according to `peers.json`, once all listed servers have reported their logs.
 
         Raises:
@@ -125,7 +130,7 @@ class Recovery:
                 "not applying raft/peers.json: the cluster has a leader. Remove the file"
             )
             return
-        diagnosis = await self._discovery.look()
+        diagnosis = await self._discovery.diagnose()
         unlisted = [peer.server.name for peer in diagnosis.rest if peer.server.id not in listed]
         if unlisted:
             self._warn_once(
@@ -134,22 +139,24 @@ class Recovery:
                 f"{diagnosis.text}"
             )
             return
-        if diagnosis.fate is not NoLeaderCause.DOWN and not self._has_searched():
+        if diagnosis.category is not NoLeaderCause.DOWN and not self._has_searched():
             self._warn_once("waiting for the initial gossip join before applying raft/peers.json")
             return
         statuses = await asyncio.gather(
-            *(ask_standing(self._pool, server.address) for server in listed.values())
+            *(fetch_status(self._pool, server.address) for server in listed.values())
         )
         others = {
             id_: answer if isinstance(answer, ServerStatus) else None
             for id_, answer in zip(listed, statuses, strict=True)
         }
-        log, cluster_meta = consensus.raft.log, consensus.raft.charter
-        match verdict(consensus.id, (log.last_term, log.last_index), cluster_meta, others):
-            case Verdict.GO_ON if len(listed) + 1 == file.count:
-                await consensus.succeed(draw_group())
+        log, cluster_meta = consensus.raft.log, consensus.raft.cluster_meta
+        match choose_recovery_action(
+            consensus.id, (log.last_term, log.last_index), cluster_meta, others
+        ):
+            case RecoveryAction.GO_ON if len(listed) + 1 == file.count:
+                await consensus.recover(new_cluster_id())
                 self._remove_file(file)
-            case Verdict.START_OVER:
+            case RecoveryAction.START_OVER:
                 await consensus.start_over()
                 self._remove_file(file)
             case _:
@@ -157,16 +164,16 @@ class Recovery:
                     "waiting for all servers listed in raft/peers.json to start with that file"
                 )
 
-    def _warn_once(self, what: str) -> None:
-        if what != self._last_warning:
-            self._last_warning = what
-            logger.warning("%s", what)
+    def _warn_once(self, message: str) -> None:
+        if message != self._last_warning:
+            self._last_warning = message
+            logger.warning("%s", message)
 
     def _remove_file(self, file: PeersFile) -> None:
-        file.done()
+        file.remove()
         self._file = None
 
 
-def draw_group() -> GroupId:
+def new_cluster_id() -> ClusterId:
     """Return a random cluster ID."""
-    return GroupId(token_hex(CLUSTER_ID_BYTES))
+    return ClusterId(token_hex(CLUSTER_ID_BYTES))

@@ -83,7 +83,7 @@ class StoreServer:
         """The most recently known leader, retained while there is none."""
         self._tasks = BackgroundTasks()
         self.state = StoreState()
-        self.state.part(AclComponent).judge_as(view.datacenter, settings.default_access)
+        self.state.part(AclComponent).configure(view.datacenter, settings.default_access)
         self._cutover = self.state.part(CutoverComponent)
         data_dir = settings.data_dir
         self.consensus = Consensus(
@@ -96,10 +96,10 @@ class StoreServer:
             sample=settings.sample,
         )
         self.commands = Commands(self.consensus, self.state, servers.known)
-        self.keeper = SessionInvalidator(
+        self.session_invalidator = SessionInvalidator(
             self.consensus,
             self.state,
-            wellness=SessionHealthChecker(
+            health_checker=SessionHealthChecker(
                 view.node,
                 lambda name: view.topic_index((node_topic(name), node_checks_topic(name))),
                 settings.silent_s,
@@ -107,15 +107,15 @@ class StoreServer:
             catalog_index=lambda: view.index,
             propose=self.commands.propose,
         )
-        self.consensus.require(self.keeper)
+        self.consensus.require(self.session_invalidator)
         self.tokens = TokenManager(
             self.consensus,
             self.state,
             self.commands.propose,
             management_secret=settings.management_secret,
         )
-        self.twins = DuplicateIdDetector(self.consensus, calls, self._tasks)
-        self.group = RaftCluster(
+        self.duplicate_ids = DuplicateIdDetector(self.consensus, calls, self._tasks)
+        self.cluster = RaftCluster(
             self.consensus,
             self.state,
             calls,
@@ -123,10 +123,10 @@ class StoreServer:
             expects=settings.expects,
             has_searched=settings.has_searched,
             announce=settings.announce,
-            hears_most=servers.hears_most,
-            folder=None if data_dir is None else data_dir / "raft",
+            most_clients_alive=servers.most_clients_alive,
+            directory=None if data_dir is None else data_dir / "raft",
         )
-        self.methods = RaftRpcHandlers(self.consensus, self.group.recovery)
+        self.methods = RaftRpcHandlers(self.consensus, self.cluster.recovery)
         self._autopilot = InitialAutopilot(
             self.consensus, self.state, self.commands.propose, settings.autopilot
         )
@@ -137,35 +137,37 @@ class StoreServer:
 
         During a cutover from Consul, other agents may already use data that has not arrived here.
         """
-        return self.consensus.has_caught_up and self._cutover.phase is not CutoverPhase.MOVING
+        return self.consensus.has_caught_up and self._cutover.phase is not CutoverPhase.MIGRATING
 
     def start(self) -> None:
         """Start the membership, autopilot, session and token background tasks."""
-        self._tasks.spawn(self.group.run())
+        self._tasks.spawn(self.cluster.run())
         self._tasks.spawn(self._autopilot.run())
-        self._tasks.spawn(self.keeper.run())
+        self._tasks.spawn(self.session_invalidator.run())
         self._tasks.spawn(self.tokens.run())
 
     async def close(self) -> None:
         """Stop the background tasks and shut down Raft."""
-        await self._tasks.end()
+        await self._tasks.cancel_all()
         await self.consensus.close()
 
     def _handle_role_change(self, change: RoleChanged) -> None:
-        former, leader = self._last_leader, change.leader
-        if leader is None or leader == former:
+        previous_leader, leader = self._last_leader, change.leader
+        if leader is None or leader == previous_leader:
             return
         self._last_leader = leader
-        if former is not None and former != self._id:
-            asyncio.get_running_loop().call_later(FORMER_LEADER_GRACE_S, self._drop_former, former)
+        if previous_leader is not None and previous_leader != self._id:
+            asyncio.get_running_loop().call_later(
+                FORMER_LEADER_GRACE_S, self._drop_former_leader, previous_leader
+            )
 
-    def _drop_former(self, former: ServerId) -> None:
+    def _drop_former_leader(self, former_id: ServerId) -> None:
         """Close the RPC connection to a former leader, failing requests forwarded to it.
 
         The server may be paused or partitioned, in which case it would respond late or never.
         """
-        address = self._servers.address_of(former)
-        if address is not None and former != self._last_leader:
+        address = self._servers.address_of(former_id)
+        if address is not None and former_id != self._last_leader:
             self._calls.drop(address)
 
 
@@ -205,7 +207,7 @@ class RaftRpcHandlers:
                 except DecodeError as error:
                     raise RpcError("refused", f"{SNAPSHOT}: {error}") from error
                 return await self._consensus.handle_snapshot_part(
-                    ServerId(sender), Term(term), offset, part, is_last=last, heading=header
+                    ServerId(sender), Term(term), offset, part, is_last=last, header=header
                 )
             case _:
                 raise RpcError("refused", f"{SNAPSHOT}: expected [sender, term, offset, part, ...]")
@@ -221,8 +223,8 @@ class RaftRpcHandlers:
             "last_index": consensus.raft.log.last_index,
             "last_term": consensus.raft.log.last_term,
             "applied": consensus.applied,
-            "charter": consensus.raft.charter.encode(),
-            "has_peers_file": self._recovery.is_asked_for,
+            "charter": consensus.raft.cluster_meta.encode(),
+            "has_peers_file": self._recovery.has_peers_file,
         }
 
 

@@ -34,8 +34,8 @@ _NODE: Final = ""
 class SessionHealth(Enum):
     """The combined health of a session's node and checks."""
 
-    WELL = "well"
-    UNWELL = "unwell"
+    HEALTHY = "well"
+    UNHEALTHY = "unwell"
     """A check is critical, or the node or a check was deregistered."""
     ABSENT = "absent"
     """The node's agent is unresponsive, but may be restarting."""
@@ -65,7 +65,7 @@ class SessionHealthChecker:
         self._agent_nodes: set[str] = set()
         """Lowercase names of the nodes that had an agent when last seen."""
 
-    def judge(self, session: Session, *, has_moved: bool = False) -> SessionHealth:
+    def evaluate(self, session: Session, *, has_moved: bool = False) -> SessionHealth:
         """Return the current health of a session's node and checks.
 
         `has_moved` means that the session was imported from another store. Its node's agent may be
@@ -79,15 +79,15 @@ class SessionHealthChecker:
             self._agent_nodes.discard(name)
         elif session.ttl and not session.check_ids and name in self._agent_nodes:
             # The agent has left, perhaps to restart. Only the TTL limits such a session.
-            return SessionHealth.WELL
+            return SessionHealth.HEALTHY
         statuses = {} if node is None else {c.record.id: c.record.status for c in node.all_checks()}
         is_silent = (
             node is not None
             and node.is_own
             and statuses.get(SERF_CHECK_ID) == HealthStatus.CRITICAL
         )
-        health = SessionHealth.WELL
-        for check_id in _parts(session):
+        health = SessionHealth.HEALTHY
+        for check_id in _health_keys(session):
             is_present = check_id in statuses if check_id else node is not None
             if is_present:
                 self._seen.add((name, check_id))
@@ -98,23 +98,23 @@ class SessionHealthChecker:
                 elif is_critical and has_moved and check_id == SERF_CHECK_ID:
                     health = SessionHealth.ABSENT
                 elif is_critical:
-                    return SessionHealth.UNWELL
+                    return SessionHealth.UNHEALTHY
             elif (name, check_id) in self._seen:
                 if not has_moved:
-                    return SessionHealth.UNWELL
+                    return SessionHealth.UNHEALTHY
                 health = SessionHealth.ABSENT
-            elif health is SessionHealth.WELL:
+            elif health is SessionHealth.HEALTHY:
                 health = SessionHealth.UNSEEN
         return health
 
-    def keep(self, nodes: Collection[str]) -> None:
+    def prune(self, nodes: Collection[str]) -> None:
         """Drop records for nodes not in `nodes` (lowercase names), once enough accumulate."""
         if len({node for node, _ in self._seen}) > 2 * len(nodes):
             self._seen = {seen for seen in self._seen if seen[0] in nodes}
             self._agent_nodes.intersection_update(nodes)
 
 
-def _parts(session: Session) -> tuple[str, ...]:
+def _health_keys(session: Session) -> tuple[str, ...]:
     return (_NODE, *session.check_ids)
 
 
@@ -157,13 +157,17 @@ class SessionInvalidator:
         consensus: Consensus,
         store: StoreState,
         *,
-        wellness: SessionHealthChecker,
+        health_checker: SessionHealthChecker,
         catalog_index: Callable[[], int],
         propose: Callable[[CommandKind, list[Any]], Awaitable[object]],
     ) -> None:
         """Create the task. `propose` must raise `SvcmeshError` unless this server is leader."""
         self._consensus, self._store = consensus, store
-        self._health_checker, self._catalog_index, self._propose = wellness, catalog_index, propose
+        self._health_checker, self._catalog_index, self._propose = (
+            health_checker,
+            catalog_index,
+            propose,
+        )
         self._loop = asyncio.get_running_loop()
         self._settling = asyncio.Lock()
         self._term = Term(0)
@@ -192,7 +196,7 @@ class SessionInvalidator:
         self._restart_ttl(session)
         return session
 
-    def note_created(self, session_id: str) -> None:
+    def handle_created(self, session_id: str) -> None:
         """Record a new session's node and checks, so that their later removal is detected."""
         session = self._store.sessions.get(session_id)
         if session is not None:
@@ -245,15 +249,15 @@ class SessionInvalidator:
             unhealthy, slices = list[str](), TimeSlicer()
             for node, sessions in by_node.items():
                 for session in sessions if stamps[node] != self._evaluated_at.get(node) else ():
-                    if self._update_health(session) is SessionHealth.UNWELL:
+                    if self._update_health(session) is SessionHealth.UNHEALTHY:
                         unhealthy.append(session.id)
-                    if slices.is_over:
+                    if slices.should_pause:
                         await slices.pause()
             if await self._invalidate(
                 unhealthy, "is being invalidated: its node or a check failed"
             ) and (term == self._term):
                 self._settled_index, self._evaluated_at = index, stamps
-                self._health_checker.keep(stamps)
+                self._health_checker.prune(stamps)
 
     def _reset_if_stale(self) -> None:
         """Reset all deadlines after a term change or a snapshot restore.
@@ -269,7 +273,7 @@ class SessionInvalidator:
             self._none_late_until = 0.0
 
     def _update_health(self, session: Session) -> SessionHealth:
-        health = self._health_checker.judge(session, has_moved=self._has_moved(session))
+        health = self._health_checker.evaluate(session, has_moved=self._has_moved(session))
         if health is SessionHealth.UNSEEN:
             since = self._unseen_since.setdefault(session.id, self._loop.time())
             self._none_late_until = min(self._none_late_until, since + self._unseen_s(session))
@@ -350,7 +354,7 @@ class SessionInvalidator:
             self._expires_at[session.id] = ends_at = self._loop.time() + _lifetime_s(session)
             self._none_late_until = min(self._none_late_until, ends_at)
 
-    async def _invalidate(self, session_ids: Collection[str], why: str) -> bool:
+    async def _invalidate(self, session_ids: Collection[str], reason: str) -> bool:
         """Invalidate sessions. Return True if this call invalidated all of them.
 
         The sessions are marked before the first `await`, so no renewal can slip in.
@@ -360,14 +364,14 @@ class SessionInvalidator:
         try:
             for start in range(0, len(ids), INVALIDATE_BATCH_MAX):
                 batch = ids[start : start + INVALIDATE_BATCH_MAX]
-                if not all(await asyncio.gather(*(self._destroy(id_, why) for id_ in batch))):
+                if not all(await asyncio.gather(*(self._destroy(id_, reason) for id_ in batch))):
                     return False
         finally:
             self._invalidating.difference_update(ids)
         return len(ids) == len(session_ids)
 
-    async def _destroy(self, session_id: str, why: str) -> bool:
-        logger.info("session %s %s", session_id, why)
+    async def _destroy(self, session_id: str, reason: str) -> bool:
+        logger.info("session %s %s", session_id, reason)
         session = self._store.sessions.get(session_id)
         # The holder may be healthy and still renewing the session in the snapshot's source cluster.
         is_lost = (

@@ -15,7 +15,7 @@ from svcmesh.net.rpc import (
     RpcRefusedError,
     RpcTimeoutError,
 )
-from svcmesh.raft.cluster_meta import NAMELESS, ClusterMeta
+from svcmesh.raft.cluster_meta import NO_CLUSTER_META, ClusterMeta
 
 logger = logging.getLogger("raft")
 
@@ -33,7 +33,7 @@ class ServerStatus(Struct, frozen=True):
     """A server's Raft state, as reported by the `raft.status` RPC."""
 
     has_state: bool
-    charter: ClusterMeta = NAMELESS
+    cluster_meta: ClusterMeta = NO_CLUSTER_META
     end: LogEnd = (0, 0)
     leader: str = ""
     """The ID of the leader that the server knows, or empty if none."""
@@ -43,27 +43,27 @@ class ServerStatus(Struct, frozen=True):
     @property
     def state(self) -> ClusterMeta | None:
         """The server's cluster metadata, or None if it has no Raft state."""
-        return self.charter if self.has_state else None
+        return self.cluster_meta if self.has_state else None
 
 
 class StatusUnavailable(Struct, frozen=True):
     """The result of a failed `raft.status` request."""
 
-    why: str
+    detail: str
     listens: bool | None = None
     """Whether the server's RPC port accepts connections, or None if unknown."""
     reason: str = ""
     """The reason code if the connection failed a security check (`net/rpc/security.py`)."""
 
 
-async def ask_standing(pool: RpcPool, address: Address) -> ServerStatus | StatusUnavailable:
+async def fetch_status(pool: RpcPool, address: Address) -> ServerStatus | StatusUnavailable:
     """Return the Raft status of the server at `address`, or why the request failed."""
     try:
         status = await pool.call(address, STATUS, None, timeout_s=STATUS_TIMEOUT_S)
         return _parse_status_untrusted(status)
     except (*RPC_FAILURES, DecodeError) as error:
         logger.debug("Raft status request to %s failed: %s", join_host_port(*address), error)
-        listens, reason = getattr(error, "listens", None), getattr(error, "reason", "")
+        listens, reason = getattr(error, "is_listening", None), getattr(error, "reason", "")
         return StatusUnavailable(str(error), listens, reason)
 
 
@@ -75,7 +75,9 @@ def _parse_status_untrusted(status: Any) -> ServerStatus:  # noqa: ANN401 -- unt
             end = more.get("last_term"), more.get("last_index")
             return ServerStatus(
                 has_state,
-                ClusterMeta.decode_untrusted(packed) if isinstance(packed, bytes) else NAMELESS,
+                ClusterMeta.decode_untrusted(packed)
+                if isinstance(packed, bytes)
+                else NO_CLUSTER_META,
                 end if _is_log_end(end) else (0, 0),
                 leader if isinstance(leader, str) else "",
                 more.get("has_peers_file") is True,

@@ -14,14 +14,14 @@ from svcmesh.errors import SvcmeshError
 from svcmesh.raft.types import Term
 from svcmesh.store.server.consensus import Consensus
 from svcmesh.store.state import AclComponent, CommandAnswer, CommandKind, StoreState
-from svcmesh.store.state.cluster_version import MADE
+from svcmesh.store.state.cluster_version import INITIAL_TOKENS
 from svcmesh.store.state.initial_tokens_component import InitialTokensComponent, digest_of
 
 logger = logging.getLogger("acl")
 
 LEADER_POLL_S: Final = 0.2
 """Interval between checks for leadership."""
-REST_S: Final = 1.0
+REAP_INTERVAL_S: Final = 1.0
 """Interval between scans for expired tokens. An expired token is denied even before deletion."""
 RETRY_S: Final = 1.0
 """Delay after a failed write, for example because some servers are too old to support it."""
@@ -51,7 +51,7 @@ class TokenManager:
         self._expirations: list[tuple[int, str]] = []
         """A heap of (expiration time, accessor ID). Entries may be stale."""
 
-    def will_make(self, secret: str) -> bool:
+    def will_create(self, secret: str) -> bool:
         """Return True if `secret` is the configured token and ACLs are not bootstrapped yet."""
         return bool(secret) and secret == self._secret and not self._access.is_bootstrapped
 
@@ -65,7 +65,7 @@ class TokenManager:
                 try:
                     await self._ensure_management_token()
                     await self._delete_expired()
-                    last_error, pause_s = "", REST_S
+                    last_error, pause_s = "", REAP_INTERVAL_S
                 except SvcmeshError as error:
                     # This is retried every second, so log only when the error changes.
                     if str(error) != last_error:
@@ -82,17 +82,17 @@ class TokenManager:
         if not self._secret:
             return
         if self._ensured_in_term != raft.term:
-            await self._make(self._access, was_there=initial_tokens.has(self._secret))
+            await self._create_token(self._access, was_created=initial_tokens.has(self._secret))
             self._ensured_in_term = raft.term
         # During a rolling upgrade, older servers cannot store this record.
-        if raft.charter.level >= MADE and not initial_tokens.has(self._secret):
-            await self._apply(CommandKind.ACCESS_MADE, [digest_of(self._secret)])
+        if raft.cluster_meta.version >= INITIAL_TOKENS and not initial_tokens.has(self._secret):
+            await self._apply(CommandKind.ACCESS_TOKEN_CREATED, [digest_of(self._secret)])
 
-    async def _make(self, part: AclComponent, *, was_there: bool) -> None:
+    async def _create_token(self, part: AclComponent, *, was_created: bool) -> None:
         now_ns = time.time_ns()
         if part.token(self._secret, wall_ms=now_ns // 1_000_000) is not None:
             return
-        if was_there:
+        if was_created:
             logger.warning(
                 "the configured management token was deleted and will not be recreated: remove "
                 "acl.tokens.master from the configuration"
@@ -130,7 +130,7 @@ class TokenManager:
             if current is not None and current.expires_ns_utc == expires_ns:
                 expired.add(accessor)
         # If the deletion fails, the next scan rebuilds the heap from all tokens.
-        seen, self._seen = part.edition, NOTHING
+        seen, self._seen = part.revision, NOTHING
         if expired:
             await self._apply(CommandKind.ACCESS_DELETE, ["token", sorted(expired)])
         self._seen = seen

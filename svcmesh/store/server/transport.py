@@ -26,23 +26,23 @@ class PeerTransport:
     ) -> None:
         self._id, self._pool, self._address_of = own_id, pool, address_of
 
-    def send(self, to: ServerId, message: Message, heading: ClusterHeader | None) -> None:
+    def send(self, to: ServerId, message: Message, header: ClusterHeader | None) -> None:
         """Send a Raft message with its cluster header. Delivery is not guaranteed."""
         address = self._address_of(to)
         if address is not None:
-            body = [self._id, pack_message(message), *packed_header(heading)]
+            body = [self._id, pack_message(message), *packed_header(header)]
             # Flush immediately, because Raft messages are on the critical path of writes.
-            self._pool.note(address, RAFT, body, at_once=True)
+            self._pool.notify(address, RAFT, body, flush=True)
 
     async def send_snapshot_part(
-        self, ask: SendSnapshot, offset: int, part: bytes, *, is_last: bool
+        self, request: SendSnapshot, offset: int, part: bytes, *, is_last: bool
     ) -> bool:
         """Send one snapshot chunk to a follower. Return True if it was accepted."""
-        to = ask.to
+        to = request.to
         address = self._address_of(to)
         if address is None:
             return False
-        body = [self._id, ask.term, offset, part, is_last, *packed_header(ask.heading)]
+        body = [self._id, request.term, offset, part, is_last, *packed_header(request.header)]
         try:
             response = await self._pool.call(
                 address, SNAPSHOT, body, timeout_s=SNAPSHOT_CHUNK_TIMEOUT_S
@@ -53,6 +53,6 @@ class PeerTransport:
         return response is True
 
 
-def packed_header(heading: ClusterHeader | None) -> list[object]:
+def packed_header(header: ClusterHeader | None) -> list[object]:
     """Return the trailing RPC arguments for a cluster header, or an empty list for None."""
-    return [] if heading is None else [heading.pack()]
+    return [] if header is None else [header.pack()]

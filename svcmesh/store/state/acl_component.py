@@ -27,7 +27,7 @@ from svcmesh.acl.records import (
     is_global,
 )
 from svcmesh.acl.rules import RulesError, node_rules, parse_policy, service_rules
-from svcmesh.acl.token_sync import Edition
+from svcmesh.acl.token_sync import StateRevision
 from svcmesh.lib.loop.bounded_dict import BoundedDict
 from svcmesh.store.state.cluster_version import ACCESS_KEY
 from svcmesh.store.state.commands import CommandError, CommandKind, Decoded
@@ -112,12 +112,12 @@ class Records:
             table = self.tables[type(record)]
             if isinstance(record, Token):
                 if (before := table.get(record.id)) is not None:
-                    self.forget_secret(before)
+                    self.remove_secret(before)
                 self.by_secret[record.secret] = record.id
             table[record.id] = record
         self.highest_index = max([self.highest_index, *(record.modify_index for record in records)])
 
-    def forget_secret(self, token: Token) -> None:
+    def remove_secret(self, token: Token) -> None:
         """Remove the token's secret ID from the lookup index."""
         # A restored snapshot may have two tokens with the same secret. Keep the other token's
         # entry.
@@ -129,7 +129,7 @@ class Records:
         return [record for table in self.tables.values() for record in table.values()]
 
 
-class Frozen(Struct, array_like=True):
+class AclSnapshot(Struct, array_like=True):
     """The ACL state as stored in a snapshot header."""
 
     index: int
@@ -139,15 +139,15 @@ class Frozen(Struct, array_like=True):
     changed_ms: int = 0
 
 
-class LoadedAccess(Struct):
+class LoadedAcls(Struct):
     """The ACL state decoded from a snapshot header."""
 
-    about: Frozen
+    metadata: AclSnapshot
     """Its `records` field is unused."""
     records: Records
 
 
-_FROZEN: Final = msgspec.msgpack.Decoder(Frozen)
+_FROZEN: Final = msgspec.msgpack.Decoder(AclSnapshot)
 
 
 class AclComponent:
@@ -160,24 +160,24 @@ class AclComponent:
         """Incremented on every change, including a snapshot restore, which may leave `index` the
         same.
         """
-        self._begin(None)
+        self._reset(None)
 
-    def _begin(self, access: LoadedAccess | None) -> None:
+    def _reset(self, access: LoadedAcls | None) -> None:
         if access is None:
-            access = LoadedAccess(Frozen(0, 0, []), Records(_BUILT_IN))
+            access = LoadedAcls(AclSnapshot(0, 0, []), Records(_BUILT_IN))
         self.version += 1
-        metadata = access.about
-        self.edition: Edition = (metadata.index, metadata.changed_ms)
+        metadata = access.metadata
+        self.revision: StateRevision = (metadata.index, metadata.changed_ms)
         self.global_index = metadata.global_index
         """The index of the last change to records that other datacenters replicate."""
         self.bootstrap_index = metadata.bootstrap_index
         """The index of the last ACL bootstrap, or 0 if there has been none."""
-        self._changes: BoundedDict[Edition, list[Changed]] = BoundedDict(CHANGES_MAX)
+        self._changes: BoundedDict[StateRevision, list[Changed]] = BoundedDict(CHANGES_MAX)
         """The changed records, by the version that resulted.
 
         The first entry is the initial version.
         """
-        self._changes[self.edition] = []
+        self._changes[self.revision] = []
         self._urgent_index = metadata.index
         """The index of the last change that may have revoked a permission."""
         self._all = access.records
@@ -187,7 +187,7 @@ class AclComponent:
         self._authorizers: dict[str, Authorizer] = {}
         """Cache of authorizers by accessor ID, cleared when a policy or role changes."""
 
-    def judge_as(self, datacenter: str, default: AccessLevel) -> None:
+    def configure(self, datacenter: str, default: AccessLevel) -> None:
         """Set the local datacenter and the default policy, which are not in the Raft log."""
         self._datacenter, self._default = datacenter.lower(), default
         self._authorizers.clear()
@@ -195,8 +195,8 @@ class AclComponent:
     def copy(self) -> "AclComponent":
         """Return a copy with the same records and no watchers."""
         copy = AclComponent(SharedState(KeySpace(), SessionTable(), lambda _: None))
-        copy.take(self.head())
-        copy.judge_as(self._datacenter, self._default)
+        copy.restore(self.snapshot_header())
+        copy.configure(self._datacenter, self._default)
         return copy
 
     # -- reading --------------------------------------------------------------------------------
@@ -204,14 +204,14 @@ class AclComponent:
     @property
     def index(self) -> int:
         """The index of the last ACL change, or 0 if there has been none."""
-        return self.edition[0]
+        return self.revision[0]
 
     @property
     def is_bootstrapped(self) -> bool:
         """Whether the ACL system has been bootstrapped with a management token."""
         return self.bootstrap_index > 0
 
-    def rights_of(self, secret: str, *, wall_ms: int) -> Authorizer | None:
+    def authorizer_for(self, secret: str, *, wall_ms: int) -> Authorizer | None:
         """Return the authorizer for a secret ID, or None if the token is unknown or expired."""
         token = self.token(secret, wall_ms=wall_ms)
         if token is None:
@@ -282,18 +282,18 @@ class AclComponent:
         table = self._records[kind].values()
         return next((record for record in table if record.name.lower() == wanted), None)
 
-    def is_urgent_since(self, edition: Edition) -> bool:
-        """Return whether a change since `edition` may have revoked a permission.
+    def is_urgent_since(self, revision: StateRevision) -> bool:
+        """Return whether a change since `revision` may have revoked a permission.
 
-        Creating tokens and deleting expired tokens do not. An unknown `edition` gives True.
+        Creating tokens and deleting expired tokens do not. An unknown `revision` gives True.
         """
-        return edition not in self._changes or edition[0] < self._urgent_index
+        return revision not in self._changes or revision[0] < self._urgent_index
 
-    def changed_since(self, edition: Edition) -> set[Changed] | None:
-        """Return the records changed since `edition`, or None if that version is not retained."""
-        if edition not in self._changes:
+    def changed_since(self, revision: StateRevision) -> set[Changed] | None:
+        """Return the records changed since `revision`, or None if that version is not retained."""
+        if revision not in self._changes:
             return None
-        later = takewhile(lambda version: version != edition, reversed(self._changes))
+        later = takewhile(lambda version: version != revision, reversed(self._changes))
         return {changed for version in later for changed in self._changes[version]}
 
     def _rules_in(self, policy: Policy) -> tuple[Rule, ...] | None:
@@ -320,25 +320,25 @@ class AclComponent:
             CommandKind.ACCESS_BOOTSTRAP: self._bootstrap,
         }
 
-    def head(self) -> dict[str, Any]:
+    def snapshot_header(self) -> dict[str, Any]:
         """Return the ACL fields for a snapshot header.
 
         The result is empty before the first ACL change, because older releases cannot read it.
         """
         if not self.index:
             return {}
-        index, changed_ms = self.edition
+        index, changed_ms = self.revision
         fields = self.bootstrap_index, self.every(), self.global_index, changed_ms
-        return {ACCESS_KEY: Frozen(index, *fields)}
+        return {ACCESS_KEY: AclSnapshot(index, *fields)}
 
     @staticmethod
     def check_untrusted(head: Head) -> None:
         """Raise ValueError if the ACL fields in a snapshot header are malformed."""
         acls_from_header(head)
 
-    def take(self, head: Head) -> None:
+    def restore(self, head: Head) -> None:
         """Replace all ACL state with that in a snapshot header."""
-        self._begin(acls_from_header(head))
+        self._reset(acls_from_header(head))
 
     # -- commands -------------------------------------------------------------------------------
 
@@ -346,7 +346,7 @@ class AclComponent:
         """Write a record. Return the new index, or 0 if the check-and-set failed."""
         packed, expected = body
         record = decode_record_untrusted(packed)
-        if not self._write(record, expected=expected, edition=(index, wall_ms)):
+        if not self._write(record, expected=expected, revision=(index, wall_ms)):
             return 0
         return index
 
@@ -356,7 +356,7 @@ class AclComponent:
         record = decode_record_untrusted(packed)
         if reset_index != self.bootstrap_index:
             return 0
-        if not self._write(record, expected=0, edition=(index, wall_ms)):
+        if not self._write(record, expected=0, revision=(index, wall_ms)):
             return 0
         self.bootstrap_index = index
         return index
@@ -370,26 +370,26 @@ class AclComponent:
         table = self._records[kind]
         deleted = [record for id_ in dict.fromkeys(ids) if (record := table.get(id_)) is not None]
         for record in deleted:
-            self._drop(record, edition=(index, wall_ms))
+            self._drop(record, revision=(index, wall_ms))
         if deleted:
             self._end_change((index, wall_ms))
         return bool(deleted)
 
-    def _write(self, record: Record, *, expected: int, edition: Edition) -> bool:
+    def _write(self, record: Record, *, expected: int, revision: StateRevision) -> bool:
         table = self._records[type(record)]
         before = table.get(record.id)
         if (0 if before is None else before.modify_index) != expected:
             return False
         self._check(record)
-        index, _ = edition
+        index, _ = revision
         created = index if before is None else before.create_index
         self._store(msgspec.structs.replace(record, create_index=created, modify_index=index))
         if is_global(record):
             self.global_index = index
         self._record_change(
-            record, edition, is_urgent=before is not None or not isinstance(record, Token)
+            record, revision, is_urgent=before is not None or not isinstance(record, Token)
         )
-        self._end_change(edition)
+        self._end_change(revision)
         return True
 
     def _check(self, record: Record) -> None:
@@ -423,21 +423,21 @@ class AclComponent:
         self._all.put([record])
         self._invalidate_caches(record)
 
-    def _drop(self, record: Record, *, edition: Edition) -> None:
+    def _drop(self, record: Record, *, revision: StateRevision) -> None:
         """Delete a record. For an auth method, also delete its binding rules and tokens."""
         if is_global(record):
-            self.global_index, _ = edition
-        is_expired = isinstance(record, Token) and record.is_expired(wall_ms=edition[1])
-        self._record_change(record, edition, is_urgent=not is_expired)
+            self.global_index, _ = revision
+        is_expired = isinstance(record, Token) and record.is_expired(wall_ms=revision[1])
+        self._record_change(record, revision, is_urgent=not is_expired)
         del self._records[type(record)][record.id]
         self._invalidate_caches(record)
         if isinstance(record, Token):
-            self._all.forget_secret(record)
+            self._all.remove_secret(record)
         elif isinstance(record, AuthMethod):
             with_method: list[BindingRule | Token] = [*self.all(BindingRule), *self.all(Token)]
             for dependent in with_method:
                 if dependent.auth_method == record.name:
-                    self._drop(dependent, edition=edition)
+                    self._drop(dependent, revision=revision)
 
     def _invalidate_caches(self, record: Record) -> None:
         """Invalidate the cached rules and authorizers that depend on a record."""
@@ -452,18 +452,18 @@ class AclComponent:
             case AuthMethod() | BindingRule():
                 pass
 
-    def _record_change(self, record: Record, edition: Edition, *, is_urgent: bool) -> None:
+    def _record_change(self, record: Record, revision: StateRevision, *, is_urgent: bool) -> None:
         if is_urgent:
-            self._urgent_index, _ = edition
-        self._changes.setdefault(edition, []).append((type(record), record.id))
+            self._urgent_index, _ = revision
+        self._changes.setdefault(revision, []).append((type(record), record.id))
 
-    def _end_change(self, edition: Edition) -> None:
-        self.edition = edition
+    def _end_change(self, revision: StateRevision) -> None:
+        self.revision = revision
         self.version += 1
         self._fire((ACCESS,))
 
 
-def count_access(head: Head) -> list[tuple[str, int, int]]:
+def acl_stats(head: Head) -> list[tuple[str, int, int]]:
     """Return [(label, record count, size in bytes)] for a snapshot header's ACLs, or []."""
     access = acls_from_header(head)
     if access is None:
@@ -472,29 +472,29 @@ def count_access(head: Head) -> list[tuple[str, int, int]]:
     return [("Access", len(records), len(msgspec.msgpack.encode(records)))]
 
 
-def pack_access(records: Iterable[Record], *, index: int, bootstrap_index: int) -> bytes:
+def pack_acls(records: Iterable[Record], *, index: int, bootstrap_index: int) -> bytes:
     """Encode `records` plus the built-in records as a snapshot header's `ACCESS_KEY` value."""
     known = Records((*_BUILT_IN, *records)).every()
-    return msgspec.msgpack.encode(Frozen(index, bootstrap_index, known, index))
+    return msgspec.msgpack.encode(AclSnapshot(index, bootstrap_index, known, index))
 
 
-def access_index(head: Head) -> int:
+def highest_acl_index(head: Head) -> int:
     """Return the highest index in a snapshot header's ACL state, or 0 if it has none."""
     access = acls_from_header(head)
-    return 0 if access is None else max(access.about.index, access.records.highest_index)
+    return 0 if access is None else max(access.metadata.index, access.records.highest_index)
 
 
-def acls_from_header(head: Head) -> LoadedAccess | None:
+def acls_from_header(head: Head) -> LoadedAcls | None:
     """Decode the ACL state in a snapshot header. Return None if it has none.
 
     Raises:
         ValueError: The ACL state is malformed.
     """
     found = head.get(ACCESS_KEY)
-    if found is None or isinstance(found, LoadedAccess):
+    if found is None or isinstance(found, LoadedAcls):
         return found
     try:
-        frozen = found if isinstance(found, Frozen) else _FROZEN.decode(found)
+        frozen = found if isinstance(found, AclSnapshot) else _FROZEN.decode(found)
     except (msgspec.DecodeError, RecursionError) as error:
         raise ValueError(f"access: {error}") from None
-    return LoadedAccess(frozen, Records(frozen.records))
+    return LoadedAcls(frozen, Records(frozen.records))

@@ -36,7 +36,7 @@ class AutopilotComponent:
         """The handler for the command that replaces the autopilot configuration."""
         return {CommandKind.AUTOPILOT_SET: self._set_autopilot}
 
-    def head(self) -> dict[str, Any]:
+    def snapshot_header(self) -> dict[str, Any]:
         """Return the autopilot fields for a snapshot header."""
         return {"autopilot": dict(self.settings), "autopilot_index": self.index}
 
@@ -47,7 +47,7 @@ class AutopilotComponent:
             raise ValueError("autopilot_index is not an integer")
         _check_settings(dict(head["autopilot"]))
 
-    def take(self, head: Head) -> None:
+    def restore(self, head: Head) -> None:
         """Load the settings from a snapshot header, using defaults for those that it lacks."""
         self.settings = {**AUTOPILOT_DEFAULTS, **head["autopilot"]}
         self.index = head["autopilot_index"]

@@ -23,16 +23,16 @@ ACCESS: Final = 2
 LARGE_VALUES: Final = 3
 """Values larger than `SMALL_BYTES_MAX`, which older servers reject."""
 
-MADE: Final = 4
+INITIAL_TOKENS: Final = 4
 """A record of the tokens created from the configuration, so that deleting one is permanent."""
 
-ABOVE: Final = 4
+INDEX_OFFSET: Final = 4
 """Indexes ahead of the Raft log's, after restoring a snapshot with higher indexes."""
 
-MOVING: Final = 5
+CUTOVER: Final = 5
 """Store cutover from Consul, including changes made after its snapshot."""
 
-MARKS: Final = 5
+KEY_AUDIT: Final = 5
 """Modification metadata (time and token) for KV entries, in commands and in snapshots."""
 
 MESH: Final = 5
@@ -55,17 +55,17 @@ FeatureTest = Callable[[CommandKind | None, Any], bool]
 class VersionedFeature(NamedTuple):
     """A feature that requires a minimum cluster version."""
 
-    level: int
-    what: str
+    version: int
+    description: str
     """Names the feature in the error message, such as "a transaction with get-or-empty"."""
     is_in: FeatureTest
 
 
 ACCESS_KEY: Final = "access-records"
 """Snapshot header key for the ACL state."""
-MADE_KEY: Final = "made-tokens"
+INITIAL_TOKENS_KEY: Final = "made-tokens"
 """Snapshot header key for the tokens created from the configuration."""
-MARKS_KEY: Final = "marks-of-changes"
+KEY_AUDIT_KEY: Final = "marks-of-changes"
 """Snapshot header key for the number of modification metadata rows."""
 MESH_KEY: Final = "mesh-records"
 """Snapshot header key for the service mesh records."""
@@ -106,7 +106,7 @@ def _is(*kinds: CommandKind, restores: str = "") -> FeatureTest:
 
 _restores_raw_names: Final = _is(restores=RAW_NAMES_KEY)
 
-NOVELTIES: Final[tuple[VersionedFeature, ...]] = (
+VERSIONED_FEATURES: Final[tuple[VersionedFeature, ...]] = (
     VersionedFeature(LARGE_VALUES, "a value of more than 512 KiB", _has_large_value),
     VersionedFeature(
         ACCESS,
@@ -119,22 +119,28 @@ NOVELTIES: Final[tuple[VersionedFeature, ...]] = (
         ),
     ),
     VersionedFeature(
-        MADE,
+        INITIAL_TOKENS,
         "permanent deletion of tokens from the configuration",
-        _is(CommandKind.ACCESS_MADE, restores=MADE_KEY),
+        _is(CommandKind.ACCESS_TOKEN_CREATED, restores=INITIAL_TOKENS_KEY),
     ),
     VersionedFeature(
-        ABOVE, "a snapshot with higher indexes than this cluster's", _is(CommandKind.RESTORE_ABOVE)
+        INDEX_OFFSET,
+        "a snapshot with higher indexes than this cluster's",
+        _is(CommandKind.RESTORE_ABOVE),
     ),
     VersionedFeature(
-        ABOVE, "invalidating a session restored from a snapshot", _is(CommandKind.SESSION_LOSE)
+        INDEX_OFFSET,
+        "invalidating a session restored from a snapshot",
+        _is(CommandKind.SESSION_LOSE),
     ),
-    VersionedFeature(MARKS, "a snapshot with key modification times", _is(restores=MARKS_KEY)),
+    VersionedFeature(
+        KEY_AUDIT, "a snapshot with key modification times", _is(restores=KEY_AUDIT_KEY)
+    ),
     VersionedFeature(MESH, "the service mesh", _is(CommandKind.MESH_CHANGE, restores=MESH_KEY)),
     VersionedFeature(
-        MOVING,
+        CUTOVER,
         "store cutover from Consul",
-        _is(CommandKind.COUNTS_SET, CommandKind.RESTORE_MOVED),
+        _is(CommandKind.CUTOVER_SET, CommandKind.RESTORE_MOVED),
     ),
     VersionedFeature(
         RAW_NAMES,
@@ -149,27 +155,29 @@ NOVELTIES: Final[tuple[VersionedFeature, ...]] = (
 )
 
 
-def new_in(
-    kind: CommandKind | None, body: object, features: Sequence[VersionedFeature] = NOVELTIES
+def features_in(
+    kind: CommandKind | None,
+    body: object,
+    features: Sequence[VersionedFeature] = VERSIONED_FEATURES,
 ) -> list[VersionedFeature]:
     """Return the version-gated features that a command uses. Usually there are none."""
     return [feature for feature in features if feature.is_in(kind, body)]
 
 
-def refusal(
-    new: Sequence[VersionedFeature], *, level: int | None, reads: Mapping[str, int]
+def rejection_reason(
+    new: Sequence[VersionedFeature], *, version: int | None, reads: Mapping[str, int]
 ) -> str | None:
     """Return why a command that uses the features `new` is rejected, or None if it is allowed.
 
-    `level` is the cluster version. `reads` maps each server's name to the highest version that it
-    supports. If `level` is None, the lowest of those is used.
+    `version` is the cluster version. `reads` maps each server's name to the highest version that it
+    supports. If `version` is None, the lowest of those is used.
     """
-    if level is None:
-        level = min(reads.values(), default=LATEST)
-    found = next((feature for feature in new if feature.level > level), None)
+    if version is None:
+        version = min(reads.values(), default=LATEST)
+    found = next((feature for feature in new if feature.version > version), None)
     if found is None:
         return None
-    behind = sorted(name for name, level_read in reads.items() if level_read < found.level)
+    behind = sorted(name for name, supported in reads.items() if supported < found.version)
     if not behind:
-        return f"{found.what}: the servers have just been upgraded, try again in a moment"
-    return f"{found.what}: not every server can read that yet. Upgrade {', '.join(behind)}"
+        return f"{found.description}: the servers have just been upgraded, try again in a moment"
+    return f"{found.description}: not every server can read that yet. Upgrade {', '.join(behind)}"

@@ -1,6 +1,6 @@
 """The commands in the Raft log, and the state machine's responses.
 
-A command is the msgpack array `[kind, wall-clock milliseconds, body]`. From cluster version `MARKS`
+A command is the msgpack array `[kind, wall-clock milliseconds, body]`. From cluster version `KEY_AUDIT`
 on, it also has the accessor ID of the requesting token, which is empty if there is none. The time
 comes from the proposer, because servers would diverge if the state machine read a clock. A response
 is `["ok", value]` or `["error", text]`. Both are sent between servers.
@@ -13,7 +13,7 @@ from typing import Any, Final, NamedTuple, get_args
 import msgspec
 
 from svcmesh.errors import SvcmeshError
-from svcmesh.net.rpc.packing import pack, reader_of
+from svcmesh.net.rpc.packing import pack, typed_decoder
 
 CommandAnswer = list[Any]
 
@@ -64,7 +64,7 @@ class CommandKind(StrEnum):
     """record type, record IDs; returns whether any existed"""
     ACCESS_BOOTSTRAP = "access.bootstrap"
     """a packed token, the index of the previous bootstrap (0: none); returns like `ACCESS_SET`"""
-    ACCESS_MADE = "access.made"
+    ACCESS_TOKEN_CREATED = "access.made"
     """the digest of a configured token's secret ID; see `initial_tokens_component.py`"""
     RESTORE_BEGIN = "restore.begin"
     """restore ID"""
@@ -82,9 +82,9 @@ class CommandKind(StrEnum):
     """packed records (`svcmesh.mesh.records`), keys of records to delete, and keys with their
     expected indexes (0: must not exist); returns the new index, or 0 on a mismatch
     """
-    COUNTS_SET = "counts.set"
+    CUTOVER_SET = "counts.set"
     """expected cutover version, next cutover phase; returns the new version"""
-    COUNTS_CLOSE = "counts.close"
+    CUTOVER_CLOSE = "counts.close"
     """expected cutover version; closes the store to writes"""
 
 
@@ -110,7 +110,7 @@ class _PackedSession(NamedTuple):
 
 
 _READERS: Final[dict[str, tuple[CommandKind, Callable[[msgspec.Raw], Decoded]]]] = {
-    kind.value: (kind, reader_of(body))
+    kind.value: (kind, typed_decoder(body))
     for kind, body in {
         CommandKind.SET: tuple[str, bytes, int],
         CommandKind.CAS: tuple[str, bytes, int, int],
@@ -129,14 +129,14 @@ _READERS: Final[dict[str, tuple[CommandKind, Callable[[msgspec.Raw], Decoded]]]]
         CommandKind.ACCESS_SET: tuple[bytes, int],
         CommandKind.ACCESS_DELETE: tuple[str, list[Any]],
         CommandKind.ACCESS_BOOTSTRAP: tuple[bytes, int],
-        CommandKind.ACCESS_MADE: tuple[str],
+        CommandKind.ACCESS_TOKEN_CREATED: tuple[str],
         CommandKind.RESTORE_BEGIN: tuple[str],
         CommandKind.RESTORE_PART: tuple[str, bytes],
         CommandKind.RESTORE_END: tuple[str],
         CommandKind.RESTORE_ABOVE: tuple[str],
         CommandKind.RESTORE_MOVED: tuple[str, int],
-        CommandKind.COUNTS_SET: tuple[int, str],
-        CommandKind.COUNTS_CLOSE: tuple[int],
+        CommandKind.CUTOVER_SET: tuple[int, str],
+        CommandKind.CUTOVER_CLOSE: tuple[int],
         CommandKind.MESH_CHANGE: tuple[bytes, list[tuple[str, str]], list[tuple[str, str, int]]],
     }.items()
 }

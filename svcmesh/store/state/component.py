@@ -37,20 +37,20 @@ class Topic(NamedTuple):
 SESSIONS: Final = Topic("sessions", "")
 ACCESS: Final = Topic("access", "")
 """Any ACL change."""
-COUNTS: Final = Topic("counts", "")
+CUTOVER: Final = Topic("counts", "")
 """A change of the store cutover phase."""
 MESH: Final = Topic("mesh", "")
 """Any change to the service mesh records."""
 
 
 class SharedState(Struct):
-    """State that several components use. A snapshot restore replaces `keys` and `marks`."""
+    """State that several components use. A snapshot restore replaces `keys` and `key_audit`."""
 
     keys: KeySpace
     sessions: SessionTable
     fire: Callable[[Iterable[Topic]], None]
     """Wakes the blocking queries that watch any of these topics."""
-    marks: KeyAudit = field(default_factory=KeyAudit)
+    key_audit: KeyAudit = field(default_factory=KeyAudit)
 
 
 class StateComponent(Protocol):
@@ -62,7 +62,7 @@ class StateComponent(Protocol):
     def commands(self) -> Mapping[CommandKind, Apply]:
         """The handler for each of the component's command types."""
 
-    def head(self) -> dict[str, Any]:
+    def snapshot_header(self) -> dict[str, Any]:
         """Return the component's fields for the snapshot header."""
 
     @staticmethod
@@ -73,5 +73,5 @@ class StateComponent(Protocol):
             ValueError, TypeError, KeyError: The fields are malformed.
         """
 
-    def take(self, head: Head) -> None:
+    def restore(self, head: Head) -> None:
         """Load state from a validated snapshot header. Keys and sessions are already restored."""

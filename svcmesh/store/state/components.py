@@ -11,7 +11,7 @@ from svcmesh.store.state.key_component import KeyComponent
 from svcmesh.store.state.mesh_component import MeshComponent
 from svcmesh.store.state.session_component import SessionComponent
 
-PARTS: Final[tuple[type[StateComponent], ...]] = (
+COMPONENTS: Final[tuple[type[StateComponent], ...]] = (
     KeyComponent,
     SessionComponent,
     AutopilotComponent,
@@ -29,5 +29,5 @@ def check_head_untrusted(head: Head) -> None:
     Raises:
         ValueError, TypeError, KeyError: The fields are malformed.
     """
-    for part in PARTS:
+    for part in COMPONENTS:
         part.check_untrusted(head)

@@ -13,7 +13,7 @@ COUNTED_MAX: Final = 1000
 """Maximum number of keys counted per folder. Larger folders report this number."""
 
 
-class Listed(NamedTuple):
+class ListingRow(NamedTuple):
     """A row of a KV listing: a key, or a folder (ending in a slash) and the keys under it."""
 
     name: str
@@ -38,21 +38,21 @@ def folder_of(name: str, prefix: str) -> str:
     return "" if at < 0 else name[: at + 1]
 
 
-def find_listed(
-    keys: KeySpace, marks: KeyAudit, prefix: str, *, is_folded: bool
-) -> Steps[list[Listed]]:
+def list_keys(
+    keys: KeySpace, key_audit: KeyAudit, prefix: str, *, is_folded: bool
+) -> Steps[list[ListingRow]]:
     """List the keys under `prefix` in order. With `is_folded`, each subfolder is one row.
 
     Keys in subfolders have no preview, because it is never displayed.
     """
-    found: list[Listed] = []
+    found: list[ListingRow] = []
     walk = keys.walk(prefix)
-    for rows in walk.parts():
+    for rows in walk.batches():
         for row in rows:
             entry = KvEntry._make(row)
             folder = folder_of(entry.key, prefix)
-            changed_ms, accessor = marks.find(entry.key, entry.modify_index)
-            listed = Listed(
+            changed_ms, accessor = key_audit.find(entry.key, entry.modify_index)
+            listed = ListingRow(
                 entry.key,
                 0,
                 b"" if folder else entry.value[:PREVIEW_BYTES],
@@ -73,14 +73,14 @@ def find_listed(
     return found
 
 
-def add_to_folder(found: list[Listed], folder: str, one: Listed) -> None:
-    """Add a key to its folder's summary, which is the last row of `found` or is appended."""
-    if not found or found[-1].name != folder:
-        found.append(Listed(folder))
-    before = found[-1]
+def add_to_folder(rows: list[ListingRow], folder: str, listed: ListingRow) -> None:
+    """Add a key to its folder's summary, which is the last row of `rows` or is appended."""
+    if not rows or rows[-1].name != folder:
+        rows.append(ListingRow(folder))
+    before = rows[-1]
     number = min(COUNTED_MAX, before.keys + 1)
-    latest = max(before, one, key=lambda each: each.modify_index)
-    found[-1] = Listed(
+    latest = max(before, listed, key=lambda each: each.modify_index)
+    rows[-1] = ListingRow(
         folder,
         number,
         modify_index=latest.modify_index,

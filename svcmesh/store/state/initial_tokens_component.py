@@ -7,7 +7,7 @@ from collections.abc import Mapping
 from hashlib import sha256
 from typing import Any, Final
 
-from svcmesh.store.state.cluster_version import MADE_KEY
+from svcmesh.store.state.cluster_version import INITIAL_TOKENS_KEY
 from svcmesh.store.state.commands import CommandKind, Decoded
 from svcmesh.store.state.component import Apply, Head, SharedState
 
@@ -33,7 +33,7 @@ class InitialTokensComponent:
     @property
     def commands(self) -> Mapping[CommandKind, Apply]:
         """The handler that records the creation of a configured token."""
-        return {CommandKind.ACCESS_MADE: self._remember}
+        return {CommandKind.ACCESS_TOKEN_CREATED: self._remember}
 
     def _remember(self, body: Decoded, _: int, __: int) -> bool:
         (digest,) = body
@@ -41,19 +41,21 @@ class InitialTokensComponent:
         self._digests = (*others, digest)[-DIGESTS_MAX:]
         return True
 
-    def head(self) -> dict[str, Any]:
+    def snapshot_header(self) -> dict[str, Any]:
         """Return the snapshot header fields. Empty if unused, for the sake of older releases."""
-        return {MADE_KEY: list(self._digests)} if self._digests else {}
+        return {INITIAL_TOKENS_KEY: list(self._digests)} if self._digests else {}
 
     @staticmethod
     def check_untrusted(head: Head) -> None:
         """Raise ValueError unless the header's digests are a short list of strings."""
-        digests = head.get(MADE_KEY, [])
+        digests = head.get(INITIAL_TOKENS_KEY, [])
         if not isinstance(digests, list) or len(digests) > DIGESTS_MAX:
-            raise ValueError(f"{MADE_KEY}: expected a list of at most {DIGESTS_MAX} items")
+            raise ValueError(
+                f"{INITIAL_TOKENS_KEY}: expected a list of at most {DIGESTS_MAX} items"
+            )
         if not all(isinstance(digest, str) for digest in digests):
-            raise ValueError(f"{MADE_KEY}: expected strings")
+            raise ValueError(f"{INITIAL_TOKENS_KEY}: expected strings")
 
-    def take(self, head: Head) -> None:
+    def restore(self, head: Head) -> None:
         """Load the digests from a snapshot header."""
-        self._digests = tuple(head.get(MADE_KEY, ()))
+        self._digests = tuple(head.get(INITIAL_TOKENS_KEY, ()))

@@ -35,23 +35,23 @@ class SnapshotIterator:
         self._part_entries = ENTRIES_AFTER_SKIP if skips else ENTRIES_PER_PART
         self._sees_hidden = False
 
-    def note_hidden(self) -> None:
+    def record_hide(self) -> None:
         """Keep returning the entries that the table is about to hide."""
         self._sees_hidden = True
 
-    def note_change(self, key: str, before: Row | None, *, is_hidden: bool = False) -> None:
+    def record_change(self, key: str, before: Row | None, *, is_hidden: bool = False) -> None:
         """Save the current row of a key that is about to change, if it is still to be returned."""
         if is_hidden and not self._sees_hidden:
             return
-        if self._ahead is not None and self._ahead.holds(key):
+        if self._ahead is not None and self._ahead.contains(key):
             if self._before is None:
                 self._before = SortedDict()
             self._before.setdefault(key, before)
 
-    def parts(self) -> Iterator[list[Row]]:
+    def batches(self) -> Iterator[list[Row]]:
         """Yield the original entries in batches. The table may change between batches."""
         entries = self._entries
-        for keys, before in self._parts():
+        for keys, before in self._batches():
             if before:
                 rows = (before[key] if key in before else entries.peek(key) for key in keys)
                 part = [row for row in rows if row is not None]
@@ -62,7 +62,7 @@ class SnapshotIterator:
 
     def names(self) -> Iterator[list[str]]:
         """Yield the original keys in batches. The table may change between batches."""
-        for keys, before in self._parts():
+        for keys, before in self._batches():
             part = [key for key in keys if before.get(key, key) is not None] if before else keys
             if part:
                 yield part
@@ -74,7 +74,7 @@ class SnapshotIterator:
         if self._ahead is not None:
             self._continue_from(prefix_end)
 
-    def _parts(self) -> Iterator[tuple[list[str], dict[str, Row | None]]]:
+    def _batches(self) -> Iterator[tuple[list[str], dict[str, Row | None]]]:
         """Yield batches of sorted keys, each with the original rows of those that have changed."""
         while self._ahead is not None:
             limit, ahead = self._part_entries, self._ahead

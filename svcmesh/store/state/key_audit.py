@@ -1,7 +1,7 @@
 """Modification metadata for recently changed keys: the time and the token of each change.
 
 Only commands that carry an accessor ID (`commands.py`) are recorded. That requires cluster version
-`MARKS`, because older servers do not store the metadata and their states would diverge.
+`KEY_AUDIT`, because older servers do not store the metadata and their states would diverge.
 """
 
 from collections import OrderedDict
@@ -15,7 +15,7 @@ KEYS_MAX: Final = 65_536
 REVISIONS_MAX: Final = 10_000
 """Matches the number of changes in the KV history."""
 
-Mark = tuple[str, int, int, str]
+AuditRow = tuple[str, int, int, str]
 """The key (empty in the per-index record), the index of the change, its wall-clock time (ms), and
 the token's accessor ID, which may be empty.
 """
@@ -25,10 +25,10 @@ class KeyAudit:
     """The time and token of KV changes: by key for the latest, and by index for history."""
 
     def __init__(self) -> None:
-        self._by_key: OrderedDict[str, Mark] = OrderedDict()
-        self._by_index: OrderedDict[int, Mark] = OrderedDict()
+        self._by_key: OrderedDict[str, AuditRow] = OrderedDict()
+        self._by_index: OrderedDict[int, AuditRow] = OrderedDict()
 
-    def note(self, keys: Iterable[str], index: int, wall_ms: int, accessor: str) -> None:
+    def record(self, keys: Iterable[str], index: int, wall_ms: int, accessor: str) -> None:
         """Record that `keys` changed at `index`. The index is recorded even if `keys` is empty."""
         accessor = intern(accessor)  # few tokens write most keys
         self._by_index[index] = ("", index, wall_ms, accessor)
@@ -48,16 +48,16 @@ class KeyAudit:
             mark = self._by_index.get(index, ("", 0, 0, ""))
         return mark[2], mark[3]
 
-    def since(self, wall_ms: int) -> list[Mark]:
+    def since(self, wall_ms: int) -> list[AuditRow]:
         """Return the last change of each key modified at or after `wall_ms`, newest first."""
         keys = takewhile(lambda mark: mark[2] >= wall_ms, reversed(self._by_key.values()))
         return list(keys)
 
-    def rows(self) -> Sequence[Mark]:
+    def rows(self) -> Sequence[AuditRow]:
         """Return all records in the format that `load` accepts."""
         return [*self._by_index.values(), *self._by_key.values()]
 
-    def load(self, rows: Iterable[Mark]) -> None:
+    def load(self, rows: Iterable[AuditRow]) -> None:
         """Load some or all of the records that `rows` returned."""
         for mark in rows:
             if mark[0]:

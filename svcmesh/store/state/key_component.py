@@ -34,7 +34,7 @@ class KeyComponent:
             CommandKind.TRANSACTION: self._transaction,
         }
 
-    def head(self) -> dict[str, Any]:
+    def snapshot_header(self) -> dict[str, Any]:
         """Return the KV metadata for a snapshot header. The entries follow the header."""
         keys = self._shared.keys
         return {
@@ -53,7 +53,7 @@ class KeyComponent:
                 raise ValueError(f"{name} is not an integer")
         SequenceCounters.check_untrusted(head)
 
-    def take(self, head: Head) -> None:
+    def restore(self, head: Head) -> None:
         """Load the sequential key counters from a snapshot header."""
         self.sequences.restore(head)
 

@@ -1,7 +1,7 @@
 """The KV store's data: sorted entries, tombstones and a bounded change history.
 
 Operations on many keys run incrementally (`steps.py`). A large recursive delete first hides the
-keys, and `tidy` then removes them gradually. Readers see it as one atomic change.
+keys, and `clean_up` then removes them gradually. Readers see it as one atomic change.
 """
 
 from bisect import bisect_left
@@ -17,10 +17,10 @@ from sortedcontainers import SortedList
 
 from svcmesh.net.rpc.packing import has_raw_text
 from svcmesh.store.state.iterator import SnapshotIterator
-from svcmesh.store.state.prefixes import Counted, PrefixIndexes
+from svcmesh.store.state.prefixes import PrefixIndex, PrefixIndexes
 from svcmesh.store.state.records import CREATE_INDEX, MODIFY_INDEX, SESSION, KvEntry, Row
 from svcmesh.store.state.spans import MANY, Span, after, below, folded, prefixes_of
-from svcmesh.store.state.steps import Steps, in_order
+from svcmesh.store.state.steps import Steps, sort_in_steps
 from svcmesh.store.state.table import RowTable
 
 TOMBSTONES_MAX: Final = 65_536
@@ -138,13 +138,13 @@ class KeySpace:
         """Return the index of the last change under `prefix`, including deletions."""
         while True:
             counted = self._prefixes.get(prefix)
-            if not counted.is_whole:
+            if not counted.is_complete:
                 yield from self._count(prefix, counted)
             if self._prefixes.is_current(prefix, counted):
-                counted.is_whole = True
+                counted.is_complete = True
                 return counted.index
 
-    def _count(self, prefix: str, counted: Counted) -> Steps[None]:
+    def _count(self, prefix: str, counted: PrefixIndex) -> Steps[None]:
         ahead: Span | None = below(prefix)
         while ahead is not None:
             keys = list(islice(self._entries.keys(ahead), KEYS_PER_STEP))
@@ -164,7 +164,7 @@ class KeySpace:
 
     def held_by(self, session: str) -> Steps[list[str]]:
         """Return the keys that a session has locked, sorted. Do not write between steps."""
-        return in_order(self._by_session.get(session, ()))
+        return sort_in_steps(self._by_session.get(session, ()))
 
     def find_locked(self, prefix: str) -> Steps[list[Row]]:
         """Return the locked entries under `prefix` in key order, without their values."""
@@ -176,7 +176,7 @@ class KeySpace:
             if key.startswith(prefix) and (row := get(key)) is not None
         }
         found: list[Row] = []
-        ahead = iter((yield from in_order(locked)))
+        ahead = iter((yield from sort_in_steps(locked)))
         while keys := list(islice(ahead, KEYS_PER_STEP)):
             found += [(key, b"", *locked[key][2:]) for key in keys]
             yield
@@ -201,7 +201,7 @@ class KeySpace:
             return [] if row is None else [row]
         changed = sorted(filter(None, then.values()), key=itemgetter(0))
         found: list[Row] = []
-        for rows in self.walk(prefix).parts():
+        for rows in self.walk(prefix).batches():
             place = bisect_left(changed, rows[-1][0], key=itemgetter(0))
             same = [row for row in rows if row[0] not in then]
             found += sorted(same + changed[:place], key=itemgetter(0))
@@ -261,9 +261,9 @@ class KeySpace:
     # -- changing -------------------------------------------------------------------------------
 
     def begin(self) -> None:
-        """Start tracking a new set of changes, after finishing any pending `tidy` work."""
+        """Start tracking a new set of changes, after finishing any pending `clean_up` work."""
         if self._dropped is not None:
-            self.tidy()
+            self.clean_up()
         self._changes, self._index_before = [], self.index
 
     @property
@@ -271,7 +271,7 @@ class KeySpace:
         """Whether any key has changed since `begin`."""
         return bool(self._changes) or self._dropped is not None
 
-    def take_changed(self) -> list[str]:
+    def commit(self) -> list[str]:
         """Commit the changes since `begin`, and return the changed keys.
 
         Keys hidden by `drop_below` are not included. Use `has_dropped` for those.
@@ -299,12 +299,12 @@ class KeySpace:
             del changes[dropped.changed_before :]
             if dropped.left > HISTORY_CHANGES_MAX:
                 self._history_floor = self.index
-            self._prefixes.note_where(self._has_dropped, self.index)
+            self._prefixes.record_where(self._has_dropped, self.index)
         changed = [key for key, _, _ in changes]
         if len(changed) > MANY:
-            self._prefixes.note_where(prefixes_of(changed), self.index)
+            self._prefixes.record_where(prefixes_of(changed), self.index)
         else:
-            self._prefixes.note(changed, self.index)
+            self._prefixes.record(changed, self.index)
         return changed
 
     def undo(self) -> Steps[None]:
@@ -349,7 +349,7 @@ class KeySpace:
             before = entries[key]
             changes.append((key, before, None))
             for walk in walks:
-                walk.note_change(key, before)
+                walk.record_change(key, before)
             entries[key] = (*before[:SESSION], "", before[CREATE_INDEX], index)
         if held:
             self.index = index
@@ -381,7 +381,7 @@ class KeySpace:
     def drop_below(self, prefix: str, *, index: int) -> Steps[None]:
         """Delete every key that starts with `prefix`. Must be the last change before `commit`.
 
-        If there are many keys, they are hidden immediately and `tidy` removes them later.
+        If there are many keys, they are hidden immediately and `clean_up` removes them later.
         """
         span = below(prefix)
         count = self._entries.count(span)
@@ -396,25 +396,25 @@ class KeySpace:
             self._changes += [(key, find(key), None) for key in keys]
             yield
         for walk in self._iterators:
-            walk.note_hidden()
+            walk.record_hide()
         self._entries.hide(span)
         self._dropped = _Dropped(span, index, count, changed_before)
         self.index = index
 
     @property
-    def is_tidy(self) -> bool:
-        """Whether no hidden keys are waiting for `tidy` to remove them."""
+    def is_cleaned_up(self) -> bool:
+        """Whether no hidden keys are waiting for `clean_up` to remove them."""
         return self._dropped is None
 
-    def tidy(self, is_over: Callable[[], bool] = lambda: False) -> None:
-        """Remove hidden keys from the table until `is_over` returns True. Call again to resume."""
+    def clean_up(self, should_pause: Callable[[], bool] = lambda: False) -> None:
+        """Remove hidden keys from the table until `should_pause` returns True. Call again to resume."""
         while (dropped := self._dropped) is not None:
             keys = list(islice(self._entries.keys(dropped.span, with_hidden=True), KEYS_PER_STEP))
             walks = tuple(self._iterators)
             for key in keys:
                 row = self._entries.pop(key)
                 for walk in walks:
-                    walk.note_change(key, row, is_hidden=True)
+                    walk.record_change(key, row, is_hidden=True)
                 self._unlink(row)
                 if dropped.left > TOMBSTONES_MAX:
                     # Later tombstones would evict this one.
@@ -426,11 +426,11 @@ class KeySpace:
             if not dropped.left:
                 self._entries.show()
                 self._dropped = None
-            if is_over():
+            if should_pause():
                 break
 
     def has_dropped(self, name: str, *, is_exact: bool) -> bool:
-        """Return whether the key `name` (or any under it, unless `is_exact`) awaits `tidy`."""
+        """Return whether the key `name` (or any under it, unless `is_exact`) awaits `clean_up`."""
         if is_exact:
             return self._entries.get(name) is None and self._entries.peek(name) is not None
         return self._has_dropped(name)
@@ -440,15 +440,15 @@ class KeySpace:
             return False
         # The ranges of two prefixes are either nested or disjoint.
         span, dropped = below(prefix), self._dropped.span
-        if span.holds(dropped.start):
+        if span.contains(dropped.start):
             return True
-        return dropped.holds(span.start) and self._entries.count(span) > 0
+        return dropped.contains(span.start) and self._entries.count(span) > 0
 
     # -- as a whole -----------------------------------------------------------------------------
 
-    def parts(self) -> list[object]:
+    def shards(self) -> list[object]:
         """Return the table's shards, so that a discarded key space can be freed incrementally."""
-        return self._entries.parts()
+        return self._entries.shards()
 
     def walk(self, prefix: str = "", *, skips: bool = False) -> SnapshotIterator:
         """Return an iterator over the entries under `prefix` that later changes do not affect."""
@@ -525,7 +525,7 @@ class KeySpace:
         """
         self.index, self._history_floor, self._forgotten_index = index, floor, forgotten
 
-    def forget_history(self, *, index: int) -> None:
+    def reset_history(self, *, index: int) -> None:
         """Discard the history and tombstones, and restart at `index`, after a snapshot restore."""
         self._history.clear()
         self._history_bytes = 0
@@ -535,7 +535,7 @@ class KeySpace:
 
     def _notify_iterators(self, key: str, before: Row | None) -> None:
         for walk in self._iterators:
-            walk.note_change(key, before)
+            walk.record_change(key, before)
 
     def _keys_below(self, prefix: str) -> Iterator[str]:
         return self._entries.keys(below(prefix))

@@ -12,7 +12,7 @@ from msgspec import structs
 
 from svcmesh.errors import DecodeError
 from svcmesh.lib.loop.watches import Watch, WatchRegistry
-from svcmesh.store.state.cluster_version import MARKS_KEY
+from svcmesh.store.state.cluster_version import KEY_AUDIT_KEY
 from svcmesh.store.state.commands import (
     CommandAnswer,
     CommandError,
@@ -21,7 +21,7 @@ from svcmesh.store.state.commands import (
     decode_command,
 )
 from svcmesh.store.state.component import Apply, SharedState, Topic
-from svcmesh.store.state.components import PARTS
+from svcmesh.store.state.components import COMPONENTS
 from svcmesh.store.state.cutover_component import (
     CLOSED,
     LEFT_KEY,
@@ -42,7 +42,7 @@ from svcmesh.store.state.snapshot import (
     encode_state,
 )
 from svcmesh.store.state.spans import MANY, prefixes_of
-from svcmesh.store.state.steps import Steps, at_once
+from svcmesh.store.state.steps import Steps, run_to_completion
 
 RESTORE_BYTES_MAX: Final = 4 * 1024 * 1024 * 1024
 RESTORE_IDLE_MS: Final = 600_000
@@ -80,14 +80,14 @@ class StoreState:
         self._prefix_lengths: dict[int, int] = {}
         """The number of prefix watches, by prefix length."""
         self._shared = SharedState(KeySpace(), SessionTable(), self._watches.fire)
-        self._parts = [make(self._shared) for make in PARTS]
+        self._components = [make(self._shared) for make in COMPONENTS]
         self._cutover = self.part(CutoverComponent)
         self.sequences = self.part(KeyComponent).sequences
-        self._restoring: _Restoration | None = None
+        self._restoring: _PendingRestore | None = None
         self._author: tuple[int, str] | None = None
         """The time and accessor ID of the current command, if it has an accessor ID."""
         self._replaced: list[object] = []
-        """The shards of replaced key spaces, which `tidy` frees incrementally."""
+        """The shards of replaced key spaces, which `clean_up` frees incrementally."""
         self._commands: dict[CommandKind, Apply] = {
             CommandKind.RESTORE_BEGIN: self._begin_restore,
             CommandKind.RESTORE_PART: self._restore_part,
@@ -95,7 +95,7 @@ class StoreState:
             CommandKind.RESTORE_ABOVE: self._restore_above,
             CommandKind.RESTORE_MOVED: self._restore_moved,
         }
-        for part in self._parts:
+        for part in self._components:
             self._commands |= part.commands
 
     @property
@@ -104,9 +104,9 @@ class StoreState:
         return self._shared.keys
 
     @property
-    def marks(self) -> KeyAudit:
+    def key_audit(self) -> KeyAudit:
         """The time and token of recent KV changes."""
-        return self._shared.marks
+        return self._shared.key_audit
 
     @property
     def sessions(self) -> SessionTable:
@@ -114,7 +114,7 @@ class StoreState:
 
     def part(self, kind: type[P]) -> P:
         """Return the state component of type `kind`, for reading."""
-        return next(part for part in self._parts if isinstance(part, kind))
+        return next(part for part in self._components if isinstance(part, kind))
 
     def index_at(self, log_index: int) -> int:
         """Convert the index of the current or a later log entry to the index that clients see."""
@@ -125,7 +125,7 @@ class StoreState:
     def apply(self, index: int, command: bytes) -> CommandAnswer:
         """Apply a command and return its response. A rejected command changes nothing."""
         begun = self.begin(index, command)
-        return begun if isinstance(begun, list) else at_once(begun)
+        return begun if isinstance(begun, list) else run_to_completion(begun)
 
     def begin(self, index: int, command: bytes) -> CommandAnswer | Steps[CommandAnswer]:
         """Start applying a command. Return its response, or the remaining steps if it is slow.
@@ -163,10 +163,10 @@ class StoreState:
 
     def _commit_keys(self) -> list[str]:
         keys = self._shared.keys
-        changed = keys.take_changed()
+        changed = keys.commit()
         self.sequences.handle_changes(changed, keys)
-        if self._author is not None and (changed or not keys.is_tidy):
-            self._shared.marks.note(changed, self.index, *self._author)
+        if self._author is not None and (changed or not keys.is_cleaned_up):
+            self._shared.key_audit.record(changed, self.index, *self._author)
         return changed
 
     def _respond_in_steps(self, changed: Sequence[str], value: object) -> Steps[CommandAnswer]:
@@ -181,16 +181,16 @@ class StoreState:
         return ["error", str(error)]
 
     @property
-    def is_tidy(self) -> bool:
-        """Whether no deferred cleanup is left for `tidy`."""
-        return self._shared.keys.is_tidy and not self._replaced
+    def is_cleaned_up(self) -> bool:
+        """Whether no deferred cleanup is left for `clean_up`."""
+        return self._shared.keys.is_cleaned_up and not self._replaced
 
-    def tidy(self, is_over: Callable[[], bool]) -> None:
-        """Run deferred cleanup from earlier commands until `is_over` returns True."""
-        self.keys.tidy(is_over)
+    def clean_up(self, should_pause: Callable[[], bool]) -> None:
+        """Run deferred cleanup from earlier commands until `should_pause` returns True."""
+        self.keys.clean_up(should_pause)
         while self._replaced:
             self._replaced.pop()
-            if is_over():
+            if should_pause():
                 break
 
     @property
@@ -205,17 +205,17 @@ class StoreState:
         """
         restoring = self._restoring
         head: dict[str, Any] = {"index": self.index}
-        for part in self._parts:
-            head |= part.head()
+        for part in self._components:
+            head |= part.snapshot_header()
         head["restoring"] = restoring and [restoring.id, restoring.ends_at_ms]
         if self._ahead:
             head[AHEAD_KEY] = self._ahead
         if self.moved_index:
             head[MOVED_KEY] = self.moved_index
-        if marks := self._shared.marks.rows():
-            head[MARKS_KEY] = len(marks)
+        if key_audit := self._shared.key_audit.rows():
+            head[KEY_AUDIT_KEY] = len(key_audit)
         head.update(more)
-        return encode_state(head, self.keys, marks, restoring.parts if restoring else ())
+        return encode_state(head, self.keys, key_audit, restoring.chunks if restoring else ())
 
     def load(self, state: Iterable[bytes]) -> LoadedState:
         """Decode a serialized state without changing this one. Safe to call on any thread.
@@ -235,7 +235,7 @@ class StoreState:
         self.moved_index = head.get(MOVED_KEY, 0)
         self._install(state, session_index=head["session_index"])
         if head.get("restoring") is not None:
-            self._restoring = _Restoration(*head["restoring"])
+            self._restoring = _PendingRestore(*head["restoring"])
             for part in state.restoring:
                 self._restoring.add(part)
 
@@ -279,7 +279,7 @@ class StoreState:
                 if length <= len(key):
                     topics[Topic("prefix", key[:length])] = None
         keyspace = self._shared.keys
-        if not keyspace.is_tidy:
+        if not keyspace.is_cleaned_up:
             # There are fewer watches than deleted keys.
             has_dropped = keyspace.has_dropped
             topics |= dict.fromkeys(
@@ -294,7 +294,7 @@ class StoreState:
 
     def _begin_restore(self, body: Decoded, _: int, wall_ms: int) -> bool:
         (restore_id,) = body
-        self._restoring = _Restoration(restore_id, wall_ms + RESTORE_IDLE_MS)
+        self._restoring = _PendingRestore(restore_id, wall_ms + RESTORE_IDLE_MS)
         return True
 
     def _restore_part(self, body: Decoded, _: int, wall_ms: int) -> bool:
@@ -319,13 +319,13 @@ class StoreState:
         return True
 
     def _restore_moved(self, body: Decoded, index: int, _: int) -> int:
-        restore_id, edition = body
-        if self._cutover.phase is not CutoverPhase.MOVING:
+        restore_id, version = body
+        if self._cutover.phase is not CutoverPhase.MIGRATING:
             raise CommandError("Consul's data can be imported only during a store cutover")
-        self._cutover.check(edition, CutoverPhase.SVCMESH)
+        self._cutover.check(version, CutoverPhase.SVCMESH)
         state = self._replace_above(restore_id, index)
         self._cutover.left = state.head.get(LEFT_KEY, b"")
-        return self._cutover.go_on(CutoverPhase.SVCMESH)
+        return self._cutover.advance(CutoverPhase.SVCMESH)
 
     def _replace_above(self, restore_id: str, index: int) -> LoadedState:
         """Install the restored state, and continue with an index above all of its indexes."""
@@ -348,13 +348,13 @@ class StoreState:
             raise CommandError(f"snapshot: {error}") from error
 
     def _replace(self, state: LoadedState, *, index: int) -> None:
-        state.keys.forget_history(index=index)
+        state.keys.reset_history(index=index)
         # The snapshot may come from a time or cluster in which a different store was authoritative.
         head = {name: value for name, value in state.head.items() if name not in OWN_KEYS}
-        head |= self._cutover.head()
+        head |= self._cutover.snapshot_header()
         self._install(structs.replace(state, head=head), session_index=index)
 
-    def _pending_restore(self, restore_id: str) -> "_Restoration":
+    def _pending_restore(self, restore_id: str) -> "_PendingRestore":
         if self._restoring is None or self._restoring.id != restore_id:
             raise CommandError("another snapshot is being restored")
         return self._restoring
@@ -362,23 +362,23 @@ class StoreState:
     def _install(self, state: LoadedState, *, session_index: int) -> None:
         head = state.head
         # Freeing a hundred thousand entries at once would block the event loop.
-        self._replaced += self.keys.parts()
-        self._shared.keys, self._shared.marks = state.keys, state.marks
+        self._replaced += self.keys.shards()
+        self._shared.keys, self._shared.key_audit = state.keys, state.key_audit
         self.sessions.restore(state.sessions, head["delays"], index=session_index)
-        for part in self._parts:
-            part.take(head)
+        for part in self._components:
+            part.restore(head)
         self._restoring = None
         # Anything may have changed, and waking all watchers is faster than comparing.
         self._watches.fire(self._watches.topics())
 
 
-class _Restoration:
+class _PendingRestore:
     """A snapshot that arrives in chunks and replaces the state once it is complete."""
 
     def __init__(self, id_: str, ends_at_ms: int) -> None:
         self.id, self.ends_at_ms = id_, ends_at_ms
         self.loader = StateLoader()
-        self.parts: list[bytes] = []
+        self.chunks: list[bytes] = []
         """The chunks so far, for inclusion in any Raft snapshot taken during the restore."""
         self._bytes = 0
 
@@ -391,5 +391,5 @@ class _Restoration:
         self._bytes += len(part)
         if self._bytes > RESTORE_BYTES_MAX:
             raise DecodeError("store-state", "the snapshot is too large")
-        self.parts.append(part)
+        self.chunks.append(part)
         self.loader.feed_untrusted(part)

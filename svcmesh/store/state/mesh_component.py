@@ -33,7 +33,7 @@ class MeshComponent:
         """The handler that writes and deletes several mesh records atomically."""
         return {CommandKind.MESH_CHANGE: self._change}
 
-    def head(self) -> dict[str, Any]:
+    def snapshot_header(self) -> dict[str, Any]:
         """Return the snapshot header fields. Empty if unused, for the sake of older releases."""
         if not self.table.index:
             return {}
@@ -45,7 +45,7 @@ class MeshComponent:
         """Validate the mesh records in a snapshot header."""
         _table(head)
 
-    def take(self, head: Head) -> None:
+    def restore(self, head: Head) -> None:
         """Replace all mesh records with those in a snapshot header."""
         self.table = _table(head)
 

@@ -10,26 +10,26 @@ PREFIXES_MAX: Final = 1024
 """The least recently used prefixes are evicted, and recomputed when needed."""
 
 
-class Counted(Struct):
+class PrefixIndex(Struct):
     """The last change index of one prefix. It is also updated during the initial scan."""
 
     index: int = 0
-    is_whole: bool = False
+    is_complete: bool = False
 
 
 class PrefixIndexes:
     """An LRU cache of the index of the last change under each KV prefix."""
 
     def __init__(self) -> None:
-        self._counted: OrderedDict[str, Counted] = OrderedDict()
+        self._counted: OrderedDict[str, PrefixIndex] = OrderedDict()
         self._lengths: dict[int, int] = {}
         """The number of cached prefixes, by length."""
 
-    def get(self, prefix: str) -> Counted:
+    def get(self, prefix: str) -> PrefixIndex:
         """Return the prefix's entry, creating it if needed. The caller scans an incomplete one."""
         counted = self._counted.get(prefix)
         if counted is None:
-            counted = self._counted[prefix] = Counted()
+            counted = self._counted[prefix] = PrefixIndex()
             self._lengths[len(prefix)] = self._lengths.get(len(prefix), 0) + 1
             if len(self._counted) > PREFIXES_MAX:
                 self._evict_oldest()
@@ -37,11 +37,11 @@ class PrefixIndexes:
             self._counted.move_to_end(prefix)
         return counted
 
-    def is_current(self, prefix: str, counted: Counted) -> bool:
+    def is_current(self, prefix: str, counted: PrefixIndex) -> bool:
         """Return whether the entry that `get` returned is still cached, and so still updated."""
         return self._counted.get(prefix) is counted
 
-    def note(self, keys: Iterable[str], index: int) -> None:
+    def record(self, keys: Iterable[str], index: int) -> None:
         """Set the index of every cached prefix of any of `keys`."""
         if not self._counted:
             return
@@ -51,7 +51,7 @@ class PrefixIndexes:
                 if counted is not None:
                     counted.index = index
 
-    def note_where(self, has_changed: Callable[[str], bool], index: int) -> None:
+    def record_where(self, has_changed: Callable[[str], bool], index: int) -> None:
         """Set the index of every cached prefix for which `has_changed` returns True.
 
         Use this when too many keys have changed to check them individually.

@@ -11,12 +11,12 @@ from msgspec import Struct
 from svcmesh.store.state.autopilot_component import AutopilotComponent
 from svcmesh.store.state.commands import CommandError, is_transaction
 from svcmesh.store.state.component import SESSIONS, Topic
-from svcmesh.store.state.folders import find_listed
+from svcmesh.store.state.folders import list_keys
 from svcmesh.store.state.keys import CompactedError
 from svcmesh.store.state.machine import StoreState
-from svcmesh.store.state.recent_keys import find_news
+from svcmesh.store.state.recent_keys import find_recent_changes
 from svcmesh.store.state.records import Row
-from svcmesh.store.state.steps import Steps, at_once
+from svcmesh.store.state.steps import Steps, run_to_completion
 from svcmesh.store.state.transactions import WRITES, run_transaction
 
 REVISIONS_BYTES_MAX: Final = 4 * 1024 * 1024
@@ -48,9 +48,9 @@ class StoreQuery(Struct, frozen=True):
     def find(self, store: StoreState, *arguments: object) -> StateQueryResult:
         """Run the query to completion and return its result."""
         found = self.begin(store, *arguments)
-        return found if isinstance(found, StateQueryResult) else at_once(found)
+        return found if isinstance(found, StateQueryResult) else run_to_completion(found)
 
-    def takes_untrusted(self, arguments: Sequence[object]) -> bool:
+    def accepts_untrusted(self, arguments: Sequence[object]) -> bool:
         """Return whether the arguments, including transaction operations, have the right types."""
         return tuple(map(type, arguments)) == self.arguments and all(
             is_transaction(argument) for argument in arguments if isinstance(argument, list)
@@ -67,7 +67,7 @@ def _list(store: StoreState, prefix: str) -> Steps[StateQueryResult]:
     index = yield from keys.find_prefix_index(prefix)
     entries: list[Row] = []
     # No step separates the index from the start of the iteration, so both see the same state.
-    for rows in keys.walk(prefix).parts():
+    for rows in keys.walk(prefix).batches():
         entries += rows
         yield
     return StateQueryResult(index, entries)
@@ -109,14 +109,16 @@ def _at(store: StoreState, prefix: str, revision: int, is_exact: bool) -> Steps[
 
 def _listed(store: StoreState, prefix: str, is_folded: bool) -> Steps[StateQueryResult]:
     index = yield from store.keys.find_prefix_index(prefix)
-    found = yield from find_listed(store.keys, store.marks, prefix, is_folded=is_folded)
+    found = yield from list_keys(store.keys, store.key_audit, prefix, is_folded=is_folded)
     return StateQueryResult(index, found)
 
 
 def _recent_changes(store: StoreState, since_ms: int) -> Steps[StateQueryResult]:
     # Read the index first, so that the client's next query reports changes made during this one.
     index = store.keys.index
-    return StateQueryResult(index, (yield from find_news(store.keys, store.marks, since_ms)))
+    return StateQueryResult(
+        index, (yield from find_recent_changes(store.keys, store.key_audit, since_ms))
+    )
 
 
 def _revisions(store: StoreState, key: str) -> StateQueryResult:
@@ -126,7 +128,7 @@ def _revisions(store: StoreState, key: str) -> StateQueryResult:
         size_bytes += 0 if row is None else len(row[1])
         if found and size_bytes > REVISIONS_BYTES_MAX:
             break
-        found.append([index, row, *store.marks.find(key, index)])
+        found.append([index, row, *store.key_audit.find(key, index)])
     # Use the key's own index even if it is deleted, because the global index changes constantly.
     return StateQueryResult(found[0][0] if found else store.keys.key_index(key), found)
 

@@ -20,7 +20,7 @@ class RecentKeys(NamedTuple):
     """The most recent change to one key."""
 
     key: str
-    what: str
+    kind: str
     changed_ms: int
     """Wall-clock time of the change."""
     accessor: str
@@ -29,17 +29,19 @@ class RecentKeys(NamedTuple):
     """The index of that change."""
 
 
-def find_news(keys: KeySpace, marks: KeyAudit, since_ms: int) -> Steps[list[RecentKeys]]:
+def find_recent_changes(
+    keys: KeySpace, key_audit: KeyAudit, since_ms: int
+) -> Steps[list[RecentKeys]]:
     """Return the keys changed since `since_ms`, newest first, as far as records are retained."""
     found: list[RecentKeys] = []
-    for count, (key, index, changed_ms, accessor) in enumerate(marks.since(since_ms)):
+    for count, (key, index, changed_ms, accessor) in enumerate(key_audit.since(since_ms)):
         row = keys.row(key)
         if row is None:
-            what = DELETED
+            kind = DELETED
         else:
-            created_ms, _ = marks.find("", row[CREATE_INDEX])
-            what = CREATED if created_ms >= since_ms else CHANGED
-        found.append(RecentKeys(key, what, changed_ms, accessor, index))
+            created_ms, _ = key_audit.find("", row[CREATE_INDEX])
+            kind = CREATED if created_ms >= since_ms else CHANGED
+        found.append(RecentKeys(key, kind, changed_ms, accessor, index))
         if len(found) == KEYS_MAX:
             break
         if count % KEYS_PER_STEP == 0:
@@ -47,7 +49,7 @@ def find_news(keys: KeySpace, marks: KeyAudit, since_ms: int) -> Steps[list[Rece
     # Keys removed by a large recursive delete have no per-key metadata.
     known = {change.key for change in found}
     for key, index in reversed(keys.deletions()):
-        changed_ms, accessor = marks.find("", index)
+        changed_ms, accessor = key_audit.find("", index)
         if changed_ms < since_ms or len(found) >= KEYS_MAX:
             break
         if key not in known:

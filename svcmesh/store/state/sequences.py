@@ -51,7 +51,7 @@ class SequenceCounters:
         if self._floor is None or not self._next:
             return
         # The keys of a very large recursive delete are not listed in `changed`.
-        prefixes = (key[:-DIGITS] for key in changed) if keys.is_tidy else list(self._next)
+        prefixes = (key[:-DIGITS] for key in changed) if keys.is_cleaned_up else list(self._next)
         self._prune(prefixes, keys)
 
     def _prune(self, prefixes: Iterable[str], keys: KeySpace) -> None:

@@ -25,7 +25,7 @@ class SessionComponent:
             CommandKind.SESSION_LOSE: self._lose_session,
         }
 
-    def head(self) -> dict[str, Any]:
+    def snapshot_header(self) -> dict[str, Any]:
         """Return the sessions and lock delays for a snapshot header."""
         sessions = self._shared.sessions
         return {
@@ -42,7 +42,7 @@ class SessionComponent:
         if any((type(k), type(v)) != (str, int) for k, v in dict(head["delays"]).items()):
             raise ValueError("delays: expected a map of strings to integers")
 
-    def take(self, _: Head) -> None:
+    def restore(self, _: Head) -> None:
         """Do nothing, because the state machine restores the shared session table."""
 
     def _create_session(self, body: Decoded, index: int, _: int) -> str:

@@ -18,11 +18,11 @@ from svcmesh.acl.records import Record
 from svcmesh.errors import DecodeError
 from svcmesh.net.rpc.bodies import read_untrusted
 from svcmesh.net.rpc.packing import has_raw_text, pack, read_extension
-from svcmesh.store.state.acl_component import Frozen, LoadedAccess, Records, access_index
+from svcmesh.store.state.acl_component import AclSnapshot, LoadedAcls, Records, highest_acl_index
 from svcmesh.store.state.cluster_version import ACCESS_KEY, RAW_NAMES_KEY
 from svcmesh.store.state.commands import Decoded
 from svcmesh.store.state.components import check_head_untrusted
-from svcmesh.store.state.key_audit import KeyAudit, Mark
+from svcmesh.store.state.key_audit import AuditRow, KeyAudit
 from svcmesh.store.state.keys import Change, KeySpace
 from svcmesh.store.state.records import MODIFY_INDEX, Row, Session
 
@@ -41,20 +41,20 @@ AHEAD_KEY: Final = "ahead"
 """Header key for the offset of the state's indexes from the log's. Absent if 0."""
 MOVED_KEY: Final = "moved"
 """Header key for `StoreState.moved_index`. Absent if 0."""
-ENTRIES, DELETIONS, HISTORY, RESTORING, MARKS = "k", "d", "h", "r", "a"
+ENTRIES, DELETIONS, HISTORY, RESTORING, KEY_AUDIT = "k", "d", "h", "r", "a"
 LATER, GONE, HEAD = "l", "g", "m"
 """Item kinds that amend earlier data: updated entries, deleted keys and a new header."""
 
 _LENGTH_BYTES: Final = {0xC4: 1, 0xC5: 2, 0xC6: 4}
 """The size of the length field for each msgpack bin type byte."""
 _BEGINNING_BYTES_MAX: Final = 5
-_RECORDS: Final = Frozen.__struct_fields__.index("records")
+_RECORDS: Final = AclSnapshot.__struct_fields__.index("records")
 
 T = TypeVar("T")
 
 
 def encode_state(
-    head: dict[str, Any], keys: KeySpace, marks: Sequence[Mark], restoring: Iterable[bytes]
+    head: dict[str, Any], keys: KeySpace, key_audit: Sequence[AuditRow], restoring: Iterable[bytes]
 ) -> Iterator[bytes]:
     """Return an iterator over the encoded chunks of a snapshot of the current state.
 
@@ -68,17 +68,17 @@ def encode_state(
         head[RAW_NAMES_KEY] = True
     raw = list(restoring)
 
-    def parts() -> Iterator[bytes]:
+    def chunks() -> Iterator[bytes]:
         yield from _packed_head(head)
-        for entries in walk.parts():
+        for entries in walk.batches():
             yield from _packed(ENTRIES, entries, _value_bytes)
         yield from _packed(DELETIONS, deletions, lambda _: 0)
         yield from _packed(HISTORY, changes, lambda change: _value_bytes(change[2]))
-        yield from _packed(MARKS, marks, lambda _: 0)
+        yield from _packed(KEY_AUDIT, key_audit, lambda _: 0)
         for part in raw:
             yield pack([RESTORING, part])
 
-    return parts()
+    return chunks()
 
 
 def _packed_head(head: Mapping[str, Any]) -> Iterator[bytes]:
@@ -122,7 +122,7 @@ class LoadedState(Struct, frozen=True):
     head: dict[str, Any]
     sessions: list[Session]
     keys: KeySpace
-    marks: KeyAudit
+    key_audit: KeyAudit
     restoring: list[bytes]
     highest_index: int
     """The highest index in the state.
@@ -143,7 +143,7 @@ class StateReader:
             strict_map_key=False, ext_hook=read_extension, max_buffer_size=ITEM_BYTES_MAX
         )
         self._items = self._read()
-        self._fed_bytes = self._whole_bytes = 0
+        self._fed_bytes = self._complete_bytes = 0
         """The bytes received so far, and the offset at which the last complete item ends."""
         self.head: dict[str, Any] | None = None
         self.sessions: list[Session] = []
@@ -168,7 +168,7 @@ class StateReader:
         Raises:
             DecodeError: The snapshot is truncated.
         """
-        if self.head is None or self._whole_bytes < self._fed_bytes:
+        if self.head is None or self._complete_bytes < self._fed_bytes:
             raise DecodeError("store-state", "the snapshot is truncated")
         return self.head
 
@@ -177,7 +177,7 @@ class StateReader:
         unpacker = self._unpacker
         self.head = yield from self._read_head()
         while True:
-            self._whole_bytes = unpacker.tell()
+            self._complete_bytes = unpacker.tell()
             if self.head["format"] == 1:
                 yield ENTRIES, (yield from _when_available(unpacker.unpack))
                 continue
@@ -205,7 +205,7 @@ class StateReader:
         _check_head(head)
         return head
 
-    def _read_access(self) -> Generator[None, None, LoadedAccess]:
+    def _read_access(self) -> Generator[None, None, LoadedAcls]:
         """Parse the nested ACL bytes in place, so that records are loaded as they arrive."""
         while self._fed_bytes - self._unpacker.tell() < _BEGINNING_BYTES_MAX:
             yield
@@ -218,7 +218,7 @@ class StateReader:
                 yield from self._read_rows(list[Record], records.put)
             else:
                 fields.append((yield from _when_available(self._unpacker.unpack)))
-        return LoadedAccess(convert(fields, Frozen), records)
+        return LoadedAcls(convert(fields, AclSnapshot), records)
 
     def _read_rows(
         self, form: type[list[T]], on_rows: Callable[[list[T]], None]
@@ -252,7 +252,7 @@ class StateLoader:
     def __init__(self) -> None:
         self._reader = StateReader()
         self._keys = KeySpace()
-        self._marks = KeyAudit()
+        self._key_audit = KeyAudit()
         self._restoring: list[bytes] = []
         self._key_index = 0
         """The highest modify index of any key."""
@@ -287,10 +287,10 @@ class StateLoader:
             head["key_index"],
             head["session_index"],
             head["autopilot_index"],
-            access_index(head),
+            highest_acl_index(head),
             *(session.modify_index for session in sessions),
         )
-        return LoadedState(head, sessions, self._keys, self._marks, self._restoring, highest)
+        return LoadedState(head, sessions, self._keys, self._key_audit, self._restoring, highest)
 
     def _load_rows(self, kind: Decoded, rows: Decoded) -> None:
         match kind:
@@ -311,7 +311,7 @@ class StateLoader:
             case "h":
                 self._keys.load_history(read_untrusted(rows, list[Change], "store-state"))
             case "a":
-                self._marks.load(read_untrusted(rows, list[Mark], "store-state"))
+                self._key_audit.load(read_untrusted(rows, list[AuditRow], "store-state"))
             case "r" if type(rows) is bytes:
                 self._restoring.append(rows)
             case _:

@@ -18,7 +18,7 @@ class Span(NamedTuple):
     end: str | None = None
     """None means unbounded."""
 
-    def holds(self, key: str) -> bool:
+    def contains(self, key: str) -> bool:
         """Return whether the key is in the range."""
         return key >= self.start and (self.end is None or key < self.end)
 

@@ -17,7 +17,7 @@ SORTED_PER_STEP: Final = 2000
 MERGED_PER_STEP: Final = 500
 
 
-def at_once(steps: "Steps[T]") -> T:
+def run_to_completion(steps: "Steps[T]") -> T:
     """Run all steps without pausing, and return the result."""
     while True:
         try:
@@ -27,7 +27,7 @@ def at_once(steps: "Steps[T]") -> T:
             return found
 
 
-def in_order(texts: Iterable[str]) -> Steps[list[str]]:
+def sort_in_steps(texts: Iterable[str]) -> Steps[list[str]]:
     """Sort strings incrementally."""
     ahead, runs = iter(texts), list[list[str]]()
     while run := sorted(islice(ahead, SORTED_PER_STEP)):

@@ -43,7 +43,7 @@ class RowTable:
 
     def get(self, key: str) -> Row | None:
         """Return a key's row, or None if it does not exist or is hidden."""
-        if self._hidden is not None and self._hidden.holds(key):
+        if self._hidden is not None and self._hidden.contains(key):
             return None
         return self._shards[hash(key) % SHARDS].get(key)
 
@@ -98,7 +98,7 @@ class RowTable:
         start, stop = self._places(span)
         return stop - start
 
-    def parts(self) -> list[object]:
+    def shards(self) -> list[object]:
         """Return the shards that hold the rows."""
         return list(self._shards)
 

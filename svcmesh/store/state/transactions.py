@@ -46,7 +46,7 @@ def run_transaction(
             found.append(keys.walk(key))
             continue
         try:
-            entry = run.one(verb, key, value, flags, expected, session)
+            entry = run.apply(verb, key, value, flags, expected, session)
         except CommandError as error:
             problems.append((number, str(error)))
             continue
@@ -57,7 +57,7 @@ def run_transaction(
         if not isinstance(item, SnapshotIterator):
             results.append(item)
             continue
-        for rows in item.parts():
+        for rows in item.batches():
             results += [(row, True) for row in rows]
             yield
     return results, problems
@@ -69,7 +69,7 @@ class _Run:
     ) -> None:
         self._keys, self._sessions, self._writer, self._index = keys, sessions, writer, index
 
-    def one(
+    def apply(
         self, verb: str, key: str, value: bytes, flags: int, expected: int, session: str
     ) -> KvEntry | None:
         """Apply one operation, and return the resulting entry, if any."""

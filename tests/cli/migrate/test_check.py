@@ -10,12 +10,12 @@ from tests.svcmesh.migration.host.recorded import SIDECAR, WORKER, write_consul_
 @pytest.fixture
 def files(tmp_path: Path) -> Path:
     """Create a typical configuration directory of a Consul client agent."""
-    folder = tmp_path / "consul.d"
-    folder.mkdir()
-    (folder / "consul.hcl").write_text(
+    directory = tmp_path / "consul.d"
+    directory.mkdir()
+    (directory / "consul.hcl").write_text(
         f'data_dir = "{tmp_path}/consul" bind_addr = "127.0.0.1" raft_protocol = 3'
     )
-    return folder
+    return directory
 
 
 def test_migratable_host_passes_and_nothing_is_changed(
@@ -87,13 +87,13 @@ def test_settings_from_the_consul_command_line_are_detected(
     run: Run, api: StubApi, tmp_path: Path
 ) -> None:
     """Debian's unit sets the data directory with a flag instead of in the files."""
-    folder, data = tmp_path / "consul.d", tmp_path / 'the "old" consul'
-    folder.mkdir()
-    (folder / "consul.hcl").write_text('bind_addr = "127.0.0.1"')
+    directory, data = tmp_path / "consul.d", tmp_path / 'the "old" consul'
+    directory.mkdir()
+    (directory / "consul.hcl").write_text('bind_addr = "127.0.0.1"')
     write_consul_dir(data)
     debug = {"DataDir": str(data), "ServerMode": True}
     api.answer("/v1/agent/self", {"DebugConfig": debug})
-    result = run("migrate", "check", f"-http-addr={api.address}", f"-config-dir={folder}")
+    result = run("migrate", "check", f"-http-addr={api.address}", f"-config-dir={directory}")
     assert "command line):\n  server = true\n" in result.out
     assert "addresses.http: this Consul server accepts HTTP only from its own host" in result.out
     assert "data_dir cannot be empty" not in result.out

@@ -48,7 +48,7 @@ def waiting(tmp_path: Path) -> Iterator[DataDir]:
 
     def begin(*_: object) -> None:
         handover.begin()
-        handover.say_waiting(Waiting(os.getpid()))
+        handover.mark_waiting(Waiting(os.getpid()))
 
     begin()
     before = signal.signal(signal.SIGHUP, begin)
@@ -166,8 +166,8 @@ def test_failed_takeover_rolls_the_host_back(
     left: str,
     why: str,
 ) -> None:
-    monkeypatch.setattr("cli.migrate.migrate_host.COMPLETE_S", 0.0)
-    monkeypatch.setattr("cli.migrate.rollback_host.svcmesh_ended", lambda _: closing(waiting))
+    monkeypatch.setattr("cli.migrate.migrate_host.TAKEOVER_TIMEOUT_S", 0.0)
+    monkeypatch.setattr("cli.migrate.rollback_host.svcmesh_killed", lambda _: closing(waiting))
     answer(api)
     itself = api.answers["/v1/agent/self"]
     # The Consul agent stops, then starts again.
@@ -186,7 +186,7 @@ def test_failed_takeover_rolls_the_host_back(
 def test_ineffective_stop_command_is_reported_and_nothing_is_started(
     run: Run, api: StubApi, config: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("cli.migrate.migrate_host.COMPLETE_S", 0.0)
+    monkeypatch.setattr("cli.migrate.migrate_host.TAKEOVER_TIMEOUT_S", 0.0)
     answer(api)
     api.answer("/v1/agent/services", SERVICES)
     result = run("migrate", "host", *flags(tmp_path, config))
@@ -212,7 +212,7 @@ def test_ctrl_c_during_the_switch_is_ignored(
 def test_missing_svcmesh_agent_leaves_consul_running(
     run: Run, config: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("cli.migrate.migrate_host.STARTS_S", 0.0)
+    monkeypatch.setattr("cli.migrate.migrate_host.START_TIMEOUT_S", 0.0)
     result = run("migrate", "host", *flags(tmp_path, config))
     assert result.status == 1
     assert "No svcmesh agent is running on this host" in result.err
@@ -228,8 +228,8 @@ def test_rollback_of_an_unmigrated_host_fails(run: Run, config: Path, tmp_path: 
 def test_rollback_starts_consul_even_if_registrations_are_unreadable(
     run: Run, api: StubApi, config: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("cli.migrate.rollback_host.svcmesh_ended", lambda _: nullcontext())
-    Handover(tmp_path / "own").say_over()
+    monkeypatch.setattr("cli.migrate.rollback_host.svcmesh_killed", lambda _: nullcontext())
+    Handover(tmp_path / "own").mark_migrated()
     answer(api)
     result = run("migrate", "host", "-back", *flags(tmp_path, config))
     assert result.status == 1
@@ -246,7 +246,7 @@ def test_rollback_reports_changes_that_consul_rejects(
     data_dir.commit(service_plan(late.id, late))
     data_dir.close()
     Handover(tmp_path / "own").begin()
-    Handover(tmp_path / "own").say_over()
+    Handover(tmp_path / "own").mark_migrated()
     for _ in range(2):  # served by the svcmesh agent
         api.then("/v1/agent/self", {"Member": {"Tags": {}}})
     api.then("/v1/agent/self", "Permission denied", status=403)
@@ -265,7 +265,7 @@ def test_host_rollback_is_rejected_after_the_cutover(
     data_dir.commit({"counts": b"2:svcmesh" if is_refused else b"1:consul"})
     data_dir.close()
     Handover(tmp_path / "own").begin()
-    Handover(tmp_path / "own").say_over()
+    Handover(tmp_path / "own").mark_migrated()
     if not is_refused:  # otherwise the request fails, as it would without a token
         api.answer("/v1/agent/self", {"Member": {"Tags": {"counts": "2:svcmesh"}}})
     result = run("migrate", "host", "-back", *flags(tmp_path, config))
@@ -279,10 +279,10 @@ def test_server_host_rolls_back_with_the_exported_state(
     run: Run, api: StubApi, config: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     data_dir = DataDir(tmp_path / "own")
-    monkeypatch.setattr("cli.migrate.rollback_host.svcmesh_ended", lambda _: closing(data_dir))
+    monkeypatch.setattr("cli.migrate.rollback_host.svcmesh_killed", lambda _: closing(data_dir))
     (tmp_path / "consul/raft/snapshots/1-1-1").mkdir(parents=True)
     Handover(tmp_path / "own").begin()
-    Handover(tmp_path / "own").say_over()
+    Handover(tmp_path / "own").mark_migrated()
     answer(api, Server=True)
     api.answer("/v1/agent/service/deregister/worker-7", "")
     consul_responses = api.answers.pop("/v1/agent/self")
@@ -333,8 +333,10 @@ def test_check_that_fails_under_svcmesh_rolls_the_host_back(
     run: Run, api: StubApi, config: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     rollbacks = []
-    monkeypatch.setattr("cli.migrate.migrate_host.COMPLETE_S", 0.0)
-    monkeypatch.setattr("cli.migrate.migrate_host.go_back", lambda *args: rollbacks.append(args))
+    monkeypatch.setattr("cli.migrate.migrate_host.TAKEOVER_TIMEOUT_S", 0.0)
+    monkeypatch.setattr(
+        "cli.migrate.migrate_host.roll_back_host", lambda *args: rollbacks.append(args)
+    )
     result = migrate_with_results(run, api, config, tmp_path, [None, None, "critical"])
     assert (result.status, len(rollbacks)) == (1, 1)
     assert 'rolled back to Consul: check "shop" is critical, and was passing' in result.err

@@ -11,7 +11,7 @@ from cli.migrate.process_control import (
     CommandController,
     SystemdUnit,
     consul_program,
-    svcmesh_ended,
+    svcmesh_killed,
 )
 from svcmesh.lib.disk.data_dir import DataDir, lock_holder
 
@@ -46,7 +46,7 @@ def calls(tmp_path: Path) -> list[str]:
 def test_unit_is_killed_and_cleanup_waits_until_the_next_start(
     unit: SystemdUnit, tmp_path: Path
 ) -> None:
-    unit.end()
+    unit.kill()
     found = calls(tmp_path)
     stop = found.index("stop consul.service")
     assert "daemon-reload" in found[:stop]
@@ -64,7 +64,7 @@ def test_killing_a_unit_that_is_not_running_fails(
 ) -> None:
     fake_systemctl(tmp_path, monkeypatch, pid=0)
     with pytest.raises(CommandError, match=r"consul\.service is not running.* -unit"):
-        unit.end()
+        unit.kill()
     assert calls(tmp_path) == ["show --property=MainPID --value consul.service"]
 
 
@@ -73,11 +73,11 @@ def test_start_condition_stays_until_the_unit_is_started(
     unit: SystemdUnit, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, refused: str
 ) -> None:
     fake_systemctl(tmp_path, monkeypatch, refused=refused)
-    unit.keep_away(tmp_path / "over")
+    unit.block_start(tmp_path / "over")
     (condition,) = (tmp_path / "etc/consul.service.d").iterdir()
     assert f"ConditionPathExists=!{tmp_path}/over" in condition.read_text()
     assert calls(tmp_path)[-1] == "mask consul.service"
-    unit.admit()
+    unit.allow_start()
     assert calls(tmp_path)[-1] == "unmask consul.service"
     assert condition.exists()
     unit.start()
@@ -86,7 +86,7 @@ def test_start_condition_stays_until_the_unit_is_started(
 
 def test_shell_commands_run_and_report_failures(tmp_path: Path) -> None:
     program = CommandController(f"echo ended > {tmp_path}/said", "exit 3")
-    program.end()
+    program.kill()
     assert (tmp_path / "said").read_text() == "ended\n"
     with pytest.raises(CommandError, match="-start: exit status 3"):
         program.start()
@@ -94,9 +94,9 @@ def test_shell_commands_run_and_report_failures(tmp_path: Path) -> None:
 
 @pytest.mark.parametrize("line", ["sleep 9", "trap '' TERM; sleep 9"])
 def test_hanging_shell_command_times_out(monkeypatch: pytest.MonkeyPatch, line: str) -> None:
-    monkeypatch.setattr("cli.migrate.process_control.RETURNS_S", 0.1)
+    monkeypatch.setattr("cli.migrate.process_control.COMMAND_TIMEOUT_S", 0.1)
     with pytest.raises(CommandError, match="-stop: timed out"):
-        CommandController(line, "true").end()
+        CommandController(line, "true").kill()
 
 
 def test_incomplete_or_conflicting_flags_are_rejected() -> None:
@@ -107,7 +107,7 @@ def test_incomplete_or_conflicting_flags_are_rejected() -> None:
 
 
 def test_svcmesh_agent_is_found_by_its_data_directory_lock_and_killed(tmp_path: Path) -> None:
-    with svcmesh_ended(tmp_path):
+    with svcmesh_killed(tmp_path):
         pass
     holding = (
         "import sys, time; from pathlib import Path; "
@@ -118,7 +118,7 @@ def test_svcmesh_agent_is_found_by_its_data_directory_lock_and_killed(tmp_path: 
         assert agent.stdout is not None
         assert agent.stdout.readline() == b"held\n"
         assert lock_holder(tmp_path) == agent.pid
-        with svcmesh_ended(tmp_path):
+        with svcmesh_killed(tmp_path):
             assert lock_holder(tmp_path) is None
         assert agent.wait() == -9
     DataDir(tmp_path).close()

@@ -23,7 +23,7 @@ SERVERS = [member(name, id=name, expect="3", **COEXISTENCE_TAGS) for name in ("h
 
 @pytest.fixture(autouse=True)
 def quick(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(module, "ANSWER_S", 0.2)
+    monkeypatch.setattr(module, "REPLY_TIMEOUT_S", 0.2)
 
 
 def rows(out: str) -> dict[str, str]:

@@ -35,7 +35,7 @@ FAST = GossipConfig(
     ),
     serf=SerfConfig(broadcast_timeout_s=1.0, leave_propagate_delay_s=0.1),
 )
-FAST_UNACQUAINTED = replace(FAST, swim=replace(FAST.swim, crash_evidence=False))
+FAST_NO_CRASH_EVIDENCE = replace(FAST, swim=replace(FAST.swim, crash_evidence=False))
 """Disables TCP reachability checks, so that tests can count streams."""
 FAST_LABELLED = replace(FAST, pool=PoolConfig(label="pool"))
 
@@ -49,7 +49,7 @@ class Witness:
         self.events: list[Event] = []
         self.on_event: Callable[[Event], None] | None = None
 
-    def take(self, event: Event) -> None:
+    def record(self, event: Event) -> None:
         self.events.append(event)
         if self.on_event is not None:
             self.on_event(event)
@@ -88,7 +88,7 @@ async def started(
         tags=tags or {},
         incarnation=Incarnation(incarnation),
         keyring=Keyring(keys) if keys else None,
-        on_event=on_event or witness.take,
+        on_event=on_event or witness.record,
         save_keys=save_keys,
         clocks=clocks,
         admit=admit,

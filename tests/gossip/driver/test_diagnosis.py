@@ -8,7 +8,7 @@ import pytest
 
 from gossip import Address, MemberName, PoolConfig, StateError
 from gossip.driver.diagnosis import PINGS
-from gossip.driver.packets import ADDRESSES_MAX, Seals
+from gossip.driver.packets import ADDRESSES_MAX, SourceKeys
 from tests.gossip.driver.pool import FAST, started
 from tests.patience import until
 
@@ -76,13 +76,13 @@ async def test_seal_key_returns_the_key_a_member_sends_with() -> None:
 
 
 def test_source_keys_are_bounded_and_follow_the_last_packet() -> None:
-    source_keys = Seals()
+    source_keys = SourceKeys()
     first = Address("10.0.0.1", 1)
-    source_keys.note(first, None)
-    source_keys.note(first, OLD)
+    source_keys.record(first, None)
+    source_keys.record(first, OLD)
     assert source_keys.key(first) == OLD
     for number in range(ADDRESSES_MAX):
-        source_keys.note(Address("10.0.0.2", number), None)
+        source_keys.record(Address("10.0.0.2", number), None)
     assert source_keys.key(first) is None
 
 

@@ -16,7 +16,7 @@ from gossip.types import MemberName, SeqNo
 from gossip.wire import Progress, StreamDecoder, StreamEncoder, encode_message
 from gossip.wire.messages import Ack, ErrorReply, Ping, StreamMessage, UserMessage
 from tests.gossip.driver.pool import (
-    FAST_UNACQUAINTED,
+    FAST_NO_CRASH_EVIDENCE,
     Witness,
     open_descriptors,
     started,
@@ -24,7 +24,7 @@ from tests.gossip.driver.pool import (
 from tests.gossip.wire.compressing import compressed
 from tests.gossip.wire.vectors import PACKETS, VECTORS
 from tests.patience import until
-from tests.stalls import longest_turn
+from tests.stalls import max_lines_per_iteration
 
 
 def encoded(message: StreamMessage) -> bytes:
@@ -107,7 +107,7 @@ async def test_a_silent_and_a_trickling_stream_are_closed_at_the_deadline() -> N
 
 
 async def test_connections_above_128_are_closed_and_the_member_keeps_working() -> None:
-    quiet = FAST_UNACQUAINTED
+    quiet = FAST_NO_CRASH_EVIDENCE
     async with started("a", config=quiet) as a, started("b", config=quiet) as b:
         held = [socket.create_connection(a.gossip.address) for _ in range(140)]
         await until(lambda: a.gossip.counters["dropped.too-many-streams"] == 12)
@@ -147,7 +147,7 @@ def test_a_large_stream_does_not_stall_the_loop() -> None:
             await talk(a, data)
             assert len(a.events) > 0
 
-    assert longest_turn(main) < 200_000  # decoding in one step would take a million
+    assert max_lines_per_iteration(main) < 200_000  # decoding in one step would take a million
 
 
 async def test_member_can_still_join_after_garbage_on_both_ports() -> None:

@@ -23,7 +23,7 @@ from gossip import (
 from tests.gossip.driver.pool import (
     FAST,
     FAST_LABELLED,
-    FAST_UNACQUAINTED,
+    FAST_NO_CRASH_EVIDENCE,
     Witness,
     open_descriptors,
     started,
@@ -106,7 +106,7 @@ async def test_changed_tags_reach_the_others() -> None:
 @pytest.mark.parametrize("size", [2, 1300, 1371, 1372, 1400, 70_000, 1_000_000])
 async def test_a_payload_of_any_size_arrives_unchanged(size: int) -> None:
     payload = (b"\x80" + bytes(range(256)) * 4000)[:size]
-    settings: dict[str, Any] = {"keys": [b"k" * 16], "config": FAST_UNACQUAINTED}
+    settings: dict[str, Any] = {"keys": [b"k" * 16], "config": FAST_NO_CRASH_EVIDENCE}
     async with started("a", **settings) as a, started("b", **settings) as b:
         await b.gossip.join([a.where])
         await until(lambda: joined(a, b))

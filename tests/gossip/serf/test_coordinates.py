@@ -17,10 +17,10 @@ def test_updates_list_only_members_that_acked_since_the_cursor() -> None:
             coordinates.handle_ack(MemberName(name), where, 0.001)
 
     answers("a", "b", "c")
-    seen, moved = coordinates.news(0)
+    seen, moved = coordinates.updates_since(0)
     assert sorted(moved) == ["a", "b", "c"]
-    assert coordinates.news(seen) == (seen, [])
+    assert coordinates.updates_since(seen) == (seen, [])
     answers("a", "d")
-    assert sorted(coordinates.news(seen)[1]) == ["a", "d"]
+    assert sorted(coordinates.updates_since(seen)[1]) == ["a", "d"]
     cursor_before_restart = 1000
-    assert sorted(coordinates.news(cursor_before_restart)[1]) == ["a", "b", "c", "d"]
+    assert sorted(coordinates.updates_since(cursor_before_restart)[1]) == ["a", "b", "c", "d"]

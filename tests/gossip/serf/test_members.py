@@ -28,7 +28,7 @@ from gossip.wire.messages import (
 from gossip.wire.serf import decode_serf_untrusted, encode_serf
 from tests.gossip.machines import (
     ME,
-    STRANGER,
+    NON_MEMBER,
     Bench,
     address,
     alive,
@@ -59,12 +59,12 @@ def state_of(bench: Bench) -> SerfState:
 
 def give_state(bench: Bench, state: SerfState) -> None:
     _, effects = bench.machine.handle_push_pull(
-        PushPull(False, (), encode_serf(state)), source=STRANGER, now=bench.now
+        PushPull(False, (), encode_serf(state)), source=NON_MEMBER, now=bench.now
     )
-    bench.note(effects)
+    bench.record(effects)
 
 
-def handed_on(bench: Bench, duration_s: float = 0.3) -> list[SerfMessage]:
+def broadcasts(bench: Bench, duration_s: float = 0.3) -> list[SerfMessage]:
     """Return the Serf messages gossiped in the next `duration_s`."""
     found = of_type(UserMessage, messages(bench.run_for(duration_s)))
     return [decode_serf_untrusted(each.payload) for each in found]
@@ -75,45 +75,45 @@ def reaped_names(effects: Iterable[Effect]) -> list[str]:
 
 
 class TestStatuses:
-    def test_a_member_that_goes_without_an_intent_has_failed(self) -> None:
+    def test_member_declared_dead_without_an_intent_is_failed(self) -> None:
         bench = Bench(members=2)
-        (event,) = of_type(MemberFailed, bench.take(dead(name(1), 1, "m2")))
+        (event,) = of_type(MemberFailed, bench.receive(dead(name(1), 1, "m2")))
         assert event.member.status == MemberStatus.FAILED
 
-    def test_a_departure_that_the_member_declares_is_one_also_without_its_intent(self) -> None:
+    def test_swim_leave_without_an_intent_marks_the_member_left(self) -> None:
         bench = Bench(members=2)
-        assert of_type(MemberLeft, bench.take(dead(name(1), 1, "m1")))
+        assert of_type(MemberLeft, bench.receive(dead(name(1), 1, "m1")))
 
     def test_a_leave_intent_before_the_departure_makes_it_left(self) -> None:
         bench = Bench(members=2)
-        bench.take(user(leave_intent(name(1), 5)))
+        bench.receive(user(leave_intent(name(1), 5)))
         assert status(bench, 1) == MemberStatus.LEAVING
-        (event,) = of_type(MemberLeft, bench.take(dead(name(1), 1, "m1")))
+        (event,) = of_type(MemberLeft, bench.receive(dead(name(1), 1, "m1")))
         assert event.member.status == MemberStatus.LEFT
         assert state_of(bench).left_members == (name(1),)
 
-    def test_a_failed_member_that_is_said_to_have_left_has_left(self) -> None:
+    def test_leave_intent_marks_a_failed_member_left(self) -> None:
         bench = Bench(members=2)
-        bench.take(dead(name(1), 1, "m2"))
-        (event,) = of_type(MemberLeft, bench.take(user(leave_intent(name(1), 5))))
+        bench.receive(dead(name(1), 1, "m2"))
+        (event,) = of_type(MemberLeft, bench.receive(user(leave_intent(name(1), 5))))
         assert event.member.status == MemberStatus.LEFT
         assert (bench.machine.stats()["failed"], bench.machine.stats()["left"]) == (0, 1)
 
     def test_a_member_that_returns_joins_with_its_new_tags(self) -> None:
         bench = Bench(members=2)
-        bench.take(dead(name(1), 1, "m2"))
-        (event,) = of_type(MemberJoined, bench.take(alive(1, 2, tags={"now": "back"})))
+        bench.receive(dead(name(1), 1, "m2"))
+        (event,) = of_type(MemberJoined, bench.receive(alive(1, 2, tags={"now": "back"})))
         assert event.member.tags == {"now": "back"}
         assert bench.machine.stats()["failed"] == 0
 
-    def test_other_tags_are_an_update(self) -> None:
+    def test_changed_tags_emit_an_update(self) -> None:
         bench = Bench(members=1)
-        (event,) = of_type(MemberUpdated, bench.take(alive(1, 2, tags={"a": "b"})))
+        (event,) = of_type(MemberUpdated, bench.receive(alive(1, 2, tags={"a": "b"})))
         assert event.member.status == MemberStatus.ALIVE
 
     def test_a_member_with_undecodable_tags_has_none(self) -> None:
         bench = Bench()
-        effects = bench.take(alive(1, meta=b"\xff\xc1"))
+        effects = bench.receive(alive(1, meta=b"\xff\xc1"))
         assert drop_reasons(effects) == ["bad-tags"]
         member = bench.machine.member(name(1))
         assert member is not None
@@ -121,122 +121,122 @@ class TestStatuses:
 
     def test_bare_metadata_is_the_role(self) -> None:
         bench = Bench()
-        (event,) = of_type(MemberJoined, bench.take(alive(1, meta=b"db")))
+        (event,) = of_type(MemberJoined, bench.receive(alive(1, meta=b"db")))
         assert event.member.tags == {"role": "db"}
 
     def test_a_refutation_shows_in_the_members_incarnation_without_an_event(self) -> None:
         bench = Bench(members=1)
-        assert of_type(MemberUpdated, bench.take(alive(1, 8))) == []
+        assert of_type(MemberUpdated, bench.receive(alive(1, 8))) == []
         member = bench.machine.member(name(1))
         assert member is not None
         assert member.incarnation == 8
 
 
 class TestIntents:
-    def test_news_is_handed_on_as_the_bytes_that_came(self) -> None:
+    def test_new_intent_is_rebroadcast_byte_for_byte(self) -> None:
         bench = Bench(members=3)
         bench.run_for(5)
         odd = b"\x01\x83\xa5LTime\x07\xa4Node\xa2m1\xa3New\xc3"  # with a key of a later version
-        bench.take(UserMessage(odd))
+        bench.receive(UserMessage(odd))
         assert UserMessage(odd) in messages(bench.run_for(0.3))
 
-    def test_an_intent_heard_before_is_not_handed_on(self) -> None:
+    def test_known_intent_is_not_rebroadcast(self) -> None:
         bench = Bench(members=3)
-        bench.take(user(join_intent(name(1), 7)))
+        bench.receive(user(join_intent(name(1), 7)))
         bench.run_for(5)
-        bench.take(user(join_intent(name(1), 7)))
-        bench.take(user(leave_intent(name(1), 6)))
-        assert handed_on(bench) == []
+        bench.receive(user(join_intent(name(1), 7)))
+        bench.receive(user(leave_intent(name(1), 6)))
+        assert broadcasts(bench) == []
         assert status(bench, 1) == MemberStatus.ALIVE
 
-    def test_a_newer_join_intent_takes_a_leaving_back(self) -> None:
+    def test_newer_join_intent_cancels_leaving(self) -> None:
         bench = Bench(members=1)
-        bench.take(user(leave_intent(name(1), 5)))
-        bench.take(user(join_intent(name(1), 6)))
+        bench.receive(user(leave_intent(name(1), 5)))
+        bench.receive(user(join_intent(name(1), 6)))
         assert status(bench, 1) == MemberStatus.ALIVE
 
-    def test_a_leave_intent_that_came_before_its_member_is_remembered(self) -> None:
+    def test_leave_intent_for_an_unknown_member_is_buffered(self) -> None:
         bench = Bench()
-        bench.take(user(leave_intent(name(1), 5)))
-        bench.take(alive(1))
+        bench.receive(user(leave_intent(name(1), 5)))
+        bench.receive(alive(1))
         assert status(bench, 1) == MemberStatus.LEAVING
         assert state_of(bench).status_ltimes[name(1)] == 5
 
     def test_a_join_intent_that_came_before_its_member_sets_its_time(self) -> None:
         bench = Bench()
-        bench.take(user(join_intent(name(1), 5)))
-        bench.take(alive(1))
+        bench.receive(user(join_intent(name(1), 5)))
+        bench.receive(alive(1))
         assert status(bench, 1) == MemberStatus.ALIVE
         assert state_of(bench).status_ltimes[name(1)] == 5
 
-    def test_intents_are_forgotten_when_their_member_does_not_come(self) -> None:
+    def test_buffered_intents_expire(self) -> None:
         bench = Bench()
-        bench.take(user(leave_intent(name(1), 5)))
+        bench.receive(user(leave_intent(name(1), 5)))
         bench.run_for(320)
-        bench.take(alive(1))
+        bench.receive(alive(1))
         assert status(bench, 1) == MemberStatus.ALIVE
 
-    def test_beyond_the_bound_the_oldest_intent_goes(self) -> None:
+    def test_full_intent_buffer_evicts_the_oldest(self) -> None:
         bench = Bench(serf=SerfConfig(recent_intents_max=2))
         for number in (1, 2, 3):
-            bench.take(user(leave_intent(name(number), 5)))
+            bench.receive(user(leave_intent(name(number), 5)))
         for number in (1, 2, 3):
-            bench.take(alive(number))
+            bench.receive(alive(number))
         assert [status(bench, n) for n in (1, 2, 3)] == ["alive", "leaving", "leaving"]
 
-    def test_being_told_that_we_leave_is_denied_with_a_newer_join_intent(self) -> None:
+    def test_leave_intent_about_the_local_member_is_refuted(self) -> None:
         bench = Bench(members=1)
         bench.run_for(5)
-        bench.take(user(leave_intent(ME, 40)))
+        bench.receive(user(leave_intent(ME, 40)))
         assert bench.machine.local.status == MemberStatus.ALIVE
-        assert set(handed_on(bench)) == {JoinIntent(LamportTime(41), ME)}
+        assert set(broadcasts(bench)) == {JoinIntent(LamportTime(41), ME)}
 
     @pytest.mark.parametrize("ltime", [2**32 + 3, 2**63, 2**64 - 1])
-    def test_an_absurd_time_is_dropped_and_moves_no_clock(self, ltime: int) -> None:
+    def test_implausible_lamport_time_is_dropped(self, ltime: int) -> None:
         bench = Bench(members=1)
         before = bench.machine.stats()["member_time"]
-        effects = bench.take(user(leave_intent(name(1), ltime)))
+        effects = bench.receive(user(leave_intent(name(1), ltime)))
         assert drop_reasons(effects) == ["serf-lamport-jump"]
         assert bench.machine.stats()["member_time"] == before
         assert status(bench, 1) == MemberStatus.ALIVE
 
-    def test_times_that_were_witnessed_are_exceeded(self) -> None:
+    def test_clock_advances_past_witnessed_times(self) -> None:
         bench = Bench(members=1)
-        bench.take(user(join_intent(name(1), 100)))
+        bench.receive(user(join_intent(name(1), 100)))
         assert bench.machine.stats()["member_time"] == 101
 
 
 class TestPruning:
-    def test_a_failed_member_is_forgotten_at_once(self) -> None:
+    def test_failed_member_is_pruned_immediately(self) -> None:
         bench = Bench(members=2)
-        bench.take(dead(name(1), 1, "m2"))
-        effects = bench.take(user(leave_intent(name(1), 5, prune=True)))
+        bench.receive(dead(name(1), 1, "m2"))
+        effects = bench.receive(user(leave_intent(name(1), 5, prune=True)))
         assert [type(e) for e in effects] == [MemberLeft, MemberReaped]
         assert status(bench, 1) is None
 
-    def test_a_member_alive_gets_the_time_of_a_graceful_leave(self) -> None:
+    def test_alive_member_is_pruned_after_the_graceful_leave_time(self) -> None:
         bench = Bench(members=2)
-        bench.take(user(leave_intent(name(1), 5, prune=True)))
-        bench.take(dead(name(1), 1, "m1"))
+        bench.receive(user(leave_intent(name(1), 5, prune=True)))
+        bench.receive(dead(name(1), 1, "m1"))
         bench.run_for(5.9)
         assert status(bench, 1) == MemberStatus.LEFT
         bench.run_for(0.2)
         assert status(bench, 1) is None
 
-    def test_a_member_that_came_back_meanwhile_stays(self) -> None:
+    def test_member_that_rejoins_is_not_pruned(self) -> None:
         bench = Bench(members=2)
-        bench.take(user(leave_intent(name(1), 5, prune=True)))
-        bench.take(user(join_intent(name(1), 6)))
+        bench.receive(user(leave_intent(name(1), 5, prune=True)))
+        bench.receive(user(join_intent(name(1), 6)))
         bench.run_for(7)
         assert status(bench, 1) == MemberStatus.ALIVE
 
 
 class TestReaping:
-    def test_failed_and_left_members_are_forgotten_after_their_timeouts(self) -> None:
+    def test_failed_and_left_members_are_reaped_after_their_timeouts(self) -> None:
         bench = Bench(members=3, serf=SerfConfig(reconnect_timeout_s=600, tombstone_timeout_s=900))
-        bench.take(dead(name(1), 1, "m3"))
-        bench.take(user(leave_intent(name(2), 5)))
-        bench.take(dead(name(2), 1, "m2"))
+        bench.receive(dead(name(1), 1, "m3"))
+        bench.receive(user(leave_intent(name(2), 5)))
+        bench.receive(dead(name(2), 1, "m2"))
         bench.run_for(590)
         assert bench.machine.stats()["members"] == 4
         assert reaped_names(bench.run_for(30)) == [name(1)]
@@ -244,11 +244,11 @@ class TestReaping:
         assert bench.machine.stats()["members"] == 3
         assert reaped_names(bench.run_for(30)) == [name(2)]
 
-    def test_the_longest_gone_go_early_when_there_are_too_many(self) -> None:
+    def test_earliest_failed_members_are_reaped_above_members_max(self) -> None:
         bench = Bench(swim=SwimConfig(members_max=4))
         for number in range(1, 9):
-            bench.take(alive(number))
-            bench.take(dead(name(number), 1, "x"))
+            bench.receive(alive(number))
+            bench.receive(dead(name(number), 1, "x"))
             bench.run_for(60)  # SWIM has reaped the member; Serf would retain it for a day
         assert bench.machine.stats()["members"] == 4
         assert reaped_names(bench.effects) == [name(n) for n in range(1, 6)]
@@ -257,7 +257,7 @@ class TestReaping:
 class TestReconnecting:
     def test_a_failed_member_is_tried_again_with_the_join_flag_and_no_intent(self) -> None:
         bench = Bench(members=1)
-        bench.take(dead(name(1), 1, "x"))
+        bench.receive(dead(name(1), 1, "x"))
         effects = bench.run_for(95)
         attempts = [e for e in of_type(OpenPushPull, effects) if e.state.join]
         assert {e.to for e in attempts} == {address(1)}
@@ -265,13 +265,13 @@ class TestReconnecting:
         reply = PushPull(True, (node(1, 2),))
         for _pull_then_push in range(2):
             stream_id = attempts[0].stream_id
-            bench.note(bench.machine.handle_push_pull_reply(stream_id, reply, now=bench.now))
+            bench.record(bench.machine.handle_push_pull_reply(stream_id, reply, now=bench.now))
         assert status(bench, 1) == MemberStatus.ALIVE
         assert bench.machine.stats()["intent_queue"] == before
 
-    def test_our_state_is_told_only_after_the_peer_was_recognised(self) -> None:
+    def test_local_state_is_sent_only_after_the_peer_is_recognized(self) -> None:
         bench = Bench(members=1)
-        bench.take(dead(name(1), 1, "x"))
+        bench.receive(dead(name(1), 1, "x"))
         pull = next(e for e in of_type(OpenPushPull, bench.run_for(60)) if e.state.join)
         assert pull.state == PushPull(True, ())
         answer = PushPull(True, (node(1, 2),))
@@ -285,16 +285,16 @@ class TestReconnecting:
         )
         assert found.peer == Peer(name(1), address(1))
 
-    def test_a_pool_of_strangers_at_an_old_address_is_not_joined_and_dialled_no_more(self) -> None:
+    def test_unrelated_pool_at_an_old_address_is_not_joined_or_retried(self) -> None:
         bench = Bench(members=1)
-        bench.take(dead(name(1), 1, "x"))
+        bench.receive(dead(name(1), 1, "x"))
         pull = next(e for e in of_type(OpenPushPull, bench.run_for(60)) if e.state.join)
         stranger = node(7)._replace(addr=address(1).packed)
         effects = bench.machine.handle_push_pull_reply(
             pull.stream_id, PushPull(True, (stranger,)), now=bench.now
         )
         assert of_type(OpenPushPull, effects) == []
-        bench.note(effects)
+        bench.record(effects)
         bench.effects.clear()
         bench.run_for(3600)
         assert [e for e in of_type(OpenPushPull, bench.effects) if e.state.join] == []
@@ -302,16 +302,16 @@ class TestReconnecting:
 
     def test_few_failed_among_many_are_tried_rarely(self) -> None:
         bench = Bench(members=100)
-        bench.take(dead(name(1), 1, "x"))
+        bench.receive(dead(name(1), 1, "x"))
         bench.run_for(600)
         attempts = [e for e in of_type(OpenPushPull, bench.run_for(3000)) if e.state.join]
         assert len(attempts) <= 5  # each half minute with probability 1/100: one is expected
 
 
 class TestLeaving:
-    def test_the_word_of_it_goes_before_thousands_of_claims_about_others(self) -> None:
+    def test_leave_intent_is_sent_before_a_large_backlog(self) -> None:
         bench = Bench(members=3000)
-        bench.note(bench.machine.leave(now=bench.now))
+        bench.record(bench.machine.leave(now=bench.now))
         sent_first = sent(bench.run_for(0.4))[:6]
         user_messages = [m for packet in sent_first for m in of_type(UserMessage, packet.messages)]
         assert len(user_messages) == 6
@@ -323,29 +323,29 @@ class TestJoining:
         bench = Bench()
         stream_id, _ = bench.machine.join(address(1), now=bench.now)
         state = SerfState(LamportTime(30), {}, (), LamportTime(1), (), LamportTime(1))
-        bench.note(
+        bench.record(
             bench.machine.handle_push_pull_reply(
                 stream_id, PushPull(True, (node(1),), encode_serf(state)), now=bench.now
             )
         )
-        assert set(handed_on(bench)) == {JoinIntent(LamportTime(30), ME)}
+        assert set(broadcasts(bench)) == {JoinIntent(LamportTime(30), ME)}
         assert state_of(bench).status_ltimes[ME] == 30
 
-    def test_a_failed_join_is_not(self) -> None:
+    def test_failed_join_does_not_broadcast_a_join_intent(self) -> None:
         bench = Bench(members=1)
         bench.run_for(5)
         stream_id, _ = bench.machine.join(address(1), now=bench.now)
         effects = bench.machine.handle_stream_failed(stream_id, "timeout", now=bench.now)
         assert of_type(PushPullFinished, effects)
-        assert handed_on(bench) == []
+        assert broadcasts(bench) == []
 
 
 class TestState:
-    def test_it_holds_clocks_statuses_and_who_left(self) -> None:
+    def test_state_has_clocks_status_times_and_left_members(self) -> None:
         bench = Bench(members=2)
-        bench.take(user(join_intent(name(2), 9)))
-        bench.take(user(leave_intent(name(1), 11)))
-        bench.take(dead(name(1), 1, "m1"))
+        bench.receive(user(join_intent(name(2), 9)))
+        bench.receive(user(leave_intent(name(1), 11)))
+        bench.receive(dead(name(1), 1, "m1"))
         state = state_of(bench)
         assert state.ltime == 12
         assert state.status_ltimes == {ME: 0, name(1): 11, name(2): 9}
@@ -359,7 +359,7 @@ class TestState:
 
     def test_merging_treats_left_names_as_leave_intents_just_above_their_time(self) -> None:
         bench = Bench(members=3)
-        bench.take(dead(name(1), 1, "m3"))
+        bench.receive(dead(name(1), 1, "m3"))
         ltimes = {name(1): LamportTime(4), name(2): LamportTime(5)}
         give_state(
             bench, SerfState(LamportTime(7), ltimes, (name(1),), LamportTime(1), (), LamportTime(1))
@@ -368,22 +368,22 @@ class TestState:
         after = state_of(bench).status_ltimes
         assert (after[name(1)], after[name(2)]) == (5, 5)
 
-    def test_merging_hands_nothing_on(self) -> None:
+    def test_merged_state_is_not_rebroadcast(self) -> None:
         bench = Bench(members=2)
         bench.run_for(5)
         ltimes = {MemberName("m1"): LamportTime(40)}
         give_state(
             bench, SerfState(LamportTime(41), ltimes, (), LamportTime(1), (), LamportTime(1))
         )
-        assert handed_on(bench) == []
+        assert broadcasts(bench) == []
 
-    def test_a_state_that_is_none_is_dropped(self) -> None:
+    def test_invalid_state_is_dropped(self) -> None:
         bench = Bench()
         for payload, reason in (
             (b"\x02\xc1", "bad-body"),
             (encode_serf(LeaveIntent(LamportTime(1), ME)), "serf-unexpected-type"),
         ):
             _, effects = bench.machine.handle_push_pull(
-                PushPull(False, (), payload), source=STRANGER, now=bench.now
+                PushPull(False, (), payload), source=NON_MEMBER, now=bench.now
             )
             assert drop_reasons(effects) == [reason]

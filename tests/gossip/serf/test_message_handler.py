@@ -17,7 +17,7 @@ from gossip.wire.messages import (
 )
 from gossip.wire.serf import encode_serf
 from tests.gossip.machines import (
-    STRANGER,
+    NON_MEMBER,
     Bench,
     address,
     drop_reasons,
@@ -28,7 +28,7 @@ from tests.gossip.machines import (
     sent,
     user,
 )
-from tests.gossip.serf.test_members import give_state, handed_on, state_of
+from tests.gossip.serf.test_members import broadcasts, give_state, state_of
 
 
 def event(ltime: int, what: str = "deploy", payload: bytes = b"v1") -> UserEvent:
@@ -48,44 +48,44 @@ def quiet_bench() -> Bench:
 
 
 class TestUserEvents:
-    def test_a_new_one_is_handed_on_unchanged_once(self) -> None:
+    def test_new_event_is_rebroadcast_once_unchanged(self) -> None:
         bench = quiet_bench()
-        bench.take(user(event(3)))
-        assert set(handed_on(bench)) == {event(3)}
+        bench.receive(user(event(3)))
+        assert set(broadcasts(bench)) == {event(3)}
         bench.run_for(5)
-        bench.take(user(event(3)))
-        assert handed_on(bench) == []
+        bench.receive(user(event(3)))
+        assert broadcasts(bench) == []
         assert bench.machine.stats()["event_time"] == 4
 
     def test_events_of_one_time_differ_by_name_or_payload(self) -> None:
         bench = quiet_bench()
         for each in (event(3), event(3, "other"), event(3, payload=b"v2")):
-            bench.take(user(each))
-        assert len(set(handed_on(bench))) == 3
+            bench.receive(user(each))
+        assert len(set(broadcasts(bench))) == 3
 
-    def test_what_is_more_than_the_ring_behind_is_too_old(self) -> None:
+    def test_event_older_than_the_buffer_is_dropped(self) -> None:
         bench = quiet_bench()
-        bench.take(user(event(1000)))
-        assert drop_reasons(bench.take(user(event(1001 - 513)))) == ["serf-event-too-old"]
-        assert drop_reasons(bench.take(user(event(1001 - 512)))) == []
+        bench.receive(user(event(1000)))
+        assert drop_reasons(bench.receive(user(event(1001 - 513)))) == ["serf-event-too-old"]
+        assert drop_reasons(bench.receive(user(event(1001 - 512)))) == []
 
-    def test_remembered_events_go_into_the_state(self) -> None:
+    def test_buffered_events_are_included_in_push_pull(self) -> None:
         bench = quiet_bench()
-        bench.take(user(event(3)))
-        bench.take(user(event(3, "other")))
+        bench.receive(user(event(3)))
+        bench.receive(user(event(3, "other")))
         (slot,) = state_of(bench).events
         assert slot.ltime == 3
         assert slot.events == (UserEventEntry("deploy", b"v1"), UserEventEntry("other", b"v1"))
 
-    def test_events_of_a_peers_state_are_remembered_but_not_handed_on(self) -> None:
+    def test_events_from_push_pull_are_buffered_but_not_rebroadcast(self) -> None:
         bench = quiet_bench()
         slot = UserEventSlot(LamportTime(5), (UserEventEntry("deploy", b"v1"),))
         give_state(bench, state_of(quiet_bench()))
         give_state(
             bench, SerfState(LamportTime(1), {}, (), LamportTime(6), (slot,), LamportTime(1))
         )
-        bench.take(user(event(5)))
-        assert handed_on(bench) == []
+        bench.receive(user(event(5)))
+        assert broadcasts(bench) == []
         assert state_of(bench).events == (slot,)
 
     def test_events_from_before_our_join_are_ignored(self) -> None:
@@ -95,10 +95,10 @@ class TestUserEvents:
         bench.machine.handle_push_pull_reply(
             stream_id, PushPull(True, (node(1),), encode_serf(state)), now=bench.now
         )
-        assert drop_reasons(bench.take(user(event(49)))) == ["serf-event-too-old"]
-        assert drop_reasons(bench.take(user(event(50)))) == []
+        assert drop_reasons(bench.receive(user(event(49)))) == ["serf-event-too-old"]
+        assert drop_reasons(bench.receive(user(event(50)))) == []
 
-    def test_old_events_in_a_peers_state_are_ordinary(self) -> None:
+    def test_old_events_in_push_pull_are_not_reported_as_drops(self) -> None:
         # A Consul server resends events from before our join in every push/pull.
         bench = quiet_bench()
         bench.effects.clear()
@@ -109,62 +109,62 @@ class TestUserEvents:
         assert drop_reasons(bench.effects) == []
         assert state_of(bench).events == ()
 
-    def test_each_bound_drops_with_its_reason(self) -> None:
+    def test_each_event_limit_has_its_own_drop_reason(self) -> None:
         bench = quiet_bench()
-        assert drop_reasons(bench.take(user(event(3, payload=bytes(9300))))) == [
+        assert drop_reasons(bench.receive(user(event(3, payload=bytes(9300))))) == [
             "serf-event-too-large"
         ]
-        assert drop_reasons(bench.take(user(event(3, payload=bytes(2000))))) == [
+        assert drop_reasons(bench.receive(user(event(3, payload=bytes(2000))))) == [
             "serf-rumor-too-large"
         ]
         reasons = [
             reason
             for number in range(300)
-            for reason in drop_reasons(bench.take(user(event(4, f"e{number}"))))
+            for reason in drop_reasons(bench.receive(user(event(4, f"e{number}"))))
         ]
         assert reasons == ["serf-event-slot-full"] * (300 - 256)
 
-    def test_remembered_events_are_bounded_and_none_is_taken_twice(self) -> None:
+    def test_event_buffer_is_bounded_and_accepts_no_event_twice(self) -> None:
         ring = EventBuffer(512)
         clock = LamportTime(511)
         large = [event(1 + n % 500, f"e{n}", bytes(9000)) for n in range(2000)]
-        accepted = [each for each in large if ring.see(each, clock=clock).is_new]
+        accepted = [each for each in large if ring.record(each, clock=clock).is_new]
         held = sum(len(e.payload) for slot in ring.slots() for e in slot.events)
         assert held <= EVENTS_BYTES_MAX
-        assert not any(ring.see(each, clock=clock).is_new for each in accepted)
+        assert not any(ring.record(each, clock=clock).is_new for each in accepted)
 
     def test_the_queue_is_bounded(self) -> None:
         bench = Bench(members=3, serf=SerfConfig(queue_depth_max=50))
         for number in range(200):
-            bench.take(user(event(1 + number)))
+            bench.receive(user(event(1 + number)))
         assert bench.machine.stats()["event_queue"] == 50
 
 
 class TestQueries:
-    def test_a_new_one_is_handed_on_once(self) -> None:
+    def test_new_query_is_rebroadcast_once(self) -> None:
         bench = quiet_bench()
-        bench.take(user(query(3)))
-        assert set(handed_on(bench)) == {query(3)}
+        bench.receive(user(query(3)))
+        assert set(broadcasts(bench)) == {query(3)}
         bench.run_for(5)
-        bench.take(user(query(3)))
-        assert handed_on(bench) == []
-        bench.take(user(query(3, number=2)))
-        assert set(handed_on(bench)) == {query(3, number=2)}
+        bench.receive(user(query(3)))
+        assert broadcasts(bench) == []
+        bench.receive(user(query(3, number=2)))
+        assert set(broadcasts(bench)) == {query(3, number=2)}
 
-    def test_one_that_asks_not_to_be_handed_on_is_not(self) -> None:
+    def test_query_with_the_no_broadcast_flag_is_not_rebroadcast(self) -> None:
         bench = quiet_bench()
-        bench.take(user(query(3, flags=2)))
-        assert handed_on(bench) == []
+        bench.receive(user(query(3, flags=2)))
+        assert broadcasts(bench) == []
         assert bench.machine.stats()["query_time"] == 4
 
-    def test_what_is_more_than_the_ring_behind_is_too_old(self) -> None:
+    def test_query_older_than_the_buffer_is_dropped(self) -> None:
         bench = quiet_bench()
-        bench.take(user(query(1000)))
-        assert drop_reasons(bench.take(user(query(400)))) == ["serf-query-too-old"]
+        bench.receive(user(query(1000)))
+        assert drop_reasons(bench.receive(user(query(400)))) == ["serf-query-too-old"]
 
-    def test_one_time_remembers_256_queries(self) -> None:
+    def test_at_most_256_queries_are_accepted_per_lamport_time(self) -> None:
         bench = quiet_bench()
-        reasons = [r for n in range(300) for r in drop_reasons(bench.take(user(query(9, n))))]
+        reasons = [r for n in range(300) for r in drop_reasons(bench.receive(user(query(9, n))))]
         assert reasons == ["serf-query-slot-full"] * (300 - 256)
 
 
@@ -178,31 +178,31 @@ class TestRelays:
 
     def test_the_inner_message_goes_unchanged_to_a_member(self) -> None:
         bench = quiet_bench()
-        (packet,) = sent(bench.take(self.relay(1)))
+        (packet,) = sent(bench.receive(self.relay(1)))
         assert packet.to == address(1)
         assert packet.messages == (UserMessage(self.answer),)
 
-    def test_nothing_is_relayed_to_strangers(self) -> None:
+    def test_nothing_is_relayed_to_non_members(self) -> None:
         bench = quiet_bench()
-        effects = bench.take(self.relay(99))
+        effects = bench.receive(self.relay(99))
         assert sent(effects) == []
         assert drop_reasons(effects) == ["serf-relay-to-stranger"]
 
     def test_a_relay_that_cannot_be_sent_is_dropped(self) -> None:
         bench = quiet_bench()
         for inner in (b"", bytes(1400), b"\xff mine"):
-            assert drop_reasons(bench.take(self.relay(1, inner))) == ["serf-relay-unfit"]
+            assert drop_reasons(bench.receive(self.relay(1, inner))) == ["serf-relay-unfit"]
         odd = user(Relay(b"\x01\x02\x03", 7946, name(1), self.answer))
-        assert drop_reasons(bench.take(odd)) == ["serf-relay-unfit"]
+        assert drop_reasons(bench.receive(odd)) == ["serf-relay-unfit"]
 
 
 def test_payloads_starting_with_0x80_or_above_go_to_the_application() -> None:
     bench = quiet_bench()
     for payload in (b"\x80", b"\xff catalog rumor"):
-        assert bench.take(UserMessage(payload), source=STRANGER) == [
-            UserPayloadReceived(payload, STRANGER)
+        assert bench.receive(UserMessage(payload), source=NON_MEMBER) == [
+            UserPayloadReceived(payload, NON_MEMBER)
         ]
-    assert handed_on(bench) == []
+    assert broadcasts(bench) == []
 
 
 def test_invalid_user_message_is_dropped_with_its_reason() -> None:
@@ -215,5 +215,5 @@ def test_invalid_user_message_is_dropped_with_its_reason() -> None:
         (user(state), "serf-unexpected-type"),
         (UserMessage(TestRelays.answer), "serf-late-answer"),
     ):
-        assert drop_reasons(bench.take(message)) == [reason]
+        assert drop_reasons(bench.receive(message)) == [reason]
     assert of_type(UserMessage, messages(bench.run_for(1))) == []

@@ -46,7 +46,7 @@ from svcmesh.simulate.member import SimulatedMember
 from tests.gossip.machines import (
     ME,
     MY_ADDRESS,
-    STRANGER,
+    NON_MEMBER,
     VSN,
     Bench,
     address,
@@ -57,7 +57,7 @@ from tests.gossip.machines import (
     sent,
     user,
 )
-from tests.gossip.serf.test_members import handed_on
+from tests.gossip.serf.test_members import broadcasts
 from tests.svcmesh.simulate.pools import Pool
 
 ACK, NO_REBROADCAST = 1, 2
@@ -71,10 +71,10 @@ def query(
     filters: Sequence[bytes] = (),
     relay_factor: int = 0,
     payload: bytes = b"",
-    asker: Address | None = None,
+    requester: Address | None = None,
     timeout_s: float = 10.0,
 ) -> Query:
-    where = asker or address(1)
+    where = requester or address(1)
     return Query(
         ltime=LamportTime(ltime),
         id=77,
@@ -120,9 +120,9 @@ def response(to: QueryId, member: int, payload: bytes = b"", flags: int = 0) -> 
 
 
 class TestResponding:
-    def test_a_query_is_told_and_answered_to_the_asker_once(self) -> None:
+    def test_query_is_delivered_and_accepts_one_response(self) -> None:
         bench = quiet_bench()
-        bench.take(user(query(payload=b"how much?")))
+        bench.receive(user(query(payload=b"how much?")))
         (incoming,) = received(bench)
         assert (incoming.name, incoming.payload) == ("load", b"how much?")
         assert incoming.source_node == name(1)
@@ -132,28 +132,28 @@ class TestResponding:
         with pytest.raises(StateError):
             bench.machine.respond(incoming, b"0.8", now=bench.now)
 
-    def test_it_is_told_once(self) -> None:
+    def test_duplicate_query_is_delivered_once(self) -> None:
         bench = quiet_bench()
-        bench.take(user(query()))
-        bench.take(user(query()))
+        bench.receive(user(query()))
+        bench.receive(user(query()))
         assert len(received(bench)) == 1
 
-    def test_an_ack_goes_out_at_once_if_wanted(self) -> None:
+    def test_ack_is_sent_immediately_if_requested(self) -> None:
         bench = quiet_bench()
-        (answer,) = answers_sent(bench.take(user(query(flags=ACK))))
+        (answer,) = answers_sent(bench.receive(user(query(flags=ACK))))
         assert answer == (address(1), QueryResponse(LamportTime(5), 77, ME, 1, b""))
-        assert answers_sent(bench.take(user(query(ltime=6)))) == []
+        assert answers_sent(bench.receive(user(query(ltime=6)))) == []
 
     def test_after_the_deadline_nothing_is_sent(self) -> None:
         bench = quiet_bench()
-        bench.take(user(query(timeout_s=2.0)))
+        bench.receive(user(query(timeout_s=2.0)))
         bench.now += 2.1
         with pytest.raises(StateError):
             bench.machine.respond(received(bench)[0], b"late", now=bench.now)
 
-    def test_a_long_answer_is_refused_and_another_may_be_given(self) -> None:
+    def test_oversized_response_is_rejected_and_can_be_retried(self) -> None:
         bench = quiet_bench()
-        bench.take(user(query()))
+        bench.receive(user(query()))
         (incoming,) = received(bench)
         with pytest.raises(TooLargeError):
             bench.machine.respond(incoming, b"x" * 1024, now=bench.now)
@@ -176,14 +176,14 @@ class TestResponding:
             ([NodeFilter((ME,)), TagFilter("role", "db")], True),
         ],
     )
-    def test_all_filters_must_let_us_in(
+    def test_query_is_delivered_only_if_all_filters_match(
         self, filters: list[NodeFilter | TagFilter], is_for_us: bool
     ) -> None:
         bench = quiet_bench()
-        bench.take(user(query(filters=[*map(encode_filter, filters)], flags=ACK)))
+        bench.receive(user(query(filters=[*map(encode_filter, filters)], flags=ACK)))
         assert bool(received(bench)) is is_for_us
         # The query is rebroadcast whether or not it matches.
-        assert len(handed_on(bench)) > 0
+        assert len(broadcasts(bench)) > 0
 
     @pytest.mark.parametrize(
         "bad",
@@ -197,51 +197,51 @@ class TestResponding:
             encode_filter(TagFilter("role", "x" * 257)),
         ],
     )
-    def test_a_malformed_filter_is_not_for_us_and_counted(self, bad: bytes) -> None:
+    def test_query_with_a_malformed_filter_is_dropped(self, bad: bytes) -> None:
         bench = quiet_bench()
-        reasons = drop_reasons(bench.take(user(query(filters=[bad], flags=ACK))))
+        reasons = drop_reasons(bench.receive(user(query(filters=[bad], flags=ACK))))
         assert reasons in (["bad-filter"], ["bad-body"])
         assert received(bench) == []
 
-    def test_an_expression_that_would_explode_elsewhere_is_quick(self) -> None:
+    def test_regex_with_catastrophic_backtracking_finishes(self) -> None:
         bench = Bench(members=3, tags={"role": "a" * 400})
-        bench.take(user(query(filters=[encode_filter(TagFilter("role", "(a*)*b"))])))
+        bench.receive(user(query(filters=[encode_filter(TagFilter("role", "(a*)*b"))])))
         assert received(bench) == []
 
-    def test_strangers_get_a_bounded_number_of_answers(self) -> None:
+    def test_responses_to_non_members_are_rate_limited(self) -> None:
         bench = quiet_bench()
         sent_to_stranger = 0
         for ltime in range(5, 305):
-            effects = bench.take(user(query(ltime=ltime, flags=ACK, asker=STRANGER)))
+            effects = bench.receive(user(query(ltime=ltime, flags=ACK, requester=NON_MEMBER)))
             sent_to_stranger += len(answers_sent(effects))
         assert sent_to_stranger == 64
         assert drop_reasons(effects) == ["serf-answer-to-stranger"]
 
     def test_a_huge_or_negative_timeout_is_clamped(self) -> None:
         bench = quiet_bench()
-        bench.take(user(structs.replace(query(), timeout_ns=2**62)))
-        bench.take(user(structs.replace(query(ltime=6), timeout_ns=-5)))
+        bench.receive(user(structs.replace(query(), timeout_ns=2**62)))
+        bench.receive(user(structs.replace(query(ltime=6), timeout_ns=-5)))
         assert [q.deadline_at - bench.now for q in received(bench)] == [3600.0, 0.0]
 
-    def test_a_query_that_nobody_could_answer_is_dropped(self) -> None:
+    def test_query_with_an_invalid_reply_address_is_dropped(self) -> None:
         bench = quiet_bench()
-        effects = bench.take(user(structs.replace(query(), addr=b"abc")))
+        effects = bench.receive(user(structs.replace(query(), addr=b"abc")))
         assert drop_reasons(effects) == ["serf-query-unanswerable"]
 
     def test_unanswered_queries_are_bounded(self) -> None:
         bench = quiet_bench()
         for ltime in range(5, 5 + 1030):
-            bench.take(user(query(ltime=ltime)))
+            bench.receive(user(query(ltime=ltime)))
         first, *_, last = received(bench)
         with pytest.raises(StateError):
             bench.machine.respond(first, b"", now=bench.now)
         bench.machine.respond(last, b"", now=bench.now)
 
-    def test_detours_carry_the_answer_through_able_members(self) -> None:
+    def test_response_is_relayed_through_members_that_support_it(self) -> None:
         bench = Bench(members=4)
-        bench.take(alive(5, vsn=bytes((1, 4, 2, 2, 5, 5))))
+        bench.receive(alive(5, vsn=bytes((1, 4, 2, 2, 5, 5))))
         bench.run_for(5)
-        bench.take(user(query(relay_factor=4)))
+        bench.receive(user(query(relay_factor=4)))
         effects = bench.machine.respond(received(bench)[0], b"x", now=bench.now)
         direct = QueryResponse(LamportTime(5), 77, ME, 0, b"x")
         messages = serf_sent(effects)
@@ -249,29 +249,29 @@ class TestResponding:
         relay = Relay(address(1).packed, 7946, name(1), encode_serf(direct))
         assert sorted(messages[1:]) == [(address(number), relay) for number in range(1, 5)]
 
-    def test_without_enough_members_there_are_no_detours(self) -> None:
+    def test_response_is_not_relayed_without_enough_members(self) -> None:
         bench = Bench(members=2)
         bench.run_for(5)
-        bench.take(user(query(relay_factor=3)))
+        bench.receive(user(query(relay_factor=3)))
         effects = bench.machine.respond(received(bench)[0], b"x", now=bench.now)
         assert len(serf_sent(effects)) == 1
 
 
 class TestSending:
-    def ask(self, bench: Bench, options: QueryOptions | None = None) -> QueryId:
+    def send_query(self, bench: Bench, options: QueryOptions | None = None) -> QueryId:
         query_id, effects = bench.machine.query(
             "load", b"?", options or QueryOptions(), now=bench.now
         )
-        bench.note(effects)
+        bench.record(effects)
         return query_id
 
-    def test_the_query_says_who_asks_whom_and_how_long(self) -> None:
+    def test_query_carries_its_source_filters_and_timeout(self) -> None:
         bench = quiet_bench()
         options = QueryOptions(
             nodes=(name(1),), tags={"role": "db"}, wants_acks=True, relay_factor=2, timeout_s=1.5
         )
-        query_id = self.ask(bench, options)
-        assert set(handed_on(bench)) == {
+        query_id = self.send_query(bench, options)
+        assert set(broadcasts(bench)) == {
             Query(
                 ltime=query_id.ltime,
                 id=query_id.id,
@@ -290,18 +290,18 @@ class TestSending:
             )
         }
 
-    def test_each_member_counts_once_until_the_time_is_over(self) -> None:
+    def test_each_member_is_counted_once_until_the_timeout(self) -> None:
         bench = quiet_bench()
-        query_id = self.ask(bench, QueryOptions(timeout_s=3.0))
+        query_id = self.send_query(bench, QueryOptions(timeout_s=3.0))
         for _ in range(2):
-            bench.take(response(query_id, 1, b"a"))
-            bench.take(response(query_id, 1, flags=1))
-            bench.take(response(query_id, 2, b"b"))
+            bench.receive(response(query_id, 1, b"a"))
+            bench.receive(response(query_id, 1, flags=1))
+            bench.receive(response(query_id, 2, b"b"))
         bench.run_for(2.9)
         assert of_type(QueryFinished, bench.effects) == []
         bench.run_for(0.2)
         assert of_type(QueryFinished, bench.effects) == [QueryFinished(query_id)]
-        effects = bench.take(response(query_id, 3, b"late"))
+        effects = bench.receive(response(query_id, 3, b"late"))
         assert drop_reasons(effects) == ["serf-late-answer"]
         assert of_type(QueryAnswered, bench.effects) == [
             QueryAnswered(query_id, name(1), b"a"),
@@ -309,31 +309,31 @@ class TestSending:
         ]
         assert of_type(QueryAcked, bench.effects) == [QueryAcked(query_id, name(1))]
 
-    def test_the_default_time_grows_with_the_digits_of_the_pool(self) -> None:
+    def test_default_timeout_grows_with_the_pool_size(self) -> None:
         # Ten members present: 0.2 s times 16 times 2.
         bench = Bench(members=9)
         bench.run_for(5)
-        query_id = self.ask(bench)
+        query_id = self.send_query(bench)
         bench.run_for(6.3)
         assert of_type(QueryFinished, bench.effects) == []
         bench.run_for(0.2)
         assert of_type(QueryFinished, bench.effects) == [QueryFinished(query_id)]
 
-    def test_we_are_asked_too_and_answer_without_the_network(self) -> None:
+    def test_local_member_responds_without_the_network(self) -> None:
         bench = quiet_bench()
-        query_id = self.ask(bench, QueryOptions(wants_acks=True))
+        query_id = self.send_query(bench, QueryOptions(wants_acks=True))
         (incoming,) = received(bench)
-        effects = bench.note(bench.machine.respond(incoming, b"mine", now=bench.now))
+        effects = bench.record(bench.machine.respond(incoming, b"mine", now=bench.now))
         assert of_type(QueryAnswered, effects) == [QueryAnswered(query_id, ME, b"mine")]
         assert QueryAcked(query_id, ME) in bench.effects
         assert answers_sent(bench.effects) == []
 
-    def test_nobody_waits_for_a_query_that_was_ended(self) -> None:
+    def test_ended_query_drops_later_responses(self) -> None:
         bench = quiet_bench()
-        query_id = self.ask(bench)
-        effects = bench.note(bench.machine.end_query(query_id, now=bench.now))
+        query_id = self.send_query(bench)
+        effects = bench.record(bench.machine.end_query(query_id, now=bench.now))
         assert effects == [QueryFinished(query_id)]
-        assert drop_reasons(bench.take(response(query_id, 1))) == ["serf-late-answer"]
+        assert drop_reasons(bench.receive(response(query_id, 1))) == ["serf-late-answer"]
 
     def test_limits(self) -> None:
         bench = quiet_bench()
@@ -348,58 +348,58 @@ class TestSending:
         with pytest.raises(ConfigError, match="role"):
             QueryOptions(tags={"role": "("})
         for _ in range(1024):
-            self.ask(bench)
+            self.send_query(bench)
         with pytest.raises(StateError):
-            self.ask(bench)
+            self.send_query(bench)
 
-    def test_a_forged_crowd_of_answers_is_bounded(self) -> None:
+    def test_responses_per_query_are_bounded(self) -> None:
         bench = Bench(members=2, swim=None)
-        query_id = self.ask(bench)
-        bench.machine._asker._members_max = 3  # 65,536 would take long
+        query_id = self.send_query(bench)
+        bench.machine._query_tracker._members_max = 3  # 65,536 would take long
         for number in range(6):
-            effects = bench.take(response(query_id, number))
+            effects = bench.receive(response(query_id, number))
         assert drop_reasons(effects) == ["serf-too-many-answers"]
         assert len(of_type(QueryAnswered, bench.effects)) == 3
 
 
 class TestInternal:
-    def test_a_ping_gets_its_ack_and_is_not_told(self) -> None:
+    def test_ping_query_is_acked_but_not_delivered(self) -> None:
         bench = quiet_bench()
-        effects = bench.take(user(query("_serf_ping", flags=ACK)))
+        effects = bench.receive(user(query("_serf_ping", flags=ACK)))
         assert len(answers_sent(effects)) == 1
         assert received(bench) == []
 
-    def test_an_unknown_one_is_counted(self) -> None:
+    def test_unknown_internal_query_is_dropped(self) -> None:
         bench = quiet_bench()
-        effects = bench.take(user(query("_serf_future")))
+        effects = bench.receive(user(query("_serf_future")))
         assert drop_reasons(effects) == ["serf-unknown-internal-query"]
         assert received(bench) == []
 
-    def test_a_conflict_is_answered_with_what_we_know(self) -> None:
+    def test_conflict_query_returns_the_known_member(self) -> None:
         bench = quiet_bench()
-        effects = bench.take(user(query("_serf_conflict", payload=b"m2")))
+        effects = bench.receive(user(query("_serf_conflict", payload=b"m2")))
         ((to, answer),) = answers_sent(effects)
         known = decode_serf_untrusted(answer.payload)
         assert to == address(1)
         assert known == ConflictResponse(name(2), address(2).packed, 7946, {}, 1, VSN)
 
-    def test_a_conflict_about_nobody_we_know_is_answered_with_nil(self) -> None:
+    def test_conflict_query_for_an_unknown_member_returns_nil(self) -> None:
         bench = quiet_bench()
-        effects = bench.take(user(query("_serf_conflict", payload=b"nobody")))
+        effects = bench.receive(user(query("_serf_conflict", payload=b"nobody")))
         ((_, answer),) = answers_sent(effects)
         assert answer.payload == b"\x06\xc0"
 
-    def test_whoever_has_the_name_has_no_vote(self) -> None:
+    def test_member_does_not_vote_on_its_own_name(self) -> None:
         bench = quiet_bench()
-        assert answers_sent(bench.take(user(query("_serf_conflict", payload=b"me")))) == []
+        assert answers_sent(bench.receive(user(query("_serf_conflict", payload=b"me")))) == []
 
     @pytest.mark.parametrize("operation", KeyOperation)
-    def test_a_key_query_is_told_to_the_shell_and_answered_by_it(
+    def test_key_query_is_passed_to_the_driver_for_a_response(
         self, operation: KeyOperation
     ) -> None:
         bench = quiet_bench()
         payload = encode_serf(KeyRequest(b"k" * 16))
-        bench.take(user(query(operation, payload=payload)))
+        bench.receive(user(query(operation, payload=payload)))
         (event,) = of_type(KeyQueryReceived, bench.effects)
         assert (event.operation, event.key) == (operation, b"k" * 16)
         response = KeyResponse(False, "no", (), "")
@@ -408,9 +408,9 @@ class TestInternal:
         assert decode_serf_untrusted(answer.payload) == response
 
     @pytest.mark.parametrize("payload", [b"", b"\x07", b"\x03\x80", b"\xff"])
-    def test_a_key_query_that_stops_the_reference_is_counted(self, payload: bytes) -> None:
+    def test_malformed_key_query_is_dropped(self, payload: bytes) -> None:
         bench = quiet_bench()
-        effects = bench.take(user(query(KeyOperation.INSTALL, payload=payload)))
+        effects = bench.receive(user(query(KeyOperation.INSTALL, payload=payload)))
         assert len(drop_reasons(effects)) == 1
         assert of_type(KeyQueryReceived, bench.effects) == []
 
@@ -420,9 +420,9 @@ class TestNameConflict:
 
     def conflict(self, bench: Bench) -> QueryId:
         rival = structs.replace(alive(1, 9, at=self.RIVAL), node=ME)
-        bench.take(rival)
-        bench.take(rival)
-        (conflict_query,) = {m for m in handed_on(bench) if isinstance(m, Query)}
+        bench.receive(rival)
+        bench.receive(rival)
+        (conflict_query,) = {m for m in broadcasts(bench) if isinstance(m, Query)}
         assert (conflict_query.name, conflict_query.payload) == ("_serf_conflict", b"me")
         return QueryId(conflict_query.ltime, conflict_query.id)
 
@@ -431,32 +431,32 @@ class TestNameConflict:
             payload = b"\x06\xc0"
             if place is not None:
                 payload = encode_serf(ConflictResponse(ME, place.packed, place.port, {}, 1, VSN))
-            bench.take(response(query_id, number, payload))
+            bench.receive(response(query_id, number, payload))
         bench.run_for(10)
         (finished,) = of_type(NameVoteFinished, bench.effects)
         return finished
 
-    def test_the_majority_that_knows_us_lets_us_stay(self) -> None:
+    def test_majority_lets_the_local_member_keep_its_name(self) -> None:
         bench = quiet_bench()
         query_id = self.conflict(bench)
         finished = self.vote(bench, query_id, MY_ADDRESS, MY_ADDRESS, self.RIVAL)
         assert finished == NameVoteFinished(True, 2, 3)
 
-    def test_half_is_no_majority(self) -> None:
+    def test_half_of_the_votes_is_not_a_majority(self) -> None:
         bench = quiet_bench()
         query_id = self.conflict(bench)
         finished = self.vote(bench, query_id, MY_ADDRESS, None)
         assert finished == NameVoteFinished(False, 1, 2)
 
-    def test_there_is_no_vote_where_it_is_turned_off(self) -> None:
+    def test_no_vote_is_held_when_disabled(self) -> None:
         bench = quiet_bench(serf=SerfConfig(resolve_name_conflicts=False))
-        bench.take(structs.replace(alive(1, 9, at=self.RIVAL), node=ME))
-        assert handed_on(bench) == []
+        bench.receive(structs.replace(alive(1, 9, at=self.RIVAL), node=ME))
+        assert broadcasts(bench) == []
 
-    def test_a_conflict_about_another_member_is_not_ours_to_settle(self) -> None:
+    def test_conflict_about_another_member_starts_no_vote(self) -> None:
         bench = quiet_bench()
-        bench.take(alive(1, 9, at=self.RIVAL))
-        assert [m for m in handed_on(bench) if isinstance(m, Query)] == []
+        bench.receive(alive(1, 9, at=self.RIVAL))
+        assert [m for m in broadcasts(bench) if isinstance(m, Query)] == []
 
 
 class TestKeys:
@@ -478,16 +478,16 @@ class TestKeys:
             "bm5ubm5ubm5ubm5ubm5ubm5ubm5ubm5ubm5ubm5ubm4=",
         )
 
-    def test_a_key_of_another_length_is_refused(self) -> None:
+    def test_key_with_an_invalid_length_is_rejected(self) -> None:
         assert not perform(Keyring([self.OLD]), KeyOperation.INSTALL, b"short").result
 
     @pytest.mark.parametrize("operation", KeyOperation)
-    def test_without_encryption_everything_is_refused(self, operation: KeyOperation) -> None:
+    def test_key_operations_fail_without_encryption(self, operation: KeyOperation) -> None:
         response = perform(None, operation, self.NEW)
         assert not response.result
         assert "encryption not enabled" in response.message
 
-    def test_a_list_that_is_too_long_is_cut_and_says_so(self) -> None:
+    def test_long_key_list_is_truncated_with_a_message(self) -> None:
         keyring = Keyring([bytes((number,)) * 32 for number in range(40)])
         encoded = encode_answer(perform(keyring, KeyOperation.LIST, b""), bytes_max=900)
         assert len(encoded) <= 900
@@ -557,6 +557,6 @@ def test_all_responses_arrive_despite_packet_loss(seed: int) -> None:
 )
 def test_no_query_makes_the_machine_raise(any_query: Query) -> None:
     bench = quiet_bench()
-    bench.take(user(any_query))
+    bench.receive(user(any_query))
     for incoming in received(bench):
         bench.machine.respond(incoming, b"x", now=bench.now)

@@ -18,7 +18,7 @@ def failed(name: MemberName) -> Member:
 def restored(*names: MemberName) -> tuple[Members, list[Effect]]:
     effects: list[Effect] = []
     members = Members(SERF, members_max=9, history=History(), emit=effects.append)
-    members.recall([(failed(name), 10.0 + at) for at, name in enumerate(names)])
+    members.restore_failed([(failed(name), 10.0 + at) for at, name in enumerate(names)])
     return members, effects
 
 
@@ -32,10 +32,10 @@ def test_restored_members_keep_their_failure_times_until_reaped() -> None:
 
 def test_restored_member_unknown_to_the_first_peer_is_reaped() -> None:
     members, effects = restored(N1, N2)
-    members.confirm_recalled({N2: LamportTime(3)})
+    members.confirm_restored({N2: LamportTime(3)})
     assert effects == [MemberReaped(failed(N1))]
     # Only the first peer counts, since later ones may have joined after the failure.
-    members.confirm_recalled({})
+    members.confirm_restored({})
     assert [member.name for member, _ in members.failed()] == [N2]
 
 

@@ -25,7 +25,7 @@ from gossip.wire.messages import (
     UserMessage,
 )
 from gossip.wire.serf import encode_serf
-from tests.gossip.machines import ME, NO_TAGS, STRANGER, VSN, Bench, address
+from tests.gossip.machines import ME, NO_TAGS, NON_MEMBER, VSN, Bench, address
 
 MEMBERS_MAX = 6
 
@@ -93,7 +93,7 @@ push_pulls = st.builds(
 def test_no_sequence_of_messages_raises(history: list[PacketMessage]) -> None:
     bench = Bench(members=2)
     for message in history:
-        bench.take(message)
+        bench.receive(message)
     bench.run_for(3)
     assert bench.machine.local.status == MemberStatus.ALIVE
 
@@ -112,9 +112,9 @@ class AnyPeers(RuleBasedStateMachine):
         self.incarnation = self.bench.machine.incarnation
         self.has_left = False
 
-    @rule(message=packet_messages, source=st.sampled_from([STRANGER, address(1), address(2)]))
+    @rule(message=packet_messages, source=st.sampled_from([NON_MEMBER, address(1), address(2)]))
     def a_message_comes(self, message: PacketMessage, source: Address) -> None:
-        self.bench.take(message, source=source)
+        self.bench.receive(message, source=source)
 
     @rule(request=push_pulls)
     def a_push_pull_comes(self, request: PushPull) -> None:
@@ -127,7 +127,7 @@ class AnyPeers(RuleBasedStateMachine):
     @rule(delay_s=st.sampled_from([0.1, 3.0, 100.0]))
     def the_process_stalls(self, delay_s: float) -> None:
         self.bench.now += delay_s
-        self.bench.note(self.bench.machine.handle_timer(now=self.bench.now))
+        self.bench.record(self.bench.machine.handle_timer(now=self.bench.now))
 
     @rule(reply=push_pulls, reason=st.sampled_from(["refused", "timeout", ""]))
     def a_stream_ends(self, reply: PushPull, reason: str) -> None:
@@ -136,30 +136,30 @@ class AnyPeers(RuleBasedStateMachine):
         bench.effects.clear()
         for effect in opened:
             if reason:
-                bench.note(
+                bench.record(
                     bench.machine.handle_stream_failed(effect.stream_id, reason, now=bench.now)
                 )
             elif isinstance(effect, OpenPushPull):
-                bench.note(
+                bench.record(
                     bench.machine.handle_push_pull_reply(effect.stream_id, reply, now=bench.now)
                 )
             else:
                 ack = Ack(effect.ping.seq_no)
-                bench.note(bench.machine.handle_tcp_ack(effect.stream_id, ack, now=bench.now))
+                bench.record(bench.machine.handle_tcp_ack(effect.stream_id, ack, now=bench.now))
 
     @rule()
     def we_join(self) -> None:
         if not self.has_left:
-            self.bench.note(self.bench.machine.join(address(3), now=self.bench.now)[1])
+            self.bench.record(self.bench.machine.join(address(3), now=self.bench.now)[1])
 
     @rule(value=st.text(max_size=20))
     def we_change_tags(self, value: str) -> None:
         if not self.has_left:
-            self.bench.note(self.bench.machine.set_tags({"t": value}, now=self.bench.now))
+            self.bench.record(self.bench.machine.set_tags({"t": value}, now=self.bench.now))
 
     @rule()
     def we_leave(self) -> None:
-        self.bench.note(self.bench.machine.leave(now=self.bench.now))
+        self.bench.record(self.bench.machine.leave(now=self.bench.now))
         self.has_left = True
 
     @invariant()
@@ -168,7 +168,7 @@ class AnyPeers(RuleBasedStateMachine):
         self.incarnation = self.bench.machine.incarnation
 
     @invariant()
-    def what_is_kept_is_bounded(self) -> None:
+    def state_is_bounded(self) -> None:
         stats = self.bench.machine.stats()
         assert stats["members"] <= MEMBERS_MAX
         assert stats["failed"] + stats["left"] < stats["members"] + self.has_left
@@ -176,7 +176,7 @@ class AnyPeers(RuleBasedStateMachine):
         assert 0 <= stats["health_score"] < 8
 
     @invariant()
-    def nobody_else_makes_us_go(self) -> None:
+    def local_member_stays_alive_until_it_leaves(self) -> None:
         status = self.bench.machine.local.status
         assert self.has_left or status == MemberStatus.ALIVE
 

@@ -46,7 +46,7 @@ class TestConvergence:
         ("count", "limit_s"),
         [(2, 1), (10, 3), (64, 6), pytest.param(128, 8, marks=pytest.mark.slow)],
     )
-    def test_members_that_join_one_by_one_soon_all_see_all(
+    def test_pool_converges_after_sequential_joins(
         self, seed: int, count: int, limit_s: float
     ) -> None:
         pool = Pool(seed=seed)
@@ -57,19 +57,19 @@ class TestConvergence:
         assert reported_failures(pool) == []
 
     @pytest.mark.parametrize("profile", [lan(), wan(), local()])
-    def test_every_profile_stays_calm(self, seed: int, profile: SwimConfig) -> None:
+    def test_no_profile_causes_false_failures(self, seed: int, profile: SwimConfig) -> None:
         pool = Pool(seed=seed, config=GossipConfig(swim=profile))
         pool.add_joined(12)
         pool.run_for(120)
         assert reported_failures(pool) == []
 
-    def test_a_lossy_network_converges_and_blames_nobody_for_long(self, seed: int) -> None:
+    def test_pool_converges_on_a_lossy_network(self, seed: int) -> None:
         pool = Pool(seed=seed, link=LOSSY)
         pool.add_joined(16)
         pool.run_for(120)
         assert pool.run_until(pool.all_see_all_alive, limit_s=60)
 
-    def test_nobody_sends_when_nothing_happens_but_probes_and_acks(self, seed: int) -> None:
+    def test_idle_pool_sends_only_probes_and_acks(self, seed: int) -> None:
         pool = Pool(seed=seed, config=GossipConfig(swim=replace(lan(), push_pull_interval_s=0.0)))
         pool.add_joined(10)
         pool.run_for(30)
@@ -77,7 +77,7 @@ class TestConvergence:
         pool.run_for(60)
         assert pool.network.sent - before == pytest.approx(10 * 60 * 2, rel=0.1)
 
-    def test_one_seed_gives_one_history(self, seed: int) -> None:
+    def test_same_seed_gives_the_same_history(self, seed: int) -> None:
         def history() -> list[str]:
             pool = Pool(seed=seed, link=LOSSY)
             members = pool.add_joined(8)
@@ -88,7 +88,7 @@ class TestConvergence:
         assert history() == history()
 
     @pytest.mark.parametrize("profile", [local(), lan()])
-    def test_all_of_a_small_pool_hear_of_a_joiner_by_rumor_alone(
+    def test_small_pool_learns_of_a_joiner_without_periodic_push_pull(
         self, seed: int, profile: SwimConfig
     ) -> None:
         config = GossipConfig(swim=replace(profile, push_pull_interval_s=0.0))
@@ -108,9 +108,7 @@ class TestFailing:
         assert pool.run_until(lambda: pool.all_see(members[4], FAILED), limit_s=30)
         assert [m.machine.stats()["failed"] for m in pool.running()] == [1] * 9
 
-    def test_half_of_ten_silent_members_are_failed_everywhere_within_eight_seconds(
-        self, seed: int
-    ) -> None:
+    def test_median_detection_of_a_dead_host_is_under_eight_seconds(self, seed: int) -> None:
         durations = []
         for run in range(9):
             pool = Pool(seed=seed + run)
@@ -148,7 +146,7 @@ class TestFailing:
         assert pool.all_see_all_alive()
         assert reported_failures(pool) == []
 
-    def test_a_restart_that_forgot_its_incarnation_rises_by_refuting(self, seed: int) -> None:
+    def test_restart_with_a_reset_incarnation_recovers_by_refuting(self, seed: int) -> None:
         pool = Pool(seed=seed)
         members = pool.add_joined(6)
         members[2].crash()
@@ -170,7 +168,7 @@ class TestFailing:
         assert reported_failures(pool) == []
         assert members[2].machine.incarnation > 1
 
-    def test_a_failed_member_that_only_slept_comes_back_by_itself(self, seed: int) -> None:
+    def test_paused_member_rejoins_automatically_after_failing(self, seed: int) -> None:
         pool = Pool(seed=seed)
         members = pool.add_joined(6)
         members[2].pause()
@@ -183,7 +181,7 @@ class TestFailing:
 
 
 class TestBrokenLinks:
-    def test_indirect_pings_save_a_member_whose_link_to_one_other_is_cut(self, seed: int) -> None:
+    def test_indirect_pings_prevent_failure_when_one_link_is_down(self, seed: int) -> None:
         pool = Pool(seed=seed)
         a, b, *_ = pool.add_joined(6)
         pool.network.block(a.address, b.address)
@@ -192,7 +190,7 @@ class TestBrokenLinks:
         assert pool.all_see_all_alive()
         assert reported_failures(pool) == []
 
-    def test_tcp_saves_a_member_that_no_datagram_reaches(self, seed: int) -> None:
+    def test_tcp_pings_prevent_failure_when_udp_is_blocked(self, seed: int) -> None:
         pool = Pool(seed=seed)
         members = pool.add_joined(5)
         blocked = members[0]
@@ -203,7 +201,7 @@ class TestBrokenLinks:
         others_dropped = drop_reasons(e for m in members[1:] for _, e in m.events)
         assert set(others_dropped) == {"probe-answered-by-tcp-only"}
 
-    def test_without_tcp_such_a_member_is_suspected(self, seed: int) -> None:
+    def test_member_with_blocked_udp_fails_without_tcp_pings(self, seed: int) -> None:
         pool = Pool(seed=seed, config=GossipConfig(swim=replace(lan(), tcp_pings=False)))
         members = pool.add_joined(5)
         for other in members[1:]:
@@ -235,7 +233,7 @@ class TestBrokenLinks:
 
 
 class TestPartitions:
-    def test_a_short_partition_heals_by_itself(self, seed: int) -> None:
+    def test_short_partition_heals_by_gossip(self, seed: int) -> None:
         pool = Pool(seed=seed)
         members = pool.add_joined(10)
         here, there = members[:6], members[6:]
@@ -259,7 +257,7 @@ class TestPartitions:
         pool.network.heal()
         assert pool.run_until(pool.all_see_all_alive, limit_s=120)
 
-    def test_halves_that_have_forgotten_each_other_become_one_pool_again(self, seed: int) -> None:
+    def test_partition_heals_after_both_sides_reaped_each_other(self, seed: int) -> None:
         config = GossipConfig(serf=SerfConfig(reconnect_timeout_s=120, reap_interval_s=5))
         pool = Pool(seed=seed, config=config)
         members = pool.add_joined(20)
@@ -277,7 +275,7 @@ class TestPartitions:
             failed = member.events_of(MemberFailed)
             assert [at for at, _ in failed if at > healed_from] == []
 
-    def test_one_that_was_cut_off_for_a_week_comes_back_by_itself(self, seed: int) -> None:
+    def test_member_partitioned_for_a_week_rejoins_automatically(self, seed: int) -> None:
         quiet = replace(lan(), probe_interval_s=60, push_pull_interval_s=0)
         config = GossipConfig(swim=quiet, serf=SerfConfig(reap_interval_s=600))
         pool = Pool(seed=seed, config=config)
@@ -297,7 +295,7 @@ class TestPartitions:
         members[3].restart()
         assert pool.run_until(pool.all_see_all_alive, limit_s=15)
 
-    def test_a_pool_restarted_as_a_whole_is_whole_again(self, seed: int) -> None:
+    def test_pool_converges_after_all_members_restart(self, seed: int) -> None:
         pool = Pool(seed=seed)
         members = pool.add_joined(50)
         for member in members:
@@ -306,7 +304,7 @@ class TestPartitions:
             pool.run_for(0.02)
         assert pool.run_until(pool.all_see_all_alive, limit_s=30)
 
-    def test_gaps_that_gossip_leaves_in_a_mass_restart_are_dialled_shut(self, seed: int) -> None:
+    def test_reconnects_fill_gaps_left_by_gossip_after_a_mass_restart(self, seed: int) -> None:
         # Each rumor is sent a few times only and full states are not exchanged.
         sparse = replace(lan(), retransmit_mult=1, push_pull_interval_s=0)
         pool = Pool(seed=seed, config=GossipConfig(swim=sparse))
@@ -339,7 +337,7 @@ class TestLeaving:
         pool.run_for(60)
         assert reported_failures(pool) == []
 
-    def test_it_lasts_until_the_word_is_handed_on_and_a_second_longer(self, seed: int) -> None:
+    def test_leave_finishes_one_second_after_its_broadcast(self, seed: int) -> None:
         pool = Pool(seed=seed)
         members = pool.add_joined(4)
         pool.run_for(20)
@@ -352,7 +350,7 @@ class TestLeaving:
         assert left_at - start < 0.7
         assert 1.0 <= finished_at - left_at < 1.7
 
-    def test_alone_it_lasts_the_propagate_delay_only(self, seed: int) -> None:
+    def test_single_member_leave_takes_only_the_propagate_delay(self, seed: int) -> None:
         pool = Pool(seed=seed, config=GossipConfig(serf=SerfConfig(leave_propagate_delay_s=3.0)))
         member = pool.add()
         member.leave()
@@ -360,7 +358,7 @@ class TestLeaving:
         ((finished_at, _),) = member.events_of(LeaveFinished)
         assert finished_at == pytest.approx(3.0)
 
-    def test_with_nobody_listening_it_ends_after_both_timeouts(self, seed: int) -> None:
+    def test_partitioned_leave_finishes_within_both_timeouts(self, seed: int) -> None:
         # The gossip interval exceeds the timeouts, so neither leave broadcast completes.
         slow = replace(lan(), gossip_interval_s=60.0)
         pool = Pool(seed=seed, config=GossipConfig(swim=slow))
@@ -374,7 +372,7 @@ class TestLeaving:
         ((finished_at, _),) = members[1].events_of(LeaveFinished)
         assert finished_at - start <= 11.0
 
-    def test_a_leaver_refuses_to_join_or_change_and_leaves_once(self, seed: int) -> None:
+    def test_leaving_member_rejects_join_and_set_tags_and_leaves_once(self, seed: int) -> None:
         pool = Pool(seed=seed)
         members = pool.add_joined(3)
         members[0].leave()
@@ -427,7 +425,7 @@ class TestNamesAndTags:
             assert seen.status == ALIVE
         assert members[0].events_of(NameConflict)
 
-    def test_changed_tags_reach_everybody(self, seed: int) -> None:
+    def test_changed_tags_reach_all_members(self, seed: int) -> None:
         pool = Pool(seed=seed)
         members = pool.add_joined(8)
         before = members[5].machine.incarnation
@@ -448,7 +446,7 @@ class TestNamesAndTags:
         assert member.machine.incarnation == 1
         assert member.events_of(MemberUpdated) == []
 
-    def test_a_joiner_that_the_pool_refuses_appears_nowhere(self, seed: int) -> None:
+    def test_rejected_joiner_is_not_listed_by_any_member(self, seed: int) -> None:
         pool = Pool(seed=seed)
 
         def one_dc(members: object) -> str | None:
@@ -464,7 +462,7 @@ class TestNamesAndTags:
         pool.run_for(20)
         assert first.statuses() == second.statuses() == {"n1": ALIVE, "n2": ALIVE}
 
-    def test_a_pool_that_a_joiner_refuses_never_hears_of_it(self, seed: int) -> None:
+    def test_pool_rejected_by_a_joiner_does_not_list_it(self, seed: int) -> None:
         def no_consul(members: Sequence[Member]) -> str | None:
             return (
                 "a Consul server" if any(m.tags.get("role") == "consul" for m in members) else None
@@ -485,7 +483,7 @@ class TestNamesAndTags:
         assert isinstance(remote_result, PushPullFinished)
         assert remote_result.error == "remote error: a Consul server"
 
-    def test_a_join_of_nobody_is_told_with_its_reason(self, seed: int) -> None:
+    def test_join_to_an_unused_address_reports_refused(self, seed: int) -> None:
         pool = Pool(seed=seed)
         member = pool.add()
         to = Address("10.1.2.3", 7946)
@@ -494,7 +492,7 @@ class TestNamesAndTags:
         ((_, finished),) = member.events_of(PushPullFinished)
         assert finished == PushPullFinished(stream_id, to, "refused")
 
-    def test_each_member_is_told_of_once(self, seed: int) -> None:
+    def test_each_join_is_reported_once_despite_duplicate_packets(self, seed: int) -> None:
         pool = Pool(seed=seed, link=Link(duplicate=0.5))
         members = pool.add_joined(12)
         pool.run_for(10)

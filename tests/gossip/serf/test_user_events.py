@@ -9,7 +9,7 @@ from gossip.serf.events import UserEventReceived
 from gossip.types import LamportTime
 from gossip.wire.messages import UserEvent
 from tests.gossip.machines import Bench, of_type, user
-from tests.gossip.serf.test_members import give_state, handed_on, state_of
+from tests.gossip.serf.test_members import broadcasts, give_state, state_of
 from tests.gossip.serf.test_message_handler import event, quiet_bench
 from tests.svcmesh.simulate.pools import Pool
 
@@ -20,20 +20,20 @@ def delivered(bench: Bench) -> list[UserEventReceived]:
 
 def fire(bench: Bench, name: str, payload: bytes = b"", *, coalesce: bool = False) -> LamportTime:
     ltime, effects = bench.machine.user_event(name, payload, coalesce=coalesce, now=bench.now)
-    bench.note(effects)
+    bench.record(effects)
     return ltime
 
 
 class TestFiring:
-    def test_it_is_told_here_and_handed_on(self) -> None:
+    def test_event_is_delivered_locally_and_broadcast(self) -> None:
         bench = quiet_bench()
         ltime = fire(bench, "deploy", b"v1", coalesce=True)
         assert delivered(bench) == [UserEventReceived("deploy", b"v1", ltime)]
-        assert set(handed_on(bench)) == {UserEvent(ltime, "deploy", b"v1", True)}
+        assert set(broadcasts(bench)) == {UserEvent(ltime, "deploy", b"v1", True)}
 
-    def test_each_has_a_time_after_everything_seen_before(self) -> None:
+    def test_event_time_exceeds_all_witnessed_times(self) -> None:
         bench = quiet_bench()
-        bench.take(user(event(41)))
+        bench.receive(user(event(41)))
         assert [fire(bench, "a"), fire(bench, "a")] == [42, 43]
 
     def test_the_size_is_limited_as_encoded(self) -> None:
@@ -53,40 +53,40 @@ class TestFiring:
         )
         fire(large, "x", b"p" * 9000)
 
-    def test_the_limit_itself_is_limited(self) -> None:
+    def test_event_bytes_max_has_an_upper_limit(self) -> None:
         with pytest.raises(ConfigError):
             SerfConfig(event_bytes_max=9217)
 
-    def test_who_leaves_fires_no_more(self) -> None:
+    def test_leaving_member_cannot_send_events(self) -> None:
         bench = quiet_bench()
-        bench.note(bench.machine.leave(now=bench.now))
+        bench.record(bench.machine.leave(now=bench.now))
         with pytest.raises(StateError):
             fire(bench, "x")
 
 
 class TestDelivery:
-    def test_each_event_is_told_once_whichever_way_it_comes(self) -> None:
+    def test_event_from_both_gossip_and_push_pull_is_delivered_once(self) -> None:
         bench = quiet_bench()
-        bench.take(user(event(3)))
-        bench.take(user(event(3)))
+        bench.receive(user(event(3)))
+        bench.receive(user(event(3)))
         other = quiet_bench()
-        other.take(user(event(3)))
+        other.receive(user(event(3)))
         give_state(bench, state_of(other))
         assert [(e.name, e.ltime) for e in delivered(bench)] == [("deploy", 3)]
 
-    def test_an_event_that_only_a_push_pull_brings_is_told(self) -> None:
+    def test_event_from_push_pull_alone_is_delivered(self) -> None:
         bench, other = quiet_bench(), quiet_bench()
         give_state(bench, state_of(other))
-        other.take(user(event(3)))
+        other.receive(user(event(3)))
         give_state(bench, state_of(other))
         assert [(e.name, e.ltime) for e in delivered(bench)] == [("deploy", 3)]
 
-    def test_what_was_before_the_first_contact_is_not(self) -> None:
+    def test_events_before_the_first_push_pull_are_not_delivered(self) -> None:
         bench, other = quiet_bench(), quiet_bench()
-        other.take(user(event(3)))
+        other.receive(user(event(3)))
         give_state(bench, state_of(other))
         assert delivered(bench) == []
-        other.take(user(event(4)))
+        other.receive(user(event(4)))
         give_state(bench, state_of(other))
         assert [(e.name, e.ltime) for e in delivered(bench)] == [("deploy", 4)]
 
@@ -96,9 +96,9 @@ class TestCoalescing:
 
     def burst(self, bench: Bench, *ltimes: int, name: str = "deploy", cc: bool = True) -> None:
         for ltime in ltimes:
-            bench.take(user(replace(event(ltime, name), coalesce=cc)))
+            bench.receive(user(replace(event(ltime, name), coalesce=cc)))
 
-    def test_of_a_burst_the_last_is_told_when_it_is_quiet(self) -> None:
+    def test_last_event_of_a_burst_is_delivered_after_the_quiet_period(self) -> None:
         bench = Bench(members=3, serf=self.CONFIG)
         self.burst(bench, 3, 5, 4)
         bench.run_for(0.9)
@@ -106,7 +106,7 @@ class TestCoalescing:
         bench.run_for(0.2)
         assert [e.ltime for e in delivered(bench)] == [5]
 
-    def test_a_burst_that_does_not_end_is_cut_at_the_period(self) -> None:
+    def test_continuous_burst_is_flushed_after_the_coalesce_period(self) -> None:
         bench = Bench(members=3, serf=self.CONFIG)
         for ltime in range(3, 13):
             self.burst(bench, ltime)
@@ -121,23 +121,23 @@ class TestCoalescing:
         bench.run_for(2)
         assert [(e.name, e.ltime) for e in delivered(bench)] == [("deploy", 4), ("other", 5)]
 
-    def test_different_events_of_the_same_time_are_both_told(self) -> None:
+    def test_different_events_with_the_same_time_are_both_delivered(self) -> None:
         bench = Bench(members=3, serf=self.CONFIG)
         for payload in (b"1", b"2"):
-            bench.take(user(replace(event(3, payload=payload), coalesce=True)))
+            bench.receive(user(replace(event(3, payload=payload), coalesce=True)))
         bench.run_for(2)
         assert [e.payload for e in delivered(bench)] == [b"1", b"2"]
 
-    def test_events_whose_sender_did_not_allow_it_are_told_at_once(self) -> None:
+    def test_non_coalescable_events_are_delivered_immediately(self) -> None:
         bench = Bench(members=3, serf=self.CONFIG)
         self.burst(bench, 3, 4, cc=False)
         assert [e.ltime for e in delivered(bench)] == [3, 4]
 
-    def test_it_is_handed_on_without_delay(self) -> None:
+    def test_coalescing_does_not_delay_rebroadcast(self) -> None:
         bench = Bench(members=3, serf=self.CONFIG)
         bench.run_for(5)
         self.burst(bench, 3)
-        assert {e.ltime for e in handed_on(bench, 0.5)} == {3}
+        assert {e.ltime for e in broadcasts(bench, 0.5)} == {3}
 
 
 def test_all_members_receive_each_event_once(seed: int) -> None:

@@ -22,23 +22,23 @@ def at(x: float, *, height: float = 0.0, adjustment: float = 0.0) -> Coordinate:
 
 
 class TestDistance:
-    def test_it_is_the_way_between_and_up_and_down(self) -> None:
+    def test_distance_adds_both_heights(self) -> None:
         assert distance_s(at(0.010, height=0.001), at(0.030, height=0.002)) == 0.023
 
-    def test_adjustments_count(self) -> None:
+    def test_distance_includes_adjustments(self) -> None:
         assert distance_s(at(0.01, adjustment=0.002), at(0.03, adjustment=-0.003)) == 0.019
 
-    def test_adjustments_that_would_make_it_negative_do_not(self) -> None:
+    def test_adjustments_are_ignored_if_the_result_is_negative(self) -> None:
         assert distance_s(at(0.01, adjustment=-1.0), at(0.04)) == 0.03
 
-    def test_it_is_cut_to_nanoseconds(self) -> None:
+    def test_distance_is_truncated_to_nanoseconds(self) -> None:
         assert distance_s(at(0.0), at(0.0000000019)) == 0.000000001
 
 
 class TestOneStep:
     """Against the formulas of the protocol document, worked out by hand."""
 
-    def test_from_the_origin_towards_a_peer_that_is_further_than_it_looks(self) -> None:
+    def test_update_moves_away_from_a_peer_with_a_longer_rtt_than_estimated(self) -> None:
         vivaldi = Vivaldi(rng=Random(1))
         peer = Coordinate((0.03, 0.04, 0, 0, 0, 0, 0, 0), 0.5, 0.0, 1.0e-5)
         vivaldi.update(peer, 0.1)
@@ -54,7 +54,7 @@ class TestOneStep:
         assert own.vec[:2] == pytest.approx((x, y), rel=1e-5)
         assert own.height == pytest.approx(height, rel=1e-4)
 
-    def test_two_in_one_place_part_in_some_direction(self) -> None:
+    def test_equal_coordinates_separate_in_a_random_direction(self) -> None:
         vivaldi = Vivaldi(rng=Random(1))
         vivaldi.update(ORIGIN, 0.1)
         moved = sqrt(sum(x * x for x in vivaldi.coordinate.vec))
@@ -101,7 +101,7 @@ class Fixture:
 
 
 class TestCache:
-    def test_an_ack_moves_us_and_its_coordinate_is_remembered(self) -> None:
+    def test_ack_updates_the_local_coordinate_and_caches_the_peers(self) -> None:
         fixture = Fixture()
         fixture.ack(at(0.02))
         assert fixture.coordinates.cached(PEER) == at(0.02)
@@ -109,14 +109,14 @@ class TestCache:
         decoded = decode_coordinate_untrusted(fixture.coordinates.ack_payload())
         assert decoded == fixture.coordinates.own
 
-    def test_one_slow_answer_among_three_moves_us_no_more_than_the_others(self) -> None:
+    def test_latency_filter_ignores_one_slow_ack(self) -> None:
         calm, disturbed = Fixture(), Fixture()
         for rtt_s, seen_s in ((0.01, 0.01), (0.01, 0.01), (0.01, 5.0), (0.01, 0.01)):
             calm.ack(at(0.02), rtt_s)
             disturbed.ack(at(0.02), seen_s)
         assert disturbed.coordinates.own == calm.coordinates.own
 
-    def test_a_forgotten_member_leaves_nothing_behind(self) -> None:
+    def test_forget_removes_the_coordinate_and_latency_samples(self) -> None:
         fixture = Fixture()
         fixture.ack(at(0.02), 5.0)
         fixture.coordinates.forget(PEER)
@@ -138,7 +138,7 @@ class TestCache:
             at(0.0, adjustment=1e9),
         ],
     )
-    def test_an_absurd_coordinate_is_dropped_and_counted(self, absurd: Coordinate) -> None:
+    def test_out_of_range_coordinate_is_dropped(self, absurd: Coordinate) -> None:
         fixture = Fixture()
         fixture.ack(absurd)
         assert [drop.reason for drop in fixture.dropped] == ["serf-absurd-coordinate"]
@@ -146,12 +146,12 @@ class TestCache:
         assert fixture.coordinates.cached(PEER) is None
 
     @pytest.mark.parametrize("bad", [float("nan"), float("inf"), float("-inf")])
-    def test_what_is_not_finite_is_dropped_and_counted(self, bad: float) -> None:
+    def test_non_finite_coordinate_is_dropped(self, bad: float) -> None:
         fixture = Fixture()
         fixture.ack(at(bad))
         assert [drop.reason for drop in fixture.dropped] == ["bad-coordinate"]
 
-    def test_another_version_of_the_payload_is_dropped(self) -> None:
+    def test_unknown_payload_version_is_dropped(self) -> None:
         fixture = Fixture()
         fixture.coordinates.handle_ack(PEER, b"\x02\x80", 0.01)
         assert [drop.reason for drop in fixture.dropped] == ["bad-coordinate"]

@@ -7,7 +7,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from gossip.swim.broadcasts import PASSED_OVER_MAX, BroadcastQueue, retransmit_limit
+from gossip.swim.broadcasts import SKIPPED_MAX, BroadcastQueue, retransmit_limit
 from gossip.types import Address
 from tests.gossip.machines import address
 
@@ -161,7 +161,7 @@ def test_rumor_is_not_sent_to_members_that_know_it() -> None:
     queue = BroadcastQueue(size_max=10)
     queue.queue(b"subject", known_by=[address(1)])
     queue.queue(b"news", name="n")
-    queue.note_known("n", address(1))
+    queue.mark_known("n", address(1))
     assert [draw_for(queue, address(1), others_present=2) for _ in range(5)] == [[]] * 5
     assert sorted(draw_for(queue, address(2), others_present=2)) == [b"news", b"subject"]
 
@@ -169,10 +169,10 @@ def test_rumor_is_not_sent_to_members_that_know_it() -> None:
 def test_draw_skips_a_bounded_number_of_rumors_and_loses_none() -> None:
     queue = BroadcastQueue(size_max=200)
     queue.queue(b"z")
-    for number in range(PASSED_OVER_MAX):
+    for number in range(SKIPPED_MAX):
         queue.queue(b"long" + bytes([number]), known_by=[address(1)])
     assert draw_for(queue, address(1), others_present=9) == []
-    assert len(draw_for(queue, address(2), others_present=9)) == PASSED_OVER_MAX + 1
+    assert len(draw_for(queue, address(2), others_present=9)) == SKIPPED_MAX + 1
 
 
 def test_rumor_known_by_all_members_still_expires() -> None:

@@ -51,11 +51,11 @@ def dials(effects: list[Effect], number: int) -> list[OpenTcpPing]:
 
 def refuse(bench: Bench, dial: OpenTcpPing) -> list[Effect]:
     failed = bench.machine.handle_stream_failed(dial.stream_id, "refused", now=bench.now)
-    return [*bench.note(failed)]
+    return [*bench.record(failed)]
 
 
 def datagram_refused(bench: Bench, number: int) -> list[Effect]:
-    return [*bench.note(bench.machine.handle_refused(address(number), now=bench.now))]
+    return [*bench.record(bench.machine.handle_refused(address(number), now=bench.now))]
 
 
 def accuse_by_own_refusal(bench: Bench, number: int = 1) -> list[Effect]:
@@ -71,79 +71,79 @@ def test_refusals_do_not_shorten_suspicion_when_disabled_at_runtime() -> None:
     bench = settled_bench()
     bench.machine.heed_refusals(is_heeded=False)
     assert dials(datagram_refused(bench, 1), 1) == []
-    bench.take(refused(1, name(2)))
-    bench.take(refused(1, name(3)))
+    bench.receive(refused(1, name(2)))
+    bench.receive(refused(1, name(3)))
     assert failed(bench.run_for(LIFEGUARD_S / 6 - 1)) == []
 
 
 class TestSuspecting:
-    def test_a_refused_datagram_makes_us_dial_and_a_refused_dial_accuse_at_once(self) -> None:
+    def test_port_unreachable_and_refused_tcp_ping_start_a_suspicion(self) -> None:
         bench = settled_bench()
         accusing = accuse_by_own_refusal(bench)
         assert refused(1, ME) in messages(accusing)
 
-    def test_both_others_are_told_directly_and_nobody_else(self) -> None:
+    def test_only_two_witnesses_are_notified_directly(self) -> None:
         bench = settled_bench(9)
         recipients = [packet.to for packet in sent(accuse_by_own_refusal(bench))]
         assert len(recipients) == 2
         assert address(1) not in recipients
 
-    def test_a_dial_that_is_answered_accuses_nobody(self) -> None:
+    def test_acked_tcp_ping_starts_no_suspicion(self) -> None:
         bench = settled_bench()
         (dial,) = dials(datagram_refused(bench, 1), 1)
         acked = bench.machine.handle_tcp_ack(dial.stream_id, Ack(dial.ping.seq_no), now=bench.now)
         assert messages(acked) == []
 
     @pytest.mark.parametrize("reason", ["timeout", "closed", "no route to host"])
-    def test_a_dial_that_fails_otherwise_accuses_nobody(self, reason: str) -> None:
+    def test_tcp_failure_other_than_refusal_starts_no_suspicion(self, reason: str) -> None:
         bench = settled_bench()
         (dial,) = dials(datagram_refused(bench, 1), 1)
         effects = bench.machine.handle_stream_failed(dial.stream_id, reason, now=bench.now)
         assert messages(effects) == []
 
-    def test_a_member_never_reached_by_tcp_is_not_accused_for_refusing(self) -> None:
+    def test_refusal_is_ignored_if_member_was_never_reached_by_tcp(self) -> None:
         bench = Bench(members=1)
         bench.peers_answer = False
         (dial,) = dials(datagram_refused(bench, 1), 1)
         assert refuse(bench, dial) == []
 
-    def test_at_another_address_it_has_to_be_reached_anew(self) -> None:
+    def test_address_change_resets_tcp_reachability(self) -> None:
         bench = settled_bench(swim=replace(lan(), dead_node_reclaim_s=1))
         elsewhere = Address("10.9.9.9", 7946)
-        bench.take(Dead(Incarnation(1), name(1), name(1)))
-        bench.take(alive(1, 5, at=elsewhere))
+        bench.receive(Dead(Incarnation(1), name(1), name(1)))
+        bench.receive(alive(1, 5, at=elsewhere))
         effects = bench.machine.handle_refused(elsewhere, now=bench.now)
         (dial,) = of_type(OpenTcpPing, effects)
         assert of_type(Suspect, messages(refuse(bench, dial))) == []
 
-    def test_a_refusal_of_an_earlier_life_counts_for_nothing(self) -> None:
+    def test_refusal_for_an_older_incarnation_is_ignored(self) -> None:
         bench = settled_bench()
         (dial,) = dials(datagram_refused(bench, 1), 1)
-        bench.take(alive(1, 2))
+        bench.receive(alive(1, 2))
         assert refuse(bench, dial) == []
 
-    def test_a_burst_of_refused_datagrams_is_one_dial(self) -> None:
+    def test_burst_of_icmp_errors_causes_one_tcp_ping(self) -> None:
         bench = settled_bench()
         effects = [e for _ in range(50) for e in datagram_refused(bench, 1)]
         assert len(dials(effects, 1)) == 1
 
-    def test_a_probe_whose_fallback_is_refused_accuses_with_evidence(self) -> None:
+    def test_refused_fallback_ping_adds_crash_evidence_to_the_suspicion(self) -> None:
         bench = settled_bench(1)
         bench.run_until_probe()
         (dial,) = dials(bench.run_for(0.6), 1)
         refuse(bench, dial)
         assert refused(1, ME) in messages(bench.run_for(1.0))
 
-    def test_with_the_switch_off_refusals_are_nothing(self) -> None:
+    def test_refusals_are_ignored_when_disabled_in_config(self) -> None:
         bench = settled_bench(swim=replace(lan(), crash_evidence=False))
         assert datagram_refused(bench, 1) == []
-        bench.take(refused(1, name(2)))
-        bench.take(refused(1, name(3)))
+        bench.receive(refused(1, name(2)))
+        bench.receive(refused(1, name(3)))
         assert failed(bench.run_for(3.9)) == []
 
 
 class TestWitnessing:
-    def test_of_many_members_two_dial_on_hearing_of_a_refusal(self) -> None:
+    def test_two_witnesses_are_chosen_regardless_of_candidate_order(self) -> None:
         entries = [entry(number) for number in range(3, 40)]
         for accused in ("a", "b", "c"):
             chosen = choose_witnesses(MemberName(accused), Incarnation(1), entries)
@@ -151,7 +151,7 @@ class TestWitnessing:
             reordered = choose_witnesses(MemberName(accused), Incarnation(1), entries[::-1])
             assert reordered == chosen
 
-    def test_every_member_is_a_witness_of_somebody(self) -> None:
+    def test_every_member_is_sometimes_chosen_as_witness(self) -> None:
         entries = [entry(number) for number in range(10)]
         chosen = {
             e.name
@@ -160,15 +160,15 @@ class TestWitnessing:
         }
         assert len(chosen) == 10
 
-    def test_the_only_one_that_can_is_asked_and_reports_its_own_refusal(self) -> None:
+    def test_only_candidate_witness_pings_and_reports_its_refusal(self) -> None:
         bench = settled_bench(2)
-        (dial,) = dials([*bench.take(refused(1, name(2)))], 1)
+        (dial,) = dials([*bench.receive(refused(1, name(2)))], 1)
         refuse(bench, dial)
         assert refused(1, ME) in messages(bench.run_for(0.3))
 
-    def test_an_accusation_without_evidence_makes_nobody_dial(self) -> None:
+    def test_suspicion_without_evidence_causes_no_tcp_ping(self) -> None:
         bench = settled_bench(2)
-        assert dials([*bench.take(suspect(name(1), 1, "m2"))], 1) == []
+        assert dials([*bench.receive(suspect(name(1), 1, "m2"))], 1) == []
 
 
 class TestCrashFloor:
@@ -176,10 +176,10 @@ class TestCrashFloor:
         bench = settled_bench()
         accuse_by_own_refusal(bench)
         bench.run_for(0.2)
-        bench.take(refused(1, name(2)))
+        bench.receive(refused(1, name(2)))
         return bench
 
-    def test_two_refusals_and_a_last_one_declare_after_the_floor(self) -> None:
+    def test_two_refusals_and_a_refused_final_ping_declare_the_member_dead(self) -> None:
         bench = self.bench_with_complete_evidence()
         before = bench.run_for(1.29)
         assert failed(before) == []
@@ -189,51 +189,51 @@ class TestCrashFloor:
         spread = messages(declaring) + messages(bench.run_for(0.5))
         assert Dead(Incarnation(1), name(1), ME, True) in spread
 
-    def test_a_last_dial_that_is_answered_gives_the_full_suspicion_back(self) -> None:
+    def test_acked_final_ping_restores_the_normal_timeout(self) -> None:
         bench = self.bench_with_complete_evidence()
         *_, dial = dials(bench.run_for(1.31), 1)
-        bench.note(
+        bench.record(
             bench.machine.handle_tcp_ack(dial.stream_id, Ack(dial.ping.seq_no), now=bench.now)
         )
-        bench.take(refused(1, name(3)))
+        bench.receive(refused(1, name(3)))
         # Four seconds in total: three members confirm, as they would without crash evidence.
         assert failed(bench.run_for(2.0)) == []
         assert failed(bench.run_for(1.0)) == [name(1)]
 
-    def test_a_last_dial_that_is_silent_gives_the_full_suspicion_back(self) -> None:
+    def test_timed_out_final_ping_restores_the_normal_timeout(self) -> None:
         bench = self.bench_with_complete_evidence()
         *_, dial = dials(bench.run_for(1.31), 1)
-        bench.note(bench.machine.handle_stream_failed(dial.stream_id, "timeout", now=bench.now))
+        bench.record(bench.machine.handle_stream_failed(dial.stream_id, "timeout", now=bench.now))
         assert failed(bench.run_for(2.0)) == []
 
-    def test_somebody_who_refutes_meanwhile_is_not_dialled_again(self) -> None:
+    def test_refutation_before_the_final_ping_cancels_the_suspicion(self) -> None:
         bench = self.bench_with_complete_evidence()
-        bench.take(alive(1, 2))
+        bench.receive(alive(1, 2))
         assert failed(bench.run_for(3.0)) == []
         member = bench.machine.member(name(1))
         assert member is not None
         assert member.incarnation == 2
 
-    def test_a_refutation_that_comes_during_the_last_dial_wins(self) -> None:
+    def test_refutation_during_the_final_ping_cancels_the_suspicion(self) -> None:
         bench = self.bench_with_complete_evidence()
         *_, dial = dials(bench.run_for(1.31), 1)
-        bench.take(alive(1, 2))
+        bench.receive(alive(1, 2))
         assert failed(refuse(bench, dial)) == []
 
-    def test_our_own_refusal_alone_shortens_nothing(self) -> None:
+    def test_local_refusal_alone_does_not_shorten_the_suspicion(self) -> None:
         bench = settled_bench()
         accuse_by_own_refusal(bench)
         assert failed(bench.run_for(LIFEGUARD_S - 2)) == []
 
-    def test_others_refusals_without_our_own_count_as_confirmations_only(self) -> None:
+    def test_remote_refusals_alone_count_only_as_confirmations(self) -> None:
         bench = settled_bench(6)
         start = bench.now
         for witness in (2, 3, 4, 5, 6):
-            bench.take(refused(1, name(witness)))
+            bench.receive(refused(1, name(witness)))
         assert failed(bench.run_for(3.9)) == []
         assert bench.now - start < LIFEGUARD_S
 
-    def test_in_a_pool_of_two_nobody_can_be_asked_and_nothing_is_shortened(self) -> None:
+    def test_suspicion_is_not_shortened_in_a_pool_of_two(self) -> None:
         bench = settled_bench(1)
         accuse_by_own_refusal(bench)
         assert failed(bench.run_for(3.5)) == []
@@ -241,7 +241,7 @@ class TestCrashFloor:
     def test_the_floor_is_configurable(self) -> None:
         bench = settled_bench(swim=replace(lan(), crash_floor_s=0.5))
         accuse_by_own_refusal(bench)
-        bench.take(refused(1, name(2)))
+        bench.receive(refused(1, name(2)))
         assert len(dials(bench.run_for(0.51), 1)) == 1
 
 
@@ -256,7 +256,7 @@ def test_evidence_requires_a_local_and_a_remote_refusal(
     reports.sort(key=lambda pair: pair[1])
     evidence = CrashEvidence(MemberName("me"), floor_s=1.5)
     for witness, at in reports:
-        evidence.note(MemberName(witness), now=at)
+        evidence.record(MemberName(witness), now=at)
     witnesses = {witness for witness, _ in reports}
     if "me" in witnesses and len(witnesses) >= 2:
         assert evidence.due_at == reports[0][1] + 1.5

@@ -22,7 +22,7 @@ def failed(bench: Bench) -> list[str]:
 def confirmed(bench: Bench) -> None:
     """Deliver suspect messages about m1 from three members."""
     for accuser in ("m2", "m3", "m4"):
-        bench.take(suspect(name(1), 1, accuser))
+        bench.receive(suspect(name(1), 1, accuser))
 
 
 def test_confirmations_shorten_the_timeout_when_not_isolated() -> None:
@@ -47,7 +47,7 @@ def test_refutation_after_isolation_is_accepted() -> None:
     bench.peers_answer = False
     confirmed(bench)
     bench.run_for(15)
-    bench.take(alive(1, 2))
+    bench.receive(alive(1, 2))
     bench.peers_answer = True
     bench.run_for(30)
     assert "m1" not in failed(bench)
@@ -56,9 +56,9 @@ def test_refutation_after_isolation_is_accepted() -> None:
 def test_time_in_isolation_does_not_count_toward_the_timeout() -> None:
     bench = pool()
     bench.peers_answer = False
-    bench.take(suspect(name(1), 1, "m2"))
+    bench.receive(suspect(name(1), 1, "m2"))
     bench.run_for(20)
-    bench.take(alive(3))
+    bench.receive(alive(3))
     bench.peers_answer = True
     bench.run_for(4.5)  # the maximum timeout of 24 s would have expired by now
     assert "m1" not in failed(bench)
@@ -68,10 +68,10 @@ def test_time_in_isolation_does_not_count_toward_the_timeout() -> None:
 
 def test_a_late_confirmation_leaves_a_probe_interval_to_refute() -> None:
     bench = pool()
-    bench.take(suspect(name(1), 1, "m2"))
+    bench.receive(suspect(name(1), 1, "m2"))
     bench.run_for(10)
-    bench.take(suspect(name(1), 1, "m3"))
-    bench.take(suspect(name(1), 1, "m4"))
+    bench.receive(suspect(name(1), 1, "m3"))
+    bench.receive(suspect(name(1), 1, "m4"))
     bench.run_for(0.9)
     assert failed(bench) == []
     bench.run_for(0.2)
@@ -80,17 +80,17 @@ def test_a_late_confirmation_leaves_a_probe_interval_to_refute() -> None:
 
 def test_late_confirmation_fails_the_member_immediately_when_disabled() -> None:
     bench = pool(replace(QUIET, fair_hearing=False))
-    bench.take(suspect(name(1), 1, "m2"))
+    bench.receive(suspect(name(1), 1, "m2"))
     bench.run_for(10)
-    bench.take(suspect(name(1), 1, "m3"))
-    bench.take(suspect(name(1), 1, "m4"))
+    bench.receive(suspect(name(1), 1, "m3"))
+    bench.receive(suspect(name(1), 1, "m4"))
     bench.run_for(0.01)
     assert failed(bench) == ["m1"]
 
 
 def test_three_probe_intervals_without_a_message_count_as_isolation() -> None:
     contact = LastContact(2.0, now=10.0)
-    assert not contact.is_deaf(16.0)
-    assert contact.is_deaf(16.1)
-    assert contact.hear(16.5) == 6.5
-    assert contact.hear(17.0) == 0.0
+    assert not contact.is_isolated(16.0)
+    assert contact.is_isolated(16.1)
+    assert contact.record_message(16.5) == 6.5
+    assert contact.record_message(17.0) == 0.0

@@ -32,10 +32,10 @@ def test_member_never_suspected_has_no_history() -> None:
 
 def test_suspicion_confirmation_and_refutation_are_recorded_in_order() -> None:
     bench = Bench(members=5)
-    bench.take(suspect(name(1), 1, "m2"))
-    bench.take(Suspect(Incarnation(1), name(1), name(3), True))
-    bench.take(suspect(name(1), 1, "m2"))
-    bench.take(alive(1, 2))
+    bench.receive(suspect(name(1), 1, "m2"))
+    bench.receive(Suspect(Incarnation(1), name(1), name(3), True))
+    bench.receive(suspect(name(1), 1, "m2"))
+    bench.receive(alive(1, 2))
     assert history_of(bench, name(1)) == [
         (Step.SUSPECTED, "m2", Reason.TIMEOUT),
         (Step.CONFIRMED, "m3", Reason.REFUSED),
@@ -55,8 +55,8 @@ def test_unresponsive_member_is_recorded_as_timed_out() -> None:
 
 def test_failure_records_the_accuser_and_return_is_recorded() -> None:
     bench = Bench(members=3)
-    bench.take(dead(name(1), 1, "m2"))
-    bench.take(alive(1, 2))
+    bench.receive(dead(name(1), 1, "m2"))
+    bench.receive(alive(1, 2))
     assert history_of(bench, name(1)) == [
         (Step.FAILED, "m2", Reason.TIMEOUT),
         (Step.RETURNED, "m1", None),
@@ -65,8 +65,8 @@ def test_failure_records_the_accuser_and_return_is_recorded() -> None:
 
 def test_graceful_leave_is_attributed_to_the_member() -> None:
     bench = Bench(members=3)
-    bench.take(user(leave_intent(name(1), 5)))
-    bench.take(dead(name(1), 1, "m1"))
+    bench.receive(user(leave_intent(name(1), 5)))
+    bench.receive(dead(name(1), 1, "m1"))
     assert history_of(bench, name(1)) == [
         (Step.LEAVING, "m1", Reason.LEAVE),
         (Step.LEFT, "m1", Reason.LEAVE),
@@ -81,7 +81,7 @@ def test_suspicion_from_push_pull_is_recorded_as_hearsay() -> None:
 
 def test_suspicion_of_the_local_member_is_recorded_with_its_refutation() -> None:
     bench = Bench(members=3)
-    bench.take(suspect(ME, 1, "m2"))
+    bench.receive(suspect(ME, 1, "m2"))
     assert history_of(bench, ME) == [
         (Step.SUSPECTED, "m2", Reason.TIMEOUT),
         (Step.REFUTED, ME, None),
@@ -91,12 +91,14 @@ def test_suspicion_of_the_local_member_is_recorded_with_its_refutation() -> None
 def test_the_history_is_bounded_in_steps_and_in_members() -> None:
     history = History()
     for number in range(3 * STEPS_MAX):
-        history.note(name(1), Step.SUSPECTED, by=name(2), incarnation=Incarnation(number), now=0.0)
+        history.record(
+            name(1), Step.SUSPECTED, by=name(2), incarnation=Incarnation(number), now=0.0
+        )
     assert [change.incarnation for change in history.of(name(1))] == [
         *range(2 * STEPS_MAX, 3 * STEPS_MAX)
     ]
     for number in range(2, MEMBERS_MAX + 2):
-        history.note(name(number), Step.FAILED, by=ME, incarnation=Incarnation(1), now=1.0)
+        history.record(name(number), Step.FAILED, by=ME, incarnation=Incarnation(1), now=1.0)
     assert history.of(name(1)) == ()
     assert history.of(name(2))
 
@@ -106,13 +108,13 @@ def test_restored_history_comes_first_and_duplicate_hearsay_is_ignored() -> None
     before.peers_answer = False
     before.run_for(20)
     seen = before.machine.accusations(name(1))
-    history.recall(name(1), seen)
+    history.restore(name(1), seen)
     (incarnation,) = {step.incarnation for step in seen}
-    history.note(
+    history.record(
         name(1), Step.FAILED, by=name(2), incarnation=incarnation, now=1.0, reason=Reason.HEARSAY
     )
     assert history.of(name(1)) == seen
-    history.note(name(1), Step.RETURNED, by=name(1), incarnation=incarnation, now=2.0)
+    history.record(name(1), Step.RETURNED, by=name(1), incarnation=incarnation, now=2.0)
     assert [change.step for change in history.of(name(1))] == [
         Step.SUSPECTED, Step.FAILED, Step.RETURNED,
     ]  # fmt: skip
@@ -121,7 +123,7 @@ def test_restored_history_comes_first_and_duplicate_hearsay_is_ignored() -> None
 def test_latest_lists_the_most_recently_updated_member_first() -> None:
     history = History()
     for about in (name(1), name(2), name(1)):
-        history.note(about, Step.SUSPECTED, by=name(3), incarnation=Incarnation(1), now=1.0)
+        history.record(about, Step.SUSPECTED, by=name(3), incarnation=Incarnation(1), now=1.0)
     assert history.latest(9) == [name(1), name(2)]
     assert history.latest(1) == [name(1)]
     assert history.noted == 3

@@ -13,18 +13,18 @@ PLAIN = replace(lan(), lifeguard=False, tcp_pings=False)
 def test_suspicion_uses_the_minimum_timeout_regardless_of_confirmations() -> None:
     for confirmers in ("", "bcd"):
         bench = Bench(members=9, swim=PLAIN)
-        bench.take(suspect(name(1), 1, "a"))
+        bench.receive(suspect(name(1), 1, "a"))
         for witness in confirmers:
-            bench.take(suspect(name(1), 1, witness))
+            bench.receive(suspect(name(1), 1, witness))
         assert of_type(MemberFailed, bench.run_for(3.99)) == []
         assert of_type(MemberFailed, bench.run_for(0.02))
 
 
 def test_a_confirmation_is_not_gossiped() -> None:
     bench = Bench(members=9, swim=PLAIN)
-    bench.take(suspect(name(1), 1, "a"))
+    bench.receive(suspect(name(1), 1, "a"))
     bench.run_for(3)
-    bench.take(suspect(name(1), 1, "b"))
+    bench.receive(suspect(name(1), 1, "b"))
     assert suspect(name(1), 1, "b") not in messages(bench.run_for(0.9))
 
 
@@ -32,7 +32,7 @@ def test_failed_probes_and_refutations_do_not_change_the_health_score() -> None:
     bench = Bench(members=4, swim=PLAIN)
     bench.peers_answer = False
     bench.run_for(5)
-    bench.take(suspect(ME, 1, "a"))
+    bench.receive(suspect(ME, 1, "a"))
     assert bench.machine.stats()["health_score"] == 0
 
 
@@ -48,7 +48,7 @@ def test_relays_are_not_asked_for_nacks() -> None:
 def test_ping_to_a_suspect_has_no_buddy_suspect_message() -> None:
     bench = Bench(members=1, swim=PLAIN)
     bench.run_for(30)
-    bench.take(suspect(name(1), 1, "a"))
+    bench.receive(suspect(name(1), 1, "a"))
     packet = bench.run_until_probe()
     assert isinstance(packet.messages[0], Ping)
     # The rumor is piggybacked as usual, but no suspect message of our own is added.

@@ -20,7 +20,7 @@ from gossip.wire.serf_values import encode_coordinate
 from tests.gossip.machines import (
     ME,
     MY_ADDRESS,
-    STRANGER,
+    NON_MEMBER,
     VSN,
     Bench,
     Sent,
@@ -56,7 +56,7 @@ def relays_asked(effects: list[Effect]) -> list[Sent]:
 
 
 class TestDirectPing:
-    def test_it_names_its_target_and_where_to_answer(self) -> None:
+    def test_ping_names_its_target_and_reply_address(self) -> None:
         bench = Bench(members=1)
         packet = bench.run_until_probe()
         assert packet.to == address(1)
@@ -76,13 +76,13 @@ class TestDirectPing:
     def test_an_ack_before_the_timeout_ends_the_round_quietly(self) -> None:
         bench, direct = silent_bench(3)
         bench.run_for(0.4)
-        bench.take(Ack(direct.seq_no))
+        bench.receive(Ack(direct.seq_no))
         assert relays_asked(bench.run_for(0.2)) == []
 
-    def test_a_suspect_member_is_pinged_together_with_the_accusation_only(self) -> None:
+    def test_ping_to_a_suspect_carries_only_the_suspect_message(self) -> None:
         bench = Bench(members=1, swim=NO_TCP)
-        bench.take(alive(2))
-        bench.take(suspect(name(1), 1, "m2"))
+        bench.receive(alive(2))
+        bench.receive(suspect(name(1), 1, "m2"))
         packets = [bench.run_until_probe() for _ in range(8)]
         to_suspect = [p for p in packets if p.to == address(1)]
         assert to_suspect
@@ -94,7 +94,7 @@ class TestDirectPing:
 
 
 class TestIndirectPings:
-    def test_after_the_timeout_three_others_are_asked_with_the_same_number(self) -> None:
+    def test_timeout_sends_three_indirect_pings_with_the_same_seq_no(self) -> None:
         bench, direct = silent_bench(6)
         assert relays_asked(bench.run_for(0.49)) == []
         requests = relays_asked(bench.run_for(0.02))
@@ -105,19 +105,19 @@ class TestIndirectPings:
             assert request.nack
             assert packet.to not in (MY_ADDRESS, address(int(direct.node[1:])))
 
-    def test_a_relay_that_does_not_know_nacks_is_not_asked_for_one(self) -> None:
+    def test_nack_is_not_requested_from_a_relay_without_nack_support(self) -> None:
         bench = Bench(swim=NO_TCP)
         for number in (1, 2):
-            bench.take(alive(number, vsn=bytes((1, 3)) + VSN[2:]))
+            bench.receive(alive(number, vsn=bytes((1, 3)) + VSN[2:]))
         bench.peers_answer = False
         bench.run_until_probe()
         (request,) = of_type(IndirectPing, messages(bench.run_for(0.6)))
         assert not request.nack
 
-    def test_a_relayed_ack_saves_the_member(self) -> None:
+    def test_relayed_ack_prevents_suspicion(self) -> None:
         bench, direct = silent_bench(4)
         bench.run_for(0.7)
-        bench.take(Ack(direct.seq_no))
+        bench.receive(Ack(direct.seq_no))
         assert suspect(direct.node, 1, ME) not in messages(bench.run_for(1.0))
         assert health(bench) == 0
 
@@ -134,7 +134,7 @@ class TestNacks:
         bench, direct = silent_bench(members)
         bench.run_for(0.9)
         for _ in range(nacks):
-            bench.take(Nack(direct.seq_no))
+            bench.receive(Nack(direct.seq_no))
         bench.run_for(0.1)
         return health(bench)
 
@@ -144,18 +144,18 @@ class TestNacks:
     ) -> None:
         assert self.fail(nacks) == score
 
-    def test_nacks_that_come_after_the_verdict_take_their_points_back(self) -> None:
+    def test_late_nacks_restore_the_health_score(self) -> None:
         bench, direct = silent_bench(4)
         bench.run_for(1.05)
         assert health(bench) == 3
         for _ in range(5):
-            bench.take(Nack(direct.seq_no))
+            bench.receive(Nack(direct.seq_no))
         assert health(bench) == 0
 
     def test_without_relays_a_failed_probe_costs_one_point(self) -> None:
         assert self.fail(0, members=1) == 1
 
-    def test_an_unhealthy_prober_waits_longer_before_it_accuses(self) -> None:
+    def test_unhealthy_prober_waits_longer_before_suspecting(self) -> None:
         bench, _ = silent_bench(4)
         bench.run_for(0.9)
         (second,) = of_type(Ping, messages(bench.run_for(0.1)))  # the first one has failed
@@ -165,7 +165,7 @@ class TestNacks:
 
 
 class TestTcpFallback:
-    def test_it_runs_beside_the_indirect_pings_with_the_same_number(self) -> None:
+    def test_tcp_ping_accompanies_indirect_pings_with_the_same_seq_no(self) -> None:
         bench, direct = silent_bench(3, swim=lan())
         began = bench.now
         (fallback,) = of_type(OpenTcpPing, bench.run_for(0.6))
@@ -173,7 +173,7 @@ class TestTcpFallback:
         assert fallback.to == address(int(direct.node[1:]))
         assert fallback.deadline_at == pytest.approx(began + 1.0)
 
-    def test_a_tcp_ack_saves_the_member_and_tells_that_udp_is_broken(self) -> None:
+    def test_tcp_ack_prevents_suspicion_and_reports_broken_udp(self) -> None:
         bench, direct = silent_bench(3, swim=lan())
         (fallback,) = of_type(OpenTcpPing, bench.run_for(0.6))
         bench.machine.handle_tcp_ack(fallback.stream_id, Ack(direct.seq_no), now=bench.now)
@@ -183,7 +183,7 @@ class TestTcpFallback:
         assert suspect(direct.node, 1, ME) not in messages(later)
         assert health(bench) == 0
 
-    def test_an_ack_of_another_stream_or_number_saves_nobody(self) -> None:
+    def test_tcp_ack_with_wrong_stream_or_seq_no_is_ignored(self) -> None:
         bench, direct = silent_bench(1, swim=lan())
         (fallback,) = of_type(OpenTcpPing, bench.run_for(0.6))
         other = SeqNo(direct.seq_no + 1)
@@ -192,33 +192,33 @@ class TestTcpFallback:
         bench.run_for(0.5)
         assert health(bench) == 1
 
-    def test_a_refused_stream_changes_nothing_before_the_round_is_over(self) -> None:
+    def test_refused_stream_has_no_effect_until_the_round_ends(self) -> None:
         bench, _ = silent_bench(1, swim=lan())
         (fallback,) = of_type(OpenTcpPing, bench.run_for(0.6))
         effects = bench.machine.handle_stream_failed(fallback.stream_id, "refused", now=bench.now)
         assert effects == []
 
-    def test_a_member_that_does_not_understand_it_is_not_asked(self) -> None:
+    def test_member_without_tcp_ping_support_gets_none(self) -> None:
         bench = Bench(swim=lan())
-        bench.take(alive(1, vsn=bytes((1, 2)) + VSN[2:]))
+        bench.receive(alive(1, vsn=bytes((1, 2)) + VSN[2:]))
         bench.peers_answer = False
         bench.run_until_probe()
         assert of_type(OpenTcpPing, bench.run_for(0.6)) == []
 
-    def test_a_tcp_ping_for_us_or_for_anyone_is_answered_and_others_are_not(self) -> None:
+    def test_tcp_ping_is_acked_only_for_the_local_or_an_empty_name(self) -> None:
         bench = Bench()
         for to, answer in (("me", Ack(SeqNo(7))), ("", Ack(SeqNo(7))), ("you", None)):
             assert bench.machine.handle_tcp_ping(ping(7, to), now=bench.now) == answer
 
 
 class TestLateWakeUps:
-    def test_a_prober_that_overslept_gives_the_others_their_full_time(self) -> None:
+    def test_stalled_prober_gives_relays_their_full_time(self) -> None:
         bench, direct = silent_bench(4)
         bench.now += 5.0  # simulate a stall
-        bench.note(bench.machine.handle_timer(now=bench.now))
+        bench.record(bench.machine.handle_timer(now=bench.now))
         assert suspect(direct.node, 1, ME) not in messages(bench.run_for(0.45))
 
-    def test_ticks_missed_meanwhile_are_skipped(self) -> None:
+    def test_ticks_missed_during_a_stall_are_skipped(self) -> None:
         bench = Bench(members=3)
         bench.run_for(3)
         bench.now += 60.0
@@ -239,74 +239,74 @@ def test_rounding_never_leaves_a_tick_due_forever() -> None:
 class TestResponding:
     def test_a_ping_is_answered_to_its_source_fields(self) -> None:
         bench = Bench(members=1)
-        (answer,) = sent(bench.take(ping(9)))
+        (answer,) = sent(bench.receive(ping(9)))
         assert answer.to == address(1)
         assert answer.messages[0] == Ack(SeqNo(9), encode_coordinate(ORIGIN))
 
-    def test_rumors_ride_on_an_answer(self) -> None:
+    def test_rumors_are_piggybacked_on_acks(self) -> None:
         bench = Bench(members=2)
-        (answer,) = sent(bench.take(ping(9)))
+        (answer,) = sent(bench.receive(ping(9)))
         assert alive(2) in answer.messages
 
-    def test_without_source_fields_the_answer_goes_where_the_packet_came_from(self) -> None:
+    def test_ack_goes_to_the_packet_source_without_source_fields(self) -> None:
         bench = Bench()
-        (answer,) = sent(bench.take(Ping(SeqNo(9), ME)))
-        assert answer.to == STRANGER
+        (answer,) = sent(bench.receive(Ping(SeqNo(9), ME)))
+        assert answer.to == NON_MEMBER
 
     def test_a_ping_for_another_name_is_dropped_and_an_unnamed_one_answered(self) -> None:
         bench = Bench(members=1)
-        assert drop_reasons(bench.take(ping(9, "you"))) == ["ping-for-another-name"]
-        assert sent(bench.take(ping(9, "")))
+        assert drop_reasons(bench.receive(ping(9, "you"))) == ["ping-for-another-name"]
+        assert sent(bench.receive(ping(9, "")))
 
-    def test_answers_to_strangers_are_rate_limited_and_to_members_not(self) -> None:
+    def test_acks_are_rate_limited_only_for_non_members(self) -> None:
         bench = Bench(members=1)
-        stranger = [bench.take(Ping(SeqNo(1), ME)) for _ in range(1000)]
+        stranger = [bench.receive(Ping(SeqNo(1), ME)) for _ in range(1000)]
         assert 200 < sum(bool(sent(effects)) for effects in stranger) < 500
-        assert all(sent(bench.take(ping(n))) for n in range(1000))
+        assert all(sent(bench.receive(ping(n))) for n in range(1000))
 
-    def test_an_indirect_ping_is_passed_on_under_an_own_number_and_its_ack_back(self) -> None:
+    def test_indirect_ping_is_relayed_with_a_new_seq_no_and_its_ack_forwarded(self) -> None:
         bench = Bench(members=2)
-        (relayed,) = sent(bench.take(request_about(2)))
+        (relayed,) = sent(bench.receive(request_about(2)))
         assert relayed.to == address(2)
         (inner,) = of_type(Ping, relayed.messages)
         assert (inner.node, inner.source_node) == (name(2), ME)
-        (back,) = sent(bench.take(Ack(inner.seq_no, b"a coordinate")))
+        (back,) = sent(bench.receive(Ack(inner.seq_no, b"a coordinate")))
         assert back.to == address(1)
         assert back.messages[0] == Ack(SeqNo(77), None)
-        assert sent(bench.take(Ack(inner.seq_no))) == []
+        assert sent(bench.receive(Ack(inner.seq_no))) == []
 
     def test_without_an_ack_a_nack_is_sent_before_the_requester_gives_up(self) -> None:
         bench = Bench(members=2)
         bench.peers_answer = False
-        bench.take(request_about(2))
+        bench.receive(request_about(2))
         assert Nack(SeqNo(77)) not in messages(bench.run_for(0.399))
         assert Nack(SeqNo(77)) in messages(bench.run_for(0.002))
 
-    def test_an_ack_after_the_nack_is_still_passed_on_within_the_probe_timeout(self) -> None:
+    def test_ack_after_the_nack_is_forwarded_within_the_probe_timeout(self) -> None:
         bench = Bench(members=2)
         bench.peers_answer = False
-        (inner,) = of_type(Ping, messages(bench.take(request_about(2))))
+        (inner,) = of_type(Ping, messages(bench.receive(request_about(2))))
         bench.run_for(0.45)
-        assert Ack(SeqNo(77)) in messages(bench.take(Ack(inner.seq_no)))
-        (inner,) = of_type(Ping, messages(bench.take(request_about(2))))
+        assert Ack(SeqNo(77)) in messages(bench.receive(Ack(inner.seq_no)))
+        (inner,) = of_type(Ping, messages(bench.receive(request_about(2))))
         bench.run_for(0.51)
-        assert bench.take(Ack(inner.seq_no)) == []
+        assert bench.receive(Ack(inner.seq_no)) == []
 
-    def test_a_nack_nobody_wants_is_not_sent(self) -> None:
+    def test_nack_is_not_sent_unless_requested(self) -> None:
         bench = Bench(members=2)
         bench.peers_answer = False
-        bench.take(structs.replace(request_about(2), nack=False))
+        bench.receive(structs.replace(request_about(2), nack=False))
         assert of_type(Nack, messages(bench.run_for(0.6))) == []
 
-    def test_pings_under_way_for_others_are_bounded(self) -> None:
+    def test_concurrent_relayed_pings_are_bounded(self) -> None:
         bench = Bench(members=2)
-        reasons = [r for _ in range(1100) for r in drop_reasons(bench.take(request_about(2)))]
+        reasons = [r for _ in range(1100) for r in drop_reasons(bench.receive(request_about(2)))]
         assert reasons == ["indirect-pings-max"] * (1100 - 1024)
 
-    def test_late_and_unknown_acks_and_nacks_are_ordinary(self) -> None:
+    def test_late_and_unknown_acks_and_nacks_are_ignored(self) -> None:
         bench = Bench(members=1)
-        assert bench.take(Ack(SeqNo(4711))) == []
-        assert bench.take(Nack(SeqNo(4711))) == []
+        assert bench.receive(Ack(SeqNo(4711))) == []
+        assert bench.receive(Nack(SeqNo(4711))) == []
 
 
 def request_about(target: int) -> IndirectPing:

@@ -7,7 +7,7 @@ import pytest
 from gossip.serf.events import Member, MemberJoined, MemberStatus
 from gossip.swim.effects import OpenPushPull, PushPullFinished
 from gossip.swim.push_pull import push_pull_scale
-from gossip.swim.state_merge import NEWS_MAX
+from gossip.swim.state_merge import MERGE_BATCH_MAX
 from gossip.swim.table import MemberEntry
 from gossip.types import MemberName, MemberState
 from gossip.wire.messages import Alive, ErrorReply, PushPull
@@ -16,7 +16,7 @@ from tests.gossip.machines import (
     ME,
     MY_ADDRESS,
     NO_TAGS,
-    STRANGER,
+    NON_MEMBER,
     Bench,
     address,
     alive,
@@ -67,17 +67,17 @@ def test_the_reply_is_merged_and_the_join_finished() -> None:
 def test_large_state_is_merged_in_batches_before_the_join_finishes() -> None:
     bench = Bench()
     stream_id, _ = bench.machine.join(address(0), now=bench.now)
-    reply = PushPull(True, tuple(node(number) for number in range(3 * NEWS_MAX)))
+    reply = PushPull(True, tuple(node(number) for number in range(3 * MERGE_BATCH_MAX)))
     begun = bench.machine.handle_push_pull_reply(stream_id, reply, now=bench.now)
-    assert len(of_type(MemberJoined, begun)) == NEWS_MAX
+    assert len(of_type(MemberJoined, begun)) == MERGE_BATCH_MAX
     # A newer message that arrives during the merge is not overwritten.
-    bench.take(alive(3 * NEWS_MAX - 1, 7))
+    bench.receive(alive(3 * MERGE_BATCH_MAX - 1, 7))
     parts = [begun]
     while not of_type(PushPullFinished, parts[-1]):
         parts.append(bench.step())
-    assert max(len(of_type(MemberJoined, part)) for part in parts) == NEWS_MAX
+    assert max(len(of_type(MemberJoined, part)) for part in parts) == MERGE_BATCH_MAX
     assert len(bench.machine.members()) == 1 + len(reply.nodes)
-    newer = bench.machine.member(name(3 * NEWS_MAX - 1))
+    newer = bench.machine.member(name(3 * MERGE_BATCH_MAX - 1))
     assert newer is not None
     assert newer.incarnation == 7
 
@@ -158,7 +158,7 @@ def test_join_sends_no_local_state_until_the_pool_is_admitted() -> None:
 def test_rejected_joiner_gets_the_reason_but_no_state() -> None:
     bench = Bench(admit=reject_m9)
     reply, effects = bench.machine.handle_push_pull(
-        PushPull(True, (node(9),)), source=STRANGER, now=bench.now
+        PushPull(True, (node(9),)), source=NON_MEMBER, now=bench.now
     )
     assert reply == ErrorReply("no guests")
     assert drop_reasons(effects) == ["merge-not-admitted"]
@@ -174,7 +174,7 @@ def test_the_hook_sees_the_whole_remote_list_with_statuses() -> None:
 
     bench = Bench(admit=admit)
     bench.machine.handle_push_pull(
-        PushPull(True, (node(1), node(2, 1, LEFT))), source=STRANGER, now=bench.now
+        PushPull(True, (node(1), node(2, 1, LEFT))), source=NON_MEMBER, now=bench.now
     )
     assert seen[0] == [("m1", MemberStatus.ALIVE), ("m2", MemberStatus.LEFT)]
 
@@ -192,7 +192,9 @@ def test_push_pull_listing_the_local_member_as_dead_or_left_is_refuted() -> None
     for state in (2, LEFT):
         before = bench.machine.incarnation
         about_us = node(1, before, state)._replace(name=ME)
-        bench.machine.handle_push_pull(PushPull(False, (about_us,)), source=STRANGER, now=bench.now)
+        bench.machine.handle_push_pull(
+            PushPull(False, (about_us,)), source=NON_MEMBER, now=bench.now
+        )
         assert bench.machine.incarnation == before + 1
 
 
@@ -226,9 +228,9 @@ def test_push_pull_state_reflects_each_change_immediately() -> None:
         (alive(1, 6, tags={"role": "db"}), (6, MemberState.ALIVE, tags)),
         (dead(name(1), 6, name(1)), (6, MemberState.LEFT, tags)),
     ):
-        bench.take(claim)
+        bench.receive(claim)
         assert pushed(name(1)) == outcome
-    bench.take(suspect(ME, 1, "n2"))
+    bench.receive(suspect(ME, 1, "n2"))
     assert pushed(ME) == (2, MemberState.ALIVE, NO_TAGS)
     bench.machine.set_tags({"role": "db"}, now=bench.now)
     assert pushed(ME) == (3, MemberState.ALIVE, tags)

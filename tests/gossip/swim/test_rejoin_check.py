@@ -9,7 +9,7 @@ from tests.gossip.machines import Bench, address, alive, dead, messages, name, n
 
 def bench_with_a_dead_member() -> Bench:
     bench = Bench(members=3)
-    bench.take(dead(name(1), 1, "m2"))
+    bench.receive(dead(name(1), 1, "m2"))
     bench.peers_answer = False
     return bench
 
@@ -26,15 +26,15 @@ def ping_to(effects: object) -> Ping:
 
 def test_dead_member_rejoins_after_acking() -> None:
     bench = bench_with_a_dead_member()
-    effects = bench.take(alive(1, 2), source=address(1))
+    effects = bench.receive(alive(1, 2), source=address(1))
     assert not of_type(MemberJoined, effects)
-    assert of_type(MemberJoined, bench.take(Ack(ping_to(effects).seq_no), source=address(1)))
+    assert of_type(MemberJoined, bench.receive(Ack(ping_to(effects).seq_no), source=address(1)))
 
 
 def test_dead_member_stays_dead_without_an_ack() -> None:
     bench = bench_with_a_dead_member()
     for incarnation in range(2, 6):
-        bench.take(alive(1, incarnation), source=address(1))
+        bench.receive(alive(1, incarnation), source=address(1))
         bench.exchange(PushPull(False, (node(1, incarnation),)))
         bench.run_for(5.0)
     member = bench.machine.member(name(1))
@@ -44,27 +44,27 @@ def test_dead_member_stays_dead_without_an_ack() -> None:
 
 def test_tcp_ack_is_accepted_if_udp_is_lost() -> None:
     bench = bench_with_a_dead_member()
-    bench.take(alive(1, 2), source=address(1))
+    bench.receive(alive(1, 2), source=address(1))
     (dial,) = [
         request for request in of_type(OpenTcpPing, bench.run_for(0.6)) if request.to == address(1)
     ]
     machine = bench.machine
     wrong = machine.handle_tcp_ack(dial.stream_id, Ack(SeqNo(0)), now=bench.now)
-    assert not of_type(MemberJoined, bench.note(wrong))
+    assert not of_type(MemberJoined, bench.record(wrong))
     effects = machine.handle_tcp_ack(dial.stream_id, Ack(dial.ping.seq_no), now=bench.now)
-    assert of_type(MemberJoined, bench.note(effects))
+    assert of_type(MemberJoined, bench.record(effects))
 
 
 def test_alive_relayed_by_a_third_member_needs_no_check() -> None:
     bench = bench_with_a_dead_member()
-    assert of_type(MemberJoined, bench.take(alive(1, 2), source=address(2)))
+    assert of_type(MemberJoined, bench.receive(alive(1, 2), source=address(2)))
 
 
 def test_latest_alive_message_is_applied_after_the_ack() -> None:
     bench = bench_with_a_dead_member()
-    ping = ping_to(bench.take(alive(1, 2), source=address(1)))
-    bench.take(alive(1, 3), source=address(1))
-    bench.take(Ack(ping.seq_no), source=address(1))
+    ping = ping_to(bench.receive(alive(1, 2), source=address(1)))
+    bench.receive(alive(1, 3), source=address(1))
+    bench.receive(Ack(ping.seq_no), source=address(1))
     (found,) = [
         entry for entry in bench.exchange(PushPull(False, ())).nodes if entry.name == name(1)
     ]

@@ -20,7 +20,7 @@ def health(bench: Bench) -> int:
 def stalled(bench: Bench, duration_s: float) -> list[object]:
     """Advance time without running the state machine, then run its timers."""
     bench.now += duration_s
-    return [*bench.note(bench.machine.handle_timer(now=bench.now))]
+    return [*bench.record(bench.machine.handle_timer(now=bench.now))]
 
 
 def probing(members: int, swim: SwimConfig = NO_TCP) -> tuple[Bench, Ping]:
@@ -59,7 +59,7 @@ def test_probe_that_expired_during_a_stall_starts_no_suspicion() -> None:
     woken = stalled(bench, 5.0)
     assert of_type(Suspect, messages(woken)) == []
     bench.run_for(0.4)
-    bench.take(Ack(ping.seq_no))
+    bench.receive(Ack(ping.seq_no))
     assert of_type(Suspect, messages(bench.run_for(0.3))) == []
 
 
@@ -73,19 +73,19 @@ def test_member_still_unresponsive_after_a_stall_is_suspected() -> None:
 def test_suspicion_that_expired_during_a_stall_waits_for_a_refutation() -> None:
     bench = Bench(members=3)
     bench.run_for(5)
-    bench.take(suspect(name(1), 1, "m2"))
+    bench.receive(suspect(name(1), 1, "m2"))
     assert of_type(MemberFailed, stalled(bench, 60.0)) == []
     bench.run_for(0.9)
-    bench.take(alive(1, 2))
+    bench.receive(alive(1, 2))
     assert of_type(MemberFailed, bench.run_for(5)) == []
 
 
 def test_unrefuted_suspect_fails_one_interval_after_a_stall() -> None:
     bench = Bench(members=3, swim=replace(lan(), fair_hearing=False))
     bench.run_for(5)
-    bench.take(suspect(name(1), 1, "m2"))
+    bench.receive(suspect(name(1), 1, "m2"))
     stalled(bench, 60.0)
-    bench.take(suspect(name(1), 1, "m3"))
+    bench.receive(suspect(name(1), 1, "m3"))
     assert of_type(MemberFailed, bench.run_for(0.95)) == []
     assert of_type(MemberFailed, bench.run_for(0.1))
 

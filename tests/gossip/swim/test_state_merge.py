@@ -21,7 +21,7 @@ from gossip.types import Address, MemberName, MemberState
 from gossip.wire.messages import Alive, Dead, PacketMessage, PushPull, PushPullNode, Suspect
 from tests.gossip.machines import (
     ME,
-    STRANGER,
+    NON_MEMBER,
     VSN,
     Bench,
     address,
@@ -65,47 +65,47 @@ ALIVE, SUSPECT, DEAD, LEFT = range(4)
 class TestAlive:
     def test_an_unknown_member_joins(self) -> None:
         bench = Bench()
-        (joined,) = of_type(MemberJoined, bench.take(alive(1, 3, tags={"role": "web"})))
+        (joined,) = of_type(MemberJoined, bench.receive(alive(1, 3, tags={"role": "web"})))
         assert joined.member.tags == {"role": "web"}
         assert joined.member.status == MemberStatus.ALIVE
         assert joined.member.incarnation == 3
 
-    def test_news_is_handed_on_and_old_claims_are_not(self) -> None:
+    def test_only_new_alive_messages_are_rebroadcast(self) -> None:
         bench = Bench(members=2)
         rumors(bench)
         bench.run_for(5)
-        bench.take(alive(1, 2))
+        bench.receive(alive(1, 2))
         assert alive(1, 2) in rumors(bench)
         bench.run_for(5)
-        bench.take(alive(1, 2))
-        bench.take(alive(1, 1))
+        bench.receive(alive(1, 2))
+        bench.receive(alive(1, 1))
         assert rumors(bench) == []
 
     def test_an_equal_incarnation_does_not_update(self) -> None:
         bench = Bench(members=1)
-        assert not of_type(MemberUpdated, bench.take(alive(1, 1, tags={"a": "b"})))
+        assert not of_type(MemberUpdated, bench.receive(alive(1, 1, tags={"a": "b"})))
 
     def test_a_higher_incarnation_with_other_tags_updates(self) -> None:
         bench = Bench(members=1)
-        (updated,) = of_type(MemberUpdated, bench.take(alive(1, 2, tags={"a": "b"})))
+        (updated,) = of_type(MemberUpdated, bench.receive(alive(1, 2, tags={"a": "b"})))
         assert updated.member.tags == {"a": "b"}
 
     def test_a_suspect_member_that_refutes_returns_silently(self) -> None:
         bench = Bench(members=3)
-        bench.take(suspect(name(1), 1, "m2"))
-        assert bench.take(alive(1, 2)) == []
+        bench.receive(suspect(name(1), 1, "m2"))
+        assert bench.receive(alive(1, 2)) == []
         assert state_of(bench, 1) == ALIVE
 
     def test_a_dead_member_returns_only_with_a_higher_incarnation(self) -> None:
         bench = Bench(members=3)
-        bench.take(dead(name(1), 1, "m2"))
-        bench.take(alive(1, 1))
+        bench.receive(dead(name(1), 1, "m2"))
+        bench.receive(alive(1, 1))
         assert state_of(bench, 1) == DEAD
-        assert of_type(MemberJoined, bench.take(alive(1, 2)))
+        assert of_type(MemberJoined, bench.receive(alive(1, 2)))
 
     def test_port_zero_means_our_own_port(self) -> None:
         bench = Bench()
-        bench.take(replace(alive(1), port=0))
+        bench.receive(replace(alive(1), port=0))
         member = bench.machine.member(name(1))
         assert member is not None
         assert member.address.port == 7946
@@ -128,55 +128,53 @@ class TestAlive:
             (alive(1, 0), "claim-incarnation-zero"),
         ],
     )
-    def test_a_claim_that_breaks_a_bound_is_dropped_with_its_reason(
-        self, claim: Alive, reason: str
-    ) -> None:
+    def test_invalid_alive_is_dropped_with_its_reason(self, claim: Alive, reason: str) -> None:
         bench = Bench()
-        assert drop_reasons(bench.take(claim)) == [reason]
+        assert drop_reasons(bench.receive(claim)) == [reason]
         assert len(bench.machine.members()) == 1
 
-    def test_new_names_beyond_the_members_bound_are_dropped(self) -> None:
+    def test_new_members_above_members_max_are_dropped(self) -> None:
         bench = Bench(members=2, swim=SwimConfig(members_max=3))
-        assert drop_reasons(bench.take(alive(3))) == ["members-max"]
-        assert of_type(MemberUpdated, bench.take(alive(1, 2, tags={"still": "updated"})))
+        assert drop_reasons(bench.receive(alive(3))) == ["members-max"]
+        assert of_type(MemberUpdated, bench.receive(alive(1, 2, tags={"still": "updated"})))
 
 
 class TestNameConflicts:
     elsewhere = Address("10.9.9.9", 7946)
 
-    def test_the_first_holder_keeps_a_name_and_the_conflict_is_told(self) -> None:
+    def test_first_holder_keeps_the_name_and_the_conflict_is_reported(self) -> None:
         bench = Bench(members=1)
-        (conflict,) = bench.take(alive(1, 9, at=self.elsewhere))
+        (conflict,) = bench.receive(alive(1, 9, at=self.elsewhere))
         assert conflict == NameConflict(name(1), address(1), alive(1, 9, at=self.elsewhere))
         assert swim_view(bench, 1) == node(1)
 
     def test_another_encoding_of_the_address_is_another_address(self) -> None:
         bench = Bench(members=1)
         mapped = bytes(10) + b"\xff\xff" + address(1).packed
-        assert of_type(NameConflict, bench.take(replace(alive(1, 9), addr=mapped)))
+        assert of_type(NameConflict, bench.receive(replace(alive(1, 9), addr=mapped)))
 
     def test_a_dead_members_name_is_kept_without_reclaim(self) -> None:
         bench = Bench(members=3)
-        bench.take(dead(name(1), 1, "m2"))
-        assert of_type(NameConflict, bench.take(alive(1, 9, at=self.elsewhere)))
+        bench.receive(dead(name(1), 1, "m2"))
+        assert of_type(NameConflict, bench.receive(alive(1, 9, at=self.elsewhere)))
 
     def test_a_dead_members_name_is_free_after_the_reclaim_time_only(self) -> None:
         bench = Bench(members=3, swim=SwimConfig(dead_node_reclaim_s=10))
         for number in (1, 2):
-            bench.take(dead(name(number), 5, "m3"))
+            bench.receive(dead(name(number), 5, "m3"))
         bench.run_for(9.5)
-        assert of_type(NameConflict, bench.take(alive(1, 1, at=self.elsewhere)))
+        assert of_type(NameConflict, bench.receive(alive(1, 1, at=self.elsewhere)))
         # m1 takes over its name without resending its alive message.
-        found = [*bench.run_for(1), *bench.take(alive(2, 1, at=self.elsewhere))]
+        found = [*bench.run_for(1), *bench.receive(alive(2, 1, at=self.elsewhere))]
         joined = [event.member for event in of_type(MemberJoined, found)]
         assert [(member.name, member.address, member.incarnation) for member in joined] == [
             (name(number), self.elsewhere, 1) for number in (1, 2)
         ]
 
-    def test_a_containers_successor_has_its_name_soon_after_the_death(self) -> None:
+    def test_replacement_container_takes_the_name_after_the_reclaim_time(self) -> None:
         bench = Bench(members=3, swim=SwimConfig(dead_node_reclaim_s=10))
-        bench.take(alive(1, 1, at=self.elsewhere))
-        bench.take(dead(name(1), 5, "m2"))
+        bench.receive(alive(1, 1, at=self.elsewhere))
+        bench.receive(dead(name(1), 5, "m2"))
         bench.run_for(9.5)
         assert state_of(bench, 1) == DEAD
         (joined,) = of_type(MemberJoined, bench.run_for(1))
@@ -184,77 +182,77 @@ class TestNameConflicts:
 
     def test_a_left_members_name_is_free_at_once_at_any_incarnation(self) -> None:
         bench = Bench(members=3)
-        bench.take(dead(name(1), 5, "m1"))
-        (joined,) = of_type(MemberJoined, bench.take(alive(1, 2, at=self.elsewhere)))
+        bench.receive(dead(name(1), 5, "m1"))
+        (joined,) = of_type(MemberJoined, bench.receive(alive(1, 2, at=self.elsewhere)))
         assert joined.member.address == self.elsewhere
 
-    def test_a_dead_host_is_back_from_another_address_at_once_by_its_identity(self) -> None:
+    def test_dead_host_with_the_same_identity_rejoins_from_a_new_address(self) -> None:
         bench = self.bench_with_identities()
-        bench.take(dead(name(1), 2, "m2"))
-        assert of_type(NameConflict, bench.take(self.moved(3, "another host")))
+        bench.receive(dead(name(1), 2, "m2"))
+        assert of_type(NameConflict, bench.receive(self.moved(3, "another host")))
         # A host that lost its incarnation is sent the current one, so that it can refute.
-        (packet,) = sent(bench.take(self.moved(1, "a")))
+        (packet,) = sent(bench.receive(self.moved(1, "a")))
         assert (packet.to, packet.messages) == (self.elsewhere, (suspect(name(1), 2, "me"),))
-        (joined,) = of_type(MemberJoined, bench.take(self.moved(3, "a")))
+        (joined,) = of_type(MemberJoined, bench.receive(self.moved(3, "a")))
         assert joined.member.address == self.elsewhere
 
-    def test_a_host_that_moved_before_its_death_was_noticed_is_back_with_that(self) -> None:
+    def test_host_that_moved_rejoins_when_its_old_address_is_declared_dead(self) -> None:
         bench = self.bench_with_identities()
-        assert of_type(NameConflict, bench.take(self.moved(3, "a")))
+        assert of_type(NameConflict, bench.receive(self.moved(3, "a")))
         assert state_of(bench, 1) == MemberState.SUSPECT
-        effects = bench.take(dead(name(1), 2, "m2"))
+        effects = bench.receive(dead(name(1), 2, "m2"))
         assert [type(effect) for effect in effects] == [MemberFailed, MemberJoined]
         assert incarnation_of(bench, 1) == 3
 
-    def test_a_member_that_lives_keeps_its_place_against_a_copy_of_it(self) -> None:
+    def test_alive_member_keeps_its_name_against_a_clone(self) -> None:
         bench = self.bench_with_identities()
-        bench.take(self.moved(3, "a"))
-        bench.take(alive(1, 4, tags={"id": "a"}))
+        bench.receive(self.moved(3, "a"))
+        bench.receive(alive(1, 4, tags={"id": "a"}))
         bench.run_for(60)
         member = bench.machine.member(name(1))
         assert member is not None
         assert (member.address, member.status) == (address(1), MemberStatus.ALIVE)
         # The clone's message is now stale, so it gets a correction.
-        assert [type(effect) for effect in bench.take(self.moved(3, "a"))] == [SendPacket]
+        assert [type(effect) for effect in bench.receive(self.moved(3, "a"))] == [SendPacket]
 
     def bench_with_identities(self) -> Bench:
         bench = Bench(members=3, identity_tag="id")
-        bench.take(alive(1, 2, tags={"id": "a"}))
+        bench.receive(alive(1, 2, tags={"id": "a"}))
         return bench
 
-    def test_a_host_that_said_it_would_be_back_is_so_at_once_from_anywhere(self) -> None:
+    def test_host_in_its_restart_grace_period_may_change_address(self) -> None:
         bench = self.bench_with_identities()
-        bench.take(alive(1, 3, tags={"id": "a", "away": "30"}))
-        (updated,) = of_type(MemberUpdated, bench.take(self.moved(4, "a")))
+        bench.receive(alive(1, 3, tags={"id": "a", "away": "30"}))
+        (updated,) = of_type(MemberUpdated, bench.receive(self.moved(4, "a")))
         assert updated.member.address == self.elsewhere
 
     def moved(self, incarnation: int, identity: str) -> Alive:
         return alive(1, incarnation, at=self.elsewhere, tags={"id": identity})
 
-    def test_somebody_else_with_our_name_is_a_conflict_and_changes_nothing(self) -> None:
+    def test_other_address_claiming_the_local_name_is_only_a_conflict(self) -> None:
         bench = Bench()
         claim = replace(alive(1, 9), node=ME)
-        assert of_type(NameConflict, bench.take(claim))
+        assert of_type(NameConflict, bench.receive(claim))
         assert bench.machine.incarnation == 1
 
 
 class TestSuspectAndDead:
-    def test_claims_about_unknown_members_change_nothing(self) -> None:
+    def test_messages_about_unknown_members_are_ignored(self) -> None:
         bench = Bench()
-        assert bench.take(suspect(name(1), 5, "m2")) == []
-        assert bench.take(dead(name(1), 5, "m2")) == []
+        assert bench.receive(suspect(name(1), 5, "m2")) == []
+        assert bench.receive(dead(name(1), 5, "m2")) == []
         assert swim_view(bench, 1) is None
 
-    def test_an_accusation_at_an_old_incarnation_is_ignored(self) -> None:
+    def test_suspect_and_dead_with_an_old_incarnation_are_ignored(self) -> None:
         bench = Bench()
-        bench.take(alive(1, 5))
-        bench.take(suspect(name(1), 4, "m2"))
-        bench.take(dead(name(1), 4, "m2"))
+        bench.receive(alive(1, 5))
+        bench.receive(suspect(name(1), 4, "m2"))
+        bench.receive(dead(name(1), 4, "m2"))
         assert state_of(bench, 1) == ALIVE
 
-    def test_a_suspect_member_is_still_alive_to_the_user_until_its_time_is_over(self) -> None:
+    def test_suspect_member_is_reported_as_alive(self) -> None:
         bench = Bench(members=1)
-        bench.take(suspect(name(1), 1, "m2"))
+        bench.receive(suspect(name(1), 1, "m2"))
         member = bench.machine.member(name(1))
         assert member is not None
         assert member.status == MemberStatus.ALIVE
@@ -270,82 +268,82 @@ class TestSuspectAndDead:
     ) -> None:
         bench = Bench(members=members)
         start = bench.now
-        bench.take(suspect(name(1), 1, "a"))
+        bench.receive(suspect(name(1), 1, "a"))
         for witness in confirmers:
-            bench.take(suspect(name(1), 1, witness))
+            bench.receive(suspect(name(1), 1, witness))
         while bench.now < start + 30:
             if of_type(MemberFailed, bench.step()):
                 break
         assert bench.now - start == pytest.approx(timeout_s)
 
-    def test_a_new_witness_is_handed_on_and_a_known_one_is_not(self) -> None:
+    def test_only_new_confirmations_are_rebroadcast(self) -> None:
         bench = Bench(members=4)
         bench.run_for(3)
-        bench.take(suspect(name(1), 1, "a"))
-        bench.take(suspect(name(1), 1, "b"))
+        bench.receive(suspect(name(1), 1, "a"))
+        bench.receive(suspect(name(1), 1, "b"))
         assert suspect(name(1), 1, "b") in rumors(bench)
         bench.run_for(3)
-        bench.take(suspect(name(1), 1, "b"))
+        bench.receive(suspect(name(1), 1, "b"))
         assert suspect(name(1), 1, "b") not in rumors(bench)
 
-    def test_dead_by_another_is_dead_and_dead_by_itself_is_left(self) -> None:
+    def test_dead_message_from_the_member_itself_means_left(self) -> None:
         bench = Bench(members=2)
-        bench.take(dead(name(1), 1, "m2"))
-        bench.take(dead(name(2), 1, "m2"))
+        bench.receive(dead(name(1), 1, "m2"))
+        bench.receive(dead(name(2), 1, "m2"))
         assert (state_of(bench, 1), state_of(bench, 2)) == (DEAD, LEFT)
 
-    def test_a_later_accusation_raises_a_dead_members_stored_incarnation(self) -> None:
+    def test_later_messages_raise_a_dead_members_incarnation(self) -> None:
         bench = Bench(members=2)
-        bench.take(dead(name(1), 1, "m2"))
-        bench.take(suspect(name(1), 4, "m2"))
+        bench.receive(dead(name(1), 1, "m2"))
+        bench.receive(suspect(name(1), 4, "m2"))
         assert incarnation_of(bench, 1) == 4
-        bench.take(dead(name(1), 6, "m2"))
+        bench.receive(dead(name(1), 6, "m2"))
         assert incarnation_of(bench, 1) == 6
-        bench.take(alive(1, 6))
+        bench.receive(alive(1, 6))
         assert state_of(bench, 1) == DEAD
 
-    def test_a_state_from_a_push_pull_that_says_dead_only_raises_a_suspicion(self) -> None:
+    def test_dead_entry_in_a_push_pull_only_starts_a_suspicion(self) -> None:
         bench = Bench(members=3)
         bench.machine.handle_push_pull(
-            PushPull(False, (node(1, 1, DEAD), node(2, 1, LEFT))), source=STRANGER, now=bench.now
+            PushPull(False, (node(1, 1, DEAD), node(2, 1, LEFT))), source=NON_MEMBER, now=bench.now
         )
         assert (state_of(bench, 1), state_of(bench, 2)) == (SUSPECT, LEFT)
 
 
 class TestRefuting:
-    def test_an_accusation_is_refuted_above_the_accused_incarnation(self) -> None:
+    def test_suspicion_is_refuted_with_a_higher_incarnation(self) -> None:
         bench = Bench(members=1)
-        bench.take(suspect(ME, 7, "m1"))
+        bench.receive(suspect(ME, 7, "m1"))
         assert bench.machine.incarnation == 8
         assert bench.machine.stats()["health_score"] == 1
         assert 8 in [m.incarnation for m in of_type(Alive, rumors(bench)) if m.node == ME]
 
-    def test_an_accusation_at_an_old_incarnation_needs_no_denial(self) -> None:
+    def test_dead_message_with_an_old_incarnation_is_not_refuted(self) -> None:
         bench = Bench(members=1, incarnation=9)
-        bench.take(dead(ME, 8, "m1"))
+        bench.receive(dead(ME, 8, "m1"))
         assert bench.machine.incarnation == 9
 
     def test_being_declared_dead_or_left_is_refuted(self) -> None:
         bench = Bench(members=1)
-        bench.take(dead(ME, 1, "m1"))
+        bench.receive(dead(ME, 1, "m1"))
         assert bench.machine.incarnation == 2
-        bench.take(dead(ME, 2, ME))
+        bench.receive(dead(ME, 2, ME))
         assert bench.machine.incarnation == 3
         assert bench.machine.local.status == MemberStatus.ALIVE
 
-    def test_our_own_old_tags_are_refuted_and_our_own_words_are_not(self) -> None:
+    def test_alive_about_the_local_member_is_refuted_only_if_it_differs(self) -> None:
         bench = Bench(members=1, tags={"new": "tags"})
         (mine,) = {m for m in of_type(Alive, rumors(bench)) if m.node == ME}
-        bench.take(mine)
+        bench.receive(mine)
         assert bench.machine.incarnation == 1
-        bench.take(replace(mine, meta=b"\xff\x80"))
+        bench.receive(replace(mine, meta=b"\xff\x80"))
         assert bench.machine.incarnation == 2
         assert bench.machine.local.tags == {"new": "tags"}
 
     @pytest.mark.parametrize("incarnation", [2**32 - 1, 2**32 - 2**23])
-    def test_an_accusation_at_the_top_of_the_range_is_ignored(self, incarnation: int) -> None:
+    def test_suspicion_near_the_maximum_incarnation_is_ignored(self, incarnation: int) -> None:
         bench = Bench(members=1)
-        assert drop_reasons(bench.take(suspect(ME, incarnation, "m1"))) == [
+        assert drop_reasons(bench.receive(suspect(ME, incarnation, "m1"))) == [
             "accusation-at-incarnation-limit"
         ]
         assert bench.machine.incarnation == 1
@@ -353,27 +351,27 @@ class TestRefuting:
     def test_a_member_that_starts_near_the_top_can_still_refute(self) -> None:
         top = 2**32 - 2**24
         bench = Bench(members=1, incarnation=top)
-        bench.take(suspect(ME, top, "m1"))
+        bench.receive(suspect(ME, top, "m1"))
         assert bench.machine.incarnation == top + 1
 
 
 class TestAdmission:
     @staticmethod
-    def refuse_db(members: Sequence[Member]) -> str | None:
+    def reject_db(members: Sequence[Member]) -> str | None:
         return "no databases here" if any(m.tags.get("role") == "db" for m in members) else None
 
-    def test_a_refused_member_stays_unknown_and_the_reason_is_told(self) -> None:
-        bench = Bench(admit=self.refuse_db)
-        (drop,) = bench.take(alive(1, tags={"role": "db"}))
+    def test_rejected_member_stays_unknown_and_the_reason_is_reported(self) -> None:
+        bench = Bench(admit=self.reject_db)
+        (drop,) = bench.receive(alive(1, tags={"role": "db"}))
         assert drop_reasons([drop]) == ["claim-not-admitted"]
         assert "no databases here" in str(drop)
         assert bench.machine.member(name(1)) is None
 
     def test_an_admitted_member_joins(self) -> None:
-        bench = Bench(admit=self.refuse_db)
-        assert of_type(MemberJoined, bench.take(alive(1, tags={"role": "web"})))
+        bench = Bench(admit=self.reject_db)
+        assert of_type(MemberJoined, bench.receive(alive(1, tags={"role": "web"})))
 
-    def test_old_claims_do_not_cost_asking(self) -> None:
+    def test_hook_is_not_called_for_stale_messages(self) -> None:
         checked: list[str] = []
 
         def admit(members: Sequence[Member]) -> str | None:
@@ -381,9 +379,9 @@ class TestAdmission:
             return None
 
         bench = Bench(admit=admit)
-        bench.take(alive(1, 5))
-        bench.take(alive(1, 5))
-        bench.take(alive(1, 4))
+        bench.receive(alive(1, 5))
+        bench.receive(alive(1, 5))
+        bench.receive(alive(1, 4))
         assert checked == ["m1"]
 
 
@@ -399,7 +397,7 @@ claims = st.one_of(
 def test_a_stored_incarnation_never_falls(history: list[PacketMessage]) -> None:
     bench, before = Bench(members=3), 1
     for claim in history:
-        bench.take(claim)
+        bench.receive(claim)
         after = incarnation_of(bench, 1)
         assert after >= before
         before = after
@@ -409,9 +407,9 @@ def test_a_stored_incarnation_never_falls(history: list[PacketMessage]) -> None:
 def test_repeating_the_last_message_changes_nothing(history: list[PacketMessage]) -> None:
     bench = Bench(members=3)
     for claim in history:
-        bench.take(claim)
+        bench.receive(claim)
     once = swim_view(bench, 1)
-    bench.take(history[-1]) if history else None
+    bench.receive(history[-1]) if history else None
     assert swim_view(bench, 1) == once
 
 
@@ -426,9 +424,9 @@ def test_at_one_incarnation_dead_beats_suspect_beats_alive_in_any_order(incarnat
         for order in permutations(subset):
             # Add the member first, because messages about unknown members are ignored.
             bench = Bench(members=3)
-            bench.take(alive(1, incarnation))
+            bench.receive(alive(1, incarnation))
             for claim in order:
-                bench.take(claim)
+                bench.receive(claim)
             assert state_of(bench, 1) == winner
 
 
@@ -438,7 +436,7 @@ def test_alive_messages_commute(which: list[int], rng: object) -> None:
     for order in (which, which[::-1], sorted(which)):
         bench = Bench(members=3)
         for incarnation in order:
-            bench.take(alive(1, incarnation, tags={"at": str(incarnation)}))
+            bench.receive(alive(1, incarnation, tags={"at": str(incarnation)}))
         views.add(swim_view(bench, 1))
     assert len(views) == 1
 
@@ -449,6 +447,6 @@ def test_refutation_overrides_a_suspicion_in_any_order(accused: int, above: int)
     for order in ((accusation, denial), (denial, accusation)):
         bench = Bench(members=3)
         for claim in order:
-            bench.take(claim)
+            bench.receive(claim)
         assert state_of(bench, 1) == ALIVE
         assert incarnation_of(bench, 1) == accused + above

@@ -25,7 +25,7 @@ WEB = RequiredAccess(Resource.SERVICE, AccessLevel.READ, "web")
 def denials(*needs: RequiredAccess) -> Denials:
     found = Denials(lambda: 7.0)
     for need in needs:
-        found.note("a", need)
+        found.record("a", need)
     return found
 
 
@@ -54,7 +54,7 @@ def test_many_names_are_merged_into_their_common_prefix() -> None:
     assert rules(found) == ['key_prefix "app/" { policy = "read" }']
     # Names with other prefixes get their own rules instead of one rule for everything.
     for name in ("job", "app/new", "k1"):
-        found.note("a", RequiredAccess(Resource.KEY, AccessLevel.READ, name))
+        found.record("a", RequiredAccess(Resource.KEY, AccessLevel.READ, name))
     assert [rule.split(" {")[0] for rule in rules(found)] == [
         'key_prefix "app/"', 'key "job"', 'key "k1"',
     ]  # fmt: skip
@@ -72,9 +72,9 @@ def test_already_covered_denial_does_not_change_the_version() -> None:
     found = denials(*(RequiredAccess(Resource.KEY, AccessLevel.READ, name) for name in names))
     before = found.version
     for name in ("app/3", "app/new"):
-        found.note("a", RequiredAccess(Resource.KEY, AccessLevel.READ, name))
-    assert (found.version, found.noted) == (before, len(names) + 2)
-    found.note("a", RequiredAccess(Resource.KEY, AccessLevel.READ, "b"))
+        found.record("a", RequiredAccess(Resource.KEY, AccessLevel.READ, name))
+    assert (found.version, found.recorded_count) == (before, len(names) + 2)
+    found.record("a", RequiredAccess(Resource.KEY, AccessLevel.READ, "b"))
     assert found.version > before
 
 
@@ -107,10 +107,10 @@ def test_permissions_granted_since_are_not_reported_as_missing() -> None:
 def test_each_missing_rule_has_its_last_denial_time() -> None:
     now = 1.0
     found = Denials(lambda: now)
-    found.note("a", WEB)
-    found.note("a", WEB._replace(name="db"))
+    found.record("a", WEB)
+    found.record("a", WEB._replace(name="db"))
     now = 9.0
-    found.note("a", WEB)
+    found.record("a", WEB)
     assert [stats.last_utc for _, stats in missing_rules(found.by_token()["a"])] == [1.0, 9.0]
 
 
@@ -120,7 +120,7 @@ def test_memory_is_bounded_under_a_flood_of_names_and_tokens(
     monkeypatch.setattr("svcmesh.acl.denials.DENIALS_MAX", 3)
     found = Denials(lambda: 0.0)
     for number in range(1000):
-        found.note(
+        found.record(
             f"{number % 10}", RequiredAccess(Resource.KEY, AccessLevel.READ, f"{number}" * 1000)
         )
     assert list(found.by_token()) == ["7", "8", "9"]
@@ -170,18 +170,18 @@ async def test_permissive_mode_allows_everything_except_acl_access() -> None:
         own, Tokens({"a": "service:r:web"}), node_name="n1", is_lenient=lambda: is_lenient
     )
     for secret in ("a", "unknown"):
-        authorizer = (await resolver.find(secret)).rights
+        authorizer = (await resolver.find(secret)).authorizer
         assert authorizer.allows(Resource.SERVICE, AccessLevel.READ, "web")
         assert authorizer.allows(Resource.KEY, AccessLevel.WRITE, "k")
         # Otherwise a client could create a management token that outlasts permissive mode.
         assert not authorizer.allows(Resource.ACL, AccessLevel.READ)
     assert resolver.denials.by_token().keys() == {"of-a", "unknown token"}
     for find, known in ((resolver.find, "a"), (resolver.find_accessor, "of-a")):
-        assert (await find(known)).rights.allows(Resource.KEY, AccessLevel.WRITE, "k")
+        assert (await find(known)).authorizer.allows(Resource.KEY, AccessLevel.WRITE, "k")
         for name in (known, "unknown"):
-            assert (await find(name)).rights is (await find(name)).rights
+            assert (await find(name)).authorizer is (await find(name)).authorizer
     is_lenient = False
-    assert not (await resolver.find("a")).rights.allows(Resource.KEY, AccessLevel.WRITE, "k")
+    assert not (await resolver.find("a")).authorizer.allows(Resource.KEY, AccessLevel.WRITE, "k")
 
 
 async def test_cached_responses_are_invalidated_so_denials_are_recorded_again() -> None:
@@ -191,16 +191,16 @@ async def test_cached_responses_are_invalidated_so_denials_are_recorded_again() 
         own, Tokens({"anonymous": ""}), node_name="n1", is_lenient=lambda: is_lenient
     )
     resolver.listen(lambda: notifications.append(1))
-    await resolver.look()
+    await resolver.refresh()
     # This is the cache key for responses.
-    before = (await resolver.find("")).rights.readable(Resource.SERVICE)
-    resolver.note_again()
-    assert (await resolver.find("")).rights.readable(Resource.SERVICE) != before
+    before = (await resolver.find("")).authorizer.readable(Resource.SERVICE)
+    resolver.invalidate_cached_responses()
+    assert (await resolver.find("")).authorizer.readable(Resource.SERVICE) != before
     is_lenient = False
-    await resolver.look()
+    await resolver.refresh()
     notifications.clear()
-    resolver.note_again()
+    resolver.invalidate_cached_responses()
     assert not notifications
     resolver.hide_by_default(WEB, "a DNS query")
-    resolver.note_again()
+    resolver.invalidate_cached_responses()
     assert notifications

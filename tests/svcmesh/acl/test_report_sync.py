@@ -8,7 +8,7 @@ import pytest
 
 from svcmesh.acl.agent_tokens import AgentTokenStore
 from svcmesh.acl.report_sync import ALIVE_S, AgentReports
-from svcmesh.acl.server_sync import UNTOLD_S, ServerSync
+from svcmesh.acl.server_sync import WARN_AFTER_S, ServerSync
 from svcmesh.config import load_config
 from svcmesh.lib.disk.data_dir import DataDir
 from svcmesh.lib.disk.group_commit import GroupCommitter
@@ -63,7 +63,7 @@ def test_server_that_keeps_rejecting_reports_is_logged_once_an_hour(
         reports = AgentReports(servers, disk, method="m", form=tuple[str], file="noted")
         running = asyncio.create_task(reports.run(lambda: 1, list, bytes))
         found = list[int]()
-        for until_s in (UNTOLD_S - 1, HOUR_S, 4 * HOUR_S):
+        for until_s in (WARN_AFTER_S - 1, HOUR_S, 4 * HOUR_S):
             await asyncio.sleep(until_s - loop_time())
             found.append(caplog.text.count("10.0.0.2:8300 has not accepted"))
         running.cancel()

@@ -4,7 +4,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from svcmesh.acl.authorizer import WHOLE, AccessLevel, Authorizer, Resource, Rule
+from svcmesh.acl.authorizer import UNNAMED_RESOURCES, AccessLevel, Authorizer, Resource, Rule
 from svcmesh.acl.rules import RulesError, parse_policy, translate_rules
 
 NAMES = ("", "a", "ab", "abc", "b", "b/c")
@@ -135,8 +135,8 @@ resources = st.sampled_from([resource.value for resource in Resource])
 plain_rules: st.SearchStrategy[PlainRule] = st.builds(
     lambda resource, name, is_prefix, word: (
         resource,
-        "" if Resource(resource) in WHOLE else name,
-        is_prefix and Resource(resource) not in WHOLE,
+        "" if Resource(resource) in UNNAMED_RESOURCES else name,
+        is_prefix and Resource(resource) not in UNNAMED_RESOURCES,
         "read" if word == "list" and resource != "key" else word,
     ),
     resources,
@@ -148,7 +148,7 @@ plain_rules: st.SearchStrategy[PlainRule] = st.builds(
 
 def as_text(rule: PlainRule) -> str:
     resource, name, is_prefix, word = rule
-    if Resource(resource) in WHOLE:
+    if Resource(resource) in UNNAMED_RESOURCES:
         return f'{resource} = "{word}"'
     return f'{resource}{"_prefix" * is_prefix} "{name}" {{ policy = "{word}" }}'
 
@@ -181,7 +181,7 @@ def plainly_allowed(
 def test_parsed_rules_agree_with_the_documented_semantics(
     policies: list[list[PlainRule]], default: str, resource: str, name: str, access: str
 ) -> None:
-    name = "" if Resource(resource) in WHOLE else name
+    name = "" if Resource(resource) in UNNAMED_RESOURCES else name
     compiled: list[Rule] = []
     for policy in policies:
         compiled += parse_policy("\n".join(map(as_text, policy))).rules

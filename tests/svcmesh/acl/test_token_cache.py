@@ -32,7 +32,7 @@ async def test_expired_token_is_not_served_from_cache_while_servers_are_down(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(token_cache, "FRESH_S", 0.0)
-    monkeypatch.setattr(token_cache, "AWAY_S", 0.0)
+    monkeypatch.setattr(token_cache, "STALE_RETRY_S", 0.0)
     rules = pack_rules(())
     servers = Servers(["a", rules, 60_000])
     subject = TokenCache(
@@ -58,9 +58,9 @@ async def test_lookup_waits_for_a_new_agent_to_find_servers() -> None:
 
     servers = Servers(["a", pack_rules(()), 0])
     subject = TokenCache(servers, lambda: alive, default=AccessLevel.DENY, joined=join)
-    bearer = await subject.find("secret")
-    assert bearer is not None
-    assert bearer.accessor == "a"
+    token = await subject.find("secret")
+    assert token is not None
+    assert token.accessor == "a"
 
 
 def test_rules_support_names_that_are_not_utf_8() -> None:

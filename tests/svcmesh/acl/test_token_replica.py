@@ -50,7 +50,7 @@ class Server:
         self.consensus = SimpleNamespace(
             is_leader=False, has_lease=True, leader="s1", has_caught_up=True
         )
-        self.offer = TokenSyncEndpoint(self)
+        self.endpoint = TokenSyncEndpoint(self)
         self.write(Policy("p", "p", text='key "k" { policy = "read" }'))
 
     def write(self, record: Policy | Token, expected: int = 0) -> None:
@@ -65,12 +65,12 @@ class Server:
         assert verdict == "ok"
         assert value
 
-    async def tell(self, replica: TokenReplica) -> TokenUpdate:
+    async def sync(self, replica: TokenReplica) -> TokenUpdate:
         while True:
-            answer = await self.offer.methods["acl.book"].handler(["n1", *replica.edition], 1.0)
-            await replica.take_untrusted(answer)
+            answer = await self.endpoint.methods["acl.book"].handler(["n1", *replica.revision], 1.0)
+            await replica.apply_untrusted(answer)
             await asyncio.sleep(0.001)  # Let the cached response expire.
-            if replica.edition == self.state.part(AclComponent).edition:
+            if replica.revision == self.state.part(AclComponent).revision:
                 return TokenUpdate.unpack_untrusted(answer)
 
 
@@ -98,25 +98,25 @@ def run(scenario: Callable[[], Coroutine[None, None, None]]) -> None:
 
 
 def may_read(known: TokenReplica, secret: str) -> bool:
-    bearer = known.known(secret)
-    return bearer is not None and bearer.rights.allows(Resource.KEY, AccessLevel.READ, "k")
+    token = known.known(secret)
+    return token is not None and token.authorizer.allows(Resource.KEY, AccessLevel.READ, "k")
 
 
 def test_replica_receives_only_incremental_changes() -> None:
     async def scenario() -> None:
         server, known = Server(), new_replica(GroupCommitter(DataDir(None)))
         server.write(Token("a", SECRET, policies=("p",)))
-        assert (await server.tell(known)).is_whole
+        assert (await server.sync(known)).is_full
         assert may_read(known, SECRET)
         server.write(Token("b", OTHER, policies=("p",)))
-        update = await server.tell(known)
-        assert (update.is_whole, len(update.tokens), update.gone) == (False, 1, [])
+        update = await server.sync(known)
+        assert (update.is_full, len(update.tokens), update.removed) == (False, 1, [])
         server.write(Policy("p", "p", text=""), expected=1)
-        await server.tell(known)
+        await server.sync(known)
         assert not may_read(known, SECRET)
         server.delete("a")
-        update = await server.tell(known)
-        assert (update.tokens, update.gone) == ([], ["a"])
+        update = await server.sync(known)
+        assert (update.tokens, update.removed) == ([], ["a"])
         assert known.known(SECRET) is None
         assert known.known(OTHER) is not None
 
@@ -129,9 +129,9 @@ def test_full_update_preserves_unchanged_tokens() -> None:
         for source in (server, other):
             source.write(Token("a", SECRET, policies=("p",)))
         other.write(Token("b", OTHER, policies=("p",)))
-        await server.tell(known)
+        await server.sync(known)
         before = known.known(SECRET)
-        assert (await other.tell(known)).is_whole
+        assert (await other.sync(known)).is_full
         # The object is reused, so watchers see no change.
         assert known.known(SECRET) is before is not None
 
@@ -171,7 +171,7 @@ class LaggingServer:
 
     def __init__(self, log: Log) -> None:
         self.log, self.state = log, StoreState()
-        self.offer = TokenSyncEndpoint(SimpleNamespace(state=self.state, consensus=self))
+        self.endpoint = TokenSyncEndpoint(SimpleNamespace(state=self.state, consensus=self))
 
     def catch_up(self, count: int = 1000) -> AclComponent:
         for command in self.log.commands[self.state.index :][:count]:
@@ -191,7 +191,7 @@ def test_replica_converges_when_syncing_from_random_lagging_servers(
     seed: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("svcmesh.store.forwarding.token_sync_endpoint.PACK_S", 0.0)
-    monkeypatch.setattr("svcmesh.store.forwarding.token_sync_endpoint.MAKING_SHARE", inf)
+    monkeypatch.setattr("svcmesh.store.forwarding.token_sync_endpoint.ENCODING_SHARE", inf)
 
     async def scenario() -> None:
         rng = Random(seed)
@@ -202,14 +202,14 @@ def test_replica_converges_when_syncing_from_random_lagging_servers(
             server.catch_up(rng.randrange(5))
             if rng.random() < 0.05:
                 server.restart()
-            before = known.edition
-            answer = await server.offer.methods["acl.book"].handler(["n1", *before], 1.0)
-            await known.take_untrusted(answer)
+            before = known.revision
+            answer = await server.endpoint.methods["acl.book"].handler(["n1", *before], 1.0)
+            await known.apply_untrusted(answer)
             await asyncio.sleep(0)
             part = server.state.part(AclComponent)
-            assert before <= known.edition == part.edition
+            assert before <= known.revision == part.revision
             for secret in (SECRET, OTHER):
-                authorizer = part.rights_of(secret, wall_ms=1)
+                authorizer = part.authorizer_for(secret, wall_ms=1)
                 assert (known.known(secret) is None) == (authorizer is None)
                 is_allowed = authorizer is not None and authorizer.allows(
                     Resource.KEY, AccessLevel.READ, "k"
@@ -223,10 +223,10 @@ def test_recreating_a_token_with_a_new_secret_invalidates_the_old_secret() -> No
     async def scenario() -> None:
         server, known = Server(), new_replica(GroupCommitter(DataDir(None)))
         server.write(Token("a", SECRET, policies=("p",)))
-        await server.tell(known)
+        await server.sync(known)
         server.delete("a")
         server.write(Token("a", OTHER, policies=("p",)))
-        await server.tell(known)
+        await server.sync(known)
         assert known.known(SECRET) is None
         assert may_read(known, OTHER)
 
@@ -237,23 +237,23 @@ def test_secret_reused_by_another_token_resolves_only_to_that_token() -> None:
     async def scenario() -> None:
         server, known, late = Server(), *(new_replica(GroupCommitter(DataDir(None))) for _ in "12")
         server.write(Token("b", SECRET, policies=("p",)))
-        await server.tell(known)
-        await server.tell(late)
+        await server.sync(known)
+        await server.sync(late)
         server.delete("b")
         server.write(Token("a", SECRET, policies=("p",)))
-        await server.tell(known)
+        await server.sync(known)
         with pytest.raises(AclUnavailableError):
             await known.find_accessor("b")
         server.delete("a")
-        await server.tell(known)
+        await server.sync(known)
         server.write(Token("c", SECRET, policies=("p",)))
-        await server.tell(known)
+        await server.sync(known)
         # A replica that missed all these steps reaches the same state.
-        await server.tell(late)
+        await server.sync(late)
         for synced in (known, late):
-            bearer = synced.known(SECRET)
-            assert bearer is not None
-            assert bearer.accessor == "c"
+            token = synced.known(SECRET)
+            assert token is not None
+            assert token.accessor == "c"
 
     run(scenario)
 
@@ -262,10 +262,10 @@ def test_token_recreated_with_an_expiration_time_expires() -> None:
     async def scenario() -> None:
         server, known = Server(), new_replica(GroupCommitter(DataDir(None)))
         server.write(Token("a", SECRET, policies=("p",)))
-        await server.tell(known)
+        await server.sync(known)
         server.delete("a")
         server.write(Token("a", SECRET, policies=("p",), expires_ns_utc=1))
-        await server.tell(known)
+        await server.sync(known)
         assert known.left_s(SECRET) is not None
 
     run(scenario)
@@ -276,9 +276,9 @@ def test_different_state_with_the_same_indexes_is_detected() -> None:
         server, other, known = Server(), Server(), new_replica(GroupCommitter(DataDir(None)))
         server.write(Token("a", SECRET, policies=("p",)))
         other.write(Token("a", OTHER, policies=("p",)))
-        await server.tell(known)
+        await server.sync(known)
         server.state.restore(server.state.load(other.state.freeze()))
-        await server.tell(known)
+        await server.sync(known)
         assert known.known(SECRET) is None
         assert may_read(known, OTHER)
 
@@ -290,23 +290,23 @@ def test_blocked_request_returns_on_change_or_loss_of_leader(
 ) -> None:
     async def scenario() -> None:
         server, known = Server(), new_replica(GroupCommitter(DataDir(None)))
-        await server.tell(known)
-        begin = server.offer.methods["acl.book"].direct
+        await server.sync(known)
+        begin = server.endpoint.methods["acl.book"].direct
         replies: asyncio.Queue[Any] = asyncio.Queue()
         server.write(Token("a", SECRET, policies=("p",)))
         # New tokens are sent after a delay, because agents can fetch them on first use.
-        assert begin(["n1", *known.edition], replies.put_nowait)
-        monkeypatch.setattr("svcmesh.store.forwarding.token_sync_endpoint.CALM_S", 0.0)
-        await known.take_untrusted(await replies.get())
+        assert begin(["n1", *known.revision], replies.put_nowait)
+        monkeypatch.setattr("svcmesh.store.forwarding.token_sync_endpoint.NON_URGENT_DELAY_S", 0.0)
+        await known.apply_untrusted(await replies.get())
         assert may_read(known, SECRET)
-        monkeypatch.setattr("svcmesh.store.forwarding.token_sync_endpoint.CALM_S", inf)
-        assert begin(["n1", *known.edition], replies.put_nowait)
+        monkeypatch.setattr("svcmesh.store.forwarding.token_sync_endpoint.NON_URGENT_DELAY_S", inf)
+        assert begin(["n1", *known.revision], replies.put_nowait)
         server.delete("a")
-        await known.take_untrusted(await replies.get())
+        await known.apply_untrusted(await replies.get())
         assert known.known(SECRET) is None
         monkeypatch.setattr("svcmesh.store.forwarding.token_sync_endpoint.LEADERLESS_S", 0.0)
         server.consensus.leader = None
-        assert begin(["n1", *known.edition], replies.put_nowait)
+        assert begin(["n1", *known.revision], replies.put_nowait)
         assert (await replies.get()).code == "no-leader"
 
     run(scenario)
@@ -321,7 +321,7 @@ def test_denied_agent_clears_its_replica_and_reports_why(caplog: pytest.LogCaptu
         disk, server = GroupCommitter(DataDir(None)), Server()
         known = new_replica(disk, calls=Refusing(), servers=[("127.0.0.1", 1)])
         server.write(Token("a", SECRET, policies=("p",)))
-        await server.tell(known)
+        await server.sync(known)
         assert known.problems == []
         syncing = asyncio.create_task(known.run())
         await until(lambda: known.known(SECRET) is None)
@@ -357,7 +357,7 @@ def test_denial_of_the_old_agent_token_does_not_affect_the_new_one(
         servers = [("127.0.0.1", 1)]
         known = new_replica(GroupCommitter(DataDir(None)), calls=calls, servers=servers, tokens=own)
         server.write(Token("a", SECRET, policies=("p",)))
-        await server.tell(known)
+        await server.sync(known)
         syncing = asyncio.create_task(known.run())
         await until(lambda: calls.asked == ["old"])
         await own.put(TokenKind.AGENT, "new")
@@ -394,7 +394,7 @@ def test_guessable_secret_is_not_replicated() -> None:
     async def scenario() -> None:
         server, known = Server(), new_replica(GroupCommitter(DataDir(None)))
         server.write(Token("a", CHOSEN, policies=("p",)))
-        update = await server.tell(known)
+        update = await server.sync(known)
         assert [accessor for _, accessor, _, _ in update.tokens] == [ANONYMOUS]
         with pytest.raises(AclUnavailableError):
             await known.find(CHOSEN)
@@ -408,7 +408,7 @@ def test_replicated_tokens_work_after_a_restart_without_servers(tmp_path: Path) 
         server.write(Token("a", SECRET, policies=("p",)))
         disk = GroupCommitter(data_dir)
         before = new_replica(disk)
-        await server.tell(before)
+        await server.sync(before)
         await before.save()
         assert SECRET.encode() not in (tmp_path / FILE).read_bytes()
         assert (tmp_path / FILE).stat().st_mode & 0o077 == 0
@@ -416,7 +416,7 @@ def test_replicated_tokens_work_after_a_restart_without_servers(tmp_path: Path) 
         assert may_read(after, SECRET)
         with pytest.raises(AclUnavailableError):
             await after.find(OTHER)
-        assert not (await server.tell(after)).is_whole
+        assert not (await server.sync(after)).is_full
         # The same policies may give different rules in another datacenter.
         assert new_replica(disk, "dc2").known(SECRET) is None
         saved = (tmp_path / FILE).read_bytes()
@@ -444,9 +444,9 @@ def test_malformed_update_changes_nothing(answer: object) -> None:
     async def scenario() -> None:
         server, known = Server(), new_replica(GroupCommitter(DataDir(None)))
         server.write(Token("a", SECRET, policies=("p",)))
-        await server.tell(known)
+        await server.sync(known)
         with pytest.raises(ValueError, match=r"acl-news"):
-            await known.take_untrusted(answer)
+            await known.apply_untrusted(answer)
         assert may_read(known, SECRET)
 
     run(scenario)
@@ -457,7 +457,7 @@ def test_token_with_rules_from_a_newer_release_is_not_resolved_locally() -> None
         known = new_replica(GroupCommitter(DataDir(None)))
         rules = [msgpack.packb([["mesh", "", False, 3, ""]]), pack_rules(())]
         tokens = [(hash_of(SECRET), "a", 0, 0), (hash_of(OTHER), "b", 1, 0)]
-        await known.take_untrusted(TokenUpdate((1, 1), True, rules, tokens, []).pack())
+        await known.apply_untrusted(TokenUpdate((1, 1), True, rules, tokens, []).pack())
         with pytest.raises(AclUnavailableError):
             await known.find(SECRET)
         assert await known.find(OTHER) is not None
@@ -471,12 +471,12 @@ def test_cleared_replica_is_deleted_from_disk_after_a_full_disk_recovers() -> No
         disk.is_full = False
         server, known = Server(), new_replica(disk)
         server.write(Token("a", SECRET, policies=("p",)))
-        await server.tell(known)
+        await server.sync(known)
         await known.save()
         assert disk.data_dir.load(FILE, bytes) is not None
-        saver = asyncio.create_task(known.keep())
+        saver = asyncio.create_task(known.run_persistence())
         disk.is_full = True
-        known.miss(RpcError("refused", "Permission denied"), is_refused=True)
+        known.handle_error(RpcError("refused", "Permission denied"), is_refused=True)
         await asyncio.sleep(10)
         disk.is_full = False
         await asyncio.sleep(2 * SAVE_TIME_S)

@@ -37,8 +37,10 @@ class Datacenter(FakeStoreParts):
             seen = 0 if before is None else before.modify_index
             await self.write(CommandKind.ACCESS_SET, [encode_record(record), seen])
 
-    async def wait(self, is_news: Callable[[AclComponent], bool], *, wait_s: float) -> AclComponent:
-        while not is_news(self.part):
+    async def wait(
+        self, has_changed: Callable[[AclComponent], bool], *, wait_s: float
+    ) -> AclComponent:
+        while not has_changed(self.part):
             changed = asyncio.Event()
             self.state.watch([ACCESS], changed.set)
             await changed.wait()
@@ -48,11 +50,11 @@ class Datacenter(FakeStoreParts):
         return {getattr(one, "name", one.id) for one in self.part.every()}
 
 
-def judge(secret: str = "") -> AclResolver:
+def make_resolver(secret: str = "") -> AclResolver:
     """Return a resolver that knows two tokens and uses `secret` as its replication token."""
     settings = config(hcl=[f'acl {{ tokens {{ replication = "{secret}" }} }}'])
     tokens = Tokens({})
-    tokens.bearers = BEARERS
+    tokens.by_secret = BEARERS
     return AclResolver(
         AgentTokenStore(settings.acl, GroupCommitter(DataDir(None))), tokens, node_name="n1"
     )
@@ -62,7 +64,7 @@ class Remote:
     """A fake RPC connection to the primary datacenter, which can be partitioned."""
 
     def __init__(self, primary: Datacenter) -> None:
-        self.methods = AclReplicationEndpoint(primary, judge()).methods
+        self.methods = AclReplicationEndpoint(primary, make_resolver()).methods
         self.is_cut = False
 
     async def call(self, datacenter: str, method: str, body: Any, **_: object) -> Any:
@@ -79,7 +81,7 @@ async def scenario(secret: str, check: Callable[..., Any]) -> None:
         Token("t2", "s2", is_local=True),
     )  # fmt: skip
     await secondary.put(Policy("p9", "rules"), Token("t9", "s9", is_local=True))
-    resolver = judge(secret)
+    resolver = make_resolver(secret)
     replicator = AclReplicator(secondary, Remote(primary), resolver, primary="dc1")
     replication = asyncio.create_task(replicator.run())
     await check(primary, secondary, replicator, resolver.tokens)
@@ -88,21 +90,21 @@ async def scenario(secret: str, check: Callable[..., Any]) -> None:
 
 def test_global_records_are_replicated_and_local_tokens_are_kept() -> None:
     async def check(
-        primary: Datacenter, ours: Datacenter, replicator: AclReplicator, _: AgentTokenStore
+        primary: Datacenter, secondary: Datacenter, replicator: AclReplicator, _: AgentTokenStore
     ) -> None:
         both = {"global-management", "rules", "ops", "t1", "00000000-0000-0000-0000-000000000002"}
         # The local policy with the same name is replaced, and the local token survives.
-        await until(lambda: ours.names() == {*both, "t9"})
-        assert ours.part.get(Policy, "p1") is not None
+        await until(lambda: secondary.names() == {*both, "t9"})
+        assert secondary.part.get(Policy, "p1") is not None
         await primary.put(Token("t3", "s3"), Policy("p1", "renamed"))
-        await until(lambda: ours.names() == {*both, "t9", "t3", "renamed"} - {"rules"})
+        await until(lambda: secondary.names() == {*both, "t9", "t3", "renamed"} - {"rules"})
         await primary.put(Policy("p2", "other"))
-        await until(lambda: "other" in ours.names())
+        await until(lambda: "other" in secondary.names())
         await primary.put(Policy("p1", "free"), Policy("p2", "renamed"), Policy("p1", "other"))
-        await until(lambda: ours.part.get(Policy, "p2").name == "renamed")
-        assert ours.part.get(Policy, "p1").name == "other"
+        await until(lambda: secondary.part.get(Policy, "p2").name == "renamed")
+        assert secondary.part.get(Policy, "p1").name == "other"
         await primary.write(CommandKind.ACCESS_DELETE, ["token", ["t1"]])
-        await until(lambda: ours.part.token("s1", wall_ms=0) is None)
+        await until(lambda: secondary.part.token("s1", wall_ms=0) is None)
         assert replicator.status.index == primary.part.global_index
 
     asyncio.run(scenario("copier", check))
@@ -119,17 +121,17 @@ def test_denied_replication_keeps_local_records_and_reports_the_error(
     monkeypatch.setattr(acl_replication, "RETRY_S", 0.01)
 
     async def check(
-        _: Datacenter, ours: Datacenter, replicator: AclReplicator, own: AgentTokenStore
+        _: Datacenter, secondary: Datacenter, replicator: AclReplicator, tokens: AgentTokenStore
     ) -> None:
         # A follower also reports the error, because it may become the leader.
-        ours.is_here = leads
+        secondary.is_leader = leads
         await until(lambda: why in replicator.status.failure)
-        assert ours.part.get(Policy, "p9") is not None
+        assert secondary.part.get(Policy, "p9") is not None
         assert replicator.status.succeeded_ns_utc == 0
         if leads:
             answer = await replicator.methods[acl_replication.COPIED].handler([None, 1], 1.0)
             assert answer == [replicator.status.failure, replicator.status.failing_since_ns_utc]
-        await own.put(TokenKind.REPLICATION, "copier")
+        await tokens.put(TokenKind.REPLICATION, "copier")
         await until(lambda: not replicator.status.failure)
 
     asyncio.run(scenario(secret, check))

@@ -17,7 +17,7 @@ from tests.patience import until
 class Reloader:
     """Runs automatic reloading on a configuration directory."""
 
-    def __init__(self, folder: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    def __init__(self, directory: Path, monkeypatch: pytest.MonkeyPatch) -> None:
         self._polls = 0
         self.during_reload: Callable[[], object] = lambda: None
         self._applied: asyncio.Queue[AgentConfig] = asyncio.Queue()
@@ -32,15 +32,15 @@ class Reloader:
             return ()
 
         monkeypatch.setattr(auto_reload, "stamps", poll)
-        current = CurrentConfig(load_config({"dev": True}, [folder]))
+        current = CurrentConfig(load_config({"dev": True}, [directory]))
         reloading = Reloading(
             current,
             appliers={one.path: read_at_use for one in SETTINGS if one.reloadable},
             apply_files=apply_files,
         )
-        self.task = asyncio.create_task(reload_on_change(current, reloading, look_s=0.01))
+        self.task = asyncio.create_task(reload_on_change(current, reloading, poll_s=0.01))
 
-    async def looks(self, count: int = 2) -> None:
+    async def wait_for_polls(self, count: int = 2) -> None:
         """Wait for `count` more polls. Two guarantee that one has completed."""
         until_count = self._polls + count
         await until(lambda: self._polls >= until_count)
@@ -60,7 +60,7 @@ async def test_changed_files_are_reloaded_automatically(
     (tmp_path / "a.json").write_text('{"log_level": "info"}')
     bench = Reloader(tmp_path, monkeypatch)
     for name, level in (("a.json", "WARN"), ("b.json", "DEBUG")):
-        await bench.looks()
+        await bench.wait_for_polls()
         (tmp_path / name).write_text(f'{{"log_level": "{level}"}}')
         assert (await bench.applied()).log_level == level
     bench.task.cancel()
@@ -77,24 +77,24 @@ async def test_services_survive_a_deployment_that_deletes_all_files_first(
         for path in tmp_path.iterdir():
             path.unlink()
 
-    monkeypatch.setattr(auto_reload, "GONE_LOOKS", 1_000_000)
+    monkeypatch.setattr(auto_reload, "MISSING_POLLS", 1_000_000)
     deploy("web", "db")
     bench = Reloader(tmp_path, monkeypatch)
-    await bench.looks()
+    await bench.wait_for_polls()
     remove()
-    await bench.looks(10)
+    await bench.wait_for_polls(10)
     assert not bench.has_applied
     assert f"{tmp_path}/db.json, {tmp_path}/web.json missing" in caplog.text
     deploy("web", "db")
     assert [one.id for one in (await bench.applied()).services] == ["db", "web"]
-    await bench.looks()
+    await bench.wait_for_polls()
     remove()
     deploy("web2")
     assert [one.id for one in (await bench.applied()).services] == ["web2"], (
         "a real change is applied"
     )
-    monkeypatch.setattr(auto_reload, "GONE_LOOKS", 10)
-    await bench.looks()
+    monkeypatch.setattr(auto_reload, "MISSING_POLLS", 10)
+    await bench.wait_for_polls()
     remove()
     assert (await bench.applied()).services == (), "a lasting deletion is applied"
     bench.task.cancel()
@@ -132,7 +132,7 @@ async def test_file_written_during_a_reload_is_loaded(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     bench = Reloader(tmp_path, monkeypatch)
-    await bench.looks()
+    await bench.wait_for_polls()
     bench.during_reload = lambda: (tmp_path / "b.json").write_text('{"log_level": "debug"}')
     (tmp_path / "a.json").write_text('{"log_level": "warn"}')
     assert (await bench.applied()).log_level == "WARN"

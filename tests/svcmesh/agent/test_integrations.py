@@ -38,14 +38,14 @@ class XdsClient(asyncio.Protocol):
         names = {":method": "POST", ":scheme": "http", ":path": METHOD, ":authority": "a"}
         self._h2.send_headers(1, [*names.items()])
         self._h2.send_data(1, b"\0" + len(request).to_bytes(4, "big") + request)
-        self.told = b""
+        self.received = b""
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         assert isinstance(transport, asyncio.Transport)
         transport.write(self._h2.data_to_send())
 
     def data_received(self, data: bytes) -> None:
-        self.told += data
+        self.received += data
 
 
 async def test_service_registered_through_any_api_is_visible_through_all(tmp_path: Path) -> None:
@@ -66,7 +66,7 @@ async def test_service_registered_through_any_api_is_visible_through_all(tmp_pat
 
         async def xds_has(*ports: int) -> bool:
             # The port is protobuf field 3 of a socket address.
-            return all(b"\x18" + bytes((port,)) in xds.told for port in ports)
+            return all(b"\x18" + bytes((port,)) in xds.received for port in ports)
 
         loop = asyncio.get_running_loop()
         names = ("web", "shop", "redis")

@@ -7,7 +7,7 @@ from svcmesh.agent.mesh_replication import COPY, MeshReplicator, PrimaryMesh
 from svcmesh.mesh.records import Intention
 from svcmesh.mesh.serving import MeshEndpoint
 from svcmesh.net.rpc import RpcError
-from tests.svcmesh.agent.test_acl_replication import judge
+from tests.svcmesh.agent.test_acl_replication import make_resolver
 from tests.svcmesh.api.fake_store import FakeMeshStore, FakeStoreParts
 
 
@@ -29,21 +29,24 @@ async def test_intentions_roots_and_deletions_are_replicated() -> None:
     replicator = MeshReplicator(
         second, Remote(PrimaryMesh(first, endpoint, None)), None, primary="dc1", datacenter="dc2"
     )
-    version = await replicator._copy(NOTHING)
+    version = await replicator._replicate(NOTHING)
     primary_ca, secondary_ca = first.table.authority, second.table.authority
     assert [one.source for one in second.table.intentions()] == ["web"]
     assert secondary_ca.roots == primary_ca.roots
     assert secondary_ca.intermediate
     assert secondary_ca.key not in ("", primary_ca.key)
     await first.change(gone=[("intention", "1")])
-    await replicator._copy(version)
+    await replicator._replicate(version)
     assert second.table.intentions() == []
     assert second.table.authority.key == secondary_ca.key
 
 
 async def test_unknown_token_from_another_datacenter_is_denied_and_counted() -> None:
     store = FakeMeshStore(FakeStoreParts())
-    offer, guard = MeshEndpoint(store, datacenter="dc1", domains=[], is_enabled=True), judge()
+    offer, guard = (
+        MeshEndpoint(store, datacenter="dc1", domains=[], is_enabled=True),
+        make_resolver(),
+    )
     with pytest.raises(RpcError, match="ACL not found"):
         await PrimaryMesh(store, offer, guard).methods[COPY](["unknown", *NOTHING], 1.0)
-    assert guard.refusals.counted["refused.unknown-token"] == 1
+    assert guard.denial_log.counted["refused.unknown-token"] == 1

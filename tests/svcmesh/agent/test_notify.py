@@ -16,11 +16,11 @@ def test_ready_is_sent_once_the_agent_is_ready(
 ) -> None:
     path = f"@{tmp_path}" if is_abstract else str(tmp_path / "notify")
     monkeypatch.setenv(notify.VARIABLE, path)
-    monkeypatch.setattr(notify, "LOOK_S", 0)
+    monkeypatch.setattr(notify, "POLL_S", 0)
     answers = iter([False, False, True])
     with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as manager:
         manager.bind(path.replace("@", "\0", 1))
-        asyncio.run(notify.keep_told(answers.__next__))
+        asyncio.run(notify.notify_service_manager(answers.__next__))
         assert manager.recv(64) == b"READY=1"
     assert list(answers) == []
 
@@ -30,7 +30,7 @@ def test_readiness_is_not_checked_without_a_service_manager(
 ) -> None:
     monkeypatch.delenv(notify.VARIABLE, raising=False)
     calls: list[bool] = []
-    asyncio.run(notify.keep_told(lambda: bool(calls.append(True)) or True))
+    asyncio.run(notify.notify_service_manager(lambda: bool(calls.append(True)) or True))
     assert calls == []
 
 
@@ -40,7 +40,7 @@ def test_notification_is_retried_while_the_manager_is_busy_or_absent(
 ) -> None:
     path = str(tmp_path / "notify")
     monkeypatch.setenv(notify.VARIABLE, path)
-    monkeypatch.setattr(notify, "LOOK_S", 0.001)
+    monkeypatch.setattr(notify, "POLL_S", 0.001)
 
     async def scene(manager: socket.socket, others: socket.socket) -> list[bytes]:
         if is_busy:
@@ -48,7 +48,7 @@ def test_notification_is_retried_while_the_manager_is_busy_or_absent(
             with suppress(BlockingIOError):
                 while True:
                     others.sendto(b"STATUS=", path)
-        notifying = asyncio.create_task(notify.keep_told(lambda: True))
+        notifying = asyncio.create_task(notify.notify_service_manager(lambda: True))
         await asyncio.sleep(0.01)
         assert not notifying.done()
         if not is_busy:
@@ -74,7 +74,7 @@ def test_watchdog_pings_follow_ready(tmp_path: Path, monkeypatch: pytest.MonkeyP
     monkeypatch.setenv("WATCHDOG_USEC", "20000")
 
     async def listen(manager: socket.socket) -> list[bytes]:
-        notifying = asyncio.create_task(notify.keep_told(lambda: True))
+        notifying = asyncio.create_task(notify.notify_service_manager(lambda: True))
         loop = asyncio.get_running_loop()
         received = [await loop.sock_recv(manager, 64) for _ in range(4)]
         notifying.cancel()
@@ -110,6 +110,6 @@ def test_host_shutdown_is_distinguished_from_an_agent_restart(
     systemctl.write_text(f"#!/bin/sh\necho {state}\n")
     systemctl.chmod(0o755)
     monkeypatch.setenv("PATH", f"{tmp_path}:/usr/bin:/bin")
-    assert asyncio.run(notify.host_ends()) is False
+    assert asyncio.run(notify.is_host_shutting_down()) is False
     monkeypatch.setenv(notify.VARIABLE, "/run/notify")
-    assert asyncio.run(notify.host_ends()) is is_shutdown
+    assert asyncio.run(notify.is_host_shutting_down()) is is_shutdown

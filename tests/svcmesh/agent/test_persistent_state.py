@@ -94,12 +94,12 @@ class Disk(DataDir):
     def __init__(self) -> None:
         super().__init__(None)
         self.is_full = False
-        self.refusals = 0
+        self.failed_writes = 0
         self.index_reserved = 0
 
     def commit(self, plan: Mapping[str, bytes | None]) -> None:
         if self.is_full:
-            self.refusals += 1
+            self.failed_writes += 1
             raise StorageError("No space left on device")
         super().commit(plan)
         self.index_reserved = int(plan.get("index") or self.index_reserved)
@@ -152,7 +152,7 @@ async def test_failed_write_is_retried_when_the_disk_has_space() -> None:
     async with Run() as run:
         run.disk.is_full = True
         run.member.clocks = times(5)
-        await until(lambda: run.disk.refusals > 0)
+        await until(lambda: run.disk.failed_writes > 0)
         run.disk.is_full = False
         await until(lambda: run.disk.clocks == times(5))
 

@@ -30,9 +30,9 @@ class Recorder:
         self._outcome = outcome
         names = {one.path: one.path.split(".")[0] for one in SETTINGS if one.reloadable}
         by_name = {name: self._applier(name) for name in names.values()}
-        self.in_force = CurrentConfig(CONFIG)
+        self.current = CurrentConfig(CONFIG)
         self.reloading = Reloading(
-            self.in_force,
+            self.current,
             appliers={path: by_name[name] for path, name in names.items()},
             apply_files=self._apply_files,
             read=self._read,
@@ -58,7 +58,7 @@ def test_each_affected_handler_runs_once_and_definitions_always_apply() -> None:
     )
     asyncio.run(recorder.reloading.reload())
     assert recorder.calls == ["definitions DEBUG", "log_level DEBUG", "dns_config DEBUG"]
-    assert recorder.in_force.config is FRESH
+    assert recorder.current.config is FRESH
 
 
 def test_replaced_certificate_is_reported_without_a_changed_setting() -> None:
@@ -70,9 +70,9 @@ def test_invalid_configuration_changes_nothing() -> None:
     recorder = Recorder(ConfigError("bad"))
     with pytest.raises(ConfigError):
         asyncio.run(recorder.reloading.reload())
-    assert (recorder.calls, recorder.in_force.config) == ([], CONFIG)
+    assert (recorder.calls, recorder.current.config) == ([], CONFIG)
     assert recorder.reloading.stats() == {"reloads": 0, "reload_failures": 1, "needs_restart": ""}
-    assert recorder.reloading.facts.refusal == "bad"
+    assert recorder.reloading.facts.error == "bad"
 
 
 def test_settings_that_need_a_restart_are_reported(caplog: pytest.LogCaptureFixture) -> None:

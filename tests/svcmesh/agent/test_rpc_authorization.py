@@ -12,9 +12,9 @@ from svcmesh.acl import reports, token_sync
 from svcmesh.acl.agent_tokens import AgentTokenStore
 from svcmesh.acl.authorizer import Authorizer
 from svcmesh.acl.resolver import AclResolver, ResolvedToken
-from svcmesh.acl.rpc_methods import AllowedCallers, Offers, RpcMethod, SelfAuthorizing
+from svcmesh.acl.rpc_methods import AllowedCallers, RpcMethod, RpcMethods, SelfAuthorizing
 from svcmesh.agent.agent import Agent
-from svcmesh.agent.rpc_authorization import served
+from svcmesh.agent.rpc_authorization import authorized_methods
 from svcmesh.cluster.wan import wan_client
 from svcmesh.cluster.wan.wan_client import SERVICES
 from svcmesh.config import load_config
@@ -24,10 +24,14 @@ from svcmesh.net.rpc import RpcError
 from svcmesh.net.rpc.serving import Reply
 from svcmesh.net.rpc.token_context import TOKEN
 from svcmesh.store.forwarding import forwarder, operator, search, token_sync_endpoint
-from svcmesh.store.forwarding.authorized import judged_queries, judged_renewals, judged_writes
+from svcmesh.store.forwarding.authorized import (
+    authorize_queries,
+    authorize_renewals,
+    authorize_writes,
+)
 from svcmesh.store.state import CommandKind, Session, StoreState, encode_command
 from svcmesh.store.state.queries import QUERIES
-from tests.svcmesh.api.test_permissions import Tokens, Watchful
+from tests.svcmesh.api.test_permissions import CountingAuthorizer, Tokens
 
 UUID = "40e4a748-2192-161a-0510-9bf59fe950b5"
 SESSION = Session(UUID, "", "n1", (), (), 0, "release", "")
@@ -36,7 +40,7 @@ SESSION = Session(UUID, "", "n1", (), (), 0, "release", "")
 class Server:
     """A fake server whose RPC methods are wrapped with the real authorization."""
 
-    def __init__(self, rights: dict[str, str], *, is_lenient: bool = False) -> None:
+    def __init__(self, permissions: dict[str, str], *, is_lenient: bool = False) -> None:
         self.state, self.written = StoreState(), list[Any]()
         for kind, body in (
             (CommandKind.SET, ["a/1", b"x", 0]),
@@ -47,20 +51,24 @@ class Server:
             index = self.state.index + 1
             command = encode_command(kind, body, wall_ms=1, accessor="")
             assert self.state.apply(index, command)[0] == "ok"
-        self.tokens = Tokens(rights)
+        self.tokens = Tokens(permissions)
         config = load_config({"dev": True}, [])
         own = AgentTokenStore(config.acl, GroupCommitter(DataDir(None)))
-        self.judge = AclResolver(own, self.tokens, node_name="n1", is_lenient=lambda: is_lenient)
-        self.methods = served(
+        self.resolver = AclResolver(own, self.tokens, node_name="n1", is_lenient=lambda: is_lenient)
+        self.methods = authorized_methods(
             {
-                forwarder.QUERY: RpcMethod(self.query, judged_queries(self.query)),
-                forwarder.WRITES: RpcMethod(self.write, judged_writes(self.write, self.state)),
-                forwarder.RENEW: RpcMethod(self.answer, judged_renewals(self.answer, self.state)),
+                forwarder.QUERY: RpcMethod(self.query, authorize_queries(self.query)),
+                forwarder.WRITES: RpcMethod(self.write, authorize_writes(self.write, self.state)),
+                forwarder.RENEW: RpcMethod(
+                    self.answer, authorize_renewals(self.answer, self.state)
+                ),
                 operator.METHOD: RpcMethod(self.answer, operator.missing_to_operate),
                 reports.METHOD: RpcMethod(self.answer, reports.missing_to_report),
-                token_sync.METHOD: RpcMethod(self.answer, token_sync_endpoint.missing_to_follow),
+                token_sync.METHOD: RpcMethod(
+                    self.answer, token_sync_endpoint.missing_sync_permission
+                ),
             },
-            self.judge,
+            self.resolver,
         )
 
     async def answer(self, body: Any, _: float) -> Any:
@@ -110,7 +118,7 @@ def test_every_store_query_is_covered() -> None:
     assert {body[0] for body in BODIES["store.query"]} == set(QUERIES)
 
 
-async def offered() -> Offers:
+async def offered() -> RpcMethods:
     """Return the RPC methods of a server with ACLs enabled."""
     config = load_config({"dev": True, "hcl": ["acl { enabled = true }"]}, [])
     agent = Agent(config, DataDir(None))
@@ -121,10 +129,10 @@ async def offered() -> Offers:
 async def test_every_restricted_method_checks_the_token() -> None:
     self_authorizing = set()
     for name, offer in (await offered()).items():
-        if isinstance(offer.takes, SelfAuthorizing):
+        if isinstance(offer.requires, SelfAuthorizing):
             self_authorizing.add(name)
-        elif not isinstance(offer.takes, AllowedCallers):
-            assert offer.takes(Authorizer(()), []) is not None, name
+        elif not isinstance(offer.requires, AllowedCallers):
+            assert offer.requires(Authorizer(()), []) is not None, name
     # The last two are covered by the tests of their responses.
     assert self_authorizing == {*BODIES, SERVICES, search.FIND}
 
@@ -132,14 +140,14 @@ async def test_every_restricted_method_checks_the_token() -> None:
 @pytest.mark.parametrize("method", BODIES)
 def test_self_authorizing_methods_check_every_request(method: str) -> None:
     server = Server({})
-    server.tokens.bearers["nobody"] = ResolvedToken("nobody", Watchful(()))
+    server.tokens.by_secret["nobody"] = ResolvedToken("nobody", CountingAuthorizer(()))
     for body in BODIES[method]:
-        before = Watchful.asked
+        before = CountingAuthorizer.asked
         answer = None
         with suppress(RpcError):
             answer = server.call("nobody", method, body)
         assert b"secret-value" not in msgpack.packb(answer)
-        assert Watchful.asked > before, (body, answer)
+        assert CountingAuthorizer.asked > before, (body, answer)
     assert not server.written
 
 
@@ -150,7 +158,7 @@ async def test_remote_services_are_filtered_by_read_permission() -> None:
 
     server = Server({"a": "service:r:web"})
     TOKEN.set("a")
-    methods = served(wan_client.offered(Wan()), server.judge)
+    methods = authorized_methods(wan_client.offered(Wan()), server.resolver)
     assert await methods.calls[SERVICES](None, 1.0) == [["web", []]]
 
 
@@ -171,7 +179,7 @@ def test_without_enforcement_anonymous_agents_can_report_but_not_replicate_token
     server.call("anonymous", "acl.report", ["n7", True, []])
     with pytest.raises(RpcError, match="Permission denied"):
         server.call("anonymous", "acl.book", ["n7", 0, 0])
-    assert not server.judge.denials.by_token()
+    assert not server.resolver.denials.by_token()
 
 
 def test_agent_token_can_read_server_health_but_not_change_raft() -> None:
@@ -190,12 +198,14 @@ def test_token_revoked_during_a_blocking_call_is_denied() -> None:
         return True
 
     offers = {
-        token_sync.METHOD: RpcMethod(server.answer, token_sync_endpoint.missing_to_follow, begin),
+        token_sync.METHOD: RpcMethod(
+            server.answer, token_sync_endpoint.missing_sync_permission, begin
+        ),
         forwarder.WRITES: RpcMethod(
-            server.answer, judged_writes(server.answer, server.state), begin
+            server.answer, authorize_writes(server.answer, server.state), begin
         ),
     }
-    direct = served(offers, server.judge).direct
+    direct = authorized_methods(offers, server.resolver).direct
 
     def call(method: str, body: list[object]) -> bool:
         TOKEN.set("a")
@@ -206,7 +216,7 @@ def test_token_revoked_during_a_blocking_call_is_denied() -> None:
     for _ in range(2):
         assert copy_context().run(call, "acl.book", ["n1", 0, 0])
     waiting[0]("news")
-    del server.tokens.bearers["a"]
+    del server.tokens.by_secret["a"]
     waiting[1]("news")
     assert replies[0] == "news"
     assert replies[1].code == "refused"
@@ -223,9 +233,11 @@ def test_permission_lost_during_a_blocking_query_denies_the_response() -> None:
     find = server.query
 
     async def wait(body: Any, timeout_s: float) -> Any:
-        server.tokens.bearers["a"] = ResolvedToken("a", Authorizer(()))
+        server.tokens.by_secret["a"] = ResolvedToken("a", Authorizer(()))
         return await find(body, timeout_s)
 
-    server.methods = served({forwarder.QUERY: RpcMethod(wait, judged_queries(wait))}, server.judge)
+    server.methods = authorized_methods(
+        {forwarder.QUERY: RpcMethod(wait, authorize_queries(wait))}, server.resolver
+    )
     with pytest.raises(RpcError, match="Permission denied"):
         server.call("a", "store.query", query("kv.get", "a/1"))

@@ -5,7 +5,7 @@ from pathlib import Path
 import pytest
 
 from svcmesh.agent import notify
-from svcmesh.agent.startup_error import CONFIG_STATUS, refusal_status
+from svcmesh.agent.startup_error import CONFIG_STATUS, startup_exit_code
 from svcmesh.config import load_config
 from svcmesh.config.net_settings import tls_settings
 from svcmesh.errors import ConfigError
@@ -33,7 +33,7 @@ def test_transient_errors_are_retried_and_configuration_errors_are_not(
         startup_error(bind='{{ GetInterfaceIP "late0" }}'),
         startup_error(hcl='cert_file = "/mnt/late/a.pem"\nkey_file = "/mnt/late/a.pem"'),
     ]
-    assert [refusal_status(one) for one in mistakes] == [CONFIG_STATUS] * 3
-    assert [refusal_status(one) for one in late] == [1, 1]
+    assert [startup_exit_code(one) for one in mistakes] == [CONFIG_STATUS] * 3
+    assert [startup_exit_code(one) for one in late] == [1, 1]
     monkeypatch.delenv(notify.VARIABLE)
-    assert refusal_status(mistakes[0]) == 1
+    assert startup_exit_code(mistakes[0]) == 1

@@ -26,9 +26,9 @@ class Disk(DataDir):
 async def test_only_changed_files_are_written() -> None:
     disk = Disk()
     persister = StatePersister(GroupCommitter(disk))
-    assert await persister.keep({"a": b"1", "b": b"1"})
-    assert await persister.keep({"a": b"1", "b": b"1"})
-    assert await persister.keep({"a": b"1", "b": b"2"})
+    assert await persister.persist({"a": b"1", "b": b"1"})
+    assert await persister.persist({"a": b"1", "b": b"1"})
+    assert await persister.persist({"a": b"1", "b": b"2"})
     assert disk.plans == [{"a": b"1", "b": b"1"}, {}, {"b": b"2"}]
 
 
@@ -40,9 +40,9 @@ def test_failed_write_is_logged_once_and_retried(
         persister = StatePersister(GroupCommitter(disk))
         disk.is_full = True
         for _ in range(5):
-            assert not await persister.keep({"a": b"1"})
+            assert not await persister.persist({"a": b"1"})
         disk.is_full = False
-        assert await persister.keep({"a": b"1"})
+        assert await persister.persist({"a": b"1"})
         assert disk.plans == [{"a": b"1"}]
 
     with caplog.at_level("INFO"):

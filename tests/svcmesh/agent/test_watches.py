@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 from aiohttp import web
 
-from svcmesh.agent.watch_loop import decoded, encoded, own_access
+from svcmesh.agent.watch_loop import decode_json, encode_result, local_api_connection
 from svcmesh.agent.watches import Watches
 from svcmesh.config import AgentConfig, load_config
 from svcmesh.lib.loop import backoff, time_slicing
@@ -187,10 +187,10 @@ async def test_large_response_is_decoded_and_encoded_incrementally(
             await asyncio.sleep(0)
 
     task = asyncio.create_task(another())
-    found = await decoded(json.dumps(rows).encode())
+    found = await decode_json(json.dumps(rows).encode())
     assert found == rows
     assert had_turns > len(rows) / 2
-    body = await encoded(found, lambda value: value)
+    body = await encode_result(found, lambda value: value)
     assert body == json.dumps(rows, separators=(",", ":")).encode() + b"\n"
     assert had_turns > len(rows)
     task.cancel()
@@ -202,14 +202,14 @@ async def test_incremental_decoding_matches_json_loads(text: str) -> None:
         expected = json.loads(text)
     except ValueError:
         with pytest.raises(ValueError, match="JSON"):
-            await decoded(text.encode())
+            await decode_json(text.encode())
     else:
-        assert await decoded(text.encode()) == expected
+        assert await decode_json(text.encode()) == expected
 
 
 def test_watch_connects_to_the_configured_http_listener() -> None:
     def url(hcl: str) -> str:
-        access = own_access(load_config({"dev": True, "hcl": hcl}, []))
+        access = local_api_connection(load_config({"dev": True, "hcl": hcl}, []))
         return "" if access is None else access.base_url
 
     assert url('client_addr = "0.0.0.0"') == "http://127.0.0.1:8500"

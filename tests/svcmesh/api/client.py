@@ -113,5 +113,5 @@ def http_api(agent: FakeAgent) -> HttpApi:
 def all_endpoints() -> Mapping[tuple[str, str], Endpoint]:
     """Return all endpoints by method and path, including the lazily loaded ones."""
     endpoints = http_api(FakeAgent()).endpoints
-    endpoints.router.add_all()
-    return endpoints.said
+    endpoints.router.load_all()
+    return endpoints.declared

@@ -7,9 +7,9 @@ from typing import IO, Any
 
 from svcmesh.acl.authorizer import Authorizer
 from svcmesh.cluster.lan.servers import KnownServer, ServerLiveness
-from svcmesh.lib.loop.callbacks import settle
+from svcmesh.lib.loop.callbacks import resolve_future
 from svcmesh.lib.loop.events import is_set_within
-from svcmesh.lib.loop.time_slicing import in_turns
+from svcmesh.lib.loop.time_slicing import run_sliced
 from svcmesh.lib.ranking import TopMatches
 from svcmesh.mesh.records import pack_records
 from svcmesh.mesh.table import MeshTable
@@ -39,7 +39,7 @@ class FakeOperator:
     """Reports a Raft cluster of two servers, the second of which is unhealthy."""
 
     def __init__(self) -> None:
-        self.asked: list[tuple[str, ...]] = []
+        self.calls: list[tuple[str, ...]] = []
         self.failure: Exception | None = None
 
     async def configuration(self, mode: ConsistencyMode) -> dict[str, Any]:
@@ -62,7 +62,7 @@ class FakeOperator:
         return to != "b"
 
     def _record(self, *call: str) -> None:
-        self.asked.append(call)
+        self.calls.append(call)
         if self.failure is not None:
             raise self.failure
 
@@ -108,7 +108,7 @@ class FakeStoreParts:
     def __init__(self) -> None:
         self.state = StoreState()
         self.service = self.access = self.search = self
-        self.is_here = True
+        self.is_leader = True
         """Whether this agent is the leader, and so handles ACL requests itself."""
         self.operator = FakeOperator()
         self.snapshots = FakeSnapshots()
@@ -120,7 +120,7 @@ class FakeStoreParts:
         self.modes: list[ConsistencyMode] = []
         self.is_direct = True
         """Whether the fast paths, which need no task per request, are available."""
-        self.apart: list[str] = []
+        self.membership_problems: list[str] = []
         """The problems that the store reports about servers in different Raft clusters."""
         self.held: list[Callable[[], None]] | None = None
         """If not None, fast-path callbacks are queued here for the test to run."""
@@ -134,7 +134,7 @@ class FakeStoreParts:
         return self.servers
 
     async def problems(self) -> Sequence[str]:
-        return self.apart
+        return self.membership_problems
 
     async def unreached(self) -> dict[str, str]:
         return {}
@@ -199,7 +199,7 @@ class FakeStoreParts:
         if not self.is_direct:
             return None
         fresh: asyncio.Future[None] = asyncio.get_running_loop().create_future()
-        self._soon(lambda: settle(fresh, self.failure and NoLeaderError()))
+        self._soon(lambda: resolve_future(fresh, self.failure and NoLeaderError()))
         return fresh
 
     @property
@@ -233,11 +233,11 @@ class FakeStoreParts:
         else:
             self.held.append(call)
 
-    async def find(self, asked: SearchRequest, rights: Authorizer) -> StoreFound:
+    async def find(self, request: SearchRequest, authorizer: Authorizer) -> StoreFound:
         if self.failure is not None:
             raise self.failure
-        best: TopMatches[StoreMatch] = TopMatches(asked.most)
-        await in_turns(search(self.state, asked, rights, best))
+        best: TopMatches[StoreMatch] = TopMatches(request.limit)
+        await run_sliced(search(self.state, request, authorizer, best))
         return StoreFound([match for _, _, match in best.ranked()], best.totals)
 
     async def renew(self, session_id: str) -> list[Any] | None:
@@ -249,7 +249,7 @@ class FakeStoreParts:
 class FakeMeshStore:
     """Service mesh records backed by the fake store."""
 
-    age_s, leads = 0.0, True
+    age_s, is_leader = 0.0, True
 
     def __init__(self, store: FakeStoreParts) -> None:
         self._store = store

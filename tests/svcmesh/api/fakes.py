@@ -25,7 +25,7 @@ from svcmesh.acl.result_filter import ResultFilter
 from svcmesh.acl.server_sync import ServerSync
 from svcmesh.agent.api_extensions import convert_consul_snapshot
 from svcmesh.agent.diagnostics import store_facts
-from svcmesh.api.components import CopyStatus
+from svcmesh.api.components import AclReplicationStatus
 from svcmesh.api.extensions import Upstream
 from svcmesh.catalog.readiness import Readiness
 from svcmesh.catalog.records import Body, Kind, NodeId, NodeRecord
@@ -47,7 +47,7 @@ from svcmesh.diagnostics.doctor import DoctorReport, MemberStatusReport
 from svcmesh.diagnostics.failure_cause import FailureCause
 from svcmesh.diagnostics.findings import Facts, Findings
 from svcmesh.diagnostics.instances import Explainer
-from svcmesh.errors import JoinError, NobodyAnsweredError, UnknownMemberError
+from svcmesh.errors import JoinError, JoinUnreachableError, UnknownMemberError
 from svcmesh.lib.disk.data_dir import DataDir
 from svcmesh.lib.disk.group_commit import GroupCommitter
 from svcmesh.mesh.mesh import Mesh
@@ -85,7 +85,7 @@ def config(**flags: object) -> AgentConfig:
 class FakeInsight:
     """Returns the member histories and doctor report that a test has set."""
 
-    standings: dict[str, MemberStatusReport] = field(default_factory=dict)
+    member_reports: dict[str, MemberStatusReport] = field(default_factory=dict)
     report: DoctorReport = field(
         default_factory=lambda: DoctorReport(AgentFacts(), "plain text", ())
     )
@@ -93,11 +93,11 @@ class FakeInsight:
     async def examine(self) -> DoctorReport:
         return self.report
 
-    def verdict(self, name: str, sight: ResultFilter) -> FailureCause:
+    def verdict(self, name: str, result_filter: ResultFilter) -> FailureCause:
         return FailureCause("declared failed by n2")
 
     def why(self, name: str) -> MemberStatusReport | None:
-        return self.standings.get(name)
+        return self.member_reports.get(name)
 
 
 @dataclass
@@ -139,7 +139,7 @@ class FakePool:
     member: str = "n1"
     report: KeyReport = field(default_factory=lambda: KeyReport(1, answers=1))
     failure: Exception | None = None
-    asked: list[tuple[KeyOperation, bytes, int]] = field(default_factory=list)
+    key_calls: list[tuple[KeyOperation, bytes, int]] = field(default_factory=list)
     left: list[tuple[str, bool]] = field(default_factory=list)
     keys: None = None
     gossip: "FakeLan | None" = None
@@ -147,7 +147,7 @@ class FakePool:
     async def change_keys(
         self, operation: KeyOperation, key: bytes = b"", *, relay_factor: int = 0
     ) -> KeyReport:
-        self.asked.append((operation, key, relay_factor))
+        self.key_calls.append((operation, key, relay_factor))
         if self.failure is not None:
             raise self.failure
         return self.report
@@ -232,7 +232,7 @@ class FakeLan:
 
     async def join(self, addresses: Sequence[str]) -> int:
         if "down" in addresses:
-            raise NobodyAnsweredError([("down", "refused")])
+            raise JoinUnreachableError([("down", "refused")])
         self._agent.joined += addresses
         return 1
 
@@ -251,13 +251,13 @@ class FakeAgent:
     joined: list[str] = field(default_factory=list)
     has_left: bool = False
     event_time: int = 0
-    judge: AclResolver | None = None
+    acl_resolver: AclResolver | None = None
     denied: DenialReports | None = None
     reloading: FakeReloading = field(default_factory=FakeReloading)
-    guest: Coexistence | None = None
+    coexistence: Coexistence | None = None
     upstream: Upstream | None = None
     convert_snapshot = staticmethod(convert_consul_snapshot)
-    copied_access: CopyStatus | None = None
+    acl_replication: AclReplicationStatus | None = None
     denied_backup_count: int = 0
 
     def record_denied_backup(self) -> None:
@@ -271,7 +271,7 @@ class FakeAgent:
         )
         self.agent_coordinates: dict[str, Coordinate] = {}
         """Agent coordinates as learned by gossip. `coordinates.refresh` publishes them."""
-        self.insight = FakeInsight()
+        self.doctor = FakeInsight()
         self.calls = FakeCalls()
         self.consistency = FakeConsistency()
         self.changes = ChangeLog(started_utc=1_700_000_000.0)
@@ -284,7 +284,7 @@ class FakeAgent:
         )
         self.facts = Facts(node="n1")
         """Diagnostic facts set by the test. Store and consistency facts are added when gathered."""
-        self.findings = Findings(self.explainer, self.insight.verdict, self._gather)
+        self.findings = Findings(self.explainer, self.doctor.verdict, self._gather)
         self.coordinates = NodeCoordinates(self.view, moves=lambda: self.agent_coordinates.items())
         self.pool = FakePool()
         self.lan = FakeLan(self)
@@ -313,7 +313,7 @@ class FakeAgent:
             self.catalog,
             self.store,
             failover=None,
-            judge=self.judge,
+            acl=self.acl_resolver,
         )
         self.remote = FakeRemote()
         self.metrics = Metrics(self.counters, now_utc=0.0)
@@ -330,7 +330,10 @@ class FakeAgent:
         self.view.apply(NodeBound(NodeId(self.node_id), "n1", is_alive=True))
 
     async def _gather(self) -> Facts:
-        store, agreement = await store_facts(self.store, self.guest), self.consistency.report()
+        store, agreement = (
+            await store_facts(self.store, self.coexistence),
+            self.consistency.report(),
+        )
         return replace(self.facts, at_utc=time.time(), store=store, agreement=agreement)
 
     def change(self, owner: Owner, body: Body) -> None:
@@ -425,7 +428,7 @@ class FakeRemote:
 
     others: dict[str, Callable[[object, float], Awaitable[object]]] = field(default_factory=dict)
     failure: Exception | None = None
-    asked: list[tuple[str, bool, float, float]] = field(default_factory=list)
+    calls: list[tuple[str, bool, float, float]] = field(default_factory=list)
     """Each call's datacenter, write flag, timeout and blocking query wait time."""
 
     async def call(
@@ -438,7 +441,7 @@ class FakeRemote:
         is_write: bool = False,
         waits_s: float = 0.0,
     ) -> Any:  # the RPC result
-        self.asked.append((datacenter, is_write, timeout_s, waits_s))
+        self.calls.append((datacenter, is_write, timeout_s, waits_s))
         if self.failure is not None:
             raise self.failure
         if datacenter.lower() not in self.others:

@@ -45,7 +45,7 @@ class StateTokens:
     def known(self, secret: str) -> ResolvedToken | None:
         acls, wall_ms = self._store().state.part(AclComponent), time.time_ns() // 1_000_000
         token = acls.token(secret, wall_ms=wall_ms)
-        authorizer = acls.rights_of(secret, wall_ms=wall_ms)
+        authorizer = acls.authorizer_for(secret, wall_ms=wall_ms)
         return None if token is None or authorizer is None else ResolvedToken(token.id, authorizer)
 
     async def find(self, secret: str) -> ResolvedToken | None:
@@ -55,7 +55,7 @@ class StateTokens:
 def agent_with_acls() -> FakeAgent:
     agent = FakeAgent()
     own = AgentTokenStore(agent.config.acl, GroupCommitter(DataDir(None)))
-    agent.judge = AclResolver(own, StateTokens(lambda: agent.store), node_name="n1")
+    agent.acl_resolver = AclResolver(own, StateTokens(lambda: agent.store), node_name="n1")
     return agent
 
 
@@ -458,7 +458,7 @@ def test_concurrent_logins_share_one_issuer_key_fetch(monkeypatch: pytest.Monkey
     async def main() -> None:
         issuers, config = IssuerKeys(), read_config({"OIDCDiscoveryURL": "https://issuer/"})
         found = await asyncio.gather(*(issuers.of(config) for _ in range(9)))
-        assert all(keys is found[0] for keys in (*found, await issuers.of(config, anew=True)))
+        assert all(keys is found[0] for keys in (*found, await issuers.of(config, refresh=True)))
         for issuer, is_right in (("https://issuer/", True), ("https://other/", False)):
             with nullcontext() if is_right else pytest.raises(LoginError, match="invalid issuer"):
                 identify(signed(iss=issuer), config, found[0], now_utc=time.time())
@@ -485,7 +485,7 @@ async def test_non_leader_forwards_requests_with_their_token() -> None:
             assert method == acl.METHOD
             return await api.serve_agent([request, hops + 1], 10.0)
 
-        agent.store.is_here, agent.store.pass_on = False, pass_on
+        agent.store.is_leader, agent.store.pass_on = False, pass_on
         call = Caller(client)
         created = await call("PUT", f"policy?token={ROOT}", {"Name": "a"}, token="")
         assert created.status == 200

@@ -16,8 +16,8 @@ COORD = {"Vec": [0.1, 0.2, 0, 0, 0, 0, 0, 0], "Error": 0.5, "Adjustment": 0.001,
 PLACE = Coordinate((0.1, 0.2, 0, 0, 0, 0, 0, 0), 0.5, 0.001, 0.002)
 
 
-def external(agent: FakeAgent, name: str, where: Coordinate | None = None) -> None:
-    record = NodeRecord(name=name, address="10.8.0.1", datacenter="dc1", coordinate=where)
+def external(agent: FakeAgent, name: str, coordinate: Coordinate | None = None) -> None:
+    record = NodeRecord(name=name, address="10.8.0.1", datacenter="dc1", coordinate=coordinate)
     agent.change(ExternalNode(name), record)
 
 

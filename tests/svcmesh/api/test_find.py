@@ -11,7 +11,7 @@ from svcmesh.store.results import NoLeaderError
 from svcmesh.store.state import CommandKind, Session
 from tests.svcmesh.api.client import Client, serving
 from tests.svcmesh.api.fakes import FakeAgent
-from tests.svcmesh.api.test_permissions import Tokens, by, guarded
+from tests.svcmesh.api.test_permissions import Tokens, agent_with_acls, call_as
 
 FIND = "/v1/agent/find?text="
 
@@ -126,7 +126,7 @@ async def test_a_token_finds_and_counts_only_what_it_may_read() -> None:
         "service": "service:r:web",
         "none": "",
     }
-    agent = guarded(Tokens(given))
+    agent = agent_with_acls(Tokens(given))
     async with serving(agent) as client:
         await fill(agent)
         await agent.store.write_key("secret/web", b"web")
@@ -136,22 +136,24 @@ async def test_a_token_finds_and_counts_only_what_it_may_read() -> None:
             ("service", {"service": 1}),
             ("none", {}),
         ):
-            answer = (await by(client, secret, "GET", f"{FIND}web&in=catalog,values")).json
+            answer = (await call_as(client, secret, "GET", f"{FIND}web&in=catalog,values")).json
             assert answer["Totals"] == totals, secret
             assert len(answer["Found"]) == sum(totals.values())
         for secret in ("keys", "service", "none"):
             for text in ("anonymous", "jobs", "127.0.0.9", "8044", "maintenance n1"):
-                answer = (await by(client, secret, "GET", FIND + quote(text))).json
+                answer = (await call_as(client, secret, "GET", FIND + quote(text))).json
                 assert (answer["Found"], answer["Totals"]) == ([], {}), (secret, text)
         # The instance count must not reveal instances that ACLs hide.
-        (service, *_) = (await by(client, "service", "GET", f"{FIND}web")).json["Found"]
+        (service, *_) = (await call_as(client, "service", "GET", f"{FIND}web")).json["Found"]
         assert service["Address"] == "0 instances"
 
 
 async def test_key_search_requires_list_permission_with_key_list_policy() -> None:
-    agent = guarded(Tokens({"read": "key:r:*", "list": "key:l:*"}), "enable_key_list_policy = true")
+    agent = agent_with_acls(
+        Tokens({"read": "key:r:*", "list": "key:l:*"}), "enable_key_list_policy = true"
+    )
     async with serving(agent) as client:
         await agent.store.write_key("web", b"")
         for secret, count in (("read", 0), ("list", 1)):
-            answer = (await by(client, secret, "GET", f"{FIND}web")).json
+            answer = (await call_as(client, secret, "GET", f"{FIND}web")).json
             assert len(answer["Found"]) == count

@@ -104,9 +104,9 @@ SEEDS["/v1/query/"] = SEEDS["/v1/query"]
 ENDLESS = {"/v1/agent/monitor"}
 """Routes that stream until the client disconnects. `test_keyring.py` covers them."""
 
-ROUTES = sorted(HttpApi(FakeAgent()).endpoints.said)
+ROUTES = sorted(HttpApi(FakeAgent()).endpoints.declared)
 TRIED = [(method, path) for method, path in ROUTES if path not in ENDLESS]
-BUILT = [route for route in TRIED if route[1] not in unsupported.UNBUILT]
+BUILT = [route for route in TRIED if route[1] not in unsupported.UNSUPPORTED]
 """Implemented routes get most of the cases, because the others reject every request."""
 
 ARGUMENTS = st.one_of(

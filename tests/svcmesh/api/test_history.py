@@ -6,12 +6,12 @@ import time
 import pytest
 
 from svcmesh.catalog.view.change_log import Change, ChangeKind
-from svcmesh.lib.golang.formats import instant_string
+from svcmesh.lib.golang.formats import format_rfc3339
 from svcmesh.store.results import NoLeaderError, StoreError
 from svcmesh.store.state import CommandKind, encode_command
 from tests.svcmesh.api.client import Client, serving, waiting
 from tests.svcmesh.api.fakes import FakeAgent
-from tests.svcmesh.api.test_permissions import Tokens, by, guarded
+from tests.svcmesh.api.test_permissions import Tokens, agent_with_acls, call_as
 
 HISTORY = "/v1/agent/history"
 K = ChangeKind
@@ -77,7 +77,7 @@ async def test_history_can_be_filtered_by_subject_and_limited(
     client: Client, agent: FakeAgent
 ) -> None:
     fill(agent)
-    since = instant_string(time.time() - 7200)
+    since = format_rfc3339(time.time() - 7200)
     answer = (await client.get(f"{HISTORY}?since={since}&about=health,agent&limit=1")).json
     assert [change["About"] for change in answer["Changes"]] == ["agent"]
     assert answer["ChangeCount"] == 2
@@ -131,7 +131,7 @@ async def test_blocking_query_wakes_on_a_change(client: Client, agent: FakeAgent
 async def test_blocking_query_wakes_on_key_change_and_server_recovery(
     client: Client, agent: FakeAgent, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("svcmesh.api.history.LOOK_S", 0.01)
+    monkeypatch.setattr("svcmesh.api.history.POLL_INTERVAL_S", 0.01)
     fill(agent)
     write(agent, "a")
     task = await waiting(client, HISTORY)
@@ -146,13 +146,13 @@ async def test_blocking_query_wakes_on_key_change_and_server_recovery(
 
 async def test_history_is_filtered_by_acls() -> None:
     given = {"all": "node:r:* service:r:* key:r:*", "key": "key:r:a/*", "web": "service:r:web"}
-    agent = guarded(Tokens(given))
+    agent = agent_with_acls(Tokens(given))
     async with serving(agent) as client:
         fill(agent)
         for key in ("a/1", "secret/1"):
             write(agent, key)
         for secret, keys, services, lines in (("all", 2, 1, 6), ("key", 1, 0, 1), ("web", 0, 1, 0)):
-            answer = (await by(client, secret, "GET", f"{HISTORY}?since=1d")).json
+            answer = (await call_as(client, secret, "GET", f"{HISTORY}?since=1d")).json
             difference = answer["Difference"]
             found = sum(group["Count"] for group in difference["Keys"]), len(difference["Services"])
             assert (*found, answer["ChangeCount"]) == (keys, services, lines), secret
@@ -162,8 +162,8 @@ async def test_history_is_filtered_by_acls() -> None:
 async def test_blocking_query_ignores_unreadable_changes(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr("svcmesh.api.history.LOOK_S", 0.01)
-    agent = guarded(Tokens({"mine": "node:r:n1 service:r:web key:r:a/*"}))
+    monkeypatch.setattr("svcmesh.api.history.POLL_INTERVAL_S", 0.01)
+    agent = agent_with_acls(Tokens({"mine": "node:r:n1 service:r:web key:r:a/*"}))
 
     def db(status: str) -> Change:
         check = {"service": "db", "service_id": "db", "check_id": "c"}
@@ -172,12 +172,12 @@ async def test_blocking_query_ignores_unreadable_changes(
     async with serving(agent) as client:
         fill(agent)
         write(agent, "a/1")
-        index = (await by(client, "mine", "GET", HISTORY)).index
+        index = (await call_as(client, "mine", "GET", HISTORY)).index
         # Make unreadable changes both before the query and while it blocks.
         write(agent, "secret/1")
         agent.changes.add(db("critical"))
         path = f"{HISTORY}?index={index}&wait=60s"
-        task = asyncio.create_task(by(client, "mine", "GET", path))
+        task = asyncio.create_task(call_as(client, "mine", "GET", path))
         for number in range(5):
             done, _ = await asyncio.wait([task], timeout=0.05)
             assert not done

@@ -32,7 +32,7 @@ async def test_keys_are_listed_with_the_number_of_members_that_have_them(
             "NumNodes": 2,
         }
     ]
-    assert agent.pool.asked == [(KeyOperation.LIST, b"", 3)]
+    assert agent.pool.key_calls == [(KeyOperation.LIST, b"", 3)]
 
 
 @pytest.mark.parametrize(
@@ -48,7 +48,7 @@ async def test_http_method_selects_the_keyring_operation(
 ) -> None:
     answer = await client.call(method, "/v1/operator/keyring", json={"Key": KEY_TEXT})
     assert (answer.status, answer.body) == (200, b"")
-    assert agent.pool.asked == [(operation, KEY, 0)]
+    assert agent.pool.key_calls == [(operation, KEY, 0)]
 
 
 async def test_error_lists_failed_members(client: Client, agent: FakeAgent) -> None:
@@ -102,7 +102,7 @@ async def test_invalid_keyring_request_is_rejected(
     answer = await client.call(method, f"/v1/operator/keyring{query}", data=body)
     assert answer.status == status
     assert text in answer.text
-    assert agent.pool.asked == []
+    assert agent.pool.key_calls == []
 
 
 async def test_key_too_large_for_a_query_returns_an_error(client: Client, agent: FakeAgent) -> None:
@@ -152,7 +152,7 @@ async def test_key_change_reaches_the_pools_that_use_the_key(
     agent.wan.pool, agent.wan.has_own_key = FakePool(), has_own_key
     path = f"/v1/operator/keyring{query}"
     assert (await client.call("POST", path, json={"Key": KEY_TEXT})).status == 200
-    calls = {"lan": agent.pool.asked, "wan": agent.wan.pool.asked}
+    calls = {"lan": agent.pool.key_calls, "wan": agent.wan.pool.key_calls}
     assert {name for name, pool_calls in calls.items() if pool_calls} == changed
 
 

@@ -9,7 +9,7 @@ import pytest
 
 from svcmesh.api.components import Call
 from svcmesh.api.kv import SHARED_BYTES_MIN
-from svcmesh.net.http.responses import dress
+from svcmesh.net.http.responses import encode_json_body
 from svcmesh.net.rpc import OutcomeUnknownError
 from svcmesh.store.results import ConsistencyMode, NoLeaderError
 from svcmesh.store.state import keys
@@ -45,7 +45,7 @@ async def test_large_response_is_encoded_once_for_all_clients(
 
     async def record_and_encode(call: Call, value: object, *more: Any) -> object:
         encoded.append(value)
-        return await dress(call, value, *more)
+        return await encode_json_body(call, value, *more)
 
     for module in ("svcmesh.api.kv", "svcmesh.net.http.responses"):
         monkeypatch.setattr(f"{module}.dress", record_and_encode)

@@ -55,7 +55,7 @@ async def test_key_history_ends_with_the_oldest_retained_value(
     client: Client, agent: FakeAgent
 ) -> None:
     write(agent, "k", b"1")
-    agent.store.state.keys.forget_history(index=1)
+    agent.store.state.keys.reset_history(index=1)
     write(agent, "k", b"2")
     await client.call("DELETE", "/v1/kv/k")
     found = (await client.get("/v1/kv/k?history")).json

@@ -21,7 +21,7 @@ async def test_raft_configuration_uses_the_requested_consistency_mode(
         "ProtocolVersion": "3", "Voter": False,
     }  # fmt: skip
     await client.get("/v1/operator/raft/configuration?stale")
-    assert agent.store.operator.asked == [
+    assert agent.store.operator.calls == [
         ("configuration", "default"), ("configuration", "stale"),
     ]  # fmt: skip
     agent.store.operator.failure = NoLeaderError()
@@ -53,7 +53,7 @@ async def test_invalid_peer_removal_returns_an_error(
 async def test_remove_peer_and_transfer_leadership(client: Client, agent: FakeAgent) -> None:
     path = "/v1/operator/raft/peer?address=127.0.0.9:8300"
     assert (await client.call("DELETE", path)).status == 200
-    assert agent.store.operator.asked == [("remove", "address", "127.0.0.9:8300")]
+    assert agent.store.operator.calls == [("remove", "address", "127.0.0.9:8300")]
     answer = await client.put("/v1/operator/raft/transfer-leader?id=a")
     assert answer.json == {"Success": True}
     answer = await client.put("/v1/operator/raft/transfer-leader?id=b")
@@ -135,4 +135,4 @@ async def test_raft_recovery_is_not_forwarded_to_another_datacenter(
 ) -> None:
     agent.wan.found = [DcPlace("dc1", ()), DcPlace("other", ())]
     assert (await client.put("/v1/operator/raft/recover?dc=other")).status == 501
-    assert agent.store.operator.asked == []
+    assert agent.store.operator.calls == []

@@ -8,7 +8,7 @@ from unittest.mock import AsyncMock
 import pytest
 from msgspec.structs import replace
 
-from svcmesh.api.common.hash_blocking import PACE_S
+from svcmesh.api.common.hash_blocking import POLL_INTERVAL_S_MIN
 from svcmesh.api.overview import PROBLEMS_SHOWN
 from svcmesh.catalog.records import CheckRecord, Kind, NodeId, ServiceRecord
 from svcmesh.catalog.replica.changes import (
@@ -77,11 +77,11 @@ async def test_overview_omits_local_servers_while_consul_is_authoritative(
 ) -> None:
     agent.store.servers = [KnownServer("a", "n1", ("127.0.0.9", 8300), 1, ServerLiveness.ALIVE)]
     coexistence = SimpleNamespace(
-        asks_consul=True,
+        uses_consul=True,
         is_stranded=False,
-        lost_consul=AsyncMock(return_value=None),
+        consul_outage=AsyncMock(return_value=None),
     )
-    agent.guest = cast("Coexistence", coexistence)
+    agent.coexistence = cast("Coexistence", coexistence)
     answer = (await client.get(OVERVIEW)).json
     assert (answer["Store"], answer["Problems"][0]["Severity"]) == (None, "warning")
 
@@ -94,7 +94,7 @@ async def test_catalog_divergence_and_foreign_servers_are_problems(
     agent.consistency.peers = (PeerReport("n2", False, 12.0, 1.0, 1, (difference,)), fresh)
     agent.store.servers = [KnownServer("a", "n1", ("127.0.0.9", 8300), 1, ServerLiveness.ALIVE)]
     agent.store.leader = ServerId("a")
-    agent.store.apart = ["n5: a server of another group is in this data center"]
+    agent.store.membership_problems = ["n5: a server of another group is in this data center"]
     problems = (await client.get(OVERVIEW)).json["Problems"]
     assert [(problem["Severity"], problem["Subject"], problem["Name"]) for problem in problems] == [
         ("degraded", "store", ""), ("warning", "agent", "n2"),
@@ -162,14 +162,14 @@ async def test_blocking_query_polling_is_rate_limited_on_a_busy_catalog(
     for number in range(20):
         agent.change(OwnNode(NodeId(agent.node_id)), ServiceRecord(f"s{number}", "s"))
         await asyncio.sleep(0.01)
-    assert len(polls) <= 2 + (loop.time() - began_at) / PACE_S
+    assert len(polls) <= 2 + (loop.time() - began_at) / POLL_INTERVAL_S_MIN
     task.cancel()
 
 
 async def test_irrelevant_change_does_not_extend_the_wait_time(
     client: Client, agent: FakeAgent, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("svcmesh.api.common.hash_blocking.PACE_S", 3600.0)
+    monkeypatch.setattr("svcmesh.api.common.hash_blocking.POLL_INTERVAL_S_MIN", 3600.0)
     path = "/v1/agent/consistency"
     index = (await client.get(path)).index
     task = asyncio.create_task(client.get(f"{path}?index={index}&wait=200ms"))

@@ -12,7 +12,7 @@ import pytest
 
 from svcmesh import api
 from svcmesh.api import kv
-from svcmesh.api.routes import AREAS, SELDOM
+from svcmesh.api.routes import AREAS, LAZY_AREAS
 from svcmesh.net.http.messages import ApiError
 from tests.svcmesh.api.client import all_endpoints, http_api, serving
 from tests.svcmesh.api.fakes import FakeAgent
@@ -56,7 +56,7 @@ def test_every_endpoint_module_is_registered() -> None:
         for module in pkgutil.iter_modules(api.__path__)
     ]
     areas = {module for module in modules if hasattr(module, "add_routes")}
-    listed = {*AREAS, kv, *(import_module(f"{api.__name__}.{name}") for name in SELDOM)}
+    listed = {*AREAS, kv, *(import_module(f"{api.__name__}.{name}") for name in LAZY_AREAS)}
     assert areas - listed == set(), "add it to AREAS or LAZY_AREAS in svcmesh/api/routes.py"
 
 

@@ -44,7 +44,7 @@ async def test_full_disk_during_restore_is_reported(
     client: Client, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(snapshot.tempfile, "TemporaryFile", lambda: open("/dev/full", "r+b"))  # noqa: SIM115 -- closed by the handler
-    for size in (10, snapshot.WRITTEN_BYTES):
+    for size in (10, snapshot.WRITE_CHUNK_BYTES):
         answer = await client.put("/v1/snapshot", data=bytes(size))
         text = "failed to store the uploaded snapshot: No space left on device"
         assert (answer.status, answer.text) == (500, text)

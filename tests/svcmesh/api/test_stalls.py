@@ -18,10 +18,10 @@ from svcmesh.catalog.replica.changes import ExternalNode, RecordChanged
 from svcmesh.catalog.view.change_log import Change, ChangeKind
 from svcmesh.mesh.connection_stats import ConnectionStats
 from svcmesh.mesh.records import Intention
-from tests.stalls import longest_turn
+from tests.stalls import max_lines_per_iteration
 from tests.svcmesh.api.client import serving
 from tests.svcmesh.api.fakes import FakeAgent
-from tests.svcmesh.api.test_permissions import Tokens, by, guarded
+from tests.svcmesh.api.test_permissions import Tokens, agent_with_acls, call_as
 from tests.svcmesh.net.http.wire import wired
 
 NODES = 300
@@ -73,38 +73,40 @@ def fill(agent: FakeAgent, in_web: int = 3, on_first: int = SERVICES) -> None:
     ],
 )
 def test_large_read_does_not_stall_the_loop(target: str) -> None:
-    assert longest_turn(partial(fill_and_get, target, 3)) < LINES_MAX
+    assert max_lines_per_iteration(partial(fill_and_get, target, 3)) < LINES_MAX
 
 
 def test_large_service_summary_does_not_stall_the_loop() -> None:
     assert (
-        longest_turn(partial(fill_and_get, "/v1/internal/ui/services", SERVICES // 2)) < LINES_MAX
+        max_lines_per_iteration(partial(fill_and_get, "/v1/internal/ui/services", SERVICES // 2))
+        < LINES_MAX
     )
 
 
 def test_node_with_many_services_does_not_stall_the_loop() -> None:
     assert (
-        longest_turn(partial(fill_and_get, "/v1/internal/ui/node/n0", 3, on_first=4000)) < LINES_MAX
+        max_lines_per_iteration(partial(fill_and_get, "/v1/internal/ui/node/n0", 3, on_first=4000))
+        < LINES_MAX
     )
 
 
 def test_denial_reports_of_many_agents_do_not_stall_the_loop() -> None:
     denials = Denials(lambda: 1.0)
     for number in range(SERVICES):
-        denials.note(
+        denials.record(
             UNKNOWN.accessor, RequiredAccess(Resource.KEY, AccessLevel.READ, f"{number % 10}/a")
         )
     reports = {node: Report(False, denials.pack()) for node in map("n{}".format, range(NODES))}
 
     async def work(watch: Callable[[], None]) -> None:
-        agent = guarded(Tokens({"root": "acl:w:*"}))
+        agent = agent_with_acls(Tokens({"root": "acl:w:*"}))
         agent.denied = SimpleNamespace(reports=lambda: reports)
         async with serving(agent) as client:
             watch()
-            (token,) = (await by(client, "root", "GET", "/v1/acl/denied")).json["Tokens"]
+            (token,) = (await call_as(client, "root", "GET", "/v1/acl/denied")).json["Tokens"]
             assert (len(token["Nodes"]), token["Count"]) == (NODES, NODES * SERVICES)
 
-    assert longest_turn(work) < LINES_MAX
+    assert max_lines_per_iteration(work) < LINES_MAX
 
 
 @pytest.mark.parametrize("target", ["/v1/connect/intentions", "/v1/config/service-intentions"])
@@ -118,7 +120,7 @@ def test_thousands_of_intentions_do_not_stall_the_loop(target: str) -> None:
             watch()
             assert len((await client.get(target)).json) == len(every)
 
-    assert longest_turn(work) < LINES_MAX
+    assert max_lines_per_iteration(work) < LINES_MAX
 
 
 async def fill_and_get(
@@ -129,6 +131,8 @@ async def fill_and_get(
         fill(agent, in_web, on_first)
         await asyncio.sleep(0)
         watch()
-        head, body = await wire.ask(f"GET {target} HTTP/1.1\r\nHost: localhost\r\n\r\n".encode())
+        head, body = await wire.exchange(
+            f"GET {target} HTTP/1.1\r\nHost: localhost\r\n\r\n".encode()
+        )
         assert head.startswith(b"HTTP/1.1 200 OK")
         assert len(body) > 2

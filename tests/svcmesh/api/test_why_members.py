@@ -22,7 +22,7 @@ def timeline_entry(step: Step, by: str, reason: Reason | None = None) -> tuple[f
 async def test_why_reports_status_and_each_step_with_source_and_reason(
     client: Client, agent: FakeAgent
 ) -> None:
-    agent.insight.standings["n 7"] = MemberStatusReport(
+    agent.doctor.member_reports["n 7"] = MemberStatusReport(
         member("n 7", MemberStatus.FAILED),
         (
             timeline_entry(Step.SUSPECTED, "n3", Reason.REFUSED),
@@ -45,7 +45,7 @@ async def test_why_reports_status_and_each_step_with_source_and_reason(
 
 
 async def test_reaped_member_still_has_its_timeline(client: Client, agent: FakeAgent) -> None:
-    agent.insight.standings["gone"] = MemberStatusReport(
+    agent.doctor.member_reports["gone"] = MemberStatusReport(
         None, (timeline_entry(Step.LEFT, "gone", Reason.LEAVE),)
     )
     answer = (await client.get("/v1/agent/why/gone")).json
@@ -66,7 +66,7 @@ async def test_the_doctor_reports_each_member_in_milliseconds(
     )
     sick = MemberReport(diagnosis, False, "plain text", ("no answer by TCP: refused",))
     own = AgentFacts(0.0015, -2.5, 1)
-    agent.insight.report = DoctorReport(own, "plain text", (sick,))
+    agent.doctor.report = DoctorReport(own, "plain text", (sick,))
     answer = (await client.get("/v1/agent/doctor")).json
     assert answer == {
         "Node": "n1",

@@ -20,7 +20,7 @@ OWNER = OwnNode(NodeId(NODE_ID))
 async def test_an_instance_is_explained_check_by_check_with_its_member(
     client: Client, agent: FakeAgent
 ) -> None:
-    agent.insight.standings["n1"] = MemberStatusReport(member("n1"), ())
+    agent.doctor.member_reports["n1"] = MemberStatusReport(member("n1"), ())
     agent.change(OWNER, ServiceRecord("a/b", "web", port=80))
     check = CheckRecord("c", "C", HealthStatus.CRITICAL, "refused", service_id="a/b")
     agent.change(OWNER, check)
@@ -56,7 +56,7 @@ async def test_an_instance_is_explained_check_by_check_with_its_member(
 
 
 async def test_why_service_does_not_match_node_names(client: Client, agent: FakeAgent) -> None:
-    agent.insight.standings["n1"] = MemberStatusReport(member("n1"), ())
+    agent.doctor.member_reports["n1"] = MemberStatusReport(member("n1"), ())
     assert (await client.get("/v1/agent/why/service/n1")).status == 404
     assert (await client.get("/v1/agent/why/n1")).json["Status"] == "alive"
 

@@ -16,7 +16,7 @@ from tests.svcmesh.queries.records import query_record
 Work = Callable[[Catalog], Awaitable[None]]
 
 
-def run(folder: Path, work: Work) -> set[str]:
+def run(directory: Path, work: Work) -> set[str]:
     """Run `work` on a catalog persisted in a directory, and return its final query names."""
 
     async def scenario() -> set[str]:
@@ -27,7 +27,7 @@ def run(folder: Path, work: Work) -> set[str]:
             epoch=int(asyncio.get_running_loop().time() * 1000),
             index_start=1,
             expects_peers=False,
-            folder=folder,
+            directory=directory,
         )
         catalog = Catalog(node, send=lambda *_: None, raise_epoch=lambda _: None)
         try:
@@ -71,14 +71,14 @@ def test_superseded_records_can_be_removed_from_disk(tmp_path: Path) -> None:
 def test_removal_of_superseded_records_is_retried_after_a_disk_error(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
-    forget, errors = external_file.Journal.forget_past, [OSError(28, "No space left on device")]
+    forget, errors = external_file.Journal.compact, [OSError(28, "No space left on device")]
 
     def fail_once(self: external_file.Journal) -> None:
         if errors:
             raise errors.pop()
         forget(self)
 
-    monkeypatch.setattr(external_file.Journal, "forget_past", fail_once)
+    monkeypatch.setattr(external_file.Journal, "compact", fail_once)
     monkeypatch.setattr(external_file, "RETRY_S", 0.0)
 
     async def work(catalog: Catalog) -> None:

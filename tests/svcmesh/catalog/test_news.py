@@ -12,7 +12,7 @@ async def test_local_registration_is_reported_while_syncing() -> None:
     node = LocalNode("n1", LOCAL_ID, "dc1", epoch=1, index_start=1, expects_peers=True)
     catalog = Catalog(node, send=lambda *_: None, raise_epoch=lambda _: None)
     catalog.start()
-    catalog.expect_nobody()
+    catalog.expect_no_peers()
     catalog.put_own(NodeRecord("n1", "10.0.0.1", "dc1"))
     catalog.has_published = True
     catalog.member_alive("n2", PEER_ID, is_peer=True)

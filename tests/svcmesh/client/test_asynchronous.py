@@ -225,7 +225,7 @@ async def test_service_is_registered_again_after_agent_loses_it() -> None:
 async def test_service_without_ttl_is_registered_again_if_lost(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr("svcmesh.client.registrations.SIGN_S_MAX", 0.02)
+    monkeypatch.setattr("svcmesh.client.registrations.HEARTBEAT_S_MAX", 0.02)
     registration = Registration("web", ttl_s=None)
     async with agent_and_client() as (agent, client), client.register(registration) as registered:
         assert agent.statuses == {}

@@ -4,7 +4,7 @@ from pathlib import Path
 import pytest
 
 from svcmesh.client import HealthStatus, Instance, ServiceQuery
-from svcmesh.client.cachefile import CacheFile, Kept
+from svcmesh.client.cachefile import CachedInstances, CacheFile
 
 QUERY = ServiceQuery("web", tags=("a",), node_meta=(("k", "v"),))
 INSTANCES = (
@@ -17,7 +17,7 @@ INSTANCES = (
 
 def test_saved_instances_round_trip(tmp_path: Path) -> None:
     assert CacheFile(tmp_path / "new", QUERY).save(INSTANCES, saved_utc=12.5)
-    assert CacheFile(tmp_path / "new", QUERY).load() == Kept(INSTANCES, 12.5)
+    assert CacheFile(tmp_path / "new", QUERY).load() == CachedInstances(INSTANCES, 12.5)
     assert len(list((tmp_path / "new").iterdir())) == 1
 
 

@@ -19,7 +19,7 @@ from svcmesh.client import (
 )
 from svcmesh.client.lockkeys import MUTEX_FLAGS, Attempt, Kv, MutexKey
 from svcmesh.client.transport import Transport
-from svcmesh.net.api_connection import agent_access
+from svcmesh.net.api_connection import resolve_api_connection
 from tests.patience import until
 from tests.svcmesh.client.fakes import EAGER, FakeAgent, agent_and_client
 
@@ -37,7 +37,7 @@ class Clock:
 @contextlib.asynccontextmanager
 async def clocked(agent: FakeAgent, clock: Clock) -> AsyncIterator[Lock]:
     """Yield a lock on `agent` that reads time from `clock`."""
-    transport = Transport(agent_access(agent.address))
+    transport = Transport(resolve_api_connection(agent.address))
     keys = MutexKey(Kv(transport, timeout_s=1.0), "k")
     try:
         yield Lock(transport, keys, LockConfig(), WatchConfig(), wait_s=5.0, timeout_s=1.0,

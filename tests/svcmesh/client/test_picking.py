@@ -254,7 +254,7 @@ class PickerMachine(RuleBasedStateMachine):
                 call.__exit__(None, None, None)
 
     @invariant()
-    def what_is_picked_is_known_and_the_best_there_is(self) -> None:
+    def picks_are_known_and_least_ejected(self) -> None:
         standings = {one.instance.key: one for one in self.subject.standings()}
         if not standings:
             return
@@ -263,7 +263,7 @@ class PickerMachine(RuleBasedStateMachine):
         assert chosen.aside_s == 0 or chosen.aside_s == least_s
 
     @invariant()
-    def what_is_pending_is_what_was_begun(self) -> None:
+    def pending_never_exceeds_open_calls(self) -> None:
         assert all(one.pending <= len(self.open) for one in self.subject.standings())
 
     def teardown(self) -> None:

@@ -10,16 +10,16 @@ import pytest
 
 from svcmesh.client import AgentUnreachableError, AsyncClient, RequestRefusedError, TlsFiles
 from svcmesh.client.transport import Transport
-from svcmesh.net.api_connection import agent_access, parse_address
+from svcmesh.net.api_connection import parse_address, resolve_api_connection
 from tests.svcmesh.client.fakes import EAGER, FakeAgent
 from tests.svcmesh.net.http.test_listeners import make_certificate
 
 
-def server_context(folder: Path) -> ssl.SSLContext:
-    make_certificate(folder, "ca")
-    make_certificate(folder, "agent", issuer="ca")
+def server_context(directory: Path) -> ssl.SSLContext:
+    make_certificate(directory, "ca")
+    make_certificate(directory, "agent", issuer="ca")
     context = ssl.create_default_context(ssl.Purpose.CLIENT_AUTH)
-    context.load_cert_chain(folder / "agent.pem", folder / "agent.key")
+    context.load_cert_chain(directory / "agent.pem", directory / "agent.key")
     return context
 
 
@@ -83,7 +83,7 @@ async def test_token_file_change_applies_immediately(tmp_path: Path) -> None:
     agent, file = FakeAgent(), tmp_path / "token"
     await agent.start()
     file.write_text("old")
-    access = agent_access(agent.address, token_file=str(file), environ={})
+    access = resolve_api_connection(agent.address, token_file=str(file), environ={})
     async with AsyncClient(access, config=EAGER) as client:
         await client.services()
         file.write_text("new")
@@ -141,8 +141,8 @@ async def test_response_is_complete_if_agent_is_synced_or_alone(
     agent = FakeAgent()
     await agent.start()
     agent.headers = headers
-    transport = Transport(agent_access(agent.address))
+    transport = Transport(resolve_api_connection(agent.address))
     answer = await transport.get("/v1/health/service/web", timeout_s=30)
-    assert answer.is_whole is is_whole
+    assert answer.is_complete is is_whole
     await transport.close()
     await agent.stop()

@@ -14,45 +14,45 @@ def state() -> WatchState:
 
 
 def test_first_request_is_immediate_and_non_blocking() -> None:
-    assert (state().index, state().ask_at) == (0, 0.0)
+    assert (state().index, state().request_at) == (0, 0.0)
 
 
 def test_response_advances_the_index() -> None:
     watch = state()
-    watch.handle_asked(now=1.0)
-    watch.handle_answer(7, now=4.0)
-    assert (watch.index, watch.ask_at) == (7, 4.0)
+    watch.handle_sent(now=1.0)
+    watch.handle_response(7, now=4.0)
+    assert (watch.index, watch.request_at) == (7, 4.0)
 
 
 def test_requests_are_rate_limited() -> None:
     watch = state()
-    watch.handle_asked(now=1.0)
-    watch.handle_answer(7, now=1.1)
-    assert watch.ask_at == 1.5
+    watch.handle_sent(now=1.0)
+    watch.handle_response(7, now=1.1)
+    assert watch.request_at == 1.5
 
 
 def test_lower_index_resets_to_zero() -> None:
     watch = state()
-    watch.handle_answer(70, now=1.0)
-    watch.handle_answer(7, now=2.0)
+    watch.handle_response(70, now=1.0)
+    watch.handle_response(7, now=2.0)
     assert watch.index == 0
-    watch.handle_answer(7, now=3.0)
+    watch.handle_response(7, now=3.0)
     assert watch.index == 7
 
 
 def test_response_without_index_falls_back_to_polling() -> None:
     watch = state()
-    watch.handle_answer(0, now=1.0)
+    watch.handle_response(0, now=1.0)
     assert watch.index == 0
-    assert 10.0 <= watch.ask_at <= 12.0
+    assert 10.0 <= watch.request_at <= 12.0
 
 
 def test_failure_resets_the_index() -> None:
     watch = state()
-    watch.handle_answer(7, now=1.0)
+    watch.handle_response(7, now=1.0)
     watch.handle_failure(now=2.0)
     assert watch.index == 0
-    assert 2.5 <= watch.ask_at <= 3.0
+    assert 2.5 <= watch.request_at <= 3.0
 
 
 def test_backoff_doubles_up_to_maximum_and_resets_on_response() -> None:
@@ -60,12 +60,12 @@ def test_backoff_doubles_up_to_maximum_and_resets_on_response() -> None:
     longest = []
     for _ in range(8):
         watch.handle_failure(now=0.0)
-        longest.append(watch.ask_at)
+        longest.append(watch.request_at)
     bounds = [1, 2, 4, 8, 16, 30, 30, 30]
     assert all(bound / 2 <= at <= bound for at, bound in zip(longest, bounds, strict=True))
-    watch.handle_answer(9, now=0.0)
+    watch.handle_response(9, now=0.0)
     watch.handle_failure(now=0.0)
-    assert watch.ask_at <= 1.0
+    assert watch.request_at <= 1.0
 
 
 def test_backoff_jitter_spreads_out_watchers() -> None:

@@ -35,7 +35,7 @@ def load(*files: Path, private: tuple[str, ...] = ("10.0.0.5",), **flags: object
     )
 
 
-def refusal(*files: Path, private: tuple[str, ...] = ("10.0.0.5",), **flags: object) -> str:
+def load_error(*files: Path, private: tuple[str, ...] = ("10.0.0.5",), **flags: object) -> str:
     with pytest.raises(ConfigError) as caught:
         load(*files, private=private, **flags)
     return str(caught.value)

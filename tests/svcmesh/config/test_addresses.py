@@ -6,7 +6,7 @@ import pytest
 
 from svcmesh.config import load_config
 from svcmesh.errors import ConfigError
-from tests.svcmesh.config.conftest import Write, load, refusal
+from tests.svcmesh.config.conftest import Write, load, load_error
 
 
 def test_retry_join_accepts_exec_and_kubernetes_sources() -> None:
@@ -26,7 +26,7 @@ def test_retry_join_accepts_exec_and_kubernetes_sources() -> None:
     ],
 )  # fmt: skip
 def test_unsupported_join_source_is_rejected_with_an_alternative(place: str, text: str) -> None:
-    assert text in refusal(retry_join=(place,))
+    assert text in load_error(retry_join=(place,))
 
 
 def test_wildcard_bind_advertises_the_only_private_address() -> None:
@@ -37,15 +37,17 @@ def test_wildcard_bind_advertises_the_only_private_address() -> None:
 
 def test_zero_or_several_private_addresses_require_advertise() -> None:
     several = ("10.0.0.5", "172.17.0.1")
-    assert refusal(private=()).startswith("No private IPv4 address found.")
-    assert refusal(private=several).startswith("Multiple private IPv4 addresses found.")
+    assert load_error(private=()).startswith("No private IPv4 address found.")
+    assert load_error(private=several).startswith("Multiple private IPv4 addresses found.")
     assert load(advertise="172.17.0.1", private=several).advertise_addr == "172.17.0.1"
 
 
 def test_host_with_only_loopback_advertises_loopback() -> None:
     assert load(private=("127.0.0.1",)).advertise_addr == "127.0.0.1"
     assert load(private=("127.0.0.1", "10.0.0.5")).advertise_addr == "10.0.0.5"
-    assert refusal(private=("127.0.0.1", "192.0.0.9")).startswith("No private IPv4 address found.")
+    assert load_error(private=("127.0.0.1", "192.0.0.9")).startswith(
+        "No private IPv4 address found."
+    )
 
 
 def test_serf_lan_and_tagged_addresses_can_be_set(write: Write) -> None:
@@ -57,24 +59,24 @@ def test_serf_lan_and_tagged_addresses_can_be_set(write: Write) -> None:
         "vpn": "fd00::1",
     }  # fmt: skip
     assert load().serf_lan_addr == "0.0.0.0"
-    assert "tagged_addresses.wan: invalid ip address: x" in refusal(
+    assert "tagged_addresses.wan: invalid ip address: x" in load_error(
         write("2.json", {"tagged_addresses": {"wan": "x"}})
     )
-    assert "tagged_addresses.wan: expected an IP address" in refusal(
+    assert "tagged_addresses.wan: expected an IP address" in load_error(
         write("2.json", {"tagged_addresses": {"wan": " "}})
     )
 
 
 def test_serf_lan_rejects_multiple_addresses(write: Write) -> None:
     several = write("1.json", {"serf_lan": "10.0.0.6 10.0.0.7"})
-    assert "serf_lan cannot contain multiple addresses" in refusal(several)
+    assert "serf_lan cannot contain multiple addresses" in load_error(several)
 
 
 def test_docker_address_defaults_to_advertise_and_must_be_single(write: Write) -> None:
     assert load().docker.address == "10.0.0.5"
     assert load(write("1.json", {"docker": {"address": "10.0.0.6"}})).docker.address == "10.0.0.6"
     several = write("2.json", {"docker": {"address": "10.0.0.6 10.0.0.7"}})
-    assert "docker.address cannot contain multiple addresses" in refusal(several)
+    assert "docker.address cannot contain multiple addresses" in load_error(several)
 
 
 def test_client_addr_is_the_default_for_http_and_dns(

@@ -26,19 +26,19 @@ def test_servers_are_hosts_with_ports_or_urls() -> None:
         ConsulAddress("::1", 80),
     )
     assert str(config.consul.servers[2]) == "https://c.example:8501"
-    assert config.consul.is_guest
+    assert config.consul.is_coexisting
 
 
 def test_coexistence_is_off_without_the_block() -> None:
     config = load_config({"data-dir": "/var/lib/svcmesh", "bind": "127.0.0.1"}, [])
-    assert not config.consul.is_guest
+    assert not config.consul.is_coexisting
     assert config.consul.data_dir is None
 
 
 def test_remote_datacenters_list_their_own_servers() -> None:
     config = configured('datacenters { dc2 = ["10.2.0.1:8500"] }')
     assert config.consul.datacenters == {"dc2": (ConsulAddress("10.2.0.1", 8500),)}
-    assert not config.consul.is_guest
+    assert not config.consul.is_coexisting
 
 
 def test_eureka_is_disabled_in_coexistence_mode() -> None:

@@ -6,7 +6,7 @@ from svcmesh.catalog.records import MeshServiceRecord
 from svcmesh.config.loading import load_services
 from svcmesh.services.definitions.services import sidecar_of
 from svcmesh.services.definitions.watches import HttpHandler, ScriptHandler
-from tests.svcmesh.config.conftest import Write, load, refusal
+from tests.svcmesh.config.conftest import Write, load, load_error
 
 
 def test_repeated_service_blocks_are_all_registered(write: Write) -> None:
@@ -25,10 +25,10 @@ def test_script_watches_require_scripts_to_be_enabled(write: Write) -> None:
     """
     path = write("1.hcl", text)
     first, second, third = load(path, enable_local_script_checks=True).watches
-    assert (first.question.path, first.handler) == (
+    assert (first.request.path, first.handler) == (
         "/v1/kv/a/b", ScriptHandler(("/bin/notify", "x")),
     )  # fmt: skip
-    assert second.question.query == (("tag", "blue"), ("dc", "dc2"))
+    assert second.request.query == (("tag", "blue"), ("dc", "dc2"))
     assert second.handler == ScriptHandler(("/bin/sh", "-c", "a $1"))
     assert third.handler == HttpHandler("http://127.0.0.1/", header=(("a", ("b",)),), timeout_s=5.0)
     without = load(path)
@@ -48,7 +48,7 @@ def test_script_watches_require_scripts_to_be_enabled(write: Write) -> None:
     ],
 )
 def test_invalid_watch_is_rejected(write: Write, watch: dict[str, object], text: str) -> None:
-    assert text in refusal(write("1.json", {"watches": [watch]}))
+    assert text in load_error(write("1.json", {"watches": [watch]}))
 
 
 def test_token_in_a_definition_is_ignored_with_a_warning(write: Write) -> None:
@@ -139,7 +139,7 @@ def test_checks_can_be_defined_in_hcl_blocks(write: Write) -> None:
     """
     file = write("1.hcl", text)
     # Consul's error text.
-    assert refusal(file).startswith(
+    assert load_error(file).startswith(
         'Failed to register check "service:web": Scripts are disabled on this agent; to enable'
     )
     config = load(file, enable_local_script_checks="true")
@@ -163,7 +163,7 @@ def test_checks_can_be_defined_in_hcl_blocks(write: Write) -> None:
 def test_invalid_check_error_names_its_location(
     write: Write, content: dict[str, object], text: str
 ) -> None:
-    assert text in refusal(write("1.json", content))
+    assert text in load_error(write("1.json", content))
 
 
 def test_config_entries_load_and_unsupported_kinds_warn(write: Write) -> None:
@@ -188,7 +188,7 @@ def test_config_entries_load_and_unsupported_kinds_warn(write: Write) -> None:
 def test_unsupported_sidecar_is_rejected(write: Write) -> None:
     proxy = {"mode": "transparent"}
     service = {"name": "web", "connect": {"sidecar_service": {"proxy": proxy}}}
-    text = refusal(write("web.json", {"service": service}))
+    text = load_error(write("web.json", {"service": service}))
     assert "service.connect.sidecar_service: mode: transparent proxies are not supported" in text
 
 

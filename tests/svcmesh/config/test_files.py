@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.svcmesh.config.conftest import Write, load, refusal
+from tests.svcmesh.config.conftest import Write, load, load_error
 
 
 def test_directory_files_load_in_alphabetical_order(write: Write, tmp_path: Path) -> None:
@@ -50,20 +50,22 @@ def test_parse_error_names_the_file_and_the_key(
     write: Write, content: object, problem: str
 ) -> None:
     path = write("unk.json", content)
-    text = refusal(path)
+    text = load_error(path)
     assert text.startswith(f"failed to parse {path}: ")
     assert problem in text
 
 
 def test_missing_file_error_names_the_file() -> None:
-    assert refusal(Path("nofile.json")) == (
+    assert load_error(Path("nofile.json")) == (
         "config: Open failed on nofile.json. open nofile.json: no such file or directory"
     )  # Consul's
 
 
 def test_dangling_symlink_error_names_the_target(tmp_path: Path) -> None:
     tmp_path.joinpath("db.json").symlink_to("/srv/db.json")
-    assert "db.json: no such file or directory (it is a link to /srv/db.json)" in refusal(tmp_path)
+    assert "db.json: no such file or directory (it is a link to /srv/db.json)" in load_error(
+        tmp_path
+    )
 
 
 @pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16"])
@@ -76,7 +78,7 @@ def test_windows_encodings_and_line_endings_are_accepted(tmp_path: Path, encodin
 def test_latin1_file_is_rejected_with_the_line_number(tmp_path: Path) -> None:
     path = tmp_path / "agent.hcl"
     path.write_bytes("# Agent\n# in Zürich".encode("latin-1"))
-    assert refusal(path) == f"failed to parse {path}: line 2 is not in UTF-8"
+    assert load_error(path) == f"failed to parse {path}: line 2 is not in UTF-8"
 
 
 def test_lone_surrogate_becomes_the_replacement_character(write: Write) -> None:
@@ -90,14 +92,14 @@ def test_format_is_selected_by_extension_or_flag(write: Write, tmp_path: Path) -
     assert (config.node_name, config.datacenter) == ("b", "east")
     plain = write("a.conf", 'node_name = "x"')
     assert load(plain, config_format="hcl").node_name == "x"
-    assert "the extension must be .hcl or .json" in refusal(plain)
-    assert refusal(config_format="xml") == "-config-format must be either 'hcl' or 'json'"
+    assert "the extension must be .hcl or .json" in load_error(plain)
+    assert load_error(config_format="xml") == "-config-format must be either 'hcl' or 'json'"
 
 
 def test_fragments_on_the_command_line_win_over_flags() -> None:
     config = load(node="a", hcl=('node_name = "b"', "ports { http = 1 }"))
     assert (config.node_name, config.ports.http) == ("b", 1)  # as in Consul
-    assert refusal(hcl=("a = 1", "x")).startswith(
+    assert load_error(hcl=("a = 1", "x")).startswith(
         "failed to parse flags-0.hcl: 1 error occurred:\n\t* invalid config key a"
     )
 
@@ -108,7 +110,7 @@ def test_empty_file_is_valid(write: Write) -> None:
 
 def test_repeated_settings_block_is_rejected(write: Write) -> None:
     path = write("a.hcl", "ports { http = 1 }\nports { dns = 2 }")
-    assert "ports: expected one object, got 2 objects" in refusal(path)
+    assert "ports: expected one object, got 2 objects" in load_error(path)
 
 
 def test_duplicate_json_key_causes_a_warning(write: Write) -> None:
@@ -121,7 +123,7 @@ def test_duplicate_json_key_causes_a_warning(write: Write) -> None:
 
 
 def test_misspelled_key_gets_a_suggestion(write: Write) -> None:
-    text = refusal(write("a.json", {"bnd_addr": "x", "dns_config": {"only_pasing": True}}))
+    text = load_error(write("a.json", {"bnd_addr": "x", "dns_config": {"only_pasing": True}}))
     assert "invalid config key bnd_addr (did you mean bind_addr?)" in text
     assert (
         "invalid config key dns_config.only_pasing (did you mean dns_config.only_passing?)" in text

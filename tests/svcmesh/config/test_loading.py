@@ -6,7 +6,7 @@ import pytest
 
 from svcmesh.config import load_config
 from svcmesh.errors import ConfigError
-from tests.svcmesh.config.conftest import Write, load, refusal
+from tests.svcmesh.config.conftest import Write, load, load_error
 
 KEY = "pUqJrVyVRj5jsiYEkM/tFQYfWyJIv4s3XkvDwy7Cu5s="
 
@@ -54,7 +54,7 @@ def test_leave_on_signal_defaults_depend_on_the_role(
 
 
 def test_data_dir_is_required_without_dev() -> None:
-    assert refusal(data_dir="") == "data_dir cannot be empty"  # Consul's
+    assert load_error(data_dir="") == "data_dir cannot be empty"  # Consul's
 
 
 def test_check_settings_and_their_defaults(write: Write) -> None:
@@ -113,8 +113,8 @@ def test_dashboard_templates_require_the_service_key_and_an_http_url(write: Writ
     template = "https://grafana.example/{{Service.Name}}"
     assert load(given(service=template)).ui_config.dashboard_url_templates == {"service": template}
     path = "ui_config.dashboard_url_templates"
-    assert refusal(given(node=template)) == f'{path}: expected "service", got "node"'
-    assert refusal(given(service="javascript:x")).startswith(f"{path}.service: must begin with")
+    assert load_error(given(node=template)) == f'{path}: expected "service", got "node"'
+    assert load_error(given(service="javascript:x")).startswith(f"{path}.service: must begin with")
 
 
 @pytest.mark.parametrize(
@@ -191,12 +191,12 @@ def test_dashboard_templates_require_the_service_key_and_an_http_url(write: Writ
     ids=lambda value: ",".join(value) if isinstance(value, dict) else "",
 )
 def test_invalid_setting_error_names_the_setting(flags: dict[str, object], text: str) -> None:
-    assert text in refusal(**flags)
+    assert text in load_error(**flags)
 
 
 def test_inconsistent_gossip_settings_are_rejected(write: Write) -> None:
     path = write("1.json", {"gossip_lan": {"probe_timeout": "2s"}})
-    assert refusal(path).startswith("gossip_lan.probe_timeout")
+    assert load_error(path).startswith("gossip_lan.probe_timeout")
 
 
 def test_bootstrap_expect_of_one_means_bootstrap() -> None:
@@ -331,7 +331,7 @@ def test_secondary_server_requires_token_replication_and_tls(
     write: Write, acl: dict[str, object], problem: str
 ) -> None:
     content = {"server": True, "primary_datacenter": "DC9", "acl": {"enabled": True, **acl}}
-    assert problem in refusal(write("1.json", content))
+    assert problem in load_error(write("1.json", content))
 
 
 # -- for the libraries ------------------------------------------------------------------------

@@ -2,7 +2,7 @@ from pathlib import Path
 
 from svcmesh.config.reference import reference
 from svcmesh.config.settings.agent import SETTINGS
-from svcmesh.config.unsupported import FOREIGN
+from svcmesh.config.unsupported import UNSUPPORTED
 
 FILE = Path(__file__).parents[3] / "docs" / "configuration.md"
 
@@ -15,5 +15,5 @@ def test_the_reference_names_every_setting_once() -> None:
     text = FILE.read_text()
     for setting in SETTINGS:
         assert text.count(f"**`{setting.path}`**") == 1, setting.path
-    for key in FOREIGN:
+    for key in UNSUPPORTED:
         assert f"`{key.path}`" in text, key.path

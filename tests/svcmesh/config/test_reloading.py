@@ -13,17 +13,17 @@ from tests.svcmesh.config.hosts import on_interface
 HOST = [on_interface("eth0", "10.0.0.5/24")]
 
 
-def load(folder: Path, **flags: object) -> AgentConfig:
+def load(directory: Path, **flags: object) -> AgentConfig:
     return load_config(
         {"data-dir": "/var/lib/svcmesh", "node": "n1"}
         | {k.replace("_", "-"): v for k, v in flags.items()},
-        [folder],
+        [directory],
         addresses_of_host=lambda: HOST,
     )
 
 
-def write(folder: Path, **content: object) -> None:
-    (folder / "agent.json").write_text(json.dumps(content))
+def write(directory: Path, **content: object) -> None:
+    (directory / "agent.json").write_text(json.dumps(content))
 
 
 def reread(running: AgentConfig) -> Reload:
@@ -107,7 +107,7 @@ def test_changed_watch_is_reported(tmp_path: Path) -> None:
     write(tmp_path, enable_local_script_checks=True, watches=[watch | {"key": "b"}])
     found = reread(running)
     assert found.applied_lines() == ["watches: changed"]
-    assert found.config.watches[0].question.path == "/v1/kv/b"
+    assert found.config.watches[0].request.path == "/v1/kv/b"
 
 
 def test_invalid_file_rejects_the_whole_reload(tmp_path: Path) -> None:

@@ -11,7 +11,7 @@ from svcmesh.config.setting import settings_of
 from svcmesh.config.settings.agent import BY_KEY, GROUPS, SETTINGS, AgentConfig
 from svcmesh.config.settings.listeners import Ports
 from svcmesh.config.sources import DEFINITIONS
-from svcmesh.config.unsupported import FOREIGN
+from svcmesh.config.unsupported import UNSUPPORTED
 from svcmesh.config.values import Kind
 
 # Top-level keys of Consul 1.8 to 1.18, from its configuration structure.
@@ -60,18 +60,20 @@ CONSUL_FLAGS = """
 
 
 def test_every_consul_key_is_known() -> None:
-    known = {path.split(".")[0] for path in BY_KEY} | {key.path.split(".")[0] for key in FOREIGN}
+    known = {path.split(".")[0] for path in BY_KEY} | {
+        key.path.split(".")[0] for key in UNSUPPORTED
+    }
     assert set(CONSUL_KEYS.split()) - known == set(DEFINITIONS)
 
 
 def test_every_consul_flag_is_known() -> None:
-    known = {setting.flag for setting in SETTINGS} | {key.flag for key in FOREIGN}
+    known = {setting.flag for setting in SETTINGS} | {key.flag for key in UNSUPPORTED}
     assert set(CONSUL_FLAGS.split()) - known == set()
 
 
 def test_no_key_and_no_flag_is_defined_twice() -> None:
-    paths = [s.path for s in SETTINGS] + [key.path for key in FOREIGN if key.path]
-    flags = [s.flag for s in SETTINGS if s.flag] + [key.flag for key in FOREIGN if key.flag]
+    paths = [s.path for s in SETTINGS] + [key.path for key in UNSUPPORTED if key.path]
+    flags = [s.flag for s in SETTINGS if s.flag] + [key.flag for key in UNSUPPORTED if key.flag]
     assert len(paths) == len(set(paths))
     assert len(flags) == len(set(flags))
     assert not GROUPS & set(paths)

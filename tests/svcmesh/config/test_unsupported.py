@@ -2,7 +2,7 @@
 
 import pytest
 
-from tests.svcmesh.config.conftest import Write, load, refusal
+from tests.svcmesh.config.conftest import Write, load, load_error
 
 
 def test_ignored_setting_warning_names_the_file_and_key(write: Write) -> None:
@@ -37,7 +37,7 @@ def test_ignored_setting_warning_names_the_file_and_key(write: Write) -> None:
 def test_rejected_setting_error_suggests_an_alternative(
     write: Write, content: dict[str, object], instead: str
 ) -> None:
-    text = refusal(write("1.json", content))
+    text = load_error(write("1.json", content))
     assert instead in text
     assert next(iter(content)) in text
 
@@ -47,5 +47,5 @@ def test_unsupported_flags_are_handled_like_keys() -> None:
         "-ui-dir is ignored: the web UI is built in and always served at /ui/",
         "-raft-protocol is ignored: Raft timing and storage are not configurable",
     )
-    assert refusal(segment="x").startswith("-segment: ")
-    assert refusal(bogus="1") == "flag provided but not defined: -bogus"  # Consul's
+    assert load_error(segment="x").startswith("-segment: ")
+    assert load_error(bogus="1") == "flag provided but not defined: -bogus"  # Consul's

@@ -1,11 +1,11 @@
 from pathlib import Path
 
-from svcmesh.config.validation import ValidationReport, examine_files
+from svcmesh.config.validation import ValidationReport, validate_files
 
 
 def validate(tmp_path: Path, text: str) -> ValidationReport:
     (tmp_path / "consul.hcl").write_text(f'bind_addr = "127.0.0.1"\n{text}')
-    return examine_files([tmp_path], addresses_of_host=list, host_name=lambda: "n1")
+    return validate_files([tmp_path], addresses_of_host=list, host_name=lambda: "n1")
 
 
 def test_all_errors_are_reported(tmp_path: Path) -> None:

@@ -58,8 +58,8 @@ def test_lagging_replica_reports_the_difference_until_repaired() -> None:
     (peer,) = subject.report().peers
     (difference,) = peer.differences
     assert difference.node == other.node_id
-    assert difference.theirs.sequence > difference.ours.sequence
-    assert difference.we_lack
+    assert difference.remote.sequence > difference.local.sequence
+    assert difference.is_missing_locally
     assert subject.lag_s == difference.age_s
     cluster.run(3.0)
     assert subject.report().agrees

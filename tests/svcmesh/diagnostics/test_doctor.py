@@ -9,10 +9,10 @@ from svcmesh.diagnostics.doctor import (
     PLAIN,
     DoctorReport,
     MemberReport,
+    encryption_problems,
     failed_problems,
     fingerprint,
     network_problems,
-    seal_problems,
 )
 
 
@@ -91,7 +91,7 @@ def test_failed_member_is_reported_even_if_it_responds() -> None:
 def test_member_with_different_encryption_is_reported(
     seal: str, own: str, problems: list[str]
 ) -> None:
-    assert seal_problems(seal, own=own) == problems
+    assert encryption_problems(seal, own=own) == problems
 
 
 def test_fingerprint_distinguishes_keys_without_revealing_them() -> None:

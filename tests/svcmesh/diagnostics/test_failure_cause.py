@@ -6,7 +6,7 @@ from gossip.swim.history import Reason, StateChange, Step
 from gossip.types import Incarnation, MemberName
 from svcmesh.acl.authorizer import EVERYTHING
 from svcmesh.acl.result_filter import ResultFilter
-from svcmesh.diagnostics.failure_cause import verdict_of
+from svcmesh.diagnostics.failure_cause import explain_failure
 
 SILENT, REFUSED = (Step.SUSPECTED, Reason.TIMEOUT), (Step.CONFIRMED, Reason.REFUSED)
 FAILED, RETURNED = (Step.FAILED, Reason.TIMEOUT), (Step.RETURNED, None)
@@ -29,4 +29,4 @@ def test_advice_depends_on_the_failure_history(
     seen = [
         StateChange(0.0, step, MemberName("n2"), reason, Incarnation(1)) for step, reason in steps
     ]
-    assert advice in verdict_of(seen, ResultFilter(EVERYTHING)).advice
+    assert advice in explain_failure(seen, ResultFilter(EVERYTHING)).advice

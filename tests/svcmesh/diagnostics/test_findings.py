@@ -12,19 +12,19 @@ from svcmesh.diagnostics.detectors.store import StoreFacts
 from svcmesh.diagnostics.failure_cause import FailureCause
 from svcmesh.diagnostics.findings import Facts, Findings
 from svcmesh.diagnostics.member_summary import MemberSummary
-from svcmesh.diagnostics.problems import Cause, Problem, Severity, Subject, sentence
+from svcmesh.diagnostics.problems import Cause, Problem, Severity, Subject, format_problem
 from tests.svcmesh.diagnostics.world import World
 
 SERVERS = [
     KnownServer("a", "payroll", ("127.0.0.9", 8300), 1, ServerLiveness.FAILED),
     KnownServer("b", "n1", ("127.0.0.9", 8300), 1, ServerLiveness.ALIVE),
 ]
-MEMBERS = MemberSummary(builds={"1": ["payroll"], "2": ["n1"]}, unguarded=["payroll"])
+MEMBERS = MemberSummary(builds={"1": ["payroll"], "2": ["n1"]}, acls_disabled=["payroll"])
 EVERY_SUBJECT = Facts(
     node="n1",
-    census=MEMBERS,
+    members=MEMBERS,
     store=StoreFacts(SERVERS, has_leader=False),
-    access=AclFacts(census=MEMBERS, older_servers=["payroll"]),
+    access=AclFacts(members=MEMBERS, older_servers=["payroll"]),
     agent=AgentFacts(clock_drift_s=9.0),
 )
 
@@ -52,9 +52,9 @@ def test_outages_are_visible_to_all_and_other_problems_only_to_operators() -> No
 
 
 def test_messages_hide_unreadable_nodes() -> None:
-    assert "payroll" in "".join(map(sentence, visible_problems(EVERY_SUBJECT)))
+    assert "payroll" in "".join(map(format_problem, visible_problems(EVERY_SUBJECT)))
     policy = 'operator = "read" node "n1" { policy = "read" }'
-    assert "payroll" not in "".join(map(sentence, visible_problems(EVERY_SUBJECT, policy)))
+    assert "payroll" not in "".join(map(format_problem, visible_problems(EVERY_SUBJECT, policy)))
 
 
 def test_callers_share_cached_facts_unless_they_require_fresh_ones() -> None:
@@ -88,7 +88,7 @@ def test_problem_is_formatted_as_one_line() -> None:
         more_causes=2,
         advice="Go.",
     )
-    assert sentence(problem) == "web: is down (n1: refused; slow; and 2 more). Go."
-    assert sentence(Problem(Severity.WARNING, Subject.DNS, "n1", "is slow")) == (
+    assert format_problem(problem) == "web: is down (n1: refused; slow; and 2 more). Go."
+    assert format_problem(Problem(Severity.WARNING, Subject.DNS, "n1", "is slow")) == (
         "DNS on n1: is slow"
     )

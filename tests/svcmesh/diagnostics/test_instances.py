@@ -32,7 +32,7 @@ def test_healthy_instance_is_included_in_dns(world: World) -> None:
 
 
 def test_failed_member_excludes_instance_from_the_time_of_failure(world: World) -> None:
-    world.tell(NodeHealthChanged(N2.node_id, is_alive=False))
+    world.apply(NodeHealthChanged(N2.node_id, is_alive=False))
     found = world.explain("web-1")
     assert not found.is_answered
     assert found.checks[0].kind is CheckKind.MEMBER

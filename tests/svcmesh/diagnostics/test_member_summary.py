@@ -1,13 +1,13 @@
 from collections.abc import Iterable
 
 from gossip.serf.events import Member, MemberStatus
-from svcmesh.diagnostics.member_summary import MemberSummary, take_census
+from svcmesh.diagnostics.member_summary import MemberSummary, summarize_members
 from tests.svcmesh.api.fakes import member
 
 
 def summarize(members: Iterable[Member]) -> MemberSummary:
     """Run `summarize_members` to completion."""
-    steps = take_census(members)
+    steps = summarize_members(members)
     while True:
         try:
             next(steps)
@@ -28,8 +28,8 @@ def test_summary_includes_only_alive_agents() -> None:
     )
     assert found == MemberSummary(
         builds={"1:x": ["a"], "2:y": ["b", "c"]},
-        unguarded=["c"],
-        guarded=frozenset("ab"),
-        lenient=["b"],
+        acls_disabled=["c"],
+        acls_enabled=frozenset("ab"),
+        not_enforcing=["b"],
         backups_denied=["a"],
     )

@@ -4,7 +4,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from svcmesh.diagnostics.output_summary import GIST_LETTERS_MAX, alike, gist
+from svcmesh.diagnostics.output_summary import SUMMARY_CHARS_MAX, normalize_cause, summarize_output
 
 REFUSED = "connection refused: orders-db:5432"
 SPRING = {
@@ -33,9 +33,9 @@ IETF = {"status": "fail", "checks": {"db": [{"status": "fail", "output": REFUSED
 
 @pytest.mark.parametrize("said", [SPRING, ASP_NET, MICROPROFILE, IETF])
 def test_json_health_response_is_reduced_to_unhealthy_components(said: dict[str, object]) -> None:
-    assert gist(json.dumps(said)) == f"db: {REFUSED}"
+    assert summarize_output(json.dumps(said)) == f"db: {REFUSED}"
     output = f"HTTP GET http://a/health: 503 Service Unavailable Output: {json.dumps(said)}"
-    assert gist(output) == f"503 Service Unavailable: db: {REFUSED}"
+    assert summarize_output(output) == f"503 Service Unavailable: db: {REFUSED}"
 
 
 @pytest.mark.parametrize(
@@ -50,7 +50,7 @@ def test_json_health_response_is_reduced_to_unhealthy_components(said: dict[str,
     ],
 )
 def test_other_output_is_reduced_to_one_line(output: str, expected: str) -> None:
-    assert gist(output) == expected
+    assert summarize_output(output) == expected
 
 
 def test_causes_that_differ_only_in_numbers_and_addresses_are_equal() -> None:
@@ -58,8 +58,8 @@ def test_causes_that_differ_only_in_numbers_and_addresses_are_equal() -> None:
         "no answer from 10.0.0.1:80 after 5001 ms, request 4f1a-22",
         "no answer from [fe80::1]:80 after 12 ms, request 9c",
     )
-    assert len({alike(text.replace("[", "").replace("]", "")) for text in texts}) == 1
-    assert alike("db refused") != alike("disk full")
+    assert len({normalize_cause(text.replace("[", "").replace("]", "")) for text in texts}) == 1
+    assert normalize_cause("db refused") != normalize_cause("disk full")
 
 
 JSON = st.recursive(
@@ -73,6 +73,6 @@ JSON = st.recursive(
 
 @given(st.text() | JSON.map(json.dumps))
 def test_any_output_becomes_one_short_line(output: str) -> None:
-    summary = gist(output)
-    assert len(summary) <= GIST_LETTERS_MAX
+    summary = summarize_output(output)
+    assert len(summary) <= SUMMARY_CHARS_MAX
     assert "\n" not in summary

@@ -5,14 +5,14 @@ from msgspec.structs import replace
 
 from svcmesh.diagnostics.detectors.services import NO_REASON
 from svcmesh.diagnostics.problems import Cause, Problem, Ref, Severity, Subject
-from svcmesh.diagnostics.root_cause import arranging, headline, story_of
-from svcmesh.store.state.steps import at_once
+from svcmesh.diagnostics.root_cause import arrange_problems, causal_chain, headline
+from svcmesh.store.state.steps import run_to_completion
 
 DB, WEB = Ref(Subject.SERVICE, "db"), Ref(Subject.SERVICE, "web")
 
 
 def arranged(problems: list[Problem]) -> list[Problem]:
-    return at_once(arranging(problems))
+    return run_to_completion(arrange_problems(problems))
 
 
 def service(
@@ -121,8 +121,8 @@ def test_headline_summarizes_problems(problems: list[Problem], expected: str) ->
 
 def test_causal_chain_starts_with_the_root_cause() -> None:
     found = arranged([service("web", DB), service("db", Ref(Subject.NODE, "n2")), node("n2", "db")])
-    assert [one.name for one in story_of(found, WEB)] == ["n2", "db", "web"]
-    assert story_of(found, Ref(Subject.SERVICE, "mail")) == []
+    assert [one.name for one in causal_chain(found, WEB)] == ["n2", "db", "web"]
+    assert causal_chain(found, Ref(Subject.SERVICE, "mail")) == []
 
 
 def test_headline_hides_unreadable_node() -> None:

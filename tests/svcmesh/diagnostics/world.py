@@ -39,10 +39,10 @@ class World:
         self.now_utc = 200.0
         self.is_synced = True
         for owner, name in ((N1, "n1"), (N2, "n2")):
-            self.tell(NodeBound(owner.node_id, name, is_alive=True))
+            self.apply(NodeBound(owner.node_id, name, is_alive=True))
             self.put(owner, NodeRecord(name, f"10.0.0.{name[1]}", "dc1"))
 
-    def tell(self, change: ViewChange) -> None:
+    def apply(self, change: ViewChange) -> None:
         self.view.apply(change)
         self.log.note(change, is_synced=self.is_synced, now_utc=self.now_utc)
         self.now_utc += 1
@@ -55,7 +55,7 @@ class World:
                 kind, record_id = Kind.SERVICE, body.id
             case CheckRecord():
                 kind, record_id = Kind.CHECK, body.id
-        self.tell(Changed(owner, kind, record_id, old, body))
+        self.apply(Changed(owner, kind, record_id, old, body))
 
     def explain(self, name: str) -> ExplainedInstance:
         (found,) = self.explain_all(name)

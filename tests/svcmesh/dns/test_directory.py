@@ -95,7 +95,11 @@ def test_names_denied_by_acls_appear_unknown() -> None:
     view = view_with_web()
     hidden: list[RequiredAccess] = []
     found = CatalogDirectory(
-        view, is_ready=lambda: True, rng=Random(1), rights=Authorizer(()), on_hidden=hidden.append
+        view,
+        is_ready=lambda: True,
+        rng=Random(1),
+        authorizer=Authorizer(()),
+        on_hidden=hidden.append,
     )
     assert len(found.service("web", None)) == 0
     assert found.node("a") is None
@@ -103,10 +107,10 @@ def test_names_denied_by_acls_appear_unknown() -> None:
     assert [(need.resource, need.name) for need in hidden] == [("service", "web"), ("node", "a")]
     assert found.node_by_address("10.0.0.1") is None
     service = Rule(Resource.SERVICE, "web", False, AccessLevel.READ)
-    found.reconfigure(only_passing=False, rights=Authorizer((service,)))
+    found.reconfigure(only_passing=False, authorizer=Authorizer((service,)))
     assert len(found.service("web", None)) == 0
     node = Rule(Resource.NODE, "", True, AccessLevel.READ)
-    found.reconfigure(only_passing=False, rights=Authorizer((service, node)))
+    found.reconfigure(only_passing=False, authorizer=Authorizer((service, node)))
     assert len(found.service("web", None)) == 1
     assert found.node("a") == NODE_A
 
@@ -234,7 +238,7 @@ def test_remote_lookup_is_filtered_by_the_callers_token() -> None:
     async def ask(token: str | None) -> tuple[int, bool]:
         resolver = AclResolver(own, tokens, node_name="n1")
         names = RemoteDnsEndpoint(
-            view_with_web(), is_ready=lambda: True, rng=Random(1), judge=resolver
+            view_with_web(), is_ready=lambda: True, rng=Random(1), resolver=resolver
         )
         TOKEN.set(token)
         _, found = await names.methods["names.service"](["web", None, "", 0.0], 1.0)

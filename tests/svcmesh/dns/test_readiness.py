@@ -25,14 +25,14 @@ async def test_queries_wait_until_the_catalog_has_synced() -> None:
 
 
 async def test_queries_wait_until_the_default_token_resolves() -> None:
-    resolver: Any = SimpleNamespace(by_default=None)
+    resolver: Any = SimpleNamespace(default_authorizer=None)
     dns = DnsReadiness(Readiness(is_ready=True), resolver)
     waiting = asyncio.ensure_future(dns.wait())
-    for authorizer in (UNKNOWN.rights, EVERYTHING):
+    for authorizer in (UNKNOWN.authorizer, EVERYTHING):
         await asyncio.sleep(0)
         assert not waiting.done()
-        resolver.by_default = authorizer
-        dns.note_judged()
+        resolver.default_authorizer = authorizer
+        dns.notify_acl_change()
     assert await waiting
 
 
@@ -40,7 +40,7 @@ async def test_wait_times_out_and_stops_after_prolonged_unreadiness(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(readiness, "WAIT_S", 0.01)
-    monkeypatch.setattr(readiness, "PATIENCE_S", 0.02)
+    monkeypatch.setattr(readiness, "UNREADY_S_MAX", 0.02)
     catalog = Readiness(is_ready=False)
     dns = DnsReadiness(catalog, None)
     assert [await dns.wait() for _ in range(4)] == [False] * 4

@@ -89,7 +89,7 @@ class RemoteDatacenter:
         finally:
             self.waiting.discard(task)
 
-    def cut(self, failure: Exception) -> None:
+    def disconnect(self, failure: Exception) -> None:
         """Fail all pending and future calls with `failure`."""
         self.failure = failure
         for task in self.waiting:
@@ -260,7 +260,7 @@ def test_watched_name_is_served_stale_while_datacenter_is_unreachable(
     async def scenario(names: RemoteNames, there: RemoteDatacenter) -> None:
         await web(names)
         await until(lambda: bool(there.waiting))
-        there.cut(failure)
+        there.disconnect(failure)
         await until(lambda: names.counters()["stale"] == 1)
         assert cached_count(names) == 1
         assert names.counters()["answered_stale"] >= 1
@@ -280,7 +280,7 @@ def test_stale_result_expires_after_max_stale(
     async def scenario(names: RemoteNames, there: RemoteDatacenter) -> None:
         await web(names)
         await until(lambda: bool(there.waiting))
-        there.cut(UnreachableError())
+        there.disconnect(UnreachableError())
         await until(lambda: names.counters()["kept"] == 0)
         assert await web(names) is RemoteLookupFailure.UNREACHABLE
 
@@ -291,7 +291,7 @@ def test_zero_max_stale_disables_stale_results() -> None:
     async def scenario(names: RemoteNames, there: RemoteDatacenter) -> None:
         await web(names)
         await until(lambda: bool(there.waiting))
-        there.cut(UnreachableError())
+        there.disconnect(UnreachableError())
         await until(lambda: names.counters()["kept"] == 0)
         assert names.counters().get("answered_stale", 0) == 0
 
@@ -302,7 +302,7 @@ def test_removed_datacenter_evicts_its_names() -> None:
     async def scenario(names: RemoteNames, there: RemoteDatacenter) -> None:
         await web(names)
         await until(lambda: bool(there.waiting))
-        there.cut(NoPathError())
+        there.disconnect(NoPathError())
         await until(lambda: names.counters()["kept"] == 0)
         assert await web(names) is RemoteLookupFailure.UNKNOWN
 
@@ -310,7 +310,7 @@ def test_removed_datacenter_evicts_its_names() -> None:
 
 
 def test_unused_name_is_evicted(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(remote, "FOLLOW_WAIT_S", 0.01)
+    monkeypatch.setattr(remote, "WATCH_WAIT_S", 0.01)
 
     async def scenario(names: RemoteNames, there: RemoteDatacenter) -> None:
         await web(names)
@@ -348,8 +348,8 @@ def test_fetches_for_unresponsive_datacenter_are_bounded(monkeypatch: pytest.Mon
 
 
 def test_cache_and_watch_counts_are_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(remote, "KEPT_MAX", 4)
-    monkeypatch.setattr(remote, "FOLLOWED_MAX", 2)
+    monkeypatch.setattr(remote, "CACHED_MAX", 4)
+    monkeypatch.setattr(remote, "WATCHED_MAX", 2)
 
     async def scenario(names: RemoteNames, there: RemoteDatacenter) -> None:
         for number in range(10):

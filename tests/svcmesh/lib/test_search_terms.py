@@ -1,6 +1,12 @@
 import pytest
 
-from svcmesh.lib.search_terms import BEGINS, WHOLE, WITHIN, place_in, read_wanted
+from svcmesh.lib.search_terms import (
+    EXACT_MATCH,
+    PREFIX_MATCH,
+    SUBSTRING_MATCH,
+    match_rank,
+    parse_search_query,
+)
 
 DOMAINS = ("svcmesh.", "consul.")
 
@@ -24,22 +30,22 @@ DOMAINS = ("svcmesh.", "consul.")
     ],
 )
 def test_urls_and_dns_names_are_split_into_terms(text: str, words: list[str]) -> None:
-    assert [word.text for word in read_wanted(text, DOMAINS).words] == words
+    assert [word.text for word in parse_search_query(text, DOMAINS).words] == words
 
 
 def test_addresses_and_address_prefixes_are_recognized() -> None:
-    (word,) = read_wanted("FE80:0:0:0:0:0:0:1").words
+    (word,) = parse_search_query("FE80:0:0:0:0:0:0:1").words
     assert word.address == "fe80::1"
-    assert [read_wanted(text).words[0].address for text in ("10.0.", "web", "8044")] == [
+    assert [parse_search_query(text).words[0].address for text in ("10.0.", "web", "8044")] == [
         "10.0.", "", "",
     ]  # fmt: skip
 
 
 def test_unsplit_words_are_preserved() -> None:
-    assert read_wanted("Docker:web:8080").texts == ("docker:web:8080",)
+    assert parse_search_query("Docker:web:8080").texts == ("docker:web:8080",)
 
 
 def test_match_rank_distinguishes_exact_prefix_and_substring() -> None:
-    assert [place_in(text, "web") for text in ("WEB", "web-1", "my-web", "db")] == [
-        WHOLE, BEGINS, WITHIN, None,
+    assert [match_rank(text, "web") for text in ("WEB", "web-1", "my-web", "db")] == [
+        EXACT_MATCH, PREFIX_MATCH, SUBSTRING_MATCH, None,
     ]  # fmt: skip

@@ -2,7 +2,7 @@ from codecs import BOM_UTF8, BOM_UTF16_BE, BOM_UTF16_LE
 
 import pytest
 
-from svcmesh.lib.text_decoding import decoded
+from svcmesh.lib.text_decoding import decode_text
 
 
 @pytest.mark.parametrize(
@@ -15,9 +15,9 @@ from svcmesh.lib.text_decoding import decoded
     ],
 )
 def test_utf8_and_utf16_with_bom_decode_to_the_same_text(content: bytes) -> None:
-    assert decoded(content) == "Schlüssel"
+    assert decode_text(content) == "Schlüssel"
 
 
 def test_legacy_encoding_is_rejected() -> None:
     with pytest.raises(UnicodeDecodeError):
-        decoded("Schlüssel".encode("cp1252"))
+        decode_text("Schlüssel".encode("cp1252"))

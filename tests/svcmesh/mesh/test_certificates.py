@@ -20,7 +20,7 @@ from svcmesh.mesh.certificates import (
     with_root,
 )
 from svcmesh.mesh.records import SETTINGS, CertificateAuthority
-from svcmesh.net.tls.signing import SIGNS, common_name, key_pem, sign
+from svcmesh.net.tls.signing import CA_KEY_USAGES, common_name, key_pem, sign
 
 NOW = time.time()
 DAY_S = 86400
@@ -141,7 +141,7 @@ def with_external_root(
     begins, ends = (datetime.fromtimestamp(NOW + day * DAY_S, UTC) for day in days)
     root = sign(
         key.public_key(), key,
-        name=common_name("Example"), serial=serial, begins=begins, ends=ends, uses=SIGNS,
+        name=common_name("Example"), serial=serial, not_before=begins, not_after=ends, key_usages=CA_KEY_USAGES,
     )  # fmt: skip
     pem = root.public_bytes(Encoding.PEM).decode()
     return with_root(authority, key_pem(key).decode(), pem, leaf_life_s=DAY_S, now_utc=NOW)

@@ -26,18 +26,18 @@ HOUR_S = 3600.0
 class Host:
     """An agent's leaf certificates. If `problem` is set, signing raises it."""
 
-    def __init__(self, folder: Path, patch: pytest.MonkeyPatch) -> None:
+    def __init__(self, directory: Path, patch: pytest.MonkeyPatch) -> None:
         self.now, self.problem = 1_800_000_000.0, None
         patch.setattr(time, "time", lambda: self.now)
         self.ahead_s = 0.0
         """How far this host's clock is ahead of the signer's."""
-        self._folder = folder
+        self._directory = directory
         self._store = FakeMeshStore(FakeStoreParts())
         self._offer = MeshEndpoint(self._store, datacenter="dc1", domains=[], is_enabled=True)
         self.start()
 
     def start(self) -> None:
-        self.disk = DataDir(self._folder)
+        self.disk = DataDir(self._directory)
         disk = GroupCommitter(self.disk)
         self.leaves = LeafCertManager(self._store, disk, self, datacenter="dc1", rng=Random(1))
 
@@ -60,7 +60,7 @@ class Host:
         ends_at = self.now + hours * HOUR_S
         while self.now < ends_at:
             self.now += HOUR_S / 4
-            await self.leaves._look(self.now)
+            await self.leaves._renew_due(self.now)
 
     @property
     def serial(self) -> int | None:

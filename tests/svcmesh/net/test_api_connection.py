@@ -3,7 +3,7 @@ from pathlib import Path
 
 import pytest
 
-from svcmesh.net.api_connection import AccessError, TlsFiles, agent_access, parse_address
+from svcmesh.net.api_connection import AccessError, TlsFiles, parse_address, resolve_api_connection
 
 
 @pytest.mark.parametrize(
@@ -31,15 +31,15 @@ def test_a_socket_has_a_path_and_no_host() -> None:
 
 
 def test_default_address_is_used_without_arguments_or_environment() -> None:
-    access = agent_access(environ={})
+    access = resolve_api_connection(environ={})
     assert access.base_url == "http://127.0.0.1:8500"
     assert access.headers() == {}
 
 
 def test_arguments_override_svcmesh_variables_which_override_consul_variables() -> None:
     environ = {"CONSUL_HTTP_ADDR": "consul:1", "SVCMESH_HTTP_ADDR": "svcmesh:1"}
-    assert agent_access(environ=environ).host == "svcmesh"
-    assert agent_access("given:1", environ=environ).host == "given"
+    assert resolve_api_connection(environ=environ).host == "svcmesh"
+    assert resolve_api_connection("given:1", environ=environ).host == "given"
 
 
 @pytest.mark.parametrize(("address", "scheme"), [("h:1", "https"), ("http://h:1", "http")])
@@ -47,17 +47,19 @@ def test_ssl_variable_applies_only_to_an_address_without_a_scheme(
     address: str, scheme: str
 ) -> None:
     environ = {"CONSUL_HTTP_SSL": "true", "CONSUL_HTTP_ADDR": address}
-    assert agent_access(environ=environ).scheme == scheme
+    assert resolve_api_connection(environ=environ).scheme == scheme
 
 
 @pytest.mark.parametrize("name", ["CONSUL_HTTP_SSL", "CONSUL_HTTP_SSL_VERIFY"])
 def test_invalid_boolean_variable_is_rejected(name: str) -> None:
     with pytest.raises(AccessError, match="could not parse"):
-        agent_access(environ={name: "yes please"})
+        resolve_api_connection(environ={name: "yes please"})
 
 
 def test_credentials_are_sent_but_omitted_from_repr() -> None:
-    access = agent_access(environ={"CONSUL_HTTP_TOKEN": "t0ken", "CONSUL_HTTP_AUTH": "user:pass"})
+    access = resolve_api_connection(
+        environ={"CONSUL_HTTP_TOKEN": "t0ken", "CONSUL_HTTP_AUTH": "user:pass"}
+    )
     assert access.headers() == {"X-Consul-Token": "t0ken", "Authorization": "Basic dXNlcjpwYXNz"}
     assert "t0ken" not in repr(access)
     assert "pass" not in repr(access)
@@ -65,7 +67,7 @@ def test_credentials_are_sent_but_omitted_from_repr() -> None:
 
 def test_tls_verification_is_on_by_default() -> None:
     assert TlsFiles().context().verify_mode is ssl.CERT_REQUIRED
-    off = agent_access(environ={"CONSUL_HTTP_SSL_VERIFY": "false"}).tls
+    off = resolve_api_connection(environ={"CONSUL_HTTP_SSL_VERIFY": "false"}).tls
     assert off.context().verify_mode is ssl.CERT_NONE
 
 

@@ -22,7 +22,7 @@ from svcmesh.queries.failover import EXECUTE, QueryFailover, QueryResult
 from svcmesh.queries.remote_methods import QueryMethods
 from tests.patience import until
 from tests.svcmesh.api.fakes import FakeAgent
-from tests.svcmesh.api.test_permissions import Tokens, guarded
+from tests.svcmesh.api.test_permissions import Tokens, agent_with_acls
 from tests.svcmesh.queries.records import query_record
 
 QUERY = query_record("q", nearest_n=1, datacenters=("dc3", "dc9", "DC2", "dc4"), near="_agent")
@@ -46,14 +46,14 @@ class Datacenters:
         self.calls: list[str] = []
         self.tokens: list[str | None] = []
         """The ACL token of each RPC."""
-        self.asked_for_order = 0
+        self.order_lookups = 0
 
     def with_instance(self, name: str, node: str) -> None:
         self.agents[name] = agent = FakeAgent()
         add(agent, node)
 
     async def places(self) -> list[DcPlace]:
-        self.asked_for_order += 1
+        self.order_lookups += 1
         return [DcPlace(name, ()) for name in self.order]
 
     async def call(
@@ -135,7 +135,7 @@ def test_cached_result_is_reused_only_for_the_same_token() -> None:
 
 def test_token_embedded_in_a_remote_query_grants_no_access() -> None:
     async def work() -> None:
-        agent = guarded(Tokens({"root": "node:r:* service:r:*", "anonymous": ""}))
+        agent = agent_with_acls(Tokens({"root": "node:r:* service:r:*", "anonymous": ""}))
         add(agent, "near")
         execute = QueryMethods(agent.queries, lambda: True).methods[EXECUTE]
         for token in ("accessor:of-root", "root", ""):
@@ -153,7 +153,7 @@ def test_failover_uses_the_query_token_or_delegates_to_a_server() -> None:
     async def work() -> None:
         world = Datacenters()
         world.with_instance("dc2", "near")
-        agent = guarded(tokens)
+        agent = agent_with_acls(tokens)
         agent.queries.failover = QueryFailover(world, world.places)
         agent.catalog.put_external("", replace(QUERY, token="accessor:of-see"))
         assert (await agent.queries.execute("q", QuerySource())).datacenter == "dc2"
@@ -193,7 +193,7 @@ def test_empty_result_reports_the_last_datacenter_that_responded() -> None:
 
 
 def test_slow_datacenter_does_not_block_the_next(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(failover, "PATIENCE_S", 0.01)
+    monkeypatch.setattr(failover, "HEDGE_DELAY_S", 0.01)
 
     async def work() -> None:
         world = Datacenters()
@@ -220,16 +220,16 @@ def test_identical_queries_share_one_rpc_and_its_cached_result(
         assert world.calls == ["dc2"]
         await subject.execute(QUERY, limit=1)
         assert world.calls == ["dc2", "dc2"]
-        monkeypatch.setattr(failover, "KEEP_S", -1.0)
+        monkeypatch.setattr(failover, "CACHE_TTL_S", -1.0)
         await subject.execute(QUERY, limit=0)
         assert Counter(world.calls) == {"dc2": 3}
-        assert world.asked_for_order == 1
+        assert world.order_lookups == 1
 
     in_loop(work)
 
 
 def test_cached_results_are_evicted_after_their_ttl(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(failover, "KEEP_S", 0.01)
+    monkeypatch.setattr(failover, "CACHE_TTL_S", 0.01)
 
     async def work() -> None:
         world = Datacenters()

@@ -71,7 +71,7 @@ def run(work: Callable[[FakeService, FakeRecords], Awaitable[None]]) -> None:
 
 @pytest.fixture(autouse=True)
 def _scan_continuously(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(session_bound, "LOOK_S", 0.0)
+    monkeypatch.setattr(session_bound, "SCAN_INTERVAL_S", 0.0)
 
 
 async def run_scans(count: int = 20) -> None:

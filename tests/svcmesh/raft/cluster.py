@@ -90,19 +90,19 @@ class SimCluster:
 
     def _deliver(self, sender: ServerId, send: Send) -> None:
         if (sender, send.to) not in self.cut:
-            self.servers[send.to].receive(sender, send.message, send.heading)
+            self.servers[send.to].receive(sender, send.message, send.header)
 
-    def send_snapshot(self, sender: SimServer, ask: SendSnapshot) -> None:
+    def send_snapshot(self, sender: SimServer, request: SendSnapshot) -> None:
         meta, state = sender.latest_snapshot()
 
         def arrive() -> None:
-            is_ok = (sender.id, ask.to) not in self.cut and self.servers[ask.to].is_running
+            is_ok = (sender.id, request.to) not in self.cut and self.servers[request.to].is_running
             if is_ok:
-                self.servers[ask.to].receive_snapshot(sender.id, ask, meta, state)
+                self.servers[request.to].receive_snapshot(sender.id, request, meta, state)
             if sender.is_running:
                 sender.act(
                     sender.machine.handle_snapshot_sent(
-                        ask.to, meta.index, is_ok=is_ok, now=sender.now
+                        request.to, meta.index, is_ok=is_ok, now=sender.now
                     )
                 )
 

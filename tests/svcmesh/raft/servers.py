@@ -12,6 +12,7 @@ import msgpack
 
 from svcmesh.raft.cluster_meta import ClusterHeader
 from svcmesh.raft.effects import (
+    ClusterMismatchDetected,
     Committed,
     Effect,
     MembersChanged,
@@ -23,7 +24,6 @@ from svcmesh.raft.effects import (
     Send,
     SendSnapshot,
     SnapshotInstalled,
-    StrangerHeard,
 )
 from svcmesh.raft.machine import NotLeader, Raft
 from svcmesh.raft.messages import Message
@@ -155,7 +155,7 @@ class SimServer:
     ) -> None:
         if self.raft is None or self.is_paused:
             return
-        is_same_cluster, effects = self.machine.takes_snapshot(sender, ask.heading)
+        is_same_cluster, effects = self.machine.accepts_snapshot(sender, ask.header)
         if is_same_cluster:
             effects += self.machine.handle_snapshot(sender, ask.term, meta, now=self.now)
         for effect in effects:
@@ -167,7 +167,7 @@ class SimServer:
 
     def latest_snapshot(self) -> tuple[SnapshotMeta, State]:
         """Return the snapshot to send, creating one if the stored one lacks the cluster ID."""
-        if self.disk.snapshot.charter.group == self.machine.charter.group:
+        if self.disk.snapshot.cluster_meta.cluster_id == self.machine.cluster_meta.cluster_id:
             return self.disk.snapshot, dict(self.disk.state)
         return self.machine.snapshot_meta(self.applied), dict(self.state)
 
@@ -228,7 +228,7 @@ class SimServer:
                 case SnapshotInstalled():
                     assert installed is not None
                     self.state, self.applied = dict(installed), effect.meta.index
-                case MembersChanged() | StrangerHeard():
+                case MembersChanged() | ClusterMismatchDetected():
                     pass
         self._arm()
 

@@ -8,7 +8,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from svcmesh.errors import DecodeError
-from svcmesh.raft.cluster_meta import ClusterMeta, GroupId
+from svcmesh.raft.cluster_meta import ClusterId, ClusterMeta
 from svcmesh.raft.codec import pack_message, unpack_message_untrusted
 from svcmesh.raft.messages import (
     AppendReply,
@@ -34,12 +34,12 @@ from svcmesh.raft.types import (
 
 T, I = Term, LogIndex  # noqa: E741 -- short, for a table
 MEMBERS = Membership((ServerId("a"), ServerId("b")), (ServerId("c"),)).encode()
-CHARTER = ClusterMeta(GroupId("g"), 1, (GroupId("f"),)).encode()
+CHARTER = ClusterMeta(ClusterId("g"), 1, (ClusterId("f"),)).encode()
 ENTRIES = (
     LogEntry(I(8), T(4), EntryKind.COMMAND, b"x"),
     LogEntry(I(9), T(5), EntryKind.NOOP, b""),
     LogEntry(I(10), T(5), EntryKind.MEMBERS, MEMBERS),
-    LogEntry(I(11), T(5), EntryKind.CHARTER, CHARTER),
+    LogEntry(I(11), T(5), EntryKind.CLUSTER_META, CHARTER),
 )
 
 RECORDED: list[tuple[Message, str]] = [

@@ -3,7 +3,7 @@
 import pytest
 
 from svcmesh.raft.candidate import CandidateState
-from svcmesh.raft.follower import Accepted, AskedReads, FollowerState, Refused
+from svcmesh.raft.follower import Accepted, FollowerState, PendingReads, Rejected
 from svcmesh.raft.log import RaftLog
 from svcmesh.raft.messages import AppendReply, AppendRequest, ReadRequest, VoteReply
 from svcmesh.raft.types import (
@@ -35,10 +35,10 @@ def log_of(*terms: int, commit: int = 0) -> RaftLog:
     return log
 
 
-def check(log: RaftLog, prev_index: int, prev_term: int, *terms: int) -> Accepted | Refused:
+def check(log: RaftLog, prev_index: int, prev_term: int, *terms: int) -> Accepted | Rejected:
     new = entries(prev_index + 1, *terms)
     append = AppendRequest(TERM, LogIndex(prev_index), Term(prev_term), new, LogIndex(0))
-    return FollowerState(TERM, log).judge(append)
+    return FollowerState(TERM, log).check_append(append)
 
 
 def reply(*, is_ok: bool, index: int, hint_index: int = 0, hint_term: int = 0) -> AppendReply:
@@ -61,11 +61,11 @@ def test_existing_entries_are_skipped_and_conflicts_replaced() -> None:
 
 
 def test_gap_or_term_mismatch_is_rejected_with_a_hint() -> None:
-    assert check(log_of(1, 2), 7, 5, 5) == Refused(
+    assert check(log_of(1, 2), 7, 5, 5) == Rejected(
         reply(is_ok=False, index=7, hint_index=2, hint_term=2)
     )
     # The hint skips the entire term that the leader does not have.
-    assert check(log_of(1, 4, 4, 4), 4, 3, 5) == Refused(
+    assert check(log_of(1, 4, 4, 4), 4, 3, 5) == Rejected(
         reply(is_ok=False, index=4, hint_index=1, hint_term=1)
     )
 
@@ -81,16 +81,16 @@ def test_append_before_commit_index_is_acknowledged_without_changes() -> None:
 def test_committed_entries_are_never_replaced(prev_index: int, prev_term: int) -> None:
     result = check(log_of(1, 2, 3, 3, commit=3), prev_index, prev_term, 5, 5, 5)
     if isinstance(result, Accepted):
-        assert all(entry.index > 3 for entry in result.news)
+        assert all(entry.index > 3 for entry in result.new_entries)
 
 
 def test_follower_commits_only_matched_entries_committed_by_leader() -> None:
     follower = FollowerState(TERM, log_of(1, 2, 3))
     # The local entries may be from a different leader.
     assert follower.committable(LogIndex(3)) == 0
-    follower.note_matched(LogIndex(2))
+    follower.record_match(LogIndex(2))
     assert follower.committable(LogIndex(1)) == 2
-    follower.note_matched(LogIndex(1))
+    follower.record_match(LogIndex(1))
     assert follower.committable(LogIndex(9)) == 2
 
 
@@ -106,10 +106,10 @@ def test_only_distinct_voters_count_toward_quorum() -> None:
 @pytest.mark.parametrize("is_pre", [False, True])
 def test_vote_counts_only_for_the_matching_election(is_pre: bool) -> None:
     candidacy = CandidateState(TERM, is_pre=is_pre, is_transfer=False)
-    assert candidacy.takes(VoteReply(TERM, True, is_pre))
-    assert not candidacy.takes(VoteReply(TERM, False, is_pre))
-    assert not candidacy.takes(VoteReply(TERM, True, not is_pre))
-    assert not candidacy.takes(VoteReply(Term(4), True, is_pre))
+    assert candidacy.is_granted_by(VoteReply(TERM, True, is_pre))
+    assert not candidacy.is_granted_by(VoteReply(TERM, False, is_pre))
+    assert not candidacy.is_granted_by(VoteReply(TERM, True, not is_pre))
+    assert not candidacy.is_granted_by(VoteReply(Term(4), True, is_pre))
 
 
 def test_vote_request_includes_last_log_index_and_term() -> None:
@@ -118,15 +118,15 @@ def test_vote_request_includes_last_log_index_and_term() -> None:
 
 
 def test_pending_reads_are_resent_until_answered() -> None:
-    pending = AskedReads(now=0.0)
+    pending = PendingReads(now=0.0)
     first, second = (ReadRequest(TERM, ReadId(n), by_lease=True) for n in (1, 2))
     pending.add(first, now=1.0)
     pending.add(second, now=2.0)
-    assert pending.due_again(now=2.9, every_s=1.0) == []
-    assert pending.due_again(now=3.0, every_s=1.0) == [first, second]
-    assert pending.due_again(now=3.5, every_s=1.0) == []
-    assert pending.take(first.id)
-    assert not pending.take(first.id)
-    assert pending.due_again(now=4.0, every_s=1.0) == [second]
-    assert pending.take_all() == [second.id]
-    assert pending.due_again(now=9.0, every_s=1.0) == []
+    assert pending.due_for_resend(now=2.9, every_s=1.0) == []
+    assert pending.due_for_resend(now=3.0, every_s=1.0) == [first, second]
+    assert pending.due_for_resend(now=3.5, every_s=1.0) == []
+    assert pending.remove(first.id)
+    assert not pending.remove(first.id)
+    assert pending.due_for_resend(now=4.0, every_s=1.0) == [second]
+    assert pending.remove_all() == [second.id]
+    assert pending.due_for_resend(now=9.0, every_s=1.0) == []

@@ -52,7 +52,7 @@ class Havoc:
             case _:
                 world.meet()
 
-    def rest(self) -> None:
+    def heal(self) -> None:
         """Restart and resume all servers, and make the network reliable."""
         self._world.heal()
         self._world.loss = self._world.duplication = 0.0
@@ -98,7 +98,7 @@ def storm(seed: int) -> None:
     while world.clock.now < ends_at:
         world.run(rng.uniform(0.1, 1.5))
         havoc.act()
-    havoc.rest()
+    havoc.heal()
     world.run(CALM_S)
     done_before = done_by_founder(world)
     world.run(2.0)
@@ -127,7 +127,9 @@ def remote_agent_filter(world: World) -> Callable[[object], bool]:
 
     def asks(server: object) -> bool:
         alive = [one for one in world.groups if one.is_running and not one.is_paused]
-        tags.update({one.id: StoreTag(LATEST, one.machine.charter.group) for one in alive})
+        tags.update(
+            {one.id: StoreTag(LATEST, one.machine.cluster_meta.cluster_id) for one in alive}
+        )
         chosen = followed.choose(tags, [one.id for one in alive])
         return isinstance(server, GroupServer) and server.id in chosen
 
@@ -266,16 +268,18 @@ def upgraded(seed: int) -> World:
     rng = Random(seed)
     for server in rng.sample(world.groups, 3):
         world.run(rng.uniform(0.0, 3.0))
-        assert not any(s.machine.charter.group for s in world.running)
+        assert not any(s.machine.cluster_meta.cluster_id for s in world.running)
         server.set_release(LATEST)
-    world.run_until(lambda: all(s.machine.charter.level for s in world.groups), within_s=20.0)
+    world.run_until(
+        lambda: all(s.machine.cluster_meta.version for s in world.groups), within_s=20.0
+    )
     return world
 
 
 @pytest.mark.parametrize("seed", range(4))
 def test_cluster_gets_its_id_once_the_last_server_is_upgraded(seed: int) -> None:
     world = upgraded(seed)
-    assert len({server.machine.charter for server in world.groups}) == 1
+    assert len({server.machine.cluster_meta for server in world.groups}) == 1
     world.run(2.0)
     check_linearizable(world.history)
 
@@ -308,7 +312,7 @@ def newcomer_stops_halfway(seed: int) -> None:
     for value in range(30):
         put(world, first.founder, "k", value)
     first.set_release(LATEST)
-    world.run_until(lambda: bool(first.machine.charter.level), within_s=10.0)
+    world.run_until(lambda: bool(first.machine.cluster_meta.version), within_s=10.0)
     new.pool, new.expects = "a", 0
     new.start()
     rng = Random(seed)
@@ -353,7 +357,7 @@ def test_recovered_cluster_excludes_returning_old_servers() -> None:
         server.crash()
     world.run(5.0)
     assert not world.leaders
-    survivor.go_on_alone()
+    survivor.recover_alone()
     world.run_until(lambda: bool(world.leaders), within_s=10.0)
     put(world, survivor.founder, "k2", 2)
     for server in lost:

@@ -94,9 +94,9 @@ def test_without_pre_vote_rejoining_server_deposes_leader(
 
 def test_read_without_heartbeat_round_is_stale(monkeypatch: pytest.MonkeyPatch) -> None:
     def at_once(
-        self: LeaderState, asker: ServerId, id_: ReadId, *, by_lease: bool, now: float
+        self: LeaderState, requester: ServerId, id_: ReadId, *, by_lease: bool, now: float
     ) -> list[ConfirmedRead]:
-        return [(asker, id_, self._log.commit)]
+        return [(requester, id_, self._log.commit)]
 
     monkeypatch.setattr(LeaderState, "read", at_once)
     assert is_stale_after_a_pause()
@@ -232,7 +232,7 @@ def saved(raft: Raft, effects: list[Effect]) -> list[Effect]:
 def test_without_cluster_id_check_server_follows_foreign_leader(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr("svcmesh.raft.machine.is_heard", lambda _own, _heading: True)
+    monkeypatch.setattr("svcmesh.raft.machine.accepts_header", lambda _own, _heading: True)
     with pytest.raises(AssertionError, match=r"s0 of s0\.2 obeys one of s0\.1"):
         first_server_founds_again(1)
 
@@ -240,7 +240,7 @@ def test_without_cluster_id_check_server_follows_foreign_leader(
 def test_voting_with_an_empty_disk_loses_acknowledged_writes(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    hears = Raft._hears
+    hears = Raft._accepts_header
 
     def hears_without_being_invited(
         self: Raft, sender: ServerId, heading: ClusterHeader | None
@@ -250,7 +250,7 @@ def test_voting_with_an_empty_disk_loses_acknowledged_writes(
             return True
         return hears(self, sender, heading)
 
-    monkeypatch.setattr(Raft, "_hears", hears_without_being_invited)
+    monkeypatch.setattr(Raft, "_accepts_header", hears_without_being_invited)
     with pytest.raises(AssertionError, match="without the committed entry"):
         voter_without_its_disk(1)
 

@@ -56,7 +56,7 @@ class Nemesis:
                 if cluster.leaders:
                     cluster.leader().transfer(victim.id)
 
-    def rest(self) -> None:
+    def heal(self) -> None:
         """Restart and resume all servers, and make the network reliable."""
         cluster = self._cluster
         cluster.heal()
@@ -109,7 +109,7 @@ def storm(seed: int, *, size: int, spares: int = 1) -> None:
         cluster.run(rng.uniform(0.1, 1.2))
         nemesis.act()
         checker.check_logs(cluster)
-    nemesis.rest()
+    nemesis.heal()
     cluster.run(CALM_S)
     done_before = sum(o.returned_at is not None for o in cluster.history)
     cluster.run(WORK_S)

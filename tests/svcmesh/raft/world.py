@@ -12,7 +12,7 @@ from random import Random
 
 from svcmesh.cluster.lan.servers import KnownServer, ServerLiveness
 from svcmesh.cluster.lan.tags import StoreTag
-from svcmesh.raft.cluster_meta import NO_GROUP, ClusterHeader, ClusterMeta, GroupId
+from svcmesh.raft.cluster_meta import NO_CLUSTER_ID, ClusterHeader, ClusterId, ClusterMeta
 from svcmesh.raft.effects import Send, SendSnapshot
 from svcmesh.raft.messages import AppendRequest, Message
 from svcmesh.raft.types import (
@@ -25,7 +25,7 @@ from svcmesh.raft.types import (
     SnapshotMeta,
     Term,
 )
-from svcmesh.store.server.bootstrap import founding_log, successor
+from svcmesh.store.server.bootstrap import bootstrap_state, recovery_state
 from svcmesh.store.server.membership_rules import AutopilotSettings
 from svcmesh.store.server.reconciler import Bootstrap, MembershipReconciler, Step
 from svcmesh.store.server.status import ServerStatus
@@ -84,7 +84,7 @@ class GroupServer(SimServer):
         self.foundings = 0
         self.has_left = False
         self._seen_at: dict[ServerId, float] = {}
-        self._seen_group: dict[ServerId, GroupId] = {}
+        self._seen_group: dict[ServerId, ClusterId] = {}
 
     @property
     def others(self) -> list["GroupServer"]:
@@ -98,10 +98,10 @@ class GroupServer(SimServer):
         self._reconciler = MembershipReconciler(
             self.id,
             expects=self.expects,
-            draw_group=lambda: GroupId(f"g{rng.getrandbits(64):016x}"),
+            new_cluster_id=lambda: ClusterId(f"g{rng.getrandbits(64):016x}"),
             reads=self.reads,
         )
-        self._cluster.clock.post(rng.uniform(0, RECONCILE_INTERVAL_S), self._look, self._life)
+        self._cluster.clock.post(rng.uniform(0, RECONCILE_INTERVAL_S), self._reconcile, self._life)
 
     def set_release(self, reads: int) -> None:
         """Restart as a version that supports cluster versions up to `reads`."""
@@ -115,10 +115,12 @@ class GroupServer(SimServer):
             self.crash()
         self.disk, self.founder = Disk(HardState(), BLANK, {}), None
 
-    def go_on_alone(self) -> None:
+    def recover_alone(self) -> None:
         """Perform outage recovery as a single-server cluster."""
-        group = GroupId(f"after-{self.founder}")
-        hard_state, meta, entries = successor(self.machine, self.applied, group, level=LATEST)
+        cluster_id = ClusterId(f"after-{self.founder}")
+        hard_state, meta, entries = recovery_state(
+            self.machine, self.applied, cluster_id, cluster_version=LATEST
+        )
         state = dict(self.state)
         self.crash()
         self.disk = Disk(hard_state, meta, state, entries)
@@ -127,46 +129,52 @@ class GroupServer(SimServer):
 
     # -- gossip -----------------------------------------------------------------------------------
 
-    def standing(self) -> ServerStatus:
-        return ServerStatus(not self.machine.log.is_blank, self.machine.charter)
+    def status(self) -> ServerStatus:
+        return ServerStatus(not self.machine.log.is_blank, self.machine.cluster_meta)
 
     def hear_of(self, other: "GroupServer") -> None:
         """Learn of another server through gossip, even if it is not directly reachable."""
-        gossiped_ids = {one._seen_group.get(other.id, NO_GROUP) for one in (*self.others, other)}
-        group = other.machine.charter.group if other.is_running else max(gossiped_ids)
-        self._seen_group.setdefault(other.id, group)
+        gossiped_ids = {
+            one._seen_group.get(other.id, NO_CLUSTER_ID) for one in (*self.others, other)
+        }
+        cluster_id = (
+            other.machine.cluster_meta.cluster_id if other.is_running else max(gossiped_ids)
+        )
+        self._seen_group.setdefault(other.id, cluster_id)
 
     def known_to(self, other: "GroupServer") -> KnownServer:
         now = self._cluster.clock.now
         links = {(self.id, other.id), (other.id, self.id)}
         if self.is_running and not self.is_paused and not links & self._cluster.cut:
             other._seen_at[self.id] = now
-            other._seen_group[self.id] = self.machine.charter.group
+            other._seen_group[self.id] = self.machine.cluster_meta.cluster_id
         is_seen = now - other._seen_at.get(self.id, -DETECTION_S) < DETECTION_S
         presence = ServerLiveness.ALIVE if is_seen else ServerLiveness.FAILED
         if self.has_left:
             presence = ServerLiveness.LEFT
-        group = other._seen_group.get(self.id, NO_GROUP)
-        store = StoreTag(self.reads, group)
+        cluster_id = other._seen_group.get(self.id, NO_CLUSTER_ID)
+        store = StoreTag(self.reads, cluster_id)
         return KnownServer(self.id, self.id, ("", 0), self.expects, presence, store=store)
 
     # -- reconciliation -------- ------------------------------------------------------------------
 
-    def _look(self, life: int) -> None:
+    def _reconcile(self, life: int) -> None:
         if life != self._life or self.raft is None:
             return
-        self._cluster.clock.post(RECONCILE_INTERVAL_S, self._look, life)
+        self._cluster.clock.post(RECONCILE_INTERVAL_S, self._reconcile, life)
         if self.is_paused:
             return
         now, reconciler = self.now, self._reconciler
-        reconciler.see([self.known_to(self), *(one.known_to(self) for one in self.others)], now=now)
-        for server in reconciler.to_ask(self.raft, now=now):
+        reconciler.update_servers(
+            [self.known_to(self), *(one.known_to(self) for one in self.others)], now=now
+        )
+        for server in reconciler.servers_to_probe(self.raft, now=now):
             id_ = ServerId(server.id)
             peer = self._cluster.group_server(id_)
             can_answer = peer.is_running and not peer.is_paused
             is_cut = {(self.id, peer.id), (peer.id, self.id)} & self._cluster.cut
-            status = peer.standing() if can_answer and not is_cut else None
-            reconciler.note(id_, status, now=now)
+            status = peer.status() if can_answer and not is_cut else None
+            reconciler.record_status(id_, status, now=now)
         settings = AutopilotSettings(server_stabilization_s=1.0)
         step = reconciler.next_step(self.raft, settings, has_searched=True, now=now)
         if step is not None:
@@ -174,16 +182,16 @@ class GroupServer(SimServer):
 
     def _do(self, step: Step) -> None:
         match step:
-            case Bootstrap(charter):
-                self._bootstrap(charter)
+            case Bootstrap(cluster_meta):
+                self._bootstrap(cluster_meta)
             case Membership():
                 self.change_members(step)
             case ClusterMeta():
-                _, effects = self.machine.amend(step, now=self.now)
+                _, effects = self.machine.change_cluster_meta(step, now=self.now)
                 self.act(effects)
 
-    def _bootstrap(self, charter: ClusterMeta) -> None:
-        hard_state, meta, entries = founding_log(self.id, charter)
+    def _bootstrap(self, cluster_meta: ClusterMeta) -> None:
+        hard_state, meta, entries = bootstrap_state(self.id, cluster_meta)
         self.foundings += 1
         self.founder = f"{self.id}.{self.foundings}"
         self.crash()
@@ -230,7 +238,7 @@ class GroupServer(SimServer):
 
 def _is_new(message: Message) -> bool:
     return isinstance(message, AppendRequest) and any(
-        entry.kind == EntryKind.CHARTER for entry in message.entries
+        entry.kind == EntryKind.CLUSTER_META for entry in message.entries
     )
 
 
@@ -276,7 +284,7 @@ class World(SimCluster):
             if (
                 leader.id in ids
                 and set(raft.members.voters) == ids
-                and raft.charter.level == min(server.reads for server in members)
+                and raft.cluster_meta.version == min(server.reads for server in members)
                 and all((raft.match_of(id_) or 0) >= max(1, last_index - LAG) for id_ in ids)
             ):
                 return True
@@ -305,7 +313,7 @@ class World(SimCluster):
         if copy is not None and self.rng.random() < 0.5:
             # Gossip has two addresses for one ID, so either server may get the message.
             if (sender, send.to) not in self.cut:
-                copy.receive(sender, send.message, send.heading)
+                copy.receive(sender, send.message, send.header)
             return
         super()._deliver(sender, send)
 

@@ -17,14 +17,14 @@ from svcmesh.services import local as local_module
 from svcmesh.services.definitions.checks import CheckDefinition
 from svcmesh.services.definitions.services import ServiceDefinition, parse_service_definition
 from svcmesh.services.local import LocalState
-from svcmesh.services.persistence import REGISTRATIONS, KeptState, load_kept
+from svcmesh.services.persistence import REGISTRATIONS, PersistedState, load_persisted
 from svcmesh.services.probes.script import ScriptProbe
 from svcmesh.services.validation import ScriptPolicy
 from tests.svcmesh.services.world import (
     Published,
-    kept,
-    kept_checks,
     local_state,
+    persisted_check_ids,
+    persisted_ports,
     play,
     service,
     ttl,
@@ -34,9 +34,9 @@ from tests.svcmesh.services.world import (
 def test_a_registered_service_is_published_and_on_disk(tmp_path: Path) -> None:
     async def story(local: LocalState, published: Published, data_dir: DataDir) -> None:
         await local.register_service(service("web", 80))
-        assert published.ports == kept(data_dir) == {"web": 80}
+        assert published.ports == persisted_ports(data_dir) == {"web": 80}
         await local.deregister_service("web")
-        assert published.ports == kept(data_dir) == {}
+        assert published.ports == persisted_ports(data_dir) == {}
 
     play(tmp_path, story)
 
@@ -44,7 +44,7 @@ def test_a_registered_service_is_published_and_on_disk(tmp_path: Path) -> None:
 def test_service_id_with_path_characters_is_persisted(tmp_path: Path) -> None:
     async def story(local: LocalState, _: Published, data_dir: DataDir) -> None:
         await local.register_service(service("db/../1", 80))
-        assert kept(data_dir) == {"db/../1": 80}
+        assert persisted_ports(data_dir) == {"db/../1": 80}
 
     play(tmp_path, story)
 
@@ -73,7 +73,9 @@ def test_a_service_that_cannot_be_saved_is_not_published(tmp_path: Path) -> None
 
 def test_reloading_replaces_configured_services_and_keeps_registered_ones(tmp_path: Path) -> None:
     async def story(local: LocalState, published: Published, data_dir: DataDir) -> None:
-        local.load(KeptState(services=[service("api", 1)]), [service("web", 80), service("db", 5)])
+        local.load(
+            PersistedState(services=[service("api", 1)]), [service("web", 80), service("db", 5)]
+        )
         await local.reconfigure([service("web", 81), service("cache", 6)])
         assert published.ports == {"api": 1, "web": 81, "cache": 6}
 
@@ -92,7 +94,7 @@ def pause_once(
         for _ in steps:
             pass
 
-    monkeypatch.setattr(local_module, "in_turns", in_turns)
+    monkeypatch.setattr(local_module, "run_sliced", in_turns)
 
 
 def test_registration_during_a_reload_is_kept(
@@ -107,14 +109,14 @@ def test_registration_during_a_reload_is_kept(
             (left,) = local.running.table
             await local.register_check(ttl(left))
 
-        local.load(KeptState(), [service("web", 80), service("db", 5)])
+        local.load(PersistedState(), [service("web", 80), service("db", 5)])
         pause_once(monkeypatch, take_over_service)
         await local.reconfigure([])
         assert [*published.ports.values()] == [99]
         await local.reconfigure([], [ttl("a"), ttl("b")])
         pause_once(monkeypatch, take_over_check)
         await local.reconfigure([])
-        assert {*published.statuses} == kept_checks(data_dir) != set()
+        assert {*published.statuses} == persisted_check_ids(data_dir) != set()
 
     play(tmp_path, story)
 
@@ -141,7 +143,7 @@ def test_reload_swaps_an_instance_id_atomically(
         def web(number: int) -> ServiceDefinition:
             return ServiceDefinition(ServiceRecord(id=f"web-{number}", name="web", port=80))
 
-        local.load(KeptState(), [service("api", 1), web(1)])
+        local.load(PersistedState(), [service("api", 1), web(1)])
         pause_once(monkeypatch, look)
         await local.reconfigure([service("api", 2), web(2)])
         assert published.ports == {"api": 2, "web-2": 80}
@@ -156,7 +158,7 @@ def test_instance_always_has_a_check_while_a_reload_changes_the_check_id(
         async def look() -> None:
             assert published.statuses
 
-        local.load(KeptState(), [service("web", 80, ttl("old", "web"))])
+        local.load(PersistedState(), [service("web", 80, ttl("old", "web"))])
         pause_once(monkeypatch, look)
         await local.reconfigure([service("web", 80, ttl("new", "web"))])
         assert published.statuses == {"new": "critical"}
@@ -203,7 +205,7 @@ def test_first_of_two_concurrent_registrations_gets_the_check_id(tmp_path: Path)
         both = [service(name, 80, ttl("health", name)) for name in ("orders", "invoices")]
         outcomes = await asyncio.gather(*map(local.register_service, both), return_exceptions=True)
         assert [type(outcome) for outcome in outcomes] == [type(None), ConfigError]
-        assert published.ports == kept(data_dir) == {"orders": 80}
+        assert published.ports == persisted_ports(data_dir) == {"orders": 80}
 
     play(tmp_path, story)
 
@@ -231,7 +233,7 @@ def test_registrations_concurrent_with_deregistration_leave_no_checks(tmp_path: 
         )
         assert isinstance(refused, UnknownServiceError)
         # A leftover check would attach to the next service with this ID after a restart.
-        assert kept_checks(data_dir) == {*published.statuses} == set()
+        assert persisted_check_ids(data_dir) == {*published.statuses} == set()
 
     play(tmp_path, story)
 
@@ -240,7 +242,7 @@ def test_configured_check_without_its_service_does_not_prevent_startup(
     tmp_path: Path,
 ) -> None:
     async def story(local: LocalState, published: Published, data_dir: DataDir) -> None:
-        local.load(KeptState(), [service("web", 80)], [ttl("lost", "api"), ttl("disk")])
+        local.load(PersistedState(), [service("web", 80)], [ttl("lost", "api"), ttl("disk")])
         assert (published.ports, {*published.statuses}) == ({"web": 80}, {"disk"})
         assert local.running.failures == {"check lost": "has no service api"}
 
@@ -251,9 +253,9 @@ def test_deregistering_a_service_removes_its_checks(tmp_path: Path) -> None:
     async def story(local: LocalState, published: Published, data_dir: DataDir) -> None:
         await local.register_service(service("web", 80, ttl("c1", "web"), ttl("c2", "web")))
         await local.register_check(ttl("node"))
-        assert set(published.statuses) == kept_checks(data_dir) == {"c1", "c2", "node"}
+        assert set(published.statuses) == persisted_check_ids(data_dir) == {"c1", "c2", "node"}
         await local.deregister_service("web")
-        assert set(published.statuses) == kept_checks(data_dir) == {"node"}
+        assert set(published.statuses) == persisted_check_ids(data_dir) == {"node"}
 
     play(tmp_path, story)
 
@@ -289,7 +291,7 @@ async def test_a_new_service_is_published_after_its_checks(tmp_path: Path) -> No
 def test_reloading_keeps_the_state_of_configured_checks(tmp_path: Path) -> None:
     async def story(local: LocalState, published: Published, data_dir: DataDir) -> None:
         web = service("web", 80, ttl("c", "web"))
-        local.load(KeptState(), [web], [ttl("node"), ttl("gone")])
+        local.load(PersistedState(), [web], [ttl("node"), ttl("gone")])
         await local.report("c", HealthStatus.PASSING, "fine")
         await local.register_check(ttl("http"))
         await local.reconfigure([web], [ttl("node"), ttl("new", "web")])
@@ -300,7 +302,7 @@ def test_reloading_keeps_the_state_of_configured_checks(tmp_path: Path) -> None:
             "http": "critical",
         }
         # Configured checks are not persisted, because their files are read again.
-        assert kept_checks(data_dir) == {"http"}
+        assert persisted_check_ids(data_dir) == {"http"}
         with pytest.raises(ConfigError, match='ServiceID "nobody" does not exist'):
             await local.reconfigure([], [ttl("lost", "nobody")])
         assert "web" in published.ports
@@ -334,7 +336,7 @@ async def test_scripts_run_only_where_they_are_allowed(tmp_path: Path) -> None:
         await local.close()
     # A registered script check is not restored once scripts are disabled.
     later = Published()
-    local_state(data_dir, later).load(load_kept(data_dir), [])
+    local_state(data_dir, later).load(load_persisted(data_dir), [])
     assert later.statuses == {}
 
 

@@ -10,15 +10,15 @@ from msgspec.structs import replace
 
 from svcmesh.catalog.records import HealthStatus
 from svcmesh.errors import StorageError
-from svcmesh.lib.disk.data_dir import DataDir, Plan
+from svcmesh.lib.disk.data_dir import DataDir, FileChanges
 from svcmesh.lib.disk.group_commit import GroupCommitter
 from svcmesh.services import last_states
 from svcmesh.services import local as local_module
 from svcmesh.services.definitions.checks import Alias, CheckDefinition, CheckSource, Ttl
 from svcmesh.services.definitions.services import parse_service_definition
-from svcmesh.services.last_states import RESTART_S, SAVED_AT_ONCE, LastStateKeeper
+from svcmesh.services.last_states import RESTART_S, SAVE_BATCH_SIZE, LastStatePersister
 from svcmesh.services.local import LocalState
-from svcmesh.services.persistence import REGISTRATIONS, KeptState, load_kept
+from svcmesh.services.persistence import REGISTRATIONS, PersistedState, load_persisted
 from svcmesh.services.probes.grpc import GrpcProbe
 from svcmesh.services.probes.http import HttpProbe
 from svcmesh.services.probes.script import ScriptProbe
@@ -28,9 +28,9 @@ from svcmesh.services.validation import ScriptPolicy
 from tests.patience import until
 from tests.svcmesh.services.world import (
     Published,
-    kept,
-    kept_checks,
     local_state,
+    persisted_check_ids,
+    persisted_ports,
     play,
     service,
     ttl,
@@ -41,7 +41,7 @@ RUN = {"interval_s": 30.0, "timeout_s": 3.0}
 
 def test_configured_service_overrides_a_persisted_one(tmp_path: Path) -> None:
     async def story(local: LocalState, published: Published, data_dir: DataDir) -> None:
-        local.load(KeptState(services=[service("web", 1)]), [service("web", 80)])
+        local.load(PersistedState(services=[service("web", 1)]), [service("web", 80)])
         assert published.ports == {"web": 80}
 
     play(tmp_path, story)
@@ -57,12 +57,12 @@ def test_overridden_registration_does_not_return_when_the_file_is_removed(tmp_pa
 
     async def second(local: LocalState, published: Published, data_dir: DataDir) -> None:
         # Checks registered for a configured service survive a restart, but not its removal.
-        local.load(load_kept(data_dir), [service("web", 80)])
+        local.load(load_persisted(data_dir), [service("web", 80)])
         assert {*published.statuses} == {"w", "_service_maintenance:web"}
         await local.reconfigure([])
 
     async def third(local: LocalState, published: Published, data_dir: DataDir) -> None:
-        kept = load_kept(data_dir)
+        kept = load_persisted(data_dir)
         assert [*kept.services, *kept.checks, *kept.last_states] == []
 
     play(tmp_path, first)
@@ -80,7 +80,7 @@ def test_service_has_a_check_after_a_crash_at_any_point_in_registration(
         await local.register_service(service("web", 80, ttl("new", "web")), replaces_checks=True)
 
     async def later(local: LocalState, published: Published, data_dir: DataDir) -> None:
-        local.load(load_kept(data_dir), [])
+        local.load(load_persisted(data_dir), [])
         assert bool(published.ports) == bool(published.statuses)
         found.append({*published.statuses})
 
@@ -106,10 +106,10 @@ def test_only_generated_sidecars_are_deregistered_with_their_service_after_resta
             await local.register_service(parse_service_definition(body, where="", strict=True))
         await local.close()
         later = local_state(data_dir, published)
-        later.load(load_kept(data_dir), [])
+        later.load(load_persisted(data_dir), [])
         await later.deregister_service("web")
         await later.deregister_service("db")
-        assert published.ports == kept(data_dir) == {"db-sidecar-proxy": 6}
+        assert published.ports == persisted_ports(data_dir) == {"db-sidecar-proxy": 6}
         await later.close()
 
     play(tmp_path, story)
@@ -123,7 +123,7 @@ def test_persisted_sidecar_keeps_its_port_when_its_service_moves_to_a_file(tmp_p
         later = local_state(data_dir, published)
         services = [{"Name": name, "Connect": {"SidecarService": {}}} for name in ("api", "web")]
         found = [parse_service_definition(body, where="f", strict=True) for body in services]
-        later.load(load_kept(data_dir), found)
+        later.load(load_persisted(data_dir), found)
         assert published.ports["api-sidecar-proxy"] == 21000
         assert published.ports["web-sidecar-proxy"] == 21007
         # The short retry interval makes the sidecar discoverable soon after it listens.
@@ -138,11 +138,11 @@ def test_ttl_check_state_survives_a_restart(tmp_path: Path) -> None:
         await local.register_service(service("web", 80, ttl("c", "web")))
         await local.report("c", HealthStatus.PASSING, "fine")
         # Read before closing, to see what a killed process would leave on disk.
-        [kept] = load_kept(data_dir).last_states
+        [kept] = load_persisted(data_dir).last_states
         assert (kept.check_id, kept.output) == ("c", "fine")
 
     async def second(local: LocalState, published: Published, data_dir: DataDir) -> None:
-        local.load(load_kept(data_dir), [])
+        local.load(load_persisted(data_dir), [])
         assert published.statuses == {"c": "passing"}
         assert local.running.check_record("c").output == "fine"
 
@@ -155,10 +155,10 @@ def test_probe_check_resumes_from_its_last_state_after_a_restart(tmp_path: Path)
         return CheckDefinition("c", "c", TcpProbe("127.0.0.1:1"), interval_s=60.0, status=status)
 
     async def first(local: LocalState, _: Published, __: DataDir) -> None:
-        local.load(KeptState(), [], [configured(HealthStatus.PASSING)])
+        local.load(PersistedState(), [], [configured(HealthStatus.PASSING)])
 
     async def second(local: LocalState, published: Published, data_dir: DataDir) -> None:
-        local.load(load_kept(data_dir), [], [configured(HealthStatus.CRITICAL)])
+        local.load(load_persisted(data_dir), [], [configured(HealthStatus.CRITICAL)])
         assert published.statuses == {"c": "passing"}
 
     play(tmp_path, first)
@@ -174,15 +174,18 @@ def test_probe_check_state_is_restored_after_a_crash_within_the_same_boot(
     definition = CheckDefinition("c", "c", TcpProbe(address), interval_s=60.0, timeout_s=9.0)
 
     async def first(local: LocalState, published: Published, data_dir: DataDir) -> None:
-        local.load(KeptState(), [], [definition])
-        while not (kept := load_kept(data_dir).last_states):  # noqa: ASYNC110 -- polls the disk
+        local.load(PersistedState(), [], [definition])
+        while not (kept := load_persisted(data_dir).last_states):  # noqa: ASYNC110 -- polls the disk
             await asyncio.sleep(0.01)
         [state] = kept
         assert state.status == "passing"
-        long_ago = KeptState(last_states=[replace(state, expires_utc=1.0)])
+        long_ago = PersistedState(last_states=[replace(state, expires_utc=1.0)])
         for before, status in (
             (long_ago, "passing"),
-            (KeptState(last_states=[replace(state, expires_utc=1.0, boot="other")]), "critical"),
+            (
+                PersistedState(last_states=[replace(state, expires_utc=1.0, boot="other")]),
+                "critical",
+            ),
         ):
             later = Published()
             another = local_state(DataDir(None), later)
@@ -202,10 +205,10 @@ def test_expired_ttl_stays_critical_after_a_crash(
     async def first(local: LocalState, published: Published, data_dir: DataDir) -> None:
         await local.register_check(replace(ttl("c"), source=Ttl(0.01)))
         await local.report("c", HealthStatus.PASSING, "fine")
-        await until(lambda: load_kept(data_dir).last_states[0].status == "critical")
+        await until(lambda: load_persisted(data_dir).last_states[0].status == "critical")
         later = Published()
         another = local_state(DataDir(None), later)
-        another.load(load_kept(data_dir), [])
+        another.load(load_persisted(data_dir), [])
         assert later.statuses == {"c": "critical"}
         await another.close()
 
@@ -217,7 +220,7 @@ def test_short_ttl_does_not_expire_during_a_restart(tmp_path: Path) -> None:
         await local.register_check(replace(ttl("c"), source=Ttl(1.0)))
         began_utc = time.time()
         await local.report("c", HealthStatus.PASSING, "fine")
-        [state] = load_kept(data_dir).last_states
+        [state] = load_persisted(data_dir).last_states
         assert state.expires_utc >= began_utc + RESTART_S
 
     play(tmp_path, story)
@@ -227,10 +230,10 @@ def test_expired_ttl_state_is_not_restored(tmp_path: Path) -> None:
     async def story(local: LocalState, published: Published, data_dir: DataDir) -> None:
         await local.register_check(ttl("c"))
         await local.report("c", HealthStatus.PASSING, "fine")
-        old = load_kept(data_dir)
+        old = load_persisted(data_dir)
         expired = [replace(state, expires_utc=1.0) for state in old.last_states]
         later = Published()
-        local_state(data_dir, later).load(KeptState((), old.checks, expired), [])
+        local_state(data_dir, later).load(PersistedState((), old.checks, expired), [])
         assert later.statuses == {"c": "critical"}
 
     play(tmp_path, story)
@@ -240,7 +243,7 @@ def test_a_damaged_check_is_set_aside_and_the_rest_loads(tmp_path: Path) -> None
     async def story(local: LocalState, published: Published, data_dir: DataDir) -> None:
         await local.register_check(ttl("good"))
         data_dir.commit({"checks/bad": b'{"Name": 5}', "ttl-states/bad": b'{"status": "great"}'})
-        assert kept_checks(data_dir) == {"good"}
+        assert persisted_check_ids(data_dir) == {"good"}
         assert len(data_dir.warnings) == 2
         assert (tmp_path / "checks-bad.corrupt").exists()
 
@@ -254,11 +257,11 @@ def test_maintenance_survives_a_restart_with_its_reason(tmp_path: Path) -> None:
         await local.set_maintenance("", "reboot")
 
     async def second(local: LocalState, published: Published, data_dir: DataDir) -> None:
-        local.load(load_kept(data_dir), [])
+        local.load(load_persisted(data_dir), [])
         assert local.running.check_record("_service_maintenance:web").notes == "repairs"
         assert local.running.check_record("_node_maintenance").notes == "reboot"
         await local.set_maintenance("", None)
-        assert kept_checks(data_dir) == {"_service_maintenance:web"}
+        assert persisted_check_ids(data_dir) == {"_service_maintenance:web"}
 
     play(tmp_path, first)
     play(tmp_path, second)
@@ -280,12 +283,12 @@ def test_maintenance_expires_on_time_across_restarts(
         assert notes == "disk (until 2023-11-14 22:14 UTC)"
         now_utc += 60
         await until(lambda: [*published.statuses] == ["_service_maintenance:web"])
-        assert kept_checks(data_dir) == {"_service_maintenance:web"}
+        assert persisted_check_ids(data_dir) == {"_service_maintenance:web"}
 
     async def second(local: LocalState, published: Published, data_dir: DataDir) -> None:
         nonlocal now_utc
         now_utc += 59
-        local.load(load_kept(data_dir), [])
+        local.load(load_persisted(data_dir), [])
         assert [*published.statuses] == ["_service_maintenance:web"]
         now_utc += 1
         await until(lambda: not published.statuses)
@@ -296,7 +299,7 @@ def test_maintenance_expires_on_time_across_restarts(
     async def fourth(local: LocalState, published: Published, data_dir: DataDir) -> None:
         nonlocal now_utc
         now_utc += 60
-        local.load(load_kept(data_dir), [])
+        local.load(load_persisted(data_dir), [])
         assert not published.statuses
 
     for story in (first, second, third, fourth):
@@ -353,7 +356,7 @@ def test_check_definitions_are_persisted_unchanged(tmp_path: Path) -> None:
     async def story(local: LocalState, published: Published, data_dir: DataDir) -> None:
         for definition in definitions.values():
             await local.register_check(definition)
-        assert {check.id: check for check in load_kept(data_dir).checks} == definitions
+        assert {check.id: check for check in load_persisted(data_dir).checks} == definitions
 
     play(tmp_path, story)
 
@@ -367,7 +370,7 @@ def test_ttl_renewals_share_one_write(tmp_path: Path) -> None:
             await local.report("c", HealthStatus.PASSING, str(number))
         assert (tmp_path / "registrations.journal").stat().st_size == size
         await local.close()
-        assert [state.output for state in load_kept(data_dir).last_states] == ["99"]
+        assert [state.output for state in load_persisted(data_dir).last_states] == ["99"]
 
     play(tmp_path, story)
 
@@ -376,13 +379,13 @@ async def test_check_states_are_saved_in_batches(tmp_path: Path) -> None:
     written: list[int] = []
 
     class Committer(GroupCommitter):
-        async def commit(self, plan: Plan) -> None:
+        async def commit(self, plan: FileChanges) -> None:
             written.append(len(plan))
 
     state = SimpleNamespace(definition=ttl("c"), status=HealthStatus.PASSING, output="")
-    table: Any = {str(number): state for number in range(SAVED_AT_ONCE + 1)}
-    await LastStateKeeper(Committer(DataDir(tmp_path)), table).close()
-    assert written == [SAVED_AT_ONCE, 1]
+    table: Any = {str(number): state for number in range(SAVE_BATCH_SIZE + 1)}
+    await LastStatePersister(Committer(DataDir(tmp_path)), table).close()
+    assert written == [SAVE_BATCH_SIZE, 1]
 
 
 async def test_failed_write_of_a_check_state_is_retried(
@@ -393,13 +396,13 @@ async def test_failed_write_of_a_check_state_is_retried(
     attempts: list[int] = []
 
     class Committer(GroupCommitter):
-        async def commit(self, plan: Plan) -> None:
+        async def commit(self, plan: FileChanges) -> None:
             attempts.append(len(plan))
             if len(attempts) == 1:
                 raise StorageError("disk full")
 
     table: Any = {"c": SimpleNamespace(definition=ttl("c"), status=HealthStatus.PASSING, output="")}
-    LastStateKeeper(Committer(DataDir(tmp_path)), table).save_soon("c")
+    LastStatePersister(Committer(DataDir(tmp_path)), table).save_soon("c")
     await until(lambda: attempts == [1, 1])
 
 
@@ -411,7 +414,7 @@ def test_disallowed_persisted_script_check_is_reported_as_a_failure(tmp_path: Pa
         for scripts, is_missing in ((allowed, False), (None, True)):
             data_dir = DataDir(tmp_path, journaled=REGISTRATIONS)
             local = local_state(data_dir, Published(), scripts)
-            local.load(load_kept(data_dir), [])
+            local.load(load_persisted(data_dir), [])
             if scripts is not None:
                 await local.register_check(script)
             assert ("check s" in local.running.failures) is is_missing

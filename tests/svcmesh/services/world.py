@@ -12,7 +12,7 @@ from svcmesh.lib.disk.group_commit import GroupCommitter
 from svcmesh.services.definitions.checks import CheckDefinition, Ttl
 from svcmesh.services.definitions.services import ServiceDefinition
 from svcmesh.services.local import LocalSettings, LocalState
-from svcmesh.services.persistence import REGISTRATIONS, load_kept
+from svcmesh.services.persistence import REGISTRATIONS, load_persisted
 from svcmesh.services.validation import ScriptPolicy
 
 
@@ -49,12 +49,14 @@ def ttl(check_id: str, service_id: str = "") -> CheckDefinition:
     return CheckDefinition(check_id, check_id, Ttl(60), service_id=service_id)
 
 
-def kept(data_dir: DataDir) -> dict[str, int]:
-    return {definition.id: definition.record.port for definition in load_kept(data_dir).services}
+def persisted_ports(data_dir: DataDir) -> dict[str, int]:
+    return {
+        definition.id: definition.record.port for definition in load_persisted(data_dir).services
+    }
 
 
-def kept_checks(data_dir: DataDir) -> set[str]:
-    return {definition.id for definition in load_kept(data_dir).checks}
+def persisted_check_ids(data_dir: DataDir) -> set[str]:
+    return {definition.id for definition in load_persisted(data_dir).checks}
 
 
 def local_state(

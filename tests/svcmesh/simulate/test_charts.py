@@ -4,7 +4,7 @@ from dataclasses import replace
 from xml.etree import ElementTree
 
 from svcmesh.simulate.charts import HEIGHT, WIDTH, Chart, Line, Span
-from svcmesh.simulate.plots import pictures
+from svcmesh.simulate.plots import render_charts
 from svcmesh.simulate.runner import run
 from svcmesh.simulate.scenario_files import load
 
@@ -55,7 +55,7 @@ def test_a_span_is_shaded_from_its_begin_to_its_end() -> None:
 
 def test_every_chart_of_a_run_is_well_formed() -> None:
     scenario = replace(load("event"), members=10, duration_s=8.0)
-    texts = pictures([run(scenario, 1), run(scenario, 2)])
+    texts = render_charts([run(scenario, 1), run(scenario, 2)])
     assert set(texts) == {
         "convergence.svg", "detection.svg", "events.svg", "false-positives.svg", "traffic.svg",
     }  # fmt: skip

@@ -30,7 +30,7 @@ def test_leader_reports_log_stats_and_timings() -> None:
         )
         assert raft_stats(consensus)["last_contact"] == "never"
         assert raft_gauges(consensus)["server.isLeader"] == 0
-        await consensus.found()
+        await consensus.bootstrap()
         await until(lambda: consensus.is_leader)
         await Commands(consensus, state, servers=tuple).propose(CommandKind.SET, ["a", b"1", 0])
         stats, gauges = raft_stats(consensus), raft_gauges(consensus)
@@ -38,8 +38,8 @@ def test_leader_reports_log_stats_and_timings() -> None:
         assert stats["applied_index"] == stats["commit_index"] == stats["last_log_index"]
         assert gauges["server.isLeader"] == 1
         assert gauges["raft.log_bytes"] > 0
-        assert consensus.measures.counters["apply"] == 1
-        assert consensus.measures.counters["state_leader"] == 1
+        assert consensus.metrics.counters["apply"] == 1
+        assert consensus.metrics.counters["state_leader"] == 1
         await consensus.close()
         await pool.close()
 

@@ -8,7 +8,12 @@ import pytest
 
 from svcmesh.cluster.lan.servers import KnownServer, ServerLiveness
 from svcmesh.net.rpc import RpcRefusedError
-from svcmesh.store.server_connectivity import CLOSED, SILENT_AFTER, TOLD_AFTER, ConnectivityMonitor
+from svcmesh.store.server_connectivity import (
+    CLOSED,
+    REJECTED_AFTER,
+    SILENT_AFTER,
+    ConnectivityMonitor,
+)
 from tests import virtual
 
 SERVERS = [KnownServer(name, name, (name, 8300), 1, ServerLiveness.ALIVE) for name in ("a", "b")]
@@ -36,7 +41,7 @@ def announced_reason(calls: Calls, probes: int, servers: list[KnownServer] = SER
 
     async def look() -> None:
         for _ in range(probes):
-            await contact.look()
+            await contact.probe()
 
     asyncio.run(look())
     return announced[-1]
@@ -80,7 +85,7 @@ def announced_at(calls: FailingCalls) -> float:
             agents=lambda: 2,
             rng=Random(1),
         )
-        looking = asyncio.create_task(contact.keep_told())
+        looking = asyncio.create_task(contact.run())
         at = await named
         looking.cancel()
         return at
@@ -88,18 +93,18 @@ def announced_at(calls: FailingCalls) -> float:
     return virtual.run(follow())
 
 
-REFUSED = RpcRefusedError("", listens=True, reason="unknown-authority")
-DOWN = RpcRefusedError("", listens=False)
+REFUSED = RpcRefusedError("", is_listening=True, reason="unknown-authority")
+DOWN = RpcRefusedError("", is_listening=False)
 
 
 def test_rejection_reason_takes_precedence_over_an_unreachable_server() -> None:
-    assert announced_reason(Calls(a=DOWN, b=REFUSED), TOLD_AFTER - 1) == ""
-    assert announced_reason(Calls(a=DOWN, b=REFUSED), TOLD_AFTER) == "unknown-authority"
+    assert announced_reason(Calls(a=DOWN, b=REFUSED), REJECTED_AFTER - 1) == ""
+    assert announced_reason(Calls(a=DOWN, b=REFUSED), REJECTED_AFTER) == "unknown-authority"
 
 
 def test_nothing_is_announced_if_one_server_responds_or_none_is_needed() -> None:
-    assert announced_reason(Calls(a=REFUSED), TOLD_AFTER) == ""
-    assert announced_reason(Calls(a=REFUSED, b=REFUSED), TOLD_AFTER, []) == ""
+    assert announced_reason(Calls(a=REFUSED), REJECTED_AFTER) == ""
+    assert announced_reason(Calls(a=REFUSED, b=REFUSED), REJECTED_AFTER, []) == ""
 
 
 def test_brief_server_restart_is_not_announced() -> None:
@@ -119,10 +124,10 @@ def test_announcement_is_cleared_by_the_first_response() -> None:
             agents=lambda: 2,
             rng=Random(1),
         )
-        for _ in range(TOLD_AFTER):
-            await contact.look()
+        for _ in range(REJECTED_AFTER):
+            await contact.probe()
         calls.failures = {}
-        await contact.look()
+        await contact.probe()
 
     asyncio.run(look())
     assert announced[-2:] == ["unknown-authority", ""]

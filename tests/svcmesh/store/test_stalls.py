@@ -12,7 +12,7 @@ from typing import Any, cast
 import pytest
 
 from svcmesh.acl.records import Token
-from svcmesh.lib.loop.time_slicing import in_turns
+from svcmesh.lib.loop.time_slicing import run_sliced
 from svcmesh.net.http.lists import Rows, encode
 from svcmesh.raft.effects import Role
 from svcmesh.raft.types import ServerId
@@ -23,10 +23,10 @@ from svcmesh.store.results import ConsistencyMode, ReadResult
 from svcmesh.store.server.consensus import Consensus, Transport
 from svcmesh.store.server.server import StoreServer
 from svcmesh.store.state import CommandKind, StoreState, encode_command
-from svcmesh.store.state.acl_component import AclComponent, pack_access
+from svcmesh.store.state.acl_component import AclComponent, pack_acls
 from svcmesh.store.state.cluster_version import ACCESS_KEY
 from svcmesh.store.state.queries import QUERIES
-from tests.stalls import longest_turn
+from tests.stalls import max_lines_per_iteration
 
 KEYS = 30_000
 
@@ -60,7 +60,7 @@ class Server:
             )
         )
 
-    async def ask(self, name: str, *arguments: object, index: int = 0) -> ReadResult:
+    async def query(self, name: str, *arguments: object, index: int = 0) -> ReadResult:
         return await self.reads.answer(
             name, QUERIES[name], arguments, mode=ConsistencyMode.STALE, index=index, wait_s=60.0
         )
@@ -72,7 +72,7 @@ class Server:
 @asynccontextmanager
 async def a_server() -> AsyncIterator[Server]:
     server = Server()
-    await server.consensus.found()
+    await server.consensus.bootstrap()
     await server.leads.wait()
     try:
         yield server
@@ -81,32 +81,34 @@ async def a_server() -> AsyncIterator[Server]:
 
 
 async def read_all(server: Server) -> None:
-    assert len((await server.ask("kv.list", "t/")).value) == KEYS
+    assert len((await server.query("kv.list", "t/")).value) == KEYS
 
 
 async def list_folders(server: Server) -> None:
-    assert len((await server.ask("kv.keys", "t/", "/")).value) == 100
+    assert len((await server.query("kv.keys", "t/", "/")).value) == 100
 
 
 async def delete_all(server: Server) -> None:
     await server.do(CommandKind.DELETE_TREE, "t/")
-    assert (await server.ask("kv.list", "t/")).value == []
+    assert (await server.query("kv.list", "t/")).value == []
     # This write waits for the deferred cleanup.
     await server.do(CommandKind.SET, "t/new", b"", 0)
-    assert [row[0] for row in (await server.ask("kv.list", "t/")).value] == ["t/new"]
+    assert [row[0] for row in (await server.query("kv.list", "t/")).value] == ["t/new"]
 
 
 async def read_all_in_a_transaction(server: Server) -> None:
     get_tree, write = (["get-tree", "t/", b"", 0, 0, ""], ["set", "new", b"", 0, 0, ""])
-    results, _ = (await server.ask("txn.read", [get_tree])).value
+    results, _ = (await server.query("txn.read", [get_tree])).value
     assert len(results) == KEYS
     _, (results, _) = await server.do(CommandKind.TRANSACTION, get_tree, write)
     assert len(results) == KEYS + 1
 
 
 async def follow_all(server: Server) -> None:
-    index = (await server.ask("kv.list", "t/")).index
-    following = [asyncio.create_task(server.ask("kv.list", "t/", index=index)) for _ in range(100)]
+    index = (await server.query("kv.list", "t/")).index
+    following = [
+        asyncio.create_task(server.query("kv.list", "t/", index=index)) for _ in range(100)
+    ]
     await asyncio.sleep(0.01)
     await server.do(CommandKind.SET, "t/0/0", b"new", 0)
     answers = await asyncio.gather(*following)
@@ -115,10 +117,10 @@ async def follow_all(server: Server) -> None:
 
 async def follow_one_key(server: Server) -> None:
     await server.do(CommandKind.SET, "k", b"", 0)
-    index = (await server.ask("kv.get", "k")).index
+    index = (await server.query("kv.get", "k")).index
     following = []
     for number in range(2000):
-        following.append(asyncio.create_task(server.ask("kv.get", "k", index=index)))
+        following.append(asyncio.create_task(server.query("kv.get", "k", index=index)))
         if number % 20 == 0:
             await asyncio.sleep(0)
     await server.do(CommandKind.SET, "k", b"new", 0)
@@ -127,7 +129,7 @@ async def follow_one_key(server: Server) -> None:
 
 def with_many_tokens() -> bytes:
     tokens = (Token(f"token-{number}", f"secret-{number}") for number in range(KEYS))
-    packed = pack_access(tokens, index=1, bootstrap_index=1)
+    packed = pack_acls(tokens, index=1, bootstrap_index=1)
     return b"".join(StoreState().freeze({ACCESS_KEY: packed}))
 
 
@@ -142,7 +144,7 @@ async def restore_many_tokens(server: Server) -> None:
 
 async def encode_many_lists(_: Server) -> None:
     lists = [Rows(range(100), lambda row: {"Number": row}, keep=bool) for _ in range(100)]
-    await asyncio.gather(*(in_turns(encode(each)) for each in lists))
+    await asyncio.gather(*(run_sliced(encode(each)) for each in lists))
 
 
 @pytest.mark.parametrize(
@@ -167,4 +169,4 @@ def test_event_loop_is_never_blocked_for_long(
             watch()
             await situation(server)
 
-    assert longest_turn(main) < LINES_MAX
+    assert max_lines_per_iteration(main) < LINES_MAX

@@ -17,7 +17,7 @@ from svcmesh.acl.token_sync import NOTHING
 from svcmesh.catalog.catalog import Catalog, LocalNode
 from svcmesh.cluster.lan.servers import Servers
 from svcmesh.errors import SvcmeshError
-from svcmesh.mesh.serving import packed_news
+from svcmesh.mesh.serving import packed_update
 from svcmesh.net.rpc import RpcError, RpcPool, RpcRefusedError
 from svcmesh.store.forwarding.leader_wait import LeaderWaitPolicy
 from svcmesh.store.forwarding.search import SearchRequest
@@ -83,7 +83,7 @@ def test_blocking_query_on_an_empty_store_waits_for_the_first_write(
     async def scenario() -> None:
         store = server_store()
         assert store.server is not None
-        await store.server.consensus.found()
+        await store.server.consensus.bootstrap()
         query = partial(store.service.query, *question, mode=ConsistencyMode.STALE)
         first = await query()
         watching = asyncio.ensure_future(query(index=first.index, wait_s=60.0))
@@ -108,7 +108,7 @@ UNLOADED_READS: dict[str, Callable[[Any], Awaitable[object]]] = {
     "snapshot-rpc": lambda store: store.snapshots.handle_open("stale", 1.0),
     "search": lambda store: store.search.find(SearchRequest(("k",), 5), EVERYTHING),
     "mesh": lambda store: store.mesh.use(),
-    "mesh-replica": lambda store: packed_news(store.mesh, NOTHING),
+    "mesh-replica": lambda store: packed_update(store.mesh, NOTHING),
     "token-secrets": lambda store: store.tokens.find_secrets(["accessor"]),
     "token-replica": lambda store: store.methods["acl.book"].handler(["n2", 0, 0], 1.0),
 }
@@ -118,7 +118,7 @@ UNLOADED_READS: dict[str, Callable[[Any], Awaitable[object]]] = {
 def test_server_rejects_reads_until_its_state_is_loaded(
     read: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(LeaderWaitPolicy, "is_left", lambda _: False)
+    monkeypatch.setattr(LeaderWaitPolicy, "should_retry", lambda _: False)
 
     async def scenario() -> None:
         store = server_store()
@@ -157,7 +157,7 @@ class Closed:
     """An RPC pool whose connections are all rejected."""
 
     async def call(self, *_: object, **__: object) -> object:
-        raise RpcRefusedError("our certificate has expired", listens=True)
+        raise RpcRefusedError("our certificate has expired", is_listening=True)
 
 
 @pytest.mark.parametrize(
@@ -174,7 +174,7 @@ def test_agent_that_reaches_no_server_reports_the_cause(status: MemberStatus, ca
         server = member("s1", status, role="consul", svcmesh="0.1.0", id="s1", store="3:g")
         calls = cast("RpcPool", Closed())
         store = ConsistentStore(OUR_ID, catalog, Servers(lambda: [server]), calls, None)
-        found = await store.outlook()
+        found = await store.diagnose_no_leader()
         assert found is not None
         assert found.cause == cause
         await store.close()

@@ -16,13 +16,13 @@ class Reader:
 
     def __init__(self) -> None:
         self.lines: list[str] = []
-        self.reads, self.is_asked = threading.Event(), threading.Event()
-        self.refuses = False
+        self.reads, self.write_started = threading.Event(), threading.Event()
+        self.fails = False
 
     def write(self, text: str) -> None:
-        self.is_asked.set()
+        self.write_started.set()
         assert self.reads.wait(60)
-        if self.refuses:
+        if self.fails:
             raise BrokenPipeError
         self.lines += text.splitlines()
 
@@ -46,7 +46,7 @@ def sink(reader: Reader) -> Iterator[AsyncLogSink]:
 def test_lines_arrive_in_order_and_are_flushed_on_close(reader: Reader, sink: AsyncLogSink) -> None:
     reader.reads.set()
     for number in range(1000):
-        sink.say(str(number))
+        sink.write_text(str(number))
     sink.close()
     assert reader.lines == [*map(str, range(1000)), "closed"]
 
@@ -55,13 +55,13 @@ def test_stalled_destination_drops_lines_instead_of_blocking(
     monkeypatch: pytest.MonkeyPatch, reader: Reader, sink: AsyncLogSink
 ) -> None:
     monkeypatch.setattr(log_sinks, "WAITING_MAX", 30)
-    sink.say("first")
-    assert reader.is_asked.wait(60)
+    sink.write_text("first")
+    assert reader.write_started.wait(60)
     for _ in range(10):
-        sink.say("ten digits")
+        sink.write_text("ten digits")
     reader.reads.set()
     sink.flush()
-    sink.say("later")
+    sink.write_text("later")
     sink.flush()
     missing = "7 log lines were dropped here: they could not be written in time"
     assert reader.lines == ["first", *["ten digits"] * 3, missing, "later"]
@@ -71,12 +71,12 @@ def test_failed_writes_are_reported_by_the_next_successful_one(
     reader: Reader, sink: AsyncLogSink
 ) -> None:
     reader.reads.set()
-    reader.refuses = True
+    reader.fails = True
     for _ in range(3):
-        sink.say("lost")
+        sink.write_text("lost")
     sink.flush()
-    reader.refuses = False
-    sink.say("kept")
+    reader.fails = False
+    sink.write_text("kept")
     sink.flush()
     assert reader.lines == [
         "3 log lines were dropped here: they could not be written in time",
@@ -99,6 +99,6 @@ def test_standard_output_is_utf8_with_escaped_surrogates(
     with (tmp_path / "out").open("w") as out:
         monkeypatch.setattr("sys.stdout", out)
         sink = AsyncLogSink(StandardOutput())
-        sink.say("gr\u00f6\u00dfe \udcff")
+        sink.write_text("gr\u00f6\u00dfe \udcff")
         sink.close()
     assert (tmp_path / "out").read_text() == "gr\u00f6\u00dfe \\udcff\n"

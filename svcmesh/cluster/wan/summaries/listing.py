@@ -35,7 +35,9 @@ _Services = Annotated[list[GlobalService], Meta(max_length=SERVICES_MAX)]
 
 
 def global_services(
-    said: Iterable[tuple[str, Mapping[str, Entry]]], own: str, counts: Mapping[str, ServiceCount]
+    summaries: Iterable[tuple[str, Mapping[str, Entry]]],
+    own: str,
+    counts: Mapping[str, ServiceCount],
 ) -> list[GlobalService]:
     """Merge the datacenters' summaries into a list of services, sorted by name.
 
@@ -43,7 +45,7 @@ def global_services(
     more recent `counts` are used. This takes tens of milliseconds for 20,000 services.
     """
     places: dict[str, list[DatacenterCount]] = {}
-    for datacenter, entries in said:
+    for datacenter, entries in summaries:
         if datacenter == own:
             for name, count in counts.items():
                 entry = entries.get(name)

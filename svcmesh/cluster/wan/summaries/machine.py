@@ -373,10 +373,10 @@ class Summaries:
         return self._hash
 
     def _answer_positions(
-        self, sender: str, theirs: Sequence[Position], *, now: float
+        self, sender: str, peer_positions: Sequence[Position], *, now: float
     ) -> list[Send]:
         self._compare_at = min(self._compare_at, now + self._config.compare_again_s)
-        by_datacenter = {one.datacenter: one for one in theirs}
+        by_datacenter = {one.datacenter: one for one in peer_positions}
         lacking: list[Position] = []
         wanted: list[Position] = []
         for name, known in self._known.items():

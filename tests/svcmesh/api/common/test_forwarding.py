@@ -17,7 +17,7 @@ from svcmesh.net.rpc import OutcomeUnknownError, RpcError
 from svcmesh.store.results import NoLeaderError
 from tests.svcmesh.api.client import Client, run, serving
 from tests.svcmesh.api.fakes import FakeAgent, config
-from tests.svcmesh.api.test_permissions import Tokens, guarded
+from tests.svcmesh.api.test_permissions import Tokens, agent_with_acls
 
 Scenario = Callable[[Client, FakeAgent, FakeAgent], Coroutine[None, None, None]]
 
@@ -25,12 +25,12 @@ Scenario = Callable[[Client, FakeAgent, FakeAgent], Coroutine[None, None, None]]
 def run_two(scenario: Scenario, *, is_server: bool = True) -> None:
     """Run a scenario with an API client for an agent in dc1, that agent, and a dc2 server."""
 
-    async def main(client: Client, asked: FakeAgent) -> None:
+    async def main(client: Client, local: FakeAgent) -> None:
         remote = FakeAgent(config(datacenter="dc2", node="m1"))
         http = HttpApi(remote)
-        asked.remote.others["dc2"] = http.serve_datacenter
+        local.remote.others["dc2"] = http.serve_datacenter
         try:
-            await scenario(client, asked, remote)
+            await scenario(client, local, remote)
         finally:
             await http.close()
             await remote.close()
@@ -53,15 +53,15 @@ def test_read_is_served_by_the_remote_datacenter(name: str) -> None:
 
 
 def test_local_datacenter_is_not_forwarded() -> None:
-    async def scenario(client: Client, asked: FakeAgent, _: FakeAgent) -> None:
+    async def scenario(client: Client, local: FakeAgent, _: FakeAgent) -> None:
         assert (await client.get("/v1/catalog/nodes?dc=DC1")).status == 200
-        assert asked.remote.asked == []
+        assert local.remote.calls == []
 
     run_two(scenario)
 
 
 def test_kv_requests_affect_only_the_remote_datacenter() -> None:
-    async def scenario(client: Client, asked: FakeAgent, remote: FakeAgent) -> None:
+    async def scenario(client: Client, local: FakeAgent, remote: FakeAgent) -> None:
         assert (await client.put("/v1/kv/a/b?dc=dc2", data=b"\x00x")).json is True
         raw = await client.get("/v1/kv/a/b?dc=dc2&raw")
         assert (raw.body, raw.headers["Content-Type"]) == (b"\x00x", "text/plain")
@@ -69,7 +69,7 @@ def test_kv_requests_affect_only_the_remote_datacenter() -> None:
         assert (await client.call("DELETE", "/v1/kv/a/b?dc=dc2")).json is True
         gone = await client.get("/v1/kv/a/b?dc=dc2")
         assert (gone.status, gone.body, "Content-Type" in gone.headers) == (404, b"", False)
-        assert [is_write for _, is_write, _, _ in asked.remote.asked] == [True, False, True, False]
+        assert [is_write for _, is_write, _, _ in local.remote.calls] == [True, False, True, False]
 
     run_two(scenario)
 
@@ -85,7 +85,7 @@ def test_consistency_mode_is_forwarded() -> None:
 
 
 def test_blocking_query_blocks_remotely_with_an_extended_timeout() -> None:
-    async def scenario(client: Client, asked: FakeAgent, remote: FakeAgent) -> None:
+    async def scenario(client: Client, local: FakeAgent, remote: FakeAgent) -> None:
         index = (await client.get("/v1/catalog/nodes?dc=dc2")).index
         waiting = asyncio.create_task(
             client.get(f"/v1/catalog/nodes?dc=dc2&index={index}&wait=160s")
@@ -94,7 +94,7 @@ def test_blocking_query_blocks_remotely_with_an_extended_timeout() -> None:
         assert not waiting.done()
         remote.catalog.put_external("new", _node("new"))
         assert (await waiting).index > index
-        _, _, timeout_s, waits_s = asked.remote.asked[-1]
+        _, _, timeout_s, waits_s = local.remote.calls[-1]
         assert (waits_s, timeout_s) == (170.0, 180.0)
 
     run_two(scenario)
@@ -116,7 +116,7 @@ def test_session_node_defaults_to_the_originating_agent() -> None:
 @pytest.mark.parametrize("path", ["register", "deregister"])
 @pytest.mark.parametrize("by", ["body", "parameter"])
 def test_registration_is_forwarded_by_body_or_parameter(path: str, by: str) -> None:
-    async def scenario(client: Client, asked: FakeAgent, remote: FakeAgent) -> None:
+    async def scenario(client: Client, local: FakeAgent, remote: FakeAgent) -> None:
         remote.catalog.put_external("ext", _node("ext"))
         body, target = {"Node": "ext", "Address": "1.2.3.4"}, f"/v1/catalog/{path}"
         if by == "body":
@@ -128,16 +128,16 @@ def test_registration_is_forwarded_by_body_or_parameter(path: str, by: str) -> N
         assert (None if row is None else row.body.address) == (
             "1.2.3.4" if path == "register" else None
         )
-        assert asked.view.node("ext") is None
+        assert local.view.node("ext") is None
 
     run_two(scenario)
 
 
 def test_events_are_fired_in_the_remote_datacenter() -> None:
-    async def scenario(client: Client, asked: FakeAgent, remote: FakeAgent) -> None:
+    async def scenario(client: Client, local: FakeAgent, remote: FakeAgent) -> None:
         fired = await client.put("/v1/event/fire/deploy?dc=dc2", data=b"1")
         assert fired.json["Name"] == "deploy"
-        assert ([e.name for e in remote.events.recent()], asked.events.recent()) == (["deploy"], [])
+        assert ([e.name for e in remote.events.recent()], local.events.recent()) == (["deploy"], [])
 
     run_two(scenario)
 
@@ -173,14 +173,14 @@ def test_unknown_datacenter_fails_with_consul_error(
 
 
 def test_unreachable_datacenter_and_unknown_outcome_are_reported() -> None:
-    async def scenario(client: Client, asked: FakeAgent, _: FakeAgent) -> None:
-        asked.remote.failure = UnreachableError()
+    async def scenario(client: Client, local: FakeAgent, _: FakeAgent) -> None:
+        local.remote.failure = UnreachableError()
         answer = await client.get("/v1/catalog/nodes?dc=dc2")
         assert (answer.status, answer.text) == (
             500,
             "Remote DC has no server currently reachable",
         )
-        asked.remote.failure = OutcomeUnknownError("it may have happened")
+        local.remote.failure = OutcomeUnknownError("it may have happened")
         answer = await client.put("/v1/kv/a?dc=dc2", data=b"1")
         assert (answer.status, answer.text) == (500, "rpc error making call: it may have happened")
 
@@ -188,10 +188,10 @@ def test_unreachable_datacenter_and_unknown_outcome_are_reported() -> None:
 
 
 def test_agent_local_endpoints_ignore_the_dc_parameter() -> None:
-    async def scenario(client: Client, asked: FakeAgent, _: FakeAgent) -> None:
+    async def scenario(client: Client, local: FakeAgent, _: FakeAgent) -> None:
         for path in ("/v1/agent/self", "/v1/agent/services", "/v1/agent/members", "/v1/event/list"):
             assert (await client.get(f"{path}?dc=dc2")).status == 200
-        assert asked.remote.asked == []
+        assert local.remote.calls == []
 
     run_two(scenario)
 
@@ -213,10 +213,10 @@ def request(method: str, target: str, content: bytes = b"") -> list[object]:
     ],
 )
 def test_agent_local_endpoints_are_unreachable_from_other_datacenters(target: str) -> None:
-    async def scenario(_: Client, asked: FakeAgent, remote: FakeAgent) -> None:
+    async def scenario(_: Client, local: FakeAgent, remote: FakeAgent) -> None:
         for method in ("GET", "PUT"):
             try:
-                answer = await asked.remote.others["dc2"](request(method, target), 1.0)
+                answer = await local.remote.others["dc2"](request(method, target), 1.0)
             except RpcError as error:
                 assert error.code == "refused"  # noqa: PT017 -- or a 405, checked below
             else:
@@ -228,17 +228,17 @@ def test_agent_local_endpoints_are_unreachable_from_other_datacenters(target: st
 
 
 def test_forwarded_request_is_not_forwarded_again() -> None:
-    async def scenario(_: Client, asked: FakeAgent, remote: FakeAgent) -> None:
-        remote.remote.others["dc3"] = asked.remote.others["dc2"]
+    async def scenario(_: Client, local: FakeAgent, remote: FakeAgent) -> None:
+        remote.remote.others["dc3"] = local.remote.others["dc2"]
         body = b'{"Node": "x", "Address": "1.1.1.1", "Datacenter": "dc3"}'
         for packed in (
             request("GET", "/v1/catalog/nodes?dc=dc3"),
             request("PUT", "/v1/catalog/register", body),
         ):
-            answer = await asked.remote.others["dc2"](packed, 5.0)
+            answer = await local.remote.others["dc2"](packed, 5.0)
             assert isinstance(answer, list)
             assert (answer[0], answer[2]) == (500, b"No path to datacenter")
-        assert remote.remote.asked == []
+        assert remote.remote.calls == []
 
     run_two(scenario)
 
@@ -255,9 +255,9 @@ def test_forwarded_request_is_not_forwarded_again() -> None:
     ],
 )
 def test_malformed_or_oversized_request_is_rejected(body: object) -> None:
-    async def scenario(_: Client, asked: FakeAgent, __: FakeAgent) -> None:
+    async def scenario(_: Client, local: FakeAgent, __: FakeAgent) -> None:
         with pytest.raises(RpcError) as refused:
-            await asked.remote.others["dc2"](body, 1.0)
+            await local.remote.others["dc2"](body, 1.0)
         assert refused.value.code == "refused"
 
     run_two(scenario)
@@ -268,11 +268,11 @@ def test_malformed_or_oversized_request_is_rejected(body: object) -> None:
     [None, [200], [200, {}, "text", ""], [99, {}, b"", ""], [200, {"A\r\nB": "c"}, b"", ""]],
 )
 def test_malformed_response_is_an_error(answer: object) -> None:
-    async def scenario(client: Client, asked: FakeAgent, _: FakeAgent) -> None:
+    async def scenario(client: Client, local: FakeAgent, _: FakeAgent) -> None:
         async def respond(_: object, __: float) -> object:
             return answer
 
-        asked.remote.others["dc2"] = respond
+        local.remote.others["dc2"] = respond
         assert (await client.get("/v1/catalog/nodes?dc=dc2")).status == 500
 
     run_two(scenario)
@@ -313,10 +313,10 @@ def test_response_is_compressed_if_the_client_accepts_gzip() -> None:
 
 
 def test_index_from_a_different_remote_server_does_not_block() -> None:
-    async def scenario(client: Client, asked: FakeAgent, remote: FakeAgent) -> None:
+    async def scenario(client: Client, local: FakeAgent, remote: FakeAgent) -> None:
         index = (await client.get("/v1/catalog/nodes?dc=dc2")).index
         other = HttpApi(remote)
-        asked.remote.others["dc2"] = other.serve_datacenter
+        local.remote.others["dc2"] = other.serve_datacenter
         answer = await client.get(f"/v1/catalog/nodes?dc=dc2&index={index}&wait=5m")
         assert (answer.status, answer.index) == (200, index)
         waiting = asyncio.create_task(client.get(f"/v1/catalog/nodes?dc=dc2&index={index}&wait=5m"))
@@ -329,17 +329,17 @@ def test_index_from_a_different_remote_server_does_not_block() -> None:
 
 
 def test_fresh_cached_response_is_served_with_its_age() -> None:
-    async def scenario(client: Client, asked: FakeAgent, _: FakeAgent) -> None:
+    async def scenario(client: Client, local: FakeAgent, _: FakeAgent) -> None:
         first = await client.get("/v1/catalog/nodes?dc=dc2&cached")
         assert (first.headers["X-Cache"], "Age" in first.headers) == ("MISS", False)
         again = await client.get("/v1/catalog/nodes?dc=dc2&cached")
         assert (again.headers["X-Cache"], again.headers["Age"]) == ("HIT", "0")
-        assert (again.json, len(asked.remote.asked)) == (first.json, 1)
+        assert (again.json, len(local.remote.calls)) == (first.json, 1)
         for headers in ({"Cache-Control": "max-age=0"}, {"Cache-Control": "must-revalidate"}):
             refetched = await client.get("/v1/catalog/nodes?dc=dc2&cached", **headers)
             assert refetched.headers["X-Cache"] == "MISS"
         assert "X-Cache" not in (await client.get("/v1/catalog/nodes?dc=dc2")).headers
-        assert len(asked.remote.asked) == 4
+        assert len(local.remote.calls) == 4
 
     run_two(scenario)
 
@@ -361,8 +361,8 @@ def test_expired_cached_response_is_not_served(monkeypatch: pytest.MonkeyPatch) 
 
 async def test_revoked_token_gets_no_cached_response() -> None:
     tokens = Tokens({"a": "node:r:*", "anonymous": ""})
-    local = guarded(tokens)
-    remote = guarded(tokens)
+    local = agent_with_acls(tokens)
+    remote = agent_with_acls(tokens)
     remote.view.datacenter = "dc2"
     async with serving(local) as client:
         http = HttpApi(remote)
@@ -372,18 +372,18 @@ async def test_revoked_token_gets_no_cached_response() -> None:
             "MISS",
             "HIT",
         ]
-        tokens.bearers["a"] = ResolvedToken("of-a", Authorizer(()))
+        tokens.by_secret["a"] = ResolvedToken("of-a", Authorizer(()))
         assert (await client.get(path, **headers)).json == []
-        del tokens.bearers["a"]
+        del tokens.by_secret["a"]
         assert (await client.get(path, **headers)).status == 403
         await http.close()
 
 
 async def test_filtered_header_is_omitted_without_a_token() -> None:
     tokens = Tokens({"a": "node:r:x", "anonymous": ""})
-    remote = guarded(tokens)
+    remote = agent_with_acls(tokens)
     remote.view.datacenter = "dc2"
-    local = guarded(tokens, 'tokens { default = "a" }')
+    local = agent_with_acls(tokens, 'tokens { default = "a" }')
     async with serving(local) as client:
         http = HttpApi(remote)
         local.remote.others["dc2"] = http.serve_datacenter
@@ -395,11 +395,11 @@ async def test_filtered_header_is_omitted_without_a_token() -> None:
 
 
 def test_kv_reads_are_never_cached() -> None:
-    async def scenario(client: Client, asked: FakeAgent, _: FakeAgent) -> None:
+    async def scenario(client: Client, local: FakeAgent, _: FakeAgent) -> None:
         for _ in range(2):
             answer = await client.get("/v1/kv/a?dc=dc2&cached")
             assert "X-Cache" not in answer.headers
-        asked.remote.failure = UnreachableError()
+        local.remote.failure = UnreachableError()
         assert (await client.get("/v1/kv/a?dc=dc2&cached")).status == 500
 
     run_two(scenario)
@@ -412,16 +412,16 @@ def test_stale_response_is_served_during_an_outage_if_allowed(
     now = [1000.0]
     monkeypatch.setattr("svcmesh.api.common.remote_cache.monotonic", lambda: now[0])
 
-    async def scenario(client: Client, asked: FakeAgent, _: FakeAgent) -> None:
+    async def scenario(client: Client, local: FakeAgent, _: FakeAgent) -> None:
         path = "/v1/catalog/nodes?dc=dc2"
         headers = {}
         if by == "setting":
-            asked.config = replace(asked.config, discovery_max_stale_s=60.0)
+            local.config = replace(local.config, discovery_max_stale_s=60.0)
         else:
             path += "&cached"
             headers["Cache-Control"] = "stale-if-error=60"
         good = await client.get(path, **headers)
-        asked.remote.failure = UnreachableError()
+        local.remote.failure = UnreachableError()
         now[0] += 50.0
         stale = await client.get(path, **headers)
         assert (stale.status, stale.json) == (200, good.json)
@@ -438,9 +438,9 @@ def test_stale_response_is_served_during_an_outage_if_allowed(
 
 
 def test_stale_response_is_not_served_by_default() -> None:
-    async def scenario(client: Client, asked: FakeAgent, _: FakeAgent) -> None:
+    async def scenario(client: Client, local: FakeAgent, _: FakeAgent) -> None:
         await client.get("/v1/catalog/nodes?dc=dc2")
-        asked.remote.failure = UnreachableError()
+        local.remote.failure = UnreachableError()
         assert (await client.get("/v1/catalog/nodes?dc=dc2")).status == 500
 
     run_two(scenario)

@@ -8,7 +8,7 @@ from svcmesh.api.common import readiness
 from svcmesh.catalog.records import NodeId, ServiceRecord
 from svcmesh.catalog.replica.changes import OwnNode
 from svcmesh.client.transport import Transport
-from svcmesh.net.api_connection import agent_access
+from svcmesh.net.api_connection import resolve_api_connection
 from tests.svcmesh.api.client import Client, serving
 from tests.svcmesh.api.fakes import NODE_ID, FakeAgent
 
@@ -88,8 +88,8 @@ async def test_python_client_accepts_responses_of_an_isolated_agent() -> None:
     agent = with_web(is_ready=True)
     agent.readiness.change(is_ready=True, is_alone=True)
     async with serving(agent) as client:
-        transport = Transport(agent_access(client.base))
+        transport = Transport(resolve_api_connection(client.base))
         answer = await transport.get("/v1/health/service/web", timeout_s=5.0)
         await transport.close()
-    assert answer.is_whole
+    assert answer.is_complete
     assert len(answer.value) == 1

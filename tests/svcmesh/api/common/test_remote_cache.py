@@ -10,8 +10,8 @@ KEY = ("dc2", "/v1/catalog/nodes", False, None)
 def test_response_requested_earlier_does_not_replace_a_later_one() -> None:
     cache = RemoteResponseCache()
     earlier, later = cache.clock() - 1.0, cache.clock()
-    cache.keep(KEY, Response(b"new", {}), CACHED, asked_at=later)
-    assert cache.keep(KEY, Response(b"old", {}), CACHED, asked_at=earlier).body == b"old"
+    cache.keep(KEY, Response(b"new", {}), CACHED, requested_at=later)
+    assert cache.keep(KEY, Response(b"old", {}), CACHED, requested_at=earlier).body == b"old"
     cached = cache.fresh(KEY, CACHED)
     assert cached is not None
     assert cached.body == b"new"

@@ -43,8 +43,8 @@ def disagreements(cluster: Cluster, among: Sequence[Agent] | None = None) -> lis
     return found
 
 
-def _differing_keys(one: dict[Row, Body], other: dict[Row, Body]) -> set[Row]:
-    return {row for row in {*one, *other} if one.get(row) != other.get(row)}
+def _differing_keys(first: dict[Row, Body], second: dict[Row, Body]) -> set[Row]:
+    return {row for row in {*first, *second} if first.get(row) != second.get(row)}
 
 
 def has_converged(cluster: Cluster, among: Sequence[Agent] | None = None) -> bool:

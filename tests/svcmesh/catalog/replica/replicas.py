@@ -119,7 +119,7 @@ class Cluster:
         """Every run of every agent, in start order."""
         self.watchers: list[Watcher] = []
         self._detection_s = detection_s
-        self._islands: list[frozenset[str]] = []
+        self._partitions: list[frozenset[str]] = []
         self._serial = 0
 
     # Runs
@@ -268,7 +268,7 @@ class Cluster:
         """Partition the network. If `is_noticed`, unreachable members are marked as failed."""
         self.network.partition(*([agent.address for agent in island] for island in islands))
         if is_noticed:
-            self._islands = [frozenset(agent.address for agent in island) for island in islands]
+            self._partitions = [frozenset(agent.address for agent in island) for island in islands]
             self._membership_changed()
 
     def cut(self, source: Agent, target: Agent) -> None:
@@ -277,7 +277,7 @@ class Cluster:
 
     def heal(self) -> None:
         self.network.heal()
-        self._islands = []
+        self._partitions = []
         self._membership_changed()
 
     # Time
@@ -349,7 +349,7 @@ class Cluster:
             self._act(viewer, effects)
 
     def _is_separated(self, one: Agent, other: Agent) -> bool:
-        homes = [next((i for i in self._islands if a.address in i), None) for a in (one, other)]
+        homes = [next((i for i in self._partitions if a.address in i), None) for a in (one, other)]
         return None not in homes and homes[0] is not homes[1]
 
     def _stop(self, agent: Agent, phase: Phase) -> None:

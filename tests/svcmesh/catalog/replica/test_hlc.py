@@ -47,7 +47,7 @@ def test_only_the_wrong_clock_of_three_reports_drift() -> None:
     right, wrong = PeerClocks(), PeerClocks()
     for clocks, local_ms, others_ms in ((right, MS, [MS, 0]), (wrong, 0, [MS, MS])):
         for n, peer_ms in enumerate(others_ms):
-            clocks.note(f"n{n}", theirs_ms=peer_ms, ours_ms=local_ms)
+            clocks.note(f"n{n}", peer_ms=peer_ms, local_ms=local_ms)
     assert (right.drift_s, wrong.drift_s) == (0.0, -MS / 1000)
 
 
@@ -55,9 +55,9 @@ def test_drift_uses_the_median_of_each_peers_latest_sample() -> None:
     clocks = PeerClocks()
     assert clocks.drift_s == 0.0
     for n, peer_ms in enumerate([MS, MS, MS + 50_000]):
-        clocks.note(f"n{n}", theirs_ms=peer_ms, ours_ms=MS + 7_000)
+        clocks.note(f"n{n}", peer_ms=peer_ms, local_ms=MS + 7_000)
     assert clocks.drift_s == 7.0
     # Only a peer's latest sample is used, however many it sends.
     for _ in range(10):
-        clocks.note("n2", theirs_ms=MS + 8_000, ours_ms=MS + 7_000)
+        clocks.note("n2", peer_ms=MS + 8_000, local_ms=MS + 7_000)
     assert clocks.drift_s == 7.0

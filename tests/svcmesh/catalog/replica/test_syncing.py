@@ -30,7 +30,7 @@ def test_agent_that_joins_only_itself_is_ready() -> None:
     cluster = Cluster(1)
     agent = cluster.start("n0", expects_peers=True)
     assert not agent.replica.is_ready
-    agent.replica.expect_nobody(now=cluster.clock.now)
+    agent.replica.expect_no_peers(now=cluster.clock.now)
     assert (agent.replica.is_ready, agent.replica.is_alone) == (True, False)
 
 
@@ -39,7 +39,7 @@ def test_agent_whose_peers_rolled_back_to_consul_is_not_alone() -> None:
     agent, other = cluster.start_many(2)
     cluster.run(2.0)
     cluster.leave(other)
-    agent.replica.expect_nobody(any_more=True, now=cluster.clock.now)
+    agent.replica.expect_no_peers(any_more=True, now=cluster.clock.now)
     cluster.run(60.0)
     assert (agent.is_ready, agent.is_alone) == (True, False)
 

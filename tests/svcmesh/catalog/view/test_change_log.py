@@ -141,7 +141,7 @@ def test_initial_sync_is_not_reported() -> None:
 def test_status_change_is_logged_with_the_check_output() -> None:
     (entry,) = log_of(of_check(PASSING, CRITICAL)).of(N1, "c")
     assert (entry.at_utc, entry.old, entry.new) == (200.0, "passing", "critical")
-    assert (entry.text, entry.was_there) == ("refused", False)
+    assert (entry.text, entry.was_present) == ("refused", False)
 
 
 def test_check_history_is_newest_first() -> None:
@@ -156,9 +156,9 @@ def test_new_passing_check_is_not_logged() -> None:
 
 def test_check_from_the_initial_sync_is_marked_as_preexisting() -> None:
     (entry,) = log_of(of_check(None, CRITICAL), is_synced=False).of(N1, "c")
-    assert entry.was_there
+    assert entry.was_present
     (entry,) = log_of(of_check(PASSING, CRITICAL), is_synced=False).of(N1, "c")
-    assert not entry.was_there
+    assert not entry.was_present
 
 
 def test_member_failures_are_logged_as_serf_health() -> None:
@@ -173,7 +173,7 @@ def test_member_failures_are_logged_as_serf_health() -> None:
 def test_member_that_failed_before_the_sync_is_marked_as_preexisting() -> None:
     log = log_of(NodeBound(NodeId("id-2"), "n2", is_alive=False), is_synced=False)
     (entry,) = log.of(OwnNode(NodeId("id-2")), "serfHealth")
-    assert (entry.new, entry.was_there) == ("critical", True)
+    assert (entry.new, entry.was_present) == ("critical", True)
 
 
 def test_check_history_is_per_node() -> None:
@@ -187,14 +187,14 @@ def test_failure_time_is_preserved_across_a_restart() -> None:
     earlier = log_of(of_check(PASSING, CRITICAL)).latest()
     log = log_of(of_check(None, CRITICAL), is_synced=False, earlier=earlier)
     (entry,) = log.of(N1, "c")
-    assert (entry.at_utc, entry.was_there) == (200.0, False)
+    assert (entry.at_utc, entry.was_present) == (200.0, False)
 
 
 def test_status_change_during_downtime_is_reported_as_preexisting() -> None:
     earlier = log_of(of_check(PASSING, CRITICAL), of_check(CRITICAL, PASSING)).latest()
     log = log_of(of_check(None, CRITICAL), is_synced=False, earlier=reversed(list(earlier)))
     latest = next(log.of(N1, "c"))
-    assert (latest.old, latest.new, latest.was_there) == ("passing", "critical", True)
+    assert (latest.old, latest.new, latest.was_present) == ("passing", "critical", True)
     assert len(reported(log)) == 3
 
 

@@ -10,7 +10,7 @@ from msgspec.structs import replace
 from gossip import LamportTime, UserEventReceived
 from svcmesh.catalog.records import ServiceRecord
 from svcmesh.cluster.lan.events import (
-    KEPT_EVENTS,
+    EVENTS_RETAINED,
     UserEvent,
     UserEventError,
     UserEvents,
@@ -78,9 +78,9 @@ def test_unfiltered_event_does_not_import_re2(
 
 def test_recent_events_are_buffered_in_order_and_filtered_by_name() -> None:
     events = events_of()
-    for number in range(KEPT_EVENTS + 10):
+    for number in range(EVENTS_RETAINED + 10):
         events.receive(received(UserEvent(ID, f"e{number % 2}", b"%d" % number), ltime=number))
-    assert [event.ltime for event in events.recent()] == [*range(10, KEPT_EVENTS + 10)]
+    assert [event.ltime for event in events.recent()] == [*range(10, EVENTS_RETAINED + 10)]
     assert {event.name for event in events.recent("e1")} == {"e1"}
     assert events.recent("nothing") == []
 

@@ -10,7 +10,7 @@ from gossip import JoinResult
 from gossip.serf.events import MemberStatus
 from svcmesh.cluster.lan.joining import Joiner, first_pauses_s, retry_join
 from svcmesh.cluster.lan.missing import MissingMembers
-from svcmesh.errors import NobodyAnsweredError
+from svcmesh.errors import JoinUnreachableError
 from tests.patience import until
 
 
@@ -24,7 +24,7 @@ class Pool:
     async def join(self, addresses: Sequence[str]) -> None:
         self.attempts.append(addresses)
         if len(self.attempts) != self._answers_at:
-            raise NobodyAnsweredError([(address, "refused") for address in addresses])
+            raise JoinUnreachableError([(address, "refused") for address in addresses])
 
 
 def pool_of(gossip: object, *, present: int) -> Any:
@@ -76,7 +76,7 @@ def test_reaching_only_itself_fails_if_other_addresses_did_not_respond(
             return JoinResult(contacted, (("10.0.0.2", "refused"),) * silent)
 
     joiner = Joiner(pool_of(Gossip(), present=alive), replays=False)
-    with nullcontext() if is_enough else pytest.raises(NobodyAnsweredError):
+    with nullcontext() if is_enough else pytest.raises(JoinUnreachableError):
         asyncio.run(joiner.join(["a", "b", "c"], seeks_others=True))
     assert joiner.has_answer is is_enough
 
@@ -122,7 +122,7 @@ async def test_configured_addresses_are_rejoined_while_members_are_missing() -> 
     joiner = Joiner(
         pool_of(gossip, present=2),
         replays=False,
-        who_is_missing=lambda: missing[0],
+        missing_peers=lambda: missing[0],
     )
     joiner.on_only_ourselves = lambda: alone.append(None)
     joiner.keep_trying(["a"], interval_s=0.001, attempts_max=0, on_exhausted=pytest.fail)
@@ -164,18 +164,18 @@ def test_only_previously_seen_members_are_reported_missing() -> None:
         [member("me"), member("c"), member("s2", MemberStatus.LEAVING)],
         [member("me")],
     ):
-        reports.append(subject.look())
+        reports.append(subject.describe_missing())
     assert reports == ["", "", "", "no server is left", "", "", "no server is left"]
 
 
 def test_lost_datacenter_is_missing_while_others_remain() -> None:
     table: list[Any] = [SimpleNamespace(dc=dc, status=MemberStatus.ALIVE) for dc in ("dc2", "dc3")]
     subject = MissingMembers(lambda: 3, lambda: table, kind=lambda one: f"server in {one.dc}")
-    assert subject.look() == ""
+    assert subject.describe_missing() == ""
     table[1].status = MemberStatus.FAILED
-    assert subject.look() == "no server in dc3 is left"
+    assert subject.describe_missing() == "no server in dc3 is left"
     table.append(SimpleNamespace(dc="dc3", status=MemberStatus.ALIVE))
-    assert subject.look() == ""
+    assert subject.describe_missing() == ""
 
 
 async def test_partly_successful_join_is_repeated_until_all_addresses_respond() -> None:

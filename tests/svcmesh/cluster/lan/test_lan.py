@@ -34,7 +34,7 @@ def test_coordinates_are_gossiped_unless_they_are_turned_off(
     assert gossip_config(load_config({"dev": True}, [path])).serf.coordinates is are_sent
 
 
-class StandIn:
+class FakeGossip:
     """The parts of `Gossip` that `LanPool` uses."""
 
     def __init__(self, on_event: Callable[[Event], None]) -> None:
@@ -43,14 +43,14 @@ class StandIn:
     @classmethod
     async def create(
         cls, _: object, *, on_event: Callable[[Event], None], **__: object
-    ) -> "StandIn":
+    ) -> "FakeGossip":
         return cls(on_event)
 
     def stats(self) -> dict[str, int]:
         return {"health_score": 2}
 
     def heed_refusals(self, *, is_heeded: bool) -> None:
-        self.heeds_refusals = is_heeded
+        self.uses_crash_evidence = is_heeded
 
     @property
     def local(self) -> Member:
@@ -78,7 +78,7 @@ def member(name: str, status: MemberStatus = MemberStatus.ALIVE, **tags: str) ->
 
 
 async def pool_after(monkeypatch: pytest.MonkeyPatch, *events: Event) -> LanPool:
-    monkeypatch.setattr(pool, "Gossip", StandIn)
+    monkeypatch.setattr(pool, "Gossip", FakeGossip)
     disk = GroupCommitter(DataDir(None))
     lan = LanPool(load_config({"dev": True}, []), disk, "id", MagicMock())
     await lan.start(MagicMock(), MagicMock())

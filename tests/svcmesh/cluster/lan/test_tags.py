@@ -18,7 +18,11 @@ OTHER_ID = "00000000-0000-4000-8000-000000000002"
 
 
 def tags(
-    *, node_id: str = OTHER_ID, is_server: bool = False, dc: str = "dc1", is_guest: bool = False
+    *,
+    node_id: str = OTHER_ID,
+    is_server: bool = False,
+    dc: str = "dc1",
+    is_coexisting: bool = False,
 ) -> dict[str, str]:
     return local_tags(
         version="0.1.0",
@@ -30,7 +34,7 @@ def tags(
         bootstrap_expect=3,
         wan_join_port=8302,
         wan_join_addr="",
-        is_guest=is_guest,
+        is_coexisting=is_coexisting,
     )
 
 
@@ -51,14 +55,14 @@ def without_svcmesh(its_tags: dict[str, str]) -> dict[str, str]:
     return {key: value for key, value in its_tags.items() if key != "svcmesh"}
 
 
-def admission(*, is_server: bool = False, is_guest: bool = False) -> LanAdmission:
+def admission(*, is_server: bool = False, is_coexisting: bool = False) -> LanAdmission:
     return LanAdmission(
         name="me",
         node_id=OUR_ID,
         address=Address("127.0.0.1", 8301),
         datacenter="dc1",
         is_server=is_server,
-        is_guest=is_guest,
+        is_coexisting=is_coexisting,
     )
 
 
@@ -100,7 +104,7 @@ def test_wan_tags_match_consul() -> None:
 
 
 def test_server_in_coexistence_mode_advertises_the_client_role() -> None:
-    guest = tags(is_server=True, is_guest=True)
+    guest = tags(is_server=True, is_coexisting=True)
     # Consul servers add voters based on this role alone.
     assert guest["role"] == "node"
     assert is_server(guest)
@@ -110,7 +114,7 @@ def test_server_in_coexistence_mode_advertises_the_client_role() -> None:
 
 def test_server_admits_consul_servers_only_in_coexistence_mode() -> None:
     consul = [member("c1", without_svcmesh(tags(is_server=True)))]
-    assert admission(is_server=True, is_guest=True)(consul) is None
+    assert admission(is_server=True, is_coexisting=True)(consul) is None
     assert "is a Consul server" in (admission(is_server=True)(consul) or "")
 
 

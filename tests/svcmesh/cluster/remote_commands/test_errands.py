@@ -65,7 +65,7 @@ class FakeResolver:
     async def find_accessor(self, accessor: str) -> ResolvedToken:
         return await self.find(accessor.removeprefix("of-"))
 
-    refuse = staticmethod(lambda bearer, need, what: f"{bearer.accessor} may not")
+    deny = staticmethod(lambda bearer, need, what: f"{bearer.accessor} may not")
 
 
 class Cluster:
@@ -76,16 +76,16 @@ class Cluster:
         """The bodies of all RPCs."""
         names = ("s1", "s2")
         servers = [SimpleNamespace(name=name, address=(name, 1)) for name in names]
-        judge: Any = FakeResolver()
+        resolver: Any = FakeResolver()
         self.local, self.agents = dict[str, Local](), dict[str, Delivery]()
         self.carriers = dict[str, CommandExecutor]()
         for name in (*names, "c1", "c2"):
             local: Any = Local()
             self.local[name] = local
-            carrier = self.carriers[name] = CommandExecutor(local, judge, node_name=name)
+            carrier = self.carriers[name] = CommandExecutor(local, resolver, node_name=name)
             calls: Any = self
             self.agents[name] = Delivery(
-                carrier, calls, lambda: servers, judge, node_name=name, is_server=name in names
+                carrier, calls, lambda: servers, resolver, node_name=name, is_server=name in names
             )
 
     async def call(self, to: tuple[str, int], method: str, body: Any, *, timeout_s: float) -> Any:

@@ -8,7 +8,7 @@ from dataclasses import dataclass
 import pytest
 
 from svcmesh.acl.rpc_methods import AllowedCallers, RpcMethod
-from svcmesh.agent.rpc_authorization import served
+from svcmesh.agent.rpc_authorization import authorized_methods
 from svcmesh.cluster.wan import idempotency, keepalive, rpc, server_failures
 from svcmesh.cluster.wan.errors import NoPathError, UnreachableError
 from svcmesh.cluster.wan.rpc import DatacenterRpc, NoServersError
@@ -72,7 +72,7 @@ class Server:
         self.serving = RemoteServing(self.remote, self.methods)
         offered = self.serving.methods
         offered = {**offered, keepalive.PING: RpcMethod(self.ping, AllowedCallers.ALL)}
-        self.rpc = RpcServer(served(offered, None))
+        self.rpc = RpcServer(authorized_methods(offered, None))
         self.address: Address = ("", 0)
 
     async def start(self) -> None:
@@ -502,7 +502,7 @@ def test_malformed_request_is_rejected(body: object) -> None:
             with pytest.raises(RpcError) as refused:
                 await world.pool.call(world["x"].address, method, body, timeout_s=5.0)
             assert refused.value.code == "refused"
-        world.pool.note(world["x"].address, rpc.CANCEL, body)
+        world.pool.notify(world["x"].address, rpc.CANCEL, body)
 
     run(scenario)
 

@@ -7,7 +7,7 @@ import pytest
 from gossip import KeyOperation, KeyReport
 from gossip.errors import StateError
 from gossip.types import MemberName
-from svcmesh.cluster.wan.wan_keys import KEYS, KeyChange, WanKeysError, ask_server, serve
+from svcmesh.cluster.wan.wan_keys import KEYS, KeyChange, WanKeysError, forward_key_change, serve
 from svcmesh.net.rpc import Methods, RpcPool, RpcServer
 
 N1, N2 = MemberName("n1.dc1"), MemberName("n2.dc2")
@@ -33,7 +33,7 @@ async def ask(outcome: KeyReport | Exception | None) -> tuple[KeyReport | None, 
     address = await server.start("127.0.0.1", 0)
     calls = RpcPool()
     try:
-        found = await ask_server(calls, address, CHANGE)
+        found = await forward_key_change(calls, address, CHANGE)
     finally:
         await calls.close()
         await server.close()

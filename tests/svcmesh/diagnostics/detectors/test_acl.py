@@ -8,17 +8,17 @@ from svcmesh.acl.agent_tokens import TokenKind
 from svcmesh.acl.authorizer import EVERYTHING, Authorizer
 from svcmesh.acl.resolver import UNKNOWN, AclResolver, AclUnavailableError, ResolvedToken
 from svcmesh.acl.result_filter import ResultFilter
-from svcmesh.diagnostics.detectors.acl import AclFacts, CopyFacts, access_problems
+from svcmesh.diagnostics.detectors.acl import AclFacts, AclReplicationFailure, access_problems
 from svcmesh.diagnostics.member_summary import MemberSummary
 from svcmesh.diagnostics.problems import Problem, Severity
 
 
-def detect(facts: AclFacts, rights: Authorizer = EVERYTHING) -> list[Problem]:
-    return list(access_problems(facts, ResultFilter(rights), "n1"))
+def detect(facts: AclFacts, authorizer: Authorizer = EVERYTHING) -> list[Problem]:
+    return list(access_problems(facts, ResultFilter(authorizer), "n1"))
 
 
 def test_no_problems_if_servers_authenticate_and_all_agents_use_acls() -> None:
-    assert not detect(AclFacts(census=MemberSummary(guarded=frozenset("a"))))
+    assert not detect(AclFacts(members=MemberSummary(acls_enabled=frozenset("a"))))
 
 
 @pytest.mark.parametrize(
@@ -33,17 +33,17 @@ def test_token_exposure_is_reported_unless_servers_authenticate(
     older: list[str], has_key: bool, checks_names: bool, advice: str
 ) -> None:
     problems = detect(
-        AclFacts(older_servers=older, has_gossip_key=has_key, checks_names=checks_names)
+        AclFacts(older_servers=older, has_gossip_key=has_key, verifies_server_names=checks_names)
     )
     open_to_all = [one for one in problems if "can read every token" in one.text]
     assert [advice in one.advice for one in open_to_all] == ([True] if advice else [])
 
 
 WEAK = AclFacts(
-    census=MemberSummary(unguarded=["b"]),
+    members=MemberSummary(acls_disabled=["b"]),
     older_servers=["old"],
     guessable_tokens=["t-1"],
-    checks_names=True,
+    verifies_server_names=True,
 )
 
 
@@ -52,19 +52,19 @@ def test_older_servers_agents_without_acls_and_guessable_tokens_are_listed() -> 
 
 
 def test_partial_and_missing_enforcement_are_reported() -> None:
-    both = MemberSummary(guarded=frozenset("ab"))
-    (one,) = detect(AclFacts(census=both, lenient={"b", "gone"}))
+    both = MemberSummary(acls_enabled=frozenset("ab"))
+    (one,) = detect(AclFacts(members=both, not_enforcing={"b", "gone"}))
     assert one.text.endswith("do not enforce ACLs: b")
-    (every,) = detect(AclFacts(census=both, lenient={"a", "b"}))
+    (every,) = detect(AclFacts(members=both, not_enforcing={"a", "b"}))
     assert "no request is denied" in every.text
 
 
 def test_stopped_replication_is_reported_with_its_error() -> None:
-    stopped = CopyFacts("dc1", "ACL not found", 7.0)
-    (one,) = detect(AclFacts(failing_copy=stopped))
+    stopped = AclReplicationFailure("dc1", "ACL not found", 7.0)
+    (one,) = detect(AclFacts(replication_failure=stopped))
     assert (one.severity, one.since_utc) == (Severity.DEGRADED, 7.0)
     assert one.text.endswith("has stopped: ACL not found")
-    (own,) = detect(AclFacts(failing_copy=replace(stopped, is_copied=True)))
+    (own,) = detect(AclFacts(replication_failure=replace(stopped, is_replicated=True)))
     assert (own.severity, own.name) == (Severity.WARNING, "n1")
 
 
@@ -104,10 +104,16 @@ class Source:
 def test_expiring_agent_tokens_are_reported(own: dict[TokenKind, str], words: list[str]) -> None:
     tokens: Any = type("Own", (), {"get": staticmethod(lambda kind: own.get(kind, ""))})
     source: Any = Source({"lasting": None, "ending": 5400.2, "gone": 0})
-    left_s = asyncio.run(AclResolver(tokens, source, node_name="n1").own_left_s())
-    assert [one.text for one in detect(AclFacts(own_end_utc=left_s))] == words
+    left_s = asyncio.run(AclResolver(tokens, source, node_name="n1").agent_token_ttls_s())
+    assert [one.text for one in detect(AclFacts(token_expiry_utc=left_s))] == words
 
 
 def test_expired_agent_token_is_reported_once() -> None:
-    assert len(detect(AclFacts(own_end_utc={TokenKind.AGENT: 0.0}, lacks=["no right"]))) == 1
-    assert len(detect(AclFacts(own_end_utc={TokenKind.AGENT: 5.0}, lacks=["no right"]))) == 2
+    assert (
+        len(detect(AclFacts(token_expiry_utc={TokenKind.AGENT: 0.0}, token_errors=["no right"])))
+        == 1
+    )
+    assert (
+        len(detect(AclFacts(token_expiry_utc={TokenKind.AGENT: 5.0}, token_errors=["no right"])))
+        == 2
+    )

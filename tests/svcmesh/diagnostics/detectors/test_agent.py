@@ -2,7 +2,7 @@ from svcmesh.acl.authorizer import EVERYTHING
 from svcmesh.acl.result_filter import ResultFilter
 from svcmesh.diagnostics.detectors.agent import (
     AgentFacts,
-    Minutes,
+    UnhealthyMinutes,
     agent_problems,
     version_problems,
 )
@@ -17,10 +17,10 @@ def test_clock_drift_and_sustained_lag_or_missed_probes_are_reported() -> None:
 
 
 def test_only_consecutive_minutes_are_counted() -> None:
-    minutes = Minutes()
+    minutes = UnhealthyMinutes()
     for lag_s, score, late, doubted in ((1.0, 1, 1, 1), (1.0, 0, 2, 0), (0.0, 2, 0, 1)):
-        minutes.note(loop_lag_s=lag_s, health_score=score)
-        assert (minutes.late, minutes.doubted) == (late, doubted)
+        minutes.record(loop_lag_s=lag_s, health_score=score)
+        assert (minutes.late, minutes.unhealthy) == (late, doubted)
 
 
 def test_mixed_builds_are_listed_most_common_first() -> None:

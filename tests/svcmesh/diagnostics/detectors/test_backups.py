@@ -27,7 +27,7 @@ def test_snapshot_service_outage_becomes_a_backup_problem() -> None:
 )
 def test_snapshot_agent_that_cannot_register_is_reported_once(denied_on, text) -> None:
     census = MemberSummary(backups_denied=denied_on)
-    facts = Facts(node="s1", census=census, is_snapshot_agent_unregistered=True)
+    facts = Facts(node="s1", members=census, is_snapshot_agent_unregistered=True)
     (problem,) = problems_of(facts, ResultFilter(EVERYTHING), lambda _: [])
     assert (problem.severity, problem.subject) == (Severity.DEGRADED, Subject.BACKUPS)
     assert text in problem.text

@@ -1,7 +1,7 @@
 from svcmesh.diagnostics.detectors.failures import failure_problems
-from svcmesh.diagnostics.problems import sentence
+from svcmesh.diagnostics.problems import format_problem
 
 
 def test_failing_component_is_reported_by_its_setting_name() -> None:
     (found,) = failure_problems({"docker.socket": "connection refused"}, "n1")
-    assert sentence(found) == "n1: docker.socket: connection refused"
+    assert format_problem(found) == "n1: docker.socket: connection refused"

@@ -14,7 +14,7 @@ NOW = 1_800_000_000.0
             MeshFacts(overdue=[("web", int(NOW) + 7200)]),
             "not renewed the leaf certificate of service web",
         ),
-        (MeshFacts(root_ends_s_utc=int(NOW) + 86400), "root certificate that expires on"),
+        (MeshFacts(root_expires_s_utc=int(NOW) + 86400), "root certificate that expires on"),
         (MeshFacts(age_s=61), "stale intentions"),
         (MeshFacts(is_open=True), "certificate for any service"),
     ],
@@ -25,5 +25,5 @@ def test_each_mesh_problem_is_reported(facts, words):
 
 
 def test_healthy_mesh_has_no_problem():
-    facts = MeshFacts(root_ends_s_utc=int(NOW) + 91 * 86400, age_s=59)
+    facts = MeshFacts(root_expires_s_utc=int(NOW) + 91 * 86400, age_s=59)
     assert [*mesh_problems(facts, ResultFilter(EVERYTHING), "n1", now_utc=NOW)] == []

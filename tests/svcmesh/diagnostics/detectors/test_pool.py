@@ -1,7 +1,7 @@
 from svcmesh.acl.authorizer import EVERYTHING
 from svcmesh.acl.result_filter import ResultFilter
 from svcmesh.diagnostics.detectors.pool import DuplicateName, JoinFacts, PoolFacts, pool_problems
-from svcmesh.diagnostics.problems import sentence
+from svcmesh.diagnostics.problems import format_problem
 
 REFUSED = JoinFacts("the cluster", "10.0.0.1: refused", 100.0)
 OTHER_KEY = JoinFacts("the cluster", "10.0.0.1: decrypt-failed", 100.0)
@@ -9,7 +9,7 @@ PAIR = DuplicateName("n2", "10.0.0.2:8301", "10.0.0.3:8301", 100.0)
 
 
 def messages(facts: PoolFacts) -> list[str]:
-    return [sentence(one) for one in pool_problems(facts, "n1", ResultFilter(EVERYTHING))]
+    return [format_problem(one) for one in pool_problems(facts, "n1", ResultFilter(EVERYTHING))]
 
 
 def test_an_agent_in_its_pool_has_no_problem() -> None:
@@ -43,14 +43,14 @@ def test_conflicting_node_id_suggests_a_copied_data_dir() -> None:
 
 
 def test_duplicate_name_is_reported_with_both_addresses() -> None:
-    (text,) = messages(PoolFacts(namesakes=[PAIR]))
+    (text,) = messages(PoolFacts(duplicate_names=[PAIR]))
     assert "two agents have the name n2, at 10.0.0.2:8301 and at 10.0.0.3:8301" in text
 
 
 def test_agent_that_lost_its_name_or_id_reports_the_holder() -> None:
     own = DuplicateName("n1", "10.0.0.1:8301", "10.0.0.3:8301", 100.0)
-    facts = PoolFacts(is_ready=False, namesakes=[own], name_is_at="10.0.0.3:8301")
+    facts = PoolFacts(is_ready=False, duplicate_names=[own], name_holder_address="10.0.0.3:8301")
     (text,) = messages(facts)
     assert text.startswith("n1: the agent at 10.0.0.3:8301 has the same node name")
-    (text,) = messages(PoolFacts(is_ready=False, id_is_of="n3"))
+    (text,) = messages(PoolFacts(is_ready=False, id_holder_name="n3"))
     assert text.startswith("n1: n3 has the same node ID")

@@ -11,8 +11,8 @@ from svcmesh.catalog.replica.changes import NodeHealthChanged
 from svcmesh.catalog.view.flapping import QUIET_S, STEADY_S
 from svcmesh.diagnostics.failure_cause import FailureCause
 from svcmesh.diagnostics.problems import Problem, Ref, Subject
-from svcmesh.diagnostics.root_cause import arranging
-from svcmesh.store.state.steps import at_once
+from svcmesh.diagnostics.root_cause import arrange_problems
+from svcmesh.store.state.steps import run_to_completion
 from tests.svcmesh.diagnostics.world import N1, N2, World
 
 
@@ -35,9 +35,9 @@ def silent(name: str, _: ResultFilter) -> FailureCause:
     return FailureCause(f"{name} is silent")
 
 
-def detect(world: World, rights: Authorizer = EVERYTHING) -> list[Problem]:
-    problems = world.explainer.problems(silent, ResultFilter(rights), now_utc=world.now_utc)
-    return at_once(arranging(asyncio.run(problems.find())))
+def detect(world: World, authorizer: Authorizer = EVERYTHING) -> list[Problem]:
+    problems = world.explainer.problems(silent, ResultFilter(authorizer), now_utc=world.now_utc)
+    return run_to_completion(arrange_problems(asyncio.run(problems.find())))
 
 
 def lines(world: World) -> list[str]:
@@ -74,7 +74,7 @@ def test_unreadable_instances_are_not_counted(world: World) -> None:
 
 
 def test_failed_node_and_service_that_ran_only_there_are_separate_problems(world: World) -> None:
-    world.tell(NodeHealthChanged(N2.node_id, is_alive=False))
+    world.apply(NodeHealthChanged(N2.node_id, is_alive=False))
     assert lines(world) == [
         "degraded node n2: does not answer",
         "outage service db: its only instance is down",
@@ -104,7 +104,7 @@ def test_maintenance_combined_with_a_failure_is_degraded(world: World) -> None:
     world.put(N1, ServiceRecord("web-3", "web", port=81))
     world.put(N1, check("critical", "web-1", "_service_maintenance:web-1"))
     world.put(N1, check("warning", "web-3"))
-    world.tell(NodeHealthChanged(N2.node_id, is_alive=False))
+    world.apply(NodeHealthChanged(N2.node_id, is_alive=False))
     assert "degraded service web: 2 of 3 instances are down" in lines(world)
     assert not any(line.startswith("warning") for line in lines(world))
 
@@ -158,13 +158,13 @@ def test_flapping_check_that_settles_is_reported_by_its_final_state(world: World
 
 def test_flapping_node_makes_its_sole_instance_service_flap(world: World) -> None:
     for is_alive in (False, True) * 2:
-        world.tell(NodeHealthChanged(N2.node_id, is_alive=is_alive))
+        world.apply(NodeHealthChanged(N2.node_id, is_alive=is_alive))
     assert lines(world) == [
         "flapping node n2: is flapping",
         "flapping service db: its only instance is flapping",
     ]
     now = detect(world)
-    world.tell(NodeHealthChanged(N2.node_id, is_alive=False))
+    world.apply(NodeHealthChanged(N2.node_id, is_alive=False))
     assert [one.causes for one in detect(world)] == [one.causes for one in now]
 
 

@@ -3,21 +3,26 @@ import pytest
 from svcmesh.acl.authorizer import EVERYTHING, Authorizer
 from svcmesh.acl.result_filter import ResultFilter
 from svcmesh.cluster.lan.servers import KnownServer, ServerLiveness
-from svcmesh.diagnostics.detectors.store import LostConsul, StoreFacts, store_problems
-from svcmesh.diagnostics.problems import Severity, sentence
+from svcmesh.diagnostics.detectors.store import ConsulOutage, StoreFacts, store_problems
+from svcmesh.diagnostics.problems import Severity, format_problem
 from svcmesh.store.server.no_leader import NoLeaderCause, NoLeaderDiagnosis
 
 SERVERS = [KnownServer("a", "n1", ("10.0.0.1", 8300), 3, ServerLiveness.ALIVE)]
 
 
-def messages(facts: StoreFacts, rights: Authorizer = EVERYTHING) -> list[str]:
-    return [sentence(one) for one in store_problems(facts, ResultFilter(rights), lambda _: [])]
+def messages(facts: StoreFacts, authorizer: Authorizer = EVERYTHING) -> list[str]:
+    return [
+        format_problem(one) for one in store_problems(facts, ResultFilter(authorizer), lambda _: [])
+    ]
 
 
 @pytest.mark.parametrize("fate", list(NoLeaderCause))
 def test_no_leader_is_claimed_only_if_there_cannot_be_one_elsewhere(fate: NoLeaderCause) -> None:
     (text,) = messages(
-        StoreFacts(SERVERS, outlook=NoLeaderDiagnosis(fate, "the certificate of n1", "Renew it."))
+        StoreFacts(
+            SERVERS,
+            no_leader_diagnosis=NoLeaderDiagnosis(fate, "the certificate of n1", "Renew it."),
+        )
     )
     is_elsewhere = fate not in (NoLeaderCause.UNDECIDED, NoLeaderCause.DOWN)
     assert ("has no leader" in text) is not is_elsewhere
@@ -27,9 +32,9 @@ def test_no_leader_is_claimed_only_if_there_cannot_be_one_elsewhere(fate: NoLead
 def test_missing_leader_is_only_a_warning_before_cutover() -> None:
     facts = StoreFacts(
         SERVERS,
-        outlook=NoLeaderDiagnosis(NoLeaderCause.OUTSIDE, "", ""),
-        counts=False,
-        is_missed=False,
+        no_leader_diagnosis=NoLeaderDiagnosis(NoLeaderCause.OUTSIDE, "", ""),
+        is_authoritative=False,
+        is_required=False,
     )
     (problem,) = store_problems(facts, ResultFilter(EVERYTHING), lambda _: [])
     assert problem.severity is Severity.WARNING
@@ -38,7 +43,9 @@ def test_missing_leader_is_only_a_warning_before_cutover() -> None:
 
 def test_losing_the_leader_during_cutover_is_an_outage() -> None:
     facts = StoreFacts(
-        SERVERS, outlook=NoLeaderDiagnosis(NoLeaderCause.DOWN, "", "Start n1."), counts=False
+        SERVERS,
+        no_leader_diagnosis=NoLeaderDiagnosis(NoLeaderCause.DOWN, "", "Start n1."),
+        is_authoritative=False,
     )
     (problem,) = store_problems(facts, ResultFilter(EVERYTHING), lambda _: [])
     assert problem.severity is Severity.OUTAGE
@@ -51,9 +58,9 @@ def test_losing_the_leader_during_cutover_is_an_outage() -> None:
 def test_leaderless_consul_is_an_outage_even_without_svcmesh_servers(
     has_returned: bool,
 ) -> None:
-    lost = LostConsul(["s2", "s3"], has_returned=has_returned)
+    lost = ConsulOutage(["s2", "s3"], is_rolled_back=has_returned)
     (problem,) = store_problems(
-        StoreFacts(lost_consul=lost), ResultFilter(EVERYTHING), lambda _: []
+        StoreFacts(consul_outage=lost), ResultFilter(EVERYTHING), lambda _: []
     )
     assert problem.severity is Severity.OUTAGE
     assert "Consul servers that have no leader" in problem.text
@@ -69,16 +76,16 @@ def test_recovery_is_suggested_only_if_a_server_has_failed() -> None:
 
 def test_unreadable_server_name_is_hidden() -> None:
     cut_off = StoreFacts(
-        SERVERS, outlook=NoLeaderDiagnosis(NoLeaderCause.CUT_OFF, "n1 is silent", "")
+        SERVERS, no_leader_diagnosis=NoLeaderDiagnosis(NoLeaderCause.CUT_OFF, "n1 is silent", "")
     )
-    one_silent = StoreFacts(SERVERS, has_leader=True, unreached={"n1": "n1 is silent"})
+    one_silent = StoreFacts(SERVERS, has_leader=True, unreachable_servers={"n1": "n1 is silent"})
     for facts in (cut_off, one_silent):
         (text,) = messages(facts, Authorizer(()))
         assert "n1" not in text
 
 
 def test_unreachable_server_is_reported_while_there_is_a_leader() -> None:
-    facts = StoreFacts(SERVERS, has_leader=True, unreached={"n1": "no answer"})
+    facts = StoreFacts(SERVERS, has_leader=True, unreachable_servers={"n1": "no answer"})
     (problem,) = store_problems(facts, ResultFilter(EVERYTHING), lambda _: [])
     assert problem.severity is Severity.DEGRADED
     assert "cannot reach n1" in problem.text

@@ -2,19 +2,21 @@ from svcmesh.acl.authorizer import EVERYTHING, AccessLevel, Authorizer, Resource
 from svcmesh.acl.result_filter import ResultFilter
 from svcmesh.catalog.view.change_log import Change, ChangeKind
 from svcmesh.diagnostics.history.difference import Difference, Downtime, Versions, compare
-from svcmesh.store.state.steps import at_once
+from svcmesh.store.state.steps import run_to_completion
 from tests.svcmesh.diagnostics.history.test_grouping import health
 
 
 def tally(name: str, old: str, new: str, node: str = "") -> Change:
-    return Change(5.0, ChangeKind.TALLY, node, service=name, old=old, new=new, is_news=False)
+    return Change(5.0, ChangeKind.TALLY, node, service=name, old=old, new=new, is_new=False)
 
 
 def difference_of(
-    *changes: Change, old: tuple[Change, ...] = (), rights: Authorizer = EVERYTHING
+    *changes: Change, old: tuple[Change, ...] = (), authorizer: Authorizer = EVERYTHING
 ) -> Difference:
-    steps = compare(changes, old, since_utc=0.0, until_utc=1000.0, sight=ResultFilter(rights))
-    return at_once(steps)
+    steps = compare(
+        changes, old, since_utc=0.0, until_utc=1000.0, result_filter=ResultFilter(authorizer)
+    )
+    return run_to_completion(steps)
 
 
 def test_version_changes_additions_and_removals_are_sorted_by_name() -> None:
@@ -72,7 +74,7 @@ def test_unreadable_services_and_nodes_are_omitted() -> None:
     authorizer = Authorizer([Rule(Resource.SERVICE, "web", False, AccessLevel.READ)])
     difference = difference_of(
         tally("web", "", "{}"), tally("db", "", "{}"), tally("", "", "1", node="n1"),
-        health(1, "n1", "passing", "critical"), rights=authorizer,
+        health(1, "n1", "passing", "critical"), authorizer=authorizer,
     )  # fmt: skip
     assert ([one.service for one in difference.services], difference.new_nodes) == (["web"], [])
     assert difference.out == []

@@ -2,8 +2,8 @@ import pytest
 from msgspec.structs import replace
 
 from svcmesh.catalog.view.change_log import Change, ChangeKind
-from svcmesh.diagnostics.history.grouping import ChangeGroup, tell
-from svcmesh.store.state.steps import at_once
+from svcmesh.diagnostics.history.grouping import ChangeGroup, group_changes
+from svcmesh.store.state.steps import run_to_completion
 
 K = ChangeKind
 
@@ -14,12 +14,12 @@ def health(at: float, node: str, old: str, new: str, text: str = "", **more: obj
 
 
 def entries(*changes: Change) -> list[str]:
-    return [_format(line) for line in at_once(tell(changes))]
+    return [_format(line) for line in run_to_completion(group_changes(changes))]
 
 
 def _format(line: ChangeGroup) -> str:
     out = "still" if line.out_s is None else f"{line.out_s:g} s" if line.out_s else ""
-    words = (f"{line.at_utc:g}", line.subject, line.what, "+".join(line.services),
+    words = (f"{line.at_utc:g}", line.subject, line.kind, "+".join(line.services),
              "+".join(line.nodes), line.old, line.new, out)  # fmt: skip
     return " ".join(filter(None, words))
 
@@ -42,8 +42,10 @@ def test_recovery_from_an_earlier_outage_is_its_own_entry() -> None:
 
 
 def test_causes_that_differ_only_in_numbers_are_one_entry() -> None:
-    lines = at_once(
-        tell([health(n, f"n{n}", "passing", "critical", f"10.0.0.{n}: refused") for n in range(5)])
+    lines = run_to_completion(
+        group_changes(
+            [health(n, f"n{n}", "passing", "critical", f"10.0.0.{n}: refused") for n in range(5)]
+        )
     )
     assert [(line.count, len(line.nodes), line.service_id) for line in lines] == [(5, 5, "")]
 
@@ -65,8 +67,8 @@ def test_services_of_agents_that_start_together_are_one_line() -> None:
 
 
 def test_changes_missed_during_downtime_follow_the_downtime_entry() -> None:
-    tally = Change(9.0, K.TALLY, "", service="web", old='{"1":2}', new='{"2":2}', is_news=False)
-    missed = replace(tally, was_there=True)
+    tally = Change(9.0, K.TALLY, "", service="web", old='{"1":2}', new='{"2":2}', is_new=False)
+    missed = replace(tally, was_present=True)
     assert entries(
         Change(9.0, K.AWAY, "n1", began_utc=2.0),
         tally,

@@ -4,7 +4,7 @@ import pytest
 
 from svcmesh.catalog.view.change_log import Change, ChangeKind
 from svcmesh.diagnostics.history import log_file as module
-from svcmesh.diagnostics.history.log_file import ChangeLogFile, Earlier
+from svcmesh.diagnostics.history.log_file import ChangeLogFile, SavedHistory
 
 
 def change(number: int) -> Change:
@@ -89,7 +89,7 @@ def test_unknown_change_types_and_fields_are_ignored(path: Path) -> None:
         for text in (new, more):
             file.write(b"%08x %s" % (module.crc32(text[:-1]), text))
     found = ChangeLogFile(path).load()
-    assert isinstance(found, Earlier)
+    assert isinstance(found, SavedHistory)
     assert found.changes == [change(1), change(3)]
 
 
@@ -97,7 +97,7 @@ def test_full_file_is_compacted_to_the_newest_changes(
     path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(module, "FILE_BYTES_MAX", 1000)
-    monkeypatch.setattr(module, "KEPT_BYTES_MAX", 500)
+    monkeypatch.setattr(module, "RETAINED_BYTES_MAX", 500)
     log_file = written(path)
     assert log_file.append([change(1)], 1.0)
     assert not log_file.append(map(change, range(20)), 1.0)

@@ -26,17 +26,17 @@ PASSING = replace(FAILING, status="passing", output="")
 class Run:
     """One run of the agent on n1, whose catalog also contains n2."""
 
-    def __init__(self, folder: Path | None) -> None:
+    def __init__(self, data_dir: Path | None) -> None:
         self.view = CatalogView(local_node_id=N1, datacenter="dc1", index_start=1)
         self.log = ChangeLog(started_utc=time.time())
-        self.keeper = HistoryRecorder(
-            self.log, self.view, Readiness(is_ready=True), node="n1", folder=folder
+        self.recorder = HistoryRecorder(
+            self.log, self.view, Readiness(is_ready=True), node="n1", data_dir=data_dir
         )
         for node_id, name in ((N1, "n1"), (N2, "n2")):
             self.put(node_id, NodeRecord(name, "10.0.0.1", "dc1"), is_synced=False)
-            self.note(NodeBound(node_id, name, is_alive=True), is_synced=False)
+            self.apply(NodeBound(node_id, name, is_alive=True), is_synced=False)
 
-    def note(self, change: ViewChange, *, is_synced: bool) -> None:
+    def apply(self, change: ViewChange, *, is_synced: bool) -> None:
         self.view.apply(change)
         self.log.note(change, is_synced=is_synced, now_utc=time.time())
 
@@ -44,19 +44,19 @@ class Run:
         self, node_id: NodeId, new: Body, old: Body | None = None, *, is_synced: bool = True
     ) -> None:
         key = body_key(new)
-        self.note(RecordChanged(OwnNode(node_id), key.kind, key.id, old, new), is_synced=is_synced)
+        self.apply(RecordChanged(OwnNode(node_id), key.kind, key.id, old, new), is_synced=is_synced)
 
-    def told(self) -> list[str]:
+    def history(self) -> list[str]:
         return [
             " ".join(filter(None, (one.what, one.node, one.service, one.old, one.new)))
             for one in reversed(list(self.log.latest()))
         ]
 
 
-async def started_run(folder: Path) -> Run:
-    run = Run(folder)
-    run.keeper.start()
-    await until((folder / FILE).exists)
+async def started_run(data_dir: Path) -> Run:
+    run = Run(data_dir)
+    run.recorder.start()
+    await until((data_dir / FILE).exists)
     return run
 
 
@@ -65,22 +65,22 @@ async def test_restart_restores_history_and_records_the_downtime(tmp_path: Path)
     first.put(N2, WEB)
     first.put(N2, PASSING)
     first.put(N2, FAILING, PASSING)
-    await first.keeper.close()
+    await first.recorder.close()
 
     second = Run(tmp_path)
     second.put(N2, replace(WEB, meta={"version": "2"}), is_synced=False)
     second.put(N2, PASSING, is_synced=False)
-    second.keeper.start()
-    await until(lambda: len(second.told()) == 4)
-    assert second.told() == [
+    second.recorder.start()
+    await until(lambda: len(second.history()) == 4)
+    assert second.history() == [
         "registered n2 web 1",
         "health n2 web passing critical",
         "agent away n1",
         "health n2 web critical passing",
     ]
-    await second.keeper.close()
+    await second.recorder.close()
     tallies = [one for _, one in second.log.after(0) if one.what is ChangeKind.TALLY]
-    assert [(one.service, one.old, one.new) for one in tallies if one.was_there] == [
+    assert [(one.service, one.old, one.new) for one in tallies if one.was_present] == [
         ("web", '{"1":1}', '{"2":1}'),
     ]  # fmt: skip
 
@@ -90,7 +90,7 @@ async def test_failure_time_survives_a_restart(tmp_path: Path) -> None:
     first.put(N2, WEB)
     first.put(N2, FAILING)
     (failed,) = first.log.of(OwnNode(N2), "c")
-    await first.keeper.close()
+    await first.recorder.close()
     second = Run(tmp_path)
     second.put(N2, WEB, is_synced=False)
     second.put(N2, FAILING, is_synced=False)
@@ -100,19 +100,19 @@ async def test_failure_time_survives_a_restart(tmp_path: Path) -> None:
 
 async def test_history_is_kept_in_memory_without_a_data_dir() -> None:
     run = Run(None)
-    run.keeper.start()
+    run.recorder.start()
     run.put(N2, WEB)
-    await run.keeper.close()
-    assert run.told() == ["registered n2 web 1"]
+    await run.recorder.close()
+    assert run.history() == ["registered n2 web 1"]
 
 
 async def test_disk_error_does_not_affect_in_memory_history(tmp_path: Path) -> None:
     (tmp_path / FILE).mkdir()
     run = Run(tmp_path)
-    run.keeper.start()
+    run.recorder.start()
     run.put(N2, WEB)
-    await run.keeper.close()
-    assert run.told() == ["registered n2 web 1"]
+    await run.recorder.close()
+    assert run.history() == ["registered n2 web 1"]
 
 
 async def test_host_suspension_is_recorded_as_downtime(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -120,8 +120,8 @@ async def test_host_suspension_is_recorded_as_downtime(monkeypatch: pytest.Monke
     monkeypatch.setattr(recorder, "boot_time", lambda: next(hours))
     monkeypatch.setattr(recorder, "WRITE_S", 0.01)
     run = Run(None)
-    run.keeper.start()
-    await until(run.told)
-    await run.keeper.close()
+    run.recorder.start()
+    await until(run.history)
+    await run.recorder.close()
     (away, *_) = [one for one in run.log.latest() if one.what is ChangeKind.AWAY]
     assert round(away.at_utc - away.first_utc) == 3600

@@ -19,7 +19,7 @@ from svcmesh.lib.loop import backoff
 from svcmesh.services.checks.runner import run_probe
 from svcmesh.services.definitions.checks import CheckDefinition
 from svcmesh.services.local import LocalState
-from svcmesh.services.persistence import REGISTRATIONS, load_kept
+from svcmesh.services.persistence import REGISTRATIONS, load_persisted
 from svcmesh.services.probes.dialing import Dialer
 from svcmesh.services.probes.docker import DockerProbe
 from tests.patience import until
@@ -38,24 +38,26 @@ class Access:
         settings = config(hcl=['acl { tokens { agent = "own" } }'])
         own = AgentTokenStore(settings.acl, GroupCommitter(DataDir(None)))
         self.tokens = Tokens({"own": "", "anonymous": ""})
-        self.judge = AclResolver(own, self.tokens, node_name="host1")
+        self.resolver = AclResolver(own, self.tokens, node_name="host1")
 
     async def give(self, rules: str, *, to: str = "own") -> None:
-        self.tokens.bearers |= Tokens({to: rules}).bearers
-        await self.judge.look()
+        self.tokens.by_secret |= Tokens({to: rules}).by_secret
+        await self.resolver.refresh()
 
 
-def play(folder: Path, story: Story, *, before: Story | None = None, judge: Any = None) -> None:
+def play(
+    directory: Path, story: Story, *, before: Story | None = None, resolver: Any = None
+) -> None:
     async def scene() -> None:
-        data_dir, published = DataDir(folder / "data", journaled=REGISTRATIONS), Published()
+        data_dir, published = DataDir(directory / "data", journaled=REGISTRATIONS), Published()
         local = local_state(data_dir, published)
-        local.load(load_kept(data_dir), ())
-        docker = Docker(folder / "docker.sock")
+        local.load(load_persisted(data_dir), ())
+        docker = Docker(directory / "docker.sock")
         await docker.start()
         if before is not None:
             await before(docker, local, published)
         subject = ContainerFollower(
-            str(docker.socket), local, Placement("host1", "10.0.0.5"), judge=judge
+            str(docker.socket), local, Placement("host1", "10.0.0.5"), resolver=resolver
         )
         await subject.start()
         try:
@@ -191,15 +193,15 @@ def test_only_services_of_stopped_containers_are_removed_at_startup(tmp_path: Pa
 @pytest.mark.parametrize("whose", ["own", "anonymous"])
 def test_container_is_registered_once_the_permission_is_granted(tmp_path: Path, whose: str) -> None:
     async def story(docker: Docker, _: LocalState, published: Published) -> None:
-        await access.judge.look()
+        await access.resolver.refresh()
         await docker.put(container("db"))
-        await until(lambda: access.judge.denials.by_token())
+        await until(lambda: access.resolver.denials.by_token())
         assert published.ports == {}
         await access.give("service:w:redis", to=whose)
         await until(lambda: {*published.ports} == {"host1:db:6379"})
 
     access = Access()
-    play(tmp_path, story, judge=access.judge)
+    play(tmp_path, story, resolver=access.resolver)
 
 
 @pytest.mark.parametrize("has_ended", [True, False])
@@ -212,9 +214,9 @@ def test_health_is_updated_while_the_agent_token_cannot_be_resolved(
         await docker.put(db)
         await until(lambda: published.statuses == {"container:host1:db:6379": "passing"})
         # An expired token does not deregister anything either.
-        del access.tokens.bearers["own"]
-        access.tokens.is_away = not has_ended
-        await access.judge.look()
+        del access.tokens.by_secret["own"]
+        access.tokens.is_unavailable = not has_ended
+        await access.resolver.refresh()
         await docker.put(container("web"))
         db["State"]["Health"]["Status"] = "unhealthy"
         await docker.tell(db, "health_status: unhealthy")
@@ -224,7 +226,7 @@ def test_health_is_updated_while_the_agent_token_cannot_be_resolved(
         await until(lambda: len(published.ports) == 2)
 
     access = Access()
-    play(tmp_path, story, judge=access.judge)
+    play(tmp_path, story, resolver=access.resolver)
 
 
 def test_disallowed_script_check_is_critical(tmp_path: Path) -> None:

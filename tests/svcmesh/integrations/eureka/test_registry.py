@@ -17,10 +17,10 @@ from svcmesh.catalog.view.view import CatalogView
 from svcmesh.integrations.eureka.instances import Instance, Port, definition
 from svcmesh.integrations.eureka.registry import InstanceRegistry, Registered
 from svcmesh.lib.disk.data_dir import DataDir
-from svcmesh.lib.loop.time_slicing import in_turns
+from svcmesh.lib.loop.time_slicing import run_sliced
 from svcmesh.services.last_states import RESTART_S
 from svcmesh.services.local import LocalState
-from svcmesh.services.persistence import REGISTRATIONS, load_kept
+from svcmesh.services.persistence import REGISTRATIONS, load_persisted
 from tests.patience import until
 from tests.svcmesh.services.test_local import Published, local_state
 
@@ -52,9 +52,9 @@ class Shown(Published):
         self.view.apply(RecordChanged(OwnNode(OWN), kind, record_id, None, None))
 
 
-def play(folder: Path, story: Story) -> None:
+def play(directory: Path, story: Story) -> None:
     async def scene() -> None:
-        data_dir, published = DataDir(folder, journaled=REGISTRATIONS), Shown()
+        data_dir, published = DataDir(directory, journaled=REGISTRATIONS), Shown()
         for node, name in ((OWN, "own"), (OTHER, "other")):
             published.view.apply(
                 NodeBound(node, name, is_alive=True),
@@ -62,7 +62,7 @@ def play(folder: Path, story: Story) -> None:
             )
         local = local_state(data_dir, published)
         registry = InstanceRegistry(published.view, local)
-        local.load(load_kept(data_dir), ())
+        local.load(load_persisted(data_dir), ())
         await story(registry, local, published.view)
         await registry.close()
         await local.close()
@@ -77,7 +77,7 @@ def put_elsewhere(view: CatalogView, record: ServiceRecord | None, old: str = ""
 
 
 async def read(registry: InstanceRegistry) -> Registered:
-    return await in_turns(registry.read(EVERYTHING))
+    return await run_sliced(registry.read(EVERYTHING))
 
 
 async def status(registry: InstanceRegistry) -> Any:
@@ -123,7 +123,9 @@ def test_later_client_timestamp_wins_regardless_of_arrival_order(
 def test_status_override_applies_and_survives_reregistration(tmp_path: Path, said: str) -> None:
     async def story(registry: InstanceRegistry, _: LocalState, __: CatalogView) -> None:
         async def decide(decided: str, *, now_says: str = "") -> str:
-            assert await registry.decide(("WEB", "i1"), decided, said=now_says, dirty_ms=6)
+            assert await registry.override_status(
+                ("WEB", "i1"), decided, reported_status=now_says, dirty_ms=6
+            )
             assert await registry.renew(("WEB", "i1"), 6)
             return await status(registry)
 
@@ -198,7 +200,7 @@ def test_delta_includes_removed_instances(tmp_path: Path) -> None:
         assert [one["actionType"] for one in found.changes] == ["ADDED"]
         # A token that cannot read the node must not see the instance as deleted.
         finds = Authorizer([Rule(Resource.SERVICE, "", True, AccessLevel.READ)])
-        assert (await in_turns(registry.read(finds))).changes == []
+        assert (await run_sliced(registry.read(finds))).changes == []
         view.apply(NodeUnbound(OTHER))
         found = await read(registry)
         assert found.instances == {}
@@ -233,7 +235,9 @@ def test_an_operators_maintenance_outlives_a_restart_of_the_instance(tmp_path: P
         maintenance = "_service_maintenance:eureka:WEB:i1"
         assert local.running.check_record(maintenance).notes == "disk"
         # An override set in the meantime applies once maintenance ends.
-        await registry.decide(("WEB", "i1"), "OUT_OF_SERVICE", said="", dirty_ms=0)
+        await registry.override_status(
+            ("WEB", "i1"), "OUT_OF_SERVICE", reported_status="", dirty_ms=0
+        )
         assert local.running.check_record(maintenance).notes == "disk"
         await local.set_maintenance("eureka:WEB:i1", None)
         await until(lambda: local.running.find_check(maintenance) is not None)

@@ -12,7 +12,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from svcmesh.client.errors import AgentUnreachableError, RequestRefusedError
-from svcmesh.client.transport import JsonAnswer, Transport
+from svcmesh.client.transport import JsonResponse, Transport
 from svcmesh.integrations.templates.rendering import TemplateError, safe_name
 from svcmesh.integrations.templates.runner import Job, TemplateRunner
 from svcmesh.lib.loop import backoff
@@ -41,7 +41,7 @@ class Agent(Transport):
 
     async def get(
         self, path: str, query: Sequence[tuple[str, str]] = (), *, timeout_s: float
-    ) -> JsonAnswer:
+    ) -> JsonResponse:
         self.asked += 1
         if dict(query).get("index") == str(self._index):
             self._news.clear()
@@ -51,7 +51,7 @@ class Agent(Transport):
         name = path.rpartition("/")[2]
         if name not in self.answers:
             raise RequestRefusedError(404, "")
-        return JsonAnswer(self.answers[name], self._index, is_whole=self.is_whole)
+        return JsonResponse(self.answers[name], self._index, is_complete=self.is_whole)
 
 
 def instance(address: str, port: int = 80, service_id: str = "web-1") -> dict[str, Any]:
@@ -63,14 +63,14 @@ WEB = "{% for one in service('web') %}\n{{ one.address }}:{{ one.port }}\n{% end
 
 
 def play(
-    folder: Path,
+    directory: Path,
     template: str,
     story: Callable[[Agent, Path], Coroutine[Any, Any, None]],
     agent: Callable[[], Agent] = lambda: Agent(web=[instance("10.0.0.2")]),
     **options: Any,
 ) -> None:
     async def scene() -> None:
-        source, target = folder / "in", folder / "out"
+        source, target = directory / "in", directory / "out"
         source.write_bytes(b"\xef\xbb\xbf" + template.replace("\n", "\r\n").encode())
         subject = agent()
         keeper = TemplateRunner(subject, [Job(source, target)], wait_s=0.0, **options)
@@ -180,7 +180,7 @@ def test_failing_dependency_does_not_block_other_files(tmp_path: Path) -> None:
     class NoKeys(Agent):
         async def get(
             self, path: str, query: Sequence[tuple[str, str]] = (), *, timeout_s: float
-        ) -> JsonAnswer:
+        ) -> JsonResponse:
             if "/kv/" in path:
                 raise RequestRefusedError(500, "No cluster leader")
             await asyncio.sleep(0.05)

@@ -9,14 +9,14 @@ from svcmesh.integrations.xds.access_log import AccessLogStream
 from svcmesh.integrations.xds.calls import INVALID_ARGUMENT
 from svcmesh.lib.golang.protobuf import message, number, text
 from svcmesh.mesh.connection_stats import (
-    KEPT_S,
+    RETENTION_S,
     ConnectionStats,
     ConnectionStatsTable,
     DeniedConnections,
 )
 from svcmesh.mesh.records import Intention
 from svcmesh.mesh.table import MeshTable
-from svcmesh.store.state.steps import at_once
+from svcmesh.store.state.steps import run_to_completion
 
 DOMAIN = "11111111-2222-4333-8444-555555555555.consul"
 ID = "f2ab8653-6a49-9f91-7aa5-f68ca9a6e962"
@@ -85,10 +85,10 @@ def test_reports_of_several_agents_are_merged_and_expire_after_a_week():
         "web", "db", ConnectionStats(2, now - 9, {"x": DeniedConnections(1, now - 5, "a", "p")})
     )
     other.note("web", "db", ConnectionStats(3, now, {"x": DeniedConnections(1, now, "b", "q")}))
-    old.note("api", "db", ConnectionStats(1, now - KEPT_S - 1))
+    old.note("api", "db", ConnectionStats(1, now - RETENTION_S - 1))
     together = ConnectionStatsTable()
     for part in one, other, old:
-        at_once(together.merge_untrusted(part.pack(now_utc=now)))
+        run_to_completion(together.merge_untrusted(part.pack(now_utc=now)))
     ((_, seen),) = together.since(0)
     assert (seen.allowed, seen.last_s_utc) == (5, now)
     assert (seen.refused["x"].count, seen.refused["x"].address) == (2, "b")

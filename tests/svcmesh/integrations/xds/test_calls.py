@@ -13,15 +13,15 @@ from hypothesis import strategies as st
 
 from svcmesh.integrations.xds.calls import MESSAGE_BYTES_MAX, Call, CallError, Connection
 from svcmesh.lib.golang.protobuf import MessageError
-from svcmesh.net.http.limits import ConnectionBounds
-from tests.garbage import made_since
+from svcmesh.net.http.limits import ConnectionLimiter
+from tests.garbage import track_new_objects
 
 METHOD = "/test/Echo"
 BAD = "that (of a\nb) was 100 % bäd"
 
 
 class Echo:
-    takes = "EchoRequest"
+    message_type = "EchoRequest"
 
     def __init__(self, call: Call) -> None:
         self._call = call
@@ -33,7 +33,7 @@ class Echo:
             raise MessageError("a number is cut off")
         self._call.send(message)
 
-    def go_on(self) -> None:
+    def resume(self) -> None:
         self._call.send(b"room again")
 
     def close(self) -> None:
@@ -45,7 +45,7 @@ class Client(asyncio.Transport):
 
     def __init__(self, window: int = 65535) -> None:
         self.refused: list[str] = []
-        bounds = ConnectionBounds()
+        bounds = ConnectionLimiter()
         self.subject = Connection({METHOD: Echo}, bounds, set(), self.refused.append)
         self.h2 = h2.connection.H2Connection(h2.config.H2Configuration(header_encoding="utf-8"))
         self.h2.local_settings = h2.settings.Settings(
@@ -189,7 +189,7 @@ def test_already_disconnected_client_is_aborted() -> None:
 
 
 def test_closed_connection_leaves_no_reference_cycles() -> None:
-    with made_since(Connection, Call, Echo, h2.connection.H2Connection) as left:
+    with track_new_objects(Connection, Call, Echo, h2.connection.H2Connection) as left:
         client = Client()
         client.call()
         client.send(b"hello")

@@ -10,8 +10,8 @@ from svcmesh.integrations.xds.delta import DeltaStream
 from svcmesh.integrations.xds.messages import CLUSTER, ENDPOINTS, LISTENER, Request, response
 from svcmesh.lib.golang.protobuf import (
     MessageError,
-    inside_untrusted,
     message,
+    nested_fields_untrusted,
     text,
     text_untrusted,
 )
@@ -29,9 +29,9 @@ class Client:
     def send(self, data: bytes) -> None:
         self.answers += 1
         has = self.has.setdefault(text_untrusted(data, 4), {})
-        for one in inside_untrusted(data, 2):
+        for one in nested_fields_untrusted(data, 2):
             has[text_untrusted(one, 3)] = text_untrusted(one, 1)
-        for name in inside_untrusted(data, 6):
+        for name in nested_fields_untrusted(data, 6):
             del has[name.decode()]
 
     def end(self, *_: object) -> None: ...

@@ -34,14 +34,14 @@ from svcmesh.catalog.records import (
 from svcmesh.catalog.view.view import CatalogView
 from svcmesh.config import load_config
 from svcmesh.integrations.xds.calls import CallError
-from svcmesh.integrations.xds.endpoints import PAUSE_SHARE, Followed, ServiceEndpoints
+from svcmesh.integrations.xds.endpoints import PAUSE_SHARE, ServiceEndpoints, Subscription
 from svcmesh.integrations.xds.instances import Instances
 from svcmesh.integrations.xds.messages import assignment, endpoint, locality
 from svcmesh.net.rpc.token_context import TOKEN
 from svcmesh.queries.execution import QuerySource
 from tests.patience import until
 from tests.svcmesh.api.fakes import FakeAgent
-from tests.svcmesh.api.test_permissions import Tokens, guarded
+from tests.svcmesh.api.test_permissions import Tokens, agent_with_acls
 from tests.svcmesh.dns.test_directory import put, view_with_web
 from tests.virtual import run
 
@@ -71,7 +71,7 @@ def told(
         subject = following(view, **more)
         news: asyncio.Queue[bytes] = asyncio.Queue()
 
-        def tell(followed: Followed) -> None:
+        def tell(followed: Subscription) -> None:
             news.put_nowait(followed.packed)
 
         change(view)
@@ -140,7 +140,7 @@ async def test_skipped_host_name_is_logged(
 ) -> None:
     view = view_with_web()
     subject = following(view)
-    news: asyncio.Queue[Followed] = asyncio.Queue()
+    news: asyncio.Queue[Subscription] = asyncio.Queue()
     subject.follow("web", news.put_nowait)
     async with asyncio.timeout(30):
         await news.get()
@@ -153,7 +153,7 @@ def test_endpoints_are_withheld_until_the_catalog_is_in_sync() -> None:
     async def scenario() -> float:
         readiness, clock = Readiness(is_ready=False), asyncio.get_running_loop().time
         subject = following(readiness=readiness)
-        news: asyncio.Queue[Followed] = asyncio.Queue()
+        news: asyncio.Queue[Subscription] = asyncio.Queue()
         subject.follow("web", news.put_nowait)
         await asyncio.sleep(1.5)
         assert news.empty()
@@ -172,12 +172,12 @@ def test_endpoints_are_withheld_until_the_catalog_is_in_sync() -> None:
 )
 def test_instances_are_filtered_by_the_default_token(rights: Authorizer, expected: bytes) -> None:
     hidden: list[RequiredAccess] = []
-    judge = SimpleNamespace(
-        by_default=rights,
+    resolver = SimpleNamespace(
+        default_authorizer=rights,
         listen=lambda _: None,
         hide_by_default=lambda need, _: hidden.append(need),
     )
-    assert told("web", expected, judge=judge)
+    assert told("web", expected, judge=resolver)
     # The missing permission is recorded.
     assert [need.name for need in hidden] == ([] if expected else ["web"])
 
@@ -209,7 +209,7 @@ def test_change_after_an_idle_period_is_published_without_a_pause(
         clock = asyncio.get_running_loop().time
         view = view_with_web()
         subject = following(view)
-        news: asyncio.Queue[Followed] = asyncio.Queue()
+        news: asyncio.Queue[Subscription] = asyncio.Queue()
         subject.follow("web", news.put_nowait)
         await news.get()
         await asyncio.sleep(PAUSE_SHARE * publishing_s)
@@ -262,7 +262,7 @@ def test_query_with_a_datacenter_is_executed_remotely() -> None:
 
         async def execute(query: QueryRecord, *, limit: int) -> Any:
             assert query.datacenters == ("dc2",)
-            return await there.queries.execute_here(query, QuerySource(), limit=limit)
+            return await there.queries.execute_local(query, QuerySource(), limit=limit)
 
         here = FakeAgent()
         await here.queries.create({"Name": "near", "Service": {"Service": "other"}})
@@ -291,11 +291,13 @@ def test_remote_lookups_use_the_sidecar_token() -> None:
         async def failover(*_: object, token: str | None, **__: object) -> None:
             asked.append(token or TOKEN.get())
 
-        agent = guarded(Tokens({"of-web": "service:r:*"}))
+        agent = agent_with_acls(Tokens({"of-web": "service:r:*"}))
         agent.queries.failover = SimpleNamespace(execute=failover)
         elsewhere = {"Service": "db", "Failover": {"Datacenters": ["dc2"]}}
         await agent.queries.create({"Name": "far", "Service": elsewhere})
-        subject = following(agent.view, judge=agent.judge, queries=agent.queries, others=Others())
+        subject = following(
+            agent.view, judge=agent.acl_resolver, queries=agent.queries, others=Others()
+        )
         for name in "db.connect.dc2", "far.query":
             subject.follow(name, lambda _: None, "of-web")
         await asyncio.sleep(0.1)
@@ -309,23 +311,23 @@ async def test_instances_are_filtered_by_the_current_permissions_of_the_client_t
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr("svcmesh.integrations.xds.endpoints.TOKEN_S", 0.01)
-    rights = Authorizer(())
+    authorizer = Authorizer(())
 
     async def find(token: str) -> ResolvedToken:
         assert token == "of-api"
-        return ResolvedToken("api", rights)
+        return ResolvedToken("api", authorizer)
 
-    judge: Any = SimpleNamespace(
-        by_default=EVERYTHING, listen=lambda _: None, find=find, hide_from_token=AsyncMock()
+    resolver: Any = SimpleNamespace(
+        default_authorizer=EVERYTHING, listen=lambda _: None, find=find, hide_from_token=AsyncMock()
     )
-    subject = following(judge=judge)
+    subject = following(judge=resolver)
     news: asyncio.Queue[bytes] = asyncio.Queue()
     subject.follow("web", lambda it: news.put_nowait(it.packed), "of-api")
     try:
         async with asyncio.timeout(30):
             assert await news.get() == assignment("web", locality("DC1"), [])
             # A policy may be changed at any time.
-            rights = EVERYTHING
+            authorizer = EVERYTHING
             assert await news.get() == assignment("web", locality("DC1"), [WEB])
     finally:
         await subject.close()

@@ -2,7 +2,7 @@
 
 import pytest
 
-from svcmesh.integrations.xds.grpc_mesh import client_tls, is_of_mesh, server_listener
+from svcmesh.integrations.xds.grpc_mesh import client_tls, is_mesh_resource, server_listener
 
 
 @pytest.mark.parametrize(
@@ -11,7 +11,7 @@ from svcmesh.integrations.xds.grpc_mesh import client_tls, is_of_mesh, server_li
      ("db", False), ("connect", False), ("connect.service.consul", False)],
 )  # fmt: skip
 def test_mesh_resource_names_are_recognized(name, expected):
-    assert is_of_mesh(name) is expected
+    assert is_mesh_resource(name) is expected
 
 
 def test_a_client_expects_a_certificate_of_its_service():

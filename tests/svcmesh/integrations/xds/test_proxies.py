@@ -20,12 +20,12 @@ from svcmesh.integrations.xds.proxies import TYPES, GrpcMaker, Proxies
 from svcmesh.integrations.xds.sidecars import ANY_ADDRESS
 from svcmesh.integrations.xds.stream import DiscoveryStream
 from svcmesh.integrations.xds.tls import SECRET
-from svcmesh.lib.golang.protobuf import inside_untrusted, message, text, text_untrusted
+from svcmesh.lib.golang.protobuf import message, nested_fields_untrusted, text, text_untrusted
 from svcmesh.mesh.certificates import with_root
 from svcmesh.mesh.records import ConfigEntry, Intention
 from svcmesh.services.definitions.services import parse_service_definition
 from tests.svcmesh.api.fakes import FakeAgent
-from tests.svcmesh.api.test_permissions import Tokens, guarded
+from tests.svcmesh.api.test_permissions import Tokens, agent_with_acls
 from tests.virtual import run
 
 UPSTREAM = {"DestinationName": "db", "LocalBindPort": 9000}
@@ -44,7 +44,7 @@ class Envoy:
 
     def send(self, answer: bytes) -> None:
         self.has[text_untrusted(answer, 4)] = {
-            text_untrusted(one, 2, 1): one for one in inside_untrusted(answer, 2)
+            text_untrusted(one, 2, 1): one for one in nested_fields_untrusted(answer, 2)
         }
 
     def end(self, _: int, reason: str) -> None:
@@ -60,16 +60,18 @@ async def register(agent: FakeAgent, *upstreams: object, **more: str) -> None:
 @contextmanager
 def connected(agent: FakeAgent) -> Iterator[Envoy]:
     """Connect a fake Envoy as the sidecar of `web`."""
-    instances = Instances(agent.config, agent.view, agent.judge, agent.readiness, agent.queries)
+    instances = Instances(
+        agent.config, agent.view, agent.acl_resolver, agent.readiness, agent.queries
+    )
     proxies = Proxies(
-        agent.local.running, agent.view, agent.mesh, agent.judge, instances, node_name="n1"
+        agent.local.running, agent.view, agent.mesh, agent.acl_resolver, instances, node_name="n1"
     )
     envoy = Envoy()
     first = Request(CLUSTER, frozenset(), "", "web-proxy")
     stream = proxies.open(envoy, first, lambda _: None, lambda: None)
     assert stream is not None
     for type_url in TYPES:
-        stream.ask(type_url, frozenset())
+        stream.subscribe(type_url, frozenset())
     yield envoy
     stream.close()
 
@@ -162,12 +164,12 @@ def test_change_during_certificate_signing_is_not_lost() -> None:
 def test_stream_closes_when_the_token_loses_its_permission() -> None:
     async def scene() -> None:
         tokens = Tokens({"of-web": "service:w:web"})
-        agent = guarded(tokens)
+        agent = agent_with_acls(tokens)
         await register(agent)
         with connected(agent) as envoy:
             await asyncio.sleep(1)
             assert envoy.has.keys() == {*TYPES}
-            tokens.bearers["of-web"] = ResolvedToken("web", Authorizer(()))
+            tokens.by_secret["of-web"] = ResolvedToken("web", Authorizer(()))
             await asyncio.sleep(TOKEN_S + 1)
             assert 'service:write\' on "web"' in envoy.ended
 
@@ -177,16 +179,16 @@ def test_stream_closes_when_the_token_loses_its_permission() -> None:
 def test_stream_stays_open_while_the_token_cannot_be_resolved() -> None:
     async def scene() -> None:
         tokens = Tokens({"of-web": "service:w:web"}, slow=("of-web",))
-        agent = guarded(tokens)
+        agent = agent_with_acls(tokens)
         await register(agent)
         with connected(agent) as envoy:
             await asyncio.sleep(1)
             # Another sidecar of the same service has since presented a different token.
             await agent.mesh.leaves.find("web", "of-other")
-            tokens.is_away = True
+            tokens.is_unavailable = True
             await asyncio.sleep(TOKEN_S + 1)
             await register(agent, UPSTREAM)
-            tokens.is_away = False
+            tokens.is_unavailable = False
             await asyncio.sleep(2)
             assert (envoy.ended, "out-127.0.0.1:9000" in envoy.has[LISTENER]) == ("", True)
 
@@ -197,16 +199,18 @@ def test_non_sidecar_envoy_sees_what_its_token_may_read(
     caplog: pytest.LogCaptureFixture,
 ) -> None:
     async def scene() -> None:
-        agent = guarded(Tokens({"of-web": "service:r:* node:r:*", "anonymous": ""}))
-        assert agent.judge is not None
-        await agent.judge.look()
+        agent = agent_with_acls(Tokens({"of-web": "service:r:* node:r:*", "anonymous": ""}))
+        assert agent.acl_resolver is not None
+        await agent.acl_resolver.refresh()
         agent.put_own(ServiceRecord("db", "db", port=5432))
-        instances = Instances(agent.config, agent.view, agent.judge, agent.readiness, agent.queries)
+        instances = Instances(
+            agent.config, agent.view, agent.acl_resolver, agent.readiness, agent.queries
+        )
         endpoints = ServiceEndpoints(agent.config, agent.view, instances)
         for token, sees in ("of-web", True), ("", False):
             envoy = Envoy()
             envoy.token = token
-            DiscoveryStream(envoy, endpoints, None).take(
+            DiscoveryStream(envoy, endpoints, None).handle_request(
                 Request(ENDPOINTS, frozenset({"db"}), "", "edge")
             )
             await asyncio.sleep(1)
@@ -214,7 +218,7 @@ def test_non_sidecar_envoy_sees_what_its_token_may_read(
         endpoints.follow("db", lambda _: None, "of-nobody")
         await asyncio.sleep(10)
         await endpoints.close()
-        assert agent.judge.refusals.counted["refused.unknown-token"] == 1
+        assert agent.acl_resolver.denial_log.counted["refused.unknown-token"] == 1
 
     run(scene())
     assert "denied an xDS subscription to db: ACL not found" in caplog.messages
@@ -222,7 +226,7 @@ def test_non_sidecar_envoy_sees_what_its_token_may_read(
 
 def test_denial_drains_only_the_lane_in_which_the_caller_is_connected() -> None:
     def chains(envoy: Envoy) -> set[bytes]:
-        return {*inside_untrusted(envoy.has[LISTENER]["inbound"], 2, 3)}
+        return {*nested_fields_untrusted(envoy.has[LISTENER]["inbound"], 2, 3)}
 
     async def scene() -> None:
         agent = FakeAgent()
@@ -250,10 +254,17 @@ def test_unregistered_proxy_keeps_its_listeners_and_reconnects_once_registered(
 ) -> None:
     async def scene() -> None:
         agent, envoy = FakeAgent(), Envoy()
-        instances = Instances(agent.config, agent.view, agent.judge, agent.readiness, agent.queries)
+        instances = Instances(
+            agent.config, agent.view, agent.acl_resolver, agent.readiness, agent.queries
+        )
         endpoints = ServiceEndpoints(agent.config, agent.view, instances)
         proxies = Proxies(
-            agent.local.running, agent.view, agent.mesh, agent.judge, instances, node_name="n1"
+            agent.local.running,
+            agent.view,
+            agent.mesh,
+            agent.acl_resolver,
+            instances,
+            node_name="n1",
         )
         node = text(1, "web-proxy")
         if is_delta:
@@ -309,9 +320,16 @@ def test_grpc_server_listener_changes_only_when_a_caller_loses_access() -> None:
     async def scene() -> None:
         agent = FakeAgent()
         await agent.mesh.leaves.find("db", "")
-        instances = Instances(agent.config, agent.view, agent.judge, agent.readiness, agent.queries)
+        instances = Instances(
+            agent.config, agent.view, agent.acl_resolver, agent.readiness, agent.queries
+        )
         proxies = Proxies(
-            agent.local.running, agent.view, agent.mesh, agent.judge, instances, node_name="n1"
+            agent.local.running,
+            agent.view,
+            agent.mesh,
+            agent.acl_resolver,
+            instances,
+            node_name="n1",
         )
         maker = GrpcMaker(proxies, "db", lambda _: None, "dc1")
         asked = {LISTENER: frozenset({"server/127.0.0.1:1"}), ROUTE: frozenset({"server/0"})}

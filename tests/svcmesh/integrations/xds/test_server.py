@@ -7,7 +7,7 @@ from pathlib import Path
 from svcmesh.config import load_config
 from svcmesh.config.net_settings import tls_settings
 from svcmesh.integrations.xds.server import XdsServer
-from svcmesh.net.http.limits import ConnectionBounds
+from svcmesh.net.http.limits import ConnectionLimiter
 from svcmesh.net.tls.contexts import TlsMaterial
 from svcmesh.telemetry.metrics import Metrics
 from tests.patience import until
@@ -33,14 +33,14 @@ async def test_clients_may_connect_by_tls(tmp_path: Path) -> None:
         config,
         following(),
         Metrics(dict, now_utc=0.0),
-        ConnectionBounds(),
+        ConnectionLimiter(),
         TlsMaterial(tls_settings(config)).grpc,
     )
     await subject.start()
     transport, client = await asyncio.get_running_loop().create_connection(
         lambda: XdsClient("web"), ADDRESS, 8503, ssl=context
     )
-    await until(lambda: b"10.0.0.1" in client.told)
+    await until(lambda: b"10.0.0.1" in client.received)
     assert transport.get_extra_info("ssl_object").selected_alpn_protocol() == "h2"
     transport.abort()
     await subject.close()

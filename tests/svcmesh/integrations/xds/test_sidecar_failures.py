@@ -15,7 +15,7 @@ from svcmesh.integrations.xds.stream import DiscoveryStream
 from svcmesh.net.rpc.token_context import TOKEN
 from svcmesh.queries.execution import QuerySource
 from tests.svcmesh.api.fakes import FakeAgent
-from tests.svcmesh.api.test_permissions import Tokens, guarded
+from tests.svcmesh.api.test_permissions import Tokens, agent_with_acls
 from tests.svcmesh.integrations.xds.test_proxies import Envoy, register
 from tests.virtual import run
 
@@ -23,9 +23,11 @@ ALL = frozenset[str]()
 
 
 def xds_of(agent: FakeAgent) -> tuple[ServiceEndpoints, Proxies]:
-    instances = Instances(agent.config, agent.view, agent.judge, agent.readiness, agent.queries)
+    instances = Instances(
+        agent.config, agent.view, agent.acl_resolver, agent.readiness, agent.queries
+    )
     proxies = Proxies(
-        agent.local.running, agent.view, agent.mesh, agent.judge, instances, node_name="n1"
+        agent.local.running, agent.view, agent.mesh, agent.acl_resolver, instances, node_name="n1"
     )
     return ServiceEndpoints(agent.config, agent.view, instances), proxies
 
@@ -35,15 +37,15 @@ def test_deleted_token_is_reported_until_the_sidecar_has_a_valid_one(
 ) -> None:
     async def scene() -> None:
         tokens = Tokens({"of-web": "service:w:web"})
-        agent = guarded(tokens)
+        agent = agent_with_acls(tokens)
         await register(agent)
         endpoints, proxies = xds_of(agent)
-        bearer = tokens.bearers.pop("of-web")
+        bearer = tokens.by_secret.pop("of-web")
         for is_valid in (False, False, True):
             if is_valid:
-                tokens.bearers["of-web"] = bearer
+                tokens.by_secret["of-web"] = bearer
             stream = DiscoveryStream(Envoy(), endpoints, proxies)
-            stream.take(Request(CLUSTER, ALL, "", "web-proxy"))
+            stream.handle_request(Request(CLUSTER, ALL, "", "web-proxy"))
             await asyncio.sleep(TOKEN_S)
             stream.close()
             failure = proxies.failures.current().get("sidecar web-proxy", "")
@@ -61,14 +63,14 @@ def test_rejected_listener_is_reported_until_envoy_accepts_one(
         await register(agent)
         endpoints, proxies = xds_of(agent)
         stream = DiscoveryStream(Envoy(), endpoints, proxies)
-        stream.take(Request(LISTENER, ALL, "", "web-proxy"))
-        stream.take(Request(LISTENER, ALL, "port in use"))
-        stream.take(Request(CLUSTER, ALL, ""))
+        stream.handle_request(Request(LISTENER, ALL, "", "web-proxy"))
+        stream.handle_request(Request(LISTENER, ALL, "port in use"))
+        stream.handle_request(Request(CLUSTER, ALL, ""))
         expected = {"sidecar web-proxy": "Envoy rejects its configuration: port in use"}
         assert proxies.failures.current() == expected
-        stream.take(Request(LISTENER, ALL, ""))
+        stream.handle_request(Request(LISTENER, ALL, ""))
         assert proxies.failures.current() == {}
-        stream.take(Request(LISTENER, ALL, "port in use"))
+        stream.handle_request(Request(LISTENER, ALL, "port in use"))
         stream.close()
         assert proxies.failures.current() == {}
         await proxies.close()
@@ -100,20 +102,20 @@ def test_permission_that_hides_a_service_is_recorded(
     client: str, rules: str, missing: list[str]
 ) -> None:
     async def scene() -> None:
-        agent = guarded(Tokens({"of-web": rules}))
-        assert agent.judge is not None
+        agent = agent_with_acls(Tokens({"of-web": rules}))
+        assert agent.acl_resolver is not None
         agent.put_own(ServiceRecord("db", "db", port=5432))
         if client == "xds":
             endpoints, _ = xds_of(agent)
             stream = DiscoveryStream(Envoy(), endpoints, None)
-            stream.take(Request(ENDPOINTS, frozenset({"db"}), "", "edge"))
+            stream.handle_request(Request(ENDPOINTS, frozenset({"db"}), "", "edge"))
             await asyncio.sleep(1)
             await endpoints.close()
         else:
             await agent.queries.create({"Name": "near", "Service": {"Service": "db"}})
             TOKEN.set("of-web")
             await agent.queries.execute("near", QuerySource())
-        denials = agent.judge.denials.by_token().get("of-of-web", [])
+        denials = agent.acl_resolver.denials.by_token().get("of-of-web", [])
         assert [rule for rule, _ in missing_rules(denials)] == missing
 
     run(scene())

@@ -12,7 +12,7 @@ from svcmesh.integrations.xds.encoding import encode
 from svcmesh.integrations.xds.listeners import listeners
 from svcmesh.integrations.xds.sidecars import Sidecar, names
 from svcmesh.integrations.xds.tls import secrets
-from svcmesh.lib.golang.protobuf import inside_untrusted, text_untrusted
+from svcmesh.lib.golang.protobuf import nested_fields_untrusted, text_untrusted
 from svcmesh.mesh.records import CertificateAuthority
 
 DOMAIN = "11111111-2222-4333-8444-555555555555"
@@ -70,12 +70,12 @@ def test_proxy_settings_override_proxy_defaults():
     one = sidecar(Config={"bind_port": 9999, "envoy_listener_json": "{}"})
     one = replace(one, defaults={"bind_port": 1, "bind_address": "10.0.0.9"})
     assert one.config == {"bind_port": 9999, "bind_address": "10.0.0.9"}
-    assert one.without_effect == ["Config.envoy_listener_json"]
+    assert one.ignored_settings == ["Config.envoy_listener_json"]
 
 
 def test_setting_of_the_wrong_type_is_reported_and_ignored():
     one = sidecar(Config={"bind_port": True, "local_connect_timeout_ms": "soon"})
-    assert one.without_effect == [
+    assert one.ignored_settings == [
         "Config.bind_port (expected a number from 1 to 65535)",
         "Config.local_connect_timeout_ms (expected a number from 1 to 4294967295)",
     ]
@@ -90,7 +90,7 @@ def test_upstream_settings_are_applied_or_reported():
         "limits": [{"max_connections": 1, "x": 1}],
     }
     one = sidecar(Upstreams=[upstream | {"Config": given}])
-    assert one.without_effect == ["Config.limits.x of the upstream db"]
+    assert one.ignored_settings == ["Config.limits.x of the upstream db"]
     assert b"\x22\x05\x10\x80\xe5\x9aw" in clusters(one)["db.connect"]  # connect_timeout
     assert b"HttpConnectionManager" in listeners(one, {})["out-127.0.0.1:9191"]
 
@@ -104,7 +104,7 @@ def test_prepared_query_upstream_accepts_its_service_in_any_datacenter():
     assert {*clusters(one)} == {"app", "near.query"}
     assert {*listeners(one, {})} == {"inbound", "out-127.0.0.1:9000"}
     assert rb"/dc/[^/]+/svc/(?i:db)" in clusters(one)["near.query"]
-    assert one.without_effect == ["the upstream gone, as there is no such prepared query"]
+    assert one.ignored_settings == ["the upstream gone, as there is no such prepared query"]
 
 
 def test_upstreams_with_the_same_destination_keep_their_own_settings():
@@ -121,7 +121,7 @@ def test_upstreams_that_cannot_be_bound_are_reported():
     same = DB | {"DestinationName": "cache", "LocalBindAddress": "localhost"}
     one = sidecar(Upstreams=[same, DB, DB | {"LocalBindAddress": "db.example"}])
     assert [*listeners(one, {})] == ["inbound", "out-127.0.0.1:9191"]
-    assert one.without_effect == [
+    assert one.ignored_settings == [
         "the upstream cache, because a later upstream has the same local address and port",
         "the upstream db, because its LocalBindAddress is not an IP address",
     ]
@@ -143,4 +143,4 @@ def test_metric_label_of_an_upstream_is_one_unambiguous_word(service, label):
 @pytest.mark.parametrize(("protocol", "idle_timeout_field"), [("tcp", 8), ("http", 24)])
 def test_idle_timeouts_are_disabled_in_both_directions(protocol, idle_timeout_field):
     for listener in listeners(sidecar(protocol, Upstreams=[DB]), {}).values():
-        assert {*inside_untrusted(listener, 3, 3, 4, 2, idle_timeout_field)} == {b""}
+        assert {*nested_fields_untrusted(listener, 3, 3, 4, 2, idle_timeout_field)} == {b""}

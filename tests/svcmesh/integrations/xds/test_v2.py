@@ -9,10 +9,10 @@ import pytest
 from dnsserver.names import QueryName
 from svcmesh.integrations.xds import messages
 from svcmesh.integrations.xds.calls import PERMISSION_DENIED, CallError
-from svcmesh.integrations.xds.endpoints import Followed
+from svcmesh.integrations.xds.endpoints import Subscription
 from svcmesh.integrations.xds.messages import assignment, endpoint, locality, response
 from svcmesh.integrations.xds.stream import NAMES_MAX
-from svcmesh.integrations.xds.v2 import CHECK, ENDPOINTS, STREAM, answers
+from svcmesh.integrations.xds.v2 import CHECK, ENDPOINTS, STREAM, methods
 from svcmesh.lib.golang.protobuf import fields_untrusted, message, text, text_untrusted
 from svcmesh.mesh.records import SETTINGS, CertificateAuthority, Intention
 from svcmesh.mesh.table import MeshTable
@@ -48,7 +48,7 @@ class Endpoints:
     def follow(self, name: str, tell: Any, token: str) -> Any:
         assert (name, token) == ("db.connect.dc1", "of-web")
         self.tell = tell
-        self.followed = Followed(name, QueryName("", None), token)
+        self.followed = Subscription(name, QueryName("", None), token)
         return self.followed
 
     def change(self, port: int) -> None:
@@ -90,7 +90,7 @@ def uri(service: str, domain: str = DOMAIN) -> str:
 
 async def test_v2_envoy_gets_endpoints_by_consul_names_and_is_reported_while_connected() -> None:
     client, endpoints, failures = Client(), Endpoints(), dict[str, str]()
-    found: Any = answers(endpoints, Proxies(), failures)
+    found: Any = methods(endpoints, Proxies(), failures)
     stream = found[STREAM](client)
     request = message(2, text(1, PROXY)) + text(3, CLUSTER) + text(3, "local_app")
     stream.receive(request + text(4, ENDPOINTS))
@@ -112,7 +112,7 @@ async def test_v2_envoy_gets_endpoints_by_consul_names_and_is_reported_while_con
 
 async def test_v2_responses_respect_backpressure() -> None:
     client, endpoints = Client(), Endpoints()
-    found: Any = answers(endpoints, Proxies(), {})
+    found: Any = methods(endpoints, Proxies(), {})
     stream = found[STREAM](client)
     clusters = [CLUSTER.replace("db31938f", f"{number:x}") for number in range(3)]
     stream.receive(b"".join(text(3, one) for one in clusters) + text(4, ENDPOINTS))
@@ -127,12 +127,12 @@ async def test_v2_responses_respect_backpressure() -> None:
     for count in (1, 2, 3, 3):
         assert [text_untrusted(one, 2, 2, 1) for one in client.told] == clusters[:count]
         client.is_room = True
-        stream.go_on()
+        stream.resume()
 
 
 async def test_v2_request_is_subject_to_the_name_limit() -> None:
     endpoints = Endpoints()
-    found: Any = answers(endpoints, Proxies(), {})
+    found: Any = methods(endpoints, Proxies(), {})
     # All have the same instances.
     clusters = (CLUSTER.replace("db31938f", f"{number:x}") for number in range(NAMES_MAX + 1))
     with pytest.raises(CallError, match="at most 1024 names"):
@@ -157,7 +157,7 @@ async def test_authorization_check_applies_intentions(
 ) -> None:
     client = Client()
     proxies = Proxies(Intention("a", "api", "web", "allow"))
-    found: Any = answers(None, proxies, {})
+    found: Any = methods(None, proxies, {})
     peers = message(1, text(4, caller)), message(2, text(4, target))
     found[CHECK](client).receive(message(1, *peers))
     ended, reason = await client.ended

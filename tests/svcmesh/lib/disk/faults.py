@@ -55,7 +55,7 @@ def failing(disk: Disk) -> Iterator[Disk]:
         yield disk
 
 
-def refusal() -> OSError:
+def disk_full_error() -> OSError:
     """Return the error that a full disk causes."""
     return OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
 

@@ -28,9 +28,9 @@ def with_old(root: Path) -> DataDir:
     return data_dir
 
 
-def steps(folder: Path) -> int:
+def steps(directory: Path) -> int:
     """Return the number of system calls that a commit makes."""
-    data_dir = with_old(folder / "count")
+    data_dir = with_old(directory / "count")
     with failing(Disk(0, Crash)) as disk:
         data_dir.commit(dict(NEW))
     data_dir.close()

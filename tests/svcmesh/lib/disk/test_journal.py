@@ -32,8 +32,8 @@ def states() -> list[dict[str, bytes]]:
     return found
 
 
-def written(folder: Path) -> Path:
-    path = folder / "journal"
+def written(directory: Path) -> Path:
+    path = directory / "journal"
     journal = Journal(path)
     journal.load()
     for batch in CHANGES:

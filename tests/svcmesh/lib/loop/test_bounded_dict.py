@@ -23,7 +23,7 @@ def test_message_is_suppressed_until_the_interval_elapses() -> None:
 
 def test_reset_message_is_due_immediately() -> None:
     suppressor = RepeatSuppressor(60.0)
-    assert not suppressor.take_back()
+    assert not suppressor.reset()
     assert suppressor.is_due(now=0.0)
-    assert suppressor.take_back()
+    assert suppressor.reset()
     assert suppressor.is_due(now=1.0)

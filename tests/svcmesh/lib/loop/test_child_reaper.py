@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from tests.interop.processes import wait_until
-from tests.pipes import Held
+from tests.pipes import LivenessPipe
 
 RUN = """
 import asyncio, sys
@@ -31,7 +31,7 @@ asyncio.run(main())
 def test_process_group_is_terminated_when_the_parent_is_killed(
     number: signal.Signals, tmp_path: Path
 ) -> None:
-    with Held(tmp_path / "pipe") as pipe:
+    with LivenessPipe(tmp_path / "pipe") as pipe:
         script = f"sleep 600 >'{pipe.path}' & wait"
         parent = subprocess.Popen(
             [sys.executable, "-c", RUN, script],

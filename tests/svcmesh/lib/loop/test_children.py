@@ -14,7 +14,7 @@ from svcmesh.lib.loop.children import raise_descriptor_limit, start_child
 @pytest.fixture(autouse=True)
 def limit(monkeypatch: pytest.MonkeyPatch) -> Iterator[int]:
     """Simulate starting this process with a low soft limit."""
-    monkeypatch.setattr(children, "_given", None)
+    monkeypatch.setattr(children, "_original_soft_limit", None)
     before = resource.getrlimit(resource.RLIMIT_NOFILE)
     resource.setrlimit(resource.RLIMIT_NOFILE, (300, before[1]))
     yield 300

@@ -17,13 +17,13 @@ def test_burst_of_triggers_runs_the_work_once() -> None:
         coalesced = Coalesced(work, delay_s=0.0)
         for turn in (1, 2):
             done.clear()
-            coalesced.soon()
-            coalesced.soon()
+            coalesced.schedule()
+            coalesced.schedule()
             await done.wait()
             assert len(calls) == turn
-        coalesced.soon()
+        coalesced.schedule()
         coalesced.close()
-        coalesced.soon()
+        coalesced.schedule()
         await asyncio.sleep(0.01)
         assert len(calls) == 2
 

@@ -6,7 +6,7 @@ from itertools import count
 
 import pytest
 
-from svcmesh.lib.loop.gc_tuning import PASS_S_MAX, CollectorWatch, paused
+from svcmesh.lib.loop.gc_tuning import PASS_S_MAX, GcTuner, freezing_new_objects
 
 
 class Passes:
@@ -17,7 +17,7 @@ class Passes:
         self.soon: list[Callable[[], object]] = []
         """The callbacks that the tuner has scheduled."""
         self._ticks = count()
-        self.watch = CollectorWatch(self.soon.append, clock=self._clock)
+        self.watch = GcTuner(self.soon.append, clock=self._clock)
 
     def _clock(self) -> float:
         return self.length_s * next(self._ticks)
@@ -68,7 +68,7 @@ def test_full_collection_is_scheduled_when_young_collections_exceed_the_budget(
 
 
 def test_stop_unfreezes_all_objects() -> None:
-    watch = CollectorWatch([].append)
+    watch = GcTuner([].append)
     watch.start()
     frozen = gc.get_freeze_count()
     watch.stop()
@@ -85,7 +85,7 @@ def test_objects_created_while_paused_are_frozen_without_a_collection() -> None:
 
     gc.callbacks.append(note)
     try:
-        with paused():
+        with freezing_new_objects():
             rows = [[number] for number in range(200_000)]
         assert passes == []
         assert is_frozen(rows[0])

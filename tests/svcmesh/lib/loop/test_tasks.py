@@ -14,7 +14,7 @@ async def test_shared_task_survives_cancellation_of_its_first_caller() -> None:
         return len(begun)
 
     async def want() -> int:
-        return await asyncio.shield(shared.begin("a", work))
+        return await asyncio.shield(shared.get_or_start("a", work))
 
     first, second = asyncio.create_task(want()), asyncio.create_task(want())
     await asyncio.sleep(0)

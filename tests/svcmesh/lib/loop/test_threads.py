@@ -6,7 +6,7 @@ from collections.abc import Iterator
 
 import pytest
 
-from svcmesh.lib.loop.threads import ahead, in_thread
+from svcmesh.lib.loop.threads import in_thread, prefetch
 
 
 async def test_result_and_exception_are_propagated() -> None:
@@ -40,7 +40,7 @@ def test_prefetch_computes_the_next_value_in_the_background() -> None:
         yield 2
         raise OSError("no")
 
-    found = ahead(values())
+    found = prefetch(values())
     assert next(found) == 1
     assert is_made.wait(60)
     assert next(found) == 2

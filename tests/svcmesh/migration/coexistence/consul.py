@@ -10,7 +10,7 @@ from msgspec import Struct, field
 from svcmesh.config.settings.consul import ConsulAddress
 
 
-class Asked(Struct):
+class FakeRequest(Struct):
     """A request that the fake server received."""
 
     method: str
@@ -20,7 +20,7 @@ class Asked(Struct):
     body: bytes
 
 
-class Told(Struct):
+class FakeResponse(Struct):
     """The response to send. Status 0 closes the connection instead."""
 
     body: bytes = b""
@@ -28,21 +28,21 @@ class Told(Struct):
     headers: Mapping[str, str] = field(default_factory=dict)
 
 
-Handler = Callable[[Asked], Awaitable[Told]]
+Handler = Callable[[FakeRequest], Awaitable[FakeResponse]]
 
 
-class StandIn:
+class FakeConsul:
     """A fake Consul server that records its requests."""
 
     def __init__(self, answer: Handler) -> None:
         self._answer = answer
-        self.asked: list[Asked] = []
+        self.requests: list[FakeRequest] = []
         self.connections = 0
         """The total number of accepted connections."""
         self.address: ConsulAddress
         self._tasks: set[asyncio.Task[None]] = set()
 
-    async def take(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+    async def serve(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         """Serve the requests on one connection."""
         task = asyncio.current_task()
         assert task is not None
@@ -65,8 +65,8 @@ class StandIn:
         }
         body = await reader.readexactly(int(headers.get("content-length", 0)))
         method, target, _ = first.split(" ")
-        request = Asked(method, target, headers, body)
-        self.asked.append(request)
+        request = FakeRequest(method, target, headers, body)
+        self.requests.append(request)
         response = await self._answer(request)
         if response.status:
             lines = [f"HTTP/1.1 {response.status} Whatever"]
@@ -76,7 +76,7 @@ class StandIn:
             await writer.drain()
         return response.status != 0
 
-    async def end(self) -> None:
+    async def close(self) -> None:
         """Close all connections."""
         for task in self._tasks:
             task.cancel()
@@ -84,20 +84,22 @@ class StandIn:
 
 
 @asynccontextmanager
-async def consul(answer: Handler, *, tls: ssl.SSLContext | None = None) -> AsyncIterator[StandIn]:
+async def consul(
+    answer: Handler, *, tls: ssl.SSLContext | None = None
+) -> AsyncIterator[FakeConsul]:
     """Run a fake Consul server on a free loopback port."""
-    fake = StandIn(answer)
-    server = await asyncio.start_server(fake.take, "127.0.0.1", 0, ssl=tls)
+    fake = FakeConsul(answer)
+    server = await asyncio.start_server(fake.serve, "127.0.0.1", 0, ssl=tls)
     port = server.sockets[0].getsockname()[1]
     fake.address = ConsulAddress("127.0.0.1", port, has_tls=tls is not None)
     try:
         yield fake
     finally:
         server.close()
-        await fake.end()
+        await fake.close()
 
 
-async def nobody() -> ConsulAddress:
+async def closed_address() -> ConsulAddress:
     """Return a loopback address that refuses connections."""
     server = await asyncio.start_server(lambda _, __: None, "127.0.0.1", 0)
     port = server.sockets[0].getsockname()[1]

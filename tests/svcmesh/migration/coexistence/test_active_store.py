@@ -7,49 +7,51 @@ import pytest
 
 from svcmesh.errors import SvcmeshError
 from svcmesh.migration.coexistence.active_store import ActiveStore, ActiveStoreTracker
-from svcmesh.store.cutover.cutover_state import NOTHING_SAID, CutoverState
+from svcmesh.store.cutover.cutover_state import INITIAL_STATE, CutoverState
 from svcmesh.store.state.cutover_component import CutoverPhase
 from tests.virtual import run
 
 
 def test_consul_is_active_by_default():
-    assert ActiveStoreTracker().now is ActiveStore.CONSUL
+    assert ActiveStoreTracker().current is ActiveStore.CONSUL
 
 
 class Harness:
     """A tracker whose polls return a fixed state, with no Consul leader until `leads` is set."""
 
-    def __init__(self, said: CutoverState | None) -> None:
-        self.said, self.leads = said, asyncio.Event()
-        self.told: list[CutoverState] = []
-        self.counting = ActiveStoreTracker()
+    def __init__(self, reported: CutoverState | None) -> None:
+        self.reported, self.leads = reported, asyncio.Event()
+        self.advertised: list[CutoverState] = []
+        self.active_store = ActiveStoreTracker()
 
         async def lead() -> None:
             await self.leads.wait()
 
-        self.counting.consul_leads = lead
+        self.active_store.wait_for_consul_leader = lead
 
-    async def ask(self, known: CutoverState, _: bool) -> CutoverState:
-        await asyncio.sleep(0.1 if known != self.said else 5.0)
-        if self.said is None:
+    async def poll(self, known: CutoverState, _: bool) -> CutoverState:
+        await asyncio.sleep(0.1 if known != self.reported else 5.0)
+        if self.reported is None:
             raise SvcmeshError("No cluster leader")
-        return self.said
+        return self.reported
 
     async def save(self, _: CutoverState) -> bool:
         return True
 
-    def start(self, kept: CutoverState) -> "asyncio.Task[None]":
-        self.counting.begin(kept)
-        return asyncio.create_task(self.counting.run(self.ask, self.save, self.told.append))
+    def start(self, saved: CutoverState) -> "asyncio.Task[None]":
+        self.active_store.begin(saved)
+        return asyncio.create_task(
+            self.active_store.run(self.poll, self.save, self.advertised.append)
+        )
 
 
 def test_startup_does_not_log_a_cutover(caplog: pytest.LogCaptureFixture) -> None:
     async def test() -> None:
         subject = Harness(CutoverState(1, CutoverPhase.CONSUL))
-        task = subject.start(NOTHING_SAID)
-        assert subject.counting.now is ActiveStore.MOVING
+        task = subject.start(INITIAL_STATE)
+        assert subject.active_store.current is ActiveStore.MIGRATING
         await asyncio.sleep(1.0)
-        assert subject.counting.now is ActiveStore.CONSUL
+        assert subject.active_store.current is ActiveStore.CONSUL
         task.cancel()
 
     caplog.set_level(logging.INFO)
@@ -65,7 +67,7 @@ def test_restarted_agent_confirms_an_unchanged_state_immediately(kept: CutoverSt
         subject = Harness(kept)
         task = subject.start(kept)
         await asyncio.sleep(0.5)
-        assert await subject.counting.wait_settled() is subject.counting.now
+        assert await subject.active_store.wait_settled() is subject.active_store.current
         assert asyncio.get_running_loop().time() < 1.0
         task.cancel()
 
@@ -74,15 +76,15 @@ def test_restarted_agent_confirms_an_unchanged_state_immediately(kept: CutoverSt
 
 def test_rollback_completes_only_once_consul_has_a_leader() -> None:
     async def test() -> None:
-        subject = Harness(CutoverState(4, CutoverPhase.RETURNED))
+        subject = Harness(CutoverState(4, CutoverPhase.ROLLED_BACK))
         task = subject.start(CutoverState(2, CutoverPhase.SVCMESH))
         await asyncio.sleep(10.0)
-        assert subject.counting.now is ActiveStore.RETURNING
+        assert subject.active_store.current is ActiveStore.ROLLING_BACK
         await asyncio.sleep(30.0)
-        assert subject.counting.now is ActiveStore.CUT_OFF
-        subject.leads.set()
+        assert subject.active_store.current is ActiveStore.CUT_OFF
+        subject.is_leader.set()
         await asyncio.sleep(0.1)
-        assert subject.counting.now is ActiveStore.CONSUL
+        assert subject.active_store.current is ActiveStore.CONSUL
         task.cancel()
 
     run(test())
@@ -91,14 +93,14 @@ def test_rollback_completes_only_once_consul_has_a_leader() -> None:
 def test_force_ends_a_pause_and_is_advertised() -> None:
     async def test() -> None:
         subject = Harness(None)
-        task = subject.start(CutoverState(1, CutoverPhase.MOVING))
+        task = subject.start(CutoverState(1, CutoverPhase.MIGRATING))
         await asyncio.sleep(10.0)
-        assert subject.counting.now is ActiveStore.UNKNOWN
-        assert subject.counting.force()
-        assert subject.counting.now is ActiveStore.CONSUL
+        assert subject.active_store.current is ActiveStore.UNKNOWN
+        assert subject.active_store.force()
+        assert subject.active_store.current is ActiveStore.CONSUL
         await asyncio.sleep(2.0)
-        assert subject.told[-1] == CutoverState(3, CutoverPhase.FORCED)
-        assert not subject.counting.force()
+        assert subject.advertised[-1] == CutoverState(3, CutoverPhase.FORCED)
+        assert not subject.active_store.force()
         task.cancel()
 
     run(test())
@@ -107,7 +109,7 @@ def test_force_ends_a_pause_and_is_advertised() -> None:
 def test_force_fails_outside_a_cutover() -> None:
     async def test() -> None:
         active_store = ActiveStoreTracker()
-        active_store.begin(NOTHING_SAID)
+        active_store.begin(INITIAL_STATE)
         assert not active_store.force()
         active_store.close()
 

@@ -15,8 +15,8 @@ from svcmesh.migration.coexistence.servers import ConsulServers
 from svcmesh.services.definitions.services import parse_service_definition
 from tests.patience import until
 from tests.svcmesh.dns.test_directory import view_with_web
-from tests.svcmesh.migration.coexistence.consul import Asked, Told, consul
-from tests.svcmesh.migration.coexistence.test_proxy import Settable
+from tests.svcmesh.migration.coexistence.consul import FakeRequest, FakeResponse, consul
+from tests.svcmesh.migration.coexistence.test_proxy import FakeTracker
 
 NODE = {"ID": "i", "Address": "10.0.0.1", "TaggedAddresses": {}, "Meta": {}}
 
@@ -38,7 +38,7 @@ def agent(*services: dict[str, Any]) -> Agent:
         default_token=str,
         place=lambda: None,  # unused
         members=int,
-        expect_nobody=lambda: None,
+        expect_no_peers=lambda: None,
     )
 
 
@@ -47,26 +47,26 @@ def test_each_service_is_written_with_its_own_or_the_anonymous_token(
 ) -> None:
     monkeypatch.setattr(module, "COMPARE_S", 0.01)
 
-    async def answer(asked: Asked) -> Told:
-        if asked.method == "GET":
-            return Told(b"null")
-        service = json.loads(asked.body).get("Service", {}).get("Service")
-        return Told(b"Permission denied", 403) if service == "db" else Told(b"true")
+    async def answer(request: FakeRequest) -> FakeResponse:
+        if request.method == "GET":
+            return FakeResponse(b"null")
+        service = json.loads(request.body).get("Service", {}).get("Service")
+        return FakeResponse(b"Permission denied", 403) if service == "db" else FakeResponse(b"true")
 
     async def main() -> None:
         async with consul(answer) as one:
             servers = ConsulServers([one.address], Random())
             local = agent({"name": "web", "token": "t"}, {"name": "db"})
-            work = CatalogSyncer(local, servers, Settable(), Random())
+            work = CatalogSyncer(local, servers, FakeTracker(), Random())
             running = asyncio.create_task(work.run())
             # Wait for another full comparison, which retries the rejected write.
-            await until(lambda: sum(request.method == "PUT" for request in one.asked) > 5)
+            await until(lambda: sum(request.method == "PUT" for request in one.requests) > 5)
             by_token = {
                 (
                     json.loads(request.body).get("Service", {}).get("Service"),
                     request.headers["x-consul-token"],
                 )
-                for request in one.asked
+                for request in one.requests
                 if request.method == "PUT"
             }
             assert by_token == {(None, "anonymous"), ("web", "t"), ("db", "anonymous")}
@@ -89,15 +89,15 @@ def test_check_with_invalid_utf_8_id_stays_in_the_catalog(
     statuses = dict(zip(names, ("critical", "passing"), strict=True))
     catalog: dict[str, Any] = {}
 
-    async def answer(asked: Asked) -> Told:
-        if asked.method == "GET":
+    async def answer(request: FakeRequest) -> FakeResponse:
+        if request.method == "GET":
             node = {"Node": NODE, "Services": {}}
-            is_health = "/health/" in asked.target
-            return Told(json.dumps([*catalog.values()] if is_health else node).encode())
-        body = json.loads(asked.body)
-        assert asked.target.endswith("/register"), "nothing is deregistered"
+            is_health = "/health/" in request.target
+            return FakeResponse(json.dumps([*catalog.values()] if is_health else node).encode())
+        body = json.loads(request.body)
+        assert request.target.endswith("/register"), "nothing is deregistered"
         catalog.update({one["CheckID"]: one for one in body.get("Checks", ())})
-        return Told(b"true")
+        return FakeResponse(b"true")
 
     async def main() -> None:
         async with consul(answer) as one:
@@ -109,13 +109,15 @@ def test_check_with_invalid_utf_8_id_stays_in_the_catalog(
             local.running.check_record = str
             fields = {"Output": "\udcff", "ServiceID": ""}
             show: Any = lambda name: {"CheckID": name, "Status": statuses[name], **fields}  # noqa: E731 -- short
-            work = CatalogSyncer(structs.replace(local, check=show), servers, Settable(), Random())
+            work = CatalogSyncer(
+                structs.replace(local, check=show), servers, FakeTracker(), Random()
+            )
             running = asyncio.create_task(work.run())
-            await until(lambda: sum("/health/" in request.target for request in one.asked) > 3)
+            await until(lambda: sum("/health/" in request.target for request in one.requests) > 3)
             assert {name: check["Status"] for name, check in catalog.items()} == {
                 "caf\ufffd": "critical"
             }
-            assert sum(request.method == "PUT" for request in one.asked) == 1
+            assert sum(request.method == "PUT" for request in one.requests) == 1
             running.cancel()
             servers.close()
 
@@ -126,13 +128,13 @@ def test_check_with_invalid_utf_8_id_stays_in_the_catalog(
 def test_response_from_a_non_consul_server_is_logged(
     found: str, caplog: pytest.LogCaptureFixture
 ) -> None:
-    async def answer(_: Asked) -> Told:
-        return Told(found.encode())
+    async def answer(_: FakeRequest) -> FakeResponse:
+        return FakeResponse(found.encode())
 
     async def main() -> None:
         async with consul(answer) as one:
             servers = ConsulServers([one.address], Random())
-            work = CatalogSyncer(agent(), servers, Settable(), Random())
+            work = CatalogSyncer(agent(), servers, FakeTracker(), Random())
             running = asyncio.create_task(work.run())
             expected = f"is not a Consul server: its catalog entry for this node is {found}"
             await until(lambda: expected in caplog.text)

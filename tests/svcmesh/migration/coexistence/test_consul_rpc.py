@@ -4,7 +4,7 @@ import asyncio
 
 import msgpack
 
-from svcmesh.migration.coexistence.consul_rpc import have_vote
+from svcmesh.migration.coexistence.consul_rpc import trigger_election
 from svcmesh.net.rpc import OutgoingTlsPolicy
 
 
@@ -20,6 +20,6 @@ async def test_triggering_an_election_sends_timeout_now() -> None:
 
     async with await asyncio.start_server(serve, "127.0.0.1", 0) as server:
         port = server.sockets[0].getsockname()[1]
-        await have_vote(f"127.0.0.1:{port}", OutgoingTlsPolicy(), "dc1")
+        await trigger_election(f"127.0.0.1:{port}", OutgoingTlsPolicy(), "dc1")
     assert received[:2] == b"\x01\x03"
     assert msgpack.unpackb(received[2:]) == {"ProtocolVersion": 3}

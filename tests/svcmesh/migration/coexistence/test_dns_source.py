@@ -11,15 +11,15 @@ from svcmesh.catalog.view.view import CatalogView
 from svcmesh.dns.directory import CatalogDirectory
 from svcmesh.dns.remote import RemoteNames
 from svcmesh.migration.coexistence.active_store import ActiveStore
-from svcmesh.migration.coexistence.dns_directory import GuestDirectory
+from svcmesh.migration.coexistence.dns_directory import CoexistenceDirectory
 from svcmesh.migration.coexistence.dns_lookups import name_methods
-from svcmesh.migration.coexistence.reads import ConsulReads, GuestCalls
+from svcmesh.migration.coexistence.reads import CoexistenceCalls, ConsulReads
 from svcmesh.migration.coexistence.servers import ConsulServers
 from tests.dnsserver.fakes import NOW_UTC, Seen, decode, query
 from tests.patience import until
 from tests.svcmesh.dns.test_directory import view_with_web
-from tests.svcmesh.migration.coexistence.consul import Asked, Told, consul
-from tests.svcmesh.migration.coexistence.test_proxy import Settable
+from tests.svcmesh.migration.coexistence.consul import FakeRequest, FakeResponse, consul
+from tests.svcmesh.migration.coexistence.test_proxy import FakeTracker
 
 NODE = {"ID": "i", "Node": "n1", "Address": "10.1.0.1", "Meta": {"rack": "a"}}
 
@@ -44,7 +44,7 @@ class Consul:
         self.instances, self.index = instances, self.index + 1
         self.changed.set()
 
-    async def answer(self, asked: Asked) -> Told:
+    async def answer(self, asked: FakeRequest) -> FakeResponse:
         path = asked.target.partition("?")[0]
         if f"index={self.index}" in asked.target:
             await self.changed.wait()
@@ -60,22 +60,22 @@ class Consul:
             },
         }.get(path, 404)  # fmt: skip
         if found == 404:
-            return Told(b"Query not found", 404)
-        return Told(json.dumps(found).encode(), headers={"X-Consul-Index": str(self.index)})
+            return FakeResponse(b"Query not found", 404)
+        return FakeResponse(json.dumps(found).encode(), headers={"X-Consul-Index": str(self.index)})
 
 
 class Names:
     """The DNS responder of an agent in coexistence mode."""
 
     def __init__(self, servers: ConsulServers, view: CatalogView) -> None:
-        self.counting = Settable()
-        self.reads = ConsulReads("dc1", {"dc1": servers}, self.counting, lambda: "d", Random())
-        calls = GuestCalls(
+        self.active_store = FakeTracker()
+        self.reads = ConsulReads("dc1", {"dc1": servers}, self.active_store, lambda: "d", Random())
+        calls = CoexistenceCalls(
             None, self.reads, name_methods(self.reads, Random())
         )  # there is no remote datacenter
         self.others = RemoteNames(calls, only_passing=False, max_stale_s=9, rng=Random())
         own = CatalogDirectory(view, is_ready=lambda: True, rng=Random(), others=self.others)
-        directory = GuestDirectory(own, self.reads, list)
+        directory = CoexistenceDirectory(own, self.reads, list)
         self.responder = Responder(directory, DnsConfig(), DnsCounters(), Random())
 
     async def ask(self, name: str, type_: str = "A") -> Seen:
@@ -104,9 +104,9 @@ def test_lookups_use_consul_until_the_cutover() -> None:
             reverse = await names.ask("1.0.1.10.in-addr.arpa", "PTR")
             assert reverse.answer == ["1.0.1.10.in-addr.arpa. 0 IN PTR n1.node.dc1.svcmesh."]
             assert (await names.ask("q.query.consul")).answer == ["q.query.consul. 7 IN A 10.1.0.2"]
-            assert {asked.headers["x-consul-token"] for asked in one.asked} == {"d"}
+            assert {asked.headers["x-consul-token"] for asked in one.requests} == {"d"}
 
-            names.counting.become(ActiveStore.SVCMESH)
+            names.active_store.become(ActiveStore.SVCMESH)
             assert (await names.ask("db.service.consul")).rcode == "NXDOMAIN"
             assert (await names.ask("web.service.consul")).answer == [
                 "web.service.consul. 0 IN A 10.0.0.1"
@@ -125,14 +125,14 @@ def test_change_in_consul_updates_the_cached_result() -> None:
             servers = ConsulServers([one.address], Random())
             names = Names(servers, view_with_web())
             await names.ask("db.service.consul")
-            await until(lambda: any("index=5" in asked.target for asked in one.asked))
+            await until(lambda: any("index=5" in asked.target for asked in one.requests))
             catalog.change([instance("10.1.0.9")])
-            await until(lambda: any("index=6" in asked.target for asked in one.asked))
-            asked = len(one.asked)
+            await until(lambda: any("index=6" in asked.target for asked in one.requests))
+            asked = len(one.requests)
             assert (await names.ask("db.service.consul")).answer == [
                 "db.service.consul. 0 IN A 10.1.0.9"
             ]
-            assert len(one.asked) == asked
+            assert len(one.requests) == asked
             await names.others.close()
             names.reads.close()
             servers.close()

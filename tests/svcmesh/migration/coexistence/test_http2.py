@@ -13,12 +13,12 @@ import h2.events
 import pytest
 
 from svcmesh.config.settings.consul import ConsulAddress
-from svcmesh.migration.coexistence.connection import BrokenError
+from svcmesh.migration.coexistence.connection import IncompleteResponseError
 from svcmesh.migration.coexistence.http2 import Http2Connection
 from svcmesh.migration.coexistence.request import ConsulRequest
 from svcmesh.migration.coexistence.servers import ConsulServers
 from svcmesh.net.rpc import OutgoingTlsPolicy
-from tests.svcmesh.migration.coexistence.consul import Asked, Told, consul
+from tests.svcmesh.migration.coexistence.consul import FakeRequest, FakeResponse, consul
 from tests.svcmesh.net.tls.certificates import make_certificate
 
 
@@ -82,7 +82,7 @@ async def connected() -> AsyncIterator[tuple[Server, Http2Connection]]:
 async def test_out_of_order_responses_reach_their_requests() -> None:
     async with connected() as (server, shared):
         asking = [
-            asyncio.create_task(shared.ask(ConsulRequest("GET", path), "consul", patience_s=60.0))
+            asyncio.create_task(shared.send(ConsulRequest("GET", path), "consul", timeout_s=60.0))
             for path in ("/a", "/b")
         ]
         await server.until_asked("/a", "/b")
@@ -97,7 +97,7 @@ async def test_out_of_order_responses_reach_their_requests() -> None:
 async def test_cancelling_a_request_resets_only_its_stream() -> None:
     async with connected() as (server, shared):
         asking = [
-            asyncio.create_task(shared.ask(ConsulRequest("GET", path), "consul", patience_s=60.0))
+            asyncio.create_task(shared.send(ConsulRequest("GET", path), "consul", timeout_s=60.0))
             for path in ("/a", "/b")
         ]
         await server.until_asked("/a", "/b")
@@ -113,11 +113,11 @@ async def test_cancelling_a_request_resets_only_its_stream() -> None:
 async def test_lost_connection_fails_pending_requests() -> None:
     async with connected() as (server, shared):
         asking = asyncio.create_task(
-            shared.ask(ConsulRequest("GET", "/a"), "consul", patience_s=60.0)
+            shared.send(ConsulRequest("GET", "/a"), "consul", timeout_s=60.0)
         )
         await server.until_asked("/a")
         server.transport.abort()
-        with pytest.raises(BrokenError, match="connection closed by the server"):
+        with pytest.raises(IncompleteResponseError, match="connection closed by the server"):
             await asking
         assert not shared.is_open
 
@@ -155,7 +155,7 @@ async def test_blocking_queries_share_one_connection_over_https(https: ssl.SSLCo
     listener = await asyncio.get_running_loop().create_server(accept, "127.0.0.1", 0, ssl=https)
     port = listener.sockets[0].getsockname()[1]
     servers = client_for(ConsulAddress("127.0.0.1", port, has_tls=True))
-    answers = [asyncio.create_task(servers.ask(one)) for one in WAITING]
+    answers = [asyncio.create_task(servers.send(one)) for one in WAITING]
     while not accepted:  # noqa: ASYNC110 -- there is no event to wait for
         await asyncio.sleep(0.001)
     await accepted[0].until_asked("/a", "/b")
@@ -168,11 +168,11 @@ async def test_blocking_queries_share_one_connection_over_https(https: ssl.SSLCo
 
 
 async def test_server_without_http2_falls_back_to_http1(https: ssl.SSLContext) -> None:
-    async def answer(asked: Asked) -> Told:
-        return Told(asked.target.encode())
+    async def answer(asked: FakeRequest) -> FakeResponse:
+        return FakeResponse(asked.target.encode())
 
     async with consul(answer, tls=https) as server:
         servers = client_for(server.address)
-        answers = [asyncio.create_task(servers.ask(one)) for one in WAITING]
+        answers = [asyncio.create_task(servers.send(one)) for one in WAITING]
         assert [(await one).body for one in answers] == [b"/a", b"/b"]
         servers.close()

@@ -20,8 +20,8 @@ from svcmesh.migration.coexistence.mesh_responses import intentions_untrusted
 from svcmesh.migration.coexistence.reads import ConsulReads
 from svcmesh.migration.coexistence.servers import ConsulServers
 from tests.patience import until
-from tests.svcmesh.migration.coexistence.consul import Asked, StandIn, Told, consul
-from tests.svcmesh.migration.coexistence.test_proxy import Settable
+from tests.svcmesh.migration.coexistence.consul import FakeConsul, FakeRequest, FakeResponse, consul
+from tests.svcmesh.migration.coexistence.test_proxy import FakeTracker
 
 ROOT = {
     "ID": "d9:2d", "Name": "Consul CA Root Cert", "SerialNumber": 10, "SigningKeyID": "fb:e2",
@@ -47,7 +47,7 @@ class Cluster:
         self.changed.set()
         self.changed = asyncio.Event()
 
-    async def answer(self, asked: Asked) -> Told:
+    async def answer(self, asked: FakeRequest) -> FakeResponse:
         url = urlsplit(asked.target)
         given = parse_qs(url.query)
         if url.path == "/v1/connect/intentions":
@@ -63,22 +63,22 @@ class Cluster:
         elif url.path.endswith("/match"):
             token, self.matches = asked.headers["x-consul-token"], self.matches + 1
             if any(token not in (f"of-{name}", "of-all") for name in given["name"]):
-                return Told(b"Permission denied", 403)
+                return FakeResponse(b"Permission denied", 403)
             # `web` has its own intention, and all other services match the wildcard.
             one = {"ID": "a", "SourceName": "api", "Action": "allow" if self.allowed else "deny"}
             value = {
                 name: [one | {"DestinationName": "web" if name == "web" else "*"}]
                 for name in given["name"]
             }
-        return Told(json.dumps(value).encode(), headers={"X-Consul-Index": str(self.index)})
+        return FakeResponse(json.dumps(value).encode(), headers={"X-Consul-Index": str(self.index)})
 
 
 @asynccontextmanager
-async def replicating(folder: Path, *servers: StandIn) -> AsyncIterator[ConsulMesh]:
-    disk = DataDir(folder)
+async def replicating(directory: Path, *servers: FakeConsul) -> AsyncIterator[ConsulMesh]:
+    disk = DataDir(directory)
     client = ConsulServers([one.address for one in servers], Random(), is_needed=lambda: False)
-    reads = ConsulReads("dc1", {"dc1": client}, Settable(), lambda: "", Random())
-    mesh = ConsulMesh(reads, Settable(), GroupCommitter(disk), "dc1")
+    reads = ConsulReads("dc1", {"dc1": client}, FakeTracker(), lambda: "", Random())
+    mesh = ConsulMesh(reads, FakeTracker(), GroupCommitter(disk), "dc1")
     running = asyncio.create_task(mesh.run())
     try:
         yield mesh

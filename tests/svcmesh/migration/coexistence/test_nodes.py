@@ -10,13 +10,13 @@ import pytest
 
 from svcmesh.catalog.records import CheckRecord
 from svcmesh.migration.coexistence.active_store import ActiveStoreTracker
-from svcmesh.migration.coexistence.nodes import GuestNodes
+from svcmesh.migration.coexistence.nodes import CoexistenceNodes
 from svcmesh.migration.coexistence.reads import ConsulReads
 from svcmesh.migration.coexistence.servers import ConsulServers
 from svcmesh.services.active import ActiveServices
 from svcmesh.services.checks.alias import NotKnownYetError, OtherNodes
 from svcmesh.services.definitions.checks import Alias, CheckDefinition
-from tests.svcmesh.migration.coexistence.consul import Asked, Told, consul
+from tests.svcmesh.migration.coexistence.consul import FakeRequest, FakeResponse, consul
 
 
 class Unused(OtherNodes):
@@ -46,21 +46,21 @@ def states(checks: list[CheckRecord] | None) -> dict[str, str]:
 async def test_watched_node_is_kept_up_to_date() -> None:
     changed = asyncio.Event()
 
-    async def answer(asked: Asked) -> Told:
-        assert asked.headers["x-consul-token"] == "follower"
-        assert asked.target.startswith("/v1/internal/ui/node/db?")
-        if "index=7" in asked.target:
+    async def answer(request: FakeRequest) -> FakeResponse:
+        assert request.headers["x-consul-token"] == "follower"
+        assert request.target.startswith("/v1/internal/ui/node/db?")
+        if "index=7" in request.target:
             await changed.wait()
-            return Told(node("critical"), headers={"X-Consul-Index": "8"})
-        if "index=8" in asked.target:
+            return FakeResponse(node("critical"), headers={"X-Consul-Index": "8"})
+        if "index=8" in request.target:
             await asyncio.Event().wait()
-        return Told(node("passing"), headers={"X-Consul-Index": "7"})
+        return FakeResponse(node("passing"), headers={"X-Consul-Index": "7"})
 
     async with consul(answer) as server:
         servers = ConsulServers([server.address], Random())
         active_store = ActiveStoreTracker()
         reads = ConsulReads("dc1", {"dc1": servers}, active_store, lambda: "", Random())
-        nodes = GuestNodes(Unused(), "dc1", reads, active_store, running("follower"))
+        nodes = CoexistenceNodes(Unused(), "dc1", reads, active_store, running("follower"))
         heard = asyncio.Event()
         nodes.watch("DB", heard.set)
         with pytest.raises(NotKnownYetError):
@@ -82,14 +82,14 @@ async def test_watched_node_is_kept_up_to_date() -> None:
 
 
 async def test_unknown_node_has_no_checks() -> None:
-    async def answer(_: Asked) -> Told:
-        return Told(status=404)
+    async def answer(_: FakeRequest) -> FakeResponse:
+        return FakeResponse(status=404)
 
     async with consul(answer) as server:
         servers = ConsulServers([server.address], Random())
         active_store = ActiveStoreTracker()
         reads = ConsulReads("dc1", {"dc1": servers}, active_store, lambda: "", Random())
-        nodes = GuestNodes(Unused(), "dc1", reads, active_store, running(""))
+        nodes = CoexistenceNodes(Unused(), "dc1", reads, active_store, running(""))
         heard = asyncio.Event()
         nodes.watch("db", heard.set)
         await heard.wait()

@@ -18,14 +18,14 @@ def test_default_authorizer_is_unset_while_tokens_are_resolved_again() -> None:
             AclResolver(tokens, Tokens({"anonymous": ""}), node_name="n1"),
             list[Authorizer | None](),
         )
-        resolver.listen(lambda: seen.append(resolver.by_default))
-        await resolver.look()
-        known = resolver.by_default
+        resolver.listen(lambda: seen.append(resolver.default_authorizer))
+        await resolver.refresh()
+        known = resolver.default_authorizer
         assert known is not None
-        resolver.forget_own()
+        resolver.invalidate_agent_tokens()
         # DNS then waits instead of returning an empty result.
-        assert resolver.by_default is None
-        await resolver.look()
+        assert resolver.default_authorizer is None
+        await resolver.refresh()
         assert seen == [known, None, known]
 
     asyncio.run(main())

@@ -10,9 +10,9 @@ from gossip.serf.events import Member, MemberStatus
 from gossip.types import Address, Incarnation, MemberName
 from svcmesh.migration.coexistence import pool as module
 from svcmesh.migration.coexistence.active_store import ActiveStore
-from svcmesh.migration.coexistence.pool import GuestPool
+from svcmesh.migration.coexistence.pool import CoexistencePool
 from tests.patience import until
-from tests.svcmesh.migration.coexistence.test_proxy import Settable
+from tests.svcmesh.migration.coexistence.test_proxy import FakeTracker
 
 ALIVE, FAILED = MemberStatus.ALIVE, MemberStatus.FAILED
 
@@ -29,18 +29,18 @@ class Lan:
 
     def __init__(self) -> None:
         self.consul_servers = {"c1": server()}
-        self.ours: list[Member] = []
-        self.is_guest = True
+        self.svcmesh_members: list[Member] = []
+        self.is_coexisting = True
         self._listeners: list[Callable[[], None]] = []
 
     def listen(self, on_change: Callable[[], None]) -> None:
         self._listeners.append(on_change)
 
     def members(self) -> list[Member]:
-        return [*self.consul_servers.values(), *self.ours]
+        return [*self.consul_servers.values(), *self.svcmesh_members]
 
-    def be_guest(self, *, is_guest: bool) -> None:
-        self.is_guest = is_guest
+    def set_coexistence(self, *, is_coexisting: bool) -> None:
+        self.is_coexisting = is_coexisting
 
     def change(self, **servers: Member) -> None:
         self.consul_servers = servers
@@ -54,12 +54,12 @@ def test_server_role_and_wan_pool_resume_once_consul_servers_are_gone(
     monkeypatch.setattr(module, "DEBOUNCE_S", 0.001)
 
     async def main() -> None:
-        lan, active_store, events = Lan(), Settable(), list[str]()
+        lan, active_store, events = Lan(), FakeTracker(), list[str]()
 
         async def be_in_wan(is_in: bool) -> None:
             events.append("WAN" if is_in else "no WAN")
 
-        pool = GuestPool(
+        pool = CoexistencePool(
             lan,
             active_store,
             on_found=lambda: events.append("found"),
@@ -71,11 +71,11 @@ def test_server_role_and_wan_pool_resume_once_consul_servers_are_gone(
         lan.change(c1=server(MemberStatus.FAILED))
         await until(lambda: events[1:] == ["lost 10.0.0.1"])
         active_store.become(ActiveStore.SVCMESH)
-        assert lan.is_guest  # a failed Consul server may come back
+        assert lan.is_coexisting  # a failed Consul server may come back
         lan.change()
-        await until(lambda: not lan.is_guest and events[2:] == ["WAN"])
+        await until(lambda: not lan.is_coexisting and events[2:] == ["WAN"])
         active_store.become(ActiveStore.CONSUL)
-        assert lan.is_guest  # immediately, because Consul servers are about to start
+        assert lan.is_coexisting  # immediately, because Consul servers are about to start
         await until(lambda: events[3:] == ["no WAN"])
         await pool.close()
 
@@ -88,14 +88,14 @@ def test_only_alive_svcmesh_agent_is_reported_as_alone(
     monkeypatch.setattr(module, "DEBOUNCE_S", 0.001)
 
     async def main() -> None:
-        lan, active_store, events = Lan(), Settable(), list[str]()
+        lan, active_store, events = Lan(), FakeTracker(), list[str]()
         own, lost = (replace(server(one), tags={"svcmesh": "1"}) for one in (ALIVE, FAILED))
-        lan.ours = [own, own]
+        lan.svcmesh_members = [own, own]
 
         async def be_in_wan(_: bool) -> None:
             """Do nothing."""
 
-        pool = GuestPool(
+        pool = CoexistencePool(
             lan,
             active_store,
             on_found=lambda: events.append("found"),
@@ -104,7 +104,7 @@ def test_only_alive_svcmesh_agent_is_reported_as_alone(
         )
         pool.start(be_in_wan)
         await until(lambda: events == ["found"])
-        lan.ours = [own, lost]
+        lan.svcmesh_members = [own, lost]
         lan.change(c1=server())
         await until(lambda: events == ["found", "alone"])
         await pool.close()

@@ -14,46 +14,46 @@ from svcmesh.migration.coexistence import server as server_module
 from svcmesh.migration.coexistence.active_store import ActiveStore, ActiveStoreTracker
 from svcmesh.migration.coexistence.proxy import ConsulProxy
 from svcmesh.migration.coexistence.servers import ConsulServers
-from svcmesh.net.http.messages import ApiError, Request, Response, awaited
+from svcmesh.net.http.messages import ApiError, Request, Response, await_result
 from svcmesh.net.http.routing import split_target
-from tests.svcmesh.migration.coexistence.consul import Asked, StandIn, Told, consul
+from tests.svcmesh.migration.coexistence.consul import FakeConsul, FakeRequest, FakeResponse, consul
 
 LOCAL = Response(b"from here")
 
 
-class Settable(ActiveStoreTracker):
+class FakeTracker(ActiveStoreTracker):
     """A tracker whose active store the test sets directly."""
 
     def become(self, now: ActiveStore) -> None:
-        self._become(now)
+        self._set_current(now)
 
 
 class Agent:
     """The parts of an agent that `ConsulProxy` needs."""
 
-    def __init__(self, servers: Mapping[str, StandIn], default_token: str = "") -> None:
-        self.counting = Settable()
-        self.here: list[str] = []
+    def __init__(self, servers: Mapping[str, FakeConsul], default_token: str = "") -> None:
+        self.active_store = FakeTracker()
+        self.local_targets: list[str] = []
         self.blocks = asyncio.Event()
         self.servers = {
             name: ConsulServers(
                 [one.address],
                 Random(),
-                is_needed=lambda: self.counting.now is ActiveStore.CONSUL,
+                is_needed=lambda: self.active_store.current is ActiveStore.CONSUL,
             )
             for name, one in servers.items()
         }
         config = load_config({"dev": True, "node": "web-1"}, [])
-        self.passing = ConsulProxy(
+        self.proxy = ConsulProxy(
             config,
-            self.counting,
+            self.active_store,
             self.servers,
             default_token=lambda: default_token,
             rng=Random(),
         )
 
     def _answer(self, request: Request) -> Response | Awaitable[Response]:
-        self.here.append(request.target)
+        self.local_targets.append(request.target)
         return self._never() if "index=" in request.target else LOCAL
 
     async def _never(self) -> Response:
@@ -67,19 +67,19 @@ class Agent:
     ) -> Response:
         request = Request(method, target, {"user-agent": "x"}, remote="10.0.0.7", body=body)
         path, _, params = split_target(target)
-        passed = self.passing.take(request, path, params, token, self._answer)
-        answer = await awaited(self._answer(request) if passed is None else passed)
+        passed = self.proxy.forward(request, path, params, token, self._answer)
+        answer = await await_result(self._answer(request) if passed is None else passed)
         assert isinstance(answer, Response)
         return answer
 
 
-async def fine(asked: Asked) -> Told:
-    return Told(b"from Consul", headers={"X-Consul-Index": "7"})
+async def fine(request: FakeRequest) -> FakeResponse:
+    return FakeResponse(b"from Consul", headers={"X-Consul-Index": "7"})
 
 
 def run(
-    test: Callable[[Agent, StandIn], Coroutine[Any, Any, None]],
-    answer: Callable[[Asked], Awaitable[Told]] = fine,
+    test: Callable[[Agent, FakeConsul], Coroutine[Any, Any, None]],
+    answer: Callable[[FakeRequest], Awaitable[FakeResponse]] = fine,
     default_token: str = "",
 ) -> None:
     async def main() -> None:
@@ -88,7 +88,7 @@ def run(
             try:
                 await test(agent, one)
             finally:
-                agent.passing.close()
+                agent.proxy.close()
                 for servers in agent.servers.values():
                     servers.close()
 
@@ -113,7 +113,7 @@ def run(
     ],
 )
 def test_only_agent_endpoints_are_served_locally(target: str, is_here: bool) -> None:
-    async def test(agent: Agent, _: StandIn) -> None:
+    async def test(agent: Agent, _: FakeConsul) -> None:
         assert ((await agent.ask("GET", target)) is LOCAL) is is_here
 
     run(test)
@@ -124,21 +124,21 @@ def test_only_agent_endpoints_are_served_locally(target: str, is_here: bool) -> 
     [("t", "d", "t"), ("", "d", "d"), ("", "", "anonymous")],
 )
 def test_forwarded_request_always_has_a_token(given: str, default: str, sent: str) -> None:
-    async def test(agent: Agent, one: StandIn) -> None:
+    async def test(agent: Agent, one: FakeConsul) -> None:
         await agent.ask("GET", "/v1/kv/a?raw&token=&x=1;token=y", token=given)
-        assert one.asked[0].headers["x-consul-token"] == sent
-        assert one.asked[0].target == "/v1/kv/a?raw&x=1"
+        assert one.requests[0].headers["x-consul-token"] == sent
+        assert one.requests[0].target == "/v1/kv/a?raw&x=1"
 
     run(test, default_token=default)
 
 
 def test_local_node_name_is_filled_in_for_near_and_sessions() -> None:
-    async def test(agent: Agent, one: StandIn) -> None:
+    async def test(agent: Agent, one: FakeConsul) -> None:
         await agent.ask("GET", "/v1/catalog/nodes?near=_agent&pretty")
         await agent.ask("GET", "/v1/query/web/execute")
         for body in (b"", b'{"TTL": "10s"}', b'{"node": "other"}', b"[1]"):
             await agent.ask("PUT", "/v1/session/create", body)
-        nodes, query, *sessions = one.asked
+        nodes, query, *sessions = one.requests
         assert nodes.target == "/v1/catalog/nodes?near=web-1&pretty"
         assert query.headers["x-forwarded-for"] == "10.0.0.7"
         assert [json.loads(one.body) for one in sessions] == [
@@ -152,10 +152,10 @@ def test_local_node_name_is_filled_in_for_near_and_sessions() -> None:
 
 
 def test_request_forwarded_by_another_svcmesh_agent_gets_421() -> None:
-    async def test(agent: Agent, _: StandIn) -> None:
+    async def test(agent: Agent, _: FakeConsul) -> None:
         request = Request("GET", "/v1/kv/a", {"x-svcmesh-guest": "1"}, body=b"")
         with pytest.raises(ApiError) as error:
-            agent.passing.take(request, "/v1/kv/a", {}, "", lambda _: LOCAL)
+            agent.proxy.forward(request, "/v1/kv/a", {}, "", lambda _: LOCAL)
         assert error.value.http_status == 421
 
     run(test)
@@ -165,10 +165,10 @@ def test_identical_blocking_queries_share_one_request() -> None:
     async def main() -> None:
         begun, changed = asyncio.Event(), asyncio.Event()
 
-        async def answer(_: Asked) -> Told:
+        async def answer(_: FakeRequest) -> FakeResponse:
             begun.set()
             await changed.wait()
-            return Told(b"news")
+            return FakeResponse(b"news")
 
         async with consul(answer) as one:
             agent = Agent({"dc1": one})
@@ -178,7 +178,7 @@ def test_identical_blocking_queries_share_one_request() -> None:
             asking.pop().cancel()  # the others continue
             changed.set()
             assert {(await each).body for each in (*asking, other)} == {b"news"}
-            assert sorted(one.headers["x-consul-token"] for one in one.asked) == [
+            assert sorted(one.headers["x-consul-token"] for one in one.requests) == [
                 "anonymous",
                 "other",
             ]
@@ -190,16 +190,16 @@ def test_blocking_query_beyond_the_limit_is_polled(monkeypatch: pytest.MonkeyPat
     monkeypatch.setattr(server_module, "BLOCKING_MAX", 0)
     monkeypatch.setattr(waiting_module, "POLL_S", 0.001)
 
-    async def answer(asked: Asked) -> Told:
-        return Told(b"", headers={"X-Consul-Index": "7" if len(targets) < 3 else "8"})
+    async def answer(request: FakeRequest) -> FakeResponse:
+        return FakeResponse(b"", headers={"X-Consul-Index": "7" if len(targets) < 3 else "8"})
 
     targets: list[str] = []
 
-    async def counted(asked: Asked) -> Told:
-        targets.append(asked.target)
-        return await answer(asked)
+    async def counted(request: FakeRequest) -> FakeResponse:
+        targets.append(request.target)
+        return await answer(request)
 
-    async def test(agent: Agent, _: StandIn) -> None:
+    async def test(agent: Agent, _: FakeConsul) -> None:
         found = await agent.ask("GET", "/v1/kv/a?index=7&wait=60s&raw")
         assert found.headers["X-Consul-Index"] == "8"
         assert targets == ["/v1/kv/a?raw"] * 3
@@ -208,30 +208,30 @@ def test_blocking_query_beyond_the_limit_is_polled(monkeypatch: pytest.MonkeyPat
 
 
 def test_cutover_pauses_writes_and_kv_reads_but_not_discovery() -> None:
-    async def test(agent: Agent, one: StandIn) -> None:
-        agent.counting.become(ActiveStore.MOVING)
+    async def test(agent: Agent, one: FakeConsul) -> None:
+        agent.active_store.become(ActiveStore.MIGRATING)
         held = [
             asyncio.create_task(agent.ask(method, target))
             for method, target in (("GET", "/v1/kv/a"), ("PUT", "/v1/catalog/register"))
         ]
         assert (await agent.ask("GET", "/v1/health/service/web")).body == b"from Consul"
-        assert [each.target for each in one.asked] == ["/v1/health/service/web?stale"]
+        assert [each.target for each in one.requests] == ["/v1/health/service/web?stale"]
         assert not any(each.done() for each in held)
-        agent.counting.become(ActiveStore.SVCMESH)
+        agent.active_store.become(ActiveStore.SVCMESH)
         assert [await each for each in held] == [LOCAL, LOCAL]
-        assert len(one.asked) == 1
+        assert len(one.requests) == 1
 
     run(test)
 
 
 def test_paused_requests_go_to_consul_if_the_cutover_is_aborted() -> None:
-    async def test(agent: Agent, one: StandIn) -> None:
-        agent.counting.become(ActiveStore.MOVING)
+    async def test(agent: Agent, one: FakeConsul) -> None:
+        agent.active_store.become(ActiveStore.MIGRATING)
         held = asyncio.create_task(agent.ask("PUT", "/v1/kv/a", b"1"))
         await asyncio.sleep(0)
-        agent.counting.become(ActiveStore.CONSUL)
+        agent.active_store.become(ActiveStore.CONSUL)
         assert (await held).body == b"from Consul"
-        assert [each.body for each in one.asked] == [b"1"]
+        assert [each.body for each in one.requests] == [b"1"]
 
     run(test)
 
@@ -240,7 +240,7 @@ def test_forwarded_blocking_query_is_served_locally_after_the_cutover() -> None:
     async def main() -> None:
         begun = asyncio.Event()
 
-        async def never(_: Asked) -> Told:
+        async def never(_: FakeRequest) -> FakeResponse:
             begun.set()
             await asyncio.Event().wait()
             raise AssertionError
@@ -249,38 +249,38 @@ def test_forwarded_blocking_query_is_served_locally_after_the_cutover() -> None:
             agent = Agent({"dc1": one})
             waiting = asyncio.create_task(agent.ask("GET", "/v1/kv/a?index=3&wait=60s"))
             await begun.wait()
-            agent.counting.become(ActiveStore.SVCMESH)
+            agent.active_store.become(ActiveStore.SVCMESH)
             assert await waiting is LOCAL
             # Consul's index is dropped, because it would make the local query block.
-            assert agent.here == ["/v1/kv/a?wait=60s"]
+            assert agent.local_targets == ["/v1/kv/a?wait=60s"]
 
     asyncio.run(main())
 
 
 def test_rollback_serves_discovery_locally_then_forwards_to_consul() -> None:
-    async def test(agent: Agent, one: StandIn) -> None:
-        agent.counting.become(ActiveStore.SVCMESH)
+    async def test(agent: Agent, one: FakeConsul) -> None:
+        agent.active_store.become(ActiveStore.SVCMESH)
         blocked = asyncio.create_task(agent.ask("GET", "/v1/health/service/web?index=7"))
         await agent.blocks.wait()
-        agent.counting.become(ActiveStore.RETURNING)
+        agent.active_store.become(ActiveStore.ROLLING_BACK)
         held = asyncio.create_task(agent.ask("PUT", "/v1/kv/a", b"1"))
         assert await agent.ask("GET", "/v1/catalog/nodes") is LOCAL
-        assert (held.done(), blocked.done(), one.asked) == (False, False, [])
-        agent.counting.become(ActiveStore.CONSUL)
+        assert (held.done(), blocked.done(), one.requests) == (False, False, [])
+        agent.active_store.become(ActiveStore.CONSUL)
         assert [(await each).body for each in (held, blocked)] == [b"from Consul"] * 2
         # The blocking query returns immediately, because its result may have changed.
-        assert "/v1/health/service/web" in [each.target for each in one.asked]
+        assert "/v1/health/service/web" in [each.target for each in one.requests]
 
     run(test)
 
 
 def test_kv_requests_fail_while_the_active_store_is_unknown() -> None:
-    async def test(agent: Agent, one: StandIn) -> None:
-        agent.counting.become(ActiveStore.UNKNOWN)
+    async def test(agent: Agent, one: FakeConsul) -> None:
+        agent.active_store.become(ActiveStore.UNKNOWN)
         for method in ("GET", "PUT"):
             with pytest.raises(ApiError, match="does not know which store is authoritative"):
                 await agent.ask(method, "/v1/kv/a")
-        assert one.asked == []
+        assert one.requests == []
         assert (await agent.ask("GET", "/v1/catalog/nodes")).body == b"from Consul"
 
     run(test)
@@ -290,11 +290,11 @@ def test_remote_consul_datacenter_is_queried_directly_after_the_cutover() -> Non
     async def main() -> None:
         async with consul(fine) as local, consul(fine) as other:
             agent = Agent({"dc1": local, "dc2": other})
-            agent.counting.become(ActiveStore.SVCMESH)
+            agent.active_store.become(ActiveStore.SVCMESH)
             assert (await agent.ask("GET", "/v1/kv/a?dc=DC2")).body == b"from Consul"
             assert await agent.ask("GET", "/v1/kv/a?dc=dc3") is LOCAL
             assert await agent.ask("GET", "/v1/kv/a") is LOCAL
-            assert (len(local.asked), len(other.asked)) == (0, 1)
+            assert (len(local.requests), len(other.requests)) == (0, 1)
             for servers in agent.servers.values():
                 servers.close()
 

@@ -10,12 +10,12 @@ from svcmesh.catalog.records import QueryRecord
 from svcmesh.cluster.wan.topology import DcPlace
 from svcmesh.migration.coexistence.active_store import ActiveStore
 from svcmesh.migration.coexistence.queries import query_methods
-from svcmesh.migration.coexistence.reads import ConsulReads, GuestCalls
+from svcmesh.migration.coexistence.reads import CoexistenceCalls, ConsulReads
 from svcmesh.migration.coexistence.servers import ConsulServers
 from svcmesh.queries.execution import QueryNotFoundError
 from svcmesh.queries.failover import QueryFailover
-from tests.svcmesh.migration.coexistence.consul import Asked, Told, consul
-from tests.svcmesh.migration.coexistence.test_proxy import Settable
+from tests.svcmesh.migration.coexistence.consul import FakeRequest, FakeResponse, consul
+from tests.svcmesh.migration.coexistence.test_proxy import FakeTracker
 
 
 def instance(name: str, status: str) -> dict[str, object]:
@@ -26,16 +26,16 @@ def instance(name: str, status: str) -> dict[str, object]:
     }
 
 
-async def answer(asked: Asked) -> Told:
+async def answer(request: FakeRequest) -> FakeResponse:
     found = [instance("n1", "passing"), instance("n2", "critical")]
-    match asked.target.partition("?")[0]:
+    match request.target.partition("?")[0]:
         case "/v1/health/service/web":
-            return Told(json.dumps(found).encode())
+            return FakeResponse(json.dumps(found).encode())
         case "/v1/query/near/execute":
             selected = {"Service": "web", "Nodes": found[:1], "Datacenter": "dc2"}
-            return Told(json.dumps(selected).encode())
+            return FakeResponse(json.dumps(selected).encode())
         case _:
-            return Told(b"Query not found", 404)
+            return FakeResponse(b"Query not found", 404)
 
 
 def test_failover_reads_instances_and_executes_queries_in_consul() -> None:
@@ -43,9 +43,9 @@ def test_failover_reads_instances_and_executes_queries_in_consul() -> None:
         async with consul(answer) as remote:
             servers = ConsulServers([remote.address], Random())
             reads = ConsulReads(
-                "dc1", {"dc2": servers}, Settable(ActiveStore.SVCMESH), str, Random()
+                "dc1", {"dc2": servers}, FakeTracker(ActiveStore.SVCMESH), str, Random()
             )
-            calls = GuestCalls(None, reads, query_methods(reads))  # no svcmesh RPC is needed
+            calls = CoexistenceCalls(None, reads, query_methods(reads))  # no svcmesh RPC is needed
 
             async def places() -> list[DcPlace]:
                 return [DcPlace("dc1", ()), DcPlace("dc2", ())]

@@ -5,7 +5,13 @@ from typing import Any
 
 import pytest
 
-from svcmesh.migration.coexistence.registrations import DEREGISTER, Entry, Own, Registrations, Write
+from svcmesh.migration.coexistence.registrations import (
+    DEREGISTER,
+    Entry,
+    LocalState,
+    Registrations,
+    Write,
+)
 
 Json = dict[str, Any]
 
@@ -27,8 +33,8 @@ def own(
     services: Mapping[str, Entry] | None = None,
     checks: Mapping[str, Entry] | None = None,
     **node: object,
-) -> Own:
-    return Own({**NODE, **node}, services or {}, checks or {})
+) -> LocalState:
+    return LocalState({**NODE, **node}, services or {}, checks or {})
 
 
 class Catalog:
@@ -62,18 +68,20 @@ class Catalog:
             self.checks[one["CheckID"]] = one
 
 
-def synchronize(catalog: Catalog, wanted: Own, known: Registrations | None = None) -> list[Write]:
+def synchronize(
+    catalog: Catalog, wanted: LocalState, known: Registrations | None = None
+) -> list[Write]:
     """Apply all pending writes, assert that none remain, and return them."""
     if known is None:
         known = Registrations("web-1", "dc1")
-        known.take(catalog.node, [*catalog.checks.values()])
+        known.load(catalog.node, [*catalog.checks.values()])
     writes = [*known.writes(wanted)]
     for write in writes:
         catalog.do(write)
-        known.note(write)
+        known.record(write)
     assert [*known.writes(wanted)] == []
     again = Registrations("web-1", "dc1")
-    again.take(catalog.node, [*catalog.checks.values()])
+    again.load(catalog.node, [*catalog.checks.values()])
     assert [*again.writes(wanted)] == []
     return writes
 
@@ -164,6 +172,6 @@ def test_empty_proxy_fields_are_ignored_in_the_comparison() -> None:
 
 def test_check_with_non_string_service_id_is_rejected() -> None:
     with pytest.raises(TypeError):
-        Registrations("n1", "dc1").take(
+        Registrations("n1", "dc1").load(
             {"Node": NODE, "Services": {}}, [check("c") | {"ServiceID": ["web"]}]
         )

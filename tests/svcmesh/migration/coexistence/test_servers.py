@@ -9,8 +9,14 @@ import pytest
 from svcmesh.migration.coexistence import servers as module
 from svcmesh.migration.coexistence.request import ConsulRequest
 from svcmesh.migration.coexistence.server import ConsulUnreachableError
-from svcmesh.migration.coexistence.servers import ConsulServers, ConsulSilentError
-from tests.svcmesh.migration.coexistence.consul import Asked, StandIn, Told, consul, nobody
+from svcmesh.migration.coexistence.servers import ConsulOutcomeUnknownError, ConsulServers
+from tests.svcmesh.migration.coexistence.consul import (
+    FakeConsul,
+    FakeRequest,
+    FakeResponse,
+    closed_address,
+    consul,
+)
 
 READ, WRITE = ConsulRequest("GET", "/v1/kv/a"), ConsulRequest("PUT", "/v1/kv/a", {}, b"1")
 
@@ -20,23 +26,23 @@ def _no_retries(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(module, "HOLD_S", 0.0)
 
 
-async def fine(_: Asked) -> Told:
-    return Told(b"true")
+async def fine(_: FakeRequest) -> FakeResponse:
+    return FakeResponse(b"true")
 
 
-async def hang_up(_: Asked) -> Told:
-    return Told(status=0)
+async def hang_up(_: FakeRequest) -> FakeResponse:
+    return FakeResponse(status=0)
 
 
-async def refuse(_: Asked) -> Told:
-    return Told(b"too many", 429)
+async def refuse(_: FakeRequest) -> FakeResponse:
+    return FakeResponse(b"too many", 429)
 
 
-async def misdirected(_: Asked) -> Told:
-    return Told(b"This is a svcmesh agent, not a Consul server", 421)
+async def misdirected(_: FakeRequest) -> FakeResponse:
+    return FakeResponse(b"This is a svcmesh agent, not a Consul server", 421)
 
 
-def client_for(*fakes: StandIn) -> ConsulServers:
+def client_for(*fakes: FakeConsul) -> ConsulServers:
     class InOrder(Random):
         def shuffle(self, x: object) -> None:
             pass
@@ -45,31 +51,35 @@ def client_for(*fakes: StandIn) -> ConsulServers:
 
 
 def test_response_has_consuls_status_headers_and_body() -> None:
-    async def answer(_: Asked) -> Told:
-        return Told(b"\xff\x00", 404, {"X-Consul-Index": "7", "X-Consul-Knownleader": "true"})
+    async def answer(_: FakeRequest) -> FakeResponse:
+        return FakeResponse(
+            b"\xff\x00", 404, {"X-Consul-Index": "7", "X-Consul-Knownleader": "true"}
+        )
 
     async def main() -> None:
         async with consul(answer) as one:
             servers = client_for(one)
             request = ConsulRequest("GET", "/v1/kv/a%2Fb?raw", {"X-Consul-Token": "t"})
             for _ in range(2):
-                found = await servers.ask(request)
+                found = await servers.send(request)
                 assert (found.status, found.body) == (404, b"\xff\x00")
                 assert found.headers == {"X-Consul-Index": "7", "X-Consul-Knownleader": "true"}
-            assert one.asked[0].target == "/v1/kv/a%2Fb?raw"
-            assert one.asked[0].headers["x-consul-token"] == "t"
+            assert one.requests[0].target == "/v1/kv/a%2Fb?raw"
+            assert one.requests[0].headers["x-consul-token"] == "t"
             servers.close()
 
     asyncio.run(main())
 
 
 @pytest.mark.parametrize("first", [hang_up, refuse, misdirected])
-def test_read_fails_over_to_the_next_server(first: Callable[[Asked], Awaitable[Told]]) -> None:
+def test_read_fails_over_to_the_next_server(
+    first: Callable[[FakeRequest], Awaitable[FakeResponse]],
+) -> None:
     async def main() -> None:
         async with consul(first) as bad, consul(fine) as good:
             servers = client_for(bad, good)
-            assert (await servers.ask(READ)).body == b"true"
-            assert (len(bad.asked), len(good.asked)) == (1, 1)
+            assert (await servers.send(READ)).body == b"true"
+            assert (len(bad.requests), len(good.requests)) == (1, 1)
             servers.close()
 
     asyncio.run(main())
@@ -79,9 +89,9 @@ def test_write_with_unknown_outcome_is_not_retried() -> None:
     async def main() -> None:
         async with consul(hang_up) as bad, consul(fine) as good:
             servers = client_for(bad, good)
-            with pytest.raises(ConsulSilentError, match="has an unknown outcome"):
-                await servers.ask(WRITE)
-            assert good.asked == []
+            with pytest.raises(ConsulOutcomeUnknownError, match="has an unknown outcome"):
+                await servers.send(WRITE)
+            assert good.requests == []
             servers.close()
 
     asyncio.run(main())
@@ -90,9 +100,9 @@ def test_write_with_unknown_outcome_is_not_retried() -> None:
 def test_write_that_was_not_applied_fails_over() -> None:
     async def main() -> None:
         async with consul(refuse) as full, consul(fine) as good:
-            servers = ConsulServers([await nobody(), full.address, good.address], Random(1))
-            assert (await servers.ask(WRITE)).body == b"true"
-            assert [one.body for one in good.asked] == [b"1"]
+            servers = ConsulServers([await closed_address(), full.address, good.address], Random(1))
+            assert (await servers.send(WRITE)).body == b"true"
+            assert [one.body for one in good.requests] == [b"1"]
             servers.close()
 
     asyncio.run(main())
@@ -102,10 +112,10 @@ def test_failed_server_is_tried_last() -> None:
     async def main() -> None:
         async with consul(hang_up) as bad, consul(fine) as good:
             servers = client_for(bad, good)
-            await servers.ask(READ)
+            await servers.send(READ)
             for _ in range(3):
-                assert (await servers.ask(WRITE)).body == b"true"
-            assert len(bad.asked) == 1
+                assert (await servers.send(WRITE)).body == b"true"
+            assert len(bad.requests) == 1
             servers.close()
 
     asyncio.run(main())
@@ -116,7 +126,7 @@ def test_request_fails_if_all_servers_are_migrated() -> None:
         async with consul(misdirected) as one:
             servers = client_for(one)
             with pytest.raises(ConsulUnreachableError, match="now run svcmesh"):
-                await servers.ask(WRITE)
+                await servers.send(WRITE)
             servers.close()
 
     asyncio.run(main())
@@ -124,10 +134,10 @@ def test_request_fails_if_all_servers_are_migrated() -> None:
 
 def test_request_fails_if_no_server_is_reachable() -> None:
     async def main() -> None:
-        servers = ConsulServers([await nobody()], Random())
+        servers = ConsulServers([await closed_address()], Random())
         for request in (READ, WRITE):
             with pytest.raises(ConsulUnreachableError):
-                await servers.ask(request)
+                await servers.send(request)
 
     asyncio.run(main())
 
@@ -139,7 +149,7 @@ def test_request_is_retried_after_429(monkeypatch: pytest.MonkeyPatch) -> None:
     async def main() -> None:
         async with consul(lambda request: answers.pop(0)(request)) as one:
             servers = client_for(one)
-            assert (await servers.ask(WRITE)).body == b"true"
+            assert (await servers.send(WRITE)).body == b"true"
             servers.close()
 
     asyncio.run(main())
@@ -154,7 +164,7 @@ def test_blocking_query_enables_tcp_keepalive(
     async def main() -> None:
         async with consul(fine) as one:
             servers = client_for(one)
-            await servers.ask(ConsulRequest("GET", "/?index=1", waits_s=60))
+            await servers.send(ConsulRequest("GET", "/?index=1", waits_s=60))
             assert len(sockets) == 1
             servers.close()
 
@@ -165,8 +175,8 @@ def test_concurrent_requests_reuse_few_connections() -> None:
     async def main() -> None:
         async with consul(fine) as one:
             servers = client_for(one)
-            await asyncio.gather(*(servers.ask(READ) for _ in range(40)))
-            assert len(one.asked) == 40
+            await asyncio.gather(*(servers.send(READ) for _ in range(40)))
+            assert len(one.requests) == 40
             assert one.connections < 10
             servers.close()
 
@@ -176,15 +186,15 @@ def test_concurrent_requests_reuse_few_connections() -> None:
 def test_slow_read_is_also_sent_to_the_next_server(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(module, "SLOW_S", 0.01)
 
-    async def never(_: Asked) -> Told:
+    async def never(_: FakeRequest) -> FakeResponse:
         await asyncio.Event().wait()
         raise AssertionError
 
     async def main() -> None:
         async with consul(never) as slow, consul(fine) as good:
             servers = client_for(slow, good)
-            assert (await servers.ask(READ)).body == b"true"
-            assert len(slow.asked) == 1
+            assert (await servers.send(READ)).body == b"true"
+            assert len(slow.requests) == 1
             servers.close()
 
     asyncio.run(main())
@@ -194,7 +204,7 @@ def test_dropping_a_host_fails_its_blocking_query() -> None:
     async def main() -> None:
         begun = asyncio.Event()
 
-        async def never(_: Asked) -> Told:
+        async def never(_: FakeRequest) -> FakeResponse:
             begun.set()
             await asyncio.Event().wait()
             raise AssertionError
@@ -202,7 +212,7 @@ def test_dropping_a_host_fails_its_blocking_query() -> None:
         async with consul(never) as dead:
             servers = client_for(dead)
             waiting = asyncio.create_task(
-                servers.ask(ConsulRequest("GET", "/?index=1", waits_s=60))
+                servers.send(ConsulRequest("GET", "/?index=1", waits_s=60))
             )
             await begun.wait()
             servers.drop(dead.address.host)
@@ -214,16 +224,16 @@ def test_dropping_a_host_fails_its_blocking_query() -> None:
 
 @pytest.mark.parametrize("leader", [b'"10.0.0.2:8300"', b'""'])
 def test_leader_check_ignores_partitioned_servers(leader: bytes) -> None:
-    async def none(_: Asked) -> Told:
-        return Told(b'""')
+    async def none(_: FakeRequest) -> FakeResponse:
+        return FakeResponse(b'""')
 
-    async def other(_: Asked) -> Told:
-        return Told(leader)
+    async def other(_: FakeRequest) -> FakeResponse:
+        return FakeResponse(leader)
 
     async def main() -> None:
         async with consul(none) as cut_off, consul(hang_up) as ended, consul(other) as last:
             servers = client_for(cut_off, ended, last)
-            assert await servers.know_leader() is (leader != b'""')
+            assert await servers.any_reports_leader() is (leader != b'""')
             servers.close()
 
     asyncio.run(main())

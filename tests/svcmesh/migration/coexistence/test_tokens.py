@@ -19,8 +19,8 @@ from svcmesh.migration.coexistence import servers as servers_module
 from svcmesh.migration.coexistence.active_store import ActiveStore
 from svcmesh.migration.coexistence.servers import ConsulServers
 from svcmesh.migration.coexistence.tokens import ConsulTokens
-from tests.svcmesh.migration.coexistence.consul import Asked, StandIn, Told, consul
-from tests.svcmesh.migration.coexistence.test_proxy import Settable
+from tests.svcmesh.migration.coexistence.consul import FakeConsul, FakeRequest, FakeResponse, consul
+from tests.svcmesh.migration.coexistence.test_proxy import FakeTracker
 
 
 class ConsulAccess:
@@ -29,31 +29,33 @@ class ConsulAccess:
     def __init__(self) -> None:
         self.is_up = True
 
-    async def answer(self, asked: Asked) -> Told:
+    async def answer(self, request: FakeRequest) -> FakeResponse:
         """Respond as in recordings of Consul."""
         if not self.is_up:
-            return Told(b"No cluster leader", 500)
-        if asked.headers["x-consul-token"] != "good":
-            return Told(b"ACL not found", 403)
-        if asked.method == "GET":
+            return FakeResponse(b"No cluster leader", 500)
+        if request.headers["x-consul-token"] != "good":
+            return FakeResponse(b"ACL not found", 403)
+        if request.method == "GET":
             ends = datetime.fromtimestamp(time.time() + 3600, UTC).isoformat()
             token = {"AccessorID": "a1", "SecretID": "good", "Policies": [], "ExpirationTime": ends}
-            return Told(json.dumps(token).encode())
+            return FakeResponse(json.dumps(token).encode())
         found = [
             {**one, "Allow": one["Segment"] == "n1" and one["Access"] == "read"}
-            for one in json.loads(asked.body)
+            for one in json.loads(request.body)
         ]
-        return Told(json.dumps(found).encode())
+        return FakeResponse(json.dumps(found).encode())
 
 
 def run(
-    test: Callable[[ConsulTokens, ConsulAccess, StandIn, Settable], Coroutine[Any, Any, None]],
+    test: Callable[
+        [ConsulTokens, ConsulAccess, FakeConsul, FakeTracker], Coroutine[Any, Any, None]
+    ],
     *,
     down_policy: str = "extend-cache",
     ttl: str = "30s",
 ) -> None:
     async def main() -> None:
-        access, active_store = ConsulAccess(), Settable()
+        access, active_store = ConsulAccess(), FakeTracker()
         async with consul(access.answer) as one:
             servers = ConsulServers([one.address], Random())
             hcl = f'acl {{ down_policy = "{down_policy}", token_ttl = "{ttl}" }}'
@@ -70,14 +72,14 @@ def run(
     asyncio.run(main())
 
 
-def reads(rights: Authorizer, name: str) -> Awaitable[bool]:
-    return decided(lambda: rights.allows(Resource.NODE, AccessLevel.READ, name))
+def reads(authorizer: Authorizer, name: str) -> Awaitable[bool]:
+    return decided(lambda: authorizer.allows(Resource.NODE, AccessLevel.READ, name))
 
 
 async def authorizer_of(tokens: ConsulTokens) -> Authorizer:
     resolved = await tokens.find("good")
     assert resolved is not None
-    return resolved.rights
+    return resolved.authorizer
 
 
 @pytest.fixture(autouse=True)
@@ -86,11 +88,11 @@ def _no_retries(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 def test_token_and_decisions_are_cached() -> None:
-    async def test(tokens: ConsulTokens, _: ConsulAccess, one: StandIn, __: Settable) -> None:
+    async def test(tokens: ConsulTokens, _: ConsulAccess, one: FakeConsul, __: FakeTracker) -> None:
         assert tokens.known("good") is None
         authorizer = await authorizer_of(tokens)
         assert [await reads(authorizer, name) for name in ("n1", "n2", "n1")] == [True, False, True]
-        assert [request.target for request in one.asked] == [
+        assert [request.target for request in one.requests] == [
             "/v1/acl/token/self",
             "/v1/internal/acl/authorize",
         ]
@@ -100,14 +102,14 @@ def test_token_and_decisions_are_cached() -> None:
 
 
 def test_unknown_token_resolves_to_none() -> None:
-    async def test(tokens: ConsulTokens, _: ConsulAccess, __: StandIn, ___: Settable) -> None:
+    async def test(tokens: ConsulTokens, _: ConsulAccess, __: FakeConsul, ___: FakeTracker) -> None:
         assert await tokens.find("bad") is None
 
     run(test)
 
 
 def test_non_waiting_caller_is_denied_until_consul_allows() -> None:
-    async def test(tokens: ConsulTokens, _: ConsulAccess, __: StandIn, ___: Settable) -> None:
+    async def test(tokens: ConsulTokens, _: ConsulAccess, __: FakeConsul, ___: FakeTracker) -> None:
         before = await authorizer_of(tokens)
         assert not before.allows(Resource.NODE, AccessLevel.READ, "n1")
         async with asyncio.timeout(30):
@@ -119,7 +121,7 @@ def test_non_waiting_caller_is_denied_until_consul_allows() -> None:
 
 
 def test_background_decisions_are_fetched_in_one_request() -> None:
-    async def test(tokens: ConsulTokens, _: ConsulAccess, one: StandIn, __: Settable) -> None:
+    async def test(tokens: ConsulTokens, _: ConsulAccess, one: FakeConsul, __: FakeTracker) -> None:
         before = await authorizer_of(tokens)
         assert not any(
             before.allows(Resource.NODE, AccessLevel.READ, name) for name in ("n2", "n1")
@@ -129,14 +131,16 @@ def test_background_decisions_are_fetched_in_one_request() -> None:
                 await asyncio.sleep(0.001)
         assert authorizer.allows(Resource.NODE, AccessLevel.READ, "n1")
         await tokens.close()
-        assert [request.method for request in one.asked] == ["GET", "POST"]
+        assert [request.method for request in one.requests] == ["GET", "POST"]
 
     run(test)
 
 
 @pytest.mark.parametrize(("down_policy", "is_known"), [("extend-cache", True), ("deny", False)])
 def test_down_policy_applies_while_consul_has_no_leader(down_policy: str, is_known: bool) -> None:
-    async def test(tokens: ConsulTokens, access: ConsulAccess, _: StandIn, __: Settable) -> None:
+    async def test(
+        tokens: ConsulTokens, access: ConsulAccess, _: FakeConsul, __: FakeTracker
+    ) -> None:
         assert await reads(await authorizer_of(tokens), "n1")
         access.is_up = False
         if is_known:
@@ -154,7 +158,9 @@ def test_down_policy_applies_while_consul_has_no_leader(down_policy: str, is_kno
 def test_expired_token_is_not_served_from_the_cache(
     monkeypatch: pytest.MonkeyPatch, is_up: bool
 ) -> None:
-    async def test(tokens: ConsulTokens, access: ConsulAccess, _: StandIn, __: Settable) -> None:
+    async def test(
+        tokens: ConsulTokens, access: ConsulAccess, _: FakeConsul, __: FakeTracker
+    ) -> None:
         assert await tokens.find("good") is not None
         access.is_up = is_up
         later = time.time() + 3601
@@ -167,10 +173,10 @@ def test_expired_token_is_not_served_from_the_cache(
 
 def test_tokens_are_resolved_by_svcmesh_after_the_cutover() -> None:
     async def test(
-        tokens: ConsulTokens, _: ConsulAccess, one: StandIn, active_store: Settable
+        tokens: ConsulTokens, _: ConsulAccess, one: FakeConsul, active_store: FakeTracker
     ) -> None:
         active_store.become(ActiveStore.SVCMESH)
         assert await tokens.find("good") == ResolvedToken("own", EVERYTHING)
-        assert one.asked == []
+        assert one.requests == []
 
     run(test)

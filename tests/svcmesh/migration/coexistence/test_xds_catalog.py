@@ -16,18 +16,18 @@ class Reads:
     """A fake `ConsulReads` whose store can be switched between Consul and svcmesh."""
 
     def __init__(self) -> None:
-        self.counts, self.asked = True, list[tuple[str, str | None]]()
+        self.is_active, self.asked = True, list[tuple[str, str | None]]()
         self.moved = asyncio.Event()
         self._on_change: Callable[[], None] = lambda: None
 
     def listen(self, on_change: Callable[[], None]) -> None:
         self._on_change = on_change
 
-    def is_consuls(self, _: str) -> bool:
-        return self.counts
+    def uses_consul(self, _: str) -> bool:
+        return self.is_active
 
-    def move(self, *, counts: bool) -> None:
-        self.counts = counts
+    def move(self, *, is_active: bool) -> None:
+        self.is_active = is_active
         self.moved.set()
         self._on_change()
 
@@ -56,9 +56,9 @@ async def test_endpoints_come_from_consul_before_cutover_and_after_rollback() ->
         async with asyncio.timeout(30):
             assert await updates.get() == from_consul
             assert reads.asked[0] == ("/v1/health/service/web", "secret")
-            reads.move(counts=False)
+            reads.move(is_active=False)
             assert await updates.get() == assignment("web", locality("DC1"), [WEB])
-            reads.move(counts=True)
+            reads.move(is_active=True)
             assert await updates.get() == from_consul
     finally:
         await subject.close()

@@ -7,10 +7,15 @@ import pytest
 
 from svcmesh.migration.cutover.consul import ConsulCluster, ConsulError
 from svcmesh.net.rpc import OutgoingTlsPolicy
-from tests.svcmesh.migration.coexistence.consul import Asked, Told, consul, nobody
+from tests.svcmesh.migration.coexistence.consul import (
+    FakeRequest,
+    FakeResponse,
+    closed_address,
+    consul,
+)
 
-LEADS, NONE = Told(b'"10.0.0.1:8300"'), Told(b'""')
-SILENT, MIGRATED = Told(status=0), Told(status=421)
+LEADS, NONE = FakeResponse(b'"10.0.0.1:8300"'), FakeResponse(b'""')
+SILENT, MIGRATED = FakeResponse(status=0), FakeResponse(status=421)
 
 
 @pytest.mark.parametrize(
@@ -20,21 +25,21 @@ SILENT, MIGRATED = Told(status=0), Told(status=421)
         ([SILENT, LEADS], True),
         ([NONE, MIGRATED], False),
         ([SILENT, NONE], None),
-        ([Told(b"", 500)], None),
+        ([FakeResponse(b"", 500)], None),
     ],
 )
 async def test_leader_is_detected_without_acl_permissions(
-    servers: list[Told], expected: bool | None
+    servers: list[FakeResponse], expected: bool | None
 ) -> None:
     """`None` means that the result cannot be determined. Stopped servers are ignored."""
     async with AsyncExitStack() as stack:
-        addresses = [await nobody()]
+        addresses = [await closed_address()]
         for told in servers:
 
-            async def answer(asked: Asked, told: Told = told) -> Told:
+            async def answer(asked: FakeRequest, told: FakeResponse = told) -> FakeResponse:
                 if asked.target == "/v1/status/leader":
                     return told
-                return Told(b"Permission denied", 403)
+                return FakeResponse(b"Permission denied", 403)
 
             addresses.append((await stack.enter_async_context(consul(answer))).address)
         cluster = ConsulCluster(addresses, rules=OutgoingTlsPolicy, datacenter="dc1", token="wrong")
@@ -75,27 +80,27 @@ async def test_token_that_cannot_read_everything_is_rejected(
         "/v1/acl/policy/p": policy,
     }
 
-    async def answer(asked: Asked) -> Told:
-        return Told(json.dumps(answers[asked.target]).encode())
+    async def answer(asked: FakeRequest) -> FakeResponse:
+        return FakeResponse(json.dumps(answers[asked.target]).encode())
 
     async with consul(answer) as one:
         cluster = ConsulCluster([one.address], rules=OutgoingTlsPolicy, datacenter="dc1", token="t")
         with closing(cluster):
             if hidden:
                 with pytest.raises(ConsulError, match=f"not allowed to read every {hidden}"):
-                    await cluster.look()
+                    await cluster.discover()
             else:
-                await cluster.look()
+                await cluster.discover()
 
 
 async def test_any_token_is_accepted_if_acls_are_disabled() -> None:
-    async def answer(asked: Asked) -> Told:
+    async def answer(asked: FakeRequest) -> FakeResponse:
         if asked.target.startswith("/v1/acl/"):
-            return Told(b"ACL support disabled", 401)
-        return Told(json.dumps({"Config": {"NodeName": "s1"}, "Servers": []}).encode())
+            return FakeResponse(b"ACL support disabled", 401)
+        return FakeResponse(json.dumps({"Config": {"NodeName": "s1"}, "Servers": []}).encode())
 
     async with consul(answer) as one:
         cluster = ConsulCluster([one.address], rules=OutgoingTlsPolicy, datacenter="dc1", token="")
         with closing(cluster):
-            await cluster.look()
+            await cluster.discover()
             assert cluster.nodes == {"s1"}

@@ -35,6 +35,6 @@ async def test_failure_report_names_the_server_and_cause(error: Exception, messa
     )
     coordinator = CutoverCoordinator(agent)
     report = coordinator.begin(CutoverRequest(token="operator"))
-    await report.wait_for_news(0)
+    await report.wait_for_update(0)
     assert message in report.failure
     await coordinator.close()

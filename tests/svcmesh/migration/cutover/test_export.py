@@ -11,7 +11,7 @@ from hypothesis import strategies as st
 from svcmesh.acl.records import Policy, Token, encode_record
 from svcmesh.config import load_config
 from svcmesh.migration.cutover.consul import ConsulError
-from svcmesh.migration.cutover.export import KeysAhead, Span, compose
+from svcmesh.migration.cutover.export import KeyPreExport, Span, export_rest
 from svcmesh.migration.cutover.rollback_records import RollbackRecords
 from svcmesh.migration.snapshot import writing
 from svcmesh.migration.snapshot.stream import read_untrusted
@@ -32,7 +32,7 @@ def test_pre_export_plus_changes_contain_each_key_once(
 ) -> None:
     now = before | {key: (value, 9) for key, (value, _) in written.items()}
     now = {key: one for key, one in now.items() if key not in deleted}
-    pre_export, gone = KeysAhead(), list[Span]()
+    pre_export, gone = KeyPreExport(), list[Span]()
     staged = b"".join(pre_export.pack(rows(before)))
     changed = b"".join(pre_export.pack_changed(rows(now), gone))
     for start, end in sorted(gone, reverse=True):
@@ -59,4 +59,4 @@ async def test_token_that_cannot_read_everything_is_rejected() -> None:
         server=SimpleNamespace(state=store), config=lambda: config, read=None
     )
     with pytest.raises(ConsulError, match="not allowed to read every node"):
-        await compose(agent, RollbackRecords(1, (), ()), "secret", KeysAhead())
+        await export_rest(agent, RollbackRecords(1, (), ()), "secret", KeyPreExport())

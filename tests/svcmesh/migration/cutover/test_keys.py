@@ -4,9 +4,9 @@ from base64 import b64encode
 from typing import Any
 from urllib.parse import unquote
 
-from svcmesh.migration.cutover.consul import Read
+from svcmesh.migration.cutover.consul import ReadResult
 from svcmesh.migration.cutover.keys import Changes, find_changes
-from svcmesh.net.http.encoding import marked
+from svcmesh.net.http.encoding import replace_surrogates
 
 
 class Store:
@@ -31,7 +31,7 @@ class Store:
         del self.keys[name]
         self.changed[name] = self.index
 
-    async def get(self, path: str, *flags: str, at: str = "") -> Read:
+    async def get(self, path: str, *flags: str, at: str = "") -> ReadResult:
         assert at == "leader"
         assert "stale" in flags
         prefix = unquote(path.removeprefix("/v1/kv/"), errors="surrogateescape")
@@ -42,18 +42,24 @@ class Store:
         below = [at for key, at in self.changed.items() if key.startswith(prefix)]
         index = max(below, default=self.index)
         if not found:
-            return Read(None, index)
+            return ReadResult(None, index)
         if "separator=/" in flags:
-            return Read(["a few names"], index)
+            return ReadResult(["a few names"], index)
         if "keys" in flags:
-            return Read([marked(key) for key in found], index)
+            return ReadResult([replace_surrogates(key) for key in found], index)
         self.read += len(found)
-        return Read([self._entry(key) for key in found], index)
+        return ReadResult([self._entry(key) for key in found], index)
 
     def _entry(self, key: str) -> dict[str, Any]:
-        value = b64encode(f"{marked(key)}{self.keys[key]}".encode()).decode()
+        value = b64encode(f"{replace_surrogates(key)}{self.keys[key]}".encode()).decode()
         indexes = {"CreateIndex": 1, "ModifyIndex": self.keys[key]}
-        return {"Key": marked(key), "Value": value, "Flags": 7, "LockIndex": 0, **indexes}
+        return {
+            "Key": replace_surrogates(key),
+            "Value": value,
+            "Flags": 7,
+            "LockIndex": 0,
+            **indexes,
+        }
 
 
 async def changes(store: Store, copied: dict[str, int], since: int) -> Changes:
@@ -73,7 +79,7 @@ async def test_changes_are_found_without_reading_most_values():
     found = await changes(store, copied, since)
     assert sorted(row[0] for row in found.written) == ["config", "config/team-3/setting-3", "new"]
     assert found.written[0][1:3] == (f"{found.written[0][0]}{found.written[0][6]}".encode(), 7)
-    assert found.gone == ["config/team-5/setting-5"]
+    assert found.deleted == ["config/team-5/setting-5"]
     assert found.index == store.index
     assert store.read < 1000
 
@@ -81,7 +87,7 @@ async def test_changes_are_found_without_reading_most_values():
 async def test_no_values_are_read_if_nothing_changed():
     store = Store(NAMES)
     found = await changes(store, dict(store.keys), store.index)
-    assert (found.written, found.gone, store.read) == ([], [], 0)
+    assert (found.written, found.deleted, store.read) == ([], [], 0)
 
 
 async def test_invalid_utf_8_names_that_look_alike_are_distinguished():
@@ -96,10 +102,10 @@ async def test_invalid_utf_8_names_that_look_alike_are_distinguished():
     store.delete("\udcff\udcfe/x")
     found = await changes(store, copied, since)
     assert sorted(row[0] for row in found.written) == ["caf\udce9", "caf\udcea", "new\udce2\udc82"]
-    assert sorted(found.gone) == ["caf\udce8", "\udcff\udcfe/x"]
+    assert sorted(found.deleted) == ["caf\udce8", "\udcff\udcfe/x"]
 
 
 async def test_empty_store_reports_all_copied_keys_as_deleted():
     store = Store(["a"])
     store.delete("a")
-    assert (await changes(store, {"a": 1}, 1)).gone == ["a"]
+    assert (await changes(store, {"a": 1}, 1)).deleted == ["a"]

@@ -8,8 +8,8 @@ from typing import Any
 import pytest
 
 from svcmesh.acl.records import Record
-from svcmesh.migration.cutover.consul import NoAccessControlError, Read
-from svcmesh.migration.cutover.non_kv_records import read_others, records_to_keep
+from svcmesh.migration.cutover.consul import AclsDisabledError, ReadResult
+from svcmesh.migration.cutover.non_kv_records import read_non_kv_records, records_to_keep
 from svcmesh.migration.snapshot.builder import StateBuilder
 from svcmesh.migration.snapshot.conversion import collect_untrusted
 from svcmesh.migration.snapshot.stream import read_untrusted
@@ -26,14 +26,14 @@ class Consul:
         self._has_acls, self.singly = has_acls, 0
         self._answers = json.loads((SAMPLES / "answers.json").read_text())["access"]
 
-    async def get(self, path: str, *_: str, at: str = "") -> Read:
-        return Read(self._find(path.removeprefix("/v1/")), 1)
+    async def get(self, path: str, *_: str, at: str = "") -> ReadResult:
+        return ReadResult(self._find(path.removeprefix("/v1/")), 1)
 
     def _find(self, path: str) -> Any:
         if not path.startswith("acl/"):
             return []
         if not self._has_acls:
-            raise NoAccessControlError("ACL support disabled")
+            raise AclsDisabledError("ACL support disabled")
         kind, _, id_ = path.removeprefix("acl/").partition("/")
         if kind in LISTS:
             return self._answers[LISTS[kind]]
@@ -55,7 +55,7 @@ async def test_all_acl_records_are_copied_and_unchanged_ones_not_reread(has_acls
         collect_untrusted(read_untrusted(archive.file()), saved)
     consul = Consul(has_acls=has_acls)
     reads: Any = consul
-    records = await read_others(reads, known, datacenter="dc1", at="s1")
+    records = await read_non_kv_records(reads, known, datacenter="dc1", at="s1")
     collect_untrusted(records, found)
     assert sorted(found.access, key=by_id) == sorted(saved.access, key=by_id)
     assert found.bootstrap_index == saved.bootstrap_index

@@ -3,12 +3,12 @@
 from gossip.serf.events import Member, MemberStatus
 from gossip.types import Address, Incarnation, MemberName
 from svcmesh.migration.cutover.preflight import (
+    agents_to_pause,
     consul_servers,
-    guests_of,
+    missing_for_rollback,
     missing_hosts,
     missing_servers,
     missing_store,
-    missing_to_return,
     unknown,
 )
 
@@ -39,8 +39,8 @@ def test_each_unready_host_is_reported_with_a_remedy() -> None:
 
 
 def test_all_alive_or_failed_svcmesh_agents_must_pause() -> None:
-    assert guests_of(POOL, ()) == ["h1", "h2", "h5"]
-    assert guests_of(POOL, ("h2",)) == ["h1", "h5"]
+    assert agents_to_pause(POOL, ()) == ["h1", "h2", "h5"]
+    assert agents_to_pause(POOL, ("h2",)) == ["h1", "h5"]
 
 
 def test_consul_servers_need_an_address_and_a_waiting_command() -> None:
@@ -60,13 +60,13 @@ def test_missing_svcmesh_servers_are_reported() -> None:
 
 
 def test_each_host_that_blocks_a_rollback_is_reported() -> None:
-    down, unconfigured, consul, idle = missing_to_return(POOL, (), ["s2", "s3"], ["s3"])
+    down, unconfigured, consul, idle = missing_for_rollback(POOL, (), ["s2", "s3"], ["s3"])
     assert down.startswith("h2 is down: start svcmesh there, or pass -without=h2")
     assert unconfigured.startswith("h5 is no longer in coexistence mode: put the consul block back")
     assert consul.startswith("A Consul server is running on s1")
     assert "`svcmesh migrate host -back`" in idle
     assert idle.endswith("-without=s2")
-    assert [*missing_to_return(POOL[:1], (), ["s3"], ["s3"])] == []
+    assert [*missing_for_rollback(POOL[:1], (), ["s3"], ["s3"])] == []
 
 
 def test_unknown_name_in_without_is_reported() -> None:

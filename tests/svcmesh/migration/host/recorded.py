@@ -69,7 +69,7 @@ STATE = {"CheckID": "service:worker-7", "Output": "fine", "Status": "passing"}
 
 
 def write_consul_dir(
-    folder: Path,
+    directory: Path,
     *,
     services: tuple[dict[str, Any], ...] = (WORKER,),
     checks: tuple[dict[str, Any], ...] = CHECKS,
@@ -87,7 +87,7 @@ def write_consul_dir(
     files |= {f"services/{number:04x}": one for number, one in enumerate(services)}
     files |= {f"checks/{number:04x}": one for number, one in enumerate(checks)}
     for name, content in files.items():
-        path = folder / name
+        path = directory / name
         path.parent.mkdir(parents=True, exist_ok=True)
         path.write_text(content if isinstance(content, str) else json.dumps(content))
-    return folder
+    return directory

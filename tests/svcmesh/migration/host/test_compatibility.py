@@ -76,7 +76,7 @@ def test_unmet_sidecar_requirements_are_reported(
     plain = {"resolver:db": {"Type": "resolver", "Resolver": {"Default": True}}}
     chains = {"db": {"Nodes": plain}, "cache": {"Nodes": {"router:cache": {}, **plain}}}
     config = configured(tmp_path, f"ports {{ grpc = {grpc} }}")
-    consul = RunningConsul(running(GRPCPort=8502).itself, services, {}, chains)
+    consul = RunningConsul(running(GRPCPort=8502).agent_self, services, {}, chains)
     found = [*losses(config, consul, read_consul_dir(directory))]
     assert len(found) == (said is not None)
     assert said is None or found[0].startswith(said)
@@ -131,7 +131,7 @@ def test_different_node_id_is_reported(tmp_path: Path, kept: ConsulState) -> Non
 
 def test_missing_node_metadata_is_reported(tmp_path: Path, kept: ConsulState) -> None:
     consul = running()
-    consul.itself["Meta"]["zone"] = "b"
+    consul.agent_self["Meta"]["zone"] = "b"
     (found,) = losses(configured(tmp_path, OWN_API), consul, kept)
     assert found == 'node_meta.zone is missing: the Consul agent has "b"'
 

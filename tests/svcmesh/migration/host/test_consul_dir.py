@@ -20,7 +20,7 @@ from tests.svcmesh.migration.host.recorded import (
 def test_services_and_checks_are_read_as_they_were_registered(tmp_path: Path) -> None:
     state = read_consul_dir(write_consul_dir(tmp_path))
     (service,) = state.services
-    assert (state.node_id, state.refusals) == (NODE_ID, ())
+    assert (state.node_id, state.unsupported) == (NODE_ID, ())
     assert (service.id, service.name, service.record.tags) == ("worker-7", "worker", ("blue",))
     assert service.record.tagged_addresses == {"lan": TaggedAddress("127.0.0.11", 5)}
     assert service.record.weight_passing == 3
@@ -52,7 +52,7 @@ def test_unsupported_services_and_checks_are_reported_by_id(tmp_path: Path) -> N
     unknown = check("h2", H2PING="127.0.0.1:1", Interval=1_000_000_000)
     gateway = WORKER | {"Service": WORKER["Service"] | {"ID": "g", "Kind": "mesh-gateway"}}
     directory = write_consul_dir(tmp_path, services=(gateway, tenant), checks=(unknown,))
-    of_gateway, of_tenant, h2 = read_consul_dir(directory).refusals
+    of_gateway, of_tenant, h2 = read_consul_dir(directory).unsupported
     assert 'service "g"' in of_gateway
     assert "gateways are not supported" in of_gateway
     assert "namespace" in of_tenant
@@ -65,7 +65,7 @@ def test_corrupt_files_are_skipped(tmp_path: Path, left: str) -> None:
     (tmp_path / "checks/state/1bd6").write_text(left)
     (tmp_path / "services/0001").write_text(left)
     state = read_consul_dir(tmp_path)
-    assert (state.last_states, state.refusals) == ((), ())
+    assert (state.last_states, state.unsupported) == ((), ())
     assert [one.id for one in state.services] == ["worker-7"]
 
 

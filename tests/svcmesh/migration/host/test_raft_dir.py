@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from svcmesh.errors import StorageError
-from svcmesh.migration.host.crc64 import fastest, reckoned
+from svcmesh.migration.host.crc64 import fastest, pure_python
 from svcmesh.migration.host.raft_dir import RaftDir, RaftState
 from tests.svcmesh.lib.disk.faults import Crash, Disk, failing
 
@@ -23,7 +23,7 @@ def raft(tmp_path: Path) -> Path:
 
 
 def test_both_crc64_implementations_match_the_check_value() -> None:
-    for update in fastest(), reckoned():
+    for update in fastest(), pure_python():
         assert update(b"6789", update(b"12345", 0)) == 0x995DC9BBDF1939FA
 
 
@@ -42,8 +42,8 @@ def test_put_installs_the_only_snapshot(raft: Path) -> None:
 
 def test_snapshot_includes_staged_keys_except_outdated_ranges(raft: Path) -> None:
     directory = RaftDir(raft.parent)
-    directory.keep_ahead([b"old"])
-    directory.keep_ahead([b"0123", b"456789"])
+    directory.stage_keys([b"old"])
+    directory.stage_keys([b"0123", b"456789"])
     assert (raft / "keys-of-svcmesh").stat().st_mode & 0o777 == 0o600, "it has secrets"
     directory.put([b"rest"], ABOUT, gone=[[8, 10], [0, 1], [3, 5]])
     (snapshot,) = (raft / "snapshots").iterdir()
@@ -52,7 +52,7 @@ def test_snapshot_includes_staged_keys_except_outdated_ranges(raft: Path) -> Non
 
 def test_truncated_staged_keys_install_nothing(raft: Path) -> None:
     directory = RaftDir(raft.parent)
-    directory.keep_ahead([b"01"])
+    directory.stage_keys([b"01"])
     with pytest.raises(StorageError, match="keys-of-svcmesh is truncated"):
         directory.put([b"rest"], ABOUT, gone=[[8, 10]])
     assert [one.name for one in (raft / "snapshots").iterdir()] == ["2-7-1"]
@@ -60,11 +60,11 @@ def test_truncated_staged_keys_install_nothing(raft: Path) -> None:
 
 def test_revert_restores_the_original_snapshots(raft: Path) -> None:
     directory = RaftDir(raft.parent)
-    directory.keep_ahead([b"keys"])
+    directory.stage_keys([b"keys"])
     for piece in b"first", b"second":
         directory.put([piece], ABOUT)
-    directory.take_back()
-    directory.take_back()
+    directory.revert()
+    directory.revert()
     assert [one.name for one in raft.rglob("*-*-*")] == ["2-7-1"]
     assert [one.name for one in raft.iterdir()] == ["snapshots"]
 
@@ -76,11 +76,11 @@ def test_crash_never_leaves_the_marker_without_the_snapshot(tmp_path: Path) -> N
         raft = RaftDir(directory)
         with failing(Disk(step, Crash)) as disk, suppress(Crash):
             raft.put([b"1"], ABOUT)
-            raft.take_back()
-        if raft.is_given:
+            raft.revert()
+        if raft.is_installed:
             (snapshot,) = (directory / "raft/snapshots").iterdir()
             assert snapshot.name.startswith("3-90-"), disk.calls
-        raft.take_back()
+        raft.revert()
         assert [one.name for one in (directory / "raft/snapshots").iterdir()] == ["2-7-1"]
         if len(disk.calls) < step:
             return
@@ -90,20 +90,20 @@ def test_crash_never_leaves_the_marker_without_the_snapshot(tmp_path: Path) -> N
 def test_revert_after_commit_keeps_the_installed_snapshot(raft: Path) -> None:
     directory = RaftDir(raft.parent)
     directory.put([b"1"], ABOUT)
-    directory.settle()
-    assert directory.is_given
-    directory.take_back()
-    assert not directory.is_given
+    directory.commit()
+    assert directory.is_installed
+    directory.revert()
+    assert not directory.is_installed
     assert [one.name[:5] for one in (raft / "snapshots").iterdir()] == ["3-90-"]
 
 
 def test_set_aside_moves_the_raft_directory(raft: Path) -> None:
-    RaftDir(raft.parent).leave_out()
+    RaftDir(raft.parent).set_aside()
     assert not raft.exists()
     assert (raft.parent / "raft-before-return/snapshots/2-7-1").exists()
 
 
 def test_wal_log_store_is_reported_as_incompatible(raft: Path) -> None:
-    assert RaftDir(raft.parent).refusal is None
+    assert RaftDir(raft.parent).incompatibility is None
     (raft / "wal").mkdir()
-    assert "WAL log store" in str(RaftDir(raft.parent).refusal)
+    assert "WAL log store" in str(RaftDir(raft.parent).incompatibility)

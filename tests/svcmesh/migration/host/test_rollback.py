@@ -8,7 +8,7 @@ from svcmesh.migration.host.consul_dir import ConsulState, read_consul_dir
 from svcmesh.migration.host.rollback import ReplayRequest, changes_since
 from svcmesh.services.checks.maintenance import maintenance_check
 from svcmesh.services.definitions.services import parse_service_definition, sidecar_of
-from svcmesh.services.persistence import KeptState, LastState
+from svcmesh.services.persistence import LastState, PersistedState
 from tests.svcmesh.migration.host.recorded import write_consul_dir
 
 
@@ -17,17 +17,19 @@ def consul(tmp_path: Path) -> ConsulState:
     return read_consul_dir(write_consul_dir(tmp_path))
 
 
-def changes(consul: ConsulState, kept: KeptState) -> list[ReplayRequest]:
+def changes(consul: ConsulState, kept: PersistedState) -> list[ReplayRequest]:
     return [*changes_since(consul, kept, now_utc=1000.0)]
 
 
 def test_no_requests_if_nothing_changed(consul: ConsulState) -> None:
-    assert changes(consul, KeptState(consul.services, consul.checks)) == []
+    assert changes(consul, PersistedState(consul.services, consul.checks)) == []
 
 
 def test_removed_service_needs_no_separate_check_deregistration(consul: ConsulState) -> None:
     node = [one for one in consul.checks if not one.service_id]
-    assert changes(consul, KeptState((), node)) == [ReplayRequest("service/deregister/worker-7")]
+    assert changes(consul, PersistedState((), node)) == [
+        ReplayRequest("service/deregister/worker-7")
+    ]
 
 
 def test_new_service_is_registered_with_its_checks_and_states(consul: ConsulState) -> None:
@@ -36,7 +38,7 @@ def test_new_service_is_registered_with_its_checks_and_states(consul: ConsulStat
     web = next(one for one in consul.checks if one.id == "web")
     web = replace(web, id="web-2", service_id="a/b")
     state = LastState("web-2", HealthStatus.PASSING, "", 0.0, "boot")
-    kept = KeptState((worker, new), (*consul.checks, web), (state,))
+    kept = PersistedState((worker, new), (*consul.checks, web), (state,))
     (request,) = changes(consul, kept)
     assert request.path == "service/register"
     assert request.body is not None
@@ -50,7 +52,7 @@ def test_a_new_service_and_its_sidecar_are_one_registration(consul: ConsulState)
     web = parse_service_definition(body, where="", strict=True)
     sidecar = sidecar_of(web, port=21000)
     assert sidecar is not None
-    kept = KeptState((*consul.services, sidecar, web), (*consul.checks, *sidecar.checks))
+    kept = PersistedState((*consul.services, sidecar, web), (*consul.checks, *sidecar.checks))
     (request,) = changes(consul, kept)
     assert request.body is not None
     assert request.body["ID"] == "web"
@@ -58,7 +60,7 @@ def test_a_new_service_and_its_sidecar_are_one_registration(consul: ConsulState)
     assert (nested["Port"], len(nested["Checks"]), "ID" in nested) == (21000, 2, False)
     # The sidecar is removed together with its service.
     before = replace(consul, services=(*consul.services, sidecar, web))
-    assert changes(before, KeptState(consul.services, consul.checks)) == [
+    assert changes(before, PersistedState(consul.services, consul.checks)) == [
         ReplayRequest("service/deregister/web")
     ]
 
@@ -67,7 +69,7 @@ def test_a_changed_check_is_registered_again_and_a_removed_one_is_removed(
     consul: ConsulState,
 ) -> None:
     ttl, web, *maintenance = consul.checks
-    kept = KeptState(consul.services, (replace(web, interval_s=9.0), *maintenance))
+    kept = PersistedState(consul.services, (replace(web, interval_s=9.0), *maintenance))
     removed, changed = changes(consul, kept)
     assert removed == ReplayRequest("check/deregister/service%3Aworker-7")
     assert changed.path == "check/register"
@@ -78,11 +80,15 @@ def test_a_changed_check_is_registered_again_and_a_removed_one_is_removed(
 
 def test_maintenance_changes_use_the_maintenance_endpoints(consul: ConsulState) -> None:
     ttl, web, of_service, _ = consul.checks
-    begun = changes(ConsulState("", consul.services), KeptState(consul.services, (of_service,)))
+    begun = changes(
+        ConsulState("", consul.services), PersistedState(consul.services, (of_service,))
+    )
     assert begun == [
         ReplayRequest("service/maintenance/worker-7", query=(("enable", "true"), ("reason", "why")))
     ]
-    ended = changes(consul, KeptState(consul.services, (ttl, web, maintenance_check("", "why"))))
+    ended = changes(
+        consul, PersistedState(consul.services, (ttl, web, maintenance_check("", "why")))
+    )
     assert [(one.path, one.query[0]) for one in ended] == [
         ("service/maintenance/worker-7", ("enable", "false"))
     ]
@@ -90,7 +96,7 @@ def test_maintenance_changes_use_the_maintenance_endpoints(consul: ConsulState) 
 
 def test_passing_check_is_registered_with_its_status(consul: ConsulState) -> None:
     critical, passing = (
-        KeptState(consul.services, consul.checks, (LastState("web", status, "", 0.0, "boot"),))
+        PersistedState(consul.services, consul.checks, (LastState("web", status, "", 0.0, "boot"),))
         for status in (HealthStatus.CRITICAL, HealthStatus.PASSING)
     )
     assert changes(consul, critical) == []
@@ -106,7 +112,7 @@ def test_unexpired_ttl_states_are_replayed(consul: ConsulState) -> None:
         LastState("of-a-file", HealthStatus.PASSING, "", 1001.0),
         LastState("too-late", HealthStatus.PASSING, "", 999.0),
     ]
-    requests = changes(consul, KeptState(consul.services, consul.checks, states))
+    requests = changes(consul, PersistedState(consul.services, consul.checks, states))
     assert [(one.path, one.body) for one in requests] == [
         ("check/update/service%3Aworker-7", {"Status": "warning", "Output": "slow"}),
         ("check/update/of-a-file", {"Status": "passing", "Output": ""}),

@@ -10,10 +10,10 @@ from svcmesh.catalog.records import HealthStatus
 from svcmesh.config import AgentConfig, load_config
 from svcmesh.errors import StorageError
 from svcmesh.lib.disk.data_dir import DataDir
-from svcmesh.migration.host.handover import CheckSaid, Go, Handover
+from svcmesh.migration.host.handover import Go, Handover, LastCheckResult
 from svcmesh.migration.host.ports import PortError
 from svcmesh.migration.host.standby import StandbyAgent, takes_over
-from svcmesh.services.persistence import REGISTRATIONS, load_kept
+from svcmesh.services.persistence import REGISTRATIONS, load_persisted
 from tests.svcmesh.migration.host.recorded import CHECKS, NODE_ID, TOKEN, WORKER, write_consul_dir
 
 OTHER = WORKER | {"Service": WORKER["Service"] | {"ID": "late"}}
@@ -56,14 +56,14 @@ async def test_last_moment_registrations_are_migrated(
     assert not waiting.done()
     write_consul_dir(directory, services=(OTHER,), checks=())
     (directory / "checks/0000").unlink()
-    Handover(tmp_path / "own").say_go(Go(time.time()))
+    Handover(tmp_path / "own").set_go(Go(time.time()))
     gossip_port.close()
     await waiting
     assert takes_over(config)
-    standby.take()
+    standby.take_over()
     assert not takes_over(config)
     data_dir.close()
-    kept = load_kept(opened(config))
+    kept = load_persisted(opened(config))
     assert [one.id for one in kept.services] == ["late"]
     assert "service:worker-7" not in [one.id for one in kept.checks]
     own = tmp_path / "own"
@@ -80,10 +80,10 @@ async def test_checks_start_with_their_last_consul_results(
     write_consul_dir(tmp_path / "consul")
     config = configured(tmp_path, port_of(gossip_port))
     standby = StandbyAgent(config, data_dir := opened(config))
-    results = {"web": CheckSaid(HealthStatus.PASSING, "200 OK")}
-    Handover(tmp_path / "own").say_go(Go(time.time(), results))
-    standby.take()
-    states = {one.check_id: one for one in load_kept(data_dir).last_states}
+    results = {"web": LastCheckResult(HealthStatus.PASSING, "200 OK")}
+    Handover(tmp_path / "own").set_go(Go(time.time(), results))
+    standby.take_over()
+    states = {one.check_id: one for one in load_persisted(data_dir).last_states}
     assert (states["web"].status, states["web"].output) == (HealthStatus.PASSING, "200 OK")
     assert states["web"].boot, "the boot ID keeps it valid without an expiration time"
     assert states["service:worker-7"].expires_utc == 4_000_000_000
@@ -99,7 +99,7 @@ async def test_free_ports_are_not_taken_without_the_signal(
     waiting = asyncio.create_task(standby.wait())
     await asyncio.sleep(0.05)
     assert not waiting.done()
-    Handover(tmp_path / "own").say_go(Go(time.time()))
+    Handover(tmp_path / "own").set_go(Go(time.time()))
     await waiting
 
 
@@ -120,15 +120,15 @@ async def test_unreadable_consul_files_are_copied_by_the_command(
     waiting = asyncio.create_task(standby.wait())
     await asyncio.sleep(0)
     assert handover.waiting is not None
-    handover.say_go(Go(time.time()))
+    handover.set_go(Go(time.time()))
     gossip_port.close()
     while not handover.wants_copy:  # noqa: ASYNC110 -- polls like the command
         await asyncio.sleep(0.001)
     files = {path.relative_to(directory) for path in directory.rglob("*") if path.is_file()}
     handover.put_copy({str(name): (directory / name).read_bytes() for name in files})
     await waiting
-    standby.take()
-    assert [one.id for one in load_kept(data_dir).services] == ["worker-7"]
+    standby.take_over()
+    assert [one.id for one in load_persisted(data_dir).services] == ["worker-7"]
     assert not handover.copy.exists()
 
 
@@ -148,10 +148,10 @@ def test_missing_consul_directory_is_reported_at_startup(tmp_path: Path) -> None
 def test_rolled_back_host_is_migrated_from_scratch(tmp_path: Path) -> None:
     write_consul_dir(tmp_path / "consul", checks=CHECKS[:1])
     config = configured(tmp_path, 8301)
-    StandbyAgent(config, data_dir := opened(config)).take()
+    StandbyAgent(config, data_dir := opened(config)).take_over()
     data_dir.close()
-    Handover(tmp_path / "own").go_back()
+    Handover(tmp_path / "own").mark_rolled_back()
     assert takes_over(config)
     (tmp_path / "consul/services/0000").unlink()
-    StandbyAgent(config, data_dir := opened(config)).take()
-    assert [*load_kept(data_dir).services] == []
+    StandbyAgent(config, data_dir := opened(config)).take_over()
+    assert [*load_persisted(data_dir).services] == []

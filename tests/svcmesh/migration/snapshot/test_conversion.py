@@ -27,7 +27,7 @@ from svcmesh.store.forwarding.archive import (
 )
 from svcmesh.store.state import AclComponent, CommandKind, MeshComponent, StoreState
 from svcmesh.store.state.autopilot_component import AutopilotComponent
-from svcmesh.store.state.cluster_version import RAW_NAMES, new_in
+from svcmesh.store.state.cluster_version import RAW_NAMES, features_in
 
 SAMPLES = Path(__file__).parent / "samples"
 KEY = {"Key": "k", "Value": b"v", "Flags": 0, "LockIndex": 0, "Session": ""}
@@ -70,7 +70,7 @@ def build_snapshot(*records: tuple[int, dict[str, Any]], end: bytes = b"") -> Sn
     for kind, value in records:
         state += bytes([kind]) + msgpack.packb(value, use_bin_type=False)
     file = BytesIO(state + end)
-    return SnapshotArchive(ArchiveMeta("id", 9, 1, 1, len(state), is_ours=False), file)
+    return SnapshotArchive(ArchiveMeta("id", 9, 1, 1, len(state), is_svcmesh=False), file)
 
 
 def wrapped(entry: dict[str, Any]) -> bytes:
@@ -104,7 +104,9 @@ def test_keys_that_differ_in_bytes_that_are_no_utf_8_stay_apart() -> None:
     given = build_snapshot(*[(2, {**KEY, "Key": name, **INDEXES}) for name in names])
     with given, convert_untrusted(given) as converted:
         restoring = ["id", b"".join(converted.state())]
-        assert [one.level for one in new_in(CommandKind.RESTORE_PART, restoring)] == [RAW_NAMES]
+        assert [one.version for one in features_in(CommandKind.RESTORE_PART, restoring)] == [
+            RAW_NAMES
+        ]
         store = StoreState()
         store.restore(store.load(converted.state()))
     for name in ("caf\udce8", "caf\udce9", "caf\ufffd"):
@@ -122,10 +124,10 @@ def test_only_nodes_without_an_agent_are_converted() -> None:
 
 def test_tokens_keep_their_permissions() -> None:
     part = restored(sample("access")).part(AclComponent)
-    part.judge_as("dc1", AccessLevel.DENY)
+    part.configure("dc1", AccessLevel.DENY)
 
     def may(secret: str, key: str) -> bool:
-        authorizer = part.rights_of(secret, wall_ms=0)
+        authorizer = part.authorizer_for(secret, wall_ms=0)
         assert authorizer is not None
         return authorizer.allows(Resource.KEY, AccessLevel.READ, key)
 
@@ -272,8 +274,8 @@ def test_other_templates_become_policies(
     part = restored(
         build_snapshot((23, given), (17, {**TOKEN, "TemplatedPolicies": [template]}))
     ).part(AclComponent)
-    part.judge_as("dc1", AccessLevel.DENY)
-    authorizer = part.rights_of("s1", wall_ms=0)
+    part.configure("dc1", AccessLevel.DENY)
+    authorizer = part.authorizer_for("s1", wall_ms=0)
     assert authorizer is not None
     assert (authorizer.allows(*may), authorizer.allows(*may_not)) == (True, False)
     assert len([one for one in part.all(Policy) if one.name.startswith("builtin-some-")]) == 1

@@ -10,7 +10,7 @@ from cryptography.hazmat.primitives.asymmetric import ec, rsa
 
 from svcmesh.acl.logins import LoginError, identify, read_config
 from svcmesh.acl.records import AuthMethod, BindingRule, Token
-from svcmesh.migration.cutover.rollback_records import RollbackRecords, records_to_leave
+from svcmesh.migration.cutover.rollback_records import RollbackRecords, consul_only_records
 from svcmesh.migration.snapshot.api_records import record_of
 from svcmesh.migration.snapshot.builder import AUTH_METHODS, StateBuilder
 from svcmesh.migration.snapshot.conversion import collect_untrusted
@@ -158,7 +158,7 @@ def test_binding_rule_matches_its_method_case_insensitively() -> None:
 
 def test_rollback_restores_the_oidc_method_unless_it_changed() -> None:
     original, *_ = given = records({}, {})
-    left = RollbackRecords.unpack(RollbackRecords(3, (), records_to_leave(given)).pack())
+    left = RollbackRecords.unpack(RollbackRecords(3, (), consul_only_records(given)).pack())
     converted_method = {"Name": "corp", "Type": "jwt", "Config": {}, **INDEXES}
     same = record_of(RecordType.AUTH_METHOD, converted_method)
     changed = record_of(RecordType.AUTH_METHOD, {**converted_method, "ModifyIndex": 9})

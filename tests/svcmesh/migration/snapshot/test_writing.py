@@ -10,7 +10,7 @@ import pytest
 from svcmesh.migration.snapshot import writing
 from svcmesh.migration.snapshot.api_records import record_of, records_of_node
 from svcmesh.migration.snapshot.kinds import RecordType
-from svcmesh.migration.snapshot.stream import RawRecord, moment_ns, read_untrusted
+from svcmesh.migration.snapshot.stream import RawRecord, go_time_ns, read_untrusted
 from svcmesh.store.forwarding.archive import read_archive_untrusted
 
 SAMPLES = Path(__file__).parent / "samples"
@@ -47,7 +47,7 @@ def name_of(value: dict[bytes, Any]) -> Any:
 def test_api_objects_encode_like_consul_snapshot_records(name: str, kind: int) -> None:
     answers = json.loads((SAMPLES / "answers.json").read_text())[name][str(kind)]
     originals = recorded(name, kind)
-    encoded = read_back(*(writing.record_of_answer(record_of(kind, one)) for one in answers))
+    encoded = read_back(*(writing.api_record(record_of(kind, one)) for one in answers))
     assert {one.type for one in encoded} == {kind}
     for one in encoded:
         original = originals[name_of(one.value)]
@@ -56,7 +56,7 @@ def test_api_objects_encode_like_consul_snapshot_records(name: str, kind: int) -
         for field in shared.keys() & {b"CreateTime", b"ExpirationTime"}:
             # Compare instants, because the time zone depends on the writer.
             assert len(shared[field] or b"") == len(expected[field] or b"")
-            assert moment_ns(shared.pop(field)) == moment_ns(expected.pop(field))
+            assert go_time_ns(shared.pop(field)) == go_time_ns(expected.pop(field))
         assert shared == expected
         # Consul reads missing fields as empty. A legacy token's rules become a policy in svcmesh.
         missing = original.keys() - one.value.keys() - {b"Type", b"Rules"}
@@ -67,7 +67,7 @@ def test_check_durations_are_encoded_as_nanoseconds() -> None:
     definition = {"HTTP": "http://x/", "Interval": "30s", "Timeout": ""}
     check = {"CheckID": "c", "Status": "passing", "Definition": definition}
     node = {"Node": "n", "Address": "a", "Checks": [check]}
-    _, found = read_back(*map(writing.record_of_answer, records_of_node(node, "dc1")))
+    _, found = read_back(*map(writing.api_record, records_of_node(node, "dc1")))
     assert found.value[b"Check"][b"Definition"][b"Interval"] == 30 * 10**9
 
 

@@ -13,10 +13,10 @@ from svcmesh.catalog.records import NodeRecord, ServiceRecord
 from svcmesh.catalog.replica.changes import ExternalNode
 from svcmesh.catalog.view.topics import Topic, service_topic
 from svcmesh.net.http.blocking import SLICE_S, WAKE_BATCH, BlockingQueries, Waiter
-from svcmesh.net.http.cache import CachedResponse, Question
+from svcmesh.net.http.cache import CachedResponse, QueryKey
 from svcmesh.net.http.connection import Connection
-from svcmesh.net.http.messages import Answer, Request, Response
-from tests.garbage import made_since
+from svcmesh.net.http.messages import HandlerResult, Request, Response
+from tests.garbage import track_new_objects
 from tests.patience import until
 from tests.svcmesh.api.fakes import FakeAgent
 from tests.svcmesh.net.http.wire import Wire, head_lines, run
@@ -34,17 +34,17 @@ class Client:
     def __init__(self, *, reads: bool = True) -> None:
         self.got: list[bytes] = []
         self._reads = reads
-        self.request = Request("GET", "", {}, line=self)
+        self.request = Request("GET", "", {}, connection=self)
 
-    def answer(self, request: Request, response: Response) -> bool:
+    def try_respond(self, request: Request, response: Response) -> bool:
         if self._reads:
             self.got.append(response.body)
         return self._reads
 
-    def want_body(self) -> None:
+    def request_body(self) -> None:
         raise AssertionError
 
-    abort = want_body
+    abort = request_body
 
 
 RESUMED = Response(b"went on")
@@ -56,10 +56,10 @@ class Query(Waiter):
 
     queries: "Queries"
 
-    def go_on(self) -> None:
+    def resume(self) -> None:
         if self.queries.builds:
             self.queries.ready = ready(self.queries.agent.view.index, b"news")
-        self.settle(RESUMED)
+        self.resolve(RESUMED)
 
 
 class Queries:
@@ -73,7 +73,7 @@ class Queries:
         """Whether a resumed query builds the shared response."""
         self.waiting = BlockingQueries(self.agent.view, self._ready_for)
 
-    def _ready_for(self, question: Question) -> CachedResponse | None:
+    def _ready_for(self, question: QueryKey) -> CachedResponse | None:
         return self.ready if question == WEB else None
 
     def change(self, service: str = "web") -> int:
@@ -84,7 +84,7 @@ class Queries:
         self,
         line: Client | None,
         *,
-        question: Question = WEB,
+        question: QueryKey = WEB,
         service: str = "web",
         wait_s: float = 30,
     ) -> Query:
@@ -101,7 +101,7 @@ class Queries:
         return query
 
 
-async def outcomes(queries: Iterable[Query]) -> list[Answer]:
+async def outcomes(queries: Iterable[Query]) -> list[HandlerResult]:
     return [await query for query in queries]
 
 
@@ -282,7 +282,7 @@ def index_of(head: bytes) -> bytes:
 
 def test_connection_stays_usable_after_a_shared_response() -> None:
     async def scenario(wire: Wire) -> None:
-        head, _ = await wire.ask(PLAIN)
+        head, _ = await wire.exchange(PLAIN)
         builder = await wire.second()
         for number in range(5):
             for each in (builder, wire):
@@ -294,8 +294,8 @@ def test_connection_stays_usable_after_a_shared_response() -> None:
             assert body == built
             assert b"more%d" % number in body
         # The next request is served whether or not the previous request's task has finished.
-        assert (await wire.ask(PLAIN))[1] == body
-        assert (await wire.ask(b"GET /v1/status/peers HTTP/1.1\r\nHost: localhost\r\n\r\n"))[
+        assert (await wire.exchange(PLAIN))[1] == body
+        assert (await wire.exchange(b"GET /v1/status/peers HTTP/1.1\r\nHost: localhost\r\n\r\n"))[
             1
         ] == b"[]"
         builder.writer.close()
@@ -306,8 +306,8 @@ def test_connection_stays_usable_after_a_shared_response() -> None:
 @pytest.mark.parametrize("waits", [False, True])
 def test_closed_connection_leaves_no_reference_cycle(waits: bool) -> None:
     async def scenario(wire: Wire) -> None:
-        head, _ = await wire.ask(PLAIN)
-        with made_since(Connection, Request, Waiter, type(wire.writer.transport)) as left:
+        head, _ = await wire.exchange(PLAIN)
+        with track_new_objects(Connection, Request, Waiter, type(wire.writer.transport)) as left:
             with socket.create_connection(wire.place) as client:
                 client.setblocking(False)
                 client.sendall(blocking(index_of(head)) if waits else PLAIN)

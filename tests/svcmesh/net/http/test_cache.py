@@ -5,7 +5,7 @@ import pytest
 from svcmesh.catalog.records import NodeRecord, ServiceRecord
 from svcmesh.catalog.replica.changes import ExternalNode
 from svcmesh.catalog.view.topics import NODES
-from svcmesh.net.http.cache import BODY_BYTES_MAX, KEPT_BYTES_MAX, CachedResponse, ResponseCache
+from svcmesh.net.http.cache import BODY_BYTES_MAX, CACHE_BYTES_MAX, CachedResponse, ResponseCache
 from svcmesh.net.http.messages import Response
 from tests.svcmesh.api.fakes import FakeAgent
 from tests.svcmesh.net.http.wire import Wire, head_lines, run
@@ -17,14 +17,14 @@ REPEATS = 3
 
 def test_response_is_cached_until_the_catalog_changes() -> None:
     async def scenario(wire: Wire) -> None:
-        first, *others = [await wire.ask(WEB) for _ in range(REPEATS)]
-        assert wire.recalled == 2
+        first, *others = [await wire.exchange(WEB) for _ in range(REPEATS)]
+        assert wire.fast_path_hits == 2
         for other in others:
             assert head_lines(other[0]) == head_lines(first[0])
             assert other[1] == first[1]
         assert b'"web1"' in first[1]
         wire.register("web2")
-        assert b'"web2"' in (await wire.ask(WEB))[1]
+        assert b'"web2"' in (await wire.exchange(WEB))[1]
 
     run(scenario)
 
@@ -32,10 +32,10 @@ def test_response_is_cached_until_the_catalog_changes() -> None:
 def test_change_to_a_different_service_does_not_invalidate_the_cache() -> None:
     async def scenario(wire: Wire) -> None:
         for _ in range(REPEATS):
-            await wire.ask(WEB)
+            await wire.exchange(WEB)
         wire.register("db1", name="db")
-        await wire.ask(WEB)
-        assert wire.recalled == 3
+        await wire.exchange(WEB)
+        assert wire.fast_path_hits == 3
 
     run(scenario)
 
@@ -47,9 +47,9 @@ def test_gzip_and_plain_responses_are_cached_separately() -> None:
         wire.register("web2")
         wire.register("web3")
         for _ in range(REPEATS):
-            assert b"Content-Encoding: gzip" in (await wire.ask(zipped))[0]
-            assert b"Content-Encoding" not in (await wire.ask(WEB))[0]
-        assert wire.recalled == 4
+            assert b"Content-Encoding: gzip" in (await wire.exchange(zipped))[0]
+            assert b"Content-Encoding" not in (await wire.exchange(WEB))[0]
+        assert wire.fast_path_hits == 4
 
     run(scenario)
 
@@ -57,8 +57,8 @@ def test_gzip_and_plain_responses_are_cached_separately() -> None:
 def test_disallowed_host_header_gets_no_cached_response() -> None:
     async def scenario(wire: Wire) -> None:
         for _ in range(REPEATS):
-            await wire.ask(WEB)
-        head, _ = await wire.ask(WEB.replace(b"localhost", b"evil.example"))
+            await wire.exchange(WEB)
+        head, _ = await wire.exchange(WEB.replace(b"localhost", b"evil.example"))
         assert head.startswith(b"HTTP/1.1 403 ")
 
     run(scenario)
@@ -67,12 +67,12 @@ def test_disallowed_host_header_gets_no_cached_response() -> None:
 @pytest.mark.parametrize("cut", [1, 20, len(WEB) - 1])
 def test_fragmented_request_is_served_after_repeated_requests(cut: int) -> None:
     async def scenario(wire: Wire) -> None:
-        whole = [await wire.ask(WEB) for _ in range(REPEATS)]
+        whole = [await wire.exchange(WEB) for _ in range(REPEATS)]
         wire.writer.write(WEB[:cut])
         # Make the server read this fragment separately.
         await wire.other_connection_has_been_served()
-        assert (await wire.ask(WEB[cut:]))[1] == whole[0][1]
-        assert (await wire.ask(WEB))[1] == whole[0][1]
+        assert (await wire.exchange(WEB[cut:]))[1] == whole[0][1]
+        assert (await wire.exchange(WEB))[1] == whole[0][1]
 
     run(scenario)
 
@@ -82,7 +82,7 @@ def test_pipelined_requests_are_answered_in_order() -> None:
 
     async def scenario(wire: Wire) -> None:
         for _ in range(REPEATS):
-            web, node_list = await wire.ask(WEB), await wire.ask(nodes)
+            web, node_list = await wire.exchange(WEB), await wire.exchange(nodes)
         # The first request has a different query string, so it is not cached.
         wire.writer.write(nodes.replace(b"nodes", b"nodes?a=b") + WEB + nodes)
         bodies = [(await wire.read())[1] for _ in range(3)]
@@ -95,7 +95,7 @@ def test_repeated_pipelined_requests_are_all_served() -> None:
     nodes = WEB.replace(b"health/service/web", b"catalog/nodes")
 
     async def scenario(wire: Wire) -> None:
-        web, node_list = await wire.ask(WEB), await wire.ask(nodes)
+        web, node_list = await wire.exchange(WEB), await wire.exchange(nodes)
         for _ in range(REPEATS):
             wire.writer.write(WEB + nodes)
             assert [(await wire.read())[1] for _ in range(2)] == [web[1], node_list[1]]
@@ -111,12 +111,12 @@ def test_body_that_equals_a_cached_request_is_not_treated_as_a_request() -> None
 
     async def scenario(wire: Wire) -> None:
         for _ in range(REPEATS):
-            await wire.ask(WEB)
+            await wire.exchange(WEB)
         wire.writer.write(put)
         await wire.other_connection_has_been_served()
         # The body looks exactly like a repeated request.
-        assert (await wire.ask(WEB))[0].startswith(b"HTTP/1.1 400 ")
-        assert (await wire.ask(WEB))[0].startswith(b"HTTP/1.1 200 ")
+        assert (await wire.exchange(WEB))[0].startswith(b"HTTP/1.1 400 ")
+        assert (await wire.exchange(WEB))[0].startswith(b"HTTP/1.1 200 ")
 
     run(scenario)
 
@@ -126,15 +126,15 @@ def test_body_that_equals_the_previous_input_is_not_treated_as_a_request() -> No
     both = WEB + head % len(WEB + head % 100)
 
     async def scenario(wire: Wire) -> None:
-        await wire.ask(WEB)
-        assert (await wire.ask(both))[0].startswith(b"HTTP/1.1 200 ")
+        await wire.exchange(WEB)
+        assert (await wire.exchange(both))[0].startswith(b"HTTP/1.1 200 ")
         # The second copy is the body of the PUT that the first copy ended with.
-        assert (await wire.ask(both))[0].startswith(b"HTTP/1.1 405 ")
+        assert (await wire.exchange(both))[0].startswith(b"HTTP/1.1 405 ")
         assert (
             b'"Node":"e"'
-            in (await wire.ask(WEB.replace(b"health/service/web", b"catalog/nodes")))[1]
+            in (await wire.exchange(WEB.replace(b"health/service/web", b"catalog/nodes")))[1]
         )
-        assert wire.recalled == 1
+        assert wire.fast_path_hits == 1
 
     run(scenario)
 
@@ -143,8 +143,8 @@ def test_body_that_equals_the_previous_input_is_not_treated_as_a_request() -> No
 def test_irrelevant_headers_do_not_prevent_cache_hits(name: str) -> None:
     async def scenario(wire: Wire) -> None:
         for number in range(5):
-            await wire.ask(WEB.replace(b"Host", b"%s: %d\r\nHost" % (name.encode(), number)))
-        assert wire.recalled == 4
+            await wire.exchange(WEB.replace(b"Host", b"%s: %d\r\nHost" % (name.encode(), number)))
+        assert wire.fast_path_hits == 4
 
     run(scenario)
 
@@ -160,11 +160,11 @@ def test_irrelevant_headers_do_not_prevent_cache_hits(name: str) -> None:
 )
 def test_relevant_headers_bypass_the_fast_path(field: bytes, status: bytes) -> None:
     async def scenario(wire: Wire) -> None:
-        await wire.ask(WEB)
+        await wire.exchange(WEB)
         for _ in range(REPEATS):
-            head, _ = await wire.ask(WEB.replace(b"Host", field + b"\r\nHost"))
+            head, _ = await wire.exchange(WEB.replace(b"Host", field + b"\r\nHost"))
             assert head.startswith(b"HTTP/1.1 " + status)
-        assert wire.recalled == 0
+        assert wire.fast_path_hits == 0
 
     run(scenario)
 
@@ -179,7 +179,7 @@ def test_cache_size_is_limited_and_large_responses_are_not_cached() -> None:
     for number in range(200):
         cache.put((str(number), False), CachedResponse((NODES,), index, Response(body)))
     cached = [n for n in range(200) if cache.get((str(n), False)) is not None]
-    assert 0 < len(cached) * len(body) <= KEPT_BYTES_MAX
+    assert 0 < len(cached) * len(body) <= CACHE_BYTES_MAX
     assert cached[-1] == 199
     large = Response(b"x" * (BODY_BYTES_MAX + 1))
     cache.put(("large", False), CachedResponse((NODES,), index, large))

@@ -14,10 +14,18 @@ from svcmesh.net.http.limits import (
     KEEP_ALIVE_S,
     PIPELINED_MAX,
     STALL_S,
-    ConnectionBounds,
+    ConnectionLimiter,
 )
 from svcmesh.net.http.listeners import TcpAddress
-from svcmesh.net.http.messages import Answer, ApiError, Handle, Pending, Request, Response, Stream
+from svcmesh.net.http.messages import (
+    ApiError,
+    DeferredResponse,
+    HandlerResult,
+    Request,
+    RequestHandler,
+    Response,
+    Stream,
+)
 from svcmesh.net.http.server import HttpServer
 from svcmesh.net.http.settings import UnixSocketSettings
 
@@ -33,7 +41,7 @@ class Peer:
     ) -> None:
         self.server, self.reader, self.writer = server, reader, writer
 
-    async def ask(self, data: bytes, *, has_body: bool = True) -> tuple[bytes, bytes]:
+    async def exchange(self, data: bytes, *, has_body: bool = True) -> tuple[bytes, bytes]:
         """Send bytes, and return the head and body of one response."""
         self.writer.write(data)
         head = await self.reader.readuntil(b"\r\n\r\n")
@@ -42,14 +50,14 @@ class Peer:
         return head, await self.reader.readexactly(size_bytes)
 
 
-def run(handle: Handle, scenario: Callable[[Peer], Coroutine[None, None, None]]) -> None:
+def run(handle: RequestHandler, scenario: Callable[[Peer], Coroutine[None, None, None]]) -> None:
     """Run a scenario against a server whose request handler is `handle`."""
 
     async def main() -> None:
         server = HttpServer(
             handle,
             lambda _: None,
-            bounds=ConnectionBounds(),
+            limiter=ConnectionLimiter(),
             headers={},
             unix_sockets=UnixSocketSettings(user="", group="", mode=None),
         )
@@ -63,7 +71,7 @@ def run(handle: Handle, scenario: Callable[[Peer], Coroutine[None, None, None]])
     asyncio.run(main())
 
 
-async def echo(request: Request) -> Answer:
+async def echo(request: Request) -> HandlerResult:
     """Respond with the request's method, target and body."""
     try:
         body = await request.read()
@@ -73,24 +81,24 @@ async def echo(request: Request) -> Answer:
     return Response(f"{request.method} {request.target} ".encode() + body)
 
 
-def immediate(request: Request) -> Answer:
+def immediate(request: Request) -> HandlerResult:
     return Response(request.target.encode())
 
 
-def later(request: Request) -> Awaitable[Answer]:
-    pending = Pending()
+def later(request: Request) -> Awaitable[HandlerResult]:
+    pending = DeferredResponse()
     answer = Response(request.target.encode())
-    asyncio.get_running_loop().call_later(0.001, pending.settle, answer)
+    asyncio.get_running_loop().call_later(0.001, pending.resolve, answer)
     return pending
 
 
 @pytest.mark.parametrize("handle", [echo, immediate, later])
-def test_pipelined_requests_are_answered_in_order(handle: Handle) -> None:
+def test_pipelined_requests_are_answered_in_order(handle: RequestHandler) -> None:
     async def scenario(peer: Peer) -> None:
         numbers = range(PIPELINED_MAX)
         peer.writer.write(b"".join(GET.replace(b"/a", b"/%d." % number) for number in numbers))
         for number in numbers:
-            assert b"/%d." % number in (await peer.ask(b""))[1]
+            assert b"/%d." % number in (await peer.exchange(b""))[1]
 
     run(handle, scenario)
 
@@ -111,15 +119,15 @@ def test_fragmented_request_is_reassembled(size: int) -> None:
             peer.writer.write(PUT[start : start + size])
             await peer.writer.drain()
             await asyncio.sleep(0.0005)
-        assert (await peer.ask(b""))[1] == b"PUT /a hello"
-        assert (await peer.ask(GET))[1] == b"GET /a "
+        assert (await peer.exchange(b""))[1] == b"PUT /a hello"
+        assert (await peer.exchange(GET))[1] == b"GET /a "
 
     run(echo, scenario)
 
 
 def test_chunked_body_is_joined_and_trailers_do_not_leak_into_the_next_request() -> None:
-    def fields(request: Request) -> Awaitable[Answer]:
-        async def answer() -> Answer:
+    def fields(request: Request) -> Awaitable[HandlerResult]:
+        async def answer() -> HandlerResult:
             return Response(await request.read() + repr(sorted(request.headers)).encode())
 
         return answer()
@@ -127,9 +135,9 @@ def test_chunked_body_is_joined_and_trailers_do_not_leak_into_the_next_request()
     async def scenario(peer: Peer) -> None:
         head = b"PUT /a HTTP/1.1\r\nHost: a\r\nTransfer-Encoding: chunked\r\n\r\n"
         body = b"2\r\nhe\r\n3;x=y\r\nllo\r\n0\r\nX-Trailer: 1\r\n\r\n"
-        answer = await peer.ask(head + body + GET)
+        answer = await peer.exchange(head + body + GET)
         assert answer[1] == b"hello['host', 'transfer-encoding']"
-        assert (await peer.ask(b""))[1] == b"['host']"
+        assert (await peer.exchange(b""))[1] == b"['host']"
 
     run(fields, scenario)
 
@@ -139,7 +147,7 @@ def test_protocol_upgrade_is_ignored(request_: bytes) -> None:
     async def scenario(peer: Peer) -> None:
         upgrade = b"Connection: Upgrade, HTTP2-Settings\r\nUpgrade: h2c\r\nHTTP2-Settings: AA\r\n"
         for _ in range(2):
-            head, body = await peer.ask(request_.replace(b"Host", upgrade + b"Host"))
+            head, body = await peer.exchange(request_.replace(b"Host", upgrade + b"Host"))
             assert head.startswith(b"HTTP/1.1 200 OK")
             assert body in (b"GET /a ", b"PUT /a hello")
 
@@ -148,9 +156,9 @@ def test_protocol_upgrade_is_ignored(request_: bytes) -> None:
 
 def test_head_response_has_content_length_but_no_body() -> None:
     async def scenario(peer: Peer) -> None:
-        head, _ = await peer.ask(GET.replace(b"GET", b"HEAD"), has_body=False)
+        head, _ = await peer.exchange(GET.replace(b"GET", b"HEAD"), has_body=False)
         assert b"Content-Length: 2\r\n" in head
-        assert (await peer.ask(GET))[1] == b"/a"
+        assert (await peer.exchange(GET))[1] == b"/a"
 
     run(immediate, scenario)
 
@@ -162,13 +170,13 @@ def test_head_response_has_content_length_but_no_body() -> None:
 def test_http_1_0_response_has_a_connection_header(field: bytes, says: bytes) -> None:
     async def scenario(peer: Peer) -> None:
         request = GET.replace(b"1.1", b"1.0").replace(b"Host: a", field)
-        head, body = await peer.ask(request)
+        head, body = await peer.exchange(request)
         assert says + b"\r\n" in head
         assert body == b"/a"
         if says.endswith(b"close"):
             assert await peer.reader.read() == b""
         else:
-            assert (await peer.ask(request))[1] == b"/a"
+            assert (await peer.exchange(request))[1] == b"/a"
 
     run(immediate, scenario)
 
@@ -176,7 +184,7 @@ def test_http_1_0_response_has_a_connection_header(field: bytes, says: bytes) ->
 def test_long_headers_are_accepted_up_to_the_limit() -> None:
     async def scenario(peer: Peer) -> None:
         field = b"Cookie: " + b"x" * 64 * 1024 + b"\r\n"
-        assert (await peer.ask(GET.replace(b"Host", field + b"Host")))[1] == b"/a"
+        assert (await peer.exchange(GET.replace(b"Host", field + b"Host")))[1] == b"/a"
         peer.writer.write(GET[:-2] + b"Cookie: " + b"x" * (HEAD_BYTES_MAX + 64 * 1024))
         assert (await peer.reader.read()).startswith(b"HTTP/1.1 431 ")
 
@@ -187,9 +195,9 @@ def test_unread_body_is_discarded_and_the_connection_stays_usable() -> None:
     async def scenario(peer: Peer) -> None:
         for _ in range(2):
             head = PUT.replace(b"Length: 5\r\n\r\nhello", b"Length: 300000\r\n\r\n")
-            assert (await peer.ask(head))[1] == b"/a"
+            assert (await peer.exchange(head))[1] == b"/a"
             peer.writer.write(b"x" * 300_000)
-        assert (await peer.ask(GET))[1] == b"/a"
+        assert (await peer.exchange(GET))[1] == b"/a"
 
     run(immediate, scenario)
 
@@ -199,7 +207,7 @@ def test_oversized_body_gets_a_readable_413() -> None:
         size = BODY_BYTES_MAX * 4
         peer.writer.write(PUT.replace(b"Length: 5\r\n\r\nhello", b"Length: %d\r\n\r\n" % size))
         peer.writer.write(b"x" * size)
-        head, body = await peer.ask(b"")
+        head, body = await peer.exchange(b"")
         assert head.startswith(b"HTTP/1.1 413 ")
         assert b"Connection: close\r\n" in head
         assert body.startswith(b"Request body(%d bytes) too large" % size)
@@ -255,7 +263,7 @@ def test_stream_applies_backpressure_and_closes_on_disconnect() -> None:
 def test_handler_is_canceled_on_disconnect() -> None:
     begun, ended = asyncio.Event(), asyncio.Event()
 
-    async def forever(_: Request) -> Answer:
+    async def forever(_: Request) -> HandlerResult:
         begun.set()
         try:
             await asyncio.Event().wait()
@@ -284,18 +292,18 @@ def test_idle_or_stalled_client_is_disconnected_after_its_timeout(
         peer.writer.write(sent)
         await asyncio.sleep(0.05)
         if sent == GET:
-            await peer.ask(b"")
-        peer.server.look(now + patience_s - 1)
+            await peer.exchange(b"")
+        peer.server.check_timeouts(now + patience_s - 1)
         await asyncio.sleep(0.01)
         assert not peer.reader.at_eof()
-        peer.server.look(now + patience_s + 1)
+        peer.server.check_timeouts(now + patience_s + 1)
         assert await peer.reader.read() == b""
 
     run(echo, scenario)
 
 
 def test_timeouts_are_checked_in_batches(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(server_module, "LOOKED_AT_MAX", 1)
+    monkeypatch.setattr(server_module, "TIMEOUT_CHECK_BATCH", 1)
 
     async def scenario(peer: Peer) -> None:
         address = peer.writer.get_extra_info("peername")
@@ -303,7 +311,7 @@ def test_timeouts_are_checked_in_batches(monkeypatch: pytest.MonkeyPatch) -> Non
         await asyncio.sleep(0.02)
         late = asyncio.get_running_loop().time() + 2 * KEEP_ALIVE_S
         for count in (1, 2):
-            peer.server.look(late)
+            peer.server.check_timeouts(late)
             await asyncio.sleep(0.02)
             assert [peer.reader.at_eof(), reader.at_eof()].count(True) == count
         writer.close()
@@ -314,7 +322,7 @@ def test_timeouts_are_checked_in_batches(monkeypatch: pytest.MonkeyPatch) -> Non
 def test_client_waiting_for_a_response_does_not_time_out() -> None:
     begun, release = asyncio.Event(), asyncio.Event()
 
-    async def later(_: Request) -> Answer:
+    async def later(_: Request) -> HandlerResult:
         begun.set()
         await release.wait()
         return Response(b"news")
@@ -322,9 +330,9 @@ def test_client_waiting_for_a_response_does_not_time_out() -> None:
     async def scenario(peer: Peer) -> None:
         peer.writer.write(GET)
         await begun.wait()
-        peer.server.look(asyncio.get_running_loop().time() + 10 * KEEP_ALIVE_S)
+        peer.server.check_timeouts(asyncio.get_running_loop().time() + 10 * KEEP_ALIVE_S)
         release.set()
-        assert (await peer.ask(b""))[1] == b"news"
+        assert (await peer.exchange(b""))[1] == b"news"
 
     run(later, scenario)
 
@@ -332,7 +340,7 @@ def test_client_waiting_for_a_response_does_not_time_out() -> None:
 def test_response_in_progress_finishes_on_shutdown() -> None:
     begun = asyncio.Event()
 
-    async def slowly(_: Request) -> Answer:
+    async def slowly(_: Request) -> HandlerResult:
         begun.set()
         await asyncio.sleep(0.1)
         return Response(b"done")
@@ -341,7 +349,7 @@ def test_response_in_progress_finishes_on_shutdown() -> None:
         peer.writer.write(GET)
         await begun.wait()
         closing = asyncio.create_task(peer.server.close())
-        head, body = await peer.ask(b"")
+        head, body = await peer.exchange(b"")
         assert b"Connection: close\r\n" in head
         assert body == b"done"
         await closing
@@ -355,7 +363,7 @@ def test_request_with_a_pending_body_is_served_on_shutdown() -> None:
         await asyncio.sleep(0.02)
         closing = asyncio.create_task(peer.server.close())
         await asyncio.sleep(0.02)
-        head, body = await peer.ask(PUT[-2:])
+        head, body = await peer.exchange(PUT[-2:])
         assert b"Connection: close\r\n" in head
         assert body == b"PUT /a hello"
         await closing
@@ -372,10 +380,10 @@ def test_header_injection_is_prevented() -> None:
 
 
 def test_response_after_disconnect_is_dropped() -> None:
-    held = Pending()
+    held = DeferredResponse()
     received = asyncio.Event()
 
-    def hold(request: Request) -> Answer | Awaitable[Answer]:
+    def hold(request: Request) -> HandlerResult | Awaitable[HandlerResult]:
         if request.target == "/b":
             return Response(b"still here")
         received.set()
@@ -387,9 +395,9 @@ def test_response_after_disconnect_is_dropped() -> None:
         place = peer.writer.get_extra_info("peername")
         peer.writer.transport.abort()
         reader, writer = await asyncio.open_connection(*place)
-        held.settle(Response(b"too late"))
+        held.resolve(Response(b"too late"))
         other = Peer(peer.server, reader, writer)
-        assert (await other.ask(GET.replace(b"/a", b"/b")))[1] == b"still here"
+        assert (await other.exchange(GET.replace(b"/a", b"/b")))[1] == b"still here"
         writer.close()
 
     run(hold, scenario)

@@ -4,7 +4,7 @@ from pathlib import Path
 
 import pytest
 
-from svcmesh.net.http.guard import RequestGuard, names_of_host
+from svcmesh.net.http.guard import RequestGuard, local_host_names
 from svcmesh.net.http.messages import ApiError
 from svcmesh.net.http.settings import GuardSettings
 
@@ -49,6 +49,6 @@ def test_non_loopback_client_may_use_any_host() -> None:
 def test_local_host_names_include_loopback_aliases(tmp_path: Path) -> None:
     table = tmp_path / "hosts"
     table.write_text("127.0.0.1 localhost\n127.0.1.1 web1.corp web1 # us\n10.0.0.9 db\n\nx\n")
-    found = names_of_host(table)
+    found = local_host_names(table)
     assert {"localhost", "web1.corp", "web1"} <= found
     assert "db" not in found

@@ -10,8 +10,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from svcmesh.lib.loop.time_slicing import SLICE_S, in_turns
-from svcmesh.net.http.lists import PART_BYTES, Fragments, Rows, encode
+from svcmesh.lib.loop.time_slicing import SLICE_S, run_sliced
+from svcmesh.net.http.lists import PART_BYTES, RowJsonCache, Rows, encode
 
 VALUES = st.one_of(
     st.integers(0, 99),
@@ -22,7 +22,7 @@ VALUES = st.one_of(
 
 
 def encoded(rows: Rows, *, pretty: bool = False) -> str:
-    return asyncio.run(in_turns(encode(rows, pretty=pretty))).decode()
+    return asyncio.run(run_sliced(encode(rows, pretty=pretty))).decode()
 
 
 def same(value: Any) -> object:
@@ -86,7 +86,7 @@ def test_encoding_a_long_list_yields_to_the_event_loop(
     async def main() -> int:
         turns = 0
         rows = Rows(range(40), slow, distance=distance)
-        making = asyncio.create_task(in_turns(encode(rows)))
+        making = asyncio.create_task(run_sliced(encode(rows)))
         while not making.done():
             turns += 1
             await asyncio.sleep(0)
@@ -103,11 +103,11 @@ async def test_a_row_is_rendered_once_until_it_changes() -> None:
         rendered.append(row)
         return row
 
-    fragments = Fragments()
-    rows = Rows(["a", "b"], render, is_of_row=True)
+    fragments = RowJsonCache()
+    rows = Rows(["a", "b"], render, is_cacheable=True)
     for changed in ([], ["b", "c"], []):
-        fragments.forget(changed)
-        assert await in_turns(encode(rows, fragments=fragments)) == b'["a","b"]'
+        fragments.invalidate(changed)
+        assert await run_sliced(encode(rows, fragments=fragments)) == b'["a","b"]'
     assert rendered == ["a", "b", "b"]
 
 
@@ -118,7 +118,7 @@ def test_row_cache_size_is_limited() -> None:
         rendered.append(row)
         return "x" * 1000
 
-    of_row = Fragments(bytes_max=10_000).of(render)
+    of_row = RowJsonCache(bytes_max=10_000).encoder_for(render)
     for _ in range(2):
         for row in range(100):
             of_row(row)

@@ -6,7 +6,14 @@ from contextvars import Context
 
 import pytest
 
-from svcmesh.net.http.messages import Answer, ApiError, Pending, Response, for_log, without_token
+from svcmesh.net.http.messages import (
+    ApiError,
+    DeferredResponse,
+    HandlerResult,
+    Response,
+    redact_target,
+    without_token,
+)
 from svcmesh.net.rpc.token_context import TOKEN
 
 SECRET = "742c1143-7401-4b89-aaa3-08c0cd66bb2e"
@@ -27,17 +34,17 @@ SECRET = "742c1143-7401-4b89-aaa3-08c0cd66bb2e"
     ],
 )
 def test_tokens_in_a_target_are_redacted(target: str, passed: str, logged: str) -> None:
-    assert (without_token(target), for_log(target)) == (passed, logged)
+    assert (without_token(target), redact_target(target)) == (passed, logged)
 
 
 def test_deferred_task_runs_with_the_token_of_its_request() -> None:
-    async def answer() -> Answer:
+    async def answer() -> HandlerResult:
         return Response((TOKEN.get() or "nobody").encode())
 
     async def main() -> None:
         TOKEN.set(SECRET)
-        pending = Pending()
-        asyncio.get_running_loop().call_soon(pending.settle_by, answer, context=Context())
+        pending = DeferredResponse()
+        asyncio.get_running_loop().call_soon(pending.resolve_in_task, answer, context=Context())
         assert await pending == Response(SECRET.encode())
 
     asyncio.run(main())
@@ -46,13 +53,13 @@ def test_deferred_task_runs_with_the_token_of_its_request() -> None:
 def test_deferred_task_canceled_before_it_starts_does_not_run() -> None:
     made = list[str]()
 
-    async def answer() -> Answer:
+    async def answer() -> HandlerResult:
         made.append("answer")
         return None
 
     async def main() -> None:
-        pending = Pending()
-        pending.settle_by(answer)
+        pending = DeferredResponse()
+        pending.resolve_in_task(answer)
         pending.cancel()
         await asyncio.sleep(0)
 
@@ -62,13 +69,13 @@ def test_deferred_task_canceled_before_it_starts_does_not_run() -> None:
 
 @pytest.mark.parametrize("is_awaited", [False, True])
 def test_failed_deferred_response_leaves_no_reference_cycle(is_awaited: bool) -> None:
-    async def fail() -> Answer:
+    async def fail() -> HandlerResult:
         raise ApiError(404, "")
 
     async def main() -> None:
         gc.collect()
-        pending = Pending()
-        pending.settle_by(fail)
+        pending = DeferredResponse()
+        pending.resolve_in_task(fail)
         if is_awaited:
             with pytest.raises(ApiError):
                 await pending

@@ -20,7 +20,11 @@ from tests.svcmesh.net.http.test_blocking import Client
 def test_dispatch_waits_only_for_short_bodies(fields: str, begins_with_its_head: bool) -> None:
     begun: list[Request] = []
     reader = RequestReader(
-        Client(), "", begin=begun.append, recall=lambda _: False, minded=frozenset()
+        Client(),
+        "",
+        on_request=begun.append,
+        fast_path=lambda _: False,
+        slow_path_headers=frozenset(),
     )
     reader.feed(f"PUT /v1/kv/a HTTP/1.1\r\nHost: n1\r\n{fields}\r\n\r\n".encode())
     assert len(begun) == begins_with_its_head

@@ -14,7 +14,7 @@ from svcmesh.api import HttpApi
 from svcmesh.catalog.records import NodeRecord
 from svcmesh.catalog.replica.changes import ExternalNode
 from svcmesh.lib.loop.accepting import ACCEPTS_MAX
-from svcmesh.net.http.limits import ConnectionBounds
+from svcmesh.net.http.limits import ConnectionLimiter
 from svcmesh.net.http.listeners import TcpAddress
 from tests.svcmesh.api.client import Client, run
 from tests.svcmesh.api.fakes import FakeAgent
@@ -287,39 +287,39 @@ def test_an_address_in_use_leaves_nothing_listening() -> None:
 
 
 def test_total_connections_are_limited() -> None:
-    bounds = ConnectionBounds(total_max=2)
-    assert [bounds.take("127.0.0.1") for _ in range(3)] == [True, True, False]
-    bounds.give_back("127.0.0.1")
-    assert bounds.take("10.0.0.1")
+    bounds = ConnectionLimiter(total_max=2)
+    assert [bounds.try_acquire("127.0.0.1") for _ in range(3)] == [True, True, False]
+    bounds.release("127.0.0.1")
+    assert bounds.try_acquire("10.0.0.1")
 
 
 def test_per_client_limit_exempts_loopback() -> None:
-    bounds = ConnectionBounds(total_max=100, per_client_max=lambda: 2)
-    assert [bounds.take("10.0.0.1") for _ in range(3)] == [True, True, False]
-    assert [bounds.take("127.0.0.1") for _ in range(3)] == [True, True, True]
-    bounds.give_back("10.0.0.1")
-    assert bounds.take("10.0.0.1")
+    bounds = ConnectionLimiter(total_max=100, per_client_max=lambda: 2)
+    assert [bounds.try_acquire("10.0.0.1") for _ in range(3)] == [True, True, False]
+    assert [bounds.try_acquire("127.0.0.1") for _ in range(3)] == [True, True, True]
+    bounds.release("10.0.0.1")
+    assert bounds.try_acquire("10.0.0.1")
 
 
 def test_per_client_limit_is_reloadable_and_zero_disables_it() -> None:
     limit = 1
-    bounds = ConnectionBounds(total_max=5, per_client_max=lambda: limit)
-    assert [bounds.take("10.0.0.1") for _ in range(2)] == [True, False]
+    bounds = ConnectionLimiter(total_max=5, per_client_max=lambda: limit)
+    assert [bounds.try_acquire("10.0.0.1") for _ in range(2)] == [True, False]
     limit = 2
-    assert bounds.take("10.0.0.1")
+    assert bounds.try_acquire("10.0.0.1")
     limit = 0
-    assert [bounds.take("10.0.0.1") for _ in range(4)] == [True, True, True, False]
+    assert [bounds.try_acquire("10.0.0.1") for _ in range(4)] == [True, True, True, False]
 
 
 def test_connection_burst_is_accepted_in_batches() -> None:
-    class Bounds(ConnectionBounds):
+    class Bounds(ConnectionLimiter):
         taken_in_turn = most_taken = taken = 0
 
-        def take(self, client: str) -> bool:
+        def try_acquire(self, client: str) -> bool:
             self.taken += 1
             self.taken_in_turn += 1
             self.most_taken = max(self.most_taken, self.taken_in_turn)
-            return super().take(client)
+            return super().try_acquire(client)
 
     async def main() -> None:
         bounds = Bounds()
@@ -341,7 +341,7 @@ def test_connection_burst_is_accepted_in_batches() -> None:
 
 def test_connection_over_the_limit_gets_429() -> None:
     async def main() -> None:
-        server = HttpApi(FakeAgent(), bounds=ConnectionBounds(total_max=1))
+        server = HttpApi(FakeAgent(), bounds=ConnectionLimiter(total_max=1))
         ((host, port),) = await server.start([TcpAddress("127.0.0.1", 0)])
         _, kept = await asyncio.open_connection(host, port)
         reader, writer = await asyncio.open_connection(host, port)

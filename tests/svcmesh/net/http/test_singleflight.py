@@ -3,7 +3,7 @@ from functools import partial
 
 import pytest
 
-from svcmesh.net.http.singleflight import KEPT_MAX, SingleFlight
+from svcmesh.net.http.singleflight import RETAINED_MAX, SingleFlight
 
 
 class Maker:
@@ -11,8 +11,8 @@ class Maker:
         self.shared, self.made = SingleFlight[int](), 0
         self.failure: Exception | None = None
 
-    async def get(self, question: str = "", source: object = None) -> int:
-        return await self.shared.get(question, source, self._make)
+    async def get(self, key: str = "", source: object = None) -> int:
+        return await self.shared.get(key, source, self._make)
 
     async def _make(self) -> int:
         self.made += 1
@@ -55,6 +55,6 @@ async def test_only_the_latest_results_are_retained() -> None:
         made.append(number)
         return number
 
-    for number in (*range(KEPT_MAX + 1), 1, KEPT_MAX, 0):
+    for number in (*range(RETAINED_MAX + 1), 1, RETAINED_MAX, 0):
         assert await shared.get(number, None, partial(make, number)) == number
-    assert made == [*range(KEPT_MAX + 1), 0]
+    assert made == [*range(RETAINED_MAX + 1), 0]

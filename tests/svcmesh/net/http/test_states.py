@@ -8,9 +8,9 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from svcmesh.net.http.connection import Connection, ServerContext
-from svcmesh.net.http.limits import ConnectionBounds
-from svcmesh.net.http.messages import Pending, Request, Response
-from svcmesh.net.http.states import ANSWERING, Event, ReceiveState, ResponseState
+from svcmesh.net.http.limits import ConnectionLimiter
+from svcmesh.net.http.messages import DeferredResponse, Request, Response
+from svcmesh.net.http.states import RESPONSE_TRANSITIONS, Event, ReceiveState, ResponseState
 
 
 class Wire(asyncio.Transport):
@@ -48,17 +48,17 @@ class Walk:
     """Drives one connection through events, one method per event."""
 
     def __init__(self) -> None:
-        self.wire, self.asked = Wire(), list[Pending]()
-        bounds = ConnectionBounds()
+        self.wire, self.pending = Wire(), list[DeferredResponse]()
+        bounds = ConnectionLimiter()
         shared = ServerContext(
             self.handle, lambda _: None, frozenset(), None, bounds, {}, has_tokens=False
         )
         self.connection = Connection(shared)
         self.connection.connection_made(self.wire)
 
-    def handle(self, _: Request) -> Pending:
-        self.asked.append(Pending())
-        return self.asked[-1]
+    def handle(self, _: Request) -> DeferredResponse:
+        self.pending.append(DeferredResponse())
+        return self.pending[-1]
 
     def get(self) -> None:
         self.connection.data_received(b"GET / HTTP/1.1\r\n\r\n")
@@ -73,11 +73,11 @@ class Walk:
         self.connection.data_received(b"b")
 
     def settle(self) -> None:
-        if self.asked:
-            self.asked.pop(0).settle(Response())
+        if self.pending:
+            self.pending.pop(0).resolve(Response())
 
     def end(self) -> None:
-        self.connection.end()
+        self.connection.close_gracefully()
 
     def send_garbage(self) -> None:
         self.connection.data_received(b"\0\r\n\r\n")
@@ -107,15 +107,15 @@ HAPPENS = {
 }
 
 
-@pytest.mark.parametrize(("state", "event"), ANSWERING)
+@pytest.mark.parametrize(("state", "event"), RESPONSE_TRANSITIONS)
 async def test_every_transition_is_reachable(state: ResponseState, event: Event) -> None:
     walk = Walk()
     for step in TO[state]:
         step(walk)
-    assert walk.connection.answering is state
+    assert walk.connection.response_state is state
     is_put = (state, event) == (ResponseState.ENDING, Event.BEGUN)
     (Walk.end_put if is_put else HAPPENS[event])(walk)
-    assert walk.connection.answering is ANSWERING[state, event]
+    assert walk.connection.response_state is RESPONSE_TRANSITIONS[state, event]
 
 
 STEPS = (
@@ -133,9 +133,9 @@ def test_random_event_sequences_preserve_the_invariants(
         for step in [*steps, Walk.hang_up]:
             step(walk)
             connection = walk.connection
-            is_busy = connection.answering in (ResponseState.BUSY, ResponseState.LAST)
+            is_busy = connection.response_state in (ResponseState.BUSY, ResponseState.LAST)
             assert is_busy == (connection.current is not None)
-            assert walk.wire.is_paused == (connection.receiving is ReceiveState.HELD)
-        assert connection.answering is ResponseState.OVER
+            assert walk.wire.is_paused == (connection.receive_state is ReceiveState.HELD)
+        assert connection.response_state is ResponseState.OVER
 
     asyncio.run(main())

@@ -21,7 +21,7 @@ class Wire:
         self._agent, self._api, self.place = agent, api, place
 
     @property
-    def recalled(self) -> int:
+    def fast_path_hits(self) -> int:
         """The number of responses served on the fast path."""
         return self._api.counters()["hot_answers"]
 
@@ -29,7 +29,7 @@ class Wire:
         record = ServiceRecord(id=service_id, name=name, tags=("t" * 600,))
         self._agent.change(ExternalNode("e"), record)
 
-    async def ask(self, data: bytes) -> tuple[bytes, bytes]:
+    async def exchange(self, data: bytes) -> tuple[bytes, bytes]:
         self.writer.write(data)
         return await self.read()
 

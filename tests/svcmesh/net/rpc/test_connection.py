@@ -8,7 +8,7 @@ from typing import Final
 import pytest
 
 from svcmesh.net.rpc import Connection, Methods, connection
-from svcmesh.net.rpc.connection import STEPS, State
+from svcmesh.net.rpc.connection import TRANSITIONS, State
 from tests.svcmesh.net.rpc.test_strangers import Recorder, frame
 
 
@@ -29,7 +29,7 @@ INPUTS: Final[dict[str, Callable[[Connection], object]]] = {
 
 async def states_of(inputs: tuple[str, ...], *, dialled: bool) -> list[State]:
     """Return the sequence of states that a connection goes through for these inputs."""
-    conn = Connection(dialled=dialled)
+    conn = Connection(is_dialer=dialled)
     states = [conn.state]
     conn.connection_made(Transport())
     for name in inputs:
@@ -52,7 +52,7 @@ async def test_exactly_the_listed_transitions_occur(
         for before, after in pairwise(states):
             if before is not after:
                 taken[before].add(after)
-    assert taken == STEPS
+    assert taken == TRANSITIONS
 
 
 @pytest.mark.parametrize(
@@ -71,8 +71,8 @@ async def test_only_the_acceptor_passes_through_the_leaving_state(
 
 async def test_dialer_cannot_choose_its_own_challenge() -> None:
     received = list[object]()
-    methods = Methods(notes={"raft": received.append}, servers_only=frozenset({"raft"}))
-    conn = Connection(methods, dialled=False)
+    methods = Methods(notifications={"raft": received.append}, servers_only=frozenset({"raft"}))
+    conn = Connection(methods, is_dialer=False)
     conn.challenge("ours", lambda question: [f"proof of {question}"])
     conn.connection_made(Transport())
     conn.data_received(frame(4, "ready", "theirs") + frame(4, "server", "proof of theirs"))

@@ -55,7 +55,7 @@ class Caller:
         self._changed = asyncio.Event()
 
     def begin(self, body: object, *, timeout_s: float = 5.0) -> bool:
-        return self.pool.begin_call(self.to, "do", body, self._note, timeout_s=timeout_s)
+        return self.pool.start_call(self.to, "do", body, self._note, timeout_s=timeout_s)
 
     def _note(self, outcome: object) -> None:
         self.ended.append(outcome)
@@ -140,7 +140,7 @@ def test_repeated_call_id_does_not_evade_the_concurrency_limit() -> None:
             sent.append(frame)
 
         served = ServedCalls(
-            callee.methods, 2, counters=counters, answer=answer, on_ended=lambda: None
+            callee.methods, 2, counters=counters, respond=answer, on_ended=lambda: None
         )
         for _ in range(5):
             served.serve(1, "do", "later", 5.0)
@@ -159,7 +159,7 @@ def test_direct_call_leaves_no_reference_cycle() -> None:
             Callee().methods,
             1,
             counters=Counter(),
-            answer=lambda _, **__: None,
+            respond=lambda _, **__: None,
             on_ended=lambda: None,
         )
         gc.collect()

@@ -9,11 +9,11 @@ from svcmesh.net.rpc.frames import (
     ITEMS_PER_STEP,
     LONG_ITEMS,
     FrameError,
-    is_long,
-    pack_in_steps,
-    unpack_in_steps,
+    has_long_list,
+    pack_incrementally,
+    unpack_incrementally,
 )
-from svcmesh.store.state.steps import at_once
+from svcmesh.store.state.steps import run_to_completion
 
 VALUES = st.recursive(
     st.none() | st.booleans() | st.integers(-(2**63), 2**64 - 1) | st.text() | st.binary(),
@@ -28,18 +28,18 @@ VALUES = st.recursive(
 
 @given(VALUES)
 def test_incremental_unpacking_round_trips(value: object) -> None:
-    assert at_once(unpack_in_steps(msgpack.packb(value))) == value
+    assert run_to_completion(unpack_incrementally(msgpack.packb(value))) == value
 
 
 @pytest.mark.parametrize("count", [LONG_ITEMS, LONG_ITEMS + 1, LONG_ITEMS + 199])
 def test_incremental_packing_produces_the_same_bytes(count: int) -> None:
     frame = [1, 7, [None, {"a": ()}, [("key", number) for number in range(count)], "end"]]
-    assert is_long(frame) == (count > LONG_ITEMS)
-    assert at_once(pack_in_steps(frame)) == msgpack.packb(frame)
+    assert has_long_list(frame) == (count > LONG_ITEMS)
+    assert run_to_completion(pack_incrementally(frame)) == msgpack.packb(frame)
 
 
 def test_truncated_frame_is_rejected() -> None:
     whole = msgpack.packb([1, 7, [list(range(1000)), "end"]])
     for size in (0, 1, 4, 100, len(whole) - 1):
         with pytest.raises(FrameError):
-            at_once(unpack_in_steps(whole[:size]))
+            run_to_completion(unpack_incrementally(whole[:size]))

@@ -5,9 +5,14 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from svcmesh.net.rpc.frames import LONG_ITEMS, pack_in_steps, unpack_in_steps, unpack_untrusted
-from svcmesh.net.rpc.packing import pack, reader_of
-from svcmesh.store.state.steps import at_once
+from svcmesh.net.rpc.frames import (
+    LONG_ITEMS,
+    pack_incrementally,
+    unpack_incrementally,
+    unpack_untrusted,
+)
+from svcmesh.net.rpc.packing import pack, typed_decoder
+from svcmesh.store.state.steps import run_to_completion
 
 NAMES = st.binary(max_size=6).map(lambda raw: raw.decode("utf-8", "surrogateescape"))
 
@@ -19,7 +24,10 @@ def test_non_utf8_strings_round_trip(said: object) -> None:
 
 def test_large_response_with_a_non_utf8_string_round_trips() -> None:
     frame = [1, 7, ["\udcff", *["plain"] * LONG_ITEMS]]
-    assert at_once(unpack_in_steps(at_once(pack_in_steps(frame)))) == frame
+    assert (
+        run_to_completion(unpack_incrementally(run_to_completion(pack_incrementally(frame))))
+        == frame
+    )
 
 
 def test_older_version_decodes_everything_except_the_non_utf8_string() -> None:
@@ -28,7 +36,7 @@ def test_older_version_decodes_everything_except_the_non_utf8_string() -> None:
 
 
 def test_typed_decoder_accepts_non_utf8_strings_only_as_str() -> None:
-    read = reader_of(tuple[str, bytes])
+    read = typed_decoder(tuple[str, bytes])
     assert read(pack(["caf\udce9", b"\xff"])) == ("caf\udce9", b"\xff")
     for other in (["caf\udce9", "\udcff"], [b"caf\xe9", b""], ["caf\udce9"]):
         with pytest.raises(ValueError, match=r"Expected|encode"):

@@ -12,20 +12,20 @@ import msgpack
 import pytest
 
 from svcmesh.net.rpc import (
-    Bounds,
     IncomingTlsPolicy,
     Methods,
     OutgoingTlsPolicy,
     RpcClosedError,
     RpcError,
+    RpcLimits,
     RpcPool,
     RpcRefusedError,
     RpcServer,
     RpcTimeoutError,
 )
 from svcmesh.net.rpc.connection import Connection
-from svcmesh.net.rpc.pool import AGAIN_S, NOTES_MAX
-from tests.garbage import made_since
+from svcmesh.net.rpc.pool import QUEUED_NOTIFICATIONS_MAX, RECONNECT_DELAY_S
+from tests.garbage import track_new_objects
 from tests.patience import until
 
 Address = tuple[str, int]
@@ -67,9 +67,11 @@ class Callee:
 
 
 @asynccontextmanager
-async def served(bounds: Bounds | None = None) -> AsyncIterator[tuple[Callee, RpcServer, Address]]:
+async def served(
+    bounds: RpcLimits | None = None,
+) -> AsyncIterator[tuple[Callee, RpcServer, Address]]:
     callee = Callee()
-    server = RpcServer(callee.methods, bounds=bounds)
+    server = RpcServer(callee.methods, limits=bounds)
     address = await server.start("127.0.0.1", 0)
     try:
         yield callee, server, address
@@ -80,7 +82,7 @@ async def served(bounds: Bounds | None = None) -> AsyncIterator[tuple[Callee, Rp
 Scenario = Callable[[Callee, RpcServer, RpcPool, Address], Coroutine[None, None, None]]
 
 
-def run(scenario: Scenario, bounds: Bounds | None = None) -> None:
+def run(scenario: Scenario, bounds: RpcLimits | None = None) -> None:
     async def main() -> None:
         async with asyncio.timeout(60), served(bounds) as (callee, server, address):
             pool = RpcPool()
@@ -159,12 +161,12 @@ def test_dropped_connection_fails_pending_calls_and_is_redialed() -> None:
 
 def test_notifications_are_queued_while_dialing_up_to_a_limit() -> None:
     async def scenario(callee: Callee, _: RpcServer, pool: RpcPool, to: Address) -> None:
-        for number in range(NOTES_MAX + 3):
-            pool.note(to, "tell", number)
+        for number in range(QUEUED_NOTIFICATIONS_MAX + 3):
+            pool.notify(to, "tell", number)
         await pool.call(to, "echo", 1, timeout_s=5)
-        pool.note(to, "tell", "later")
+        pool.notify(to, "tell", "later")
         await pool.call(to, "echo", 1, timeout_s=5)
-        assert callee.notes == [*range(NOTES_MAX), "later"]
+        assert callee.notes == [*range(QUEUED_NOTIFICATIONS_MAX), "later"]
         assert pool.counters["dropped.notes"] == 3
 
     run(scenario)
@@ -172,7 +174,7 @@ def test_notifications_are_queued_while_dialing_up_to_a_limit() -> None:
 
 def test_closed_connection_leaves_no_reference_cycle() -> None:
     async def scenario(_: Callee, server: RpcServer, __: RpcPool, to: Address) -> None:
-        with made_since(Connection) as left:
+        with track_new_objects(Connection) as left:
             pool = RpcPool()
             assert await pool.call(to, "echo", 1, timeout_s=5) == 1
             assert len(left()) == 2
@@ -190,7 +192,7 @@ def test_failed_call_leaves_no_reference_cycle() -> None:
         await pool.call(to, "echo", 1, timeout_s=5)
         assert left() == []
 
-    with made_since(RpcError) as left:
+    with track_new_objects(RpcError) as left:
         run(scenario)
 
 
@@ -259,7 +261,7 @@ def test_peer_that_does_not_read_uses_bounded_memory() -> None:
         assert await pool.call(to, "echo", 1, timeout_s=5) == 1
         writer.transport.abort()
 
-    run(scenario, Bounds(unsent_bytes_max=1_000_000))
+    run(scenario, RpcLimits(unsent_bytes_max=1_000_000))
 
 
 def test_calls_over_the_limit_are_rejected_and_the_others_complete() -> None:
@@ -272,7 +274,7 @@ def test_calls_over_the_limit_are_rejected_and_the_others_complete() -> None:
         callee.hold.set()
         assert sorted(await asyncio.gather(*held)) == [0, 1]
 
-    run(scenario, Bounds(calls_max=2))
+    run(scenario, RpcLimits(calls_max=2))
 
 
 def test_reconfigured_server_completes_calls_on_old_connections(
@@ -352,7 +354,7 @@ def test_redial_is_delayed_if_the_server_closes_every_connection() -> None:
 
         changing = asyncio.create_task(change_rules())
         with pytest.raises(RpcRefusedError):
-            await pool.call(to, "echo", 1, timeout_s=10 * AGAIN_S)
+            await pool.call(to, "echo", 1, timeout_s=10 * RECONNECT_DELAY_S)
         changing.cancel()
         assert 1 < pool.counters["dialled"] <= 11
 
@@ -362,7 +364,7 @@ def test_redial_is_delayed_if_the_server_closes_every_connection() -> None:
 def test_notifications_survive_repeated_policy_changes() -> None:
     async def scenario(callee: Callee, server: RpcServer, pool: RpcPool, to: Address) -> None:
         for number in range(20):
-            pool.note(to, "tell", number)
+            pool.notify(to, "tell", number)
             if number % 2:
                 server.reconfigure(IncomingTlsPolicy(server_names=(f"server.dc{number}.consul",)))
             else:

@@ -5,7 +5,7 @@ from typing import cast
 
 import pytest
 
-from svcmesh.net.rpc.sockets import is_unheard
+from svcmesh.net.rpc.sockets import is_unacknowledged
 
 
 class Socket:
@@ -27,4 +27,4 @@ class Socket:
 def test_repeated_retransmission_timeouts_are_detected(
     info: tuple[int, ...], expected: bool
 ) -> None:
-    assert is_unheard(cast("socket.socket", Socket(*info))) is expected
+    assert is_unacknowledged(cast("socket.socket", Socket(*info))) is expected

@@ -13,11 +13,11 @@ from hypothesis import example, given
 from hypothesis import strategies as st
 
 from svcmesh.net.rpc import (
-    Bounds,
     Connection,
     IncomingTlsPolicy,
     Methods,
     RpcError,
+    RpcLimits,
     RpcPool,
     RpcServer,
 )
@@ -63,14 +63,14 @@ Scenario = Callable[[RpcServer, Address], Awaitable[None]]
 def serve(
     scenario: Scenario,
     *,
-    bounds: Bounds | None = None,
+    bounds: RpcLimits | None = None,
     rules: IncomingTlsPolicy | None = None,
     held_bytes_max: int = 1 << 30,
 ) -> None:
     """Run a scenario against a server, then check that a well-behaved client is still served."""
 
     async def main() -> None:
-        server = RpcServer(METHODS, bounds=bounds, rules=rules, held_bytes_max=held_bytes_max)
+        server = RpcServer(METHODS, limits=bounds, policy=rules, held_bytes_max=held_bytes_max)
         address = await server.start("127.0.0.1", 0)
         pool = RpcPool()
         try:
@@ -84,9 +84,9 @@ def serve(
     asyncio.run(main())
 
 
-async def until(claim: Callable[[], object]) -> None:
+async def until(condition: Callable[[], object]) -> None:
     """Yield to the server until `condition()` is true. `serve` enforces the timeout."""
-    while not claim():  # noqa: ASYNC110 -- there is no event to wait for
+    while not condition():  # noqa: ASYNC110 -- there is no event to wait for
         await asyncio.sleep(0)
 
 
@@ -122,7 +122,7 @@ def test_invalid_and_incomplete_frames_close_the_connection(sent: bytes, reason:
 
     # Use a short handshake timeout only in the case that tests it.
     rules = IncomingTlsPolicy(handshake_timeout_s=5 if sent else 0.1)
-    serve(scenario, bounds=Bounds(stall_s=0.1), rules=rules)
+    serve(scenario, bounds=RpcLimits(stall_s=0.1), rules=rules)
 
 
 def test_port_check_is_not_counted_as_a_rejection() -> None:
@@ -137,7 +137,7 @@ def test_port_check_is_not_counted_as_a_rejection() -> None:
 
 
 def test_peer_that_never_reads_is_paused_and_then_dropped() -> None:
-    bounds = Bounds(paused_bytes=100_000, unsent_bytes_max=2_000_000, stall_s=0.3)
+    bounds = RpcLimits(paused_bytes=100_000, unsent_bytes_max=2_000_000, stall_s=0.3)
 
     async def scenario(server: RpcServer, to: Address) -> None:
         _, writer = await asyncio.open_connection(*to)
@@ -168,7 +168,7 @@ def test_responses_that_overflow_the_send_buffer_close_the_connection() -> None:
         await until(lambda: server.counters["dropped.unsent"])
         writer.transport.abort()
 
-    serve(scenario, bounds=Bounds(unsent_bytes_max=2_000_000))
+    serve(scenario, bounds=RpcLimits(unsent_bytes_max=2_000_000))
 
 
 def test_largest_memory_consumer_is_dropped_at_the_server_limit() -> None:
@@ -212,8 +212,8 @@ def test_connections_per_address_are_limited() -> None:
 
 def test_oversized_frames_are_rejected_before_sending() -> None:
     async def scenario(_: RpcServer, to: Address) -> None:
-        bounds = Bounds(call_bytes_max=1000, frame_bytes_max=1000)
-        pool = RpcPool(bounds=bounds)
+        bounds = RpcLimits(call_bytes_max=1000, frame_bytes_max=1000)
+        pool = RpcPool(limits=bounds)
         with pytest.raises(RpcRefusedError, match="RPC request is too large"):
             await pool.call(to, "echo", b"x" * 1000, timeout_s=5)
         with pytest.raises(RpcError) as raised:
@@ -221,7 +221,7 @@ def test_oversized_frames_are_rejected_before_sending() -> None:
         assert raised.value.code == "too-large"
         await pool.close()
 
-    serve(scenario, bounds=Bounds(frame_bytes_max=1000))
+    serve(scenario, bounds=RpcLimits(frame_bytes_max=1000))
 
 
 def test_failing_notification_handler_keeps_the_connection(
@@ -229,9 +229,9 @@ def test_failing_notification_handler_keeps_the_connection(
 ) -> None:
     async def scenario(_: RpcServer, to: Address) -> None:
         pool = RpcPool()
-        pool.note(to, "break", 1)
+        pool.notify(to, "break", 1)
         assert await pool.call(to, "echo", 1, timeout_s=5) == 1
-        pool.note(to, "break", 1)
+        pool.notify(to, "break", 1)
         assert await pool.call(to, "echo", 1, timeout_s=5) == 1
         assert pool.counters["dialled"] == 1
         await pool.close()
@@ -266,7 +266,7 @@ def test_requested_deadline_is_clamped() -> None:
 
 
 def dial(
-    answer: bytes, scenario: Callable[[RpcPool, Address], Awaitable[None]], bounds: Bounds
+    answer: bytes, scenario: Callable[[RpcPool, Address], Awaitable[None]], bounds: RpcLimits
 ) -> None:
     """Run a scenario against a server that sends `answer` and never reads."""
 
@@ -282,7 +282,7 @@ def dial(
 
     async def main() -> None:
         listener = await asyncio.get_running_loop().create_server(Mute, "127.0.0.1", 0)
-        pool = RpcPool(bounds=bounds)
+        pool = RpcPool(limits=bounds)
         try:
             async with asyncio.timeout(60):
                 await scenario(pool, listener.sockets[0].getsockname()[:2])
@@ -302,7 +302,7 @@ def test_server_that_never_reads_uses_bounded_memory_and_is_dropped() -> None:
         await until(lambda: pool.counters["dialled"])
         refused = 0
         while not waiting.done():
-            pool.note(to, "tell", b"x" * 100_000)
+            pool.notify(to, "tell", b"x" * 100_000)
             try:
                 await pool.call(to, "echo", b"x" * 100_000, timeout_s=0.001)
             except RpcRefusedError:
@@ -317,7 +317,7 @@ def test_server_that_never_reads_uses_bounded_memory_and_is_dropped() -> None:
         with pytest.raises(RpcClosedError):
             await waiting
 
-    bounds = Bounds(unsent_bytes_max=1_000_000, paused_bytes=100_000, stall_s=0.3)
+    bounds = RpcLimits(unsent_bytes_max=1_000_000, paused_bytes=100_000, stall_s=0.3)
     dial(frame(4, "ready", ""), scenario, bounds)
 
 
@@ -335,7 +335,7 @@ def test_call_is_refused_if_the_server_never_sends_ready(answer: bytes, text: st
         with pytest.raises(RpcRefusedError, match=text):
             await pool.call(to, "echo", 1, timeout_s=5 if answer else 0.3)
 
-    dial(answer, scenario, Bounds())
+    dial(answer, scenario, RpcLimits())
 
 
 class Recorder(asyncio.Transport):
@@ -399,7 +399,7 @@ def test_arbitrary_input_raises_no_exception(dialled: bool, pieces: list[bytes],
         problems: list[object] = []
         loop.set_exception_handler(lambda _, context: problems.append(context))
         counters: Counter[str] = Counter()
-        connection = Connection(METHODS, dialled=dialled, counters=counters)
+        connection = Connection(METHODS, is_dialer=dialled, counters=counters)
         transport = Recorder()
         connection.connection_made(transport)
         data = b"".join(pieces)
@@ -436,7 +436,7 @@ async def test_received_large_response_is_delivered_after_disconnect() -> None:
     [(5, 5.0), (0.5, 0.5), (-1, 0.0), (1e300, 60.0), (2**64 - 1, 60.0), (inf, 60.0), (nan, 0.0)],
 )
 def test_untrusted_duration_is_clamped(sent: float, taken: float) -> None:
-    assert seconds_untrusted(sent, most_s=60.0) == taken
+    assert seconds_untrusted(sent, max_s=60.0) == taken
 
 
 @needs_ipv6

@@ -31,7 +31,7 @@ def proofs(*keys: bytes, can_all_prove: bool = True) -> ServerAuthenticator:
 
 async def observed_tokens(accept: IncomingTlsPolicy, dial: OutgoingTlsPolicy) -> list[object]:
     """Return the token that the callee sees for three callers, and a server-only call's result."""
-    server, pool = RpcServer(METHODS, rules=accept), RpcPool(rules=dial)
+    server, pool = RpcServer(METHODS, policy=accept), RpcPool(policy=dial)
     address = await server.start("127.0.0.1", 0)
     found = []
     try:

@@ -60,8 +60,8 @@ METHODS = Methods({"echo": echo, "raft": echo}, {}, servers_only=frozenset({"raf
 async def called(
     server_tls: TlsMaterial, caller_tls: TlsMaterial
 ) -> AsyncIterator[tuple[RpcServer, RpcPool, Address]]:
-    server = RpcServer(METHODS, rules=server_tls.accept_rules())
-    pool = RpcPool(rules=caller_tls.dial_rules())
+    server = RpcServer(METHODS, policy=server_tls.incoming_policy())
+    pool = RpcPool(policy=caller_tls.outgoing_policy())
     address = await server.start("127.0.0.1", 0)
     try:
         async with asyncio.timeout(60):
@@ -99,7 +99,7 @@ def test_client_without_a_valid_certificate_is_rejected_and_logged(
     async def main() -> None:
         caller = material(folder, name, f'verify_outgoing = true tls_min_version = "{version}"')
         if version == "tls12":
-            context = caller.dial_rules().tls
+            context = caller.outgoing_policy().tls
             assert context is not None
             context.maximum_version = ssl.TLSVersion.TLSv1_2
         async with called(material(folder, "server"), caller) as (server, pool, to):
@@ -210,8 +210,8 @@ async def test_enabling_tls_in_stages_loses_no_calls(folder: Path) -> None:
             for _ in range(100):
                 assert await answered.get() == "hello"
             reload(tls, configured(folder, "server", hcl))
-            server.reconfigure(tls.accept_rules())
-            pool.reconfigure(tls.dial_rules())
+            server.reconfigure(tls.incoming_policy())
+            pool.reconfigure(tls.outgoing_policy())
         for _ in range(100):
             assert await answered.get() == "hello"
         assert not any(caller.done() for caller in callers), "a call failed"
@@ -224,26 +224,26 @@ async def test_enabling_tls_in_stages_loses_no_calls(folder: Path) -> None:
 
 
 def reload(tls: TlsMaterial, config: AgentConfig) -> bool:
-    return tls.take_up(tls_settings(config), tls.prepare(tls_settings(config)))
+    return tls.apply(tls_settings(config), tls.prepare(tls_settings(config)))
 
 
 def test_reload_changes_the_policies_only_if_something_changed(folder: Path) -> None:
     tls = material(folder, "server")
-    before = tls.accept_rules(), tls.dial_rules()
+    before = tls.incoming_policy(), tls.outgoing_policy()
     assert not reload(tls, configured(folder, "server"))
-    assert (tls.accept_rules(), tls.dial_rules()) == before
+    assert (tls.incoming_policy(), tls.outgoing_policy()) == before
     make_certificate(folder, "server", issuer="ca", names=(SERVER,))
     assert reload(tls, configured(folder, "server"))
-    assert (tls.accept_rules(), tls.dial_rules()) != before
+    assert (tls.incoming_policy(), tls.outgoing_policy()) != before
 
 
 def test_reload_with_an_invalid_file_is_rejected_and_changes_nothing(folder: Path) -> None:
     tls = material(folder, "server")
-    before = tls.accept_rules()
+    before = tls.incoming_policy()
     (folder / "server.key").write_text("broken")
     with pytest.raises(ConfigError, match="cert_file"):
         tls.prepare(tls_settings(configured(folder, "server")))
-    assert tls.accept_rules() == before
+    assert tls.incoming_policy() == before
 
 
 @pytest.mark.parametrize(
@@ -295,12 +295,12 @@ async def test_all_files_of_ca_path_are_trusted(folder: Path) -> None:
 def test_ca_bundle_may_contain_non_ascii_comments(folder: Path) -> None:
     authority = folder / "ca.pem"
     authority.write_text(f"\ufeff# Zertifizierungsstelle Zürich\n{authority.read_text()}")
-    assert material(folder, "server").dial_rules().tls is not None
+    assert material(folder, "server").outgoing_policy().tls is not None
 
 
 def test_cipher_suites_follow_the_setting(folder: Path) -> None:
     suite = "TLS_ECDHE_ECDSA_WITH_CHACHA20_POLY1305"
-    context = material(folder, "server", f'tls_cipher_suites = "{suite}"').accept_rules().tls
+    context = material(folder, "server", f'tls_cipher_suites = "{suite}"').incoming_policy().tls
     assert context is not None
     old = [cipher["name"] for cipher in context.get_ciphers() if cipher["protocol"] != "TLSv1.3"]
     assert old == ["ECDHE-ECDSA-CHACHA20-POLY1305"]
@@ -398,4 +398,4 @@ async def test_pool_reports_peer_certificate_expiry(folder: Path) -> None:
     async with called(server, material(folder, "client")) as (_, pool, to):
         await call(pool, to)
         (own, _) = server.certificates
-        assert pool.certificate_ends() == {to: int(own.expires_utc.timestamp())}
+        assert pool.peer_certificate_expiries() == {to: int(own.expires_utc.timestamp())}

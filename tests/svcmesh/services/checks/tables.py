@@ -53,10 +53,10 @@ class Bench:
 
     def put(self, *definitions: CheckDefinition, state: ProbeResult | None = None) -> None:
         for definition in definitions:
-            self.take(self.table.put(definition, now=self.now, state=state))
+            self.add(self.table.put(definition, now=self.now, state=state))
 
     def report(self, status: HealthStatus, output: str = "", check_id: str = "c") -> None:
-        self.take(self.table.report(check_id, status, output, now=self.now))
+        self.add(self.table.report(check_id, status, output, now=self.now))
 
     def run(self, seconds: float) -> None:
         end = self.now + seconds
@@ -64,13 +64,13 @@ class Bench:
             self.now = max(self.now, self.table.next_deadline_at)
             effects = self.table.handle_timer(now=self.now)
             self.batch_max = max(self.batch_max, len(effects))
-            self.take(effects)
+            self.add(effects)
         self.now = end
 
     def finish(self, run: int, result: ProbeResult) -> None:
-        self.take(self.table.handle_result(self.hanging.pop(run), run, result, now=self.now))
+        self.add(self.table.handle_result(self.hanging.pop(run), run, result, now=self.now))
 
-    def take(self, effects: Iterable[CheckEffect]) -> None:
+    def add(self, effects: Iterable[CheckEffect]) -> None:
         for effect in effects:
             match effect:
                 case StartProbe():
@@ -79,7 +79,7 @@ class Bench:
                     if result is None:
                         self.hanging[effect.run] = effect.check_id
                         continue
-                    self.take(
+                    self.add(
                         self.table.handle_result(effect.check_id, effect.run, result, now=self.now)
                     )
                 case CancelProbe():

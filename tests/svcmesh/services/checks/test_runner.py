@@ -5,7 +5,7 @@ from random import Random
 
 import pytest
 
-from svcmesh.services.checks.runner import CheckRunner, Fact
+from svcmesh.services.checks.runner import CheckEvent, CheckRunner
 from svcmesh.services.checks.table import CheckConfig, CheckTable, ServiceExpired
 from svcmesh.services.probes.kind import ProbeResult
 from svcmesh.services.probes.tcp import TcpProbe
@@ -19,7 +19,7 @@ class Agent:
     def __init__(self) -> None:
         self.loop = asyncio.get_running_loop()
         self.table = CheckTable(CheckConfig(), rng=Random(7))
-        self.facts: list[Fact] = []
+        self.facts: list[CheckEvent] = []
         self.runner = CheckRunner(self.table, on_fact=self.facts.append)
 
     def pause(self, seconds: float) -> None:
@@ -34,7 +34,7 @@ class Agent:
 def test_pause_extends_a_ttl_even_if_it_ends_before_the_deadline() -> None:
     async def scenario() -> None:
         agent = Agent()
-        agent.runner.carry_out(
+        agent.runner.apply_effects(
             agent.table.put(ttl_check(30.0, status=PASSING), now=agent.loop.time())
         )
         agent.pause(29.0)
@@ -51,7 +51,7 @@ def test_pause_delays_deregistration_of_a_critical_service() -> None:
     async def scenario() -> None:
         agent = Agent()
         definition = ttl_check(service_id="web", deregister_after_s=60.0)
-        agent.runner.carry_out(agent.table.put(definition, now=agent.loop.time()))
+        agent.runner.apply_effects(agent.table.put(definition, now=agent.loop.time()))
         agent.pause(59.0)
         await asyncio.sleep(55.0)
         assert not agent.has_deregistered
@@ -75,7 +75,7 @@ def test_probe_that_times_out_during_a_pause_is_repeated(monkeypatch: pytest.Mon
 
         monkeypatch.setattr(TcpProbe, "probe", probe)
         definition = check(interval_s=3600.0, status=PASSING)
-        agent.runner.carry_out(agent.table.put(definition, now=agent.loop.time()))
+        agent.runner.apply_effects(agent.table.put(definition, now=agent.loop.time()))
         await asyncio.sleep(30.0)
         assert (agent.table["c"].status, agent.table["c"].output) == (PASSING, "ok")
         await agent.runner.close()

@@ -8,7 +8,7 @@ from hypothesis import strategies as st
 from svcmesh.catalog.records import HealthStatus
 from svcmesh.services.checks.table import (
     BATCH,
-    FIRST_AT_ONCE,
+    FIRST_RUN_SLOTS,
     FIRST_S_MAX,
     CheckConfig,
     shorten,
@@ -105,8 +105,8 @@ def test_first_runs_are_limited_and_not_blocked_by_hanging_probes() -> None:
     bench = Bench(outcome=lambda check_id, now: None)
     bench.put(*[check(f"dead{n}", interval_s=3600.0) for n in range(20)], check("new"))
     bench.run(0.0)
-    assert len(bench.hanging) == FIRST_AT_ONCE
-    bench.run(21 / FIRST_AT_ONCE * FIRST_S_MAX)
+    assert len(bench.hanging) == FIRST_RUN_SLOTS
+    bench.run(21 / FIRST_RUN_SLOTS * FIRST_S_MAX)
     assert len(bench.starts_of("new")) == 1
 
 
@@ -143,7 +143,7 @@ def test_dead_targets_do_not_delay_the_others() -> None:
             bench.run(1.0)
             hanging, bench.hanging = bench.hanging, {}
             for run, check_id in hanging.items():
-                bench.take(
+                bench.add(
                     bench.table.handle_result(
                         check_id, run, ProbeResult(CRITICAL, "timeout"), now=bench.now + 1
                     )
@@ -325,7 +325,7 @@ def test_result_of_a_replaced_probe_is_ignored() -> None:
     (run,) = bench.hanging
     bench.put(check(source=TcpProbe("127.0.0.1:2")))
     assert not bench.hanging
-    bench.take(bench.table.handle_result("c", run, ProbeResult(PASSING, "old"), now=bench.now))
+    bench.add(bench.table.handle_result("c", run, ProbeResult(PASSING, "old"), now=bench.now))
     assert bench.table["c"].status == "critical"
     bench.run(2.0)
     assert len(bench.starts) == 2
@@ -335,8 +335,8 @@ def test_removed_check_stops_running() -> None:
     bench = Bench(outcome=lambda check_id, now: None)
     bench.put(check())
     bench.run(1.0)
-    bench.take(bench.table.remove("c"))
-    bench.take(bench.table.remove("c"))
+    bench.add(bench.table.remove("c"))
+    bench.add(bench.table.remove("c"))
     bench.run(100.0)
     assert (len(bench.starts), bench.hanging, len(bench.table)) == (1, {}, 0)
     assert bench.table.next_deadline_at == inf

@@ -18,14 +18,14 @@ class Resolver:
     """A fake system resolver that can respond, fail or hang."""
 
     def __init__(self) -> None:
-        self.speaks = threading.Event()
-        self.speaks.set()
-        self.asked: list[str] = []
+        self.responsive = threading.Event()
+        self.responsive.set()
+        self.queried: list[str] = []
         self.failure: socket.gaierror | None = None
 
     def getaddrinfo(self, host: str, *_: object, **__: object) -> list[Any]:
-        self.asked.append(host)
-        self.speaks.wait(60)
+        self.queried.append(host)
+        self.responsive.wait(60)
         if self.failure is not None:
             raise self.failure
         return [
@@ -42,9 +42,9 @@ def resolver(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> Iterator[Resolv
     monkeypatch.setattr(socket, "getaddrinfo", resolver.getaddrinfo)
     monkeypatch.setattr(lookups, "HOSTS_FILE", tmp_path / "hosts")
     # Starting a thread can be slow on a busy machine.
-    monkeypatch.setattr(lookups, "PATIENCE_S", 60.0)
+    monkeypatch.setattr(lookups, "REFRESH_WAIT_S", 60.0)
     yield resolver
-    resolver.speaks.set()
+    resolver.responsive.set()
 
 
 def run(scenario: Callable[[Lookups], Coroutine[Any, Any, None]]) -> None:
@@ -63,7 +63,7 @@ def test_lookup_is_cached_and_lists_ipv4_first(resolver: Resolver) -> None:
     async def scenario(found: Lookups) -> None:
         for _ in range(3):
             assert await found.find("db.example") == ["192.0.2.1", "2001:db8::1"]
-        assert resolver.asked == ["db.example"]
+        assert resolver.queried == ["db.example"]
 
     run(scenario)
 
@@ -74,17 +74,17 @@ def test_names_in_the_hosts_file_bypass_the_resolver(
     (tmp_path / "hosts").write_text(
         "# ours\n::1 ip6\n2001:db8::2 Db db.lan # replica\n\n192.0.2.2\tdb\nnonsense x\n"
     )
-    monkeypatch.setattr(lookups, "AT_ONCE_MAX", 2)
-    resolver.speaks.clear()
+    monkeypatch.setattr(lookups, "CONCURRENT_LOOKUPS_MAX", 2)
+    resolver.responsive.clear()
 
     async def scenario(found: Lookups) -> None:
         silent = [asyncio.create_task(found.find(f"db{n}.example")) for n in range(5)]
-        await until(lambda: len(resolver.asked) == 2)
+        await until(lambda: len(resolver.queried) == 2)
         assert await found.find("localhost") == ["127.0.0.1", "::1"]
         assert await found.find("db") == ["192.0.2.2", "2001:db8::2"]
         assert await found.find("DB.lan") == ["2001:db8::2"]
-        assert len(resolver.asked) == 2
-        resolver.speaks.set()
+        assert len(resolver.queried) == 2
+        resolver.responsive.set()
         assert [await task for task in silent] == [["192.0.2.1", "2001:db8::1"]] * 5
 
     run(scenario)
@@ -99,14 +99,14 @@ def test_stale_addresses_are_used_while_the_resolver_is_unresponsive(
     async def scenario(found: Lookups) -> None:
         before = await found.find("db.example")
         if is_slow:
-            monkeypatch.setattr(lookups, "PATIENCE_S", 0.01)
-            resolver.speaks.clear()
+            monkeypatch.setattr(lookups, "REFRESH_WAIT_S", 0.01)
+            resolver.responsive.clear()
         else:
             resolver.failure = socket.gaierror(socket.EAI_AGAIN, "Temporary failure")
         for _ in range(3):
             assert await found.find("db.example") == before
         # A hanging lookup is not started a second time.
-        await until(lambda: len(resolver.asked) == (2 if is_slow else 4))
+        await until(lambda: len(resolver.queried) == (2 if is_slow else 4))
 
     run(scenario)
 

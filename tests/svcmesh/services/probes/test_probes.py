@@ -29,7 +29,7 @@ from svcmesh.services.probes.script import ScriptProbe
 from svcmesh.services.probes.tcp import TcpProbe
 from svcmesh.services.probes.udp import UdpProbe
 from tests.interop.processes import wait_until
-from tests.pipes import Held
+from tests.pipes import LivenessPipe
 
 Answer = Callable[[bytes], bytes]
 
@@ -535,7 +535,7 @@ def test_timed_out_script_is_killed_with_its_children(tmp_path: Path) -> None:
         result = await probe(ScriptProbe(("/bin/sh", "-c", script)), timeout_s=0.3)
         assert (result.status, result.output) == ("critical", "Timed out (300ms) running check")
 
-    with Held(tmp_path / "pipe") as pipe:
+    with LivenessPipe(tmp_path / "pipe") as pipe:
         run(scenario(pipe.path))
         wait_until(lambda: not pipe.is_held, what="the child is gone")
 

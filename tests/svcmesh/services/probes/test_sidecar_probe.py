@@ -13,7 +13,7 @@ def context_reaching(listening: str) -> SimpleNamespace:
         if address != listening:
             raise ProbeError("connection refused")
 
-    return SimpleNamespace(dialer=SimpleNamespace(reach=reach))
+    return SimpleNamespace(dialer=SimpleNamespace(probe_tcp=reach))
 
 
 @pytest.mark.parametrize("listening", ["127.0.0.1:21000", "203.0.113.7:21000"])

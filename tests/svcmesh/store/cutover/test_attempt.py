@@ -1,39 +1,42 @@
 """Step order and abort conditions of a cutover attempt."""
 
-from svcmesh.store.cutover.attempt import HELD_S, PROGRESS_S, Attempt, Step
-from svcmesh.store.cutover.cutover_state import NOTHING_SAID, CutoverState
+from svcmesh.store.cutover.attempt import PAUSE_TIMEOUT_S, PROGRESS_S, Attempt, Step
+from svcmesh.store.cutover.cutover_state import INITIAL_STATE, CutoverState
 from svcmesh.store.state.cutover_component import CutoverPhase
 
-HOLDING = CutoverState(1, CutoverPhase.MOVING)
+HOLDING = CutoverState(1, CutoverPhase.MIGRATING)
 
 
 def holding(*agents: str) -> Attempt:
-    attempt = Attempt(agents, NOTHING_SAID, now=0.0)
-    assert attempt.next_step(NOTHING_SAID, now=0.0) is Step.HOLD
+    attempt = Attempt(agents, INITIAL_STATE, now=0.0)
+    assert attempt.next_step(INITIAL_STATE, now=0.0) is Step.HOLD
     assert attempt.next_step(HOLDING, now=0.0) is (Step.WAIT if agents else Step.CLOSE)
     return attempt
 
 
 def test_old_store_is_closed_once_all_agents_have_paused() -> None:
     attempt = holding("a", "b")
-    attempt.note_held("a", 1, now=0.1)
-    attempt.note_held("b", 7, now=0.1)
+    attempt.record_paused("a", 1, now=0.1)
+    attempt.record_paused("b", 7, now=0.1)
     assert attempt.next_step(HOLDING, now=0.1) is Step.WAIT
-    attempt.note_held("b", 1, now=0.2)
+    attempt.record_paused("b", 1, now=0.2)
     assert attempt.next_step(HOLDING, now=0.2) is Step.CLOSE
 
 
 def test_timeout_names_agents_that_did_not_pause() -> None:
     attempt = holding("a", "b")
-    attempt.note_held("a", 1, now=0.1)
-    assert attempt.next_step(HOLDING, now=HELD_S + 0.1) is Step.GIVE_UP
+    attempt.record_paused("a", 1, now=0.1)
+    assert attempt.next_step(HOLDING, now=PAUSE_TIMEOUT_S + 0.1) is Step.GIVE_UP
     assert attempt.failure.startswith("b did not pause requests within 2 s")
-    assert attempt.next_step(CutoverState(2, CutoverPhase.CONSUL), now=HELD_S + 0.2) is Step.DONE
+    assert (
+        attempt.next_step(CutoverState(2, CutoverPhase.CONSUL), now=PAUSE_TIMEOUT_S + 0.2)
+        is Step.DONE
+    )
 
 
 def test_step_without_progress_aborts_attempt() -> None:
     attempt = holding()
-    attempt.note_closed(now=9.0)
+    attempt.record_closed(now=9.0)
     assert attempt.next_step(HOLDING, now=PROGRESS_S + 1.0) is Step.READ
     assert attempt.next_step(HOLDING, now=PROGRESS_S + 9.1) is Step.GIVE_UP
 
@@ -46,10 +49,10 @@ def test_attempt_is_done_if_proposal_with_unknown_outcome_was_applied() -> None:
 
 def test_new_agent_must_pause_unless_old_store_is_closed() -> None:
     attempt = holding("a")
-    attempt.note_held("a", 1, now=0.1)
+    attempt.record_paused("a", 1, now=0.1)
     attempt.expect(["a", "b"], now=0.2)
     assert attempt.next_step(HOLDING, now=0.2) is Step.WAIT
-    attempt.note_held("b", 1, now=0.3)
-    attempt.note_closed(now=0.4)
+    attempt.record_paused("b", 1, now=0.3)
+    attempt.record_closed(now=0.4)
     attempt.expect(["c"], now=0.5)
     assert attempt.next_step(HOLDING, now=0.5) is Step.READ

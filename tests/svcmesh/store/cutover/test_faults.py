@@ -8,11 +8,11 @@ import pytest
 
 from svcmesh.errors import SvcmeshError
 from svcmesh.migration.coexistence.active_store import ActiveStore
-from svcmesh.store.state.cutover_component import CONSULS, HELD, CutoverPhase
+from svcmesh.store.state.cutover_component import CONSUL_PHASES, PAUSED_PHASES, CutoverPhase
 from tests.svcmesh.store.cutover.world import Leader, World
 from tests.virtual import run
 
-OLD = {"there": CONSULS, "back": {CutoverPhase.SVCMESH}}
+OLD = {"there": CONSUL_PHASES, "back": {CutoverPhase.SVCMESH}}
 """The phases in which the old store is authoritative, by direction."""
 
 
@@ -30,11 +30,11 @@ async def holding(way: str) -> AsyncIterator[tuple[World, "asyncio.Future[bool]"
         if way == "back":
             assert await world.leaders[0].move()
             await asyncio.sleep(3.0)
-            attempt = Leader.go_back
+            attempt = Leader.mark_rolled_back
         moving = asyncio.ensure_future(attempt(world.leaders[0]))
         while True:
             await asyncio.sleep(0.001)
-            if world.group.word().phase in HELD:
+            if world.group.word().phase in PAUSED_PHASES:
                 break
         yield world, moving
         await asyncio.sleep(20.0)
@@ -66,11 +66,11 @@ def test_requests_are_rejected_until_quorum_is_restored(way: str) -> None:
         async with holding(way) as (world, moving):
             world.group.leader = None
             await asyncio.sleep(10.0)
-            guest = world.guests["g0"]
-            assert guest.counting is not None
-            assert guest.counting.now in (ActiveStore.UNKNOWN, ActiveStore.CUT_OFF)
+            agent = world.agents["g0"]
+            assert agent.active_store is not None
+            assert agent.active_store.current in (ActiveStore.UNKNOWN, ActiveStore.CUT_OFF)
             with pytest.raises(SvcmeshError, match="nobody can say"):
-                await guest.write("refused", b"x")
+                await agent.write("refused", b"x")
             assert not await moving
             world.group.leader = 2
 
@@ -81,14 +81,14 @@ def test_requests_are_rejected_until_quorum_is_restored(way: str) -> None:
 def test_partitioned_agent_aborts_attempt_and_does_not_write(way: str) -> None:
     async def test() -> None:
         async with holding(way) as (world, moving):
-            guest = world.guests["g0"]
-            guest.is_cut_off = True
+            agent = world.agents["g0"]
+            agent.is_cut_off = True
             await asyncio.sleep(0.2)
-            await guest.crash()
-            guest.start()
+            await agent.crash()
+            agent.start()
             assert not await moving
             assert world.group.word().phase in OLD[way]
-            guest.is_cut_off = False
+            agent.is_cut_off = False
 
     run(test())
 
@@ -97,17 +97,17 @@ def test_partitioned_agent_aborts_attempt_and_does_not_write(way: str) -> None:
 def test_agent_restarted_while_paused_stays_paused_without_a_leader(way: str) -> None:
     async def test() -> None:
         async with holding(way) as (world, moving):
-            guest = world.guests["g0"]
+            agent = world.agents["g0"]
             await asyncio.sleep(0.3)
-            assert guest.disk.phase in HELD
-            await guest.crash()
+            assert agent.disk.phase in PAUSED_PHASES
+            await agent.crash()
             await moving
-            guest.is_cut_off = True
-            guest.start()
+            agent.is_cut_off = True
+            agent.start()
             await asyncio.sleep(10.0)
             with pytest.raises(SvcmeshError, match="nobody can say"):
-                await guest.write("refused", b"x")
-            guest.is_cut_off = False
+                await agent.write("refused", b"x")
+            agent.is_cut_off = False
 
     run(test())
 
@@ -136,10 +136,12 @@ def test_operator_can_force_rollback_when_svcmesh_servers_are_lost() -> None:
             world.group.leader = None
             assert not await moving
             await asyncio.sleep(10.0)
-            guests = [one.counting for one in world.guests.values() if one.counting is not None]
-            assert guests[0].force()
+            agents = [
+                one.active_store for one in world.agents.values() if one.active_store is not None
+            ]
+            assert agents[0].force()
             await asyncio.sleep(3.0)
-            assert {one.now for one in guests} == {ActiveStore.CONSUL}
+            assert {one.current for one in agents} == {ActiveStore.CONSUL}
             before = len(world.acknowledged)
             await asyncio.sleep(3.0)
             assert len(world.acknowledged) > before

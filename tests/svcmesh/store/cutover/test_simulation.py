@@ -22,17 +22,17 @@ async def _fail(world: World, rng: Random) -> None:
     """Inject or repair one random fault."""
     now = asyncio.get_running_loop().time()
     # Favor one agent, because several faults on the same agent are the hard case.
-    guest = world.guests[rng.choice(("g0", "g0", "g0", "g1", "g2"))]
+    agent = world.agents[rng.choice(("g0", "g0", "g0", "g1", "g2"))]
     match rng.randrange(7):
         case 0:
-            await guest.crash()
+            await agent.crash()
         case 1:
-            if guest.counting is None:
-                guest.start()
+            if agent.active_store is None:
+                agent.start()
         case 2:
-            guest.is_cut_off = True
+            agent.is_cut_off = True
         case 3:
-            guest.is_cut_off = False
+            agent.is_cut_off = False
         case 4:
             world.group.leader = rng.choice((None, 0, 1, 2))
         case 5:
@@ -45,10 +45,10 @@ def _heal(world: World) -> None:
     """Restart all agents, heal all partitions, and ensure that there is a leader."""
     if world.group.leader is None:
         world.group.leader = 0
-    for guest in world.guests.values():
-        guest.is_cut_off = False
-        if guest.counting is None:
-            guest.start()
+    for agent in world.agents.values():
+        agent.is_cut_off = False
+        if agent.active_store is None:
+            agent.start()
 
 
 async def _attempts(
@@ -87,7 +87,7 @@ async def storm(seed: int, *, consul_servers: int) -> World:
     world.start()
     try:
         await _attempts(world, rng, Leader.move, CutoverPhase.SVCMESH)
-        await _attempts(world, rng, Leader.go_back, CutoverPhase.RETURNED)
+        await _attempts(world, rng, Leader.mark_rolled_back, CutoverPhase.ROLLED_BACK)
         assert world.slowest_s < WAIT_S_MAX
     finally:
         await world.end()

@@ -16,16 +16,16 @@ import msgpack
 from svcmesh.errors import SvcmeshError
 from svcmesh.migration.coexistence.active_store import ActiveStore, ActiveStoreTracker
 from svcmesh.net.rpc import OutcomeUnknownError
-from svcmesh.store.cutover.attempt import BACK, THERE, Attempt, Way
-from svcmesh.store.cutover.cutover_state import NOTHING_SAID, CutoverState
-from svcmesh.store.cutover.driver import Stores, carry_out, give_up_others
+from svcmesh.store.cutover.attempt import TO_CONSUL, TO_SVCMESH, Attempt, Direction
+from svcmesh.store.cutover.cutover_state import INITIAL_STATE, CutoverState
+from svcmesh.store.cutover.driver import Stores, abort_abandoned_attempts, run_attempt
 from svcmesh.store.results import NoLeaderError
 from svcmesh.store.state import CommandKind, StoreState, encode_command
-from svcmesh.store.state.component import COUNTS
+from svcmesh.store.state.component import CUTOVER
 from svcmesh.store.state.cutover_component import (
-    CONSULS,
-    HELD,
+    CONSUL_PHASES,
     NEXT,
+    PAUSED_PHASES,
     CutoverComponent,
     CutoverPhase,
 )
@@ -107,7 +107,7 @@ class SvcmeshServers:
 
     def word(self) -> CutoverState:
         counting = self.store.part(CutoverComponent)
-        return CutoverState(counting.edition, counting.phase)
+        return CutoverState(counting.version, counting.phase)
 
     async def write(self, key: str, value: bytes, *, before: bytes | None = None) -> bool:
         """Write a key, with the same semantics as `Consul.write`."""
@@ -119,21 +119,21 @@ class SvcmeshServers:
         index = 0 if row is None else row.modify_index
         return bool(await self.propose(self.leader, CommandKind.CAS, key, value, 0, index))
 
-    async def attend(self, guest: str, known: CutoverState, is_held: bool) -> CutoverState:
+    async def attend(self, agent: str, known: CutoverState, is_held: bool) -> CutoverState:
         """Simulate `PauseTracker.poll` with network delays."""
         await asyncio.sleep(self._rng.choice((0.001, 0.005, 0.02, 0.1)))
         leader = self.leader
         if leader is None:
             raise NoLeaderError
         word = self.word()
-        is_forced = known.phase is CutoverPhase.FORCED and known.edition > word.edition
+        is_forced = known.phase is CutoverPhase.FORCED and known.version > word.version
         if is_forced and CutoverPhase.FORCED in NEXT[word.phase]:
-            await self.propose(leader, CommandKind.COUNTS_SET, word.edition, "forced")
+            await self.propose(leader, CommandKind.CUTOVER_SET, word.version, "forced")
         if is_held:
-            self.held(guest, known.edition)
-        if self.word() == known and (is_held or known.phase not in HELD):
+            self.held(agent, known.version)
+        if self.word() == known and (is_held or known.phase not in PAUSED_PHASES):
             changed = asyncio.Event()
-            watch = self.store.watch((COUNTS,), changed.set)
+            watch = self.store.watch((CUTOVER,), changed.set)
             try:
                 async with asyncio.timeout(5.0):
                     await changed.wait()
@@ -159,18 +159,18 @@ class Leader:
 
     # The `Log` protocol of `cutover/driver.py`.
 
-    def said(self) -> CutoverState:
+    def committed_state(self) -> CutoverState:
         if self._world.group.leader != self.number:
             raise NoLeaderError
         return self._world.group.word()
 
-    async def say(self, phase: CutoverPhase, *, seen: CutoverState) -> None:
-        body = (seen.edition, phase.value)
-        await self._world.group.propose(self.number, CommandKind.COUNTS_SET, *body)
+    async def commit_phase(self, phase: CutoverPhase, *, seen: CutoverState) -> None:
+        body = (seen.version, phase.value)
+        await self._world.group.propose(self.number, CommandKind.CUTOVER_SET, *body)
 
     async def take_over(self, *, seen: CutoverState) -> None:
         kind = CommandKind.RESTORE_MOVED
-        await self._world.group.propose(self.number, kind, self._restoration, seen.edition)
+        await self._world.group.propose(self.number, kind, self._restoration, seen.version)
 
     # The `Stores` protocol, together with `take_over` above.
 
@@ -180,7 +180,7 @@ class Leader:
             return
         await asyncio.sleep(self._world.rng.choice((0.05, 0.5, 5.0)))
         for host in self._world.hosts[1:]:
-            host.end(self._world.group.word().edition)
+            host.end(self._world.group.word().version)
 
     async def read_last(self) -> None:
         consul = self._world.consul
@@ -207,7 +207,7 @@ class Leader:
 
     async def move(self) -> bool:
         """Copy Consul's data and run a cutover attempt. Return True on success."""
-        if self._running.is_set() or self.said().phase is CutoverPhase.SVCMESH:
+        if self._running.is_set() or self.committed_state().phase is CutoverPhase.SVCMESH:
             return False
         self._running.set()
         try:
@@ -216,36 +216,36 @@ class Leader:
             await self._world.group.propose(self.number, begin, self._restoration)
             await self.read_last()
             await asyncio.sleep(self._world.rng.uniform(0.0, 1.0))
-            return await self._attempt(THERE, self)
+            return await self._attempt(TO_SVCMESH, self)
         except SvcmeshError:
             return False
         finally:
             self._running.clear()
 
-    async def go_back(self) -> bool:
+    async def mark_rolled_back(self) -> bool:
         """Run a rollback attempt. Return True on success."""
-        if self._running.is_set() or self.said().phase is not CutoverPhase.SVCMESH:
+        if self._running.is_set() or self.committed_state().phase is not CutoverPhase.SVCMESH:
             return False
         self._running.set()
         try:
-            return await self._attempt(BACK, _Back(self, self._world))
+            return await self._attempt(TO_CONSUL, _Back(self, self._world))
         except SvcmeshError:
             return False
         finally:
             self._running.clear()
 
-    async def _attempt(self, way: Way, stores: Stores) -> bool:
+    async def _attempt(self, way: Direction, stores: Stores) -> bool:
         time = asyncio.get_running_loop().time
-        attempt = Attempt(self._world.guests, self.said(), now=time(), way=way)
+        attempt = Attempt(self._world.agents, self.committed_state(), now=time(), way=way)
 
-        def held(guest: str, edition: int) -> None:
-            attempt.note_held(guest, edition, now=time())
+        def held(agent: str, version: int) -> None:
+            attempt.record_paused(agent, version, now=time())
 
         self._world.group.held = held
-        return await carry_out(attempt, self, stores)
+        return await run_attempt(attempt, self, stores)
 
     async def run(self) -> None:
-        await give_up_others(self, self._running)
+        await abort_abandoned_attempts(self, self._running)
 
 
 class _Back:
@@ -255,20 +255,20 @@ class _Back:
         self._leader, self._world = leader, world
 
     async def close(self) -> None:
-        edition = self._world.group.word().edition
-        await self._world.group.propose(self._leader.number, CommandKind.COUNTS_CLOSE, edition)
+        version = self._world.group.word().version
+        await self._world.group.propose(self._leader.number, CommandKind.CUTOVER_CLOSE, version)
 
     async def read_last(self) -> None:
         store = self._world.group.store
-        edition, index = self._world.group.word().edition, store.index
-        entries = [row for part in store.keys.walk().parts() for row in part]
+        version, index = self._world.group.word().version, store.index
+        entries = [row for part in store.keys.walk().batches() for row in part]
         keys: Keys = {row[0]: (row[1], row[-1]) for row in entries}
         for host in self._world.hosts:
             await asyncio.sleep(self._world.rng.choice((0.001, 0.1, 2.0)))
-            host.take(edition, keys, index)
+            host.receive_state(version, keys, index)
 
     async def take_over(self, *, seen: CutoverState) -> None:
-        await self._leader.say(CutoverPhase.RETURNED, seen=seen)
+        await self._leader.commit_phase(CutoverPhase.ROLLED_BACK, seen=seen)
 
 
 class Host:
@@ -280,15 +280,15 @@ class Host:
         """The cutover state version at which the server was stopped or received data."""
         self._taken: tuple[Keys, int] | None = None
 
-    def end(self, edition: int) -> None:
+    def end(self, version: int) -> None:
         """Stop this host's Consul server."""
-        self._since, self._taken = edition, None
+        self._since, self._taken = version, None
         self._world.consul.running.discard(self._number)
 
-    def take(self, edition: int, keys: Keys, index: int) -> None:
+    def receive_state(self, version: int, keys: Keys, index: int) -> None:
         """Store the rollback data on the disk of the stopped Consul server."""
         assert self._number not in self._world.consul.running
-        self._since, self._taken = edition, (dict(keys), index)
+        self._since, self._taken = version, (dict(keys), index)
 
     async def run(self) -> None:
         """Stop or start the Consul server as the cutover state changes, with a delay."""
@@ -296,17 +296,17 @@ class Host:
         while True:
             await asyncio.sleep(rng.uniform(0.05, 0.3))
             word = self._world.group.word()
-            if self._world.group.leader is None or word.edition <= self._since:
+            if self._world.group.leader is None or word.version <= self._since:
                 continue
             await asyncio.sleep(rng.choice((0.0, 0.1, 1.0)))
             if word != self._world.group.word():
                 continue
             if word.phase is CutoverPhase.SVCMESH:
-                self.end(word.edition)
-            elif word.phase in CONSULS and self._number not in consul.running:
+                self.end(word.version)
+            elif word.phase in CONSUL_PHASES and self._number not in consul.running:
                 if self._taken is not None and not consul.running:
                     consul.keys, consul.index = self._taken
-                self._since, self._taken = word.edition, None
+                self._since, self._taken = word.version, None
                 consul.running.add(self._number)
 
 
@@ -322,24 +322,26 @@ class CoexistenceAgent:
 
     def __init__(self, name: str, world: "World") -> None:
         self.name, self._world = name, world
-        self.disk = NOTHING_SAID
-        self.told = NOTHING_SAID
+        self.disk = INITIAL_STATE
+        self.advertised = INITIAL_STATE
         """The cutover state in this agent's gossip tag."""
         self.is_cut_off = False
-        self.counting: ActiveStoreTracker | None = None
+        self.active_store: ActiveStoreTracker | None = None
         self._task: asyncio.Task[None] | None = None
         self._ended = asyncio.Event()
         self._requests: set[asyncio.Task[bool]] = set()
 
     def start(self) -> None:
         self._ended = asyncio.Event()
-        self.counting = ActiveStoreTracker()
-        self.counting.consul_leads = self._world.consul.lead
-        self.counting.begin(self.disk)
-        self._task = asyncio.create_task(self.counting.run(self._poll, self._save, self._advertise))
+        self.active_store = ActiveStoreTracker()
+        self.active_store.wait_for_consul_leader = self._world.consul.lead
+        self.active_store.begin(self.disk)
+        self._task = asyncio.create_task(
+            self.active_store.run(self._poll, self._save, self._advertise)
+        )
 
     async def crash(self) -> None:
-        task, self.counting, self._task = self._task, None, None
+        task, self.active_store, self._task = self._task, None, None
         self._ended.set()
         if task is not None:
             task.cancel()
@@ -351,7 +353,7 @@ class CoexistenceAgent:
         return True
 
     def _advertise(self, state: CutoverState) -> None:
-        self.told = state
+        self.advertised = state
 
     async def _poll(self, known: CutoverState, is_held: bool) -> CutoverState:
         if self.is_cut_off:
@@ -365,9 +367,9 @@ class CoexistenceAgent:
         Raises:
             SvcmeshError: The write may or may not have been applied.
         """
-        if self.counting is None:
+        if self.active_store is None:
             raise SvcmeshError("connection refused")
-        request = asyncio.create_task(self._forward(self.counting, key, value, before))
+        request = asyncio.create_task(self._forward(self.active_store, key, value, before))
         # A request in flight continues on the server even if the agent crashes.
         self._requests.add(request)
         request.add_done_callback(self._requests.discard)
@@ -398,11 +400,11 @@ class CoexistenceAgent:
 class World:
     """All simulated components, and the writes that were acknowledged."""
 
-    def __init__(self, seed: int, *, consul_servers: int, guests: int = 4) -> None:
+    def __init__(self, seed: int, *, consul_servers: int, agents: int = 4) -> None:
         self.rng = Random(seed)
         self.consul = Consul(Random(seed + 1), servers=consul_servers)
         self.group = SvcmeshServers(Random(seed + 2))
-        self.guests = {f"g{n}": CoexistenceAgent(f"g{n}", self) for n in range(guests)}
+        self.agents = {f"g{n}": CoexistenceAgent(f"g{n}", self) for n in range(agents)}
         self.leaders = [Leader(number, self) for number in range(3)]
         self.hosts = [Host(number, self) for number in range(consul_servers)]
         self.acknowledged: set[str] = set()
@@ -412,19 +414,19 @@ class World:
         self._tasks: list[asyncio.Task[Any]] = []
 
     def start(self) -> None:
-        for guest in self.guests.values():
-            guest.start()
+        for agent in self.agents.values():
+            agent.start()
         work = [one.run() for one in (*self.leaders, *self.hosts)] + [self._gossip()]
         if self.consul.servers > 1:
             work += [self._write_there(), self._lock(Native("there", self.consul))]
-        for guest in self.guests.values():
-            work += [self._write(guest), self._lock(guest)]
+        for agent in self.agents.values():
+            work += [self._write(agent), self._lock(agent)]
         self._tasks = [asyncio.create_task(one) for one in work]
 
     async def end(self) -> None:
-        for guest in self.guests.values():
-            await guest.crash()
-            guest.forget_requests()
+        for agent in self.agents.values():
+            await agent.crash()
+            agent.forget_requests()
         for task in self._tasks:
             task.cancel()
         for outcome in await asyncio.gather(*self._tasks, return_exceptions=True):
@@ -434,19 +436,19 @@ class World:
     async def _gossip(self) -> None:
         """Deliver each agent's gossip tag to the other agents after a delay."""
         while True:
-            words = [guest.told for guest in self.guests.values() if guest.counting]
+            words = [agent.advertised for agent in self.agents.values() if agent.active_store]
             await asyncio.sleep(self.rng.uniform(0.1, 1.0))
-            for guest in self.guests.values():
-                if guest.counting is not None and not guest.is_cut_off:
-                    guest.counting.hear(words)
+            for agent in self.agents.values():
+                if agent.active_store is not None and not agent.is_cut_off:
+                    agent.active_store.handle_gossip(words)
 
-    async def _write(self, guest: CoexistenceAgent) -> None:
-        rng, number, time = Random(guest.name), 0, asyncio.get_running_loop().time
+    async def _write(self, agent: CoexistenceAgent) -> None:
+        rng, number, time = Random(agent.name), 0, asyncio.get_running_loop().time
         while True:
             number, began_at = number + 1, time()
-            key = f"{guest.name}/{number}"
+            key = f"{agent.name}/{number}"
             try:
-                if await guest.write(key, b"x"):
+                if await agent.write(key, b"x"):
                     self.acknowledged.add(key)
             except SvcmeshError:
                 pass
@@ -464,13 +466,13 @@ class World:
             except SvcmeshError:
                 await asyncio.sleep(0.1)
 
-    async def _lock(self, guest: CoexistenceAgent | Native) -> None:
+    async def _lock(self, agent: CoexistenceAgent | Native) -> None:
         """Repeatedly acquire, hold and release the lock."""
-        rng, me = Random(guest.name + "lock"), guest.name.encode()
+        rng, me = Random(agent.name + "lock"), agent.name.encode()
         while True:
             await asyncio.sleep(rng.uniform(0.05, 0.5))
             try:
-                has_it = await guest.write(LOCK, me, before=b"")
+                has_it = await agent.write(LOCK, me, before=b"")
             except SvcmeshError:
                 # The outcome is unknown, so check the stores below and release the lock if it is
                 # held.
@@ -481,13 +483,13 @@ class World:
                 if not with_it and (row is None or row.value != me):
                     continue
             else:
-                assert not self.holders, f"{guest.name} has the lock of {self.holders}"
-                self.holders.add(guest.name)
+                assert not self.holders, f"{agent.name} has the lock of {self.holders}"
+                self.holders.add(agent.name)
                 await asyncio.sleep(rng.uniform(0.05, 1.0))
-                self.holders.discard(guest.name)
+                self.holders.discard(agent.name)
             while True:
                 try:
-                    await guest.write(LOCK, b"", before=me)
+                    await agent.write(LOCK, b"", before=me)
                 except SvcmeshError:
                     await asyncio.sleep(0.1)
                 else:

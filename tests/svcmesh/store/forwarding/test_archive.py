@@ -50,7 +50,7 @@ def test_archive_round_trip() -> None:
     with read_archive_untrusted(io.BytesIO(content)) as found:
         assert found.meta.id == "2-12-1795699810902"
         assert (found.meta.index, found.meta.term, found.meta.size_bytes) == (12, 2, 10)
-        assert (b"".join(found.state()), found.meta.is_ours) == (b"some state", True)
+        assert (b"".join(found.state()), found.meta.is_svcmesh) == (b"some state", True)
 
 
 def test_archive_layout_matches_consul() -> None:
@@ -85,11 +85,11 @@ def consul_archive(*names: str, state: bytes = b"of Consul's" * 100) -> bytes:
 
 
 def converted(given: SnapshotArchive) -> SnapshotArchive:
-    assert (given.meta.index, given.meta.is_ours) == (7, False)
+    assert (given.meta.index, given.meta.is_svcmesh) == (7, False)
     state = given.file().read(10_000)
     if not state.startswith(b"of Consul's"):
         raise ArchiveError("it cannot be converted")
-    return SnapshotArchive(replace(given.meta, is_ours=True), io.BytesIO(state.upper()))
+    return SnapshotArchive(replace(given.meta, is_svcmesh=True), io.BytesIO(state.upper()))
 
 
 @pytest.mark.parametrize(

@@ -28,14 +28,14 @@ class Leader:
         self.batches: list[int] = []
         self._answer = answer
 
-    async def take(self, writes: list[PackedWrite]) -> list[Any]:
+    async def handle(self, writes: list[PackedWrite]) -> list[Any]:
         self.batches.append(len(writes))
         await asyncio.sleep(0)
         keys = [unpack_write_untrusted(packed)[1][0] for packed in writes]
         return [answer for key in keys if (answer := self._answer(key)) is not None]
 
     def batches_of(self, lasts_s: float = 0.0) -> WriteBatches:
-        return WriteBatches(self.take, lambda _, __: False, LeaderWaitPolicy(lasts_s))
+        return WriteBatches(self.handle, lambda _, __: False, LeaderWaitPolicy(lasts_s))
 
 
 def run(scenario: Callable[[], Coroutine[Any, Any, None]]) -> None:
@@ -173,7 +173,7 @@ def test_fast_path_sends_a_batch_without_a_task() -> None:
 
     async def scenario() -> None:
         leader = Leader()
-        batches = WriteBatches(leader.take, begin, LeaderWaitPolicy(0.0))
+        batches = WriteBatches(leader.handle, begin, LeaderWaitPolicy(0.0))
         answers: list[Any] = []
         for key in "ab":
             batches.begin(CommandKind.SET, [key, b"", 0], answers.append)
@@ -194,7 +194,7 @@ def test_batch_falls_back_to_other_servers_if_the_first_knows_no_leader() -> Non
 
     async def scenario() -> None:
         leader = Leader()
-        batches = WriteBatches(leader.take, begin, LeaderWaitPolicy(0.0))
+        batches = WriteBatches(leader.handle, begin, LeaderWaitPolicy(0.0))
         assert await add(batches, "a") == ["ok", "a"]
         assert leader.batches == [1]
 

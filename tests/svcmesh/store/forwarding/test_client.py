@@ -61,7 +61,7 @@ def test_batch_with_a_malformed_write_is_rejected_entirely() -> None:
         # A minimal fake leader.
         leader = SimpleNamespace(
             consensus=SimpleNamespace(is_leader=True),
-            keeper=SimpleNamespace(is_settled=True),
+            session_invalidator=SimpleNamespace(is_settled=True),
             commands=SimpleNamespace(begin=lambda *write: proposed.append(write)),
         )
         service = StoreClient(forwarder_without_servers(), cast("StoreServer", leader))
@@ -82,7 +82,7 @@ def test_malformed_response_raises_store_error() -> None:
         async def answer(*_: object, **__: object) -> object:
             return SimpleNamespace(name="s1"), ["not", "an answer"]
 
-        forwarder.ask = answer  # instead of a server
+        forwarder.send = answer  # instead of a server
         with pytest.raises(StoreError):
             await service.query("kv.get", "k")
 

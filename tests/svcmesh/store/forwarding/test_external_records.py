@@ -20,7 +20,7 @@ from svcmesh.raft.types import LogIndex, Membership, ServerId, SnapshotMeta, Ter
 from svcmesh.store.forwarding import external_records
 from svcmesh.store.forwarding.archive import count_state, read_archive_untrusted, write_archive
 from svcmesh.store.state import StoreState
-from tests.stalls import longest_turn
+from tests.stalls import max_lines_per_iteration
 
 META = SnapshotMeta(LogIndex(7), Term(3), Membership((ServerId("s1"),)))
 QUERY = QueryRecord(id="00000000-0000-4000-8000-00000000000a", name="q", claim=5, service="legacy")
@@ -106,4 +106,4 @@ def test_many_records_are_packed_incrementally() -> None:
         watch()
         assert len(await external_records.pack(records)) == 20_000
 
-    assert longest_turn(main) < 20_000  # It would be 320,000 without yielding.
+    assert max_lines_per_iteration(main) < 20_000  # It would be 320,000 without yielding.

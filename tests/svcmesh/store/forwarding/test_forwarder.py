@@ -39,15 +39,15 @@ class Pool:
     """A fake RPC pool that returns or raises the given outcomes in order."""
 
     def __init__(self, *outcomes: object, unheard: Collection[str] = ()) -> None:
-        self.asked: list[str] = []
+        self.called: list[str] = []
         self._unheard = unheard
         self._outcomes = list(outcomes)
 
-    def is_unheard(self, address: tuple[str, int]) -> bool:
+    def is_unacknowledged(self, address: tuple[str, int]) -> bool:
         return WHERE[address] in self._unheard
 
     def _next(self, address: tuple[str, int]) -> object:
-        self.asked.append(WHERE[address])
+        self.called.append(WHERE[address])
         return self._outcomes.pop(0)
 
     async def call(self, address: tuple[str, int], *_: object, timeout_s: float) -> object:
@@ -57,7 +57,7 @@ class Pool:
             raise outcome
         return outcome
 
-    def begin_call(
+    def start_call(
         self,
         address: tuple[str, int],
         method: str,
@@ -75,7 +75,7 @@ class Pool:
 
 def follower(leader: str | None) -> Consensus:
     """Return a minimal fake Raft node for server s0."""
-    found = SimpleNamespace(id="s0", is_leader=leader == "s0", leader=leader, takes_part=True)
+    found = SimpleNamespace(id="s0", is_leader=leader == "s0", leader=leader, is_active=True)
     return cast("Consensus", found)
 
 
@@ -96,7 +96,7 @@ def forward(
 def test_server_forwards_only_to_its_leader() -> None:
     pool = Pool("answer")
     assert forward(pool, follower("s2")) == "answer"
-    assert pool.asked == ["s2"]
+    assert pool.called == ["s2"]
     for leader in (None, "s0"):
         with pytest.raises(NoLeaderError):
             forward(Pool(), follower(leader))
@@ -106,7 +106,7 @@ def test_unresponsive_server_is_tried_last() -> None:
     for cut_off in WHERE.values():
         pool = Pool(NEVER_SENT[1], NEVER_SENT[1], "answer", unheard=[cut_off])
         assert forward(pool) == "answer"
-        assert pool.asked[2] == cut_off
+        assert pool.called[2] == cut_off
 
 
 def test_request_at_the_hop_limit_is_not_forwarded() -> None:
@@ -121,7 +121,7 @@ def test_unexecuted_request_is_retried_on_the_next_server(
 ) -> None:
     pool = Pool(failure, failure, "answer")
     assert forward(pool, is_write=is_write) == "answer"
-    assert sorted(pool.asked) == ["s0", "s1", "s2"]
+    assert sorted(pool.called) == ["s0", "s1", "s2"]
     with pytest.raises(NoLeaderError):
         forward(Pool(failure, failure, failure), is_write=is_write)
 
@@ -132,7 +132,7 @@ def test_lost_read_is_retried_but_lost_write_is_not(failure: SvcmeshError) -> No
     pool = Pool(failure, "answer")
     with pytest.raises(OutcomeUnknownError, match="which may have happened"):
         forward(pool, is_write=True)
-    assert len(pool.asked) == 1
+    assert len(pool.called) == 1
 
 
 def test_server_error_text_is_preserved() -> None:
@@ -162,7 +162,7 @@ def test_fast_path_reports_the_same_outcomes(outcome: object, done: type) -> Non
         results: list[object] = []
         pool = Pool(outcome)
         assert new_forwarder(pool, follower("s1")).begin_writes([b"w"], results.append)
-        assert pool.asked == ["s1"]
+        assert pool.called == ["s1"]
         assert [type(result) for result in results] == [done]
 
     asyncio.run(main())
@@ -173,7 +173,7 @@ def test_fast_path_is_skipped_without_a_remote_leader(leader: str | None) -> Non
     async def main() -> None:
         pool = Pool("answer")
         assert not new_forwarder(pool, follower(leader)).begin_writes([b"w"], lambda _: None)
-        assert pool.asked == []
+        assert pool.called == []
 
     asyncio.run(main())
 
@@ -184,7 +184,7 @@ def test_client_agent_fast_path_obeys_the_rate_limit() -> None:
         rate = CallRate(lambda: limits, now=asyncio.get_running_loop().time())
         on = Forwarder(cast("RpcPool", pool), lambda: SERVERS, None, Random(1), rate=rate)
         assert [on.begin_writes([b"w"], lambda _: None) for _ in range(2)] == [True, False]
-        assert len(pool.asked) == 1
+        assert len(pool.called) == 1
 
     asyncio.run(main())
 
@@ -195,17 +195,17 @@ def test_unsent_write_does_not_count_against_the_rate_limit() -> None:
         rate = CallRate(lambda: limits, now=asyncio.get_running_loop().time())
         on = Forwarder(cast("RpcPool", Pool()), lambda: SERVERS, None, Random(1), rate=rate)
         assert not on.begin_writes([b"w"], lambda _: None)
-        assert rate.take(asyncio.get_running_loop().time())
+        assert rate.try_acquire(asyncio.get_running_loop().time())
 
     asyncio.run(main())
 
 
 def test_stopped_server_forwards_to_any_other_server() -> None:
     stopped = cast("Any", follower(None))
-    stopped.takes_part = False
+    stopped.is_active = False
     pool = Pool("answer")
     assert forward(pool, stopped) == "answer"
-    assert pool.asked[0] != "s0"
+    assert pool.called[0] != "s0"
 
 
 def test_new_leader_is_used_immediately() -> None:
@@ -216,7 +216,7 @@ def test_new_leader_is_used_immediately() -> None:
         on.begin_writes([b"w"], lambda _: None)
         consensus.leader = "s2"
         on.begin_writes([b"w"], lambda _: None)
-        assert pool.asked == ["s1", "s2"]
+        assert pool.called == ["s1", "s2"]
 
     asyncio.run(main())
 
@@ -229,12 +229,12 @@ def limited(**given: int) -> LimitsConfig:
 def test_call_rate_allows_a_burst_and_then_the_configured_rate() -> None:
     limits = limited(rpc_rate=2, rpc_max_burst=3)
     rate = CallRate(lambda: limits, now=100.0)
-    assert [rate.take(100.0) for _ in range(4)] == [True, True, True, False]
-    assert [rate.take(100.5), rate.take(100.5)] == [True, False]
+    assert [rate.try_acquire(100.0) for _ in range(4)] == [True, True, True, False]
+    assert [rate.try_acquire(100.5), rate.try_acquire(100.5)] == [True, False]
     # Unused budget accumulates only up to the burst size.
-    assert [rate.take(1000.0) for _ in range(4)] == [True, True, True, False]
+    assert [rate.try_acquire(1000.0) for _ in range(4)] == [True, True, True, False]
     limits = limited()
-    assert all(rate.take(1000.0) for _ in range(5000))
+    assert all(rate.try_acquire(1000.0) for _ in range(5000))
 
 
 def test_rate_limited_call_is_rejected_without_contacting_a_server() -> None:
@@ -244,7 +244,7 @@ def test_rate_limited_call_is_rejected_without_contacting_a_server() -> None:
         passing_on = Forwarder(cast("RpcPool", pool), lambda: SERVERS, None, Random(1), rate=rate)
         with pytest.raises(RateLimitedError):
             await passing_on.call("m", None, hops=0, timeout_s=10.0, is_write=True)
-        assert pool.asked == []
+        assert pool.called == []
 
     asyncio.run(main())
 

@@ -15,16 +15,16 @@ def test_wait_for_a_leader_is_shared_and_restarts_after_a_leader_is_seen(
         now = 100.0
         monkeypatch.setattr(asyncio.get_running_loop(), "time", lambda: now)
         policy = LeaderWaitPolicy()
-        assert policy.is_left()
+        assert policy.should_retry()
         now += ELECTION_S
-        assert not policy.is_left()
+        assert not policy.should_retry()
         # There was, or may have been, a leader in between.
-        policy.note_leader()
-        assert policy.is_left()
+        policy.record_leader()
+        assert policy.should_retry()
         now += ELECTION_S
-        assert not policy.is_left()
+        assert not policy.should_retry()
         now += QUIET_S + 1
-        assert policy.is_left()
+        assert policy.should_retry()
 
     asyncio.run(scenario())
 
@@ -37,13 +37,13 @@ def test_wait_restarts_if_the_server_has_known_a_leader_since_the_last_failure(
         monkeypatch.setattr(asyncio.get_running_loop(), "time", lambda: now)
         policy = LeaderWaitPolicy(has_leader=lambda: has_leader)
         # This is at startup, before an election. Later requests were served locally.
-        assert policy.is_left()
+        assert policy.should_retry()
         now, has_leader = now + 2 * ELECTION_S, True
-        assert policy.is_left()
+        assert policy.should_retry()
         # The wait for a known but unreachable leader is still bounded.
         for _ in range(12):
             now += ELECTION_S / 10
-            left = policy.is_left()
+            left = policy.should_retry()
         assert not left
 
     asyncio.run(scenario())
@@ -55,6 +55,6 @@ def test_retry_eventually_raises_no_leader_error() -> None:
 
     async def scenario() -> None:
         with pytest.raises(NoLeaderError):
-            await LeaderWaitPolicy(0.05).ask(no_leader)
+            await LeaderWaitPolicy(0.05).retry(no_leader)
 
     asyncio.run(scenario())

@@ -28,7 +28,7 @@ class Local:
         """Applies the leader's newer entries at a read barrier."""
         consensus = SimpleNamespace(
             is_leader=False, has_lease=False, leader="other", last_contact_ms=0,
-            whole=self._whole, barrier=self._barrier,
+            wait_until_readable=self._whole, barrier=self._barrier,
         )  # fmt: skip
         server = SimpleNamespace(state=self.store, consensus=consensus, is_loaded=True)
         self.reads = LocalReads(cast("StoreServer", server))
@@ -43,7 +43,7 @@ class Local:
         index = max(1, self.store.index) + 1
         self.store.apply(index, encode_command(CommandKind.SET, [key, value, 0], wall_ms=1))
 
-    def ask(
+    def query(
         self, prefix: str, index: int = 0, wait_s: float = 60.0, *, name: str = "kv.list"
     ) -> "asyncio.Task[ReadResult]":
         return asyncio.create_task(
@@ -64,7 +64,7 @@ def run(scenario: Callable[[Local], Coroutine[Any, Any, None]]) -> None:
 
 def test_concurrent_queries_share_a_result_even_if_the_first_is_cancelled() -> None:
     async def scenario(local: Local) -> None:
-        first, second, third = (local.ask("t/") for _ in range(3))
+        first, second, third = (local.query("t/") for _ in range(3))
         await asyncio.sleep(0)
         first.cancel()
         assert (await second).value is (await third).value
@@ -74,11 +74,11 @@ def test_concurrent_queries_share_a_result_even_if_the_first_is_cancelled() -> N
 
 def test_query_after_a_change_does_not_share_an_older_result() -> None:
     async def scenario(local: Local) -> None:
-        await local.ask("t/")
-        before = local.ask("t/")
+        await local.query("t/")
+        before = local.query("t/")
         await asyncio.sleep(0)
         local.write("t/0000", b"new")
-        after = local.ask("t/")
+        after = local.query("t/")
         assert ((await before).value[0][1], (await after).value[0][1]) == (b"", b"new")
         assert ((await before).index, (await after).index) == (1, 2)
 
@@ -88,8 +88,8 @@ def test_query_after_a_change_does_not_share_an_older_result() -> None:
 @pytest.mark.parametrize("prefix", ["t/", "t/000"])
 def test_blocking_queries_wake_only_for_their_prefix(prefix: str) -> None:
     async def scenario(local: Local) -> None:
-        index = (await local.ask(prefix)).index
-        following = [local.ask(prefix, index) for _ in range(50)]
+        index = (await local.query(prefix)).index
+        following = [local.query(prefix, index) for _ in range(50)]
         await asyncio.sleep(0.01)
         local.write("other", b"")
         await asyncio.sleep(0.01)
@@ -111,7 +111,7 @@ def test_blocking_query_never_misses_an_early_change(
     async def scenario(_: Local) -> None:
         for moment in range(10):
             local = Local(keys=700)
-            following = local.ask("t/", index=1, name=name)
+            following = local.query("t/", index=1, name=name)
             for _ in range(moment):
                 await asyncio.sleep(0)
             local.write("t/0001", b"new")
@@ -124,21 +124,21 @@ def test_blocking_query_never_misses_an_early_change(
 def test_client_that_saw_a_later_index_gets_no_older_data() -> None:
     async def scenario(local: Local) -> None:
         local.catch_up = lambda: local.write("t/0000", b"seen")
-        following = local.ask("t/", index=2)
+        following = local.query("t/", index=2)
         await asyncio.sleep(0.01)
         assert not following.done()
         local.write("t/0000", b"new")
         assert (await following).value[0][1] == b"new"
         # An index that no server has reached does not block.
         local.catch_up = lambda: None
-        assert (await local.ask("t/", index=99)).index == 3
+        assert (await local.query("t/", index=99)).index == 3
 
     run(scenario)
 
 
 def test_blocking_query_returns_current_state_on_timeout() -> None:
     async def scenario(local: Local) -> None:
-        answer = await local.ask("t/", index=1, wait_s=0.01)
+        answer = await local.query("t/", index=1, wait_s=0.01)
         assert (answer.index, len(answer.value)) == (1, KEYS)
 
     run(scenario)

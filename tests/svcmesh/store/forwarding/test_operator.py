@@ -11,7 +11,7 @@ import pytest
 from svcmesh.cluster.lan.servers import KnownServer, ServerLiveness
 from svcmesh.net.rpc import RpcPool
 from svcmesh.store.forwarding.forwarder import Forwarder
-from svcmesh.store.forwarding.operator import GroupOperator
+from svcmesh.store.forwarding.operator import RaftOperator
 from svcmesh.store.results import ConsistencyMode, StoreError
 from svcmesh.store.server.cluster import RaftCluster
 from svcmesh.store.state import StoreState
@@ -33,18 +33,18 @@ def known_servers() -> list[KnownServer]:
 
 
 @asynccontextmanager
-async def operating() -> AsyncIterator[tuple[Group, GroupOperator]]:
+async def operating() -> AsyncIterator[tuple[Group, RaftOperator]]:
     """Yield a three-server cluster and the operator interface of its leader."""
     async with group(None) as servers:
         first = await servers.grow()
         store, pool = StoreState(), RpcPool()
         forwarder = Forwarder(pool, list, first, Random(1))
         cluster = RaftCluster(first, store, pool, known_servers, expects=3)
-        yield servers, GroupOperator(forwarder, cluster, known_servers)
+        yield servers, RaftOperator(forwarder, cluster, known_servers)
         await pool.close()
 
 
-def run(scenario: Callable[[Group, GroupOperator], Coroutine[Any, Any, None]]) -> None:
+def run(scenario: Callable[[Group, RaftOperator], Coroutine[Any, Any, None]]) -> None:
     async def main() -> None:
         async with asyncio.timeout(60), operating() as (servers, operator):
             await scenario(servers, operator)
@@ -53,7 +53,7 @@ def run(scenario: Callable[[Group, GroupOperator], Coroutine[Any, Any, None]]) -
 
 
 def test_configuration_has_names_and_addresses_from_gossip() -> None:
-    async def scenario(_: Group, operator: GroupOperator) -> None:
+    async def scenario(_: Group, operator: RaftOperator) -> None:
         found = await operator.configuration(ConsistencyMode.DEFAULT)
         assert [(s["id"], s["name"], s["address"]) for s in found["servers"]] == [
             (id_, f"n-{id_}", f"127.0.0.{number}:8300") for number, id_ in enumerate(IDS)
@@ -64,7 +64,7 @@ def test_configuration_has_names_and_addresses_from_gossip() -> None:
 
 
 def test_failed_server_is_unhealthy_and_failure_tolerance_is_zero() -> None:
-    async def scenario(_: Group, operator: GroupOperator) -> None:
+    async def scenario(_: Group, operator: RaftOperator) -> None:
         while True:
             found = await operator.health()
             # On a busy machine, a healthy server may occasionally respond late.
@@ -78,7 +78,7 @@ def test_failed_server_is_unhealthy_and_failure_tolerance_is_zero() -> None:
 
 @pytest.mark.parametrize(("kind", "value"), [("id", IDS[2]), ("address", "127.0.0.2:8300")])
 def test_server_removal_is_committed_before_it_returns(kind: str, value: str) -> None:
-    async def scenario(servers: Group, operator: GroupOperator) -> None:
+    async def scenario(servers: Group, operator: RaftOperator) -> None:
         await operator.remove(kind, value)
         leader = await servers.leader()
         assert set(leader.raft.members.voters) == {IDS[0], IDS[1]}
@@ -90,7 +90,7 @@ def test_server_removal_is_committed_before_it_returns(kind: str, value: str) ->
 
 
 def test_leadership_is_transferred_only_to_another_voter() -> None:
-    async def scenario(servers: Group, operator: GroupOperator) -> None:
+    async def scenario(servers: Group, operator: RaftOperator) -> None:
         for wrong in ("nobody", IDS[0]):
             with pytest.raises(StoreError):
                 await operator.transfer(wrong)
@@ -101,7 +101,7 @@ def test_leadership_is_transferred_only_to_another_voter() -> None:
 
 
 def test_leadership_is_transferred_to_a_live_voter_by_default() -> None:
-    async def scenario(servers: Group, operator: GroupOperator) -> None:
+    async def scenario(servers: Group, operator: RaftOperator) -> None:
         assert await operator.transfer("")
         await until(lambda: servers.network.servers[IDS[1]].is_leader)
 
@@ -109,7 +109,7 @@ def test_leadership_is_transferred_to_a_live_voter_by_default() -> None:
 
 
 def test_malformed_request_is_rejected() -> None:
-    async def scenario(_: Group, operator: GroupOperator) -> None:
+    async def scenario(_: Group, operator: RaftOperator) -> None:
         for body in (None, ["remove"], ["nothing", [], 0], ["remove", ["id"], 0]):
             with pytest.raises(Exception, match=r"Expected|unknown operation"):
                 await operator.handle(body, 1.0)

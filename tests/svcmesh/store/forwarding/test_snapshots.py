@@ -19,7 +19,7 @@ from svcmesh.store.forwarding.snapshots import SnapshotService
 from svcmesh.store.results import ConsistencyMode, ReadResult, StoreError
 from svcmesh.store.server.server import StoreServer
 from svcmesh.store.state import CommandKind, StoreState, encode_command
-from svcmesh.store.state.cluster_version import IDENTITY, LATEST, new_in, refusal
+from svcmesh.store.state.cluster_version import IDENTITY, LATEST, features_in, rejection_reason
 from tests.patience import until
 from tests.svcmesh.store.forwarding.test_external_records import META, SAVED, saved_file
 
@@ -36,7 +36,7 @@ def test_restore_completes_if_the_client_disconnects_during_the_commit() -> None
     file = saved_file(StoreState())
 
     class Service:
-        def refusal(self, *_: object) -> None:
+        def rejection_reason(self, *_: object) -> None:
             return None
 
         async def write(self, kind: CommandKind, _: object) -> None:
@@ -67,7 +67,7 @@ def test_restore_restarts_with_the_next_leader() -> None:
     file, written = saved_file(store), dict[str, list[CommandKind]]()
 
     class Service:
-        def refusal(self, *_: object) -> None:
+        def rejection_reason(self, *_: object) -> None:
             return None
 
         async def write(self, kind: CommandKind, body: Sequence[object]) -> None:
@@ -98,7 +98,7 @@ def test_older_cluster_restores_only_snapshots_below_its_index(
     file = saved_file(store)
 
     class Service:
-        def refusal(self, kind: CommandKind, _: object) -> str | None:
+        def rejection_reason(self, kind: CommandKind, _: object) -> str | None:
             return "Upgrade s2" if kind is CommandKind.RESTORE_ABOVE else None
 
         async def query(self, *_: object) -> ReadResult:
@@ -126,8 +126,10 @@ def test_snapshot_that_an_older_server_cannot_read_is_not_uploaded() -> None:
     file = saved_file(store)
 
     class Service:
-        def refusal(self, kind: CommandKind, body: object) -> str | None:
-            return refusal(new_in(kind, body), level=None, reads={"s1": LATEST, "s2": IDENTITY})
+        def rejection_reason(self, kind: CommandKind, body: object) -> str | None:
+            return rejection_reason(
+                features_in(kind, body), version=None, reads={"s1": LATEST, "s2": IDENTITY}
+            )
 
         async def query(self, *_: object) -> ReadResult:
             return ReadResult(7, None)
@@ -155,8 +157,8 @@ def serving(catalog: Catalog) -> SnapshotService:
     """Return the snapshot service of a fake leader."""
     consensus = SimpleNamespace(
         raft=SimpleNamespace(snapshot_meta=lambda _: META),
-        applied=7, leader="s1", is_leader=True, barrier=nothing, whole=nothing,
-        on_loop=SimpleNamespace(parts=iter),
+        applied=7, leader="s1", is_leader=True, barrier=nothing, wait_until_readable=nothing,
+        on_loop=SimpleNamespace(chunks=iter),
     )  # fmt: skip
     server = cast(
         "StoreServer", SimpleNamespace(consensus=consensus, state=StoreState(), is_loaded=True)

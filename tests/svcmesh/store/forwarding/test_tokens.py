@@ -10,7 +10,7 @@ from svcmesh.acl.authorizer import AccessLevel, Resource
 from svcmesh.acl.records import GLOBAL_MANAGEMENT, Token, encode_record
 from svcmesh.acl.token_cache import METHOD
 from svcmesh.net.rpc import RpcError
-from svcmesh.raft.cluster_meta import ClusterMeta, GroupId
+from svcmesh.raft.cluster_meta import ClusterId, ClusterMeta
 from svcmesh.raft.types import EntryKind, LogEntry, LogIndex, Term
 from svcmesh.store.forwarding.tokens import StoredTokens
 from svcmesh.store.server.consensus import Consensus
@@ -61,7 +61,7 @@ def test_without_a_leader_tokens_resolve_as_of_the_end_of_the_log() -> None:
     tokens = server.tokens()
     root = tokens.recall("root")
     assert root is not None
-    assert root.rights.allows(Resource.OPERATOR, AccessLevel.WRITE)
+    assert root.authorizer.allows(Resource.OPERATOR, AccessLevel.WRITE)
     assert tokens.recall("revoked") is None
     assert tokens.recall("guessed") is None
     # Once there is a leader, the log on disk is no longer used.
@@ -99,19 +99,21 @@ def test_lookup_of_the_configured_token_waits_until_a_new_cluster_creates_it() -
         async def propose(kind: CommandKind, body: object) -> CommandAnswer:
             return state.apply(state.index + 1, encode_command(kind, body, wall_ms=1))
 
-        raft = SimpleNamespace(term=1, charter=ClusterMeta(GroupId("g"), LATEST))
+        raft = SimpleNamespace(term=1, cluster_meta=ClusterMeta(ClusterId("g"), LATEST))
         leader = SimpleNamespace(is_leader=True, has_lease=True, has_caught_up=True, raft=raft)
         keeper = TokenManager(cast("Consensus", leader), state, propose, management_secret="root")
         settling = SimpleNamespace(settle=nothing)
-        server = SimpleNamespace(state=state, consensus=leader, keeper=settling, tokens=keeper)
+        server = SimpleNamespace(
+            state=state, consensus=leader, session_invalidator=settling, tokens=keeper
+        )
         tokens = StoredTokens(cast("StoreServer", server), lambda _: False)
         lookup = asyncio.create_task(tokens.find("root"))
         assert await tokens.find("guessed") is None
         assert not lookup.done()
         creating = asyncio.create_task(keeper.run())
-        bearer = await lookup
+        token = await lookup
         creating.cancel()
-        assert bearer is not None
-        assert bearer.rights.allows(Resource.ACL, AccessLevel.WRITE)
+        assert token is not None
+        assert token.authorizer.allows(Resource.ACL, AccessLevel.WRITE)
 
     asyncio.run(main())

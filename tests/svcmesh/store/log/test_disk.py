@@ -24,8 +24,8 @@ from svcmesh.raft.types import (
 )
 from svcmesh.store.log import disk as disk_module
 from svcmesh.store.log.disk import LOG_HEADER, CorruptLogError, LoadedState, RaftDisk, frame_of
-from svcmesh.store.log.snapshot_format import HEADER, sealed, sealed_in_memory
-from tests.svcmesh.lib.disk.faults import Crash, Disk, failing, refusal
+from svcmesh.store.log.snapshot_format import HEADER, encode_snapshot, open_snapshot_bytes
+from tests.svcmesh.lib.disk.faults import Crash, Disk, disk_full_error, failing
 
 ONE = ServerId("one")
 
@@ -41,17 +41,17 @@ def save(term: int, *entries: LogEntry) -> tuple[HardState, Sequence[LogEntry]]:
 SAVES = [save(1, entry(1), entry(2)), save(2), save(3, entry(2, 3, b"yy"), entry(3, 3))]
 
 
-def written(folder: Path) -> Path:
-    disk = RaftDisk(folder)
+def written(directory: Path) -> Path:
+    disk = RaftDisk(directory)
     disk.load()
     for one in SAVES:
         disk.append(*one)
     disk.close()
-    return folder / "log"
+    return directory / "log"
 
 
-def loaded(folder: Path) -> LoadedState:
-    disk = RaftDisk(folder)
+def loaded(directory: Path) -> LoadedState:
+    disk = RaftDisk(directory)
     state = disk.load()
     disk.close()
     return state
@@ -93,13 +93,13 @@ def test_write_torn_at_any_byte_preserves_synced_data(tmp_path: Path, room: byte
     content = path.read_bytes().rstrip(b"\0")
     ends = []
     for count in range(len(SAVES) + 1):
-        folder = tmp_path / f"part{count}"
-        disk = RaftDisk(folder)
+        directory = tmp_path / f"part{count}"
+        disk = RaftDisk(directory)
         disk.load()
         for one in SAVES[:count]:
             disk.append(*one)
         disk.close()
-        ends.append((disk.log_bytes, loaded(folder)))
+        ends.append((disk.log_bytes, loaded(directory)))
     # A new log file always has a complete header.
     for cut in range(len(LOG_HEADER) if room else 0, len(content) + 1):
         path.write_bytes(content[:cut] + room)
@@ -118,20 +118,20 @@ def test_write_torn_at_any_byte_preserves_synced_data(tmp_path: Path, room: byte
 def test_write_with_missing_sectors_preserves_synced_data(
     tmp_path_factory: pytest.TempPathFactory, data: st.DataObject
 ) -> None:
-    folder = tmp_path_factory.mktemp("raft")
-    disk = RaftDisk(folder)
+    directory = tmp_path_factory.mktemp("raft")
+    disk = RaftDisk(directory)
     disk.load()
     disk.append(*save(1, entry(1)))
     synced_bytes = disk.log_bytes
     disk.append(*save(1, *(entry(number, data=b"x" * 300) for number in range(2, 12))))
     sectors = range(0, disk.log_bytes, 512)
     disk.close()
-    content = bytearray((folder / "log").read_bytes())
+    content = bytearray((directory / "log").read_bytes())
     for start in data.draw(st.sets(st.sampled_from(sectors), min_size=1)):
         lost = range(max(start, synced_bytes), start + 512)
         content[lost.start : lost.stop] = bytes(len(lost))
-    (folder / "log").write_bytes(content)
-    assert loaded(folder).entries == (entry(1),)
+    (directory / "log").write_bytes(content)
+    assert loaded(directory).entries == (entry(1),)
 
 
 def test_preallocated_space_is_reused_across_restarts(tmp_path: Path) -> None:
@@ -142,7 +142,7 @@ def test_preallocated_space_is_reused_across_restarts(tmp_path: Path) -> None:
         disk.append(*save(1, entry(number)))
         disk.close()
         sizes.add((tmp_path / "log").stat().st_size)
-    assert sizes == {disk_module.ROOM_BYTES}
+    assert sizes == {disk_module.PREALLOCATE_BYTES}
     assert [one.index for one in loaded(tmp_path).entries] == list(range(1, 20))
 
 
@@ -150,15 +150,15 @@ def test_preallocated_space_is_reused_across_restarts(tmp_path: Path) -> None:
 def test_corruption_in_the_middle_is_rejected_with_instructions(
     tmp_path_factory: pytest.TempPathFactory, data: st.DataObject
 ) -> None:
-    folder = tmp_path_factory.mktemp("raft")
-    path = written(folder)
+    directory = tmp_path_factory.mktemp("raft")
+    path = written(directory)
     content = bytearray(path.read_bytes().rstrip(b"\0"))
     last_frame_bytes = len(content) - len(b"".join([content[: content.rfind(b"yy")]]))
     at = data.draw(st.integers(0, len(content) - last_frame_bytes - 60))
     content[at] ^= data.draw(st.sampled_from([1, 16, 128]))
     path.write_bytes(content)
     with pytest.raises(CorruptLogError, match="start it again to replicate all data"):
-        loaded(folder)
+        loaded(directory)
 
 
 def test_rewrite_keeps_only_the_given_entries(tmp_path: Path) -> None:
@@ -183,9 +183,9 @@ SNAPSHOT = SnapshotMeta(LogIndex(2), Term(1), Membership.of({ONE}))
 HELD = (entry(1), entry(2), entry(3, 2))
 
 
-def populated_disk(folder: Path) -> RaftDisk:
+def populated_disk(directory: Path) -> RaftDisk:
     """Return a disk with a snapshot and the entries after it."""
-    disk = RaftDisk(folder)
+    disk = RaftDisk(directory)
     disk.load()
     disk.append(*save(2, *HELD))
     disk.write_snapshot(SNAPSHOT, [b"state"])
@@ -200,7 +200,7 @@ def test_rewrite_drops_trailing_entries_when_disk_is_full(
 
     def write_little(fd: int, part: bytes) -> None:
         if len(part) > 1000:
-            raise refusal()
+            raise disk_full_error()
         write(fd, part)
 
     monkeypatch.setattr(disk_module, "write_all", write_little)
@@ -234,24 +234,24 @@ def start_over(disk: RaftDisk) -> None:
     disk.rewrite(HardState(), ())
 
 
-def steps_to_start_over(folder: Path) -> int:
-    disk = populated_disk(folder)
+def steps_to_start_over(directory: Path) -> int:
+    disk = populated_disk(directory)
     with failing(Disk(0, Crash)) as calls:
         start_over(disk)
     disk.close()
     return len(calls.calls)
 
 
-def is_set_aside(folder: Path) -> bool:
+def is_set_aside(directory: Path) -> bool:
     """Return True if the data is intact in the backup directory, False if still in place."""
-    state = loaded(folder)
+    state = loaded(directory)
     if state.hard_state == HardState():
         assert (state.snapshot, state.entries) == (None, ())
-        folder, state = folder / "replaced", loaded(folder / "replaced")
+        directory, state = directory / "replaced", loaded(directory / "replaced")
     assert (state.snapshot, state.entries, state.hard_state.term) == (SNAPSHOT, HELD[2:], 2)
-    with RaftDisk(folder).open_snapshot() as snapshot:
+    with RaftDisk(directory).open_snapshot() as snapshot:
         assert b"".join(snapshot.state()) == b"state"
-    return folder.name == "replaced"
+    return directory.name == "replaced"
 
 
 def test_crash_at_any_step_of_start_over_loses_nothing(tmp_path: Path) -> None:
@@ -276,26 +276,26 @@ def test_crash_at_any_step_of_start_over_loses_nothing(tmp_path: Path) -> None:
 
 def test_disk_error_at_any_step_of_start_over_loses_nothing(tmp_path: Path) -> None:
     for step in range(1, steps_to_start_over(tmp_path / "count") + 1):
-        folder = tmp_path / str(step)
-        disk = populated_disk(folder)
-        with failing(Disk(step, refusal)):
+        directory = tmp_path / str(step)
+        disk = populated_disk(directory)
+        with failing(Disk(step, disk_full_error)):
             try:
                 disk.set_aside("replaced")
             except StorageError:
                 # Nothing has changed, so the server keeps running.
                 disk.append(*save(2))
                 disk.close()
-                assert not is_set_aside(folder)
+                assert not is_set_aside(directory)
                 continue
             with pytest.raises(StorageError):
                 disk.rewrite(HardState(), ())
         disk.rewrite(HardState(), ())
         disk.append(*save(1, entry(1)))
         disk.close()
-        assert loaded(folder).entries == (entry(1),)
+        assert loaded(directory).entries == (entry(1),)
         disk.rewrite(HardState(), ())
         disk.close()
-        assert is_set_aside(folder)
+        assert is_set_aside(directory)
 
 
 @pytest.mark.parametrize("content", [None, b""])
@@ -322,30 +322,30 @@ def test_gap_between_snapshot_and_log_is_rejected(tmp_path: Path) -> None:
 @given(st.binary(max_size=200))
 def test_arbitrary_bytes_are_rejected_as_snapshot(content: bytes) -> None:
     with pytest.raises(DecodeError):
-        sealed_in_memory(content)
+        open_snapshot_bytes(content)
 
 
 def test_snapshot_with_infinite_index_is_rejected() -> None:
     about = msgpack.packb([inf, 1, SNAPSHOT.members.encode()])
     with pytest.raises(DecodeError):
-        sealed_in_memory(HEADER + len(about).to_bytes(4) + about + bytes(32))
+        open_snapshot_bytes(HEADER + len(about).to_bytes(4) + about + bytes(32))
 
 
 @given(st.data())
 def test_corrupt_snapshot_is_detected_when_state_is_read(data: st.DataObject) -> None:
-    content = bytearray(b"".join(sealed(SNAPSHOT, [b"state"])))
+    content = bytearray(b"".join(encode_snapshot(SNAPSHOT, [b"state"])))
     at = data.draw(st.integers(0, len(content) - 1))
     content[at] ^= data.draw(st.integers(1, 255))
     with pytest.raises(DecodeError):
-        list(sealed_in_memory(bytes(content)).state())
+        list(open_snapshot_bytes(bytes(content)).state())
 
 
 @given(st.data())
 def test_truncated_snapshot_is_rejected(data: st.DataObject) -> None:
-    content = b"".join(sealed(SNAPSHOT, [b"state"]))
+    content = b"".join(encode_snapshot(SNAPSHOT, [b"state"]))
     kept = data.draw(st.integers(0, len(content) - 1))
     with pytest.raises(DecodeError):
-        list(sealed_in_memory(content[:kept]).state())
+        list(open_snapshot_bytes(content[:kept]).state())
 
 
 def test_invalid_snapshot_file_is_rejected_at_startup(tmp_path: Path) -> None:

@@ -21,7 +21,7 @@ def test_call_runs_on_event_loop_thread() -> None:
 def test_parts_are_yielded_in_order() -> None:
     async def main() -> None:
         on_loop = OnLoop()
-        parts = await asyncio.to_thread(lambda: list(on_loop.parts(iter([b"a", b"b"]))))
+        parts = await asyncio.to_thread(lambda: list(on_loop.chunks(iter([b"a", b"b"]))))
         assert parts == [b"a", b"b"]
 
     asyncio.run(main())

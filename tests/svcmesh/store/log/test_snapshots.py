@@ -24,7 +24,7 @@ from svcmesh.raft.types import (
 from svcmesh.store.log import snapshots
 from svcmesh.store.log.disk import ENTRY_BYTES, MemoryDisk
 from svcmesh.store.log.on_loop import OnLoop
-from svcmesh.store.log.snapshot_format import sealed
+from svcmesh.store.log.snapshot_format import encode_snapshot
 from svcmesh.store.log.snapshots import SnapshotMaker, trailing_entries
 from svcmesh.store.log.writer import RaftWriter
 
@@ -36,7 +36,7 @@ FOUNDING = SnapshotMeta(LogIndex(0), Term(0), Membership((OWN,)))
 class Applied:
     """A server that has applied all of its log."""
 
-    takes_part = True
+    is_active = True
     is_restoring = False
 
     def __init__(self, count: int) -> None:
@@ -49,7 +49,7 @@ class Applied:
         )  # fmt: skip
         self.raft.log.commit = self.applied = LogIndex(count)
 
-    async def whole(self) -> None:
+    async def wait_until_readable(self) -> None:
         return
 
     def freeze(self) -> tuple[SnapshotMeta, Iterator[bytes]]:
@@ -66,8 +66,8 @@ class Bench:
         self.writer = RaftWriter(
             self.disk,
             on_saved=lambda _: None,
-            on_refused=lambda _: None,
-            on_accepted=lambda: None,
+            on_failure=lambda _: None,
+            on_recovery=lambda: None,
         )
         self.maker = SnapshotMaker(self.replica, self.disk, self.writer, OnLoop())
 
@@ -80,9 +80,9 @@ class Parts:
         self._taken_max = taken_max
 
     async def send_snapshot_part(
-        self, ask: SendSnapshot, offset: int, part: bytes, *, is_last: bool
+        self, request: SendSnapshot, offset: int, part: bytes, *, is_last: bool
     ) -> bool:
-        assert (ask.to, ask.term, offset) == (OTHER, TERM, sum(map(len, self.taken)))
+        assert (request.to, request.term, offset) == (OTHER, TERM, sum(map(len, self.taken)))
         if len(self.taken) >= self._taken_max:
             return False
         self.taken.append(part)
@@ -228,7 +228,7 @@ def test_follower_is_sent_stored_or_temporary_snapshot(is_on_disk: bool) -> None
         transport = Parts()
         assert await bench.maker.send(SendSnapshot(OTHER, TERM), transport) == (100, True)
         meta = SnapshotMeta(LogIndex(100), TERM, FOUNDING.members)
-        assert b"".join(transport.taken) == b"".join(sealed(meta, [b"state at ", b"100"]))
+        assert b"".join(transport.taken) == b"".join(encode_snapshot(meta, [b"state at ", b"100"]))
         assert len(transport.taken) > 3
 
     run(scenario)
@@ -254,8 +254,8 @@ def test_failed_snapshot_is_retried_only_after_a_delay(
             assert bench.maker.begin_if_due()
             await bench.maker.make()
         assert not bench.maker.begin_if_due()
-        monkeypatch.setattr(snapshots, "REFUSED_REST_S", 0)
-        bench.maker._rests_until = 0.0
+        monkeypatch.setattr(snapshots, "RETRY_S", 0)
+        bench.maker._retry_at = 0.0
         assert bench.maker.begin_if_due()
 
     run(scenario)

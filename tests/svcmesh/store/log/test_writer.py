@@ -28,8 +28,8 @@ def save(number: int) -> Save:
 class WatchedDisk(RaftDisk):
     """A disk that can block or fail on demand, and counts write attempts."""
 
-    def __init__(self, folder: Path) -> None:
-        super().__init__(folder)
+    def __init__(self, directory: Path) -> None:
+        super().__init__(directory)
         self.may_go_on = threading.Event()
         self.may_go_on.set()
         self.room_bytes = 10**9
@@ -42,7 +42,7 @@ class WatchedDisk(RaftDisk):
         frame = frame_of(hard_state, entries)
         if len(frame) > self.room_bytes:
             # Like a disk that fills up, write the part that fits.
-            with (self._folder / "log").open("r+b") as file:
+            with (self._directory / "log").open("r+b") as file:
                 file.seek(self.log_bytes)
                 file.write(frame[: self.room_bytes])
             raise StorageError("no space")
@@ -52,33 +52,33 @@ class WatchedDisk(RaftDisk):
 class Bench:
     """A `RaftWriter` and a record of its callbacks."""
 
-    def __init__(self, folder: Path) -> None:
-        self.disk = WatchedDisk(folder)
+    def __init__(self, directory: Path) -> None:
+        self.disk = WatchedDisk(directory)
         self.disk.load()
-        self.told: list[object] = []
+        self.reported: list[object] = []
         self.writer = RaftWriter(
             self.disk,
-            on_saved=self.told.append,
-            on_refused=lambda error: self.told.append(str(error)),
-            on_accepted=lambda: self.told.append("accepted"),
+            on_saved=self.reported.append,
+            on_failure=lambda error: self.reported.append(str(error)),
+            on_recovery=lambda: self.reported.append("accepted"),
         )
 
     async def save(self, *numbers: int) -> None:
         """Request saves in one loop iteration and wait until they are durable."""
         for number in numbers:
             self.writer.save(save(number))
-        await until(lambda: self.told[-1:] == [numbers[-1]])
+        await until(lambda: self.reported[-1:] == [numbers[-1]])
 
     def entries(self) -> list[int]:
-        again = RaftDisk(self.disk._folder)
+        again = RaftDisk(self.disk._directory)
         found: list[int] = [entry.index for entry in again.load().entries]
         again.close()
         return found
 
 
-def run(folder: Path, scenario: Callable[[Bench], Coroutine[Any, Any, None]]) -> None:
+def run(directory: Path, scenario: Callable[[Bench], Coroutine[Any, Any, None]]) -> None:
     async def main() -> None:
-        bench = Bench(folder)
+        bench = Bench(directory)
         try:
             await scenario(bench)
         finally:
@@ -98,7 +98,7 @@ def patient(monkeypatch: pytest.MonkeyPatch) -> None:
 def test_saves_in_one_loop_iteration_become_one_write(tmp_path: Path) -> None:
     async def scenario(bench: Bench) -> None:
         await bench.save(1, 2, 3)
-        assert (bench.told, bench.disk.writes) == ([3], 1)
+        assert (bench.reported, bench.disk.writes) == ([3], 1)
         assert bench.entries() == [1, 2, 3]
 
     run(tmp_path, scenario)
@@ -119,9 +119,9 @@ def test_fast_write_is_reported_in_the_same_loop_iteration(tmp_path: Path) -> No
         for number in range(1, 4):
             bench.writer.save(save(number))
             await asyncio.sleep(0)
-            assert bench.told[-1:] == [number]
+            assert bench.reported[-1:] == [number]
         bench.writer.save(save(4), at_once=True)
-        assert bench.told[-1:] == [4]
+        assert bench.reported[-1:] == [4]
 
     run(tmp_path, scenario)
 
@@ -134,9 +134,9 @@ def test_hung_disk_does_not_block_event_loop(tmp_path: Path) -> None:
         for number in (2, 3):
             bench.writer.save(save(number))
             await asyncio.sleep(0.005)
-        assert (bench.told, bench.disk.writes) == ([], 1)
+        assert (bench.reported, bench.disk.writes) == ([], 1)
         bench.disk.may_go_on.set()
-        await until(lambda: bench.told == [1, 3])
+        await until(lambda: bench.reported == [1, 3])
         assert bench.disk.writes == 2
         assert bench.entries() == [1, 2, 3]
 
@@ -152,10 +152,10 @@ def test_stalled_disk_is_reported_as_failing(
         bench.disk.may_go_on.clear()
         bench.writer.save(save(1))
         stalled = "no Raft log write has completed for 0.02 s"
-        await until(lambda: bench.told == [stalled])
+        await until(lambda: bench.reported == [stalled])
         await asyncio.sleep(0.05)
         bench.disk.may_go_on.set()
-        await until(lambda: bench.told == [stalled, "accepted", 1])
+        await until(lambda: bench.reported == [stalled, "accepted", 1])
 
     run(tmp_path, scenario)
 
@@ -170,15 +170,15 @@ def test_save_is_not_reported_before_it_is_durable(
         append = RaftDisk.append
 
         def noted(disk: RaftDisk, state: HardState, entries: Sequence[LogEntry]) -> None:
-            assert len(bench.told) == len(synced)
+            assert len(bench.reported) == len(synced)
             append(disk, state, entries)
             synced.append(len(entries))
 
         monkeypatch.setattr(RaftDisk, "append", noted)
         for number in range(1, 6):
             bench.writer.save(save(number))
-            assert len(bench.told) == len(synced)
-            await until(lambda number=number: bench.told[-1:] == [number])
+            assert len(bench.reported) == len(synced)
+            await until(lambda number=number: bench.reported[-1:] == [number])
         assert len(synced) == 5
 
     run(tmp_path, scenario)
@@ -199,13 +199,13 @@ def test_event_loop_runs_during_another_disk_job(tmp_path: Path, in_order: bool)
         bench.writer.save(save(1))
         if in_order:
             await asyncio.sleep(0.02)
-            assert bench.told == []
+            assert bench.reported == []
         else:
             # A concurrent job does not delay log writes.
-            await until(lambda: bench.told == [1])
+            await until(lambda: bench.reported == [1])
         may_go_on.set()
         await waiting
-        await until(lambda: bench.told == [1])
+        await until(lambda: bench.reported == [1])
 
     run(tmp_path, scenario)
 
@@ -216,7 +216,7 @@ def test_job_runs_after_earlier_saves(tmp_path: Path) -> None:
         bench.writer.save(save(2))
         sizes: list[int] = []
         await bench.writer.run(lambda: sizes.append(bench.disk.log_bytes))
-        assert bench.told == [1, 2]
+        assert bench.reported == [1, 2]
         assert sizes == [bench.disk.log_bytes]
 
     run(tmp_path, scenario)
@@ -257,11 +257,11 @@ def test_failed_write_is_retried_when_space_is_freed(tmp_path: Path, room_bytes:
         for number in (2, 3, 4):
             bench.writer.save(save(number))
         await until(lambda: bench.disk.writes > 3)
-        assert bench.told == [1, "no space"]
+        assert bench.reported == [1, "no space"]
         bench.writer.save(save(5))
         bench.disk.room_bytes = 10**9
-        await until(lambda: bench.told[-1:] == [5])
-        assert bench.told == [1, "no space", "accepted", 4, 5]
+        await until(lambda: bench.reported[-1:] == [5])
+        assert bench.reported == [1, "no space", "accepted", 4, 5]
         assert bench.entries() == [1, 2, 3, 4, 5]
 
     run(tmp_path, scenario)
@@ -277,10 +277,10 @@ def test_failed_rewrite_is_retried_when_space_is_freed(
             full.setattr(disk_files.os, "fsync", refuse)
             bench.writer.rewrite(HardState(Term(1)), save(1).entries)
             bench.writer.save(save(2))
-            await until(lambda: len(bench.told) == 2)
+            await until(lambda: len(bench.reported) == 2)
             assert not (tmp_path / "log.tmp").exists()
-        await until(lambda: bench.told[-1:] == [2])
-        assert bench.told[2:] == ["accepted", 2]
+        await until(lambda: bench.reported[-1:] == [2])
+        assert bench.reported[2:] == ["accepted", 2]
         assert bench.entries() == [1, 2]
 
     def refuse(_: int) -> None:
@@ -293,7 +293,7 @@ def test_writer_closes_while_disk_is_failing(tmp_path: Path) -> None:
     async def scenario(bench: Bench) -> None:
         bench.disk.room_bytes = 0
         bench.writer.save(save(1))
-        await until(lambda: bench.told == ["no space"])
+        await until(lambda: bench.reported == ["no space"])
 
     run(tmp_path, scenario)
 

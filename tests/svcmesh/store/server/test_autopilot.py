@@ -54,7 +54,7 @@ class Leader:
 
 @pytest.fixture(autouse=True)
 def quick(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(autopilot, "LOOK_S", 0.001)
+    monkeypatch.setattr(autopilot, "POLL_INTERVAL_S", 0.001)
 
 
 def run(scenario: Callable[[Leader], Coroutine[Any, Any, None]]) -> None:

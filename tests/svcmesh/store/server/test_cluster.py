@@ -9,7 +9,7 @@ from svcmesh.cluster.lan.servers import KnownServer, ServerLiveness
 from svcmesh.net.rpc import RpcPool
 from svcmesh.raft.types import ServerId
 from svcmesh.store.log.disk import MemoryDisk
-from svcmesh.store.server.cluster import NO_PART, RaftCluster
+from svcmesh.store.server.cluster import SUSPENDED, RaftCluster
 from svcmesh.store.server.consensus import Consensus
 from svcmesh.store.server.transport import PeerTransport
 from svcmesh.store.state import StoreState
@@ -27,7 +27,7 @@ async def is_leader_after_reconcile(expects: int, servers: Sequence[KnownServer]
     transport = PeerTransport(OWN, pool, lambda _: None)
     consensus = Consensus(OWN, store, MemoryDisk(), transport)
     try:
-        await RaftCluster(consensus, store, pool, lambda: servers, expects=expects).look()
+        await RaftCluster(consensus, store, pool, lambda: servers, expects=expects).reconcile()
         if not consensus.has_state:
             return False
         # The server must persist its own vote first.
@@ -70,4 +70,4 @@ def test_suspended_server_does_not_report_lost_quorum() -> None:
         await pool.close()
         return cluster.problems
 
-    assert asyncio.run(main()) == [NO_PART]
+    assert asyncio.run(main()) == [SUSPENDED]

@@ -31,7 +31,7 @@ def test_each_leader_change_is_logged_once(caplog: pytest.LogCaptureFixture) -> 
         role(Role.FOLLOWER, 4, None),
         role(Role.FOLLOWER, 4, THREE),
     ):
-        log.note_role(change)
+        log.log_role_change(change)
     assert caplog.messages == [
         "n2 is now the leader: term=2",
         "no cluster leader, KV and lock requests must wait: term=2",
@@ -52,7 +52,7 @@ def test_membership_changes_are_logged_by_server_name(
         Membership((ONE, TWO)),
         Membership((TWO,), (THREE,)),
     ):
-        log.note_members(members)
+        log.log_membership(members)
     assert caplog.messages == [
         "n2 is a non-voter until it catches up: voters=n1",
         "n2 is now a voter: voters=n1,n2",

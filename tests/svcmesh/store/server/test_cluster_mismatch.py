@@ -3,11 +3,15 @@
 import pytest
 
 from svcmesh.cluster.lan.tags import StoreTag
-from svcmesh.raft.cluster_meta import NAMELESS, ClusterMeta, GroupId
-from svcmesh.store.server.cluster_mismatch import ClusterMismatch, kinship, state_told
+from svcmesh.raft.cluster_meta import NO_CLUSTER_META, ClusterId, ClusterMeta
+from svcmesh.store.server.cluster_mismatch import (
+    ClusterMismatch,
+    cluster_meta_from_tag,
+    find_mismatch,
+)
 
-G, H = GroupId("g"), GroupId("h")
-NAMED, HEIR, OTHER = ClusterMeta(G, 1), ClusterMeta(H, 1, (G,)), ClusterMeta(GroupId("x"), 1)
+G, H = ClusterId("g"), ClusterId("h")
+NAMED, HEIR, OTHER = ClusterMeta(G, 1), ClusterMeta(H, 1, (G,)), ClusterMeta(ClusterId("x"), 1)
 BEING_NAMED = ClusterMeta(G, 0)
 
 
@@ -19,24 +23,24 @@ BEING_NAMED = ClusterMeta(G, 0)
         (NAMED, None, 0, ClusterMismatch.OLDER_RELEASE),
         (NAMED, NAMED, 0, ClusterMismatch.OLDER_RELEASE),
         # An upgrade would not help, so the cluster ID mismatch is reported.
-        (NAMED, OTHER, 0, ClusterMismatch.STRANGER),
-        (NAMED, NAMELESS, 1, ClusterMismatch.NAMELESS),
-        (NAMED, OTHER, 1, ClusterMismatch.STRANGER),
+        (NAMED, OTHER, 0, ClusterMismatch.UNRELATED),
+        (NAMED, NO_CLUSTER_META, 1, ClusterMismatch.PEER_HAS_NO_ID),
+        (NAMED, OTHER, 1, ClusterMismatch.UNRELATED),
         (HEIR, NAMED, 1, ClusterMismatch.PREDECESSOR),
         (NAMED, HEIR, 1, ClusterMismatch.SUCCESSOR),
-        (NAMELESS, NAMED, 1, ClusterMismatch.WE_ARE_NAMELESS),
+        (NO_CLUSTER_META, NAMED, 1, ClusterMismatch.LOCAL_HAS_NO_ID),
         # Without cluster IDs, no mismatch can be detected.
-        (NAMELESS, NAMELESS, 0, None),
-        (BEING_NAMED, NAMELESS, 1, None),
+        (NO_CLUSTER_META, NO_CLUSTER_META, 0, None),
+        (BEING_NAMED, NO_CLUSTER_META, 1, None),
     ],
 )
 def test_mismatch_is_classified_from_cluster_metadata(
     own: ClusterMeta, state: ClusterMeta | None, reads: int, why: ClusterMismatch | None
 ) -> None:
-    assert kinship(own, state, reads) is why
+    assert find_mismatch(own, state, reads) is why
 
 
 def test_cluster_metadata_is_parsed_from_gossip_tag() -> None:
-    assert state_told(StoreTag(1)) is None
-    assert state_told(StoreTag(1, "-")) == NAMELESS
-    assert state_told(StoreTag(1, "h", ("g",))) == HEIR
+    assert cluster_meta_from_tag(StoreTag(1)) is None
+    assert cluster_meta_from_tag(StoreTag(1, "-")) == NO_CLUSTER_META
+    assert cluster_meta_from_tag(StoreTag(1, "h", ("g",))) == HEIR

@@ -21,7 +21,7 @@ class Server:
     def __init__(self, patch: pytest.MonkeyPatch, store: StoreState, *, wall_s: float) -> None:
         self.store, self.wall_s, self.steady_s = store, wall_s, 50.0
         self.is_leader = True
-        self.raft = SimpleNamespace(log=SimpleNamespace(charter=SimpleNamespace(level=6)))
+        self.raft = SimpleNamespace(log=SimpleNamespace(cluster_meta=SimpleNamespace(version=6)))
         clock = SimpleNamespace(time=lambda: self.wall_s, monotonic=lambda: self.steady_s)
         patch.setattr(commands_module, "time", clock)
         self._commands = Commands(cast("Consensus", self), store, servers=tuple)
@@ -77,7 +77,7 @@ def test_leader_enables_sequence_pruning_only_at_level_7(
     monkeypatch: pytest.MonkeyPatch, level: int, counters: dict[str, int]
 ) -> None:
     leader = Server(monkeypatch, StoreState(), wall_s=HOUR_S)
-    leader.raft.log.charter.level = level
+    leader.raft.log.cluster_meta.version = level
     leader.do(CommandKind.SEQUENCE, "job/", b"", 0, "")
     leader.do(CommandKind.DELETE_TREE, "job/")
     assert leader.store.sequences.head()["sequences"] == counters

@@ -12,7 +12,7 @@ import pytest
 
 from svcmesh.errors import DecodeError, StorageError
 from svcmesh.net.rpc import OutcomeUnknownError
-from svcmesh.raft.cluster_meta import ClusterHeader, GroupId
+from svcmesh.raft.cluster_meta import ClusterHeader, ClusterId
 from svcmesh.raft.codec import pack_message, unpack_message_untrusted
 from svcmesh.raft.config import RaftConfig
 from svcmesh.raft.effects import Role, SendSnapshot
@@ -55,10 +55,10 @@ class Register:
         return before
 
     @property
-    def is_tidy(self) -> bool:
+    def is_cleaned_up(self) -> bool:
         return True
 
-    def tidy(self, is_over: Callable[[], bool]) -> None:
+    def clean_up(self, should_pause: Callable[[], bool]) -> None:
         raise AssertionError("there is nothing to do")
 
     is_restoring = False
@@ -95,31 +95,31 @@ class Link:
     def __init__(self, network: Network, sender: ServerId) -> None:
         self._network, self._sender = network, sender
 
-    def send(self, to: ServerId, message: Message, heading: ClusterHeader | None) -> None:
+    def send(self, to: ServerId, message: Message, header: ClusterHeader | None) -> None:
         packed = pack_message(message)
-        asyncio.get_running_loop().call_soon(self._deliver, to, packed, heading)
+        asyncio.get_running_loop().call_soon(self._deliver, to, packed, header)
 
-    def _deliver(self, to: ServerId, packed: list[object], heading: ClusterHeader | None) -> None:
+    def _deliver(self, to: ServerId, packed: list[object], header: ClusterHeader | None) -> None:
         if self._network.reaches(self._sender, to):
             message = unpack_message_untrusted(msgpack.unpackb(msgpack.packb(packed)))
-            self._network.servers[to].handle_message(self._sender, message, heading)
+            self._network.servers[to].handle_message(self._sender, message, header)
 
     async def send_snapshot_part(
-        self, ask: SendSnapshot, offset: int, part: bytes, *, is_last: bool
+        self, request: SendSnapshot, offset: int, part: bytes, *, is_last: bool
     ) -> bool:
         await asyncio.sleep(0)
-        return self._network.reaches(self._sender, ask.to) and await self._network.servers[
-            ask.to
+        return self._network.reaches(self._sender, request.to) and await self._network.servers[
+            request.to
         ].handle_snapshot_part(
-            self._sender, ask.term, offset, part, is_last=is_last, heading=ask.heading
+            self._sender, request.term, offset, part, is_last=is_last, header=request.header
         )
 
 
 class Group:
     """A test cluster whose servers store files under a directory, or in memory if None."""
 
-    def __init__(self, folder: Path | None, config: RaftConfig) -> None:
-        self._folder, self._config = folder, config
+    def __init__(self, directory: Path | None, config: RaftConfig) -> None:
+        self._folder, self._config = directory, config
         self.network = Network()
         self.machines: dict[ServerId, Register] = {}
 
@@ -143,7 +143,7 @@ class Group:
     async def grow(self) -> Consensus:
         """Bootstrap a cluster on the first server and add the others."""
         first = self.start(IDS[0])
-        await first.found()
+        await first.bootstrap()
         await self.leader()
         for server in IDS[1:]:
             self.start(server)
@@ -157,8 +157,8 @@ class Group:
 
 
 @asynccontextmanager
-async def group(folder: Path | None, config: RaftConfig = STEADY) -> AsyncIterator[Group]:
-    servers = Group(folder, config)
+async def group(directory: Path | None, config: RaftConfig = STEADY) -> AsyncIterator[Group]:
+    servers = Group(directory, config)
     try:
         yield servers
     finally:
@@ -224,12 +224,12 @@ def test_recovered_single_server_cluster_survives_restart(tmp_path: Path) -> Non
             for server in IDS[1:]:
                 await servers.stop(server)
             await until(lambda: not first.is_leader)
-            await first.succeed(GroupId("heir"))
+            await first.recover(ClusterId("heir"))
             assert await (await servers.leader()).propose(put("k", 2)) == 1
             await servers.stop(first.id)
             again = servers.start(first.id)
             assert await (await servers.leader()).propose(put("k", 3)) == 2
-            assert again.raft.charter.group == "heir"
+            assert again.raft.cluster_meta.cluster_id == "heir"
             assert again.raft.members == Membership((first.id,))
 
     asyncio.run(main())
@@ -260,21 +260,21 @@ def test_start_over_clears_state_and_keeps_old_log(tmp_path: Path) -> None:
 def test_files_deleted_at_runtime_are_rewritten(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, deleted: str
 ) -> None:
-    monkeypatch.setattr(log_disk, "LOOK_S", 0.0)
+    monkeypatch.setattr(log_disk, "FILE_CHECK_INTERVAL_S", 0.0)
 
     async def main() -> None:
         async with group(tmp_path) as servers:
             first = servers.start(IDS[0])
-            await first.found()
+            await first.bootstrap()
             await (await servers.leader()).propose(put("before", 1))
-            folder = tmp_path / first.id
-            for file in folder.glob(deleted):
+            directory = tmp_path / first.id
+            for file in directory.glob(deleted):
                 file.unlink()
             if deleted == "*":
-                folder.rmdir()
+                directory.rmdir()
             await first.propose(put("after", 2))
             await until(lambda: first.raft.log.snapshot.index == first.applied)
-            await until((folder / "log").exists)
+            await until((directory / "log").exists)
             await servers.stop(first.id)
             servers.start(first.id)
             await (await servers.leader()).barrier()
@@ -309,7 +309,7 @@ def test_partitioned_leader_fails_writes_and_reads(tmp_path: Path) -> None:
             with pytest.raises(NoLeaderError):
                 await first.propose(put("k", 1))
             # Last contact counts from when it stepped down, not from when it last had a leader.
-            followed_s = asyncio.get_running_loop().time() - first.raft.leader_heard_at
+            followed_s = asyncio.get_running_loop().time() - first.raft.leader_contact_at
             assert first.last_contact_ms < 1000 * followed_s
 
     asyncio.run(main())
@@ -410,7 +410,7 @@ def test_compacted_log_is_loaded_after_restart(
     async def main() -> None:
         async with group(tmp_path, QUICK) as servers:
             first = servers.start(IDS[0])
-            await first.found()
+            await first.bootstrap()
             await servers.leader()
             for n in range(200):
                 await first.propose(put("k", n))
@@ -443,7 +443,7 @@ def test_entries_applied_during_snapshot_trigger_another_snapshot(
     async def main() -> None:
         async with group(None) as servers:
             first = servers.start(IDS[0])
-            await first.found()
+            await first.bootstrap()
             await servers.leader()
             for n in range(200):
                 await first.propose(put("k", n))
@@ -464,7 +464,7 @@ def test_lease_requires_applying_entries_of_earlier_terms(
     async def main() -> None:
         async with group(tmp_path, QUICK) as servers:
             first = servers.start(IDS[0])
-            await first.found()
+            await first.bootstrap()
             await servers.leader()
             await asyncio.gather(*(first.propose(put(f"k{n}", n)) for n in range(100)))
             await servers.stop(IDS[0])
@@ -485,7 +485,7 @@ def test_applier_yields_to_event_loop_between_slow_entries(
     async def main() -> None:
         async with group(tmp_path) as servers:
             first = servers.start(IDS[0])
-            await first.found()
+            await first.bootstrap()
             await servers.leader()
             seen = [first.applied]
             writes = asyncio.gather(*(first.propose(put(f"k{n}", n)) for n in range(50)))
@@ -506,19 +506,19 @@ def test_reader_waits_for_or_finishes_partially_applied_entry(
     async def main() -> None:
         async with group(tmp_path) as servers:
             first = servers.start(IDS[0])
-            await first.found()
+            await first.bootstrap()
             await servers.leader()
             writes = asyncio.gather(*(first.propose(put("k", n)) for n in range(20)))
             for is_patient in (True, False):
-                while first.is_whole:  # noqa: ASYNC110  # check on every loop iteration
+                while first.is_readable:  # noqa: ASYNC110  # check on every loop iteration
                     await asyncio.sleep(0)
                 before = first.applied
                 if is_patient:
-                    await first.whole()
+                    await first.wait_until_readable()
                 else:
                     meta, _ = first.freeze()
                     assert meta.index == servers.machines[IDS[0]].applied[-1] == first.applied
-                assert first.is_whole
+                assert first.is_readable
                 assert first.applied == before + 1
             await writes
 
@@ -538,7 +538,7 @@ def test_command_that_raises_midway_is_not_marked_applied(
         asyncio.get_running_loop().set_exception_handler(lambda _, context: seen.append(context))
         async with group(None) as servers:
             first = servers.start(IDS[0])
-            await first.found()
+            await first.bootstrap()
             await servers.leader()
             monkeypatch.setattr(servers.machines[IDS[0]], "begin", fail)
             before = first.applied
@@ -559,12 +559,12 @@ def test_snapshot_waits_for_partially_applied_entry(
     monkeypatch.setattr(snapshots, "SNAPSHOT_ENTRIES", 1)
     monkeypatch.setattr(snapshots, "SNAPSHOT_LOG_BYTES", 0)
     frozen: list[bool] = []
-    monkeypatch.setattr(applying.Applier, "finish", lambda self: frozen.append(self.is_whole))
+    monkeypatch.setattr(applying.Applier, "finish", lambda self: frozen.append(self.is_readable))
 
     async def main() -> None:
         async with group(None) as servers:
             first = servers.start(IDS[0])
-            await first.found()
+            await first.bootstrap()
             await servers.leader()
             while len(frozen) < 10:
                 await asyncio.gather(*(first.propose(put("k", n)) for n in range(50)))
@@ -586,7 +586,7 @@ def test_snapshot_waits_for_restore_to_finish(monkeypatch: pytest.MonkeyPatch) -
     async def scenario() -> None:
         async with group(None) as servers:
             first = servers.start(IDS[0])
-            await first.found()
+            await first.bootstrap()
             await servers.leader()
             await until(lambda: first.applied == first.raft.log.snapshot.index)
             monkeypatch.setattr(Register, "freeze", counted)
@@ -604,12 +604,12 @@ def test_large_entries_trigger_snapshot_and_limit_trailing_entries(
 ) -> None:
     monkeypatch.setattr(snapshots, "LOG_BYTES_MAX", 100_000)
     monkeypatch.setattr(snapshots, "TRAILING_BYTES", 25_000)
-    monkeypatch.setattr(log_disk, "ROOM_BYTES", 4_000)
+    monkeypatch.setattr(log_disk, "PREALLOCATE_BYTES", 4_000)
 
     async def main() -> None:
         async with group(tmp_path) as servers:
             first = servers.start(IDS[0])
-            await first.found()
+            await first.bootstrap()
             await servers.leader()
             for n in range(30):
                 await first.propose(put("k" * 10_000, n))
@@ -640,7 +640,7 @@ def test_server_with_full_disk_resumes_when_space_is_freed(
                 first = await servers.grow()
             else:
                 first = servers.start(IDS[0])
-                await first.found()
+                await first.bootstrap()
                 await servers.leader()
             assert await first.propose(put("before", 1)) is None
             first_disk = first._disk
@@ -649,7 +649,7 @@ def test_server_with_full_disk_resumes_when_space_is_freed(
                 # The other servers can commit the entry that the leader failed to write.
                 with suppress(OutcomeUnknownError):
                     await first.propose(put("k", 1))
-                await until(lambda: not first.takes_part)
+                await until(lambda: not first.is_active)
                 second = await servers.leader()
                 assert second is not first
                 await second.propose(put("k", 2))

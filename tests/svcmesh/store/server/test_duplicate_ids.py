@@ -37,9 +37,9 @@ def run(scenario: Callable[[Consensus, DuplicateIdDetector], Awaitable[None]]) -
 def test_server_started_later_yields() -> None:
     async def scenario(consensus: Consensus, detector: DuplicateIdDetector) -> None:
         assert await detector.handle([OWN, True, False, LATER], 1.0) is True
-        assert consensus.takes_part
+        assert consensus.is_active
         assert await detector.handle([OWN, True, False, EARLIER], 1.0) is False
-        assert not consensus.takes_part
+        assert not consensus.is_active
         assert detector.problem is not None
         assert "copy" in detector.problem
 
@@ -48,12 +48,12 @@ def test_server_started_later_yields() -> None:
 
 def test_server_with_a_leader_stays_even_if_started_later() -> None:
     async def scenario(consensus: Consensus, detector: DuplicateIdDetector) -> None:
-        await consensus.found()
+        await consensus.bootstrap()
         await until(lambda: consensus.leader is not None)
         assert await detector.handle([OWN, True, False, EARLIER], 1.0) is True
         # A server that has already yielded ranks lower.
         assert await detector.handle([OWN, False, False, EARLIER], 1.0) is True
-        assert consensus.takes_part
+        assert consensus.is_active
 
     run(scenario)
 
@@ -63,6 +63,6 @@ def test_server_with_different_id_is_not_a_duplicate() -> None:
         assert await detector.handle(["other", True, True, EARLIER], 1.0) is None
         with pytest.raises(RpcError):
             await detector.handle([OWN], 1.0)
-        assert consensus.takes_part
+        assert consensus.is_active
 
     run(scenario)

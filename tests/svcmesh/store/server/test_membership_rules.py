@@ -3,15 +3,15 @@
 import pytest
 
 from svcmesh.cluster.lan.servers import ServerLiveness
-from svcmesh.raft.cluster_meta import NAMELESS, ClusterMeta, GroupId
+from svcmesh.raft.cluster_meta import NO_CLUSTER_META, ClusterId, ClusterMeta
 from svcmesh.raft.types import LogIndex, Membership, ServerId
 from svcmesh.store.server.membership_rules import (
     AutopilotSettings,
     Candidate,
     lag_of,
-    may_found,
-    next_charter,
+    next_cluster_meta,
     next_members,
+    should_bootstrap,
 )
 
 A, B, C, D, E = (ServerId(name) for name in "abcde")
@@ -61,7 +61,7 @@ def after(
 def test_first_server_by_name_bootstraps_once_enough_are_alive(
     own: ServerId, expects: int, others: list[Candidate], founds: bool
 ) -> None:
-    assert may_found(own, expects, [Candidate("n1", own, expects), *others]) is founds
+    assert should_bootstrap(own, expects, [Candidate("n1", own, expects), *others]) is founds
 
 
 def test_new_server_is_added_as_learner() -> None:
@@ -92,17 +92,17 @@ def test_departing_voters_are_demoted_and_stay_learners() -> None:
     assert after({A}, alive, learners={B, C}, voteless={B, C}) is None
 
 
-G, H = GroupId("g"), GroupId("h")
+G, H = ClusterId("g"), ClusterId("h")
 
 
 def test_cluster_id_and_version_advance_when_all_servers_support_them() -> None:
-    assert next_charter(NAMELESS, [1, 0, 1], G) is None
-    named = next_charter(NAMELESS, [1, 1, 1], G)
+    assert next_cluster_meta(NO_CLUSTER_META, [1, 0, 1], G) is None
+    named = next_cluster_meta(NO_CLUSTER_META, [1, 1, 1], G)
     assert named == ClusterMeta(G, 0)
-    assert next_charter(named, [1, 1], H) == ClusterMeta(G, 1)
-    assert next_charter(ClusterMeta(G, 1), [3, 2], H) == ClusterMeta(G, 2)
+    assert next_cluster_meta(named, [1, 1], H) == ClusterMeta(G, 1)
+    assert next_cluster_meta(ClusterMeta(G, 1), [3, 2], H) == ClusterMeta(G, 2)
     # The cluster version never decreases.
-    assert next_charter(ClusterMeta(G, 2), [3, 1], H) is None
+    assert next_cluster_meta(ClusterMeta(G, 2), [3, 1], H) is None
 
 
 def test_left_and_unknown_servers_are_removed() -> None:

@@ -7,13 +7,13 @@ import pytest
 
 from svcmesh.cluster.lan.servers import KnownServer, ServerLiveness
 from svcmesh.cluster.lan.tags import StoreTag
-from svcmesh.raft.cluster_meta import ClusterMeta, GroupId
-from svcmesh.store.server.mismatch_monitor import MismatchMonitor, problems_of, unfounded
+from svcmesh.raft.cluster_meta import ClusterId, ClusterMeta
+from svcmesh.store.server.mismatch_monitor import MismatchMonitor, bootstrap_problem, problems_of
 
 G, H = StoreTag(1, "group-g"), StoreTag(1, "group-h")
 HEIR = StoreTag(1, "group-i", ("group-g",))
 BLANK, OLDER = StoreTag(1), StoreTag()
-OWN = ClusterMeta(GroupId("group-g"), 1)
+OWN = ClusterMeta(ClusterId("group-g"), 1)
 
 
 def server(
@@ -33,15 +33,15 @@ def test_persistent_mismatch_is_logged_once_with_names_and_advice(
         server("y", H),
         server("z", H, ServerLiveness.FAILED),
     ]
-    monitor.look("id-a", OWN, servers, now=0.0)
+    monitor.update("id-a", OWN, servers, now=0.0)
     assert monitor.problems == []
     for now in (3.0, 4.0):
-        monitor.look("id-a", OWN, servers, now=now)
+        monitor.update("id-a", OWN, servers, now=now)
     (problem,) = monitor.problems
     assert "x, y" in problem
     assert "svcmesh leave" in problem
     assert [record.levelname for record in caplog.records] == ["ERROR"]
-    monitor.look("id-a", OWN, servers[:1], now=5.0)
+    monitor.update("id-a", OWN, servers[:1], now=5.0)
     assert monitor.problems == []
 
 
@@ -54,7 +54,7 @@ def test_replaced_cluster_is_reported_as_split_brain_if_it_has_a_leader(
     """A recovery run by mistake must not lead to advice to discard a healthy cluster's data."""
     monitor = MismatchMonitor()
     for now in (0.0, 3.0):
-        monitor.look("id-a", OWN, [server("a", G), server("b", HEIR)], led=led, now=now)
+        monitor.update("id-a", OWN, [server("a", G), server("b", HEIR)], led=led, now=now)
     (problem,) = monitor.problems
     assert expected in problem
 
@@ -85,7 +85,7 @@ def founder(name: str, expects: int, store: StoreTag = BLANK) -> KnownServer:
 def test_bootstrap_problem_explains_what_is_missing(
     servers: list[KnownServer], expected: str
 ) -> None:
-    problem = unfounded(servers)
+    problem = bootstrap_problem(servers)
     assert problem is not None
     assert re.search(expected, problem)
     assert problems_of([], servers) == [problem]
@@ -103,4 +103,4 @@ def test_bootstrap_problem_explains_what_is_missing(
     ids=["none", "enough", "existing cluster", "older version", "failed cluster"],
 )
 def test_no_bootstrap_problem_if_cluster_exists_or_can_form(servers: list[KnownServer]) -> None:
-    assert unfounded(servers) is None
+    assert bootstrap_problem(servers) is None

@@ -10,7 +10,7 @@ from svcmesh.cluster.lan.servers import KnownServer, ServerLiveness
 from svcmesh.cluster.lan.tags import StoreTag
 from svcmesh.net.rpc import RpcPool
 from svcmesh.raft.types import Membership, ServerId
-from svcmesh.store.server.cluster import STEADY_S, NewestLeads
+from svcmesh.store.server.cluster import STEADY_S, UpgradeLeaderTransfer
 from svcmesh.store.server.consensus import Consensus
 
 OLD, NEW = 3, 4
@@ -40,17 +40,19 @@ def test_one_upgraded_server_requests_transfer_from_older_leader(
     own: str, reads: dict[str, int], *, asks: bool
 ) -> None:
     servers = [
-        KnownServer(id_, id_, (id_, 8300), 0, ServerLiveness.ALIVE, store=StoreTag(level, "g"))
-        for id_, level in reads.items()
+        KnownServer(id_, id_, (id_, 8300), 0, ServerLiveness.ALIVE, store=StoreTag(version, "g"))
+        for id_, version in reads.items()
     ]
     members = Membership.of({ServerId(id_) for id_ in reads})
     consensus = SimpleNamespace(id=own, leader="a", raft=SimpleNamespace(members=members))
     calls = Calls()
 
     async def scenario() -> None:
-        newest = NewestLeads(cast("Consensus", consensus), cast("RpcPool", calls), reads=NEW)
+        newest = UpgradeLeaderTransfer(
+            cast("Consensus", consensus), cast("RpcPool", calls), reads=NEW
+        )
         for now in (100.0, 100.0 + STEADY_S / 2, 100.0 + STEADY_S, 101.0 + STEADY_S):
-            await newest.look(servers, now=now)
+            await newest.maybe_request_transfer(servers, now=now)
 
     asyncio.run(scenario())
     assert calls.asked == ([("a", ["transfer", [own], 1])] if asks else [])

@@ -10,14 +10,19 @@ import pytest
 from svcmesh.cluster.lan.servers import KnownServer, ServerLiveness
 from svcmesh.cluster.lan.tags import StoreTag
 from svcmesh.net.rpc import RpcPool
-from svcmesh.raft.cluster_meta import ClusterMeta, GroupId
+from svcmesh.raft.cluster_meta import ClusterId, ClusterMeta
 from svcmesh.raft.types import Membership, ServerId
 from svcmesh.store.server.consensus import Consensus
-from svcmesh.store.server.no_leader import NoLeaderCause, PeerObservation, further, outlook
+from svcmesh.store.server.no_leader import (
+    NoLeaderCause,
+    PeerObservation,
+    diagnose_no_leader,
+    newer_log_problem,
+)
 from svcmesh.store.server.peer_discovery import PeerDiscovery
 from svcmesh.store.server.status import ServerStatus, StatusUnavailable
 
-OWN = ClusterMeta(GroupId("g"), 1)
+OWN = ClusterMeta(ClusterId("g"), 1)
 TAG, BLANK_TAG = StoreTag(1, "g"), StoreTag(1)
 DROPPED = StatusUnavailable("cannot reach 10.0.0.2:8300: no answer")
 CLOSED = StatusUnavailable("cannot reach 10.0.0.2:8300: nothing listens there", listens=False)
@@ -66,8 +71,8 @@ def test_diagnosis_for_three_servers_with_one_down(
     hears_most: bool,
 ) -> None:
     others = [seen("b", presence, answer, tag), seen("c", FAILED, CLOSED)]
-    found = outlook(ServerId("id-a"), OWN, 1, others, hears_most=hears_most)
-    assert found.fate is fate
+    found = diagnose_no_leader(ServerId("id-a"), OWN, 1, others, most_clients_alive=hears_most)
+    assert found.category is fate
     assert ("raft recover" in found.text) is (fate is NoLeaderCause.DOWN)
 
 
@@ -78,26 +83,34 @@ def test_unresponsive_servers_count_as_down_only_if_other_agents_confirm(
     fate: NoLeaderCause, *, hears_most: bool
 ) -> None:
     others = [seen("b", FAILED, DROPPED), seen("c", FAILED, DROPPED)]
-    assert outlook(ServerId("id-a"), OWN, 1, others, hears_most=hears_most).fate is fate
+    assert (
+        diagnose_no_leader(ServerId("id-a"), OWN, 1, others, most_clients_alive=hears_most).category
+        is fate
+    )
 
 
 def test_diagnosis_includes_known_connection_error() -> None:
-    found = outlook(ServerId("id-a"), OWN, 1, [seen("b", ALIVE, HUNG_UP)], hears_most=True)
-    assert found.cause == HUNG_UP.why
-    assert HUNG_UP.why in found.text
+    found = diagnose_no_leader(
+        ServerId("id-a"), OWN, 1, [seen("b", ALIVE, HUNG_UP)], most_clients_alive=True
+    )
+    assert found.cause == HUNG_UP.detail
+    assert HUNG_UP.detail in found.text
 
 
 def test_server_without_membership_advises_restoring_snapshot_file() -> None:
-    assert "raft/snapshot" in outlook(ServerId("id-a"), OWN, 1, [], hears_most=False).text
+    assert (
+        "raft/snapshot"
+        in diagnose_no_leader(ServerId("id-a"), OWN, 1, [], most_clients_alive=False).text
+    )
 
 
 def test_recovery_is_rejected_if_a_survivor_may_have_a_newer_log() -> None:
     end = (3, 10)
-    assert further(end, [seen("b", ALIVE, WELL)]) is None
+    assert newer_log_problem(end, [seen("b", ALIVE, WELL)]) is None
     assert "b has a newer log" in (
-        further(end, [seen("b", ALIVE, ServerStatus(True, OWN, (3, 11)))]) or ""
+        newer_log_problem(end, [seen("b", ALIVE, ServerStatus(True, OWN, (3, 11)))]) or ""
     )
-    assert "may have a newer log" in (further(end, [seen("b", ALIVE, DROPPED)]) or "")
+    assert "may have a newer log" in (newer_log_problem(end, [seen("b", ALIVE, DROPPED)]) or "")
 
 
 @pytest.mark.parametrize("voters", [["former"], ["former", "id-b"]])
@@ -106,8 +119,10 @@ async def test_server_that_lost_its_node_id_reports_the_former_id(
 ) -> None:
     places = [{"id": id_, "name": id_[-1], "address": ["10.0.0.1", 8300]} for id_ in voters]
     (tmp_path / "servers.json").write_text(json.dumps(places))
-    raft = SimpleNamespace(own_id="new", charter=OWN, members=Membership.of(set(voters)))
+    raft = SimpleNamespace(own_id="new", cluster_meta=OWN, members=Membership.of(set(voters)))
     local = KnownServer("new", "r", ("10.0.0.1", 8300), 1, ALIVE)
     consensus, unused_pool = cast("Consensus", SimpleNamespace(raft=raft)), cast("RpcPool", None)
-    found = await PeerDiscovery(consensus, unused_pool, lambda: [local], folder=tmp_path).look()
+    found = await PeerDiscovery(
+        consensus, unused_pool, lambda: [local], directory=tmp_path
+    ).diagnose()
     assert "a Raft member: former. Write that ID to the node-id file" in found.text

@@ -7,23 +7,23 @@ import pytest
 
 from svcmesh.cluster.lan.servers import KnownServer, ServerLiveness
 from svcmesh.errors import StorageError
-from svcmesh.raft.cluster_meta import NAMELESS, ClusterMeta, GroupId
+from svcmesh.raft.cluster_meta import NO_CLUSTER_META, ClusterId, ClusterMeta
 from svcmesh.raft.types import Membership, ServerId
-from svcmesh.store.server.peers_file import PeersFile, Verdict, verdict
+from svcmesh.store.server.peers_file import PeersFile, RecoveryAction, choose_recovery_action
 from svcmesh.store.server.status import ServerStatus
 
 A, B, C = (ServerId(name) for name in "abc")
-OLD = ClusterMeta(GroupId("old"), 1)
-NEW = ClusterMeta(GroupId("new"), 1, (GroupId("old"),))
+OLD = ClusterMeta(ClusterId("old"), 1)
+NEW = ClusterMeta(ClusterId("new"), 1, (ClusterId("old"),))
 
 
 def known(id_: str, host: str) -> KnownServer:
     return KnownServer(id_, id_, (host, 8300), 0, ServerLiveness.ALIVE)
 
 
-def found(folder: Path, content: object) -> PeersFile:
-    (folder / "peers.json").write_text(json.dumps(content))
-    file = PeersFile.find(folder)
+def found(directory: Path, content: object) -> PeersFile:
+    (directory / "peers.json").write_text(json.dumps(content))
+    file = PeersFile.find(directory)
     assert file is not None
     return file
 
@@ -35,7 +35,7 @@ def test_servers_are_listed_by_id_or_legacy_address(tmp_path: Path) -> None:
     by_address = found(tmp_path, ["10.0.0.1:8300", "[fd00:0::1]:8300"])
     assert by_address.lists(known("b", "10.0.0.1"))
     assert by_address.lists(known("b", "fd00::1"))
-    by_address.done()
+    by_address.remove()
     assert PeersFile.find(tmp_path) is None
 
 
@@ -75,29 +75,41 @@ def test_node_id_may_be_in_upper_case(tmp_path: Path) -> None:
 
 
 def left(
-    end: tuple[int, int] | None, charter: ClusterMeta = OLD, *, has_file: bool = True
+    end: tuple[int, int] | None, cluster_meta: ClusterMeta = OLD, *, has_file: bool = True
 ) -> ServerStatus:
-    return ServerStatus(end is not None, charter, end or (0, 0), has_peers_file=has_file)
+    return ServerStatus(end is not None, cluster_meta, end or (0, 0), has_peers_file=has_file)
 
 
 def test_only_survivor_recovers() -> None:
-    assert verdict(A, (3, 10), OLD, {}) is Verdict.GO_ON
+    assert choose_recovery_action(A, (3, 10), OLD, {}) is RecoveryAction.GO_ON
 
 
 def test_survivor_with_newest_log_recovers_and_others_rejoin() -> None:
-    assert verdict(A, (3, 10), OLD, {B: left((2, 90))}) is Verdict.GO_ON
-    assert verdict(A, (3, 10), OLD, {B: left((3, 11))}) is Verdict.WAIT
+    assert choose_recovery_action(A, (3, 10), OLD, {B: left((2, 90))}) is RecoveryAction.GO_ON
+    assert choose_recovery_action(A, (3, 10), OLD, {B: left((3, 11))}) is RecoveryAction.WAIT
     # The server ID breaks ties.
-    assert verdict(A, (3, 10), OLD, {B: left((3, 10))}) is Verdict.WAIT
-    assert verdict(B, (3, 10), OLD, {A: left((3, 10))}) is Verdict.GO_ON
-    assert verdict(A, (3, 10), OLD, {B: left((4, 12), NEW, has_file=False)}) is Verdict.START_OVER
+    assert choose_recovery_action(A, (3, 10), OLD, {B: left((3, 10))}) is RecoveryAction.WAIT
+    assert choose_recovery_action(B, (3, 10), OLD, {A: left((3, 10))}) is RecoveryAction.GO_ON
+    assert (
+        choose_recovery_action(A, (3, 10), OLD, {B: left((4, 12), NEW, has_file=False)})
+        is RecoveryAction.START_OVER
+    )
 
 
 def test_server_without_cluster_id_rejoins_recovered_cluster() -> None:
-    assert verdict(A, (3, 10), NAMELESS, {B: left((4, 12), NEW)}) is Verdict.START_OVER
+    assert (
+        choose_recovery_action(A, (3, 10), NO_CLUSTER_META, {B: left((4, 12), NEW)})
+        is RecoveryAction.START_OVER
+    )
 
 
 def test_recovery_waits_until_all_listed_servers_are_ready() -> None:
-    assert verdict(A, (3, 10), OLD, {B: None}) is Verdict.WAIT
-    assert verdict(A, (3, 10), OLD, {B: left((1, 1), has_file=False)}) is Verdict.WAIT
-    assert verdict(A, (3, 10), OLD, {B: left(None, NAMELESS, has_file=False)}) is Verdict.GO_ON
+    assert choose_recovery_action(A, (3, 10), OLD, {B: None}) is RecoveryAction.WAIT
+    assert (
+        choose_recovery_action(A, (3, 10), OLD, {B: left((1, 1), has_file=False)})
+        is RecoveryAction.WAIT
+    )
+    assert (
+        choose_recovery_action(A, (3, 10), OLD, {B: left(None, NO_CLUSTER_META, has_file=False)})
+        is RecoveryAction.GO_ON
+    )

@@ -41,17 +41,17 @@ def logged(proposals: Proposals, *commands: bytes) -> list[list[object]]:
     results: list[list[object]] = [[] for _ in commands]
     for command, received in zip(commands, results, strict=True):
         proposals.add(command, received.append)
-    taken = proposals.take_new()
+    taken = proposals.drain_new()
     assert [one.command for one in taken] == list(commands)
-    proposals.note_logged(taken, first=LogIndex(10), term=Term(3))
+    proposals.record_appended(taken, first=LogIndex(10), term=Term(3))
     return results
 
 
 def test_add_returns_true_only_for_first_proposal_of_a_batch() -> None:
     async def scenario(proposals: Proposals) -> None:
         assert [proposals.add(b"a", ignore), proposals.add(b"b", ignore)] == [True, False]
-        assert [one.command for one in proposals.take_new()] == [b"a", b"b"]
-        assert proposals.take_new() == []
+        assert [one.command for one in proposals.drain_new()] == [b"a", b"b"]
+        assert proposals.drain_new() == []
         assert proposals.add(b"c", ignore)
 
     run(scenario)
@@ -60,7 +60,7 @@ def test_add_returns_true_only_for_first_proposal_of_a_batch() -> None:
 def test_result_goes_to_the_proposal_at_the_applied_index() -> None:
     async def scenario(proposals: Proposals) -> None:
         results = logged(proposals, b"a", b"b")
-        proposals.note_applied(entry(11, 3), "of b")
+        proposals.handle_applied(entry(11, 3), "of b")
         assert results == [[], ["of b"]]
 
     run(scenario)
@@ -69,7 +69,7 @@ def test_result_goes_to_the_proposal_at_the_applied_index() -> None:
 def test_overwritten_proposal_fails_with_no_leader() -> None:
     async def scenario(proposals: Proposals) -> None:
         (results,) = logged(proposals, b"a")
-        proposals.note_applied(entry(10, 4), "of another")
+        proposals.handle_applied(entry(10, 4), "of another")
         assert list(map(type, results)) == [NoLeaderError]
 
     run(scenario)
@@ -83,7 +83,7 @@ def test_failing_callback_does_not_affect_other_proposals() -> None:
         results: list[object] = []
         proposals.add(b"a", fail)
         proposals.add(b"b", results.append)
-        proposals.note_logged(proposals.take_new(), first=LogIndex(10), term=Term(3))
+        proposals.record_appended(proposals.drain_new(), first=LogIndex(10), term=Term(3))
         proposals.fail_logged("lost")
         assert list(map(str, results)) == [
             "lost before the write was confirmed; it may still be applied"
@@ -96,7 +96,7 @@ def test_committed_proposal_gets_its_result_after_leadership_is_lost() -> None:
     async def scenario(proposals: Proposals) -> None:
         certain, lost = logged(proposals, b"a", b"b")
         proposals.fail_logged("leadership was lost", after=LogIndex(10))
-        proposals.note_applied(entry(10, 3), "done")
+        proposals.handle_applied(entry(10, 3), "done")
         assert certain == ["done"]
         assert list(map(type, lost)) == [OutcomeUnknownError]
 
@@ -108,10 +108,10 @@ def test_latency_is_sampled_when_command_is_applied() -> None:
         samples.clear()
         proposals.add(b"a", ignore, "kvs.apply")
         proposals.add(b"b", ignore)
-        proposals.note_logged(proposals.take_new(), first=LogIndex(10), term=Term(3))
+        proposals.record_appended(proposals.drain_new(), first=LogIndex(10), term=Term(3))
         assert samples == []
-        proposals.note_applied(entry(10, 3), "done")
-        proposals.note_applied(entry(11, 3), "done")
+        proposals.handle_applied(entry(10, 3), "done")
+        proposals.handle_applied(entry(11, 3), "done")
         assert [name for name, _ in samples] == ["kvs.apply"]
 
     run(scenario)

@@ -30,14 +30,14 @@ class Ports:
         self.listens = listens
 
     async def call(self, to: tuple[str, int], *_: object, **__: object) -> object:
-        raise RpcRefusedError(f"cannot reach {to[0]}", listens=self.listens)
+        raise RpcRefusedError(f"cannot reach {to[0]}", is_listening=self.listens)
 
 
 class Survivor:
     """The first of three servers, after the other two have stopped."""
 
-    def __init__(self, consensus: Consensus, folder: Path) -> None:
-        self.consensus, self._folder = consensus, folder
+    def __init__(self, consensus: Consensus, directory: Path) -> None:
+        self.consensus, self._folder = consensus, directory
         self.presence = ServerLiveness.FAILED
         self.ports = Ports(listens=False)
         self.has_searched = True
@@ -47,7 +47,7 @@ class Survivor:
             KnownServer(
                 id_, f"n-{id_}", (f"10.0.0.{number}", 8300), 0,
                 ServerLiveness.ALIVE if id_ == OWN else self.presence,
-                store=StoreTag(1, self.consensus.raft.charter.group or "-"),
+                store=StoreTag(1, self.consensus.raft.cluster_meta.cluster_id or "-"),
             )
             for number, id_ in enumerate(IDS)
         ]  # fmt: skip
@@ -61,7 +61,7 @@ class Survivor:
         )
 
 
-def run(folder: Path, scenario: Callable[[Survivor], Awaitable[None]]) -> None:
+def run(directory: Path, scenario: Callable[[Survivor], Awaitable[None]]) -> None:
     async def main() -> None:
         servers = Group(None, QUICK)
         try:
@@ -70,7 +70,7 @@ def run(folder: Path, scenario: Callable[[Survivor], Awaitable[None]]) -> None:
             for other in OTHERS:
                 await servers.stop(other)
             await until(lambda: first.leader is None)
-            await scenario(Survivor(first, folder))
+            await scenario(Survivor(first, directory))
         finally:
             for id_ in list(servers.network.servers):
                 await servers.stop(id_)
@@ -80,9 +80,9 @@ def run(folder: Path, scenario: Callable[[Survivor], Awaitable[None]]) -> None:
 
 def test_server_recovers_alone_when_others_are_down(tmp_path: Path) -> None:
     async def scenario(left: Survivor) -> None:
-        group = await left.recovery().go_on_alone(left.servers())
+        group = await left.recovery().recover_alone(left.servers())
         await until(lambda: left.consensus.is_leader)
-        assert left.consensus.raft.charter.group == group
+        assert left.consensus.raft.cluster_meta.cluster_id == group
 
     run(tmp_path, scenario)
 
@@ -101,7 +101,7 @@ def test_recovery_is_rejected_while_others_may_be_alive(
     async def scenario(left: Survivor) -> None:
         left.presence, left.ports.listens = presence, listens
         with pytest.raises(StoreError, match=expected):
-            await left.recovery().go_on_alone(left.servers())
+            await left.recovery().recover_alone(left.servers())
         assert left.consensus.raft.members == Membership.of(set(IDS))
 
     run(tmp_path, scenario)
@@ -115,16 +115,16 @@ def test_peers_file_is_not_applied_while_it_omits_live_servers(
     async def scenario(left: Survivor) -> None:
         left.presence, left.ports.listens = ServerLiveness.ALIVE, None
         recovery = left.recovery()
-        await recovery.go_by_file(left.servers())
+        await recovery.recover_from_file(left.servers())
         assert "omits live servers (n-s1, n-s2)" in caplog.text
         # The initial gossip join is not over, and no server responds.
         left.presence, left.has_searched = ServerLiveness.FAILED, False
-        await recovery.go_by_file(left.servers())
-        assert recovery.is_asked_for
+        await recovery.recover_from_file(left.servers())
+        assert recovery.has_peers_file
         # The outage cannot be confirmed, but the file is the operator's decision.
         left.has_searched = True
-        await recovery.go_by_file(left.servers())
-        assert not recovery.is_asked_for
+        await recovery.recover_from_file(left.servers())
+        assert not recovery.has_peers_file
         await until(lambda: left.consensus.is_leader)
 
     run(tmp_path, scenario)

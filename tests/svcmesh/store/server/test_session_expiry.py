@@ -43,10 +43,10 @@ class Leader:
         self.now, self.silent_s = 1000.0, 0.0
         loop = asyncio.get_running_loop()
         monkeypatch.setattr(loop, "time", lambda: self.now)
-        self.keeper = SessionInvalidator(
+        self.invalidator = SessionInvalidator(
             cast("Consensus", self),
             self.store,
-            wellness=SessionHealthChecker(
+            health_checker=SessionHealthChecker(
                 lambda name: cast("NodeRow | None", self.nodes.get(name)),
                 self._stamp,
                 lambda _: self.silent_s,
@@ -71,11 +71,11 @@ class Leader:
     def create(self, id_: str, *, ttl: str = "", checks: tuple[str, ...] = ()) -> None:
         session = Session(id_, "", "n1", checks, (), 0, "release", ttl)
         self._apply(CommandKind.SESSION_CREATE, session.pack())
-        self.keeper.note_created(id_)
+        self.invalidator.handle_created(id_)
 
-    async def look(self) -> None:
+    async def scan(self) -> None:
         """Run one scan of the session invalidator."""
-        running = asyncio.create_task(self.keeper.run())
+        running = asyncio.create_task(self.invalidator.run())
         for _ in range(20):
             await asyncio.sleep(0)
         running.cancel()
@@ -96,16 +96,16 @@ def test_session_expires_twice_its_ttl_after_last_renewal(
         leader = Leader(monkeypatch)
         leader.nodes["n1"] = Checked()
         leader.create("s", ttl="10s")
-        await leader.look()
+        await leader.scan()
         leader.now += 19.9
-        assert leader.keeper.renew("s") is not None
+        assert leader.invalidator.renew("s") is not None
         leader.now += 19.9
-        await leader.look()
+        await leader.scan()
         assert leader.ids == {"s"}
         leader.now += 0.2
-        await leader.look()
+        await leader.scan()
         assert leader.ids == set()
-        assert leader.keeper.renew("s") is None
+        assert leader.invalidator.renew("s") is None
 
     run(scenario())
 
@@ -118,7 +118,7 @@ def test_unchanged_sessions_are_scanned_only_at_the_next_deadline(
         leader.nodes["n1"] = Checked()
         leader.create("a", ttl="10s")
         leader.create("b", ttl="15s")
-        await leader.look()
+        await leader.scan()
         looks: list[float] = []
         all_sessions = leader.store.sessions.all
         monkeypatch.setattr(
@@ -126,7 +126,7 @@ def test_unchanged_sessions_are_scanned_only_at_the_next_deadline(
         )
         for _ in range(25):
             leader.now += 1.0
-            await leader.look()
+            await leader.scan()
         assert looks == [1020.0, 1021.0]
         assert [session.id for session in all_sessions()] == ["b"]
 
@@ -138,17 +138,17 @@ def test_session_being_invalidated_cannot_be_renewed(monkeypatch: pytest.MonkeyP
         leader = Leader(monkeypatch)
         leader.nodes["n1"] = Checked()
         leader.create("s", ttl="10s")
-        await leader.look()
+        await leader.scan()
         leader.now += 20.1
         answers: list[object] = []
 
         async def renew() -> None:
             # The invalidation is proposed but not yet applied.
             assert leader.ids == {"s"}
-            answers.append(leader.keeper.renew("s"))
+            answers.append(leader.invalidator.renew("s"))
 
         leader.meanwhile = renew
-        await leader.look()
+        await leader.scan()
         assert answers == [None]
         assert leader.ids == set()
 
@@ -162,11 +162,11 @@ def test_ttl_restarts_in_a_new_term(
         leader = Leader(monkeypatch)
         leader.nodes["n1"] = Checked()
         leader.create("s", ttl="10s")
-        await leader.look()
+        await leader.scan()
         # Another leader may have renewed the session in the meantime.
         leader.now += 25.0
         leader.raft.term = 3
-        await leader.look()
+        await leader.scan()
         assert leader.ids == {"s"}
 
     run(scenario())
@@ -179,18 +179,18 @@ def test_deposed_leader_does_not_forward_invalidation(
         leader = Leader(monkeypatch)
         leader.nodes["n1"] = Checked()
         leader.create("s", ttl="10s")
-        await leader.look()
+        await leader.scan()
         leader.now += 25.0
 
         async def lose() -> None:
             leader.is_leader = False
 
         leader.meanwhile = lose
-        await leader.look()
+        await leader.scan()
         assert not leader.is_leader
         assert leader.ids == {"s"}
         # The next leader decides, so the session can still be renewed.
-        assert leader.keeper.renew("s") is not None
+        assert leader.invalidator.renew("s") is not None
 
     run(scenario())
 
@@ -202,19 +202,19 @@ def test_session_survives_while_its_node_is_not_yet_in_catalog(
     async def scenario() -> None:
         leader = Leader(monkeypatch)
         leader.create("s", ttl=ttl, checks=("serfHealth",))
-        await leader.keeper.settle()
+        await leader.invalidator.settle()
         assert leader.ids == {"s"}
         leader.nodes["n1"] = Checked()
         leader.catalog_index += 1
-        await leader.keeper.settle()
+        await leader.invalidator.settle()
         assert leader.ids == {"s"}
         leader.nodes["n1"].statuses["serfHealth"] = "passing"
         leader.catalog_index += 1
-        await leader.keeper.settle()
+        await leader.invalidator.settle()
         assert leader.ids == {"s"}
         del leader.nodes["n1"]
         leader.catalog_index += 1
-        await leader.keeper.settle()
+        await leader.invalidator.settle()
         assert leader.ids == set()
 
     run(scenario())
@@ -226,11 +226,11 @@ def test_check_removed_right_after_session_creation_invalidates_it(
     async def scenario() -> None:
         leader = Leader(monkeypatch)
         leader.nodes["n1"] = Checked({"c": "warning"})
-        await leader.keeper.settle()
+        await leader.invalidator.settle()
         leader.create("s", checks=("c",))
         del leader.nodes["n1"].statuses["c"]
         leader.catalog_index += 1
-        await leader.keeper.settle()
+        await leader.invalidator.settle()
         assert leader.ids == set()
 
     run(scenario())
@@ -253,23 +253,23 @@ def test_sessions_survive_only_a_short_agent_failure(
         async def change(status: str) -> None:
             node.statuses["serfHealth"] = status
             leader.catalog_index += 1
-            await leader.look()
+            await leader.scan()
 
         leader.silent_s = 2.0
         await change("critical")
         leader.now += 10.0
         # A new leader takes over. It detected the agent's failure at the same time.
         leader.raft.term, leader.silent_s = 2, 12.0
-        await leader.look()
+        await leader.scan()
         assert leader.ids == {"ttl", "without", "service", "time alone"}
         await change("passing")
         leader.now += 20.0
-        await leader.look()
+        await leader.scan()
         assert leader.ids == {"ttl", "without", "service", "time alone"}
         leader.silent_s = 2.0
         await change("critical")
         leader.now += 11.0
-        await leader.look()
+        await leader.scan()
         assert leader.ids == {"time alone"}
 
     run(scenario())
@@ -283,12 +283,12 @@ def test_grace_period_does_not_cover_external_nodes_or_other_critical_checks(
         # An external node has no agent that could be restarting.
         leader.nodes["n1"] = Checked({**AGENT, "serfHealth": "critical"}, is_own=False)
         leader.create("s", checks=("serfHealth",))
-        await leader.keeper.settle()
+        await leader.invalidator.settle()
         assert leader.ids == set()
         leader.nodes["n1"] = Checked({**AGENT, "serfHealth": "critical", "pg": "critical"})
         leader.catalog_index += 1
         leader.create("s", checks=("serfHealth", "pg"))
-        await leader.keeper.settle()
+        await leader.invalidator.settle()
         assert leader.ids == set()
 
     run(scenario())
@@ -304,7 +304,7 @@ def test_critical_check_invalidates_only_sessions_bound_to_it(
         leader.create("without")
         leader.nodes["n1"].statuses["c"] = "critical"
         leader.catalog_index += 1
-        await leader.keeper.settle()
+        await leader.invalidator.settle()
         assert leader.ids == {"without"}
 
     run(scenario())
@@ -317,9 +317,9 @@ def test_session_without_ttl_expires_if_its_node_never_appears(
         leader = Leader(monkeypatch)
         leader.create("without")
         leader.create("with", ttl="60s")
-        await leader.look()
+        await leader.scan()
         leader.now += sessions_module.UNSEEN_S + 1
-        await leader.look()
+        await leader.scan()
         assert leader.ids == {"with"}
 
     run(scenario())
@@ -342,12 +342,12 @@ def test_imported_session_waits_for_its_node_and_keeps_its_keys(
         leader._apply(CommandKind.RESTORE_BEGIN, ["r"])
         leader._apply(CommandKind.RESTORE_PART, ["r", b"".join(other.freeze())])
         leader._apply(CommandKind.RESTORE_ABOVE, ["r"])
-        await leader.look()
+        await leader.scan()
         leader.now += sessions_module.MOVED_UNSEEN_S - 1
-        await leader.look()
+        await leader.scan()
         assert leader.ids == {"moved"}
         leader.now += 2
-        await leader.look()
+        await leader.scan()
         assert leader.ids == set()
         entry = leader.store.keys.get("k")
         assert entry is not None
@@ -373,10 +373,10 @@ def test_imported_session_survives_agent_replacement(
             leader.nodes = {} if node is None else {"n1": node}
             leader.catalog_index += 1
             leader.now += later_s
-            await leader.look()
+            await leader.scan()
             assert leader.ids == {"moved"}
         leader.now += 13.0
-        await leader.look()
+        await leader.scan()
         assert leader.ids == set()
 
     run(scenario())
@@ -389,10 +389,10 @@ def test_restored_sessions_are_evaluated_without_a_catalog_change(
         leader = Leader(monkeypatch)
         leader.nodes["n1"] = Checked({"c": "critical"})
         leader.create("s")
-        await leader.keeper.settle()
+        await leader.invalidator.settle()
         session = Session("other", "", "n1", ("c",), (), 0, "release", "", 1, 1)
         leader.store.sessions.restore([session], {}, index=9)
-        await leader.keeper.settle()
+        await leader.invalidator.settle()
         assert leader.ids == set()
 
     run(scenario())
@@ -408,9 +408,9 @@ def test_settle_invalidates_all_sessions_of_a_removed_node(
             leader.create(str(number))
         leader.nodes.clear()
         leader.catalog_index += 1
-        await leader.keeper.settle()
+        await leader.invalidator.settle()
         assert leader.ids == set()
-        assert leader.keeper.is_settled
+        assert leader.invalidator.is_settled
 
     run(scenario())
 
@@ -427,12 +427,12 @@ def test_session_with_only_a_ttl_survives_when_its_agent_leaves(
         leader.create("neither")
         leader.nodes.clear()
         leader.catalog_index += 1
-        await leader.look()
+        await leader.scan()
         leader.now += 119.0
-        await leader.look()
+        await leader.scan()
         assert leader.ids == survivors
         leader.now += 2.0
-        await leader.look()
+        await leader.scan()
         assert leader.ids == set()
 
     run(scenario())
@@ -454,10 +454,10 @@ def test_pause_of_the_server_does_not_count_against_sessions(
         leader.create("renewed", ttl="10s")
         leader.create("absent", checks=("serfHealth",))
         leader.create("unseen", checks=("unknown",))
-        running = asyncio.create_task(leader.keeper.run())
+        running = asyncio.create_task(leader.invalidator.run())
         await advance(0.0)
         leader.now += 300.0
-        leader.keeper.renew("renewed")
+        leader.invalidator.renew("renewed")
         await advance(0.0)
         assert leader.ids == {"ttl", "renewed", "absent", "unseen"}
         for _ in range(62):

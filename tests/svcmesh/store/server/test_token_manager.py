@@ -9,7 +9,7 @@ import pytest
 
 from svcmesh.acl.authorizer import AccessLevel, Resource
 from svcmesh.acl.records import Token, encode_record
-from svcmesh.raft.cluster_meta import ClusterMeta, GroupId
+from svcmesh.raft.cluster_meta import ClusterId, ClusterMeta
 from svcmesh.store.server import token_manager
 from svcmesh.store.server.token_manager import TokenManager
 from svcmesh.store.state import AclComponent, CommandAnswer, CommandKind, StoreState, encode_command
@@ -20,18 +20,18 @@ from tests.patience import until
 
 @pytest.fixture(autouse=True)
 def _hurry(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(token_manager, "REST_S", 0.01)
+    monkeypatch.setattr(token_manager, "REAP_INTERVAL_S", 0.01)
 
 
 class World:
     """A state store and a fake leader that applies proposals immediately."""
 
-    def __init__(self, secret: str = "", level: int = LATEST) -> None:
+    def __init__(self, secret: str = "", version: int = LATEST) -> None:
         self.store, self.proposed = StoreState(), list[CommandKind]()
-        raft = SimpleNamespace(term=1, charter=ClusterMeta(GroupId("g"), level))
+        raft = SimpleNamespace(term=1, cluster_meta=ClusterMeta(ClusterId("g"), version))
         self.leader = SimpleNamespace(has_lease=True, raft=raft)
         self.part = self.store.part(AclComponent)
-        self.keeper = TokenManager(self.leader, self.store, self.propose, management_secret=secret)
+        self.manager = TokenManager(self.leader, self.store, self.propose, management_secret=secret)
 
     async def propose(self, kind: CommandKind, body: object) -> CommandAnswer:
         self.proposed.append(kind)
@@ -39,13 +39,13 @@ class World:
 
     def run_until(self, is_done: Callable[[], bool]) -> None:
         async def main() -> None:
-            looking = asyncio.create_task(self.keeper.run())
+            looking = asyncio.create_task(self.manager.run())
             await until(is_done)
             looking.cancel()
 
         asyncio.run(main())
 
-    def look(self) -> None:
+    def run_briefly(self) -> None:
         """Run the token manager for at least one iteration."""
         rests = iter(range(3))
         self.run_until(lambda: next(rests, None) is None)
@@ -59,14 +59,14 @@ class World:
 def test_configured_token_is_created_once_and_stays_deleted() -> None:
     world = World("root")
     world.run_until(lambda: world.store.part(InitialTokensComponent).has("root"))
-    authorizer = world.part.rights_of("root", wall_ms=0)
+    authorizer = world.part.authorizer_for("root", wall_ms=0)
     assert authorizer is not None
     assert authorizer.allows(Resource.ACL, AccessLevel.WRITE)
     world.delete_configured()
     # All servers restart from their persisted state.
     again = World("root")
     again.store.restore(again.store.load(world.store.freeze()))
-    again.look()
+    again.run_briefly()
     assert again.part.token("root", wall_ms=0) is None
     assert again.proposed == []
     other = World("rotated")
@@ -75,10 +75,10 @@ def test_configured_token_is_created_once_and_stays_deleted() -> None:
 
 
 def test_token_is_recreated_each_term_at_old_cluster_version() -> None:
-    world = World("root", level=LARGE_VALUES)
+    world = World("root", version=LARGE_VALUES)
     world.run_until(lambda: world.part.is_bootstrapped)
     world.delete_configured()
-    world.look()
+    world.run_briefly()
     world.leader.raft.term = 2
     world.run_until(lambda: world.part.token("root", wall_ms=0) is not None)
     assert world.proposed == [CommandKind.ACCESS_BOOTSTRAP, CommandKind.ACCESS_SET]

@@ -19,7 +19,7 @@ from svcmesh.acl.records import (
     encode_record,
 )
 from svcmesh.store.state import ACCESS, AclComponent, CommandKind, StoreState, encode_command
-from svcmesh.store.state.acl_component import pack_access
+from svcmesh.store.state.acl_component import pack_acls
 from svcmesh.store.state.cluster_version import ACCESS_KEY
 
 NOW_MS = 1_000_000
@@ -32,7 +32,7 @@ class World:
     def __init__(self) -> None:
         self.store = StoreState()
         self.part = self.store.part(AclComponent)
-        self.part.judge_as("dc1", AccessLevel.DENY)
+        self.part.configure("dc1", AccessLevel.DENY)
 
     def run(self, kind: CommandKind, *body: object) -> Any:
         command = encode_command(kind, body, wall_ms=NOW_MS)
@@ -47,7 +47,7 @@ class World:
     def may(
         self, secret: str, resource: Resource, access: AccessLevel, name: str = ""
     ) -> bool | None:
-        authorizer = self.part.rights_of(secret, wall_ms=NOW_MS)
+        authorizer = self.part.authorizer_for(secret, wall_ms=NOW_MS)
         return None if authorizer is None else authorizer.allows(resource, access, name)
 
 
@@ -164,7 +164,7 @@ def test_malformed_record_is_rejected(world: World, record: bytes) -> None:
 def test_restored_tokens_with_the_same_secret_can_be_updated_and_deleted(world: World) -> None:
     """A crash here would stop every server from applying the log."""
     tokens = Token("t1", "s"), Token("t2", "s"), Token("t3", "s")
-    world.part.take({ACCESS_KEY: pack_access(tokens, index=1, bootstrap_index=1)})
+    world.part.restore({ACCESS_KEY: pack_acls(tokens, index=1, bootstrap_index=1)})
     assert world.put(Token("t1", "new"))[0] == "ok"
     assert world.drop("token", "t3", "t2") == ["ok", True]
     assert world.may("s", Resource.KEY, AccessLevel.READ) is None

@@ -10,8 +10,8 @@ from svcmesh.store.state.cluster_version import (
     LATEST,
     MESH,
     VersionedFeature,
-    new_in,
-    refusal,
+    features_in,
+    rejection_reason,
 )
 
 FEATURES = (
@@ -46,8 +46,8 @@ PLAIN, NEW = [["get"]], [["get-or-empty"]]
 def test_feature_above_the_cluster_version_is_rejected(
     body: object, level: int, reads: dict[str, int], why: str | None
 ) -> None:
-    new = new_in(CommandKind.TRANSACTION, body, FEATURES)
-    assert refusal(new, level=level, reads=reads) == why
+    new = features_in(CommandKind.TRANSACTION, body, FEATURES)
+    assert rejection_reason(new, version=level, reads=reads) == why
 
 
 @pytest.mark.parametrize(
@@ -61,17 +61,19 @@ def test_feature_above_the_cluster_version_is_rejected(
 def test_large_values_are_rejected_until_all_servers_support_them(
     kind: CommandKind, body: list[object]
 ) -> None:
-    why = refusal(new_in(kind, body), level=ACCESS, reads={"s1": LATEST, "s2": ACCESS})
+    why = rejection_reason(
+        features_in(kind, body), version=ACCESS, reads={"s1": LATEST, "s2": ACCESS}
+    )
     assert why == "a value of more than 512 KiB: not every server can read that yet. Upgrade s2"
-    assert new_in(CommandKind.SET, ["k", LARGE[1:], 0]) == []
+    assert features_in(CommandKind.SET, ["k", LARGE[1:], 0]) == []
 
 
 def test_snapshot_with_tokens_is_rejected_until_all_servers_support_acls() -> None:
     store = StoreState()
 
     def why() -> str | None:
-        new = new_in(CommandKind.RESTORE_PART, ["id", b"".join(store.freeze())])
-        return refusal(new, level=IDENTITY, reads={"s1": IDENTITY})
+        new = features_in(CommandKind.RESTORE_PART, ["id", b"".join(store.freeze())])
+        return rejection_reason(new, version=IDENTITY, reads={"s1": IDENTITY})
 
     store.apply(1, encode_command(CommandKind.SET, ["access", b"access", 0], wall_ms=0))
     assert why() is None
@@ -84,7 +86,9 @@ def test_non_utf_8_key_is_rejected_until_all_servers_support_it() -> None:
     store = StoreState()
 
     def why(kind: CommandKind, body: list[object]) -> str | None:
-        return refusal(new_in(kind, body), level=MESH, reads={"s1": LATEST, "s2": MESH})
+        return rejection_reason(
+            features_in(kind, body), version=MESH, reads={"s1": LATEST, "s2": MESH}
+        )
 
     refused = "a name that is not valid UTF-8: not every server can read that yet. Upgrade s2"
     operation = ["get", "caf\udce9", b"", 0, 0, ""]
@@ -106,4 +110,4 @@ def test_non_utf_8_key_is_rejected_until_all_servers_support_it() -> None:
 def test_malformed_restore_chunk_is_left_to_the_state_machine(
     body: list[object],
 ) -> None:
-    assert new_in(CommandKind.RESTORE_PART, body) == []
+    assert features_in(CommandKind.RESTORE_PART, body) == []

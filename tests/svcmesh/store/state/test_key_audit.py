@@ -3,10 +3,10 @@
 import pytest
 
 from svcmesh.store.state import CommandKind, StoreState, encode_command, key_audit
-from svcmesh.store.state.cluster_version import LARGE_VALUES, LATEST, new_in, refusal
+from svcmesh.store.state.cluster_version import LARGE_VALUES, LATEST, features_in, rejection_reason
 from svcmesh.store.state.keys import DROPPED_MIN
 from svcmesh.store.state.queries import QUERIES
-from svcmesh.store.state.steps import at_once
+from svcmesh.store.state.steps import run_to_completion
 
 
 def change(
@@ -22,7 +22,7 @@ def test_each_revision_has_its_own_time_and_token() -> None:
     change(store, CommandKind.SET, "k", b"1", 0)
     change(store, CommandKind.SET, "k", b"2", 0, accessor="ann")
     change(store, CommandKind.DELETE_TREE, "", accessor="")
-    assert [store.marks.find("k", index) for index in (1, 2, 3)] == [
+    assert [store.key_audit.find("k", index) for index in (1, 2, 3)] == [
         (1000, "ci"), (2000, "ann"), (3000, ""),
     ]  # fmt: skip
 
@@ -30,7 +30,7 @@ def test_each_revision_has_its_own_time_and_token() -> None:
 def test_write_from_an_older_leader_has_no_metadata() -> None:
     store = StoreState()
     change(store, CommandKind.SET, "k", b"1", 0, accessor=None)
-    assert store.marks.find("k", 1) == (0, "")
+    assert store.key_audit.find("k", 1) == (0, "")
 
 
 def test_metadata_is_in_snapshots_and_requires_upgraded_servers() -> None:
@@ -38,9 +38,9 @@ def test_metadata_is_in_snapshots_and_requires_upgraded_servers() -> None:
     change(store, CommandKind.SET, "k", b"1", 0)
     frozen = b"".join(store.freeze())
     other.restore(other.load([frozen]))
-    assert other.marks.find("k", 1) == (1000, "ci")
-    new = new_in(CommandKind.RESTORE_PART, ["id", frozen])
-    why = refusal(new, level=LARGE_VALUES, reads={"s1": LATEST, "s2": LARGE_VALUES})
+    assert other.key_audit.find("k", 1) == (1000, "ci")
+    new = features_in(CommandKind.RESTORE_PART, ["id", frozen])
+    why = rejection_reason(new, version=LARGE_VALUES, reads={"s1": LATEST, "s2": LARGE_VALUES})
     assert why == (
         "a snapshot with key modification times: not every server can read that yet. Upgrade s2"
     )
@@ -70,7 +70,7 @@ def test_change_during_a_recent_changes_query_is_after_its_index() -> None:
     steps = QUERIES["kv.news"].begin(store, 0)
     next(steps)
     change(store, CommandKind.SET, "c", b"1", 0)
-    assert at_once(steps).index == 2
+    assert run_to_completion(steps).index == 2
 
 
 def test_recent_changes_include_keys_from_a_large_recursive_delete() -> None:
@@ -89,7 +89,7 @@ def test_only_the_most_recent_metadata_is_retained(monkeypatch: pytest.MonkeyPat
     store = StoreState()
     for key, value in (("quiet", b""), ("a", b""), ("b", b"1"), ("b", b"2")):
         change(store, CommandKind.SET, key, value, 0)
-    assert [store.marks.find(*each)[0] for each in (("quiet", 1), ("a", 2), ("b", 4))] == [
+    assert [store.key_audit.find(*each)[0] for each in (("quiet", 1), ("a", 2), ("b", 4))] == [
         0, 2000, 4000,
     ]  # fmt: skip
 

@@ -12,7 +12,7 @@ from hypothesis.stateful import RuleBasedStateMachine, invariant, rule
 
 from svcmesh.store.state import CompactedError, KeySpace, KvEntry, Row, iterator
 from svcmesh.store.state import keys as keys_module
-from svcmesh.store.state.steps import at_once
+from svcmesh.store.state.steps import run_to_completion
 
 TEXTS = st.text(alphabet="ab/\U0010ffff", max_size=4)
 
@@ -20,13 +20,13 @@ TEXTS = st.text(alphabet="ab/\U0010ffff", max_size=4)
 def put(keys: KeySpace, key: str, index: int, value: bytes = b"", session: str = "") -> None:
     keys.begin()
     keys.put(KvEntry(key, value, session=session, create_index=index, modify_index=index))
-    keys.take_changed()
+    keys.commit()
 
 
 def delete(keys: KeySpace, key: str, index: int) -> None:
     keys.begin()
     keys.delete(key, index=index)
-    keys.take_changed()
+    keys.commit()
 
 
 def filled(*names: str) -> KeySpace:
@@ -39,15 +39,15 @@ def filled(*names: str) -> KeySpace:
 def test_keys_are_listed_in_order_and_folded_at_the_separator() -> None:
     keys = filled("a/c/2", "b", "a/b", "a/c/1")
     assert [entry.key for entry in keys.below("a/")] == ["a/b", "a/c/1", "a/c/2"]
-    assert at_once(keys.find_keys("a/", "/")) == ["a/b", "a/c/"]
-    assert at_once(keys.find_keys("", "/")) == ["a/", "b"]
+    assert run_to_completion(keys.find_keys("a/", "/")) == ["a/b", "a/c/"]
+    assert run_to_completion(keys.find_keys("", "/")) == ["a/", "b"]
 
 
 def test_a_folder_that_is_a_key_itself_is_listed_once(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(iterator, "ENTRIES_PER_PART", 1)
     keys = filled("a", "b/", "b/c", "b/d", "e/", "f")
-    assert at_once(keys.find_keys("", "/")) == ["a", "b/", "e/", "f"]
-    assert at_once(keys.find_keys("b/", "/")) == ["b/", "b/c", "b/d"]
+    assert run_to_completion(keys.find_keys("", "/")) == ["a", "b/", "e/", "f"]
+    assert run_to_completion(keys.find_keys("b/", "/")) == ["b/", "b/c", "b/d"]
 
 
 def test_iterator_returns_keys_as_of_its_creation(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -65,20 +65,20 @@ def test_iterator_returns_keys_as_of_its_creation(monkeypatch: pytest.MonkeyPatc
 def test_prefix_with_the_highest_character_is_listed_correctly() -> None:
     last = "\U0010ffff"
     keys = filled("a", f"a{last}", f"a{last}b", "b", f"{last}{last}x")
-    assert at_once(keys.find_keys("a")) == ["a", f"a{last}", f"a{last}b"]
-    assert at_once(keys.find_keys(last)) == [f"{last}{last}x"]
+    assert run_to_completion(keys.find_keys("a")) == ["a", f"a{last}", f"a{last}b"]
+    assert run_to_completion(keys.find_keys(last)) == [f"{last}{last}x"]
 
 
 def test_prefix_index_includes_deletions() -> None:
     keys = filled("a/1", "a/2", "b")
-    assert at_once(keys.find_prefix_index("a/")) == 2
+    assert run_to_completion(keys.find_prefix_index("a/")) == 2
     delete(keys, "a/2", 9)
     assert (
-        at_once(keys.find_prefix_index("a/")),
-        at_once(keys.find_prefix_index("b")),
+        run_to_completion(keys.find_prefix_index("a/")),
+        run_to_completion(keys.find_prefix_index("b")),
         keys.key_index("a/1"),
     ) == (9, 3, 1)
-    assert at_once(keys.find_prefix_index("none")) == keys.key_index("a/2") == 9
+    assert run_to_completion(keys.find_prefix_index("none")) == keys.key_index("a/2") == 9
 
 
 def test_past_revisions_can_be_read() -> None:
@@ -87,7 +87,7 @@ def test_past_revisions_can_be_read() -> None:
     put(keys, "a", 2, b"two")
     delete(keys, "a", 3)
     found = [
-        [row[1] for row in at_once(keys.find_at(revision, "a", is_exact=True))]
+        [row[1] for row in run_to_completion(keys.find_at(revision, "a", is_exact=True))]
         for revision in range(4)
     ]
     assert found == [[], [b"one"], [b"two"], []]
@@ -101,8 +101,8 @@ def test_compacted_revision_is_rejected_and_later_ones_are_correct(
     for index in range(1, 8):
         put(keys, "a", index, b"%d" % index)
     with pytest.raises(CompactedError):
-        at_once(keys.find_at(3, "a", is_exact=True))
-    assert [at_once(keys.find_at(r, "a", is_exact=True))[0][1] for r in (4, 5, 7)] == [
+        run_to_completion(keys.find_at(3, "a", is_exact=True))
+    assert [run_to_completion(keys.find_at(r, "a", is_exact=True))[0][1] for r in (4, 5, 7)] == [
         b"4",
         b"5",
         b"7",
@@ -114,16 +114,16 @@ def test_changes_after_a_compacted_index_fail_unless_none_were_missed(
 ) -> None:
     monkeypatch.setattr(keys_module, "HISTORY_CHANGES_MAX", 2)
     keys = filled("quiet", "busy", "busy", "busy", "busy")
-    assert [c[0] for c in at_once(keys.find_changes(3, "busy", is_exact=True))] == [4, 5]
-    assert at_once(keys.find_changes(1, "quiet", is_exact=True)) == []
+    assert [c[0] for c in run_to_completion(keys.find_changes(3, "busy", is_exact=True))] == [4, 5]
+    assert run_to_completion(keys.find_changes(1, "quiet", is_exact=True)) == []
     with pytest.raises(CompactedError) as failure:
-        at_once(keys.find_changes(1, "", is_exact=False))
+        run_to_completion(keys.find_changes(1, "", is_exact=False))
     assert failure.value.floor == 3
     delete(keys, "quiet", 6)
     put(keys, "busy", 7)
     put(keys, "busy", 8)
     with pytest.raises(CompactedError):
-        at_once(keys.find_changes(1, "quiet", is_exact=True))
+        run_to_completion(keys.find_changes(1, "quiet", is_exact=True))
 
 
 def test_changes_are_paginated_without_splitting_an_index(
@@ -134,10 +134,15 @@ def test_changes_are_paginated_without_splitting_an_index(
     keys.begin()
     for key in "bcd":
         keys.put(KvEntry(key, b"", create_index=2, modify_index=2))
-    keys.take_changed()
+    keys.commit()
     put(keys, "e", 3)
-    assert [c[1] for c in at_once(keys.find_changes(0, "", is_exact=False))] == ["a", "b", "c", "d"]
-    assert [c[1] for c in at_once(keys.find_changes(2, "", is_exact=False))] == ["e"]
+    assert [c[1] for c in run_to_completion(keys.find_changes(0, "", is_exact=False))] == [
+        "a",
+        "b",
+        "c",
+        "d",
+    ]
+    assert [c[1] for c in run_to_completion(keys.find_changes(2, "", is_exact=False))] == ["e"]
 
 
 def test_undo_restores_the_previous_state() -> None:
@@ -149,16 +154,16 @@ def test_undo_restores_the_previous_state() -> None:
         return (
             list(keys.below("")),
             keys.index,
-            at_once(keys.find_prefix_index("")),
-            at_once(keys.held_by("s")),
+            run_to_completion(keys.find_prefix_index("")),
+            run_to_completion(keys.held_by("s")),
         )
 
     before = state()
     keys.begin()
     keys.put(KvEntry("b", b"x", session="s", modify_index=5))
     keys.put(KvEntry("b", b"y", modify_index=5))
-    at_once(keys.delete_below("", index=5))
-    at_once(keys.undo())
+    run_to_completion(keys.delete_below("", index=5))
+    run_to_completion(keys.undo())
     assert state() == before
 
 
@@ -193,19 +198,23 @@ def test_loaded_state_is_readable_and_history_can_be_reset() -> None:
     keys.load_deletions([("b", 5)])
     keys.load_history([(6, "a", KvEntry("a", b"1", modify_index=2)[:])])
     keys.finish_loading(index=6, floor=4, forgotten=0)
-    assert (at_once(keys.find_keys("")), at_once(keys.held_by("s")), keys.index) == (
+    assert (
+        run_to_completion(keys.find_keys("")),
+        run_to_completion(keys.held_by("s")),
+        keys.index,
+    ) == (
         ["a", "c"],
         ["c"],
         6,
     )
-    assert at_once(keys.find_at(5, "a", is_exact=True))[0][1] == b"1"
-    assert at_once(keys.find_prefix_index("")) == 6
+    assert run_to_completion(keys.find_at(5, "a", is_exact=True))[0][1] == b"1"
+    assert run_to_completion(keys.find_prefix_index("")) == 6
     with pytest.raises(CompactedError):
-        at_once(keys.find_at(3, "", is_exact=False))
-    keys.forget_history(index=9)
+        run_to_completion(keys.find_at(3, "", is_exact=False))
+    keys.reset_history(index=9)
     assert (keys.index, keys.deletions(), keys.history()) == (9, [], [])
     with pytest.raises(CompactedError):
-        at_once(keys.find_at(6, "", is_exact=False))
+        run_to_completion(keys.find_at(6, "", is_exact=False))
 
 
 @pytest.mark.parametrize("steps", range(7))
@@ -220,25 +229,33 @@ def test_lazy_recursive_delete_is_equivalent_to_deleting_each_key(
     def without(is_dropped: bool) -> tuple[object, ...]:
         keys = filled("a", *(f"t/{number}" for number in range(5)), "u", "w")
         delete(keys, "w", 9)
-        assert at_once(keys.find_prefix_index("t")) == 6
+        assert run_to_completion(keys.find_prefix_index("t")) == 6
         keys.begin()
         if comes_last:
             for key in ("t/1", "t/9", "v"):
                 keys.put(KvEntry(key, b"new", 0, 0, "", 10, 10))
             keys.delete("a", index=10)
         if is_dropped:
-            at_once(keys.drop_below("t/", index=10))
+            run_to_completion(keys.drop_below("t/", index=10))
         else:
-            at_once(keys.delete_below("t/", index=10))
-        keys.take_changed()
+            run_to_completion(keys.delete_below("t/", index=10))
+        keys.commit()
         for _ in range(steps):
-            keys.tidy(lambda: True)
+            keys.clean_up(lambda: True)
         indexes = [
-            at_once(keys.find_prefix_index(prefix)) for prefix in ("", "a", "t", "t/", "t/1", "u")
+            run_to_completion(keys.find_prefix_index(prefix))
+            for prefix in ("", "a", "t", "t/", "t/1", "u")
         ]
-        rows = [row for part in keys.walk().parts() for row in part]
+        rows = [row for part in keys.walk().batches() for row in part]
         past = keys.history(), keys.history_floor, keys.deletions(), keys.forgotten_index
-        return len(keys), at_once(keys.find_keys("")), keys.get("t/1"), rows, indexes, past
+        return (
+            len(keys),
+            run_to_completion(keys.find_keys("")),
+            keys.get("t/1"),
+            rows,
+            indexes,
+            past,
+        )
 
     assert without(is_dropped=True) == without(is_dropped=False)
 
@@ -275,12 +292,12 @@ class AgainstDictionary(RuleBasedStateMachine):
     def delete_below(self, prefix: str, is_undone: bool) -> None:
         self.now += 1
         self.keys.begin()
-        deleted = at_once(self.keys.delete_below(prefix, index=self.now))
+        deleted = run_to_completion(self.keys.delete_below(prefix, index=self.now))
         assert deleted == sorted(key for key in self.model if key.startswith(prefix))
         if is_undone:
-            at_once(self.keys.undo())
+            run_to_completion(self.keys.undo())
         else:
-            self.keys.take_changed()
+            self.keys.commit()
             self.model = {k: v for k, v in self.model.items() if not k.startswith(prefix)}
         self._step()
 
@@ -288,32 +305,32 @@ class AgainstDictionary(RuleBasedStateMachine):
     def drop_below(self, prefix: str, is_undone: bool) -> None:
         self.now += 1
         self.keys.begin()
-        at_once(self.keys.drop_below(prefix, index=self.now))
+        run_to_completion(self.keys.drop_below(prefix, index=self.now))
         if is_undone:
-            at_once(self.keys.undo())
+            run_to_completion(self.keys.undo())
         else:
-            self.keys.take_changed()
+            self.keys.commit()
             self.model = {k: v for k, v in self.model.items() if not k.startswith(prefix)}
         self._step()
 
     @rule()
     def tidy_a_little(self) -> None:
-        self.keys.tidy(lambda: True)
+        self.keys.clean_up(lambda: True)
 
     @rule(prefix=TEXTS)
     def begin_walk(self, prefix: str) -> None:
         expected = {k: v for k, v in self.model.items() if k.startswith(prefix)}
-        self.walks.append(Walked(self.keys.walk(prefix).parts(), expected))
+        self.walks.append(Walked(self.keys.walk(prefix).batches(), expected))
 
     @rule(prefix=TEXTS)
     def list_folders(self, prefix: str) -> None:
         names = sorted(key for key in self.model if key.startswith(prefix))
         ends = [name.find("/", len(prefix)) + 1 or len(name) for name in names]
         folders = [name[:end] for name, end in zip(names, ends, strict=True)]
-        assert at_once(self.keys.find_keys(prefix, "/")) == list(dict.fromkeys(folders))
+        assert run_to_completion(self.keys.find_keys(prefix, "/")) == list(dict.fromkeys(folders))
 
     @rule(data=st.data())
-    def go_on(self, data: st.DataObject) -> None:
+    def advance_iterator(self, data: st.DataObject) -> None:
         if not self.walks:
             return
         walked = data.draw(st.sampled_from(self.walks))
@@ -334,7 +351,8 @@ class AgainstDictionary(RuleBasedStateMachine):
     def look_back(self, prefix: str, data: st.DataObject) -> None:
         revision = data.draw(st.integers(0, self.now))
         found = {
-            row[0]: row[1] for row in at_once(self.keys.find_at(revision, prefix, is_exact=False))
+            row[0]: row[1]
+            for row in run_to_completion(self.keys.find_at(revision, prefix, is_exact=False))
         }
         past = self.pasts[revision]
         assert found == {k: v for k, v in past.items() if k.startswith(prefix)}
@@ -342,7 +360,7 @@ class AgainstDictionary(RuleBasedStateMachine):
     @rule(prefix=TEXTS, data=st.data())
     def follow(self, prefix: str, data: st.DataObject) -> None:
         after = data.draw(st.integers(0, self.now))
-        changes = at_once(self.keys.find_changes(after, prefix, is_exact=False))
+        changes = run_to_completion(self.keys.find_changes(after, prefix, is_exact=False))
         for index in range(after, self.now + 1):
             state = {k: v for k, v in self.pasts[after].items() if k.startswith(prefix)}
             for at, key, entry in changes:

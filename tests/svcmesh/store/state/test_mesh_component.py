@@ -48,11 +48,11 @@ def test_duplicate_intention_is_rejected():
 
 def test_snapshot_has_mesh_records_only_after_the_first_change():
     log = Log()
-    assert log.part.head() == {}
+    assert log.part.snapshot_header() == {}
     log.change(WEB)
-    head, copy = log.part.head(), Log().part
+    head, copy = log.part.snapshot_header(), Log().part
     copy.check_untrusted(head)
-    copy.take(head)
+    copy.restore(head)
     assert copy.table.edition == log.part.table.edition
     assert copy.table.intentions() == log.part.table.intentions()
 

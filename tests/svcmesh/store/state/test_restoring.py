@@ -10,7 +10,7 @@ from svcmesh.store.state import (
 )
 from svcmesh.store.state.machine import RESTORE_IDLE_MS
 from svcmesh.store.state.queries import QUERIES
-from svcmesh.store.state.steps import at_once
+from svcmesh.store.state.steps import run_to_completion
 from tests.svcmesh.store.state.logs import Log, far, fired, restore_above, restored, rich
 
 
@@ -23,7 +23,7 @@ def test_restore_replaces_the_state_and_wakes_all_watchers(log: Log) -> None:
     assert log.answer(CommandKind.RESTORE_PART, "other", b"")[0] == "error"
     log.do(CommandKind.RESTORE_PART, "r", state[50:])
     log.do(CommandKind.RESTORE_END, "r")
-    assert at_once(log.store.keys.find_keys("")) == ["d", "k", "q0000000000"]
+    assert run_to_completion(log.store.keys.find_keys("")) == ["d", "k", "q0000000000"]
     assert log.store.keys.index == log.index
     assert sorted(seen) == [Topic("key", "old"), Topic("prefix", "k")]
 
@@ -106,7 +106,7 @@ def test_malformed_or_truncated_restore_changes_nothing(log: Log) -> None:
         else:
             log.do(CommandKind.RESTORE_PART, "r", chunk)
         assert log.answer(CommandKind.RESTORE_END, "r")[0] == "error"
-        assert at_once(log.store.keys.find_keys("")) == ["old"]
+        assert run_to_completion(log.store.keys.find_keys("")) == ["old"]
 
 
 def test_idle_restore_is_abandoned(log: Log) -> None:
@@ -119,8 +119,8 @@ def test_replaced_keys_are_freed_incrementally(log: Log) -> None:
     log.do(CommandKind.SET, "k", b"", 0)
     log.store.restore(log.store.load(log.store.freeze()))
     steps = 0
-    while not log.store.is_tidy:
-        log.store.tidy(lambda: True)
+    while not log.store.is_cleaned_up:
+        log.store.clean_up(lambda: True)
         steps += 1
     assert steps > 1
 
@@ -138,8 +138,8 @@ def test_restore_applies_changes_appended_to_the_snapshot(log: Log) -> None:
         msgpack.packb(["m", head]),
     ]
     assert restore_above(log, b"".join([*parts, *later]))[0] == "ok"
-    assert at_once(log.store.keys.find_keys("")) == ["a", "c", "d"]
+    assert run_to_completion(log.store.keys.find_keys("")) == ["a", "c", "d"]
     assert log.entry("a").modify_index == 40
-    assert at_once(log.store.keys.held_by("s")) == []
+    assert run_to_completion(log.store.keys.held_by("s")) == []
     assert log.store.sessions.all() == []
     assert log.store.index == 51

@@ -9,8 +9,8 @@ from svcmesh.store.state.cluster_version import (
     LATEST,
     RAW_NAMES,
     SEQUENCE_FLOOR_KEY,
-    new_in,
-    refusal,
+    features_in,
+    rejection_reason,
 )
 from svcmesh.store.state.keys import DROPPED_MIN
 from tests.svcmesh.store.state.logs import Log, restored
@@ -66,5 +66,7 @@ def test_counters_are_kept_as_on_older_servers_until_pruning_is_enabled(log: Log
 
 def test_snapshot_with_high_water_mark_is_rejected_while_a_server_is_older(log: Log) -> None:
     log.do(CommandKind.PRUNE_SEQUENCES)
-    new = new_in(CommandKind.RESTORE_PART, ["r", b"".join(log.store.freeze())])
-    assert "Upgrade s2" in str(refusal(new, level=RAW_NAMES, reads={"s1": LATEST, "s2": RAW_NAMES}))
+    new = features_in(CommandKind.RESTORE_PART, ["r", b"".join(log.store.freeze())])
+    assert "Upgrade s2" in str(
+        rejection_reason(new, version=RAW_NAMES, reads={"s1": LATEST, "s2": RAW_NAMES})
+    )

@@ -12,7 +12,7 @@ from svcmesh.store.state import (
 )
 from svcmesh.store.state.autopilot_component import AutopilotComponent
 from svcmesh.store.state.snapshot import PART_BYTES, ROWS_PER_PART, StateReader
-from svcmesh.store.state.steps import at_once
+from svcmesh.store.state.steps import run_to_completion
 from tests.svcmesh.store.state.logs import Log, restored, rich
 
 
@@ -49,8 +49,10 @@ def test_snapshot_restores_the_state_as_of_its_creation(log: Log) -> None:
     copy.store = restored(state)
     assert b"".join(copy.store.freeze()) == state
     copy.index, copy.wall_ms = log.index, log.wall_ms
-    assert at_once(copy.store.keys.find_keys("")) == ["d", "k", "q0000000000"]
-    assert at_once(copy.store.keys.find_at(revision, "k", is_exact=True))[0][1] == b"before"
+    assert run_to_completion(copy.store.keys.find_keys("")) == ["d", "k", "q0000000000"]
+    assert (
+        run_to_completion(copy.store.keys.find_at(revision, "k", is_exact=True))[0][1] == b"before"
+    )
     assert copy.store.sessions.of_node("n")[0].id == "s"
     assert copy.do(CommandKind.LOCK, "d", b"", 0, "s") is False
     assert copy.do(CommandKind.SEQUENCE, "q", b"", 0, "") == "q0000000001"
@@ -63,8 +65,8 @@ def test_prefix_index_survives_a_restart(log: Log) -> None:
     log.do(CommandKind.SET, "b", b"", 0)
     again = restored(b"".join(log.store.freeze()))
     assert (
-        at_once(again.keys.find_prefix_index("a/"))
-        == at_once(log.store.keys.find_prefix_index("a/"))
+        run_to_completion(again.keys.find_prefix_index("a/"))
+        == run_to_completion(log.store.keys.find_prefix_index("a/"))
         == 3
     )
 

@@ -1,6 +1,6 @@
 """Incremental execution of long operations."""
 
-from svcmesh.store.state.steps import in_order
+from svcmesh.store.state.steps import sort_in_steps
 
 
 def test_incremental_sort_makes_few_comparisons_per_step() -> None:
@@ -15,7 +15,7 @@ def test_incremental_sort_makes_few_comparisons_per_step() -> None:
             return str.__lt__(self, other)
 
     texts = [Text(number * 7919 % 10_007) for number in range(10_007)]
-    steps, longest = in_order(texts), 0
+    steps, longest = sort_in_steps(texts), 0
     while True:
         compared = 0
         try:

@@ -6,7 +6,7 @@ from svcmesh.store.state import (
     Topic,
 )
 from svcmesh.store.state.queries import QUERIES, StateQueryResult
-from svcmesh.store.state.steps import at_once
+from svcmesh.store.state.steps import run_to_completion
 from tests.svcmesh.store.state.logs import Log
 
 
@@ -38,7 +38,7 @@ def test_read_transaction_sees_all_trees_at_one_point_in_time(log: Log) -> None:
     next(steps)
     log.do(CommandKind.SET, "t/1199", b"new", 0)
     log.do(CommandKind.DELETE_TREE, "t/0")
-    found = at_once(steps)
+    found = run_to_completion(steps)
     assert found.index == 1200
     assert [row[1] for row, _ in found.value[0]] == [b"old"] * 2400
 
@@ -50,6 +50,6 @@ def test_final_delete_tree_is_atomic_with_the_rest_of_the_transaction(log: Log) 
     for topic in (Topic("key", "new"), Topic("key", "old/0007"), Topic("prefix", "old/")):
         log.store.watch([topic], lambda name=topic.name: woken.append(name))
     log.txn(("set", "new", b"1", 0, 0, ""), ("delete-tree", "old/", b"", 0, 0, ""))
-    assert at_once(log.store.keys.find_keys("")) == ["new"]
+    assert run_to_completion(log.store.keys.find_keys("")) == ["new"]
     assert sorted(woken) == ["new", "old/", "old/0007"]
-    assert not log.store.is_tidy
+    assert not log.store.is_cleaned_up

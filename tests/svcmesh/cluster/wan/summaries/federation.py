@@ -79,7 +79,7 @@ class SimulatedServer:
         """Return the service counts of this server's own catalog."""
         return dict(self._counts.all())
 
-    def said_of(self, datacenter: str) -> dict[str, ServiceCount]:
+    def summary_of(self, datacenter: str) -> dict[str, ServiceCount]:
         """Return this server's summary of a datacenter."""
         return {
             name: ServiceCount(entry.instances, entry.healthy)
@@ -216,7 +216,9 @@ class SimulatedFederation:
         servers = self.servers()
         truth = {server.datacenter: server.counted() for server in servers}
         return all(
-            server.said_of(name) == counts for server in servers for name, counts in truth.items()
+            server.summary_of(name) == counts
+            for server in servers
+            for name, counts in truth.items()
         )
 
     def run_until(self, condition: Callable[[], bool], *, limit_s: float) -> float | None:

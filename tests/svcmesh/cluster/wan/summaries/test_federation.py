@@ -26,7 +26,7 @@ def agree_within(found: SimulatedFederation, limit_s: float) -> None:
 def test_summaries_converge_after_datacenters_join(seed: int) -> None:
     found = federation(seed=seed, loss=0.05)
     agree_within(found, 5)
-    summary = found.servers()[0].said_of("dc4")
+    summary = found.servers()[0].summary_of("dc4")
     assert summary == found.datacenters["dc4"][0].counted()
     assert len(summary) == 40
 
@@ -37,7 +37,7 @@ def test_change_propagates_within_seconds_despite_packet_loss(seed: int) -> None
     agree_within(found, 15)
     found.fail_node("dc1", 3)
     agree_within(found, 10)
-    (healthy,) = {s.said_of("dc1")["service-0003"].healthy for s in found.servers()}
+    (healthy,) = {s.summary_of("dc1")["service-0003"].healthy for s in found.servers()}
     assert healthy == 0
 
 
@@ -74,7 +74,7 @@ def test_changes_during_a_partition_propagate_after_it_heals(seed: int) -> None:
     found.fail_node("dc2", 1)
     found.pool.run_for(120)
     # The summary of an unreachable datacenter is retained.
-    assert len(found.datacenters["dc2"][0].said_of("dc1")) == 40
+    assert len(found.datacenters["dc2"][0].summary_of("dc1")) == 40
     found.pool.network.heal()
     agree_within(found, 60)
 

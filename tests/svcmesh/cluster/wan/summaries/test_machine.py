@@ -94,7 +94,9 @@ class Server:
         self.counts.set(name, number)
         self.machine.note_counts(now=self.now)
 
-    def hear(self, message: SummaryMessage, sender: Peer = FAR) -> list[tuple[str, SummaryMessage]]:
+    def receive(
+        self, message: SummaryMessage, sender: Peer = FAR
+    ) -> list[tuple[str, SummaryMessage]]:
         payload = encode(message, sender.name)
         return read(self.machine.handle_message_untrusted(payload, now=self.now))
 
@@ -222,7 +224,7 @@ def test_new_publisher_starts_a_generation_and_keeps_unchanged_versions() -> Non
     first = Peer("first.dc1", "dc1", "a")
     server = Server(Counts(web=1, db=2), first, FAR)
     old = changes_message(0, 2, "db", "web", datacenter="dc1", generation=7 << 60)
-    server.hear(old, first)
+    server.receive(old, first)
     server.meet(FAR)
     ((_, message),) = server.run(0.1)
     assert isinstance(message, Changes)
@@ -240,7 +242,7 @@ def test_competing_publisher_triggers_rate_limited_new_generations() -> None:
     for number in range(200):
         server.set("web", number + 1)
         rival = changes_message(0, 1, "web", datacenter="dc1", generation=max(generations) + 1)
-        server.hear(rival, NEIGHBOUR)
+        server.receive(rival, NEIGHBOUR)
         generations |= {m.generation for _, m in server.run(0.1) if isinstance(m, Changes)}
     assert 3 <= len(generations) <= 5
 
@@ -250,57 +252,59 @@ def test_competing_publisher_triggers_rate_limited_new_generations() -> None:
 
 def test_consecutive_changes_are_applied() -> None:
     server = Server()
-    assert server.hear(changes_message(0, 1, "web")) == []
-    assert server.hear(changes_message(1, 2, "db")) == []
+    assert server.receive(changes_message(0, 1, "web")) == []
+    assert server.receive(changes_message(1, 2, "db")) == []
     assert server.known() == {"web": 1, "db": 1}
 
 
 def test_missing_changes_are_requested_once() -> None:
     server = Server()
-    server.hear(changes_message(0, 1, "web"))
-    assert server.hear(changes_message(2, 3, "db")) == [(FAR.name, Want((Position("dc2", 5, 1),)))]
-    assert server.hear(changes_message(3, 4, "api")) == []
+    server.receive(changes_message(0, 1, "web"))
+    assert server.receive(changes_message(2, 3, "db")) == [
+        (FAR.name, Want((Position("dc2", 5, 1),)))
+    ]
+    assert server.receive(changes_message(3, 4, "api")) == []
     assert server.known() == {"web": 1}
-    server.hear(changes_message(1, 4, "x", "db", "api"))
+    server.receive(changes_message(1, 4, "x", "db", "api"))
     assert server.known() == {"web": 1, "x": 1, "db": 1, "api": 1}
 
 
 def test_paged_generation_becomes_visible_when_complete() -> None:
     server = Server()
-    server.hear(changes_message(0, 1, "old"))
-    assert server.hear(changes_message(0, 1, "a", generation=6, latest=2)) == [
+    server.receive(changes_message(0, 1, "old"))
+    assert server.receive(changes_message(0, 1, "a", generation=6, latest=2)) == [
         (FAR.name, Want((Position("dc2", 6, 1),)))
     ]
     assert server.known() == {"old": 1}
-    server.hear(changes_message(1, 2, "b", generation=6))
+    server.receive(changes_message(1, 2, "b", generation=6))
     assert server.known() == {"a": 1, "b": 1}
 
 
 def test_an_earlier_generation_changes_nothing() -> None:
     server = Server()
-    server.hear(changes_message(0, 1, "web", generation=6))
-    server.hear(changes_message(0, 9, "old", generation=5))
+    server.receive(changes_message(0, 1, "web", generation=6))
+    server.receive(changes_message(0, 9, "old", generation=5))
     assert server.known() == {"web": 1}
 
 
 def test_publisher_relays_remote_changes_to_local_peers() -> None:
     server = Server()
-    ((to, message),) = server.hear(changes_message(0, 1, "web", pass_on=True))
+    ((to, message),) = server.receive(changes_message(0, 1, "web", pass_on=True))
     assert (to, message) == (NEIGHBOUR.name, changes_message(0, 1, "web"))
     # Duplicates and messages without the relay flag are not relayed.
-    assert server.hear(changes_message(0, 1, "web", pass_on=True)) == []
-    assert server.hear(changes_message(1, 2, "db")) == []
+    assert server.receive(changes_message(0, 1, "web", pass_on=True)) == []
+    assert server.receive(changes_message(1, 2, "db")) == []
 
 
 def test_changes_of_an_unknown_datacenter_are_dropped() -> None:
     server = Server()
-    server.hear(changes_message(0, 1, "web", datacenter="nowhere"))
+    server.receive(changes_message(0, 1, "web", datacenter="nowhere"))
     assert server.machine.metrics["dropped.summary-of-nobody"] == 1
 
 
 def test_summary_is_dropped_when_its_datacenter_is_removed_not_when_unreachable() -> None:
     server = Server()
-    server.hear(changes_message(0, 1, "web"))
+    server.receive(changes_message(0, 1, "web"))
     server.machine.set_peers([ME, NEIGHBOUR], {"dc1", "dc2"}, now=server.now)
     assert server.known() == {"web": 1}
     server.machine.set_peers([ME, NEIGHBOUR], {"dc1"}, now=server.now)
@@ -310,8 +314,8 @@ def test_summary_is_dropped_when_its_datacenter_is_removed_not_when_unreachable(
 
 def test_changes_over_the_limit_are_dropped_and_counted() -> None:
     server = Server(config=SummariesConfig(entries_max=2))
-    server.hear(changes_message(0, 1, "web"))
-    assert server.hear(changes_message(1, 4, "a", "b", "c")) == []
+    server.receive(changes_message(0, 1, "web"))
+    assert server.receive(changes_message(1, 4, "a", "b", "c")) == []
     assert server.known() == {"web": 1}
     assert server.machine.metrics["dropped.summary-too-large"] == 1
 
@@ -327,27 +331,27 @@ def test_malformed_message_is_counted() -> None:
 
 def test_anti_entropy_sends_missing_changes_and_is_silent_when_in_sync() -> None:
     one, other = Server(), Server(None, ME, FAR, FARTHER, me=NEIGHBOUR)
-    one.hear(changes_message(0, 2, "web", "db"))
-    other.hear(changes_message(0, 1, "web"))
+    one.receive(changes_message(0, 2, "web", "db"))
+    other.receive(changes_message(0, 1, "web"))
     hello = Hello(one.machine._position_hash())
-    ((_, positions),) = other.hear(hello, ME)
-    ((_, changes),) = one.hear(positions, NEIGHBOUR)
-    other.hear(changes, ME)
+    ((_, positions),) = other.receive(hello, ME)
+    ((_, changes),) = one.receive(positions, NEIGHBOUR)
+    other.receive(changes, ME)
     assert other.known() == one.known()
-    assert other.hear(hello, ME) == []
+    assert other.receive(hello, ME) == []
 
 
 def test_lagging_server_requests_missing_changes() -> None:
     server = Server()
-    server.hear(changes_message(0, 1, "web"))
+    server.receive(changes_message(0, 1, "web"))
     ahead = Positions((Position("dc2", 5, 4),))
-    assert server.hear(ahead) == [(FAR.name, Want((Position("dc2", 5, 1),)))]
+    assert server.receive(ahead) == [(FAR.name, Want((Position("dc2", 5, 1),)))]
     # No second request yet, because the response may be in flight.
-    assert server.hear(ahead, NEIGHBOUR) == []
+    assert server.receive(ahead, NEIGHBOUR) == []
 
 
 def test_empty_generation_is_sent() -> None:
     server = Server()
-    server.hear(changes_message(0, 0, generation=6))
-    (answer,) = server.hear(Want((Position("dc2", 5, 9),)), NEIGHBOUR)
+    server.receive(changes_message(0, 0, generation=6))
+    (answer,) = server.receive(Want((Position("dc2", 5, 9),)), NEIGHBOUR)
     assert answer == (NEIGHBOUR.name, changes_message(0, 0, generation=6))
