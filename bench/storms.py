@@ -50,8 +50,8 @@ CHURN = f"{CATALOG}.test_convergence"
 STORMS = (
     Storm(f"{RAFT}.test_simulation", "storm", {"size": 3}),
     Storm(f"{RAFT}.test_simulation", "storm", {"size": 5}),
-    Storm(f"{RAFT}.test_groups", "storm"),
-    Storm(f"{RAFT}.test_groups", "disk_is_copied"),
+    Storm(f"{RAFT}.test_cluster_lifecycle", "storm"),
+    Storm(f"{RAFT}.test_cluster_lifecycle", "disk_is_copied"),
     Storm(CHURN, "churn", {"agents": 8, "steps": 800}, every=20),
     Storm(CHURN, "churn_with_short_tombstones", {"agents": 7, "steps": 300}, every=20),
     Storm(CHURN, "churn_with_amnesia", {"agents": 7, "steps": 500}, every=20),

@@ -11,16 +11,16 @@ from urllib.parse import urlencode
 from svcmesh.acl.authorizer import AccessLevel, Resource
 from svcmesh.acl.denials import strict
 from svcmesh.api.common.authorization import authorizer_of, result_filter_of
-from svcmesh.api.common.consistent import (
+from svcmesh.api.common.endpoints import DcForwarding, Endpoints
+from svcmesh.api.common.kv_cache import KvResponseCache
+from svcmesh.api.common.parameters import read_options, wait_options
+from svcmesh.api.common.store_reads import (
     FROM_LEADER,
     NO_SESSION,
     query_store,
     session_problem,
     uint_param,
 )
-from svcmesh.api.common.endpoints import DcForwarding, Endpoints
-from svcmesh.api.common.kv_cache import KvResponseCache
-from svcmesh.api.common.parameters import read_options, wait_options
 from svcmesh.api.components import Call
 from svcmesh.api.kv_folder import changed_json, folder
 from svcmesh.api.kv_permissions import KEY_DELETE, KEY_READ, KEY_WRITE

@@ -9,7 +9,7 @@ from typing import Any, Final
 from svcmesh.acl.authorizer import AccessLevel, Resource
 from svcmesh.acl.denials import strict
 from svcmesh.api.common.authorization import authorizer_of, result_filter_of
-from svcmesh.api.common.consistent import query_store
+from svcmesh.api.common.store_reads import query_store
 from svcmesh.api.components import Call
 from svcmesh.lib.golang.formats import format_rfc3339
 from svcmesh.lib.loop.time_slicing import collect, run_sliced

@@ -2,10 +2,10 @@
 
 from typing import Any, Final
 
-from svcmesh.api.common.consistent import query_store, read_mode
 from svcmesh.api.common.endpoints import DcForwarding, Endpoints
 from svcmesh.api.common.parameters import check_datacenter, read_options
 from svcmesh.api.common.permissions import OPERATOR_READ, OPERATOR_WRITE
+from svcmesh.api.common.store_reads import query_store, read_mode
 from svcmesh.api.components import Call
 from svcmesh.lib.golang.formats import duration_string, format_duration, parse_duration, parse_uint
 from svcmesh.lib.golang.json_fields import DecodeOptions, JsonFields

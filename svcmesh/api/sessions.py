@@ -7,11 +7,11 @@ from uuid import UUID
 
 from svcmesh.acl.authorizer import AccessLevel, Resource
 from svcmesh.api.common.authorization import require, result_filter_of
-from svcmesh.api.common.consistent import query_store, uuid_problem
 from svcmesh.api.common.endpoints import DcForwarding, Endpoints
 from svcmesh.api.common.parameters import agent_name, read_options
 from svcmesh.api.common.permissions import checked_by_handler
 from svcmesh.api.common.readiness import wait_for_catalog_sync
+from svcmesh.api.common.store_reads import query_store, uuid_problem
 from svcmesh.api.components import Call
 from svcmesh.catalog.view.rows import SERF_CHECK_ID, NodeRow
 from svcmesh.lib.golang.formats import duration_string, parse_duration

@@ -5,11 +5,11 @@ from collections.abc import Collection
 from functools import partial
 from typing import IO, Final
 
-from svcmesh.api.common.consistent import read_mode
 from svcmesh.api.common.endpoints import DcForwarding, Endpoints
 from svcmesh.api.common.parameters import check_datacenter, read_options
 from svcmesh.api.common.permissions import ACL_WRITE
 from svcmesh.api.common.readiness import contact_headers
+from svcmesh.api.common.store_reads import read_mode
 from svcmesh.api.components import Call
 from svcmesh.api.extensions import SnapshotConverter
 from svcmesh.lib.loop.threads import in_thread

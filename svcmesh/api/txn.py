@@ -15,7 +15,6 @@ from msgspec.structs import astuple
 
 from svcmesh.acl.authorizer import Resource
 from svcmesh.acl.resolver import DENIED
-from svcmesh.api.common.consistent import session_problem
 from svcmesh.api.common.endpoints import DcForwarding, Endpoints
 from svcmesh.api.common.external import publish, withdraw
 from svcmesh.api.common.key_txn import (
@@ -34,6 +33,7 @@ from svcmesh.api.common.readiness import (
     wait_for_catalog_sync,
 )
 from svcmesh.api.common.rows import check_json, node_json, node_service_json
+from svcmesh.api.common.store_reads import session_problem
 from svcmesh.api.common.txn_permissions import authorize_operations, result_test
 from svcmesh.api.components import AgentComponents, Call
 from svcmesh.api.kv import entry_json

@@ -8,7 +8,7 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from svcmesh.acl.records import NodeIdentity, Policy, Role, ServiceIdentity, Token
-from svcmesh.api.common.consistent import uuid_problem
+from svcmesh.api.common.store_reads import uuid_problem
 from svcmesh.lib.golang.json_fields import JsonFields
 from svcmesh.net.http.messages import ApiError
 from svcmesh.store.state import AclComponent

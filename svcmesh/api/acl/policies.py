@@ -10,7 +10,7 @@ from msgspec.structs import replace
 from svcmesh.acl.records import GLOBAL_MANAGEMENT, Policy
 from svcmesh.acl.rules import RulesError, parse_policy, translate_rules
 from svcmesh.api.acl import records
-from svcmesh.api.common.consistent import uuid_problem
+from svcmesh.api.common.store_reads import uuid_problem
 from svcmesh.api.components import Call
 from svcmesh.net.http.bodies import read_fields
 from svcmesh.net.http.encoding import TEXT_HEADERS

@@ -7,7 +7,7 @@ from typing import Final, TypeVar
 from msgspec.structs import replace
 
 from svcmesh.acl.records import AuthMethod, BindingRule, Policy, Role, Token, encode_record
-from svcmesh.api.common.consistent import leader_headers, read_records, uuid_problem
+from svcmesh.api.common.store_reads import leader_headers, read_records, uuid_problem
 from svcmesh.api.components import Call
 from svcmesh.lib.golang.json_fields import JsonFields
 from svcmesh.net.http.messages import ApiError, Response

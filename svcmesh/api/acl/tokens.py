@@ -14,8 +14,8 @@ from svcmesh.acl.records import ANONYMOUS, RESERVED, Token
 from svcmesh.api.acl import records
 from svcmesh.api.acl.links import grants_json, read_grants, with_grants
 from svcmesh.api.common.authorization import authorizer_of
-from svcmesh.api.common.consistent import uuid_problem
 from svcmesh.api.common.leader import forward_to_primary
+from svcmesh.api.common.store_reads import uuid_problem
 from svcmesh.api.components import Call
 from svcmesh.lib.golang.formats import duration_string, format_rfc3339_ns, parse_rfc3339_ns
 from svcmesh.lib.golang.json_fields import JsonFields

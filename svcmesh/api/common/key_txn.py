@@ -11,7 +11,7 @@ from typing import Any, Final
 
 from msgspec import Struct
 
-from svcmesh.api.common.consistent import query_store
+from svcmesh.api.common.store_reads import query_store
 from svcmesh.api.components import Call
 from svcmesh.net.http.messages import ApiError
 from svcmesh.store.state import WRITES, CommandKind, KvEntry

@@ -6,9 +6,9 @@ from typing import Any, Final
 
 from svcmesh.acl.authorizer import AccessLevel, RequiredAccess, Resource
 from svcmesh.api.common.authorization import authorizer_of, require
-from svcmesh.api.common.consistent import leader_headers
 from svcmesh.api.common.endpoints import Endpoints
 from svcmesh.api.common.permissions import checked_by_handler
+from svcmesh.api.common.store_reads import leader_headers
 from svcmesh.api.components import Call
 from svcmesh.api.mesh import records
 from svcmesh.lib.golang.formats import parse_uint

@@ -9,10 +9,10 @@ from msgspec.structs import replace
 
 from svcmesh.acl.authorizer import AccessLevel, Resource
 from svcmesh.api.common.authorization import authorizer_of, require
-from svcmesh.api.common.consistent import leader_headers, uuid_problem
 from svcmesh.api.common.endpoints import DcForwarding, Endpoints
 from svcmesh.api.common.parameters import all_of, row_filter
 from svcmesh.api.common.permissions import checked_by_handler
+from svcmesh.api.common.store_reads import leader_headers, uuid_problem
 from svcmesh.api.components import Call
 from svcmesh.api.mesh import records
 from svcmesh.api.mesh.agent import with_mesh_replica

@@ -4,9 +4,9 @@ from collections.abc import Callable, Iterable
 from typing import Final
 
 from svcmesh.api.common.authorization import Permission
-from svcmesh.api.common.consistent import read_records
 from svcmesh.api.common.endpoints import DcForwarding, Endpoints
 from svcmesh.api.common.leader import at_leader, at_mesh_primary
+from svcmesh.api.common.store_reads import read_records
 from svcmesh.api.components import Call, Handler
 from svcmesh.errors import SvcmeshError
 from svcmesh.mesh.records import CertificateAuthority, Key, Record, key_of

@@ -8,7 +8,7 @@ import socket
 from collections.abc import Iterator, Mapping
 from typing import Final
 
-from svcmesh.integrations.xds import access_logs, defaults
+from svcmesh.integrations.xds import access_log_config, defaults
 from svcmesh.integrations.xds.clusters import upstream_stat_name
 from svcmesh.integrations.xds.encoding import FROM_ADS, TYPE, Json, duration, encode, socket_address
 from svcmesh.integrations.xds.lanes import LANES, SHARED, server_name
@@ -141,7 +141,7 @@ def _inbound(sidecar: Sidecar, generations: Generations) -> Json:
     host = bind_ip(config.get("bind_address", "")) or sidecar.address
     return _listener(INBOUND, host, config.get("bind_port", sidecar.record.port), chains) | {
         "listener_filters": [_TLS_INSPECTOR],
-        "access_log": access_logs.closed_connections(sidecar.token),
+        "access_log": access_log_config.closed_connections(sidecar.token),
     }
 
 
@@ -156,18 +156,18 @@ def _inbound_http(sidecar: Sidecar) -> Json:
         **_tracing(sidecar),
         "forward_client_cert_details": "SANITIZE_SET",
         "set_current_client_cert_details": {"uri": True},
-        "access_log": access_logs.requests(sidecar.token),
-        "access_log_options": {"access_log_flush_interval": access_logs.FLUSH_INTERVAL},
+        "access_log": access_log_config.requests(sidecar.token),
+        "access_log_options": {"access_log_flush_interval": access_log_config.FLUSH_INTERVAL},
     }
-    return http_filter(APP, fields, access_logs.REQUEST_MARKER, RBAC_FILTER)
+    return http_filter(APP, fields, access_log_config.REQUEST_MARKER, RBAC_FILTER)
 
 
 def _inbound_tcp(token: str) -> Json:
     return _tcp_filter(
         "in",
         APP,
-        access_log=access_logs.open_connections(token),
-        access_log_options={"access_log_flush_interval": access_logs.FLUSH_INTERVAL},
+        access_log=access_log_config.open_connections(token),
+        access_log_options={"access_log_flush_interval": access_log_config.FLUSH_INTERVAL},
     )
 
 

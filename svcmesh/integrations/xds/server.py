@@ -6,8 +6,8 @@ import ssl
 from functools import partial
 
 from svcmesh.config import AgentConfig
-from svcmesh.integrations.xds import access_log, delta, v2
-from svcmesh.integrations.xds.access_log import AccessLogStream
+from svcmesh.integrations.xds import access_log_service, delta, v2
+from svcmesh.integrations.xds.access_log_service import AccessLogStream
 from svcmesh.integrations.xds.calls import Connection, ListenerFactory
 from svcmesh.integrations.xds.delta import DeltaStream
 from svcmesh.integrations.xds.endpoints import ServiceEndpoints
@@ -56,7 +56,7 @@ class XdsServer:
         }
         if proxies is not None:
             calls = proxies.mesh.seen.own
-            methods[access_log.METHOD] = lambda call: AccessLogStream(call, proxies, calls)
+            methods[access_log_service.METHOD] = lambda call: AccessLogStream(call, proxies, calls)
             methods |= v2.methods(endpoints, proxies, self._failures)
 
         def count_refused(bound: str) -> None:

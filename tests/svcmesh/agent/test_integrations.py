@@ -13,7 +13,7 @@ from svcmesh.integrations.xds.messages import ENDPOINTS, METHOD
 from svcmesh.lib.disk.data_dir import DataDir
 from svcmesh.lib.golang.protobuf import text
 from tests.networks import OWN_ADDRESS as ADDRESS
-from tests.svcmesh.integrations.docker.standin import Docker, container
+from tests.svcmesh.integrations.docker.fake_docker import Docker, container
 
 AGENT = f"http://{ADDRESS}:8500/v1"
 EUREKA = f"http://{ADDRESS}:8761/eureka/apps"

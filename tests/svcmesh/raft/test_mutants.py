@@ -27,7 +27,7 @@ from svcmesh.raft.types import (
 from tests.svcmesh.raft.checkers import SafetyChecker
 from tests.svcmesh.raft.cluster import SimCluster
 from tests.svcmesh.raft.servers import SimServer
-from tests.svcmesh.raft.test_groups import (
+from tests.svcmesh.raft.test_cluster_lifecycle import (
     away_while_it_is_named,
     first_server_founds_again,
     newcomer_stops_halfway,

@@ -8,7 +8,7 @@ import pytest
 
 from svcmesh.integrations.docker.containers import Container, Placement, registrations
 from tests.interop.manual import snippets
-from tests.svcmesh.integrations.docker.standin import container
+from tests.svcmesh.integrations.docker.fake_docker import container
 
 HOST = Placement("host1", "10.0.0.5")
 

@@ -25,7 +25,7 @@ from svcmesh.services.probes.docker import DockerProbe
 from tests.patience import until
 from tests.svcmesh.api.fakes import config
 from tests.svcmesh.api.test_permissions import Tokens
-from tests.svcmesh.integrations.docker.standin import Docker, container
+from tests.svcmesh.integrations.docker.fake_docker import Docker, container
 from tests.svcmesh.services.test_local import Published, local_state, service
 
 Story = Callable[[Docker, LocalState, Published], Coroutine[Any, Any, None]]

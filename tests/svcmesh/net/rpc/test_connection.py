@@ -9,7 +9,7 @@ import pytest
 
 from svcmesh.net.rpc import Connection, Methods, connection
 from svcmesh.net.rpc.connection import TRANSITIONS, State
-from tests.svcmesh.net.rpc.test_strangers import Recorder, frame
+from tests.svcmesh.net.rpc.test_misbehaving_peers import Recorder, frame
 
 
 class Transport(Recorder):

@@ -5,7 +5,7 @@ import time
 from types import SimpleNamespace
 from typing import Any
 
-from svcmesh.integrations.xds.access_log import AccessLogStream
+from svcmesh.integrations.xds.access_log_service import AccessLogStream
 from svcmesh.integrations.xds.calls import INVALID_ARGUMENT
 from svcmesh.lib.golang.protobuf import message, number, text
 from svcmesh.mesh.connection_stats import (
