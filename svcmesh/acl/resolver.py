@@ -291,7 +291,7 @@ class AclResolver:
         return reason
 
     def hide(self, token: ResolvedToken, need: RequiredAccess, operation: str) -> None:
-        """Record and log that ACL filtering left the query described by `operation` with no results."""
+        """Record and log that ACL filtering left the query `operation` with no results."""
         if not isinstance(token.authorizer, PermissiveAuthorizer):
             reason = denial_message(token.accessor, need)
             self.denial_log.record(token.accessor, need, f"found nothing for {operation}", reason)

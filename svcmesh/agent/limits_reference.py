@@ -121,7 +121,8 @@ Snapshots are processed in chunks; their limit is listed above.
 
 ## Change history on disk
 
-The change history is retained for {RETENTION_S / 86_400:.0f} days in the file `changes` in `data_dir`. \
+The change history is retained for {RETENTION_S / 86_400:.0f} days \
+in the file `changes` in `data_dir`. \
 It uses at most {format_size(2 * HISTORY_BYTES_MAX)}
 and holds the last {CHANGES_MAX:,} changes. For a check, node or instance that flaps, it keeps \
 the last {DETAILED} changes,

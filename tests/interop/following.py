@@ -115,7 +115,9 @@ def assert_tracks_instances(
 
     def difference() -> str:
         wanted = {*registered.values()}
-        return f"missing {wanted - reached}, extra {reached - wanted}\n{program_output()}\n{agent.output()}"
+        return f"missing {wanted - reached}, extra {reached - wanted}\n" + (
+            f"{program_output()}\n{agent.output()}"
+        )
 
     for count in (1, 2, MANY, len(instances)):
         register(count)

@@ -1,7 +1,7 @@
 """The effects that the catalog replica returns: record changes, status changes and messages.
 
-The view (`view/view.py`) applies the `ViewChange` effects, and `catalog.py` handles the rest. The
-effects of one call are in chronological order.
+The view (`view/view.py`) applies the `ViewChange` effects, and `catalog/catalog.py` handles the
+rest. The effects of one call are in chronological order.
 """
 
 from typing import Literal

@@ -61,8 +61,8 @@ def local_tags(
     `wan_join_port` is this server's WAN gossip port, or -1 if it is not in the WAN pool.
     `wan_join_addr` is its WAN address, or empty if that equals the LAN address. Differs from
     Consul, whose servers always try the LAN address. `revision` is the source revision. In
-    coexistence mode (`is_coexisting`), a server stays out of the WAN pool, where Consul servers would
-    reject it.
+    coexistence mode (`is_coexisting`), a server stays out of the WAN pool, where Consul servers
+    would reject it.
     """
     tags = {
         "role": SERVER_ROLE if is_server and not is_coexisting else CLIENT_ROLE,
@@ -200,8 +200,8 @@ class LanAdmission:
     ) -> None:
         """`name`, `node_id` and `address` identify this agent.
 
-        `on_twin` is called with any other member that has this agent's node ID. `is_coexisting` is True
-        in coexistence mode.
+        `on_twin` is called with any other member that has this agent's node ID. `is_coexisting`
+        is True in coexistence mode.
         """
         self._name, self._node_id, self._address = name, node_id, address
         self._on_twin = on_twin

@@ -64,7 +64,8 @@ def access_problems(facts: AclFacts, result_filter: ResultFilter, name: str) -> 
         )
     if facts.members.acls_disabled:
         yield _ACCESS.warning(
-            f"agents with ACLs disabled: {redact_nodes(facts.members.acls_disabled, result_filter)}",
+            "agents with ACLs disabled: "
+            f"{redact_nodes(facts.members.acls_disabled, result_filter)}",
             "They allow every request. Set acl.enabled on them.",
         )
     yield from _enforcement_problems(facts, result_filter)

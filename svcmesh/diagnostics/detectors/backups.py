@@ -37,7 +37,8 @@ def backup_problems(
     """
     if denied_on:
         yield ProblemSource(Subject.BACKUPS).degraded(
-            f"ACLs deny the requests of the snapshot agent on {redact_nodes(denied_on, result_filter)}",
+            "ACLs deny the requests of the snapshot agent on "
+            f"{redact_nodes(denied_on, result_filter)}",
             f"Set CONSUL_HTTP_TOKEN to a management token in /etc/default/{SERVICE} there, and run "
             f"`systemctl restart {SERVICE}`.",
         )

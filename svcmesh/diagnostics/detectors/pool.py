@@ -91,8 +91,8 @@ def pool_problems(facts: PoolFacts, name: str, result_filter: ResultFilter) -> I
         if facts.name_holder_address and pair.name == name:
             continue
         yield ProblemSource(Subject.AGENT).degraded(
-            f"two agents have the name {redact_node(pair.name, result_filter)}, at {pair.holder} and at "
-            f"{pair.other}: the services of one are hidden",
+            f"two agents have the name {redact_node(pair.name, result_filter)}, at {pair.holder} "
+            f"and at {pair.other}: the services of one are hidden",
             "Start one of them with a different node_name.",
             since_utc=pair.since_utc,
         )

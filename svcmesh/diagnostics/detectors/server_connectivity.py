@@ -58,6 +58,7 @@ def contact_problems(
             f"is cut off from the servers: {detail}"
             if is_one
             else f"{len(names)} agents are cut off from the servers",
-            f"{_ADVICE.get(reason, _TLS)} {_IMPACT if is_store_authoritative else _IMPACT_BEFORE_CUTOVER}",
+            f"{_ADVICE.get(reason, _TLS)} "
+            f"{_IMPACT if is_store_authoritative else _IMPACT_BEFORE_CUTOVER}",
             causes=causes,
         )

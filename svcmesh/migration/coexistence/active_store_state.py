@@ -34,13 +34,13 @@ class ActiveStore(Enum):
     MIGRATING = "moving"
     """A cutover may be in progress. Store requests are paused; Consul serves catalog reads."""
     UNKNOWN = "unknown"
-    """Like `MIGRATING`, but the wait has timed out, so store requests fail instead of pausing."""
+    """Like `MIGRATING`, but the wait timed out: store requests fail instead of pausing."""
     SVCMESH = "svcmesh"
     """Requests are served as they are outside coexistence mode."""
     ROLLING_BACK = "returning"
     """A rollback may be in progress. Store requests are paused; this agent serves catalog reads."""
     CUT_OFF = "unknown (last known: svcmesh)"
-    """Like `ROLLING_BACK`, but the wait has timed out, so store requests fail instead of pausing."""
+    """Like `ROLLING_BACK`, but the wait timed out: store requests fail instead of pausing."""
 
 
 SVCMESH_STATES: Final = frozenset(

@@ -75,8 +75,8 @@ class RaftDir:
         """The reason why no snapshot can be installed, or None if one can."""
         if (self._directory / WAL_DIRECTORY).exists():
             return (
-                f"{self._directory / WAL_DIRECTORY}: this Consul server uses the WAL log store, which "
-                "cannot continue from a snapshot that svcmesh exports"
+                f"{self._directory / WAL_DIRECTORY}: this Consul server uses the WAL log store, "
+                "which cannot continue from a snapshot that svcmesh exports"
             )
         return None
 

@@ -151,8 +151,9 @@ class Attempt:
         if step is Step.WAIT and late_s > PAUSE_TIMEOUT_S:
             missing = join_truncated(sorted(self._agents - self._paused), NAMED_MAX)
             self.fail(
-                f"{missing} did not pause requests within {PAUSE_TIMEOUT_S:g} s: check that svcmesh is "
-                "running there and can reach the servers. A full disk or an expired certificate "
+                f"{missing} did not pause requests within {PAUSE_TIMEOUT_S:g} s: check that "
+                "svcmesh is running there and can reach the servers. "
+                "A full disk or an expired certificate "
                 "can cause this: run `svcmesh doctor` there"
             )
         elif late_s > self.timeout_s:

@@ -69,7 +69,8 @@ class Forwarder:
             consensus: This server's Raft node, or None on a client agent.
             rng: Orders the servers.
             rate: Limits the rate of RPCs to servers.
-            isolation_reason: Returns why this agent cannot reach servers that may be running, or "".
+            isolation_reason: Returns why this agent cannot reach servers that may be running,
+                or "".
         """
         self._isolation_reason = isolation_reason
         self._rate = rate

@@ -69,7 +69,8 @@ class CorruptLogError(StorageError):
 
     def __init__(self, path: Path, description: str) -> None:
         super().__init__(
-            f"{path}: {description}. Acknowledged writes may be missing, so this server will not start. "
+            f"{path}: {description}. Acknowledged writes may be missing, "
+            "so this server will not start. "
             "If the other servers are healthy (run svcmesh operator raft list-peers on one of "
             f"them), stop this server, move {path.parent} away, and start it again to replicate "
             "all data from them. Otherwise, keep the directory and restore a snapshot."

@@ -75,7 +75,8 @@ class RaftCluster:
             expects: The `bootstrap_expect` value. With 0, wait to be added by a leader.
             has_searched: Returns True once the initial join has succeeded or been abandoned.
             announce: Publishes this server's cluster ID as a gossip tag.
-            most_clients_alive: Returns True if enough agents are reachable to trust gossip's failures.
+            most_clients_alive: Returns True if enough agents are reachable to trust the failures
+                that gossip reports.
             directory: The Raft data directory, or None if the state is in memory.
 
         Raises:

@@ -241,7 +241,8 @@ class Consensus:
             await self._writer.run(lambda: self._disk.write_snapshot(meta, state))
             logger.warning(
                 "recovering as a single-server cluster: cluster_id=%s replaces=%s last_index=%d",
-                cluster_id, ",".join(meta.cluster_meta.predecessors) or "(no ID)", self.raft.log.last_index,
+                cluster_id, ",".join(meta.cluster_meta.predecessors) or "(no ID)",
+                self.raft.log.last_index,
             )  # fmt: skip
             self._replace_raft(hard_state, meta, entries)
         finally:
@@ -255,7 +256,8 @@ class Consensus:
         """
         self._is_replacing_log = True
         try:
-            where = f"replaced-{self.raft.cluster_meta.cluster_id or 'unnamed'}-{self.raft.log.last_index}"
+            replaced_id = self.raft.cluster_meta.cluster_id or "unnamed"
+            where = f"replaced-{replaced_id}-{self.raft.log.last_index}"
             await self._writer.run(lambda: self._disk.set_aside(where))
             logger.warning("Raft state was reset; the previous data is in raft/%s", where)
             self.has_caught_up, self._catch_up_read = False, None

@@ -62,7 +62,8 @@ class PeerDiscovery:
             consensus: This server's Raft driver.
             pool: RPC connections to other servers.
             servers: Returns all servers known through gossip, including this one.
-            most_clients_alive: Returns True if enough agents are reachable to trust gossip's failures.
+            most_clients_alive: Returns True if enough agents are reachable to trust the failures
+                that gossip reports.
             directory: Where to persist peer addresses, or None to keep them in memory.
         """
         self._consensus, self._pool, self._servers = consensus, pool, servers

@@ -1,7 +1,7 @@
 """The commands in the Raft log, and the state machine's responses.
 
-A command is the msgpack array `[kind, wall-clock milliseconds, body]`. From cluster version `KEY_AUDIT`
-on, it also has the accessor ID of the requesting token, which is empty if there is none. The time
+A command is the msgpack array `[kind, wall-clock milliseconds, body]`. From cluster version
+`KEY_AUDIT` on, it also has the accessor ID of the requesting token, or an empty string. The time
 comes from the proposer, because servers would diverge if the state machine read a clock. A response
 is `["ok", value]` or `["error", text]`. Both are sent between servers.
 """
@@ -64,7 +64,7 @@ class CommandKind(StrEnum):
     """record type, record IDs; returns whether any existed"""
     ACCESS_BOOTSTRAP = "access.bootstrap"
     """a packed token, the index of the previous bootstrap (0: none); returns like `ACCESS_SET`"""
-    ACCESS_TOKEN_CREATED = "access.made"
+    ACCESS_TOKEN_CREATED = "access.made"  # noqa: S105 -- a command name, not a secret
     """the digest of a configured token's secret ID; see `initial_tokens_component.py`"""
     RESTORE_BEGIN = "restore.begin"
     """restore ID"""

@@ -407,7 +407,7 @@ class KeySpace:
         return self._dropped is None
 
     def clean_up(self, should_pause: Callable[[], bool] = lambda: False) -> None:
-        """Remove hidden keys from the table until `should_pause` returns True. Call again to resume."""
+        """Remove hidden keys until `should_pause` returns True. Call again to resume."""
         while (dropped := self._dropped) is not None:
             keys = list(islice(self._entries.keys(dropped.span, with_hidden=True), KEYS_PER_STEP))
             walks = tuple(self._iterators)

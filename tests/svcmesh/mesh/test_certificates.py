@@ -141,7 +141,8 @@ def with_external_root(
     begins, ends = (datetime.fromtimestamp(NOW + day * DAY_S, UTC) for day in days)
     root = sign(
         key.public_key(), key,
-        name=common_name("Example"), serial=serial, not_before=begins, not_after=ends, key_usages=CA_KEY_USAGES,
+        name=common_name("Example"), serial=serial, not_before=begins, not_after=ends,
+        key_usages=CA_KEY_USAGES,
     )  # fmt: skip
     pem = root.public_bytes(Encoding.PEM).decode()
     return with_root(authority, key_pem(key).decode(), pem, leaf_life_s=DAY_S, now_utc=NOW)
