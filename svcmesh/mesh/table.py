@@ -180,13 +180,8 @@ def _remove(index: dict[str, list[_R]], name: str, record: _R) -> None:
 
 def _rank(intention: Intention) -> tuple[int, str, str, bool, str]:
     """Return a sort key that puts the intention that takes precedence first."""
-    return (
-        -intention.precedence,
-        intention.destination.lower(),
-        intention.source.lower(),
-        intention.action == ALLOW,
-        intention.id,
-    )
+    names = intention.destination.lower(), intention.source.lower()
+    return -intention.precedence, *names, intention.action == ALLOW, intention.id
 
 
 def _ordered(groups: Iterable[Iterable[Intention]]) -> list[Intention]:
