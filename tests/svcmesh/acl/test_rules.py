@@ -131,7 +131,8 @@ def test_translation_is_case_insensitive() -> None:
 # A policy rule: resource, name, whether it is a prefix, and access level.
 PlainRule = tuple[str, str, bool, str]
 
-resources = st.sampled_from([resource.value for resource in Resource])
+# Intention permissions are part of service rules; they have no rule type of their own.
+resources = st.sampled_from([kind.value for kind in Resource if kind is not Resource.INTENTION])
 plain_rules: st.SearchStrategy[PlainRule] = st.builds(
     lambda resource, name, is_prefix, word: (
         resource,
