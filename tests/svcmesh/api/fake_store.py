@@ -136,10 +136,10 @@ class FakeStoreParts:
     async def problems(self) -> Sequence[str]:
         return self.membership_problems
 
-    async def unreached(self) -> dict[str, str]:
+    async def unreachable_servers(self) -> dict[str, str]:
         return {}
 
-    async def outlook(self) -> None:
+    async def diagnose_no_leader(self) -> None:
         return None
 
     @property

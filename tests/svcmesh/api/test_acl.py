@@ -481,11 +481,11 @@ async def test_non_leader_forwards_requests_with_their_token() -> None:
         await with_tokens(agent)
         api = HttpApi(leader)
 
-        async def pass_on(method: str, request: object, *, hops: int, **_: object) -> object:
+        async def forward(method: str, request: object, *, hops: int, **_: object) -> object:
             assert method == acl.METHOD
             return await api.serve_agent([request, hops + 1], 10.0)
 
-        agent.store.is_leader, agent.store.pass_on = False, pass_on
+        agent.store.is_leader, agent.store.forward = False, forward
         call = Caller(client)
         created = await call("PUT", f"policy?token={ROOT}", {"Name": "a"}, token="")
         assert created.status == 200

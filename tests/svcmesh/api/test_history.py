@@ -26,9 +26,9 @@ def fill(agent: FakeAgent) -> None:
         agent.changes.add(Change(now_utc - ago_s, what, node, **more))
 
     add(80_000, K.NODE_JOINED, "n2")
-    add(80_000, K.TALLY, "n2", new="1", is_news=False)
+    add(80_000, K.TALLY, "n2", new="1", is_new=False)
     add(3600, K.REDEFINED, service="web", service_id="web", old="1", new="2", text="meta")
-    add(3600, K.TALLY, "", service="web", old='{"1":1}', new='{"2":1}', is_news=False)
+    add(3600, K.TALLY, "", service="web", old='{"1":1}', new='{"2":1}', is_new=False)
     web = {"service": "web", "service_id": "web", "check_id": "c", "check": "HTTP"}
     add(3500, K.HEALTH, **web, old="passing", new="critical", text="no disk")
     add(3440, K.HEALTH, **web, old="critical", new="passing")

@@ -48,7 +48,7 @@ async def test_large_response_is_encoded_once_for_all_clients(
         return await encode_json_body(call, value, *more)
 
     for module in ("svcmesh.api.kv", "svcmesh.net.http.responses"):
-        monkeypatch.setattr(f"{module}.dress", record_and_encode)
+        monkeypatch.setattr(f"{module}.encode_json_body", record_and_encode)
     for number in range(keys_count):
         await client.put(f"/v1/kv/t/{number}", data=b"v" * value_bytes)
     first, second = [await client.get("/v1/kv/t/?recurse") for _ in range(2)]

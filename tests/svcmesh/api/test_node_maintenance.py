@@ -17,7 +17,7 @@ async def test_error_says_whether_the_node_has_failed(is_alive: bool, text: str)
         raise RemoteCommandError(UNREACHED, "unreachable")
 
     agent = FakeAgent()
-    agent.errands = SimpleNamespace(send=send)
+    agent.remote_commands = SimpleNamespace(send=send)
     agent.view.apply(NodeHealthChanged(NodeId(agent.node_id), is_alive=is_alive))
     async with serving(agent) as client:
         answer = await client.call("PUT", "/v1/node/maintenance/n1?enable=true")

@@ -63,7 +63,7 @@ class FailingCalls(Calls):
             raise self._why or RpcRefusedError("")
         return {"has_state": True}
 
-    async def loss(self) -> None:
+    async def wait_for_disconnect(self) -> None:
         left_s = self._cut_at - asyncio.get_running_loop().time()
         await (asyncio.Event().wait() if self._why is None else asyncio.sleep(left_s))
 

@@ -145,5 +145,5 @@ async def test_refused_connections_are_tolerated_until_consul_servers_have_left(
     status: MemberStatus, is_patient: bool, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     lan = await pool_after(monkeypatch, MemberUpdated(member("c1", status, role="consul")))
-    assert lan.pool.gossip.heeds_refusals is not is_patient
+    assert lan.pool.gossip.uses_crash_evidence is not is_patient
     assert list(lan.consul_servers) == ["c1"] * is_patient

@@ -48,7 +48,7 @@ class Inner:
     def __init__(self, call: Any, *_: object) -> None:
         self.call, self.taken = call, list[Request]()
 
-    def take(self, request: Request) -> None:
+    def handle_request(self, request: Request) -> None:
         self.taken.append(request)
 
     def tell(self, type_url: str, **resources: str) -> None:

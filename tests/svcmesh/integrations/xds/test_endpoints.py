@@ -57,7 +57,7 @@ def following(
 ) -> ServiceEndpoints:
     """Build `ServiceEndpoints` for a catalog. `more` is passed to `Instances`."""
     view, config = view or view_with_web(), load_config({"dev": True}, [])
-    sources = {"judge": None, "queries": FakeAgent().queries, **more}
+    sources = {"resolver": None, "queries": FakeAgent().queries, **more}
     return ServiceEndpoints(config, view, Instances(config, view, readiness=readiness, **sources))
 
 
@@ -177,7 +177,7 @@ def test_instances_are_filtered_by_the_default_token(rights: Authorizer, expecte
         listen=lambda _: None,
         hide_by_default=lambda need, _: hidden.append(need),
     )
-    assert told("web", expected, judge=resolver)
+    assert told("web", expected, resolver=resolver)
     # The missing permission is recorded.
     assert [need.name for need in hidden] == ([] if expected else ["web"])
 
@@ -296,7 +296,7 @@ def test_remote_lookups_use_the_sidecar_token() -> None:
         elsewhere = {"Service": "db", "Failover": {"Datacenters": ["dc2"]}}
         await agent.queries.create({"Name": "far", "Service": elsewhere})
         subject = following(
-            agent.view, judge=agent.acl_resolver, queries=agent.queries, others=Others()
+            agent.view, resolver=agent.acl_resolver, queries=agent.queries, others=Others()
         )
         for name in "db.connect.dc2", "far.query":
             subject.follow(name, lambda _: None, "of-web")
@@ -320,7 +320,7 @@ async def test_instances_are_filtered_by_the_current_permissions_of_the_client_t
     resolver: Any = SimpleNamespace(
         default_authorizer=EVERYTHING, listen=lambda _: None, find=find, hide_from_token=AsyncMock()
     )
-    subject = following(judge=resolver)
+    subject = following(resolver=resolver)
     news: asyncio.Queue[bytes] = asyncio.Queue()
     subject.follow("web", lambda it: news.put_nowait(it.packed), "of-api")
     try:

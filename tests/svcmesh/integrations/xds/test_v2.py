@@ -58,7 +58,7 @@ class Endpoints:
         self.followed.response = response(messages.ENDPOINTS, (packed,), version=1)
         self.tell(self.followed)
 
-    def leave(self, followed: Any, _: Any) -> None:
+    def unsubscribe(self, followed: Any, _: Any) -> None:
         assert followed is self.followed
         self.followed = None
 

@@ -12,10 +12,10 @@ from tests.pipes import LivenessPipe
 
 RUN = """
 import asyncio, sys
-from svcmesh.lib.loop.children import running
+from svcmesh.lib.loop.children import managed_child
 
 async def run(*command):
-    async with running(command) as child:
+    async with managed_child(command) as child:
         print("guarded", flush=True)
         await child.wait()
 

@@ -82,7 +82,7 @@ def test_rollback_completes_only_once_consul_has_a_leader() -> None:
         assert subject.active_store.current is ActiveStore.ROLLING_BACK
         await asyncio.sleep(30.0)
         assert subject.active_store.current is ActiveStore.CUT_OFF
-        subject.is_leader.set()
+        subject.leads.set()
         await asyncio.sleep(0.1)
         assert subject.active_store.current is ActiveStore.CONSUL
         task.cancel()

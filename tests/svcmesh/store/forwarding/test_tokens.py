@@ -49,7 +49,7 @@ class Restarted:
             leader=None,
             raft=SimpleNamespace(log=log_of_it),
         )
-        self.group = SimpleNamespace(is_leaderless=True)
+        self.cluster = SimpleNamespace(is_leaderless=True)
 
     def tokens(self, *named: str) -> StoredTokens:
         return StoredTokens(cast("StoreServer", self), named.__contains__)
@@ -65,7 +65,7 @@ def test_without_a_leader_tokens_resolve_as_of_the_end_of_the_log() -> None:
     assert tokens.recall("revoked") is None
     assert tokens.recall("guessed") is None
     # Once there is a leader, the log on disk is no longer used.
-    server.group.is_leaderless = False
+    server.cluster.is_leaderless = False
     assert tokens.recall("root") is None
 
 
