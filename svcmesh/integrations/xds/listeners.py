@@ -18,7 +18,6 @@ from svcmesh.integrations.xds.sidecars import (
     HTTP_PROTOCOLS,
     Sidecar,
     Upstream,
-    bind_ip,
     exposed_cluster,
 )
 from svcmesh.integrations.xds.tls import CALLERS, ROOTS, inbound_tls
@@ -137,9 +136,8 @@ def _inbound(sidecar: Sidecar, generations: Generations) -> Json:
         | {"filter_chain_match": {"server_names": _server_names(lane)}}
         for lane in (*LANES, SHARED)
     ]
-    config = sidecar.config
-    host = bind_ip(config.get("bind_address", "")) or sidecar.address
-    return _listener(INBOUND, host, config.get("bind_port", sidecar.record.port), chains) | {
+    port = sidecar.config.get("bind_port", sidecar.record.port)
+    return _listener(INBOUND, sidecar.bind_host, port, chains) | {
         "listener_filters": [_TLS_INSPECTOR],
         "access_log": access_log_config.closed_connections(sidecar.token),
     }
@@ -189,7 +187,7 @@ def _exposed(sidecar: Sidecar) -> Iterator[Json]:
         routes_by_port.setdefault(path["ListenerPort"], []).append(route)
     for port, routes in routes_by_port.items():
         chain = {"filters": [_static_http(f"exposed-{port}", routes)]}
-        yield _listener(f"paths-{port}", sidecar.address, port, [chain])
+        yield _listener(f"paths-{port}", sidecar.bind_host, port, [chain])
 
 
 def _listener(name: str, host: str, port: int, chains: list[Json]) -> Json:

@@ -73,6 +73,11 @@ class Sidecar(Struct, frozen=True):
         return self._settings()[0]
 
     @property
+    def bind_host(self) -> str:
+        """The IP address of the listeners that other hosts connect to."""
+        return bind_ip(self.config.get("bind_address", "")) or self.address
+
+    @property
     def protocol(self) -> str:
         """The protocol of the local service."""
         return self._protocol(self.proxy, self.record.stands_for)

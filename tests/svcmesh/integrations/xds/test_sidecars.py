@@ -144,3 +144,9 @@ def test_metric_label_of_an_upstream_is_one_unambiguous_word(service, label):
 def test_idle_timeouts_are_disabled_in_both_directions(protocol, idle_timeout_field):
     for listener in listeners(sidecar(protocol, Upstreams=[DB]), {}).values():
         assert {*nested_fields_untrusted(listener, 3, 3, 4, 2, idle_timeout_field)} == {b""}
+
+
+def test_exposed_paths_listen_on_the_bind_address():
+    path = {"ListenerPort": 21500, "LocalPathPort": 80, "Protocol": "http", "Path": "/health"}
+    one = sidecar(Expose={"Paths": [path]}, Config={"bind_address": "127.0.0.77"})
+    assert b"127.0.0.77" in listeners(one, {})["paths-21500"]
