@@ -14,6 +14,7 @@ from svcmesh.catalog.records import PROXY_KIND, MeshServiceRecord, ServiceRecord
 from svcmesh.lib.golang.formats import PORT_MAX, join_host_port
 from svcmesh.lib.golang.json_fields import DecodeOptions, JsonFields
 from svcmesh.services.definitions.checks import CheckDefinition
+from svcmesh.services.definitions.mesh_modes import read_mesh_gateway, read_mode, read_proxy_mode
 from svcmesh.services.probes.tcp import SidecarProbe, TcpProbe
 
 ORDINARY: Final = ("", "typical")
@@ -69,9 +70,7 @@ def with_role(record: ServiceRecord, fields: JsonFields, *, is_native: bool) -> 
             raise fields.error("Port must be set for a Connect proxy")
         if is_native:
             raise fields.error("A Proxy cannot also be Connect Native, only typical services")
-        text = orjson.dumps(
-            {**proxy_json, "MeshGateway": {}, "Expose": proxy_json.get("Expose", {})}
-        )
+        text = orjson.dumps(proxy_json)
         return MeshServiceRecord(
             **base, kind=kind, stands_for=proxy_json["DestinationServiceName"], proxy=text.decode()
         )
@@ -181,13 +180,14 @@ def _read_proxy(fields: JsonFields) -> dict[str, Any]:
         _read_upstream(upstream) for upstream in fields.nested_list("Upstreams") if upstream
     ]:
         parsed["Upstreams"] = upstreams
-    if (expose := fields.nested("Expose")) is not None and (found := _read_expose(expose)):
-        parsed["Expose"] = found
+    parsed |= read_proxy_mode(fields)
+    parsed["MeshGateway"] = read_mesh_gateway(fields)
+    expose = fields.nested("Expose")
+    parsed["Expose"] = {} if expose is None else _read_expose(expose)
     fields.reject_unsupported(
         {
-            "mesh gateways": ("MeshGateway",),
             "Unix sockets of services": ("LocalServiceSocketPath",),
-            "transparent proxies": ("Mode", "TransparentProxy"),
+            "transparent proxies": ("TransparentProxy",),
             "Envoy extensions": ("EnvoyExtensions",),
             "proxy access logs": ("AccessLogs",),
         }
@@ -221,18 +221,18 @@ def _read_upstream(fields: JsonFields) -> dict[str, Any]:
         raise fields.error("Upstreams.LocalBindPort: an upstream requires a local port")
     if config := fields.mapping("Config"):
         parsed["Config"] = config
+    parsed |= read_mode(fields, "DestinationNamespace", "default", "namespaces")
+    parsed |= read_mode(fields, "DestinationPartition", "default", "admin partitions")
+    parsed["MeshGateway"] = read_mesh_gateway(fields)
     fields.reject_unsupported(
         {
-            "mesh gateways": ("MeshGateway",),
-            "namespaces": ("DestinationNamespace",),
-            "admin partitions": ("DestinationPartition",),
             "cluster peerings": ("DestinationPeer",),
             "Unix sockets of upstreams": ("LocalBindSocketPath", "LocalBindSocketMode"),
         }
     )
     fields.skip("CentrallyConfigured")
     fields.finish()
-    return {**parsed, "MeshGateway": {}}
+    return parsed
 
 
 def _read_expose(fields: JsonFields) -> dict[str, Any]:

@@ -189,7 +189,7 @@ def test_unsupported_sidecar_is_rejected(write: Write) -> None:
     proxy = {"mode": "transparent"}
     service = {"name": "web", "connect": {"sidecar_service": {"proxy": proxy}}}
     text = load_error(write("web.json", {"service": service}))
-    assert "service.connect.sidecar_service: mode: transparent proxies are not supported" in text
+    assert "service.connect.sidecar_service: Mode: transparent proxies are not supported" in text
 
 
 @pytest.mark.parametrize(

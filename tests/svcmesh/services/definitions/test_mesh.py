@@ -138,3 +138,19 @@ def test_default_check_connects_where_the_sidecar_listens(proxy: dict[str, Any],
     found = sidecar_of(web, port=21000)
     assert found is not None
     assert found.checks[0].source == SidecarProbe(f"{host}:21000")
+
+
+def test_modes_that_need_no_unsupported_feature_are_kept():
+    direct = {"MeshGateway": {"Mode": "none"}}
+    upstream = {"DestinationName": "db", "LocalBindPort": 2, "DestinationNamespace": "default"}
+    given = {"Mode": "direct", **direct, "Upstreams": [upstream | direct]}
+    record = parse(PROXY | {"Proxy": {"DestinationServiceName": "a", **given}}).record
+    proxy = json.loads(record.proxy)
+    assert (proxy["Mode"], proxy["MeshGateway"]) == ("direct", {"Mode": "none"})
+    assert proxy["Upstreams"] == [{"DestinationType": "service", **upstream, **direct}]
+
+
+def test_mode_that_needs_a_mesh_gateway_is_rejected():
+    proxy = {"DestinationServiceName": "a", "MeshGateway": {"Mode": "local"}}
+    with pytest.raises(ConfigError, match="MeshGateway: mesh gateways are not supported"):
+        parse(PROXY | {"Proxy": proxy})

@@ -1,0 +1,36 @@
+"""Parses the mode fields that proxies, upstreams and config entries share.
+
+Each field selects an unsupported feature, except for the one value that describes what svcmesh
+always does. That value is accepted, and returned to clients as it was written.
+"""
+
+from svcmesh.lib.golang.json_fields import JsonFields
+
+
+def read_mode(fields: JsonFields, name: str, supported: str, feature: str) -> dict[str, str]:
+    """Return `{name: supported}` if the field has that value, or `{}` if it is empty.
+
+    Raises:
+        FieldError: The field has a different value, which requires `feature`.
+    """
+    mode = fields.string(name)
+    if mode not in ("", supported):
+        raise fields.error(f"{name}: {feature} are not supported: expected {supported!r}")
+    return {name: mode} if mode else {}
+
+
+def read_proxy_mode(fields: JsonFields) -> dict[str, str]:
+    """Read the field `Mode` of a proxy or config entry, as `read_mode` does."""
+    return read_mode(fields, "Mode", "direct", "transparent proxies")
+
+
+def read_mesh_gateway(fields: JsonFields) -> dict[str, str]:
+    """Return the value of `MeshGateway`. Raise `FieldError` if it requires a gateway."""
+    gateway = fields.nested("MeshGateway")
+    if gateway is None:
+        return {}
+    mode = gateway.string("Mode")
+    gateway.finish()
+    if mode not in ("", "none"):
+        raise fields.error("MeshGateway: mesh gateways are not supported: expected the mode 'none'")
+    return {"Mode": mode} if mode else {}
