@@ -11,7 +11,7 @@ from cryptography.hazmat.primitives import serialization
 
 from cli.client import Client, Json
 from cli.errors import ApiError, CommandError
-from cli.grpc_address import grpc_address
+from cli.grpc_address import grpc_addresses
 from cli.output import echo
 from cli.subprocesses import describe_exit, start_failure
 from svcmesh.lib.disk.durable import publish_file
@@ -42,7 +42,7 @@ def sync_certificate_files(
             blocking = [("index", str(index)), ("wait", f"{WAIT_S}s")] if index else []
             leaf = client.read(path, blocking)
             roots = client.get("/v1/connect/ca/roots")["Roots"]
-            agent = "" if written else grpc_address(client, service)
+            agent = "" if written else grpc_addresses(client, service).plaintext
         except ApiError as error:
             if not written:
                 raise CommandError(

@@ -8,7 +8,6 @@ from cli.client import ACCESS, READER, Client, Json, NotFoundError, failing
 from cli.errors import ApiError, CommandError
 from cli.flags import flag
 from cli.groups import Lazy, LazyGroup
-from cli.grpc_address import grpc_address
 from cli.inputs import read_file
 from cli.output import echo
 from cli.tables import print_json
@@ -49,8 +48,17 @@ def envoy(
         "Address at which Envoy serves /ready, for health checks from other hosts.", "host:port"
     ),
     grpc_addr: str | None = flag(
-        "The agent's gRPC address. Default: CONSUL_GRPC_ADDR, or the address the agent reports.",
+        "The agent's gRPC address; https:// forces TLS. Default: CONSUL_GRPC_ADDR, or the address "
+        "the agent reports.",
         "host:port",
+    ),
+    grpc_ca_file: str | None = flag(
+        "CA file that verifies ports.grpc_tls. Default: CONSUL_GRPC_CACERT, or -ca-file.",
+        "path",
+    ),
+    grpc_ca_path: str | None = flag(
+        "CA directory, instead of -grpc-ca-file. Default: CONSUL_GRPC_CAPATH, or -ca-path.",
+        "path",
     ),
     envoy_binary: str | None = flag(
         "Path to the Envoy binary. Default: envoy, from the PATH.", "path"
@@ -81,6 +89,7 @@ def envoy(
     from cli.envoy import bootstrap_of, envoy_address, static_listener
     from cli.envoy_process import check_version, run_envoy
     from cli.envoy_settings import EnvoySettings
+    from cli.grpc_tls import agent_endpoint, transport_socket
 
     if gateway:
         raise CommandError("-gateway: gateways are not supported")
@@ -97,11 +106,18 @@ def envoy(
     if not (sidecar_for or proxy_id):
         sidecar_for, proxy_id = os.getenv("CONNECT_SIDECAR_FOR"), os.getenv("CONNECT_PROXY_ID")
     proxy = _find_proxy(client, sidecar_for or "", proxy_id or "")
-    if not (agent_address := grpc_addr or PrefixedEnvironment(os.environ).text("GRPC_ADDR")):
-        with failing("Error looking up the agent's gRPC port"):
-            agent_address = grpc_address(client, proxy["Proxy"]["DestinationServiceName"])
-    if not agent_address:
-        raise CommandError("gRPC is disabled on the agent: set ports.grpc, usually to 8502")
+    environment = PrefixedEnvironment(os.environ)
+    grpc_ca = (grpc_ca_file or "", grpc_ca_path or "")
+    if not any(grpc_ca):
+        grpc_ca = (environment.text("GRPC_CACERT"), environment.text("GRPC_CAPATH"))
+    with failing("Error looking up the agent's gRPC port"):
+        agent_address, is_tls = agent_endpoint(
+            client,
+            proxy["Proxy"]["DestinationServiceName"],
+            grpc_addr or environment.text("GRPC_ADDR"),
+            has_ca=any(grpc_ca),
+        )
+    trusted = grpc_ca if any(grpc_ca) else (access.tls.ca_file, access.tls.ca_path)
     defaults = {} if no_central_config else _proxy_defaults(client)
     settings = EnvoySettings(defaults | (proxy["Proxy"].get("Config") or {}), os.environ)
     listeners = settings.metrics_listeners(
@@ -116,6 +132,7 @@ def envoy(
     config = bootstrap_of(
         proxy,
         agent=agent_address,
+        agent_tls=transport_socket(*trusted) if is_tls else None,
         admin=admin_bind or "",
         token=access.token or "",
         listeners=listeners,

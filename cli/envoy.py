@@ -28,6 +28,7 @@ def bootstrap_of(
     admin: str,
     token: str,
     listeners: Sequence[Json],
+    agent_tls: Json = None,
     admin_log: str = "",
     metrics_backend_port: int = 0,
 ) -> Json:
@@ -39,15 +40,13 @@ def bootstrap_of(
         admin: The address of Envoy's admin interface.
         token: The ACL token; empty for none.
         listeners: Static listeners, from `static_listener`.
+        agent_tls: The transport socket for the connection to the agent; None for plaintext.
         admin_log: The file that logs requests to the admin interface; empty for none.
         metrics_backend_port: The loopback port of the `METRICS_BACKEND` cluster; 0 for none.
 
     Raises:
         CommandError: An address is invalid.
     """
-    if agent.startswith("https://"):
-        text = f"{agent!r}: sidecars require plaintext gRPC: use the agent's ports.grpc"
-        raise CommandError(text)
     ads_source = {"ads": {}, "resource_api_version": "V3"}
     service: dict[str, object] = {"envoy_grpc": {"cluster_name": AGENT, "retry_policy": RECONNECT}}
     if token:
@@ -63,7 +62,8 @@ def bootstrap_of(
         admin_section["access_log"] = [{"name": "file", "typed_config": file}]
     clusters = [
         _cluster(AGENT, envoy_address(agent, "-grpc-addr"))
-        | {"typed_extension_protocol_options": {_OPTIONS: options}},
+        | {"typed_extension_protocol_options": {_OPTIONS: options}}
+        | ({"transport_socket": agent_tls} if agent_tls else {}),
         _cluster(ADMIN, admin_section["address"]),
     ]
     if metrics_backend_port:

@@ -21,6 +21,8 @@ from svcmesh.api.debug_config import debug_config
 from svcmesh.api.status import leader_address
 from svcmesh.cluster.lan.servers import server_address
 from svcmesh.cluster.lan.tags import is_server
+from svcmesh.compatibility import CONSUL_VERSION, ENVOY_VERSIONS
+from svcmesh.config import AgentConfig
 from svcmesh.errors import ConfigError, JoinUnreachableError
 from svcmesh.lib.filters.schema import Number, Schema, Text, ValueMap
 from svcmesh.lib.golang.formats import error_list
@@ -30,12 +32,6 @@ from svcmesh.net.http.responses import empty_response, json_response
 from svcmesh.revision import revision
 from svcmesh.services.definitions.checks import Ttl
 from svcmesh.services.probes.script import ScriptProbe
-
-CONSUL_VERSION: Final = "1.8.7"
-"""The Consul API version that the agent reports.
-
-Clients such as Nomad and consul-esm check it. The svcmesh version is appended as build metadata.
-"""
 
 HOSTS_MAX: Final = 20
 """The maximum number of addresses in one line of `svcmesh info`."""
@@ -98,8 +94,22 @@ async def self_(call: Call) -> Response:
             "Member": member_json(components.lan.pool.gossip.local),
             "Stats": stats(components),
             "Meta": {**config.node_meta, "consul-network-segment": ""},
+            **_xds_section(config),
         },
     )
+
+
+def _xds_section(config: AgentConfig) -> dict[str, object]:
+    """Return the `xDS` field of `/v1/agent/self`, or nothing if gRPC is disabled."""
+    plaintext, tls = config.ports.grpc, config.ports.grpc_tls
+    if plaintext <= 0 and tls <= 0:
+        return {}
+    section = {
+        "SupportedProxies": {"envoy": ENVOY_VERSIONS},
+        "Port": tls if tls > 0 else plaintext,
+        "Ports": {"Plaintext": plaintext, "TLS": tls},
+    }
+    return {"xDS": section}
 
 
 async def members(call: Call) -> Response:

@@ -1,6 +1,7 @@
 """`connect envoy`: the bootstrap configuration, and Envoy's arguments."""
 
 import json
+from pathlib import Path
 from typing import Any
 
 import pytest
@@ -107,3 +108,47 @@ def test_ready_listener_can_be_given_as_host_and_port(run: Run, api: StubApi) ->
     host, port = "-envoy-ready-bind-address=127.0.0.1", "-envoy-ready-bind-port=9"
     assert bootstrap(run, api, host, port).out == bootstrap(run, api, "-address=127.0.0.1:9").out
     assert "require each other" in bootstrap(run, api, port).err
+
+
+CA = "-----BEGIN CERTIFICATE-----\nAAAA\n-----END CERTIFICATE-----\n"
+
+
+def trusted_ca(result: Result) -> str | None:
+    socket = json.loads(result.out)["static_resources"]["clusters"][0].get("transport_socket")
+    if socket is None:
+        return None
+    context = socket["typed_config"]["common_tls_context"]["validation_context"]
+    return str(context["trusted_ca"]["inline_string"])
+
+
+@pytest.mark.parametrize(
+    ("address", "is_tls"),
+    [
+        ("", True),
+        ("unix://grpc.sock", True),
+        ("https://127.0.0.1:1", True),
+        ("127.0.0.1:18503", True),
+        ("127.0.0.1:18502", False),
+        ("http://127.0.0.1:18503", False),
+    ],
+)
+def test_grpc_ca_is_used_unless_the_address_is_plaintext(
+    run: Run, api: StubApi, tmp_path: Path, address: str, is_tls: bool
+) -> None:
+    api.answer(GRPC, {"Addresses": [], "Port": 18502, "TLSPort": 18503})
+    (tmp_path / "ca.pem").write_text(CA)
+    flags = [f"-grpc-addr={address}"] if address else []
+    result = bootstrap(run, api, f"-grpc-ca-file={tmp_path}/ca.pem", *flags)
+    assert trusted_ca(result) == (CA if is_tls else None)
+
+
+def test_agent_with_only_a_tls_port_requires_a_ca(
+    run: Run, api: StubApi, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    api.answer(GRPC, {"Addresses": [], "Port": -1, "TLSAddresses": ["127.0.0.9"], "TLSPort": 18503})
+    assert "set -grpc-ca-file" in bootstrap(run, api).err
+    monkeypatch.setenv("CONSUL_GRPC_CAPATH", str(tmp_path))
+    assert "no PEM certificate" in bootstrap(run, api).err
+    (tmp_path / "ca.pem").write_text(f"not a certificate\n{CA}")
+    result = bootstrap(run, api)
+    assert (agent_address(result), trusted_ca(result)) == (("127.0.0.9", 18503), CA)

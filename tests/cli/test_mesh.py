@@ -168,7 +168,7 @@ def test_envoy_rejects_a_service_that_is_not_a_proxy(run: Run, api: StubApi) -> 
     ("address", "says"),
     [
         ("localhost:8502", ""),
-        ("https://127.0.0.1:8503", "require plaintext gRPC"),
+        ("https://127.0.0.1:8503", "set -grpc-ca-file"),
         ("127.0.0.1:85030", "expected HOST:PORT"),
         ("127.0.0.1", "expected HOST:PORT"),
         ("no host:8502", "no such host"),

@@ -27,6 +27,7 @@ from svcmesh.net.http.bodies import DECODE_FAILED, read_fields
 from svcmesh.net.http.encoding import BASE_HEADERS
 from svcmesh.net.http.messages import ApiError, Response
 from svcmesh.net.http.responses import json_response
+from svcmesh.services.definitions.config_entries import require_default_tenant
 
 PEM_HEADERS: Final = {**BASE_HEADERS, "Content-Type": "application/pem-certificate-chain"}
 
@@ -108,14 +109,21 @@ async def leaf(call: Call) -> Response:
 async def grpc(call: Call) -> Response:
     """Return where this agent serves xDS, to any token that may run the service's sidecar."""
     config = call.components.config
-    return await json_response(call, {"Addresses": config.grpc_addrs, "Port": config.ports.grpc})
+    body = {
+        "Addresses": config.grpc_addrs,
+        "Port": config.ports.grpc,
+        "TLSAddresses": config.grpc_tls_addrs,
+        "TLSPort": config.ports.grpc_tls,
+    }
+    return await json_response(call, body)
 
 
 async def authorize(call: Call, _: MeshTable) -> Response:
     """Report whether the holder of a client certificate may connect to the target service."""
     fields = await read_fields(call.request, failed=f"Bad request: {DECODE_FAILED}")
     target, uri = fields.string("Target"), fields.string("ClientCertURI")
-    fields.skip("ClientCertSerial", "Namespace")
+    fields.skip("ClientCertSerial")
+    require_default_tenant(fields, "Namespace", "Partition")
     fields.finish()
     if not target:
         raise ApiError(400, "Bad request: Target service must be specified")

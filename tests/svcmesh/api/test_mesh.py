@@ -5,8 +5,8 @@ import time
 import pytest
 
 from svcmesh.mesh.connection_stats import ConnectionStats
-from tests.svcmesh.api.client import Client
-from tests.svcmesh.api.fakes import FakeAgent
+from tests.svcmesh.api.client import Client, serving
+from tests.svcmesh.api.fakes import FakeAgent, config
 
 INTENTIONS = "/v1/connect/intentions"
 CONFIG = "/v1/connect/ca/configuration"
@@ -217,4 +217,19 @@ async def test_service_resolver_error_suggests_prepared_queries(client: Client) 
 
 async def test_grpc_endpoint_returns_the_xds_port(client: Client, agent: FakeAgent) -> None:
     shown = (await client.get("/v1/agent/connect/grpc/web")).json
-    assert shown == {"Addresses": [*agent.config.grpc_addrs], "Port": agent.config.ports.grpc}
+    assert shown == {
+        "Addresses": [*agent.config.grpc_addrs],
+        "Port": agent.config.ports.grpc,
+        "TLSAddresses": [*agent.config.grpc_tls_addrs],
+        "TLSPort": agent.config.ports.grpc_tls,
+    }
+
+
+async def test_self_lists_envoy_versions_only_if_grpc_is_enabled(client: Client) -> None:
+    assert "xDS" not in (await client.get("/v1/agent/self")).json
+    async with serving(FakeAgent(config=config(**{"grpc-port": 8502}))) as with_grpc:
+        assert (await with_grpc.get("/v1/agent/self")).json["xDS"] == {
+            "SupportedProxies": {"envoy": ["1.40.2"]},
+            "Port": 8502,
+            "Ports": {"Plaintext": 8502, "TLS": -1},
+        }
