@@ -105,7 +105,7 @@ def decode_message_untrusted(data: bytes) -> PacketMessage:
     if kind == message_types.USER:
         return UserMessage(body)
     if kind not in _BY_NUMBER:
-        raise DecodeError(reasons.UNKNOWN_TYPE, f"type {kind} in a packet")
+        raise DecodeError(reasons.UNKNOWN_TYPE, f"message type {kind} is not valid in a packet")
     return _BY_NUMBER[kind].decode_untrusted(body)
 
 

@@ -91,7 +91,7 @@ def split_compound_untrusted(data: bytes) -> tuple[list[bytes], bool]:
     count = data[1] if len(data) > 1 else 0
     position = COMPOUND_OVERHEAD_BYTES + count * PART_OVERHEAD_BYTES
     if not count or len(data) < position:
-        raise DecodeError(reasons.COMPOUND_CUT, "no parts, or truncated length table")
+        raise DecodeError(reasons.COMPOUND_CUT, "compound message is empty or truncated")
     parts: list[bytes] = []
     for entry in range(COMPOUND_OVERHEAD_BYTES, position, PART_OVERHEAD_BYTES):
         end = position + (data[entry] << 8 | data[entry + 1])

@@ -80,7 +80,7 @@ class LzwDecoder:
             elif code == last_code and previous is not None:
                 expansion = previous + previous[:1]
             else:
-                raise DecodeError(reasons.BAD_COMPRESSION, f"code {code} is not defined")
+                raise DecodeError(reasons.BAD_COMPRESSION, f"LZW code {code} is not defined")
             room -= len(expansion)
             if room < 0:
                 raise DecodeError(

@@ -89,7 +89,9 @@ def decode_filter_untrusted(data: bytes) -> QueryFilter:
     if data[0] == _FILTER_TAG:
         tag, expression = map(text, fields_untrusted(unpack_untrusted(data[1:]), _TAG_FILTER)[:2])
         if len(expression) > limits.FILTER_EXPRESSION_BYTES_MAX:
-            raise DecodeError(reasons.BAD_FILTER, f"an expression of {len(expression)} characters")
+            raise DecodeError(
+                reasons.BAD_FILTER, f"tag filter is too long: {len(expression)} characters"
+            )
         return TagFilter(tag, expression)
     raise DecodeError(reasons.BAD_FILTER, f"kind {data[0]}")
 

@@ -79,7 +79,12 @@ async def _notify(message: str) -> None:
             except OSError as error:
                 reason = error.strerror or str(error)
                 if reason != last_error:
-                    logger.warning("%s %s: %s; trying again", VARIABLE, address, reason)
+                    logger.warning(
+                        "cannot notify the service manager (%s=%s): %s; retrying",
+                        VARIABLE,
+                        address,
+                        reason,
+                    )
                     last_error = reason
             else:
                 return

@@ -83,7 +83,7 @@ class Reloading:
                 raise
             self._failures += 1
             self._last_error, self._failed_utc = str(error), time.time()
-            logger.error("reload: %s; nothing has changed", error)
+            logger.error("reload: %s; the previous configuration stays active", error)
             raise
         self._current.config = result.config
         for apply in dict.fromkeys(

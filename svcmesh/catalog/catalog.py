@@ -353,7 +353,9 @@ class Catalog:
                     )
                     self._raise_epoch(effect.epoch)
                 case ClockDrift():
-                    logger.warning("local clock is %+.1f s from the peers' median", effect.drift_s)
+                    logger.warning(
+                        "the local clock differs from the peers' median by %+.1f s", effect.drift_s
+                    )
                 case CatalogDropped():
                     # Counted by the replica.
                     pass

@@ -31,6 +31,6 @@ class RaftConfig(Struct, frozen=True, kw_only=True):
             if getattr(self, name) <= 0:
                 raise ConfigError(f"{name}: must be positive, got {getattr(self, name)}")
         if self.heartbeat_s * 3 > self.election_timeout_s:
-            raise ConfigError("heartbeat_s: at most a third of election_timeout_s")
+            raise ConfigError("heartbeat_s: must be at most a third of election_timeout_s")
         if self.lease_s >= self.election_timeout_s:
             raise ConfigError("lease_s: must be below election_timeout_s")

@@ -73,4 +73,4 @@ class ReplicaConfig(Struct, frozen=True, kw_only=True):
             if getattr(self, name) <= 0:
                 raise ConfigError(f"{name}: must be positive, got {getattr(self, name)}")
         if self.page_bytes * 4 > self.message_bytes_max:
-            raise ConfigError("page_bytes: at most a quarter of message_bytes_max")
+            raise ConfigError("page_bytes: must be at most a quarter of message_bytes_max")

@@ -169,7 +169,7 @@ class CatalogView:
                 if not (node.is_own and new.id == SERF_CHECK_ID):
                     self._set_check(node, new)
             case QueryRecord():
-                raise AssertionError("a query belongs to no node")
+                raise AssertionError("a prepared query is not part of any node")
             case None:
                 self._remove(node, change.kind, change.id)
                 self._forget_if_empty(change.owner, node)
@@ -187,7 +187,7 @@ class CatalogView:
                 if not (node.is_own and record_id == SERF_CHECK_ID):
                     self._remove_check(node, record_id)
             case Kind.QUERY:
-                raise AssertionError("a query belongs to no node")
+                raise AssertionError("a prepared query is not part of any node")
             case _:
                 assert_never(kind)
 

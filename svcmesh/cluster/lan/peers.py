@@ -136,7 +136,7 @@ def unpack_clocks(raw: bytes) -> LamportTimes:
         raise ValueError("expected an object")
     times: list[Any] = [content.get(name) for name in _CLOCKS]  # checked below
     if not all(type(time) is int and time >= 0 for time in times):
-        raise ValueError("expected the times of three clocks")
+        raise ValueError("expected three Lamport times")
     return LamportTimes(*times)
 
 
@@ -145,4 +145,4 @@ def _peer(content: object) -> Peer:
         case {"name": str(name), "host": str(host), "port": int(port)}:
             return Peer(MemberName(name), Address(str(ip_address(host)), port))
         case _:
-            raise ValueError(f"not a peer: {content!r}")
+            raise ValueError(f"invalid saved peer: {content!r}")

@@ -83,7 +83,9 @@ class CommandPoller:
         )
         try:
             if command.node != self._node_name:
-                raise RemoteCommandError(FAILED, f"this is {self._node_name}, not {command.node}")
+                raise RemoteCommandError(
+                    FAILED, f"a command for {command.node} was sent to {self._node_name}"
+                )
             await self._executor.execute(command, dispatched.accessor)
         except SvcmeshError as error:
             code = error.code if isinstance(error, RemoteCommandError) else FAILED

@@ -156,7 +156,7 @@ def unpack_places_untrusted(value: object) -> list[DcPlace]:
     """
     found: list[DcPlace] = read_untrusted(value, _Places, "datacenters")
     if not all(is_believable(where) for place in found for _, where in place.servers):
-        raise DecodeError("datacenters", "a coordinate out of range")
+        raise DecodeError("datacenters", "a network coordinate is out of range")
     return found
 
 

@@ -91,7 +91,7 @@ class RunningHaproxy:
         before, rest_before = read_servers(old)
         after, rest_after = read_servers(new)
         if rest_before != rest_after:
-            raise HaproxyError("lines other than server lines have changed")
+            raise HaproxyError("the HAProxy configuration changed outside its server lines")
         if any(line.split()[0] == "default-server" for line in rest_after):
             raise HaproxyError("new servers would not inherit the default-server options")
         async with self._lock:

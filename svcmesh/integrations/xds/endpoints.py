@@ -206,7 +206,7 @@ def _pack(followed: Subscription, found: Found) -> Generator[None, None, bytes]:
     if newly_skipped := sorted(left_out - followed.left_out):
         why = "xDS requires an IP address and a port"
         logger.warning(
-            "%s: instances skipped, as %s: %.500s", followed.name, why, ", ".join(newly_skipped)
+            "%s: skipped instances because %s: %.500s", followed.name, why, ", ".join(newly_skipped)
         )
     followed.left_out = left_out
     packed = (one for _, one in endpoints.values())

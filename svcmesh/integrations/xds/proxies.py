@@ -320,7 +320,7 @@ class SidecarBuilder:
         """
         record = self._proxies.find(self._proxy_id)
         if record is None:
-            raise CallError(PERMISSION_DENIED, f"{self._proxy_id} is not registered any more")
+            raise CallError(PERMISSION_DENIED, f"proxy {self._proxy_id} is no longer registered")
         try:
             await self._proxies.check(record.stands_for, token)
         except CallError as error:

@@ -50,7 +50,7 @@ def compile_filter(expression: str, schema: Schema) -> RowPredicate:
     """
     tree = parse(expression)
     if _regex_count(tree) > REGEXES_MAX:
-        raise FilterTooLargeError(f"more than {REGEXES_MAX} regular expressions")
+        raise FilterTooLargeError(f"the filter has more than {REGEXES_MAX} regular expressions")
     return _compile(tree, schema)
 
 

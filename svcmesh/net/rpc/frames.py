@@ -123,7 +123,7 @@ def unpack_untrusted(frame: bytes | bytearray, *, containers_max: int | None) ->
             nonlocal count
             count -= 1
             if count < 0:
-                raise ValueError("too many lists and maps")
+                raise ValueError("an RPC message has too many lists and maps")
             return container
 
         return msgpack.unpackb(

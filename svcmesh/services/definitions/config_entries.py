@@ -145,4 +145,4 @@ def check_intention(source: str, destination: str, action: str, kind: str = "con
         except UnicodeEncodeError:
             raise IntentionError(f"{side}: expected UTF-8") from None
         if size_bytes > NAME_BYTES_MAX:
-            raise IntentionError(f"{side}: at most {NAME_BYTES_MAX} bytes")
+            raise IntentionError(f"{side}: must be at most {NAME_BYTES_MAX} bytes")

@@ -48,7 +48,7 @@ def unpack_write_untrusted(packed: object) -> tuple[CommandKind, list[Any]]:
     except (ValueError, TypeError, KeyError, RecursionError) as error:
         raise DecodeError("write", f"{error!r:.100}") from error
     if not isinstance(body, list):
-        raise DecodeError("write", "the body must be a list")
+        raise DecodeError("write", "expected a list of writes")
     return command, body
 
 

@@ -280,13 +280,15 @@ class RaftDisk:
             payload = _payload_at(content, at)
             if payload is None:
                 if _has_frame_after(content, at + 1):
-                    raise CorruptLogError(self._log, f"damaged at byte {at}")
+                    raise CorruptLogError(self._log, f"the log is corrupt at byte {at}")
                 break
             hard_state, new_entries = _decode_payload(payload, self._log)
             if new_entries:
                 first = new_entries[0].index
                 if entries and first > entries[-1].index + 1:
-                    raise CorruptLogError(self._log, f"a gap before entry {first}")
+                    raise CorruptLogError(
+                        self._log, f"log entries before index {first} are missing"
+                    )
                 replace_entries(entries, new_entries)
             at += _FRAME.size + len(payload)
         return hard_state, entries, at
@@ -450,7 +452,7 @@ def _decode_payload(payload: bytes, path: Path) -> tuple[HardState, list[LogEntr
         ]
     except (ValueError, TypeError, msgpack.UnpackException) as error:
         # The checksum is valid, so a newer version or another program wrote this frame.
-        raise CorruptLogError(path, f"a frame that this version cannot read ({error})") from error
+        raise CorruptLogError(path, f"this version cannot read a log frame ({error})") from error
     return HardState(Term(term), ServerId(voted_for) if voted_for else None), decoded
 
 

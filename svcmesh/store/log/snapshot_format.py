@@ -42,7 +42,7 @@ class SnapshotFile:
             raise DecodeError("raft-snapshot", "not a svcmesh Raft snapshot")
         (length,) = _LENGTH.unpack_from(header, len(HEADER))
         if length > META_BYTES_MAX:
-            raise DecodeError("raft-snapshot", "the metadata is too large")
+            raise DecodeError("raft-snapshot", "the snapshot metadata is too large")
         packed = file.read(length)
         self._start = len(header) + length
         if self._start + _DIGEST_BYTES > self.size_bytes:
@@ -81,7 +81,7 @@ class SnapshotFile:
             yield chunk
             at += len(chunk)
         if self.read(end, _DIGEST_BYTES) != digest.digest():
-            raise DecodeError("raft-snapshot", "the checksum is wrong")
+            raise DecodeError("raft-snapshot", "the snapshot checksum is wrong")
 
     def read(self, at: int, count: int) -> bytes:
         """Return up to `count` raw bytes of the file, starting at offset `at`."""

@@ -165,7 +165,7 @@ class SnapshotMaker:
         # Wait for the rewrite, because `is_due` depends on the new log size.
         await self._writer.run(_nothing)
         logger.info(
-            "snapshot: index=%d bytes=%d seconds=%.2f",
+            "saved a Raft snapshot: index=%d bytes=%d seconds=%.2f",
             meta.index, self.size_bytes, self._loop.time() - began_at,
         )  # fmt: skip
 

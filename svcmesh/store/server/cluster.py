@@ -369,6 +369,9 @@ class UpgradeLeaderTransfer:
         body = ["transfer", [self._consensus.id], 1]
         try:
             await self._pool.call(older.address, OPERATE, body, timeout_s=TRANSFER_TIMEOUT_S)
-            logger.info("older-version leader %s is transferring leadership here", older.name)
+            logger.info(
+                "leader %s runs an older version and is transferring leadership to this server",
+                older.name,
+            )
         except RPC_FAILURES as error:
             logger.debug("leadership transfer request to %s failed: %s", older.name, error)

@@ -179,7 +179,7 @@ def decode_command(data: bytes) -> tuple[CommandKind, int, Decoded, str | None]:
         kind, read = _READERS[entry.kind]
         return kind, int(entry.wall_ms), read(entry.body), entry.accessor
     except (ValueError, TypeError, KeyError, RecursionError) as error:
-        raise CommandError(f"a command that this version does not know: {error}") from error
+        raise CommandError(f"this version cannot decode a Raft command: {error}") from error
 
 
 def is_transaction(body: Decoded) -> bool:

@@ -182,7 +182,7 @@ class StateReader:
                 yield ENTRIES, (yield from _when_available(unpacker.unpack))
                 continue
             if (yield from _when_available(unpacker.read_array_header)) != 2:
-                raise ValueError("expected a kind and its rows")
+                raise ValueError("expected a record type and its rows")
             kind = yield from _when_available(unpacker.unpack)
             if kind == HEAD:
                 self.head = yield from self._read_head()

@@ -128,5 +128,5 @@ def _changes(packed: object) -> tuple[Change, ...]:
     found = tuple((name, Entry(*entry)) for name, *entry in flat)
     sequences = [entry.sequence for _, entry in found]
     if sequences != sorted(set(sequences)):
-        raise DecodeError("summary-form", "changes out of order")
+        raise DecodeError("summary-form", "service summary changes are out of order")
     return found
