@@ -12,9 +12,9 @@ from typing import Final
 from msgspec.structs import replace
 
 from svcmesh.diagnostics.detectors.services import NO_REASON
-from svcmesh.diagnostics.output_summary import normalize_cause
 from svcmesh.diagnostics.problems import Problem, Ref, Severity, Subject, subject_label
 from svcmesh.diagnostics.redaction import HIDDEN
+from svcmesh.services.checks.output_summary import normalize_cause
 
 _UNAVAILABLE: Final = (Severity.OUTAGE, Severity.DEGRADED)
 _DEPENDENTS_MIN: Final = 2

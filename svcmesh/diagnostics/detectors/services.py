@@ -19,10 +19,10 @@ from svcmesh.catalog.view.flapping import Flaps
 from svcmesh.catalog.view.rows import SERF_CHECK_ID, CheckRow, NodeRow, ServiceRow
 from svcmesh.catalog.view.view import CatalogView
 from svcmesh.diagnostics.failure_cause import FailureCause
-from svcmesh.diagnostics.output_summary import normalize_cause, summarize_output
 from svcmesh.diagnostics.problems import Cause, Problem, Ref, Severity, Subject
 from svcmesh.diagnostics.references import services_named
 from svcmesh.lib.loop.time_slicing import run_sliced
+from svcmesh.services.checks.output_summary import normalize_cause, summarize_output
 
 CAUSES_MAX: Final = 5
 """The most causes listed per problem. The rest are only counted."""

@@ -1,4 +1,4 @@
-// Reduces a check's output to one line, like svcmesh/diagnostics/output_summary.py.
+// Reduces a check's output to one line, like svcmesh.services.checks.output_summary.py.
 
 const HEALTHY = /^(up|ok|pass|passing|passed|healthy|success|green)$/i;
 const MESSAGE_FIELDS = ["error", "message", "description", "output", "reason", "exception", "detail"];

@@ -4,7 +4,11 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from svcmesh.diagnostics.output_summary import SUMMARY_CHARS_MAX, normalize_cause, summarize_output
+from svcmesh.services.checks.output_summary import (
+    SUMMARY_CHARS_MAX,
+    normalize_cause,
+    summarize_output,
+)
 
 REFUSED = "connection refused: orders-db:5432"
 SPRING = {
