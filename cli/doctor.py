@@ -5,15 +5,17 @@ from typing import Final
 from cli.client import CLIENT, Client, Json
 from cli.errors import ApiError, CommandError
 from cli.flags import command
-from cli.output import echo
 from cli.problems import problem_lines
 from cli.tables import FORMAT, print_table, show
+from cli.terminal import Line, print_lines
 from svcmesh.lib.phrases import format_count
 
 UNHEALTHY_STATUS: Final = 2
 """Exit code if problems were found. Exit code 1 means that the agent could not be queried."""
 TIMEOUT_S: Final = 600.0
 """Probing thousands of members takes minutes if many are unresponsive."""
+LOOP_LAG_MS_USUAL: Final = 250
+CLOCK_DRIFT_MS_USUAL: Final = 500
 _HEADER: Final = ("Node", "Address", "UDP", "TCP", "Datagram", "Encryption", "Problem")
 
 
@@ -22,7 +24,8 @@ def doctor(client: Client = CLIENT, as_json: bool = FORMAT) -> int:
     """List problems, most severe first, and test connectivity to every other agent.
 
     The report covers services, nodes and servers, and the queried agent and its host. If no agent
-    responds, it lists the processes that use the agent's default ports.
+    responds, it lists the processes that use the agent's default ports. Measurements of agents
+    are printed only if they are unusual; -format=json includes all of them.
 
     The exit code is 2 if the cluster or this agent has a problem, and otherwise 0, even if health
     checks of services or nodes fail. It is 1 if the agent could not be queried.
@@ -52,27 +55,43 @@ def _port_users() -> list[str]:
 
 
 def _print(report: dict[str, Json]) -> None:
+    found, members = report["Problems"], report["Members"]
     if summary := report.get("Summary"):
-        echo(f"{summary}.")
-        echo()
-    echo(
-        f"{report['Node']}: loop lag {report['LoopLagMs']:.0f} ms at most in the last minute, "
+        print_lines([*map(Line, f"{summary}.".splitlines()), Line()])
+    if found:
+        # Older agents send only one string per problem.
+        details = report.get("Details")
+        lines = problem_lines(details) if details else (Line(text, "  ") for text in found)
+        print_lines([*lines, Line()])
+    if _is_unusual(report):
+        print_lines([Line(_own_health(report), f"{report['Node']}: "), Line()])
+    if unhealthy := [member for member in members if member["Problems"]]:
+        print_table(_HEADER, [_row(member) for member in unhealthy])
+        print_lines([Line()])
+    hidden = report.get("HiddenMembers", 0)
+    print_lines([Line(_summary(report.get("ProblemCount", len(found)), members, hidden))])
+
+
+def _is_unusual(report: dict[str, Json]) -> bool:
+    """Return whether the queried agent's own measurements may explain a problem."""
+    return (
+        report["LoopLagMs"] > LOOP_LAG_MS_USUAL
+        or abs(report["ClockDriftMs"]) > CLOCK_DRIFT_MS_USUAL
+        or report["HealthScore"] > 0
+        or any(
+            member["Encryption"] not in (report["Encryption"], "unknown")
+            for member in report["Members"]
+        )
+    )
+
+
+def _own_health(report: dict[str, Json]) -> str:
+    return (
+        f"loop lag {report['LoopLagMs']:.0f} ms at most in the last minute, "
         f"clock {report['ClockDriftMs']:+.0f} ms from the peers' median, "
         f"health score {report['HealthScore']}, "
         f"gossip sent as {_describe_encryption(report['Encryption'])}"
     )
-    found, members = report["Problems"], report["Members"]
-    # Older agents send only one string per problem.
-    lines = problem_lines(report["Details"]) if "Details" in report else (f"  {p}" for p in found)
-    if found:
-        echo()
-        echo("\n".join(lines))
-    if members:
-        echo()
-        print_table(_HEADER, [_row(member) for member in members])
-    echo()
-    hidden = report.get("HiddenMembers", 0)
-    echo(_summary(report.get("ProblemCount", len(found)), members, hidden))
 
 
 def _summary(count: int, members: list[dict[str, Json]], hidden: int) -> str:

@@ -1,41 +1,108 @@
-"""Formats the agent's problem list for `doctor` and `why`."""
+"""Lays out the agent's problem list for `doctor` and `why`: severity, time and description."""
 
 from collections.abc import Iterator, Sequence
+from datetime import UTC, datetime
+from typing import Final
 
 from cli.client import Json
-from cli.times import since
+from cli.terminal import Line
+from cli.times import parse_timestamp
 from svcmesh.diagnostics.problems import subject_label
+from svcmesh.lib.phrases import format_count
+
+SEVERITY_COLUMNS: Final = 12
+MARGIN: Final = " " * 22
+"""The width of the severity and time columns."""
+_COLORS: Final = {"outage": "red", "degraded": "yellow", "flapping": "yellow"}
+_NOUNS: Final = {"service": "service", "node": "node", "datacenter": "datacenter"}
+"""What the names of a subject's problems refer to. All other subjects are named after agents."""
+
+Entry = list[dict[str, Json]]
+"""Problems with the same reason, which are printed together."""
 
 
-def problem_lines(problems: Sequence[dict[str, Json]]) -> Iterator[str]:
-    """Yield lines for each problem, its causes and advice. Consequent problems are indented."""
+def problem_lines(problems: Sequence[dict[str, Json]]) -> Iterator[Line]:
+    """Yield the lines of all problems. An empty line separates a longer entry from the next."""
+    previous: list[Line] = []
+    for entry in _entries(problems):
+        lines = list(_entry_lines(entry))
+        # Older agents do not send `Under`. A problem stays attached to the one that caused it.
+        if previous and not entry[0].get("Under") and max(len(previous), len(lines)) > 1:
+            yield Line()
+        yield from lines
+        previous = lines
+
+
+def _entries(problems: Sequence[dict[str, Json]]) -> list[Entry]:
+    entries: list[Entry] = []
     for problem in problems:
-        # Older agents send neither `Under` nor a cause's `Count`.
-        indent = "  " if problem.get("Under") else ""
-        yield f"{problem['Severity'].upper():<12} {indent}{_headline(problem)}"
-        if problem.get("Repeats"):
-            continue
-        shown_count = 0
-        for cause in problem["Causes"]:
-            line, *_ = cause["Text"].strip().splitlines() or [""]
-            count = cause.get("Count", 1)
-            shown_count += count
-            if count > 1:
-                line = f"{count}x {line}"
-            elif cause["Node"]:
-                line = f"{cause['Node']}: {line}"
-            yield f"{'':<15}{indent}{line}"
-        if (more := problem["CauseCount"] - shown_count) > 0:
-            yield f"{'':<15}{indent}and {more} more"
-        for name, value in problem.get("About", {}).items():
-            yield f"{'':<13}{indent}{name}: {value}"
-        if problem["Advice"]:
-            yield f"{'':<13}{indent}{problem['Advice']}"
+        if problem.get("Repeats") and entries:
+            entries[-1].append(problem)
+        else:
+            entries.append([problem])
+    return entries
 
 
-def _headline(problem: dict[str, Json]) -> str:
-    subject = subject_label(problem["Subject"], problem["Name"])
-    text = f"{subject}: {problem['Text']}" if subject else problem["Text"]
-    if problem.get("Changes"):
-        text = f"{text}, {problem['Changes']} times"
-    return text if problem["Since"] is None else f"{text}, {since(problem['Since'])}"
+def _entry_lines(entry: Entry) -> Iterator[Line]:
+    first = entry[0]
+    severity = first["Severity"]
+    margin = f"{severity.upper():<{SEVERITY_COLUMNS}}{_start(entry)}".ljust(len(MARGIN))
+    yield Line(_headline(entry), margin, _COLORS.get(severity))
+    details = [*_causes(entry)]
+    if len(entry) > 1:
+        details.append(", ".join(problem["Name"] for problem in entry))
+    # Metadata is shown only if it applies to the whole entry.
+    details += [
+        f"{name}: {value}"
+        for name, value in first.get("About", {}).items()
+        if all(problem["About"].get(name) == value for problem in entry)
+    ]
+    details.append(first["Advice"])
+    yield from (Line(text, MARGIN) for text in details if text)
+
+
+def _start(entry: Entry) -> str:
+    """Return when the first of the problems began: the time, or after a day, the date."""
+    if any(problem["Since"] is None for problem in entry):
+        return ""
+    at = min(parse_timestamp(problem["Since"]) for problem in entry)
+    is_recent = (datetime.now(UTC) - at).days < 1
+    return f"{at:%H:%M:%S}" if is_recent else f"{at:%b} {at.day}"
+
+
+def _headline(entry: Entry) -> str:
+    first = entry[0]
+    subject, text = subject_label(first["Subject"], first["Name"]), first["Text"]
+    if len(entry) > 1:
+        counted = format_count(len(entry), _NOUNS.get(first["Subject"], "agent"))
+        subject = subject_label(first["Subject"], counted)
+        if first["Severity"] == "outage" and first["Subject"] == "service":
+            subject, text = "", f"{subject} are down"
+        elif all(problem["Text"] == text for problem in entry):
+            subject += ", each"
+        else:
+            text = "some instances of each are affected"
+    elif first.get("Changes"):
+        text = f"{text}, {first['Changes']} times"
+    text = f"{subject}: {text}" if subject else text
+    under = first.get("Under")
+    return f"{text} (affected by {under['Name']})" if under and under["Name"] else text
+
+
+def _causes(entry: Entry) -> Iterator[str]:
+    """Yield the causes of the first problem, counted over the whole entry."""
+    shown_count = 0
+    for position, cause in enumerate(entry[0]["Causes"]):
+        same = [other for problem in entry for other in problem["Causes"][position : position + 1]]
+        # Older agents do not send `Count`.
+        count = sum(other.get("Count", 1) for other in same)
+        shown_count += count
+        line, *_ = cause["Text"].strip().splitlines() or [""]
+        if any(other["Text"] != cause["Text"] for other in same):
+            yield f"{count}x, such as {entry[0]['Name']}: {line}"
+        elif count > 1 and cause["Node"]:
+            yield f"{count}x {line}"
+        else:
+            yield f"{cause['Node']}: {line}" if cause["Node"] else line
+    if (more := sum(problem["CauseCount"] for problem in entry) - shown_count) > 0:
+        yield f"and {more} more"

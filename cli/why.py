@@ -10,6 +10,7 @@ from cli.flags import command, flag
 from cli.output import echo
 from cli.problems import problem_lines
 from cli.tables import FORMAT, print_json, show
+from cli.terminal import Line, print_lines
 from cli.times import age, age_s, parse_timestamp, since
 from svcmesh.lib.golang.formats import join_host_port
 from svcmesh.lib.golang.urls import path_segment
@@ -60,9 +61,9 @@ def why(
     else:
         found = _fetch_explanation(client, path_segment(args[0]), is_required=True)
         lines = node_report(found)
-    if problems := found.get("Problems"):
-        lines += ["", *problem_lines(problems)]
     show(found, lambda _: echo("\n".join(lines)), as_json=as_json)
+    if not as_json and (problems := found.get("Problems")):
+        print_lines([Line(), *problem_lines(problems)])
     return None
 
 

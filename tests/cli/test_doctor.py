@@ -37,27 +37,27 @@ REPORT = {
 }
 
 
-def test_healthy_cluster_prints_a_table_and_exits_with_0(run: Run, api: StubApi) -> None:
+def test_healthy_cluster_prints_one_line_and_exits_with_0(run: Run, api: StubApi) -> None:
     api.answer("/v1/agent/doctor", REPORT)
     result = run("doctor")
-    assert result.status == 0
-    assert result.out.splitlines() == [
-        "n1: loop lag 2 ms at most in the last minute, clock -3 ms from the peers' median, "
+    assert (result.status, result.out) == (0, "No problems found, 1 other agent responded\n")
+
+
+def test_only_unusual_measurements_are_printed(run: Run, api: StubApi) -> None:
+    api.answer("/v1/agent/doctor", {**REPORT, "LoopLagMs": 900, "Members": [SICK, FINE]})
+    assert run("doctor").out.splitlines()[:5] == [
+        "n1: loop lag 900 ms at most in the last minute, clock -3 ms from the peers' median, "
         "health score 0, gossip sent as encrypted with key 17f2598d",
         "",
-        "Node  Address         UDP     TCP     Datagram  Encryption  Problem",
-        "n2    127.0.0.2:8301  0.6 ms  1.1 ms  1400      17f2598d    -",
+        "Node  Address         UDP  TCP     Datagram  Encryption  Problem",
+        "n3    127.0.0.2:8301  -    1.1 ms  -         unknown     no answer by UDP; slow",
         "",
-        "No problems found, 1 other agent responded",
     ]
 
 
 def test_summary_without_visible_members(run: Run, api: StubApi) -> None:
     api.answer("/v1/agent/doctor", {**REPORT, "Members": []})
-    assert run("doctor").out.splitlines()[1:] == [
-        "",
-        "No problems found, there are no other agents",
-    ]
+    assert run("doctor").out == "No problems found, there are no other agents\n"
     api.answer("/v1/agent/doctor", {**REPORT, "Members": [], "HiddenMembers": 1})
     assert run("doctor").out.endswith("No problems found, 1 agent hidden by ACLs\n")
 
@@ -101,5 +101,29 @@ def test_problem_is_printed_with_causes_and_advice(run: Run, api: StubApi) -> No
     sick = {**REPORT, "Healthy": False, "Problems": ["web: is out"], "Details": [problem]}
     api.answer("/v1/agent/doctor", {**sick, "ProblemCount": 7})
     lines = [line.strip() for line in run("doctor").out.splitlines()]
-    assert lines[2:6] == ["OUTAGE       web: is out", "n2: refused", "and 2 more", "Start it."]
+    assert lines[:4] == [
+        "OUTAGE                web: is out",
+        "n2: refused",
+        "and 2 more",
+        "Start it.",
+    ]
     assert lines[-1] == "7 problems, 1 other agent responded"
+
+
+def test_problems_with_the_same_reason_are_one_entry(run: Run, api: StubApi) -> None:
+    problems = [
+        {
+            "Severity": "outage", "Subject": "service", "Name": name, "Text": "is down",
+            "Since": None, "Causes": [{"Text": text, "Node": "n2"}], "CauseCount": 1, "Advice": "",
+            "Repeats": name != "a", "About": {"team": name, "runbook": "wiki"},
+        }
+        for name, text in (("a", "db:5432 refused"), ("b", "no db:5432"), ("c", "no db:5432"))
+    ]  # fmt: skip
+    api.answer("/v1/agent/doctor", {**REPORT, "Problems": ["a", "b", "c"], "Details": problems})
+    assert run("doctor").out.splitlines()[:5] == [
+        "OUTAGE                3 services are down",
+        "                      3x, such as a: db:5432 refused",
+        "                      a, b, c",
+        "                      runbook: wiki",
+        "",
+    ]

@@ -169,7 +169,9 @@ def test_problems_of_the_node_come_last(run: Run, api: StubApi) -> None:
         "Since": None, "Causes": [], "CauseCount": 0, "Advice": "",
     }  # fmt: skip
     api.answer("/v1/agent/why/n7", {**FOUND, "Problems": [problem]})
-    assert run("why", "n7").out.endswith("\n\nDEGRADED     DNS on n7: no recursor answers\n")
+    assert run("why", "n7").out.endswith(
+        "\n\nDEGRADED              DNS on n7: no recursor answers\n"
+    )
 
 
 def test_from_cannot_be_combined_with_node(run: Run, api: StubApi) -> None:
