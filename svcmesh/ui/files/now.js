@@ -4,7 +4,7 @@ import { latest } from "./changes.js";
 import { sign } from "./chooser.js";
 import { h } from "./dom.js";
 import { memoize } from "./list.js";
-import { at, count, heading, linked, mark, since, some, state } from "./parts.js";
+import { at, count, firstService, heading, linked, mark, since, some, state } from "./parts.js";
 import { show, to } from "./router.js";
 import { steady } from "./steady.js";
 import { date, now, span } from "./times.js";
@@ -45,6 +45,7 @@ export function view(context, values) {
       "div.sides",
       h(
         "div",
+        overview.SeesAll && isEmpty(overview) ? firstService() : null,
         isHealthy ? null : list(dc, overview, problems, query),
         isHealthy || overview.Each.length ? serviceTiles(dc, overview) : null,
       ),
@@ -52,6 +53,10 @@ export function view(context, values) {
     ),
   ];
 }
+
+/** Return whether no service is registered, other than the servers' own. */
+const isEmpty = ({ Services: services, Each: each }) =>
+  services === each.length && each.every(([name]) => name === "consul");
 
 const totalOf = ({ Counts: counts }) => Object.values(counts).reduce((sum, one) => sum + one);
 
@@ -83,13 +88,19 @@ function cluster({ isHere, about }, overview, isHealthy) {
           ].join(", "),
         )
       : first?.Since && h("span", "since ", at(first.Since), ", ", since(first.Since)),
-    store && h("span", "Store ", dots(store.Alive, store.Servers - store.Alive), " ", leaderStatus(store)),
+    store && h("span", "Store ", storeDots(store), " ", leaderStatus(store)),
     isHealthy && backup && h("span", "Last backup ", since(backup)),
     isHealthy && end && h("span", "Certificates valid until ", date(end)),
     others.map((one) => h("span", { key: one.Name }, `${one.Name} `, sign(one), away(one))),
     h("span", agreement(overview)),
     overview.SeesAll ? null : h("span", "Filtered by ACLs"),
   );
+}
+
+/** Render the servers as dots, which are green only while the store can tolerate a failure. */
+function storeDots({ Alive: alive, Servers: servers, HasLeader: hasLeader, Spare: spare }) {
+  const risk = !hasLeader ? "outage" : spare === 0 && servers > 1 ? "degraded" : "";
+  return h("span.store", { class: risk }, dots(alive, servers - alive));
 }
 
 function leaderStatus({ HasLeader: hasLeader, Unreached: isUnreached, Leader: leader, Spare: spare }) {
@@ -118,7 +129,7 @@ function dots(healthy, out) {
 
 function serviceTiles(dc, { Single: single, SingleCount: singles, Each: each, Services: services }) {
   const link = (name) => h("a", { href: to(dc, "services", [name]) }, name);
-  if (!services) return h("p.well", "There are no services yet.");
+  if (!services) return null;
   return h(
     "div.calm",
     singles
@@ -250,7 +261,8 @@ const subjects = (dc, { all }) => some(all, (one) => subject(dc, one));
 
 function problemText({ one, all }) {
   if (all.length < 2) return one.Text;
-  return one.Severity === "outage" ? "are down" : `each: ${one.Text}`;
+  if (one.Severity === "outage" && one.Subject === "service") return "are down";
+  return all.every((each) => each.Text === one.Text) ? `each: ${one.Text}` : "each have affected instances";
 }
 
 function lasting({ Since: began, Changes: changes, Causes: causes }, remembersSince) {
@@ -266,6 +278,7 @@ function lasting({ Since: began, Changes: changes, Causes: causes }, remembersSi
 /** Render a problem's causes, advice and links. */
 function details(dc, { one, all }) {
   const rest = one.CauseCount - one.Causes.reduce((sum, cause) => sum + cause.Count, 0);
+  const shared = Object.entries(one.About).filter(([name, value]) => all.every((each) => each.About[name] === value));
   return [
     h(
       "ul",
@@ -275,6 +288,7 @@ function details(dc, { one, all }) {
           one,
           cause,
           all.reduce((sum, { Causes: causes }) => sum + (causes[place]?.Count ?? 0), 0),
+          all.some(({ Causes: causes }) => causes[place]?.Text !== cause.Text),
         ),
       ),
       rest > 0 ? h("li", `and ${rest} more`) : null,
@@ -287,7 +301,7 @@ function details(dc, { one, all }) {
         )
       : null,
     one.Advice ? h("p.advice", withCode(one.Advice)) : null,
-    Object.keys(one.About).length ? h("p.links", Object.entries(one.About).map(about)) : null,
+    shared.length ? h("p.links", shared.map(about)) : null,
   ];
 }
 
@@ -312,13 +326,13 @@ function subject(dc, { Subject: about, Name: name }) {
   return [part && `${part} on `, h("a", { href }, name)];
 }
 
-function reason(dc, { Subject: about }, cause, number) {
+function reason(dc, { Subject: about }, cause, number, isExample) {
   const { Node: node, Service: service, ServiceID: id, Text: text } = cause;
   const href = service ? to(dc, "services", [service, "instances", node, id]) : to(dc, "nodes", [node]);
   return h(
     "li",
     number > 1
-      ? [h("a", { href }, `${number} ×`), " "]
+      ? [h("a", { href }, `${number} ×`), isExample ? " such as " : " "]
       : about === "node" || !node
         ? null
         : [h("a", { href }, node), " "],

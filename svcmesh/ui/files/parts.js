@@ -108,6 +108,15 @@ export function emptyMessage({ about }, what) {
   return h("p.well", what, about.hasAccess ? " that your token can read." : ".");
 }
 
+/** Explain how to register a service, for an empty catalog. */
+export function firstService() {
+  return h(
+    "div.well",
+    h("p", "No services are registered yet. To register the first one, run this on its host:"),
+    h("p", copyable("svcmesh services register -name=web -port=8080")),
+  );
+}
+
 /** Render a page heading. Escape follows the `up` link, or the last breadcrumb in `trail`. */
 export function heading(title, { up, trail, about, actions } = {}) {
   return h(
