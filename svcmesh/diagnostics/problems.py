@@ -70,7 +70,9 @@ class Cause(Struct, frozen=True):
     count: int = 1
     """Number of checks with this cause. `node`, `service` and `check` identify one of them."""
     names: tuple[str, ...] = ()
-    """Services that `text` mentions."""
+    """Other services that `text` refers to by address."""
+    peers: tuple[str, ...] = ()
+    """Addresses in `text` other than the checked instance's own, whether registered or not."""
 
 
 class Problem(Struct, frozen=True):
@@ -102,7 +104,7 @@ class Problem(Struct, frozen=True):
     under: Ref | None = None
     """The problem that caused this one (`root_cause.py`)."""
     repeats: bool = False
-    """True if the causes match those of the previous problem in the list."""
+    """True if the previous problem in the list has the same reason, so both form one entry."""
 
     @property
     def ref(self) -> Ref:

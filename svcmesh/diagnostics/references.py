@@ -1,75 +1,112 @@
-"""Finds the services that a check's output mentions by name, DNS name, or address and port."""
+"""Finds the addresses in a check's output, and the services that they belong to.
+
+A service name counts only where it is used as a host. Names such as `api` or `gateway` also occur
+as ordinary words and in URL paths, and blaming those services would mislead the operator.
+"""
 
 import re
 from collections.abc import Iterator
 from functools import lru_cache
-from typing import Final
-
-from msgspec import Struct
+from typing import Final, NamedTuple
 
 from svcmesh.catalog.view.rows import NodeRow
 from svcmesh.catalog.view.view import CatalogView
+from svcmesh.diagnostics.sidecars import upstreams_at
 
-_WORD: Final = re.compile(r"\w[\w.-]*")
-_HOST: Final = re.compile(r"\b\d{1,3}(?:\.\d{1,3}){3}\b|[0-9a-f]*:[0-9a-f]*:[0-9a-f:]+", re.I)
-_PORT: Final = re.compile(r"(?::|\bport[ =:]+)(\d{1,5})\b", re.I)
-"""Matches the port in `10.0.0.5:5432` and in `at "10.0.0.5", port 5432`."""
-_LOOPBACK: Final = frozenset({"127.0.0.1", "::1", "localhost"})
+_NAME: Final = r"(?<![\w.-])(?P<host>\w[\w.-]*)"
+_PORT: Final = r"(?P<port>\d{1,5})\b(?![:.]\d)"
+_ADDRESSES: Final = tuple(
+    re.compile(pattern, re.IGNORECASE)
+    for pattern in (
+        rf"{_NAME}:{_PORT}",
+        rf"\[(?P<host>[0-9a-f:]+)\]:{_PORT}",
+        rf"(?<![\w:])(?P<host>::1):{_PORT}",
+        rf"://(?:[^\s/@]*@)?{_NAME}(?![\w.@:-])",
+        # PostgreSQL: `at "db" (10.0.0.5), port 5432`. Python: `host='db', port=5432`.
+        rf"""["'(](?P<host>[\w.:-]+)["')](?: \([\w.:]+\))?,? (?:port[ =])?{_PORT}""",
+        rf"(?:\b(?:to|at|host) |host=){_NAME},? (?:on )?port[ =:]+{_PORT}",
+        rf"(?<![\w.])(?P<host>\d+(?:\.\d+){{3}}),? (?:on )?port[ =:]+{_PORT}",
+        # Resolver errors of Go, Node.js, Java, curl and PostgreSQL.
+        rf"\blookup {_NAME}(?= on [\d\[]|: no such host)",
+        rf'(?:ENOTFOUND |EAI_AGAIN |UnknownHostException: |resolve host: |host name "){_NAME}',
+        r"(?<![\w.-])(?P<host>[\w.-]+\.service\.[\w.-]+)",
+        # `db: connection refused`, where nothing but the name precedes the error.
+        rf"(?:^|[;:] ){_NAME}: (?:connection (?:refused|reset|timed out)|refused)",
+    )
+)
+_PATH: Final = re.compile(r"(://[^\s/?]*)[/?][^\s\"']*|(?<![\w/:])/(?![\d/\[])[^\s\"']*")
+"""Matches a file path, or a URL with a path. Java prints addresses as `db/10.0.0.5:5432`."""
+_NOT_A_HOST: Final = re.compile(r"[\d-]+|.*\d{4}-\d\d-\d\dt\d\d|.*\.(?:go|py|js|java|rb|rs|php)")
+"""Matches what precedes the colon in a time or in a source location."""
+_LOOPBACK: Final = re.compile(r"127\.[\d.]+|::1|localhost")
 _SERVICE_LABEL: Final = "service"
 """The label after the service name in `web.service.consul` or `v1.web.service.dc2.consul`."""
 
 
-class _Mentions(Struct, frozen=True):
-    words: tuple[str, ...]
-    hosts: tuple[str, ...]
-    ports: frozenset[int]
+class Address(NamedTuple):
+    """A lowercase host name or IP address, and a port or 0."""
 
-
-def services_named(text: str, view: CatalogView, node: NodeRow) -> list[str]:
-    """Return the catalog names of the services that `text` mentions.
-
-    Matches by name come first, in text order, then matches by address. Loopback addresses refer to
-    `node`, where the check ran.
-    """
-    mentions = _parse(text)
-    found = dict[str, None]()
-    for word in mentions.words:
-        for row in view.service_rows(word):
-            found[row.record.name] = None
-            break
-    for host in mentions.hosts if mentions.ports else ():
-        for name in _services_at(host, mentions.ports, view, node):
-            found[name] = None
-    return list(found)
+    host: str
+    port: int
 
 
 @lru_cache(1024)
-def _parse(text: str) -> _Mentions:
-    words = _WORD.findall(text)
-    hosts = [*_HOST.findall(text), *(word for word in words if word in _LOOPBACK)]
-    return _Mentions(
-        tuple(dict.fromkeys(filter(None, map(_service_of, words)))),
-        tuple(dict.fromkeys(hosts)),
-        frozenset(map(int, _PORT.findall(text))),
+def addresses_in(text: str) -> tuple[Address, ...]:
+    """Return the addresses that `text` mentions, in text order."""
+    text = _PATH.sub(lambda path: f"{path[1] or ''} ", text)
+    matches = [match for pattern in _ADDRESSES for match in pattern.finditer(text)]
+    found = dict.fromkeys(
+        Address(match["host"].rstrip(".-").lower(), int(match.groupdict().get("port", 0)))
+        for match in sorted(matches, key=lambda match: match.start("host"))
+        # Go prints `local->remote`, and names the resolver that it queried.
+        if not text.startswith("->", match.end()) and match.groupdict().get("port") != "53"
+    )
+    with_port = {address.host for address in found if address.port}
+    return tuple(
+        address
+        for address in found
+        if (address.port or address.host not in with_port)
+        and not _NOT_A_HOST.fullmatch(address.host)
     )
 
 
-def _service_of(word: str) -> str:
-    """Return the service name that a bare word or DNS name could refer to, or an empty string."""
-    labels = word.rstrip(".-").split(".")
+def services_named(text: str, view: CatalogView, node: NodeRow) -> list[str]:
+    """Return the catalog names of the services that `text` refers to by address, in text order.
+
+    Loopback addresses refer to `node`, where the check ran.
+    """
+    names = (name for address in addresses_in(text) for name in _services_at(address, view, node))
+    return list(dict.fromkeys(names))
+
+
+def _service_of(host: str) -> str:
+    """Return the service that a host name could refer to, or an empty string."""
+    labels = host.split(".")
     if len(labels) == 1:
-        return labels[0]
-    return labels[labels.index(_SERVICE_LABEL) - 1] if _SERVICE_LABEL in labels[1:] else ""
+        return host
+    if _SERVICE_LABEL not in labels[1:]:
+        return ""
+    return labels[labels.index(_SERVICE_LABEL, 1) - 1]
 
 
-def _services_at(
-    host: str, ports: frozenset[int], view: CatalogView, node: NodeRow
-) -> Iterator[str]:
+def _services_at(address: Address, view: CatalogView, node: NodeRow) -> Iterator[str]:
+    host, port = address
+    for row in view.service_rows(_service_of(host)):
+        yield row.record.name
+        break
+    if not port:
+        return
     for row in view.services_by_address(host):
-        if row.record.port in ports:
+        if row.record.port == port:
             yield row.record.name
     nodes = view.nodes_by_address(host)
-    for candidate in (*nodes, node) if host in _LOOPBACK and node not in nodes else nodes:
+    if not nodes and _LOOPBACK.fullmatch(host):
+        nodes = (node,)
+    for candidate in nodes:
         for row in candidate.services.values():
-            if row.record.port in ports and row.record.address in ("", host):
+            if row.record.port == port and row.record.address in ("", host):
                 yield row.record.name
+    if node in nodes:
+        for name in upstreams_at(node, port):
+            if view.service_rows(name):
+                yield name

@@ -14,6 +14,7 @@ from msgspec.structs import replace
 from svcmesh.diagnostics.detectors.services import NO_REASON
 from svcmesh.diagnostics.problems import Problem, Ref, Severity, Subject, subject_label
 from svcmesh.diagnostics.redaction import HIDDEN
+from svcmesh.diagnostics.references import addresses_in
 from svcmesh.services.checks.output_summary import normalize_cause
 
 _UNAVAILABLE: Final = (Severity.OUTAGE, Severity.DEGRADED)
@@ -23,6 +24,11 @@ _IS_BLAMED: Final = "is blamed"
 _NAMES_MAX: Final = 2
 _VERBS: Final = frozenset({"cannot", "does", "has", "is", "keeps", "may", "runs"})
 """A problem text that starts with one of these words follows its subject without a colon."""
+_STATES: Final = {
+    Severity.DEGRADED: "are degraded",
+    Severity.FLAPPING: "are flapping",
+    Severity.WARNING: "have warnings",
+}
 _ONLY: Final = "its only instance "
 _SOME: Final = " instances "
 
@@ -31,7 +37,7 @@ def arrange_problems(problems: Iterable[Problem]) -> Generator[None, None, list[
     """Order problems by severity, each followed by the problems that it caused (`Problem.under`).
 
     A group is as severe as its worst member. Ties go to the group with more outages and
-    degradations, then by subject, then to the newest. Services that fail for the same reasons are
+    degradations, then by subject, then to the newest. Problems with the same reason are
     adjacent (`repeats`). There may be thousands of problems, so this runs in time slices
     (`lib/loop/time_slicing.py`).
     """
@@ -69,22 +75,29 @@ def arrange_problems(problems: Iterable[Problem]) -> Generator[None, None, list[
 
 
 def _group_repeats(groups: Iterable[list[Problem]]) -> Iterator[list[Problem]]:
-    """Reorder the groups so that services with the same causes are adjacent, and mark repeats."""
+    """Reorder the groups so that problems with the same reason are adjacent, and mark repeats."""
     by_reasons: dict[object, list[list[Problem]]] = {}
     for group in groups:
-        problem, *others = group
-        reasons = tuple(normalize_cause(cause.text) for cause in problem.causes)
-        is_known = (
-            problem.subject is Subject.SERVICE
-            and reasons
-            and normalize_cause(NO_REASON) not in reasons
-        )
-        text = "" if problem.severity is Severity.OUTAGE else problem.text
-        key = (problem.severity, text, reasons) if is_known and not others else id(group)
+        problem, *effects = group
+        reason = None if effects else _reason(problem)
+        key = id(group) if reason is None else (problem.severity, problem.subject, reason)
         by_reasons.setdefault(key, []).append(group)
     for same in by_reasons.values():
         yield same[0]
         yield from ([replace(group[0], repeats=True)] for group in same[1:])
+
+
+def _reason(problem: Problem) -> object:
+    """Return a value that is equal for problems with the same reason, or None if it is unknown."""
+    texts = tuple(cause.text for cause in problem.causes)
+    if not problem.name or NO_REASON in texts:
+        return None
+    if problem.subject is not Subject.SERVICE:
+        # A node's entry lists its services, so nodes stay separate.
+        return None if problem.subject is Subject.NODE else (problem.text, problem.advice, texts)
+    # Client libraries describe the same unreachable address in different words.
+    reasons = tuple(cause.peers[:1] or normalize_cause(cause.text) for cause in problem.causes)
+    return (reasons, problem.advice) if reasons else None
 
 
 def causal_chain(problems: Sequence[Problem], ref: Ref) -> list[Problem]:
@@ -156,9 +169,7 @@ def _blamed_healthy_services(problems: Sequence[Problem]) -> Iterator[Problem]:
     dependents = defaultdict[Ref, list[Problem]](list)
     for problem in problems:
         if problem.severity in _UNAVAILABLE and not listed.intersection(problem.blames):
-            for ref in filter(
-                lambda ref: _is_mentioned_as_address(ref.name, problem), problem.blames[:1]
-            ):
+            for ref in problem.blames[:1]:
                 dependents[ref].append(problem)
     for ref, others in dependents.items():
         if len(others) < _DEPENDENTS_MIN:
@@ -173,14 +184,6 @@ def _blamed_healthy_services(problems: Sequence[Problem]) -> Iterator[Problem]:
             since_utc=min(known, default=None),
             advice="They may depend on something that its checks do not test.",
         )
-
-
-def _is_mentioned_as_address(name: str, problem: Problem) -> bool:
-    """Return whether the causes mention service `name` as an address, not as a plain word."""
-    texts = [cause.text.lower() for cause in problem.causes]
-    return any(f"{name}:" in text or f"{name}.service" in text for text in texts) or not any(
-        name in text for text in texts
-    )
 
 
 # -- headline -----------------------------------------------------------------------------------
@@ -217,8 +220,10 @@ def _describe_first(problems: Sequence[Problem], same: Sequence[Problem]) -> str
             break
         if problem.subject is Subject.SERVICE:
             group.append(problem)
-    if len(same) > 1 and first.severity is Severity.OUTAGE:
-        return f"{_names(same)} are down: {first.causes[0].text}"
+    if len(same) > 1 and first.severity is Severity.OUTAGE and first.subject is Subject.SERVICE:
+        return f"{_names(same)} are down{_shared_cause(same)}"
+    if len(same) > 1 and first.subject is Subject.SERVICE:
+        return f"{_names(same)} {_STATES[first.severity]}{_shared_cause(same)}"
     text = _describe(first)
     down = [problem for problem in group[1:] if problem.severity is Severity.OUTAGE]
     if len(group) == 1 or first.text.startswith(_IS_BLAMED):
@@ -233,6 +238,15 @@ def _describe_first(problems: Sequence[Problem], same: Sequence[Problem]) -> str
     if others and all(problem.under == root.ref for problem in others):
         return f"{text}: {root.name} is down, taking down {_names(others)}"
     return f"{text}, taking down {_names(down)}"
+
+
+def _shared_cause(same: Sequence[Problem]) -> str:
+    """Return a suffix with what the first causes of all the problems have in common."""
+    cause = same[0].causes[0]
+    texts = {problem.causes[0].text for problem in same}
+    if len({(normalize_cause(text), addresses_in(text)) for text in texts}) == 1:
+        return f": {cause.text}"
+    return f": their checks report {cause.peers[0]}" if cause.peers else " with similar errors"
 
 
 def _describe(problem: Problem) -> str:

@@ -2,10 +2,11 @@
 
 The services of a failed node are listed in the node's problem. Such a service gets its own problem
 only if it has no other instance left, or its own checks fail too. A flapping check is reported as
-one continuous problem. This module does no I/O.
+one continuous problem. A sidecar is reported only if the instance that it serves is healthy. This
+module does no I/O.
 """
 
-from collections.abc import Callable, Generator, Iterable, Mapping, Sequence
+from collections.abc import Callable, Container, Generator, Iterable, Mapping, Sequence
 from itertools import chain
 from typing import Final
 
@@ -20,7 +21,9 @@ from svcmesh.catalog.view.rows import SERF_CHECK_ID, CheckRow, NodeRow, ServiceR
 from svcmesh.catalog.view.view import CatalogView
 from svcmesh.diagnostics.failure_cause import FailureCause
 from svcmesh.diagnostics.problems import Cause, Problem, Ref, Severity, Subject
-from svcmesh.diagnostics.references import services_named
+from svcmesh.diagnostics.references import addresses_in, services_named
+from svcmesh.diagnostics.sidecars import served_instances
+from svcmesh.lib.golang.formats import join_host_port
 from svcmesh.lib.loop.time_slicing import run_sliced
 from svcmesh.services.checks.output_summary import normalize_cause, summarize_output
 
@@ -136,10 +139,14 @@ class CatalogProblems:
         """Instances that are excluded from DNS, constantly or intermittently, by service."""
         for node in (*self._node_checks, *self._flapping_nodes):
             for row in filter(self._result_filter.instances, node.services.values()):
-                missing.setdefault(row.record.name.lower(), {})[row] = None
+                if not self._is_folded(row):
+                    missing.setdefault(row.record.name.lower(), {})[row] = None
             yield
-        for row in (*self._instance_checks, *self._flapping_rows):
-            missing.setdefault(row.record.name.lower(), {})[row] = None
+        for number, row in enumerate((*self._instance_checks, *self._flapping_rows), 1):
+            if number % SCAN_STEP == 0:
+                yield
+            if not self._is_folded(row):
+                missing.setdefault(row.record.name.lower(), {})[row] = None
         found: list[Problem] = []
         for name, rows in missing.items():
             # Instances can be deregistered while this generator is suspended.
@@ -160,6 +167,17 @@ class CatalogProblems:
         return found + [
             problem for problem in warnings if (problem.subject, problem.name) not in worse
         ]
+
+    def _is_folded(self, row: ServiceRow, warned: Container[ServiceRow] = ()) -> bool:
+        """Return whether `row` is a sidecar of an instance that is reported itself."""
+        return any(
+            each in self._instance_checks
+            or each in self._flapping_rows
+            or each in warned
+            or each.node in self._node_checks
+            or each.node in self._flapping_nodes
+            for each in filter(self._result_filter.instances, served_instances(row))
+        )
 
     def failures(self, names: Iterable[str]) -> list[Cause]:
         """Return the known causes of these nodes' failures. Call `find` first."""
@@ -228,8 +246,7 @@ class CatalogProblems:
         names = dict.fromkeys(
             name for cause in causes if cause.count == most for name in cause.names
         )
-        own = rows[0].record.name.lower()
-        return tuple(Ref(Subject.SERVICE, name.lower()) for name in names if name.lower() != own)
+        return tuple(Ref(Subject.SERVICE, name.lower()) for name in names)
 
     def _node(self, node: NodeRow) -> Generator[None, None, Problem]:
         steady = self._node_checks.get(node, [])
@@ -253,17 +270,18 @@ class CatalogProblems:
             since_utc=reasons.began_utc,
             causes=reasons.causes,
             more_causes=reasons.more,
-            services=tuple(sorted({row.record.name for row in rows})),
+            services=tuple(sorted({row.record.name for row in rows if not self._is_folded(row)})),
             advice=advice,
             changes=self._changes(failing),
         )
 
     def _warnings(self) -> Generator[None, None, list[Problem]]:
         by_subject: dict[tuple[Subject, str], list[tuple[CheckRow, ServiceRow | None]]] = {}
-        for check in self._warning:
-            if not check.node.is_shown:
+        rows = {check: check.node.services.get(check.record.service_id) for check in self._warning}
+        warned = {row for row in rows.values() if row is not None}
+        for check, row in rows.items():
+            if not check.node.is_shown or (row is not None and self._is_folded(row, warned)):
                 continue
-            row = check.node.services.get(check.record.service_id)
             subject = (Subject.SERVICE, row.record.name) if row else (Subject.NODE, check.node.name)
             by_subject.setdefault(subject, []).append((check, row))
         found = []
@@ -302,7 +320,7 @@ class CatalogProblems:
 
     def _reasons(self, checks: FailingChecks) -> Generator[None, None, Reasons]:
         """Group the checks by cause, yielding to the event loop every `STEP` checks."""
-        groups: dict[tuple[str, str], list[tuple[Cause, NodeRow]]] = {}
+        groups: dict[tuple[str, str], list[tuple[Cause, CheckRow]]] = {}
         known: list[float] = []
         for number, (check, row) in enumerate(checks, 1):
             if number % STEP == 0:
@@ -310,7 +328,7 @@ class CatalogProblems:
             cause = self._cause(check, row)
             # Do not merge the causes of failed nodes, so that each node is listed by name.
             node = cause.node if cause.text.startswith(SILENT) else ""
-            groups.setdefault((node, normalize_cause(cause.text)), []).append((cause, check.node))
+            groups.setdefault((node, normalize_cause(cause.text)), []).append((cause, check))
             if cause.since_utc is not None:
                 known.append(cause.since_utc)
         first = [
@@ -319,8 +337,8 @@ class CatalogProblems:
         ]
         first.sort(key=lambda entry: (-entry[1], -(entry[0][0].since_utc or 0.0)))
         causes = tuple(
-            replace(cause, count=count, names=self._names_in(cause, node))
-            for (cause, node), count in first[:CAUSES_MAX]
+            self._with_references(replace(cause, count=count), check)
+            for (cause, check), count in first[:CAUSES_MAX]
         )
         return Reasons(
             causes,
@@ -329,13 +347,26 @@ class CatalogProblems:
             max(known, default=None),
         )
 
-    def _names_in(self, cause: Cause, node: NodeRow) -> tuple[str, ...]:
-        """Return the visible services that the cause's text mentions."""
-        if cause.text.startswith(SILENT):
-            return ()
-        return tuple(
-            filter(self._result_filter.service, services_named(cause.text, self._view, node))
-        )
+    def _with_references(self, cause: Cause, check: CheckRow) -> Cause:
+        """Add the other services and the addresses that the check's output refers to."""
+        if is_serf_check(check) or is_maintenance(check.record.id):
+            return cause
+        node = check.node
+        names = [
+            name
+            for name in services_named(cause.text, self._view, node)
+            if name.lower() != cause.service.lower() and self._result_filter.service(name)
+        ]
+        row = node.services.get(cause.service_id)
+        own_hosts = (node.body.address, "127.0.0.1", "::1", "localhost", cause.service.lower())
+        peers = [
+            join_host_port(host, port) if port else host
+            for host, port in addresses_in(cause.text)
+            if host not in own_hosts and (row is None or host != row.record.address)
+            # A single word without a port can be the name of a component.
+            if port or "." in host
+        ]
+        return replace(cause, names=tuple(names), peers=tuple(peers))
 
     def _cause(self, check: CheckRow, row: ServiceRow | None) -> Cause:
         record, node = check.record, check.node

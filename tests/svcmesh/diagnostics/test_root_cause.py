@@ -148,3 +148,18 @@ def test_services_with_equal_causes_are_adjacent_and_share_the_headline() -> Non
     assert headline(found) == f"cart and pay are down: {refused.format(3)}; mail is down too"
     silent = [failing(name, NO_REASON, 1) for name in ("cart", "pay")]
     assert not any(one.repeats for one in arranged(silent))
+
+
+def test_services_are_grouped_by_the_address_that_they_cannot_reach() -> None:
+    def failing(name: str, text: str, peer: str) -> Problem:
+        return replace(service(name), causes=(Cause(text, peers=(peer,)),))
+
+    found = arranged(
+        [
+            failing("a", "dial 10.0.0.9:5432: refused", "10.0.0.9:5432"),
+            failing("b", "dial 10.0.0.8:6379: refused", "10.0.0.8:6379"),
+            failing("c", "ECONNREFUSED 10.0.0.9:5432", "10.0.0.9:5432"),
+        ]
+    )
+    assert [(one.name, one.repeats) for one in found] == [("a", False), ("c", True), ("b", False)]
+    assert headline(found) == "a and c are down: their checks report 10.0.0.9:5432; b is down too"

@@ -6,7 +6,7 @@ from msgspec.structs import replace
 from svcmesh.acl.authorizer import EVERYTHING, Authorizer
 from svcmesh.acl.result_filter import ResultFilter
 from svcmesh.acl.rules import parse_policy
-from svcmesh.catalog.records import CheckRecord, ServiceRecord
+from svcmesh.catalog.records import PROXY_KIND, CheckRecord, MeshServiceRecord, ServiceRecord
 from svcmesh.catalog.replica.changes import NodeHealthChanged
 from svcmesh.catalog.view.flapping import QUIET_S, STEADY_S
 from svcmesh.diagnostics.failure_cause import FailureCause
@@ -205,3 +205,22 @@ def test_problem_includes_runbook_and_team_metadata(world: World) -> None:
     world.put(N1, ServiceRecord("web-1", "web", port=80, meta=meta))
     world.put(N1, check("critical", "web-1"))
     assert detect(world)[0].about == {"runbook": "https://wiki.example/web", "team": "shop"}
+
+
+def test_sidecar_is_reported_only_if_its_service_is_healthy(world: World) -> None:
+    world.put(N2, MeshServiceRecord("db-proxy", "db-proxy", kind=PROXY_KIND, stands_for="db"))
+    world.put(N2, check("critical", "db-proxy", output="refused"))
+    assert [one.name for one in detect(world)] == ["db-proxy"]
+    world.put(N2, check("critical", "db", output="queue is full"))
+    assert [one.name for one in detect(world)] == ["db"]
+    world.apply(NodeHealthChanged(N2.node_id, is_alive=False))
+    assert [(one.name, one.services) for one in detect(world)] == [
+        ("db", ()),
+        ("n2", ("db", "web")),
+    ]
+
+
+def test_cause_does_not_refer_to_its_own_service(world: World) -> None:
+    world.put(N2, check("critical", "db", output="10.0.0.2:80 cannot reach 10.0.0.9:5432"))
+    ((cause,),) = [one.causes for one in detect(world)]
+    assert (cause.names, cause.peers) == (("web",), ("10.0.0.9:5432",))

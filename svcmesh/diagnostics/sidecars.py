@@ -1,0 +1,52 @@
+"""Relates sidecar proxies to the instances that they serve and to their upstreams."""
+
+from collections.abc import Iterator
+from functools import lru_cache
+
+import orjson
+from msgspec import Struct
+
+from svcmesh.catalog.records import PROXY_KIND, MeshServiceRecord
+from svcmesh.catalog.view.rows import NodeRow, ServiceRow
+
+
+class _Proxy(Struct, frozen=True):
+    instance_id: str = ""
+    upstreams: tuple[tuple[int, str], ...] = ()
+    """Each upstream's local port and service name."""
+
+
+def served_instances(row: ServiceRow) -> list[ServiceRow]:
+    """Return the instances on its node that the sidecar `row` serves; empty for other services."""
+    record = row.record
+    if not isinstance(record, MeshServiceRecord) or record.kind != PROXY_KIND:
+        return []
+    services = row.node.services
+    if instance := services.get(_parse(record.proxy).instance_id):
+        return [instance] if instance is not row else []
+    name = record.stands_for.lower()
+    return [each for each in services.values() if each.record.name.lower() == name != ""]
+
+
+def upstreams_at(node: NodeRow, port: int) -> Iterator[str]:
+    """Yield the services to which the sidecars on `node` forward a local port."""
+    for row in node.services.values():
+        if isinstance(row.record, MeshServiceRecord) and row.record.proxy:
+            yield from (name for at, name in _parse(row.record.proxy).upstreams if at == port)
+
+
+@lru_cache(1024)
+def _parse(proxy: str) -> _Proxy:
+    """Read a proxy configuration from the catalog. Return the defaults if it is malformed."""
+    try:
+        fields = orjson.loads(proxy)
+        upstreams = [
+            (int(upstream.get("LocalBindPort", 0)), str(upstream["DestinationName"]))
+            for upstream in fields.get("Upstreams") or ()
+            # The local catalog says nothing about prepared queries or other datacenters.
+            if upstream.get("DestinationType") != "prepared_query"
+            and not upstream.get("Datacenter")
+        ]
+        return _Proxy(str(fields.get("DestinationServiceID", "")), tuple(upstreams))
+    except (ValueError, TypeError, KeyError, AttributeError):
+        return _Proxy()
