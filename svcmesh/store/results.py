@@ -20,9 +20,10 @@ class NoLeaderError(SvcmeshError):
     http_status = 500
 
     def __init__(self, leader: ServerId | None = None, *, cause: str = "") -> None:
-        """`cause` explains why no server is reachable, if known.
+        """Create the error, with Consul's "No cluster leader" text.
 
-        A leader may exist in that case.
+        Pass `cause` if this agent cannot reach the servers, to say why. The servers may then have a
+        leader after all, so the message says that no leader "can be reached".
         """
         super().__init__(f"{NO_LEADER} can be reached: {cause}" if cause else NO_LEADER)
         self.cause = cause

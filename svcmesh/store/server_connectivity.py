@@ -23,7 +23,10 @@ AGENTS_PER_S: Final = 200
 REJECTED_AFTER: Final = 2
 """Consecutive failed probes before announcing, if a server rejected the connection."""
 SILENT_AFTER: Final = 6
-"""The same if no reason is known. It is higher because a server may be busy or restarting."""
+"""Consecutive failed probes before announcing, if the ports are closed or probes time out.
+
+This exceeds `REJECTED_AFTER` because a server may only be busy or restarting.
+"""
 
 CLOSED: Final = "closed"
 SILENT: Final = "silent"
@@ -31,7 +34,11 @@ SILENT: Final = "silent"
 
 
 class ConnectivityMonitor:
-    """Probes the servers and passes `announce` a reason code if none responds, or else ""."""
+    """Detects that this agent cannot reach any server, by probing the servers periodically.
+
+    `announce` receives a reason code after several failed probes in a row, and an empty string
+    after a successful probe.
+    """
 
     def __init__(
         self,
@@ -76,7 +83,11 @@ class ConnectivityMonitor:
             await self.probe()
 
     async def probe(self) -> None:
-        """Try the servers one at a time until one responds, and announce the result."""
+        """Try the servers one at a time until one responds.
+
+        Success is announced immediately. A failure is announced only after `REJECTED_AFTER` or
+        `SILENT_AFTER` failed probes in a row.
+        """
         servers = self._others()
         self._rng.shuffle(servers)
         # Prefer the server that last responded, because a connection to it is open.

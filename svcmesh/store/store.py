@@ -122,7 +122,7 @@ class ConsistentStore:
             self.server.start()
 
     async def problems(self) -> Sequence[str]:
-        """Return messages about unhealthy or misconfigured servers, or none if none are known."""
+        """Return a message for each known problem with the servers or their Raft membership."""
         found = self._membership_problems()
         if found:
             return found
@@ -147,9 +147,9 @@ class ConsistentStore:
         return self.server.cluster.membership_problems if twin is None else [twin]
 
     def _diagnose_failed_servers(self) -> NoLeaderDiagnosis | None:
-        """Diagnose a client agent that sees all servers, and much of the pool, as failed.
+        """Explain a missing leader on a client agent that may be partitioned from the servers.
 
-        Return None if that is not the case.
+        Return None unless gossip reports all servers, and many of the client agents, as failed.
         """
         known = self._servers.known()
         failed = [server.name for server in known if server.presence is ServerLiveness.FAILED]
@@ -168,7 +168,7 @@ class ConsistentStore:
         return "" if (silent := self._diagnose_failed_servers()) is None else silent.cause
 
     async def unreachable_servers(self) -> dict[str, str]:
-        """Probe the other live servers, and return the error for each unreachable one by name."""
+        """Probe the other live servers. Return {server name: error} for the unreachable ones."""
         servers = [server for server in self._servers.alive() if server.id != self._node_id]
         answers = await asyncio.gather(*(fetch_status(self._calls, s.address) for s in servers))
         return {
@@ -178,7 +178,11 @@ class ConsistentStore:
         }
 
     def servers_to_probe(self) -> list[KnownServer]:
-        """Return the other live servers, or none if this agent is a server that has a leader."""
+        """Return the servers with which to test this agent's connectivity.
+
+        These are the other live servers. The list is empty on a server that knows a leader, because
+        that already proves connectivity.
+        """
         if self.leader_id is not None:
             return []
         return [server for server in self._servers.alive() if server.id != self._node_id]
@@ -203,7 +207,10 @@ class ConsistentStore:
         return None
 
     def report_duplicate_id(self, address: Address) -> None:
-        """Record that another server at `address` has this server's node ID."""
+        """Start checking whether the server at `address` has this server's node ID.
+
+        If it does, one of the two stops participating in Raft. A client agent does nothing.
+        """
         if self.server is not None:
             self.server.duplicate_ids.check_address(address)
 

@@ -124,7 +124,7 @@ class Attempt:
 
     @property
     def is_held(self) -> bool:
-        """Whether all known agents have paused requests."""
+        """Whether every agent in coexistence mode has confirmed that it paused store requests."""
         return not self._agents - self._paused
 
     @property
@@ -171,9 +171,10 @@ class Attempt:
         return Step.SWITCH if self._is_read else Step.READ
 
     def expect(self, agents: Iterable[str], *, now: float) -> None:
-        """Require newly joined agents to pause too, unless the old store is already closed.
+        """Add `agents` to those that must pause requests, for example because they just joined.
 
-        Once the old store is closed, no write that an agent forwards to it can be acknowledged.
+        This does nothing once the old store is closed, because that store can then no longer
+        acknowledge a write that an agent forwards to it.
         """
         if not self._is_closed and not self._agents.issuperset(agents):
             self._agents |= frozenset(agents)
@@ -181,7 +182,11 @@ class Attempt:
             self._record_progress(now)
 
     def record_paused(self, agent: str, version: int, *, now: float) -> None:
-        """Record that an agent has paused for version `version` and has no requests in flight."""
+        """Record that `agent` has paused store requests and has none in flight.
+
+        The report is ignored unless `version` is this attempt's cutover state version and the agent
+        is one that must pause.
+        """
         if version == self.version and agent in self._agents and agent not in self._paused:
             self._paused.add(agent)
             if self._paused == self._agents:

@@ -19,12 +19,12 @@ class CutoverState(NamedTuple):
     phase: CutoverPhase = CutoverPhase.NOT_STARTED
 
     def pack(self) -> str:
-        """Format the state as `EDITION:PHASE` for a gossip tag or file."""
+        """Format the state as "<version>:<phase>" for a gossip tag or file."""
         return f"{self.version}:{self.phase}"
 
     @classmethod
     def unpack(cls, text: str) -> "CutoverState":
-        """Parse a cutover state from `EDITION:PHASE`.
+        """Parse a cutover state from "<version>:<phase>".
 
         Raises:
             ValueError: The text is malformed.

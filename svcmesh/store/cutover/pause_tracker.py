@@ -32,7 +32,11 @@ TIMEOUT_S: Final = WAIT_S + 3.0
 
 
 class PauseTracker:
-    """Polls the cutover state on any agent, and receives pause confirmations on the leader."""
+    """Distributes the store cutover state to agents, and collects their pause confirmations.
+
+    During a cutover from Consul, agents must pause their store requests. Each agent calls `poll` in
+    a loop, and the leader passes the confirmations to `on_paused`.
+    """
 
     def __init__(self, forwarder: Forwarder, server: "StoreServer | None") -> None:
         """Create the tracker. `server` is None on a client agent."""
@@ -92,7 +96,10 @@ class PauseTracker:
             await server.commands.propose(CommandKind.CUTOVER_SET, body)
 
     async def handle(self, body: Body, _: float) -> object:
-        """Handle `counts.attend`: [agent, known state, is paused, hops]. Return the new state."""
+        """Handle the `counts.attend` RPC by calling `poll`, and return the packed cutover state.
+
+        The body is [agent name, packed state that the agent knows, whether it has paused, hops].
+        """
         agent, text, is_held, hops = read_call_untrusted(body, tuple[str, str, bool, int], METHOD)
         try:
             known = CutoverState.unpack(text)

@@ -80,7 +80,7 @@ class SnapshotArchive:
     """A verified snapshot archive whose state is held in an anonymous temporary file."""
 
     def __init__(self, meta: ArchiveMeta, state: BinaryIO, *, head: bytes = b"") -> None:
-        """Wrap an open state file. `head` holds any bytes of the state that precede the file's."""
+        """Wrap an open state file. The full state is `head` followed by the file's content."""
         self.meta, self._state, self._prefix = meta, state, head
 
     def __enter__(self) -> "SnapshotArchive":
@@ -94,7 +94,9 @@ class SnapshotArchive:
         self._state.close()
 
     def external_records(self) -> dict[RecordKey, Body] | None:
-        """Return the snapshot's external catalog records, or None if its release saved none.
+        """Return the external nodes and prepared queries that are saved in the snapshot.
+
+        Return None if the snapshot has no section for them, as with those of older releases.
 
         Raises:
             ArchiveError: The state or the records are malformed.
@@ -202,10 +204,10 @@ Convert = Callable[[SnapshotArchive], SnapshotArchive]
 
 
 def read_archive_untrusted(file: IO[bytes], convert: Convert | None = None) -> SnapshotArchive:
-    """Read a snapshot archive and verify its checksums.
+    """Read a snapshot archive and verify its checksums. The caller must close the result.
 
-    If given, `convert` is applied to the archive. A Consul state is streamed to it while it is
-    read.
+    If `convert` is given, its result is returned instead. The state in a Consul snapshot is
+    streamed through `convert` without being stored first.
 
     Raises:
         ArchiveError: The archive is invalid or corrupt, or cannot be converted.
@@ -215,7 +217,11 @@ def read_archive_untrusted(file: IO[bytes], convert: Convert | None = None) -> S
 
 
 def verify_archive_untrusted(file: IO[bytes]) -> None:
-    """Check a snapshot file like `read_archive_untrusted`, but without a temporary file."""
+    """Verify a snapshot archive's format and checksums without storing its state.
+
+    Raises:
+        ArchiveError: The archive is invalid or corrupt.
+    """
     _read_untrusted(file, None, lambda: open(os.devnull, "wb")).close()  # noqa: SIM115
 
 
@@ -242,7 +248,10 @@ def is_consul_snapshot_untrusted(file: IO[bytes]) -> bool:
 
 
 def read_meta_untrusted(file: IO[bytes]) -> ArchiveMeta | None:
-    """Return a snapshot file's metadata without verifying the rest, or None if it has none."""
+    """Return a snapshot archive's `meta.json`, or None if that is missing or unreadable.
+
+    Checksums are not verified.
+    """
     try:
         for name, size_bytes, pieces in _files_untrusted(_GzipReader(file)):
             if name == META:
@@ -443,7 +452,9 @@ Counts = list[tuple[str, int, int]]
 
 
 def count_state(pieces: Iterable[bytes]) -> Counts:
-    """Count the items of each type in a serialized state, without loading it.
+    """Return (label, item count, size in bytes) for each type of item in a serialized state.
+
+    The state is streamed, not loaded into memory.
 
     Raises:
         DecodeError: The state is malformed.

@@ -51,7 +51,7 @@ class StoreClient:
     """Reads and writes the state store from any agent, forwarding to servers as needed."""
 
     def __init__(self, forwarder: Forwarder, server: "StoreServer | None") -> None:
-        """`server` is the local store server. If it is None, every request is forwarded."""
+        """Create the client. `server` is None on a client agent, which forwards all requests."""
         self._forwarder, self._server = forwarder, server
         self._reads = None if server is None else LocalReads(server)
         self._loop = asyncio.get_running_loop()
@@ -84,7 +84,7 @@ class StoreClient:
         return _value(await self._batches.add(kind, body))
 
     def rejection_reason(self, kind: CommandKind, body: Sequence[object]) -> str | None:
-        """Return why the command is too new for some server's version, or None if it is not."""
+        """Return an error message if some server is too old to apply this command, else None."""
         return self._forwarder.rejection_reason(kind, body)
 
     async def query(
@@ -118,7 +118,11 @@ class StoreClient:
     def _try_local_read(
         self, name: str, arguments: Sequence[Any], mode: ConsistencyMode
     ) -> ReadResult | None:
-        """Return the result if it is small and the local state is current enough, else None."""
+        """Try to run a query synchronously on this server's own state.
+
+        Return None if the query is slow, the state is not current enough for `mode`, or this agent
+        is not a server. The caller must then use `serve_query`.
+        """
         if self._reads is None or mode is ConsistencyMode.CONSISTENT:
             return None
         if mode is ConsistencyMode.STALE and not self._is_loaded:
@@ -151,7 +155,9 @@ class StoreClient:
         return answer
 
     async def _serve_writes(self, writes: list[PackedWrite], *, hops: int) -> list[CommandAnswer]:
-        """Propose or forward a batch of writes, and return one result for each (`batches.py`).
+        """Propose a batch of writes if this agent is the leader, and otherwise forward the batch.
+
+        Return one [outcome, value] pair per write, in the wire format of `batches.py`.
 
         Raises:
             NoLeaderError, OutcomeUnknownError: See `write`.
@@ -185,10 +191,11 @@ class StoreClient:
     # -- fast paths that need no task per request ---- --------------------------------------------
 
     def fresh_soon(self) -> "asyncio.Future[None] | None":
-        """Return a future that completes when this follower can serve `default` reads made so far.
+        """Return a future that completes when this follower has caught up with the leader.
 
-        Return None if this agent is not a follower that serves reads. The future is shared, so do
-        not cancel it.
+        Reads in the `default` consistency mode that arrived before the call can then be served
+        locally. Return None on a client agent, on the leader, and on a follower that is lagging or
+        has no leader. The future is shared, so do not cancel it.
         """
         server = self._server
         if (
@@ -212,18 +219,18 @@ class StoreClient:
 
     @property
     def keys(self) -> KeySpace | None:
-        """This server's KV entries as applied locally, or None while a command is half applied.
+        """This server's local KV entries, or None while a command is only partially applied.
 
-        Reads on the normal path wait for that command to finish.
+        On None, use `query`, which waits for the command to finish. Valid only on a server.
         """
         assert self._server is not None
         return self._server.state.keys if self._server.consensus.is_readable else None
 
     def begin_set(self, key: str, value: bytes, done: Done) -> bool:
-        """Start an unconditional KV write on the fast path. `done` receives the result or error.
+        """Start an unconditional KV write without a task. `done` receives the result or error.
 
-        Return False, without calling `done`, if the caller must use `write` instead. The coroutine
-        path costs servers a quarter to a third more CPU time.
+        Return False, without calling `done`, if the caller must use `write` instead. `write` costs
+        servers a quarter to a third more CPU time.
         """
         body = [key, value, 0]
         server = self._server
@@ -291,7 +298,10 @@ class StoreClient:
                 raise StoreError("a server returned a malformed response to a query")
 
     def _can_read_locally(self, consensus: "Consensus") -> bool:
-        """Return whether this server can serve non-stale reads, as leader or after a barrier."""
+        """Return whether this server should serve non-stale reads instead of forwarding them.
+
+        That is true of the leader, and of a follower that has a leader and has not lagged recently.
+        """
         if consensus.is_leader:
             return True
         return consensus.leader is not None and self._loop.time() >= self._lags_until
@@ -315,9 +325,10 @@ class StoreClient:
     # -- methods that other agents call -----------------------------------------------------------
 
     def begin_writes(self, body: Body, reply: Callable[[Any], None]) -> bool:
-        """Handle `store.writes` on the leader without a task.
+        """Start handling the `store.writes` RPC without a task. `reply` receives the results.
 
-        Return False if that is not possible.
+        Return False, having done nothing, if `handle_writes` must handle the call instead, for
+        example because this server is not the leader.
         """
         server = self._server
         if (

@@ -40,7 +40,7 @@ Row = list[Any]
 
 
 async def pack(records: Iterable[tuple[RecordKey, Body]]) -> list[Row]:
-    """Encode external records as rows for a snapshot header."""
+    """Encode external catalog records as [node, kind, ID, body] rows for a snapshot header."""
     return await collect([*key, encode_body(body)] for key, body in records)
 
 

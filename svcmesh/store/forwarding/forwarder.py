@@ -146,9 +146,10 @@ class Forwarder:
         raise NoLeaderError(cause=next(iter(causes), ""))
 
     def rejection_reason(self, kind: CommandKind | None, body: object) -> str | None:
-        """Return why a write (or a query, if `kind` is None) is too new for some server, or None.
+        """Return an error message if some server is too old for a request, otherwise None.
 
-        An older leader would neither reject such a write nor understand such a query.
+        `kind` is the type of write, or None for a query. The sender has to check this, because an
+        older leader would neither reject such a write nor understand such a query.
         """
         self._refresh_servers()
         if not self._has_older_servers:

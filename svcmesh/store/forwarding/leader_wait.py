@@ -31,7 +31,10 @@ class LeaderWaitPolicy:
     def __init__(
         self, lasts_s: float = ELECTION_S, *, has_leader: Callable[[], bool] = lambda: False
     ) -> None:
-        """Retry for `lasts_s`. `has_leader` returns whether local Raft state knows a leader."""
+        """Create a policy that retries for `lasts_s` after a request first finds no leader.
+
+        `has_leader` returns whether this agent's own Raft node currently knows a leader.
+        """
         self._has_leader = has_leader
         self._loop, self._lasts_s = asyncio.get_running_loop(), lasts_s
         self._missed_since: float | None = None
@@ -39,7 +42,7 @@ class LeaderWaitPolicy:
         self._missed_at = -inf
 
     def record_leader(self) -> None:
-        """Record that a leader just responded or just stepped down, which restarts the wait."""
+        """Record that there was a leader just now, so that the next outage gets a full wait."""
         self._missed_since = None
 
     def should_retry(self) -> bool:

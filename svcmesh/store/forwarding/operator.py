@@ -52,7 +52,7 @@ def missing_to_operate(authorizer: Authorizer, body: Body) -> RequiredAccess | N
 
 
 class RaftOperator:
-    """Runs Raft operator commands from any agent. `group` is None on a client agent."""
+    """Runs Raft operator commands from any agent. `cluster` is None on a client agent."""
 
     def __init__(
         self,
@@ -88,7 +88,9 @@ class RaftOperator:
         return self._health(cluster) if cluster is not None and cluster.is_leader else None
 
     async def remove(self, kind: str, value: str) -> None:
-        """Remove a server from the Raft configuration. `kind` is "id" or "address".
+        """Remove the server whose ID or address is `value` from the Raft configuration.
+
+        `kind` is "id" or "address".
 
         Raises:
             NoLeaderError, StoreError: Nothing was changed.

@@ -22,10 +22,14 @@ Write = Callable[[CommandKind, list[object]], Awaitable[Any]]
 
 
 class SnapshotRestore:
-    """One snapshot upload. Call `begin`, then `add`, and then commit it by its `id`."""
+    """Uploads one snapshot into the Raft log, without activating it.
+
+    Call `begin` and then `add`. To activate the snapshot, write a command such as `RESTORE_END`
+    with this object's `id`.
+    """
 
     def __init__(self, write: Write) -> None:
-        """`write` applies a command to the store."""
+        """Create an upload with a random ID. `write` applies one command to the store."""
         self._write = write
         self.id = str(uuid4())
 

@@ -158,10 +158,13 @@ class SnapshotService:
         await asyncio.shield(committing)
 
     async def _commit_command(self, index: int) -> CommandKind:
-        """Return the command that commits a restored snapshot whose index is `index`.
+        """Choose the command that activates an uploaded snapshot, whose last index is `index`.
+
+        This is `RESTORE_ABOVE` if all servers support it. Otherwise it is `RESTORE_END`, which is
+        safe only if the store's index already exceeds the snapshot's.
 
         Raises:
-            StoreError: Some server is too old for the required command.
+            StoreError: `RESTORE_ABOVE` is required, but some server is too old for it.
         """
         reason = self._service.rejection_reason(CommandKind.RESTORE_ABOVE, [""])
         if reason is None:
@@ -266,7 +269,7 @@ class SnapshotService:
         return {**found, "id": held_id}
 
     async def handle_read(self, body: Any, _: float) -> object:  # noqa: ANN401 -- not validated yet
-        """Handle `snapshot.read`, [ID, offset]: return the next chunk of an open snapshot."""
+        """Handle `snapshot.read`, [ID, offset]: return an open snapshot's chunk at that offset."""
         held_id, offset = read_call_untrusted(body, tuple[str, int], READ)
         held = self._held.get(held_id)
         if held is None or not 0 <= offset <= held.size_bytes:
@@ -298,7 +301,14 @@ class SnapshotService:
     # -- on another agent -------------------------------------------------------------------------
 
     async def _open(self, mode: ConsistencyMode) -> tuple[KnownServer, Any]:
-        """Create a snapshot on the leader, or if it may be stale on the first server that can."""
+        """Ask a server to create a snapshot. Return the server and its `snapshot.open` reply.
+
+        The leader is asked, unless `mode` is stale, in which case each live server is tried in
+        turn.
+
+        Raises:
+            NoLeaderError: No suitable server responded.
+        """
         servers = self._servers()
         if mode is not ConsistencyMode.STALE:
             leader = await self._find_leader()

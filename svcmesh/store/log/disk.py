@@ -164,7 +164,7 @@ class RaftDisk:
         return LoadedState(hard_state, snapshot, tuple(entries), tuple(warnings))
 
     def _has_files(self) -> bool:
-        """Return whether an earlier run left files. A new log is complete before it is renamed."""
+        """Return whether an earlier run left any file in the directory, ignoring `.tmp` files."""
         return any(path.is_file() and path.suffix != ".tmp" for path in self._directory.iterdir())
 
     def close(self) -> None:
@@ -269,7 +269,14 @@ class RaftDisk:
         self.log_bytes, self._file_bytes = size_bytes, os.fstat(self._fd).st_size
 
     def _parse(self, content: bytes) -> tuple[HardState, list[LogEntry], int]:
-        """Return the log's hard state, entries and valid length, which is 0 for no log."""
+        """Parse a log file into (hard state, entries, length in bytes of the intact part).
+
+        The length excludes a torn last frame. It is 0 if the file is empty or ends within its
+        header.
+
+        Raises:
+            CorruptLogError: The file has damage that a crash cannot explain.
+        """
         hard_state, entries = HardState(), list[LogEntry]()
         if not content.startswith(LOG_HEADER):
             if LOG_HEADER.startswith(content):
@@ -370,7 +377,10 @@ class MemoryDisk:
         self._content, self.log_bytes = None, 0
 
     def rewrite(self, hard_state: HardState, entries: Sequence[LogEntry]) -> None:
-        """Reset `log_bytes` to the approximate size of `entries`."""
+        """Simulate a log rewrite by setting `log_bytes` to the approximate size of `entries`.
+
+        No entries are stored. The size is tracked only because it triggers snapshots.
+        """
         self.log_bytes = 0
         self.append(hard_state, entries)
 

@@ -33,7 +33,9 @@ class Incoming(Struct):
     size_bytes: int = 0
 
     async def load(self, load: Callable[[Iterable[bytes]], Any]) -> tuple[SnapshotFile, Any]:
-        """Decode the snapshot with `load` in a worker thread. Return the file and the result.
+        """Decode the snapshot's state by calling `load` on its chunks in a worker thread.
+
+        Return the opened snapshot and the result of `load`.
 
         Raises:
             DecodeError: The snapshot is malformed or corrupt.
@@ -54,7 +56,11 @@ class SnapshotInbox:
     def add_chunk(
         self, sender: ServerId, term: Term, offset: int, part: bytes, *, is_last: bool
     ) -> Incoming | bool:
-        """Store a chunk and return whether it was accepted, or the snapshot after the last one."""
+        """Append a chunk to the snapshot being received. Offset 0 starts a new snapshot.
+
+        Return the complete snapshot after the last chunk, and True after any other. Return False if
+        the chunk is out of sequence, exceeds the size limit, or cannot be written.
+        """
         try:
             if offset == 0:
                 self.drop()
@@ -121,9 +127,10 @@ class SnapshotReceiver:
         is_last: bool,
         is_newer: Callable[[SnapshotMeta], bool],
     ) -> Received | bool:
-        """Receive a chunk and return whether it was accepted.
+        """Receive one chunk of a snapshot from the leader, and return whether it was accepted.
 
-        After the last chunk, persist and return the snapshot instead if `is_newer` accepts it.
+        After the last chunk, the snapshot is verified. If `is_newer` returns True for it, it is
+        written to disk and returned instead of True, for the caller to install.
         """
         async with self._lock:
             write_chunk = partial(

@@ -111,7 +111,11 @@ class SnapshotMaker:
         return is_long and (log_bytes > RESTORING_BYTES_MAX or not self._replica.is_restoring)
 
     def begin_if_due(self) -> bool:
-        """Return True if a snapshot is due, in which case the caller must run `make` as a task."""
+        """Return True if the caller must now run `make` as a task.
+
+        That is the case if a snapshot is due, none is being created, and none has failed in the
+        last `RETRY_S` seconds.
+        """
         if self._is_making or not self.is_due or self._loop.time() < self._retry_at:
             return False
         self._is_making = True

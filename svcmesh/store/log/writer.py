@@ -41,7 +41,11 @@ CLOSE_S: Final = 10.0
 
 
 def sleep_again_at(began_at: float, ended_at: float) -> float:
-    """Return when the event loop may block on the disk again after a wait that timed out."""
+    """Return the earliest time at which the event loop may block on a disk write again.
+
+    The arguments are the start and end of a wait that timed out. The pause keeps such waits to
+    `WASTED_WAIT_SHARE` of the loop's time.
+    """
     return ended_at + (ended_at - began_at) / WASTED_WAIT_SHARE
 
 
@@ -141,7 +145,10 @@ class RaftWriter:
             self._lengthy -= 1
 
     async def close(self) -> bool:
-        """Finish queued writes unless they fail, and stop the thread. Return False if it hangs."""
+        """Finish the queued writes, without retrying failed ones, and stop the writer thread.
+
+        Return False if the thread is still running after `CLOSE_S`.
+        """
         self._is_closing.set()
         self._submit(None)
         await in_thread(partial(self._thread.join, CLOSE_S))
@@ -281,7 +288,10 @@ class _Reports:
             logger.debug("the event loop closed before a Raft disk write finished")
 
     def sleep(self, time_s: float) -> bool:
-        """Block for up to `time_s` and run any reports. Return False if none arrived."""
+        """Block the event loop for up to `time_s`, until the writer thread queues a callback.
+
+        Run the queued callbacks and return True, or return False on a timeout.
+        """
         with self._lock:
             waits = self._is_expected = not self._reports
         if waits and not self._arrived.acquire(timeout=time_s):

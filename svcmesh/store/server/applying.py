@@ -95,7 +95,11 @@ class Applier:
             self._is_scheduled = self._is_deferred = True
 
     def resume(self) -> None:
-        """Schedule deferred entries to be applied after the pending save and its reply."""
+        """Schedule the entries that `apply_committed` deferred, if any.
+
+        They are applied two event loop iterations later, so that a follower first saves new entries
+        and acknowledges them to the leader.
+        """
         if self._is_deferred:
             self._is_deferred = False
             self._loop.call_soon(self._loop.call_soon, self._apply_slice)

@@ -55,7 +55,10 @@ class InitialAutopilot:
         self._settings = settings
 
     async def run(self) -> None:
-        """Run until the store has autopilot settings, written by this server or another."""
+        """Wait until the store has autopilot settings, writing them if this server is leader.
+
+        Return immediately if the configured settings are the defaults.
+        """
         if self._settings == AutopilotSettings():
             # A store without settings already uses the defaults.
             return

@@ -21,7 +21,7 @@ FIRST_TERM = Term(1)
 def bootstrap_state(
     own_id: ServerId, cluster_meta: ClusterMeta
 ) -> tuple[HardState, SnapshotMeta, list[LogEntry]]:
-    """Return the initial Raft state of a new single-server cluster.
+    """Return the (hard state, snapshot metadata, log) of a new single-server Raft cluster.
 
     The cluster ID is in the first entry, so every server that replicates the log learns it first.
     """
@@ -35,10 +35,11 @@ def bootstrap_state(
 def recovery_state(
     raft: Raft, applied: LogIndex, cluster_id: ClusterId, *, cluster_version: int
 ) -> tuple[HardState, SnapshotMeta, list[LogEntry]]:
-    """Return the Raft state of a single-server cluster that replaces one that lost quorum.
+    """Return the (hard state, snapshot metadata, log) for recovering from a loss of quorum.
 
-    The new cluster starts from the applied state and keeps all later commands in the local log,
-    committed or not, because no other server remains to say which were committed.
+    The result describes a new cluster with only this server. It starts from the applied state and
+    keeps all later commands in the local log, committed or not, because no other server remains to
+    say which were committed.
     """
     log = raft.log
     meta = replace(

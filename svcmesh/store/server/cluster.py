@@ -217,7 +217,10 @@ class RaftCluster:
 
     @property
     def is_excluded(self) -> bool:
-        """Whether this server has Raft state but no leader, and a cluster mismatch is detected."""
+        """Whether this server appears to be shut out of the Raft cluster that the others form.
+
+        That is assumed if it has Raft state but no leader, and `MismatchMonitor` reports a problem.
+        """
         return (
             self.consensus.has_state
             and self.consensus.leader is None
@@ -280,7 +283,11 @@ class RaftCluster:
                 self._mismatch_monitor.log_problem(problem, now=self._loop.time())
 
     async def _probe_predecessors(self, own: StoreTag, servers: Iterable[KnownServer]) -> None:
-        """Check whether servers of clusters that this one replaced still have a leader."""
+        """Detect a split brain after outage recovery, and update `_live_predecessors`.
+
+        Recovery replaces a Raft cluster with a new one. This asks each live server of a replaced
+        cluster whether it still has a leader, at most once per `PROBE_INTERVAL_S`.
+        """
         predecessors = [
             server
             for server in servers
@@ -344,9 +351,10 @@ class UpgradeLeaderTransfer:
         self._leader, self._since = "", 0.0
 
     async def maybe_request_transfer(self, servers: Sequence[KnownServer], *, now: float) -> None:
-        """Request a transfer if the leader is older and this is the lowest-ID upgraded voter.
+        """Ask a leader that runs an older release to transfer leadership to this server.
 
-        `servers` are all servers known through gossip.
+        Only the upgraded live voter with the lowest ID asks, and only after the leader has been
+        unchanged for `STEADY_S`. `servers` are all servers known through gossip.
         """
         leader = self._consensus.leader or ""
         if leader != self._leader:

@@ -270,7 +270,11 @@ class Consensus:
     def _replace_raft(
         self, hard_state: HardState, snapshot: SnapshotMeta, entries: Sequence[LogEntry]
     ) -> None:
-        """Replace the Raft instance and log. `snapshot` is on disk and lists no other member."""
+        """Restart Raft from the given state, and queue a rewrite of the log file.
+
+        The snapshot that `snapshot` describes must already be on disk, and must list no member
+        other than this server.
+        """
         self._writer.rewrite(hard_state, entries)
         self.raft = Raft(
             self.raft.config,

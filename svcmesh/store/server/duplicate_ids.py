@@ -39,7 +39,11 @@ class DuplicateIdDetector:
         """The error message if this server stopped because of a duplicate ID, otherwise None."""
 
     def check_address(self, address: Address) -> None:
-        """Probe a server that advertises this server's node ID. It may be this server itself."""
+        """Start probing `address`, where gossip reports a server with this server's node ID.
+
+        That may turn out to be this server itself. An address is probed at most once per
+        `PROBE_INTERVAL_S`.
+        """
         now = asyncio.get_running_loop().time()
         self._probed_at = {
             to: at for to, at in self._probed_at.items() if now - at < PROBE_INTERVAL_S
@@ -49,9 +53,11 @@ class DuplicateIdDetector:
             self._tasks.spawn(self._probe(address))
 
     async def handle(self, body: Any, _: float) -> object:  # noqa: ANN401 -- untrusted input
-        """Handle `raft.twin`, whose body is [ID, is active, has a leader, start time].
+        """Handle the `raft.twin` RPC, which decides between two servers with the same node ID.
 
-        Return True if this server stays, False if it yields, or None if the caller is no duplicate.
+        The body is the caller's [ID, is active, has a leader, start time]. Return True if the
+        caller must stop participating in Raft. Otherwise stop Raft on this server and return False.
+        Return None if the caller has a different ID or is this server itself.
         """
         schema = tuple[str, bool, bool, int]
         server, is_active, has_leader, started = read_call_untrusted(body, schema, METHOD)

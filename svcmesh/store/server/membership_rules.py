@@ -141,5 +141,8 @@ def _removable(
 
 
 def lag_of(match: LogIndex | None, last_index: LogIndex) -> int | None:
-    """Return how many entries a server is behind, or None if it has acknowledged none."""
+    """Return how many log entries a follower lags, given its Raft match index.
+
+    Return None if the follower has not acknowledged any entry yet.
+    """
     return max(0, last_index - match) if match else None

@@ -130,7 +130,10 @@ class MismatchMonitor:
 
 
 def bootstrap_problem(servers: Iterable[KnownServer]) -> str | None:
-    """Return why the Raft cluster cannot bootstrap, or None if it has or is about to."""
+    """Return why the Raft cluster cannot bootstrap, judging by the servers' gossip tags.
+
+    Return None if it is already bootstrapped or about to be, or if no server is alive.
+    """
     expecting: dict[int, list[str]] = {}
     for server in servers:
         if server.presence is ServerLiveness.LEFT:

@@ -172,7 +172,11 @@ def _leader(
 
 
 def newer_log_problem(own_end: LogEnd, rest: Iterable[PeerObservation]) -> str | None:
-    """Return an error message if a live peer has or may have a newer log, otherwise None."""
+    """Return why this server must not run outage recovery, or None if its log is the newest.
+
+    Recovery would lose writes if a live voter in `rest` has a newer log, or cannot be asked.
+    `own_end` is the term and index of this server's last log entry.
+    """
     for peer in rest:
         if isinstance(peer.answer, StatusUnavailable):
             return (

@@ -38,7 +38,7 @@ class PeersFile:
     """The contents of `raft/peers.json` as read at startup."""
 
     def __init__(self, path: Path, listed: Sequence[str]) -> None:
-        """Create the object. `listed` contains node IDs or RPC addresses."""
+        """Hold the servers that the file at `path` lists, each as a node ID or RPC address."""
         self._path, self._listed = path, frozenset(listed)
 
     @classmethod

@@ -130,7 +130,12 @@ class MembershipReconciler:
         self._statuses[server] = (status, now)
 
     def outsiders(self, raft: Raft) -> set[ServerId]:
-        """Return the live servers that must not be in this Raft cluster, at least for now."""
+        """Return the live servers that the leader must not add to the Raft cluster for now.
+
+        These belong to a different cluster, run too old a release, or have not reported their Raft
+        status yet. While an unrelated cluster is present, new servers without state are included
+        too.
+        """
         excluded, is_divided = set[ServerId](), self._is_divided(raft)
         for server in self._alive_since:
             status, is_member = self._status(server), server in raft.members.servers

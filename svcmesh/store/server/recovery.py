@@ -46,7 +46,11 @@ class Recovery:
         *,
         has_searched: Callable[[], bool],
     ) -> None:
-        """Create the recovery. `has_searched` returns True once the initial join is over."""
+        """Set up outage recovery without starting it.
+
+        `file` is the `peers.json` found at startup, if any. `has_searched` returns True once the
+        initial gossip join has succeeded or been abandoned.
+        """
         self._consensus, self._pool, self._file = consensus, pool, file
         self._discovery, self._has_searched = discovery, has_searched
         self._last_warning: str | None = None
@@ -92,7 +96,7 @@ class Recovery:
         return cluster_id
 
     def _already_recovered(self, servers: Sequence[KnownServer]) -> list[str]:
-        """Return the names of servers in a cluster that has replaced this one."""
+        """Return the names of servers that have already run outage recovery without this one."""
         own, voters = (
             self._consensus.raft.cluster_meta.cluster_id,
             self._consensus.raft.members.voters,
@@ -109,7 +113,11 @@ class Recovery:
         )
 
     async def recover_from_file(self, servers: Sequence[KnownServer]) -> None:
-        """Recover according to `peers.json`, once all listed servers have reported their logs.
+        """Take the next step of the recovery that `raft/peers.json` requests. Call repeatedly.
+
+        Once all listed servers have reported their logs, the one with the newest log starts a new
+        cluster and the others rejoin it. The file is then removed. Until then, or if recovery would
+        be unsafe, this only logs the reason.
 
         Raises:
             StorageError: A disk operation failed.

@@ -108,7 +108,10 @@ class SessionHealthChecker:
         return health
 
     def prune(self, nodes: Collection[str]) -> None:
-        """Drop records for nodes not in `nodes` (lowercase names), once enough accumulate."""
+        """Forget the nodes that are not in `nodes`, the lowercase names of nodes with sessions.
+
+        This does nothing until more than twice as many nodes are remembered.
+        """
         if len({node for node, _ in self._seen}) > 2 * len(nodes):
             self._seen = {seen for seen in self._seen if seen[0] in nodes}
             self._agent_nodes.intersection_update(nodes)
@@ -188,7 +191,10 @@ class SessionInvalidator:
         """Sessions whose invalidation is decided but not yet applied. They cannot be renewed."""
 
     def renew(self, session_id: str) -> Session | None:
-        """Restart a session's TTL and return it, or None if it is gone or being invalidated."""
+        """Restart a session's TTL, and return the session.
+
+        Return None if the session does not exist or is being invalidated.
+        """
         self._reset_if_stale()
         session = self._store.sessions.get(session_id)
         if session is None or session_id in self._invalidating:
@@ -355,9 +361,10 @@ class SessionInvalidator:
             self._none_late_until = min(self._none_late_until, ends_at)
 
     async def _invalidate(self, session_ids: Collection[str], reason: str) -> bool:
-        """Invalidate sessions. Return True if this call invalidated all of them.
+        """Destroy sessions through Raft. Return True if this call destroyed all of them.
 
-        The sessions are marked before the first `await`, so no renewal can slip in.
+        The sessions are marked before the first `await`, so they cannot be renewed in the meantime.
+        `reason` completes the log line "session ID ...".
         """
         ids = [id_ for id_ in session_ids if id_ not in self._invalidating]
         self._invalidating.update(ids)

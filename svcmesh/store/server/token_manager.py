@@ -52,7 +52,10 @@ class TokenManager:
         """A heap of (expiration time, accessor ID). Entries may be stale."""
 
     def will_create(self, secret: str) -> bool:
-        """Return True if `secret` is the configured token and ACLs are not bootstrapped yet."""
+        """Return whether `secret` is the configured management token that is yet to be created.
+
+        This is True only until ACLs are bootstrapped.
+        """
         return bool(secret) and secret == self._secret and not self._access.is_bootstrapped
 
     async def run(self) -> None:

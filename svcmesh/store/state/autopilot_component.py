@@ -16,9 +16,10 @@ AUTOPILOT_DEFAULTS: Final[dict[str, Any]] = {
     "server_stabilization_time": "10s",
     "upgrade_version_tag": "",
 }
-"""Three are Consul Enterprise settings.
+"""The default autopilot settings.
 
-They are only stored and returned, for tools that set all.
+`disable_upgrade_migration` and the two tags are Consul Enterprise settings. They are only stored
+and returned, for tools that write the whole configuration.
 """
 AUTOPILOT_UNSET: Final = 1
 """The index of the configuration before it is first written."""

@@ -118,7 +118,12 @@ class CutoverComponent:
             raise CommandError(f"cutover phase {phase} cannot follow {self.phase or 'unset'}")
 
     def advance(self, phase: CutoverPhase) -> int:
-        """Move to the next cutover phase, and return the new version."""
+        """Enter `phase` without checking the transition, and return the new cutover version.
+
+        `SVCMESH` reopens this store to writes. A phase that selects Consul's store closes this
+        store and is recorded as `ROLLED_BACK`, unless it aborts a cutover while this store was
+        never closed. That is recorded as `CONSUL`.
+        """
         if phase is CutoverPhase.SVCMESH:
             self.is_closed = False
         elif phase not in PAUSED_PHASES:

@@ -42,7 +42,10 @@ class InitialTokensComponent:
         return True
 
     def snapshot_header(self) -> dict[str, Any]:
-        """Return the snapshot header fields. Empty if unused, for the sake of older releases."""
+        """Return the digests as snapshot header fields.
+
+        The result is empty if there are none, so that older releases can still read the snapshot.
+        """
         return {INITIAL_TOKENS_KEY: list(self._digests)} if self._digests else {}
 
     @staticmethod

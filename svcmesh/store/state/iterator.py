@@ -36,11 +36,15 @@ class SnapshotIterator:
         self._sees_hidden = False
 
     def record_hide(self) -> None:
-        """Keep returning the entries that the table is about to hide."""
+        """Note that the table is about to hide a deleted range, which this view still includes."""
         self._sees_hidden = True
 
     def record_change(self, key: str, before: Row | None, *, is_hidden: bool = False) -> None:
-        """Save the current row of a key that is about to change, if it is still to be returned."""
+        """Save the row `before` of a key that is about to change, if the key is still ahead.
+
+        `is_hidden` marks the removal of a key that a recursive delete has already hidden. That
+        matters only if this iterator was created before the delete.
+        """
         if is_hidden and not self._sees_hidden:
             return
         if self._ahead is not None and self._ahead.contains(key):

@@ -42,7 +42,10 @@ class KeyAudit:
                 by_key.popitem(last=False)
 
     def find(self, key: str, index: int) -> tuple[int, str]:
-        """Return the time (ms) and accessor ID of a key's change at `index`, or (0, "")."""
+        """Return the wall-clock time (ms) and accessor ID of the change to `key` at `index`.
+
+        Return (0, "") if that change was not recorded or is no longer retained.
+        """
         mark = self._by_key.get(key)
         if mark is None or mark[1] != index:
             mark = self._by_index.get(index, ("", 0, 0, ""))

@@ -14,12 +14,18 @@ class KeyWriter:
         self._index, self._wall_ms = index, wall_ms
 
     def put(self, key: str, value: bytes, flags: int) -> KvEntry:
-        """Write a key. A session that holds its lock keeps it, but `lock_index` is reset to 0."""
+        """Write a key, and return its entry.
+
+        As in Consul, a session that holds the key's lock keeps it, but `lock_index` is reset to 0.
+        """
         old = self._keys.get(key)
         return self._store(key, value, flags, old=old, session="" if old is None else old.session)
 
     def compare_and_put(self, key: str, value: bytes, flags: int, expected: int) -> KvEntry | None:
-        """Write a key if its modify index is `expected` (0: must not exist). Else return None."""
+        """Write a key and return its entry if its modify index is `expected`, else return None.
+
+        An `expected` of 0 means that the key must not exist.
+        """
         old = self._keys.get(key)
         if (0 if old is None else old.modify_index) != expected:
             return None

@@ -26,7 +26,10 @@ class PrefixIndexes:
         """The number of cached prefixes, by length."""
 
     def get(self, prefix: str) -> PrefixIndex:
-        """Return the prefix's entry, creating it if needed. The caller scans an incomplete one."""
+        """Return the cache entry for `prefix`, creating it if needed.
+
+        If the entry is not `is_complete`, the caller must scan the keys to compute its index.
+        """
         counted = self._counted.get(prefix)
         if counted is None:
             counted = self._counted[prefix] = PrefixIndex()
@@ -38,11 +41,14 @@ class PrefixIndexes:
         return counted
 
     def is_current(self, prefix: str, counted: PrefixIndex) -> bool:
-        """Return whether the entry that `get` returned is still cached, and so still updated."""
+        """Return whether `counted` is still the cached entry for `prefix`.
+
+        An evicted entry is no longer updated when keys change.
+        """
         return self._counted.get(prefix) is counted
 
     def record(self, keys: Iterable[str], index: int) -> None:
-        """Set the index of every cached prefix of any of `keys`."""
+        """Record that `keys` changed at `index`, in every cached prefix that contains one."""
         if not self._counted:
             return
         for key in keys:

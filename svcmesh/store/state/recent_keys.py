@@ -32,7 +32,10 @@ class RecentKeys(NamedTuple):
 def find_recent_changes(
     keys: KeySpace, key_audit: KeyAudit, since_ms: int
 ) -> Steps[list[RecentKeys]]:
-    """Return the keys changed since `since_ms`, newest first, as far as records are retained."""
+    """Return the last change to each key modified since the Unix time `since_ms`, newest first.
+
+    At most `KEYS_MAX` keys are returned. Changes that `key_audit` no longer retains are omitted.
+    """
     found: list[RecentKeys] = []
     for count, (key, index, changed_ms, accessor) in enumerate(key_audit.since(since_ms)):
         row = keys.row(key)

@@ -62,9 +62,8 @@ class Session(NamedTuple):
     create_index: int = 0
     modify_index: int = 0
     older_checks: tuple[str, ...] = ()
-    """Checks from the legacy `Checks` field, which the API returns there.
-
-    They also invalidate it.
+    """Check IDs from the legacy `Checks` field, stored separately so that the API can return them
+    there. They invalidate the session like `node_checks`.
     """
 
     @property

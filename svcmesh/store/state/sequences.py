@@ -22,7 +22,7 @@ def sequence_key(prefix: str, number: int) -> str:
 
 
 class SequenceCounters:
-    """The next number of each prefix."""
+    """The number that the next sequential key gets, for each key prefix."""
 
     def __init__(self) -> None:
         self._next: dict[str, int] = {}
@@ -31,18 +31,21 @@ class SequenceCounters:
 
     @property
     def needs_pruning_enabled(self) -> bool:
-        """Whether there are counters that would be kept forever."""
+        """Whether counters exist although pruning is not enabled, so that none is ever dropped."""
         return self._floor is None and bool(self._next)
 
     def next_number(self, prefix: str) -> int:
         return self._next.get(prefix, self._floor or 0)
 
     def record(self, prefix: str, number: int) -> None:
-        """Record that `number` was used."""
+        """Record that a key was generated with `number` under `prefix`."""
         self._next[prefix] = number + 1
 
     def enable_pruning(self, keys: KeySpace) -> None:
-        """Drop the counters of deleted keys, now and from now on."""
+        """From now on, drop a prefix's counter once the last key that it generated is deleted.
+
+        Counters whose last key is already deleted are dropped immediately.
+        """
         self._floor = self._floor or 0
         self._prune(list(self._next), keys)
 
@@ -62,7 +65,11 @@ class SequenceCounters:
                 del self._next[prefix]
 
     def head(self) -> dict[str, Any]:
-        """Return the fields for a snapshot's header. Older versions cannot use the mark."""
+        """Return the counters as snapshot header fields.
+
+        The high-water mark is included only once pruning is enabled, because older releases cannot
+        use it.
+        """
         floor = {} if self._floor is None else {SEQUENCE_FLOOR_KEY: self._floor}
         return {"sequences": dict(self._next), **floor}
 
