@@ -128,7 +128,10 @@ def check(
 
 
 def _examine(paths: Sequence[Path], data_dir: object, flags: Iterable[str]) -> ValidationReport:
-    """Validate Consul's configuration files, with `data_dir` and the HCL `flags` as a base.
+    """Validate Consul's configuration files as a svcmesh configuration.
+
+    `data_dir` and `flags`, the Consul agent's command-line settings as HCL lines, are applied
+    first, so the files override them.
 
     Raises:
         CommandError: A file cannot be read.
@@ -196,7 +199,11 @@ def _agent(config: AgentConfig | None, http: Mapping[str, object]) -> tuple[Clie
 
 
 def _servers(agent: Client, tls: TlsFiles) -> dict[str, str]:
-    """Map each Consul server's API address (HTTPS if possible) to an error, or "" if reachable."""
+    """Probe the HTTP API of each Consul server, trying HTTPS first.
+
+    Return {address: error message}, with an empty message for a reachable server. The result is
+    empty if the local agent cannot list the servers.
+    """
     found = {}
     try:
         servers = agent.get("/v1/catalog/service/consul")

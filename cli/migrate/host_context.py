@@ -140,7 +140,10 @@ class HostContext:
         return RunningConsul(agent_self, services, checks, chains_of(agent, services))
 
     def node_state(self) -> "NodeState | None":
-        """Return the node's checks and its services in the catalog, or None if a request fails."""
+        """Return the local agent's services and checks, or None if a request fails.
+
+        Services that have not reached the catalog are left out.
+        """
         try:
             services = self.agent.read("/v1/agent/services", timeout_s=AGENT_TIMEOUT_S).value
             checks = self.agent.read("/v1/agent/checks", timeout_s=AGENT_TIMEOUT_S).value
@@ -232,7 +235,11 @@ class NodeState(NamedTuple):
     """IDs of checks that svcmesh has not run yet. Their status is still the one from Consul."""
 
     def with_results(self, results: Mapping[str, str | None]) -> "NodeState":
-        """Apply the latest probe results, which thresholds can keep out of the status."""
+        """Return a copy in which each check is no healthier than its latest probe result.
+
+        `failures_before_critical` and similar thresholds can keep a failed probe out of a check's
+        status. A result of None marks the check as not probed yet.
+        """
         checks = {
             name: max(status, HealthStatus(results.get(name) or status), key=_SEVERITY.__getitem__)
             for name, status in self.checks.items()
@@ -241,7 +248,10 @@ class NodeState(NamedTuple):
         return self._replace(checks=checks, unprobed=unprobed)
 
     def unconfirmed_in(self, later: "NodeState") -> list[str]:
-        """Return the checks that could still get worse, because `later` has no probe of them."""
+        """Describe the checks that were not critical, and that `later` has not probed yet.
+
+        Their status in `later` is carried over from Consul, so it could still get worse.
+        """
         return [
             f'check "{name}"'
             for name, status in sorted(self.checks.items())
@@ -284,7 +294,10 @@ def chains_of(agent: Client, services: Mapping[str, Json]) -> dict[str, Json]:
 
 
 def tls_files(config: AgentConfig | None) -> TlsFiles:
-    """Return TLS settings for probing Consul servers. No secret is sent, so they are unverified."""
+    """Return the TLS settings for probing whether Consul servers are reachable.
+
+    Server certificates are not verified, because a probe sends no secret.
+    """
     if config is None:
         return TlsFiles(is_verified=False)
     tls = config.tls.internal_rpc

@@ -128,7 +128,10 @@ def switch_agents(context: HostContext, consul: ConsulProgram) -> NodeState:
         reason = str(error)
     if reason and _is_consul_running(context):
         context.handover.set_go(None)
-        raise CommandError("This host was not migrated: -stop did not stop the Consul agent")
+        raise CommandError(
+            "This host was not migrated: the Consul agent is still running. Check that -stop or "
+            "-unit selects this agent, and that nothing restarts it"
+        )
     if reason:
         _roll_back_and_fail(context, consul, reason)
     return node_state_from_api(running.services, running.checks)
@@ -154,9 +157,10 @@ def take_over_vacant_host(context: HostContext) -> None:
 
 
 def _await_takeover(context: HostContext) -> bool:
-    """Pass Consul's files to the svcmesh agent on request. Return True once it has taken over.
+    """Wait for the standby svcmesh agent to take over, and return True once it has.
 
-    Return False if the agent exits or times out.
+    If the agent cannot read Consul's files, copy them for it. Return False if the agent exits or
+    takes longer than `TAKEOVER_TIMEOUT_S`.
 
     Raises:
         StorageError: Consul's files cannot be copied.
@@ -177,13 +181,15 @@ def _await_takeover(context: HostContext) -> bool:
 def verify_migration(
     context: HostContext, consul: ConsulProgram, before: NodeState, *, can_roll_back: bool
 ) -> bool:
-    """Wait until the node has all its services and checks, and svcmesh has run every check.
+    """Verify that the migrated node has the services and checks in `before`, none less healthy.
 
-    Return False if a check got worse and the host cannot be rolled back.
+    This waits for svcmesh to run every check. Return True on success, and also, with a warning, if
+    some checks still have no result after `FIRST_PROBE_S`. Return False if a check got worse and
+    the host cannot be rolled back.
 
     Raises:
-        CommandError: Something is missing, or a check got worse. If `can_roll_back`, the host has
-            been rolled back to Consul.
+        CommandError: Something is missing, or a check got worse and `can_roll_back` is set. With
+            `can_roll_back`, the host has been rolled back to Consul in both cases.
     """
     began_at = time.monotonic()
     while True:

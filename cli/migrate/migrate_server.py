@@ -36,7 +36,9 @@ OUTCOME_S: Final = 120.0
 
 
 def migrate_with_cutover(context: HostContext, consul: ConsulProgram) -> bool:
-    """Wait for the store cutover, and migrate this host with it. Return False if a check got worse.
+    """On a Consul server's host, wait for the store cutover and migrate the host during it.
+
+    Return True on success, or False if the host was migrated but a check is now less healthy.
 
     Raises:
         CommandError: The cutover failed and this host was rolled back, or a service or check is
@@ -54,7 +56,10 @@ def migrate_with_cutover(context: HostContext, consul: ConsulProgram) -> bool:
 
 
 def _handle_event(context: HostContext, event: StoreEvent) -> bool:
-    """Reply to a roll call. Return True if `event` requires stopping the local Consul server."""
+    """Handle a cutover event. Return True if the local Consul server must now be stopped.
+
+    A `who` event is answered by announcing that this host is waiting.
+    """
     node = context.config.node_name
     if event.say is StoreEventType.WHO:
         _send_event(context, HostEvent(HostEventType.WAITS, node))

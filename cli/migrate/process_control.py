@@ -113,8 +113,8 @@ class SystemdUnit:
         """
         if not self.main_pid():
             raise CommandError(
-                f"{self._name} is not running, so something else started this host's agent: "
-                "specify its -unit, or -stop and -start"
+                f"{self._name} is not running, so this host's agent was started some other way: "
+                "pass -unit=NAME with the agent's systemd unit, or pass -stop and -start commands"
             )
         self._add_drop_in(self._kill_drop_in, _KILLED)
         try:
@@ -221,14 +221,20 @@ def svcmesh_killed(data_dir: Path) -> Iterator[None]:
         deadline_at = time.monotonic() + EXIT_TIMEOUT_S
         while lock_holder(data_dir) is not None:
             if time.monotonic() > deadline_at:
-                raise CommandError(f"svcmesh (process {pid}) did not exit")
+                raise CommandError(
+                    f"svcmesh (process {pid}) did not exit within {EXIT_TIMEOUT_S:.0f} s of "
+                    "SIGKILL: run this command again once it has"
+                )
             time.sleep(0.01)
         yield
 
 
 @contextmanager
 def uninterruptible() -> Iterator[None]:
-    """Ignore SIGHUP, SIGINT and SIGTERM, which could leave the host with no agent, or two."""
+    """Ignore SIGHUP, SIGINT and SIGTERM within the context.
+
+    An interruption while agents are being switched could leave the host with no agent, or two.
+    """
 
     # Use a handler instead of SIG_IGN, which Consul would inherit and then never reload.
     def ignore(*_: object) -> None:

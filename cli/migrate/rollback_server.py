@@ -68,7 +68,13 @@ def roll_back_with_store(context: HostContext, consul: ConsulProgram) -> None:
 
 
 def _fetch_rollback_state(context: HostContext, raft: RaftDir, stored_version: int) -> int:
-    """Write any newer exported state to Consul's Raft directory. Return the version now on disk."""
+    """Download the state that the svcmesh leader exports for a rollback, if it is new.
+
+    The state is written to the stopped Consul server's Raft directory. It comes in two parts: KV
+    entries that are sent ahead, and then the rest, which completes the snapshot. `stored_version`
+    identifies the part that is already on disk, or is 0. Return the version that is on disk
+    afterward.
+    """
     query = [("node", context.config.node_name), ("has", str(stored_version))]
     offer = context.agent.read(f"{PATH}/offer", query, timeout_s=REQUEST_TIMEOUT_S).value
     version: int = offer["Edition"]

@@ -70,7 +70,9 @@ def _begin(client: Client, path: str, query: Sequence[tuple[str, str]] = ()) -> 
     try:
         return client.send("PUT", path, query)
     except NotFoundError:
-        raise CommandError("That is a Consul agent: run this against a migrated agent") from None
+        raise CommandError(
+            "The agent at this address is a Consul agent: run this against a migrated agent"
+        ) from None
     except ApiError as error:
         raise CommandError(f"Error moving the store: {error}") from None
 

@@ -149,10 +149,10 @@ class ActiveStoreTracker:
         self._reevaluate()
 
     def force(self) -> bool:
-        """Make Consul's store authoritative at an operator's request.
+        """Make Consul's store authoritative at an operator's request, and return True.
 
-        Return False and change nothing unless a cutover was in progress according to the last known
-        state.
+        This is allowed only while the last known state is a cutover in progress. Otherwise, change
+        nothing and return False.
         """
         machine = self._state
         if machine is None or not machine.may_be_forced:

@@ -93,7 +93,7 @@ class ActiveStoreState:
 
     @property
     def is_awaiting_first_poll(self) -> bool:
-        """Whether Consul's store is presumed active but the first poll has not finished yet."""
+        """Whether Consul's store is presumed active, pending the first poll of svcmesh servers."""
         return self.confirmed.phase in CONSUL_PHASES and not (
             self._has_polled or self.is_contradicted
         )
@@ -159,7 +159,10 @@ class ActiveStoreState:
                 self._doubt(now)
 
     def force(self, state: CutoverState) -> None:
-        """Adopt `state`, by which an operator made Consul's store active, if it is newer."""
+        """Adopt a `FORCED` state, with which an operator made Consul's store authoritative.
+
+        The state is ignored unless its version is higher than that of `confirmed`.
+        """
         if state.version > self.confirmed.version:
             self.confirmed, self.is_fresh, self._unsure_since = state, False, None
             self._has_polled = True

@@ -35,7 +35,7 @@ class ConsulBlockingQueries:
     """Sends requests to one datacenter's Consul servers, merging identical blocking queries."""
 
     def __init__(self, servers: ConsulServers, rng: Random) -> None:
-        """`rng` adds jitter to the polling interval."""
+        """Create the client. `rng` adds jitter when a query has to poll instead of blocking."""
         self._servers, self._rng = servers, rng
         self._loop = asyncio.get_running_loop()
         self._queries: dict[tuple[str, frozenset[tuple[str, str]]], _SharedQuery] = {}

@@ -74,9 +74,9 @@ class Agent(Struct, frozen=True):
     service: Callable[[ServiceDefinition], Json]
     check: Callable[[CheckRecord], Json]
     place: Callable[[], Json]
-    """This node's network coordinate.
+    """Returns this node's network coordinate.
 
-    Like the three callbacks above, it returns Consul API JSON.
+    Like `node`, `service` and `check`, it returns JSON in the format of Consul's API.
     """
     agent_token: Callable[[], str]
     default_token: Callable[[], str]
@@ -92,7 +92,7 @@ class CatalogSyncer:
     def __init__(
         self, agent: Agent, servers: ConsulServers, active_store: ActiveStoreTracker, rng: Random
     ) -> None:
-        """`rng` adds jitter, so that agents do not all sync at the same time."""
+        """Create the syncer. `rng` adds jitter, so that agents do not all sync at once."""
         self._agent, self._servers, self._active_store, self._rng = (
             agent,
             servers,

@@ -42,7 +42,10 @@ class Connection(asyncio.Protocol):
         self.is_open = True
 
     def connection_lost(self, exc: Exception | None) -> None:
-        """Fail the pending request, unless the close marks the end of a body without a length."""
+        """Fail the pending request, unless its response is complete.
+
+        A clean close completes a response that has no declared length.
+        """
         self.is_open = False
         if self._response is not None:
             if exc is None:
@@ -101,7 +104,7 @@ class Connection(asyncio.Protocol):
             self._stall_timer.cancel()
 
     def _check_progress(self, read_bytes: int) -> None:
-        """Fail the request if still only `read_bytes` have arrived; otherwise check again later."""
+        """Fail the request if its response has stalled at `read_bytes`, else check again later."""
         received = self._reader.read_bytes
         if received == read_bytes:
             self._fail("timed out waiting for a response")

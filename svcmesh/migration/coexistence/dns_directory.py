@@ -48,7 +48,11 @@ class CoexistenceDirectory:
         reads: ConsulReads,
         members: Callable[[], Iterable[Member]],
     ) -> None:
-        """`own` serves lookups after the cutover. `members` returns the LAN pool's members."""
+        """Create the directory.
+
+        `own` serves lookups after the store cutover, and `reads` queries Consul before it.
+        `members` returns the LAN pool's members.
+        """
         self._own, self._reads, self._members = own, reads, members
         self.datacenter = own.datacenter
         self._loop = asyncio.get_running_loop()
@@ -88,7 +92,7 @@ class CoexistenceDirectory:
     def has_node_below(self, name: str) -> bool:
         """Return whether any node name is a subdomain of `name`.
 
-        Always False while using Consul.
+        Always False while Consul's store is authoritative.
         """
         return not self.asks_others and self._own.has_node_below(name)
 

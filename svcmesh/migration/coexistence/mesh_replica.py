@@ -153,7 +153,7 @@ class ConsulMesh:
         return self.table
 
     def watch(self, on_change: Callable[[], None]) -> Callable[[], object]:
-        """Call `on_change` once, at the next change."""
+        """Call `on_change` once, at the next mesh change. Return a function that cancels this."""
         return self._watches.watch(("",), on_change)
 
     async def run(self) -> None:

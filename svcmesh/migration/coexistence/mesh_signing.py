@@ -93,7 +93,7 @@ class ConsulAuthority:
         rules = self._rules()
         port = server.tags.get("port", "")
         if not port.isdecimal():
-            raise SvcmeshError("server advertises no RPC port in its gossip tags")
+            raise SvcmeshError("the Consul server advertises no RPC port in its gossip tags")
         async with connected(server.address.host, int(port), rules, self._datacenter) as (
             reader,
             writer,

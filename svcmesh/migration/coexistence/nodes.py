@@ -43,9 +43,10 @@ class _WatchedNode(Struct, eq=False):
 
 
 class CoexistenceNodes:
-    """Runs a blocking query against Consul for each node that an alias check watches.
+    """Provides alias checks with the health of other nodes in coexistence mode.
 
-    After the cutover, it delegates to `own`.
+    Before the store cutover, it runs a blocking query against Consul for each watched node. After
+    the cutover, it delegates to `own`, which reads the svcmesh catalog.
     """
 
     def __init__(
@@ -56,7 +57,7 @@ class CoexistenceNodes:
         active_store: ActiveStoreTracker,
         running: ActiveServices,
     ) -> None:
-        """`running` provides the alias checks and the tokens for reading their target nodes."""
+        """Create the source. `running` provides the alias checks and their ACL tokens."""
         self._own, self.own_name = own, own.own_name
         self._datacenter, self._reads, self._running = datacenter.lower(), reads, running
         self._active_store = active_store

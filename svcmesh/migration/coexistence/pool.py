@@ -57,7 +57,11 @@ class CoexistencePool:
         self._changing_wan = asyncio.Lock()
 
     def start(self, set_wan_membership: Callable[[bool], Awaitable[None]]) -> None:
-        """Start monitoring. `set_wan_membership` joins or leaves the WAN pool, idempotently."""
+        """Start monitoring the LAN pool.
+
+        `set_wan_membership` must join the WAN pool when called with True and leave it when called
+        with False. It may be called repeatedly with the same value.
+        """
         self._set_wan_membership = set_wan_membership
         self._lan.listen(self._debounced_check.schedule)
         self._active_store.listen(self._on_store_change)

@@ -145,7 +145,11 @@ class ConsulProxy:
             waiting.cancel_all()
 
     def _release(self) -> None:
-        """Interrupt blocking queries on the inactive store, so that the active one serves them."""
+        """Interrupt blocking queries that wait on a store that is no longer authoritative.
+
+        After a cutover, these are the queries forwarded to Consul. After a rollback, they are the
+        ones that this agent serves itself. Each is then served from the other store.
+        """
         if not self._active_store.is_svcmesh:
             for answering in self._blocked:
                 answering.cancel()
@@ -160,10 +164,14 @@ class ConsulProxy:
         secret: str,
         handle_locally: LocalHandler,
     ) -> Awaitable[HandlerResult] | None:
-        """Return an awaitable response, or None if the caller should handle the request itself.
+        """Route an HTTP request to the authoritative store, and return an awaitable response.
 
-        `secret` is the request's ACL token. `handle_locally` is used if svcmesh's store turns out
-        to be authoritative.
+        Return None if the caller should handle the request itself right away. `secret` is the
+        request's ACL token. `handle_locally` is called if the request has to wait and svcmesh's
+        store then turns out to be authoritative.
+
+        Raises:
+            ApiError: 421 if another svcmesh agent sent the request, mistaking this one for Consul.
         """
         incoming = _ClientRequest(request, path, params, secret, handle_locally)
         if COEXISTENCE_HEADER.lower() in request.headers:

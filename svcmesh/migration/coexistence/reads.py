@@ -38,7 +38,7 @@ class ConsulReads:
         default_token: Callable[[], str],
         rng: Random,
     ) -> None:
-        """`datacenter` is the local datacenter. `servers` is keyed by datacenter name."""
+        """Create the reader. `datacenter` is the local one; `servers` is keyed by datacenter."""
         self._datacenter, self._active_store = datacenter, active_store
         self._default_token = default_token
         self._clients = {
@@ -123,7 +123,11 @@ class CoexistenceCalls:
     """Routes cross-datacenter calls to Consul's HTTP API or to svcmesh RPC."""
 
     def __init__(self, remote: Calls, reads: ConsulReads, methods: Mapping[str, Method]) -> None:
-        """`methods` are the RPC methods that can be implemented with Consul's HTTP API."""
+        """Create the router.
+
+        `methods` maps RPC method names to equivalents that use Consul's HTTP API. All other calls
+        go to `remote`.
+        """
         self._remote, self._reads, self._methods = remote, reads, methods
 
     async def call(

@@ -79,7 +79,7 @@ class ConsulAuthorizer(Authorizer):
     def __init__(
         self, token: ConsulToken, tokens: "ConsulTokens", extra: Authorizer | None = None
     ) -> None:
-        """`extra` grants permissions in addition to the token's."""
+        """Create the authorizer. If given, `extra` grants permissions beyond the token's."""
         super().__init__(())
         self._token, self._tokens, self._extra = token, tokens, extra
 
@@ -107,7 +107,7 @@ class ConsulAuthorizer(Authorizer):
         return self.allows(resource, access, prefix)
 
     def allows_some(self, resource: Resource, access: AccessLevel, prefix: str) -> bool:
-        """Return True, because only Consul knows whether any name under `prefix` is allowed."""
+        """Always return True, because Consul's API cannot answer this for a whole prefix."""
         return True
 
     def with_rules(self, rules: Iterable[Rule]) -> Authorizer:
@@ -115,7 +115,11 @@ class ConsulAuthorizer(Authorizer):
         return ConsulAuthorizer(self._token, self._tokens, Authorizer(rules))
 
     def readable(self, resource: Resource) -> Readable:
-        """Return a value unique to this token, because its readable names cannot be listed."""
+        """Return a placeholder that is unique to this token, in place of its readable names.
+
+        The real names are unknown, because Consul reports only individual decisions. The
+        placeholder keeps this token from sharing filtered results with any other.
+        """
         return frozenset({(self._token.secret, False, True)})
 
 
@@ -272,9 +276,11 @@ class ConsulTokens:
             self._tasks.spawn(self._decide_pending(token))
 
     async def _decide_pending(self, token: ConsulToken) -> None:
-        """Fetch the pending decisions, then replace the resolved token to signal the change.
+        """Fetch the token's queued authorization decisions from Consul.
 
-        They are fetched one at a time, because one response usually covers the others too.
+        `token.resolved` is then replaced with a new object, which tells its users that permissions
+        have changed. Decisions are fetched one at a time, because one response usually covers the
+        others too.
         """
         has_changed = False
         try:

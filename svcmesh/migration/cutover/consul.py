@@ -68,7 +68,10 @@ class ConsulCluster:
         datacenter: str,
         token: str,
     ) -> None:
-        """`rules` returns the TLS policy for HTTPS servers. `token` is the operator's ACL token."""
+        """Create the client without connecting.
+
+        `rules` returns the TLS policy for HTTPS servers. `token` is the operator's ACL token.
+        """
         self._token, self._datacenter = token, datacenter
         self._addresses = {
             ConsulServers(
@@ -290,7 +293,10 @@ def check_reads_all(authorizer: Authorizer) -> None:
 
 
 async def _is_connection_refused(address: ConsulAddress) -> bool:
-    """Return True if a TCP connection to `address` is refused, and False on a timeout."""
+    """Return True only if a TCP connection to `address` is refused.
+
+    Success, a timeout and any other error all give False.
+    """
     try:
         async with asyncio.timeout(CONNECT_S):
             _, writer = await asyncio.open_connection(address.host, address.port)

@@ -54,9 +54,10 @@ class CutoverCoordinator:
         self._tasks.spawn(self._stop_leftover_consul())
 
     async def _stop_leftover_consul(self) -> None:
-        """Keep announcing a finished cutover while Consul servers that could accept writes run.
+        """On the leader, repeat the "cutover complete" event while Consul servers still run.
 
-        The server that ran the cutover announces it too, but may crash before it can.
+        The event makes `svcmesh migrate host` stop them, so that they cannot accept writes. The
+        server that ran the cutover sends it too, but may crash first. Runs until cancelled.
         """
         pause_s = RESEND_S
         while True:
@@ -93,9 +94,14 @@ class CutoverCoordinator:
         return self._begin(CutoverStatus(), partial(self._run_cutover, request))
 
     def begin_rollback(self, request: CutoverRequest) -> CutoverStatus:
-        """Start a rollback in the background and return its status report; raises like `begin`.
+        """Start a rollback in the background and return its status report.
 
         The caller must have authorized the request, because a rollback exposes all data.
+
+        Raises:
+            NoLeaderError: This server is not the leader, or has started to transfer leadership
+                because its own host will be rolled back.
+            SvcmeshError: Another attempt is in progress.
         """
         rollback = StoreRollback(self._agent, self.transfer, request, self._attempt_running)
         if self.is_leader and not (request.is_dry or request.is_undone):

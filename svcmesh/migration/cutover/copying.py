@@ -83,7 +83,9 @@ class StoreCopy:
         await external_records.replace_all(self._catalog, external or {})
 
     async def catch_up(self, *, at: str) -> int:
-        """Copy the KV changes since the last pass from server `at`, and return their number.
+        """Copy the KV changes made since the last pass, and return how many there were.
+
+        `at` is the node name of the Consul server to read from.
 
         Raises:
             ConsulError, SvcmeshError: As for `begin`.
@@ -98,7 +100,9 @@ class StoreCopy:
         return len(changes)
 
     async def finish(self, *, at: str, term: int, voters: Iterable[Voter]) -> None:
-        """Copy the current non-KV records, and store `term` and `voters` for a rollback.
+        """Complete the copy with everything except KV entries, read from Consul server `at`.
+
+        Consul's Raft `term` and `voters` are stored too, because a rollback needs them.
 
         Raises:
             ConsulError, SvcmeshError: As for `begin`.

@@ -36,7 +36,10 @@ NOTHING_TO_FORCE: Final = (
 
 
 def add_routes(endpoints: Endpoints, calls: "CutoverRpc | None") -> None:
-    """Add the endpoints. If `calls` is None, they respond with 400."""
+    """Add the cutover and rollback endpoints.
+
+    `calls` is None outside coexistence mode, and the endpoints then respond with 400.
+    """
     endpoints.add("PUT", "/v1/agent/store-move", partial(begin, calls), OPEN, DcForwarding.LOCAL)
     # Needs no token, because only the client that started the attempt knows its ID.
     endpoints.add("GET", "/v1/agent/store-move/", partial(follow, calls), OPEN, DcForwarding.LOCAL)
@@ -91,7 +94,10 @@ def _parse_request(call: Call) -> "CutoverRequest":
 
 
 async def follow(calls: "CutoverRpc | None", call: Call) -> Response:
-    """Return an attempt's status and its progress lines after the first `seen`."""
+    """Return the status of a cutover or rollback, with its new progress lines.
+
+    The `seen` query parameter is the number of lines that the client already has.
+    """
     check_datacenter(call)
     progress = await _await_leader(_required(calls).follow(call.rest, _number(call, "seen")))
     return await json_response(call, _progress_json(progress))

@@ -105,7 +105,10 @@ class LocalStoreReader:
 
 
 async def export_keys(agent: CutoverContext, pre_export: KeyPreExport) -> ExportedState:
-    """Export all KV entries. Concurrent writes may or may not be included."""
+    """Export all KV entries in Consul's snapshot format, ahead of pausing requests.
+
+    `pre_export` records what was exported, so that `export_rest` can add later changes.
+    """
     await agent.server.consensus.wait_until_readable()
     file = await in_thread(partial(_write, pre_export.pack(_rows(agent))))
     return ExportedState(file, file.tell())
@@ -120,7 +123,9 @@ def _rows(agent: CutoverContext) -> Iterator[Row]:
 async def export_rest(
     agent: CutoverContext, rollback_records: RollbackRecords, token: str, pre_export: KeyPreExport
 ) -> ExportedState:
-    """Export everything except the KV entries that are unchanged since the pre-export.
+    """Export the rest of the store in Consul's snapshot format, after `export_keys`.
+
+    The result has all non-KV records, and the KV entries that have changed since then.
 
     Raises:
         SvcmeshError: A read failed, `token` lacks permissions, or tokens exist but ACLs are off.

@@ -68,9 +68,9 @@ class ConsulHosts:
         *,
         within_s: float = inf,
     ) -> set[str]:
-        """Resend `message` until all nodes are done or time runs out.
+        """Fire `message` repeatedly until `is_done` is true for all `nodes`, or for `within_s`.
 
-        Return the remaining nodes.
+        Return the nodes that are not done.
         """
         time = asyncio.get_running_loop().time
         deadline_at, send_at, remaining = time() + within_s, 0.0, {*nodes}

@@ -121,7 +121,10 @@ class _Group(NamedTuple):
 
 
 def _compare(copied: Mapping[str, int], names: Sequence[str]) -> tuple[list[str], list[_Group]]:
-    """Return the copied keys that were deleted, and the groups that cover `names`."""
+    """Compare the copied keys with `names`, the keys that Consul has now.
+
+    Return the copied keys that no longer exist, and prefix groups that together cover `names`.
+    """
     existing = set(names)
     size_max = max(GROUP_MIN, len(names) // GROUPS_MAX)
     groups: list[_Group] = []

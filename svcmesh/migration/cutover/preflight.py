@@ -84,7 +84,10 @@ def missing_servers(
 
 
 def missing_store(members: Sequence[Member]) -> str | None:
-    """Return why svcmesh has no Raft cluster to cut over to, or None if gossip shows no reason."""
+    """Return why the svcmesh servers cannot take over the store, judging by gossip, or None.
+
+    Either there is no svcmesh server, or the servers cannot bootstrap a Raft cluster.
+    """
     servers = [*filter(None, map(known_server, members))]
     if not servers:
         return (

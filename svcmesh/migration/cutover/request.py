@@ -129,7 +129,7 @@ class CutoverLog:
     async def switch(
         self, attempt: Attempt, stores: Stores, attempt_running: asyncio.Event
     ) -> None:
-        """Run `attempt` to completion, and return if the new store has become authoritative.
+        """Run a cutover or rollback attempt, which makes the other store authoritative.
 
         `attempt_running` is set for the duration, so that the attempt is not aborted as abandoned.
 

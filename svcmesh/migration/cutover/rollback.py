@@ -61,7 +61,11 @@ class StoreRollback:
         request: CutoverRequest,
         attempt_running: asyncio.Event,
     ) -> None:
-        """`attempt_running` is set during the switchover, so that it is not aborted."""
+        """Prepare a rollback without starting it.
+
+        `attempt_running` will be set while the stores are being switched, so that the attempt is
+        not aborted as abandoned.
+        """
         self._agent, self._transfer, self._request = agent, transfer, request
         self._attempt_running = attempt_running
         self._log = CutoverLog(agent)
@@ -128,7 +132,7 @@ class StoreRollback:
         await self._speed_up_election()
 
     def transfer_leadership(self) -> None:
-        """If this server's host will be rolled back, transfer leadership to a server that stays.
+        """Transfer leadership away if this server's own host will be rolled back to Consul.
 
         Raises:
             NoLeaderError: A transfer has started, so the request must be retried on the new leader.

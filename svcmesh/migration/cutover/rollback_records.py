@@ -48,7 +48,10 @@ class RollbackRecords(Struct, frozen=True):
     """Pairs of record type and msgpack-encoded value."""
 
     def originals(self, records: Iterable[RawRecord]) -> Iterator[RawRecord]:
-        """Yield `records`, replacing unchanged converted auth methods with Consul's originals."""
+        """Yield `records` for a rollback, restoring the original form of OIDC auth methods.
+
+        The cutover converted those to type `jwt`. One that was modified since stays as it is.
+        """
         saved = {
             (value[b"Name"], value[b"ModifyIndex"]): RawRecord(type_, value, 0)
             for type_, packed in self.records

@@ -110,10 +110,12 @@ class RollbackTransfer:
     async def deliver(
         self, exported: ExportedState, offer: RollbackState, nodes: Collection[str]
     ) -> None:
-        """Offer a state and wait until all `nodes` have it on disk. Takes ownership of its file.
+        """Offer an exported state for download, and wait until all `nodes` have it on disk.
+
+        `offer` describes `exported` to the hosts. This object takes over closing the exported file.
 
         Raises:
-            SvcmeshError: The command on one of the hosts has stopped or restarted.
+            SvcmeshError: `svcmesh migrate host -back` has stopped or restarted on one of the hosts.
         """
         self.close()
         self._exported, self._offer = exported, offer

@@ -55,7 +55,10 @@ class CutoverRpc:
         force: Callable[[], bool],
         missing: Callable[[], Awaitable[str | None]],
     ) -> None:
-        """`missing` returns the reason why there is no leader, if it is known."""
+        """Create the client and handlers.
+
+        `missing` returns why the svcmesh servers have no leader, or None if that is not known.
+        """
         self._forwarder, self._coordinator, self._missing = forwarder, coordinator, missing
         self._leader_wait = LeaderWaitPolicy()
         self.force = force

@@ -105,7 +105,11 @@ def _decode_untrusted(payload: bytes) -> AgentReport | None:
 def cutover_risks(
     reports: Mapping[str, AgentReport], consul: frozenset[Protection]
 ) -> Iterator[str]:
-    """Yield the agents' faults, and the protections of the Consul servers that would be lost."""
+    """Yield a message for each risk that the agents' survey reports reveal.
+
+    A risk is a fault that an agent reported, or a security setting in `consul`, the settings of the
+    Consul servers, that some svcmesh agents lack.
+    """
     for node, report in sorted(reports.items()):
         for fault in report.faults:
             yield f"{node}: {fault}"

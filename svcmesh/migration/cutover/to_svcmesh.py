@@ -118,7 +118,11 @@ class StoreCutover:
         return missing
 
     async def _risks(self) -> list[str]:
-        """Return faults and weaker security settings of agents. With `-yes`, only warn."""
+        """Survey the agents, and return messages about the risks that block the cutover.
+
+        Risks are faults, and security settings that are weaker than Consul's. With `-yes`, they are
+        reported as warnings and the result is empty.
+        """
         alive = [member for member in self._agent.members() if member.status is MemberStatus.ALIVE]
         nodes = agents_to_pause(alive, self._request.without)
         reports = await self._agent.survey(nodes)

@@ -84,7 +84,7 @@ def read_consul_dir(directory: Path) -> ConsulState:
     try:
         node_id = str(UUID(raw_id.decode("ascii").strip()))
     except ValueError as error:
-        raise StorageError(f"{directory / NODE_ID}: {error}") from error
+        raise StorageError(f"{directory / NODE_ID}: not a valid node ID: {error}") from error
     services: list[ServiceDefinition] = []
     checks: list[CheckDefinition] = []
     unsupported: list[str] = []

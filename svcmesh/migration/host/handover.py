@@ -151,7 +151,9 @@ class Handover:
             self._remove(_GO)
 
     def put_copy(self, files: Mapping[str, bytes]) -> None:
-        """Atomically give the agent Consul's files, keyed by path relative to its `data_dir`.
+        """Atomically create a copy of Consul's files that the standby agent is able to read.
+
+        `files` maps paths relative to Consul's data directory to their contents.
 
         Raises:
             StorageError: A write failed.

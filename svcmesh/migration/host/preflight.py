@@ -84,7 +84,11 @@ def differences(config: AgentConfig) -> Iterator[str]:
 
 
 def security_advice(config: AgentConfig) -> Iterator[str]:
-    """Yield the security settings that copying each host's Consul configuration can lose."""
+    """Yield advice on security settings that the migration of this host could lose.
+
+    `config` is the Consul agent's configuration. Consul enforces some settings only on its servers,
+    so copying each host's own configuration is not enough.
+    """
     has = protections(config)
     if config.server:
         # These are on by default.

@@ -107,9 +107,10 @@ class RaftDir:
         raft: RaftState,
         gone: Iterable[list[int]] = (),
     ) -> None:
-        """Install a snapshot as the only one that the server can start from.
+        """Install a snapshot as the only one that the Consul server can start from.
 
-        The snapshot consists of `state` and the staged KV records, minus the byte ranges in `gone`.
+        The snapshot consists of `state`, followed by the KV records from `stage_keys`. `gone` lists
+        the byte ranges of those staged records that are outdated and must be left out.
         """
         part = self._directory / "snapshots.part"
         snapshot_id = f"{raft.term}-{raft.index}-{time.time_ns() // 1_000_000}"

@@ -59,11 +59,19 @@ class StandbyAgent:
         except StorageError as error:
             if not isinstance(error.__cause__, PermissionError):
                 raise
-            logger.warning("%s: `svcmesh migrate host`, run as root, will copy the files", error)
+            logger.warning(
+                "%s. This agent lacks permission to read the Consul agent's data directory, so "
+                "`svcmesh migrate host`, run as root, will copy the files for it",
+                error,
+            )
             self._can_read_source = False
         else:
             for problem in state.unsupported:
-                logger.warning("%s: this host cannot be migrated from Consul", problem)
+                logger.warning(
+                    "%s: this host cannot be migrated from Consul until that registration is "
+                    "changed or removed",
+                    problem,
+                )
             self._can_read_source = True
             self._import_state(state, None)
 
@@ -91,7 +99,10 @@ class StandbyAgent:
         handover.want_copy()
         while not handover.copy.exists():
             if handover.go is None:
-                raise StorageError("`svcmesh migrate host` did not copy the Consul agent's files")
+                raise StorageError(
+                    "`svcmesh migrate host` did not copy the Consul agent's files, and this agent "
+                    f"cannot read them in {self._config.consul.data_dir}: run it again as root"
+                )
             await asyncio.sleep(PORT_POLL_S)
 
     def take_over(self) -> None:
@@ -102,7 +113,7 @@ class StandbyAgent:
         """
         state = read_consul_dir(self._source)
         for problem in state.unsupported:
-            logger.error("%s: not migrated from the Consul agent", problem)
+            logger.error("%s: this registration was not migrated from the Consul agent", problem)
         self._import_state(state, self._handover.go)
         self._handover.mark_migrated()
         logger.info(
@@ -120,7 +131,10 @@ class StandbyAgent:
         self._handover.begin()
 
     def _import_state(self, state: ConsulState, go: Go | None) -> None:
-        """Write only the files that differ, so that the final import is fast."""
+        """Import the Consul agent's registrations, tokens and keys into svcmesh's `data_dir`.
+
+        Only files that differ are written, so that the final import during the takeover is fast.
+        """
         plan = takeover_plan(state, go, self._data_dir)
         self._data_dir.commit(
             {name: new for name, new in plan.items() if self._data_dir.load(name, bytes) != new}

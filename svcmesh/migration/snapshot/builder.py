@@ -76,7 +76,10 @@ class StateBuilder:
             named.append(str(error))
 
     def problem(self) -> str | None:
-        """Describe the unsupported records and their `-skip` flags, or return None if none."""
+        """Return an error message that lists the unsupported records, or None if there are none.
+
+        The message includes the `-skip` flag that omits each category.
+        """
         reasons = []
         for kind, named in self._rejected.items():
             listed = join_truncated(named, NAMED_MAX, count=self._counts[kind])

@@ -98,7 +98,11 @@ def collect_untrusted(records: Iterable[RawRecord], builder: StateBuilder) -> in
         raise _unreadable(error) from error
     if len(builder.external) > ReplicaConfig().external_records_max:
         builder.reject(
-            UnsupportedRecordError(NODES, "there are more nodes, services and checks than allowed")
+            UnsupportedRecordError(
+                NODES,
+                "there are more external nodes, services and checks than allowed "
+                f"({ReplicaConfig().external_records_max} in total)",
+            )
         )
     if (problem := builder.problem()) is not None:
         raise ArchiveError(f"the snapshot cannot be restored as it is: {problem}")

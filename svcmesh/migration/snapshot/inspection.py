@@ -12,8 +12,8 @@ Counts = list[tuple[str, int, int]]
 def count_untrusted(given: SnapshotArchive) -> tuple[Counts, list[str], list[str]]:
     """Summarize a Consul snapshot by counting its records and trying to convert it.
 
-    Return the name, count and total bytes of each record type, the names of the types that a
-    restore omits, and the conversion's warnings and errors.
+    Return three lists: (name, count, total bytes) for each record type, the names of the types that
+    a restore omits, and the conversion's warnings and errors.
 
     Raises:
         ArchiveError: The snapshot is unreadable.

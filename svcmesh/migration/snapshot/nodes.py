@@ -38,7 +38,11 @@ DURATIONS: Final = ("Interval", "Timeout", "TTL", "DeregisterCriticalServiceAfte
 
 
 class Reader:
-    """Groups records by node, because only a node's last record may show that it is a member."""
+    """Converts the external nodes of a Consul snapshot, with their services and checks.
+
+    Records are collected by node until `finish`, because a `serfHealth` check, which shows that a
+    node has an agent and must be omitted, may be the node's last record.
+    """
 
     def __init__(self, builder: StateBuilder) -> None:
         self._builder = builder

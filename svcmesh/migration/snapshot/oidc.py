@@ -50,14 +50,23 @@ def jwt_config(given: Mapping[str, Any]) -> dict[str, Any]:
     """
     fields = {_NAMES.get(name.lower(), name): value for name, value in given.items() if value}
     if unknown := sorted(fields.keys() - _NAMES.values()):
-        raise LoginError(f"its setting {unknown[0]!r:.60} is not supported")
+        raise LoginError(
+            f"the OIDC setting {unknown[0]!r:.60} is not supported: remove it from the auth method"
+        )
     client, audiences = fields.get(CLIENT, ""), fields.get(AUDIENCES) or ()
     if not client:
-        raise LoginError(f"it has no {CLIENT}")
+        raise LoginError(f"the OIDC auth method has no {CLIENT}: set it in Consul")
     if audiences and client not in ([audiences] if isinstance(audiences, str) else audiences):
-        raise LoginError(f"its {AUDIENCES} lacks its client ID, and svcmesh cannot require both")
+        raise LoginError(
+            f"{AUDIENCES} does not include the {CLIENT}. Consul requires an ID token to match "
+            "both settings, but svcmesh can check only one list of audiences: add the client ID "
+            f"to the auth method's {AUDIENCES}, or remove that setting"
+        )
     if any(claim in _NONCE_CLAIMS for name in MAPPINGS for claim in fields.get(name, ())):
-        raise LoginError("it maps the claim nonce, which any client can choose")
+        raise LoginError(
+            "the OIDC auth method maps the claim nonce, which any client can choose: remove that "
+            "claim mapping"
+        )
     return {
         ALGORITHMS: _ALGORITHMS,
         **{name: fields[name] for name in COPIED_FIELDS if name in fields},
@@ -88,8 +97,10 @@ def check_rules(rules: Iterable[BindingRule], roles: Collection[str]) -> None:
         else:
             continue
         raise LoginError(
-            f"the {field} of binding rule {rule.id} can also match when a claim is missing, which "
-            "can happen in an ID token"
+            f"the {field} of binding rule {rule.id} can also match when a claim is missing. "
+            "svcmesh sees only the claims in the ID token, not those from the provider's userinfo "
+            "endpoint, so migrating the rule could grant more access than before: change the rule "
+            "so that it requires the claim"
         )
 
 

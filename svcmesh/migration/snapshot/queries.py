@@ -37,7 +37,11 @@ class Reader:
         self._queries.append(query)
 
     def finish(self) -> None:
-        """Store the queries with accessor IDs in place of secrets, as every agent gets a copy."""
+        """Add the prepared queries to the state, replacing token secret IDs with accessor IDs.
+
+        Queries are replicated to every agent, so they should not contain secrets. A secret that
+        belongs to no token in the snapshot is left as it is.
+        """
         tokens = {
             record.secret: record.id for record in self._builder.access if isinstance(record, Token)
         }

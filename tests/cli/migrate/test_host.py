@@ -191,7 +191,7 @@ def test_ineffective_stop_command_is_reported_and_nothing_is_started(
     api.answer("/v1/agent/services", SERVICES)
     result = run("migrate", "host", *flags(tmp_path, config))
     assert result.status == 1
-    assert "-stop did not stop the Consul agent" in result.err
+    assert "the Consul agent is still running. Check that -stop" in result.err
     assert not (tmp_path / "started").exists()
     assert Handover(tmp_path / "own").go is None
 

@@ -27,7 +27,10 @@ def test_running_against_a_consul_agent_is_reported(
 ) -> None:
     result = run("migrate", "store", *flags)
     assert (result.status, len(api.requests)) == (1, 1)
-    assert result.err == "That is a Consul agent: run this against a migrated agent\n"
+    assert (
+        result.err
+        == "The agent at this address is a Consul agent: run this against a migrated agent\n"
+    )
 
 
 def test_progress_is_printed_until_the_cutover_fails(run: Run, api: StubApi) -> None:
