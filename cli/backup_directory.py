@@ -75,9 +75,12 @@ class BackupDirectory:
         return file
 
     def rotate(self, newest: Path, retained: int) -> None:
-        """Record a new backup, then delete all but the last `retained` of its cluster.
+        """Add the backup `newest` to its cluster's manifest, and delete the oldest ones listed.
 
-        If `retained` is 0, all backups are kept.
+        The last `retained` backups are kept, or all of them if `retained` is 0. Nothing happens if
+        `newest` is not a readable snapshot. If its index is lower than the previous backup's, the
+        store has lost data, so all earlier backups are dropped from the manifest and never deleted.
+        The same applies to a file that was replaced since it was recorded.
 
         Raises:
             OSError: The manifest cannot be written, or a file cannot be deleted.
@@ -108,7 +111,10 @@ class BackupDirectory:
             (self.path / backup.name).unlink(missing_ok=True)
 
     def last_backup(self) -> LastBackup | None:
-        """Return this writer's most recent backup, or None if it is unknown or dated ahead."""
+        """Return this snapshot agent's most recent backup, or None if it has none.
+
+        A backup whose modification time is in the future is ignored.
+        """
         return min(self._last_backups(), key=lambda last: last.age_s, default=None)
 
     def remove_partial_files(self) -> None:

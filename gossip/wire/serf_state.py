@@ -1,7 +1,9 @@
-"""Serf's state in a push/pull (gossip protocol, 10.8), the only Serf message that can be large.
+"""Encodes and decodes the Serf state in a push/pull exchange (gossip protocol, 10.8).
 
-It is decoded field by field. Its arrays grow with the pool, and a general array limit that high
-would let nested arrays allocate gigabytes.
+This is the only Serf message that can be large, because its arrays grow with the pool. Other
+messages are decoded in one call, with msgpack's `max_array_len` set low. Raising that limit enough
+for this message would let a crafted one with nested arrays allocate gigabytes. The state is
+therefore decoded field by field, with a separate limit for each collection.
 """
 
 from collections.abc import Callable

@@ -72,7 +72,9 @@ async def _target(call: Call) -> tuple[NodeRow, str]:
     """Return the node in the path and the `?service=` ID, which is empty for the whole node.
 
     Raises:
-        ApiError: 403 without write permission, otherwise 404 if the target does not exist.
+        ApiError: 400 if the path has no node name, 403 if the token lacks write permission on the
+            target, and otherwise 404 if the node or service does not exist. Errors from
+            `wait_for_catalog_sync` propagate.
     """
     if not call.rest:
         raise ApiError(400, "Missing node name")

@@ -31,10 +31,18 @@ REST_S: Final = 0.05
 RETRY_S: Final = 1.0
 """Pause after a failed write."""
 REPEAT_LOG_S: Final = 60.0
+WRITER_STOPPED: Final = (
+    f"{FILE_NAME} is no longer being written, so this server does not save changes to external "
+    "nodes and prepared queries until it is restarted"
+)
 
 
 class ExternalFile:
-    """Writes changes to a replica's external records to a journal, from `start` to `close`."""
+    """Persists external nodes and prepared queries in a journal file on a server.
+
+    These catalog records belong to no agent that could register them again. A background task,
+    which runs from `start` to `close`, writes each change that `replica` receives.
+    """
 
     def __init__(self, directory: Path, replica: Replica) -> None:
         self._journal = Journal(directory / FILE_NAME, contents="copies of external records")
@@ -51,9 +59,11 @@ class ExternalFile:
         self._error_suppressor = RepeatSuppressor(REPEAT_LOG_S)
 
     def load(self) -> tuple[list[tuple[Origin, Entry]], list[SavedVersion]]:
-        """Return the persisted records and the version up to which each log is complete.
+        """Read the journal, and return (records, versions).
 
-        No versions are returned if the journal is damaged.
+        Each record comes with the agent run that wrote it. The versions say how far each writer's
+        log is complete. They are omitted if the journal is damaged, so that all records are fetched
+        from peers again.
 
         Raises:
             StorageError: The file cannot be read.
@@ -68,7 +78,12 @@ class ExternalFile:
             logger.error("data_dir: %s", warning)
         records, versions, broken = unpack_untrusted(values.items())
         if broken:
-            logger.error("data_dir: %s: %d values are not readable", FILE_NAME, broken)
+            logger.error(
+                "data_dir: %s: %d values are not readable: fetching external records from other "
+                "agents instead",
+                FILE_NAME,
+                broken,
+            )
         if broken or self._journal.has_lost_data:
             # It is unknown which records are missing, so fetch all of them from peers.
             versions = []
@@ -98,7 +113,7 @@ class ExternalFile:
                 effect, and other servers may have persisted them.
         """
         if self._task is None or self._task.done():
-            raise StorageError(f"{FILE_NAME} is no longer being written")
+            raise StorageError(WRITER_STOPPED)
         done: asyncio.Future[None] = asyncio.get_running_loop().create_future()
         self._waiting.append(done)
         self._is_changed.set()
@@ -170,16 +185,17 @@ class ExternalFile:
         except OSError as error:
             self._is_past_unwanted = True
             self._is_changed.set()
-            self._log_error(f"{FILE_NAME} still has secrets of earlier records: {error.strerror}")
+            self._log_error(
+                f"cannot compact {FILE_NAME}, so it still has secrets of earlier records: "
+                f"{error.strerror}"
+            )
             return False
         return True
 
     def _on_task_done(self, task: asyncio.Task[None]) -> None:
         if not task.cancelled() and (error := task.exception()) is not None:
-            logger.error("%s is no longer being written", FILE_NAME, exc_info=error)
-        resolve_write_waiters(
-            self._waiting, StorageError(f"{FILE_NAME} is no longer being written")
-        )
+            logger.error("%s", WRITER_STOPPED, exc_info=error)
+        resolve_write_waiters(self._waiting, StorageError(WRITER_STOPPED))
 
     def _log_error(self, text: str) -> None:
         if self._error_suppressor.is_due(now=asyncio.get_running_loop().time()):

@@ -201,9 +201,11 @@ class ServiceRegistration:
         return self
 
     async def __aexit__(self, *_: object) -> None:
-        """Stop heartbeats and deregister the service, unless `Registration.stays` is set.
+        """Stop sending heartbeats, and deregister the service.
 
-        A failure is only logged. The TTL check, if there is one, then expires.
+        If `Registration.stays` is set, heartbeats still stop but the service stays registered. A
+        failure to deregister is only logged. In both cases the TTL check, if there is one, then
+        expires.
         """
         assert self._task is not None
         self._task.cancel()

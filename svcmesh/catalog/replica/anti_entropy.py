@@ -246,7 +246,11 @@ class AntiEntropy:
         return None if round_.phase is None else round_
 
     def _note_versions(self, peer: str, message: Summaries, *, now: float) -> frozenset[NodeId]:
-        """Record both sides' versions, and return the peer's nodes that are not members."""
+        """Record how the peer's log versions differ from the local ones, for status reports.
+
+        Return the IDs of the nodes that the peer has records of but that are not in the local
+        member table.
+        """
         local = [summary for bucket in message.buckets for summary in self._state.summaries(bucket)]
         comparable = [
             summary for summary in message.summaries if self._state.is_comparable(summary)
@@ -260,7 +264,12 @@ class AntiEntropy:
         )
 
     def _are_no_members(self, unknown_nodes: frozenset[NodeId], *, now: float) -> bool:
-        """Return whether gossip has had enough time to report these nodes as members."""
+        """Return whether the nodes that only a peer has records of can be ignored.
+
+        That is so if there are none, or if the same set has been missing from the member table for
+        `UNKNOWN_NODES_WAIT_S`, which gives gossip time to report them. A different set restarts the
+        wait.
+        """
         if unknown_nodes != self._unknown_nodes:
             self._unknown_nodes, self._unknown_nodes_at = unknown_nodes, now
         return not unknown_nodes or now - self._unknown_nodes_at >= UNKNOWN_NODES_WAIT_S

@@ -4,9 +4,12 @@ Fields have fixed positions and unknown trailing elements are ignored, so newer 
 fields. Records of unknown kinds are replicated without being decoded (`bodies.py`). Decoders return
 a value or raise `DecodeError`.
 
-The format follows `messages.py`, with three exceptions: an origin's two fields are inlined in the
-enclosing row, with a UUID as 16 bytes; hashes and bucket numbers are packed into byte strings; and
-an entry is sent as a flat row.
+Each message has the fields of its class in `messages.py`, with three exceptions:
+
+- An `Origin`, the node ID and epoch of the agent run that wrote some records, is not nested. Its
+  two fields are inlined in the enclosing array, with a UUID as 16 bytes.
+- Lists of hashes and of bucket numbers are packed into byte strings.
+- An `Entry` is one flat array, with the fields of its key inlined.
 """
 
 from collections.abc import Callable, Iterable

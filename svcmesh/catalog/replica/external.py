@@ -218,9 +218,11 @@ class ExternalStore:
         return Summary(True, origin, log.through, log.floor, 0, log.loose_hash)
 
     def want(self, summary: Summary, *, loose_after: int) -> Want | None:
-        """Return the request for a peer with this summary, or None if no delta can help.
+        """Return a request for the records that, by a peer's `summary`, are missing locally.
 
-        `loose_after` is the sequence up to which the peer's out-of-order entries were fetched.
+        Return None if nothing is missing, or if only a full transfer can repair the difference (see
+        `needs_rebuild`). `loose_after` is the sequence up to which the peer's out-of-order entries
+        were already fetched.
         """
         if summary.origin == CONTENT:
             return None
@@ -246,7 +248,11 @@ class ExternalStore:
         return summary.through == local.version_hash and summary.hash > local.content_hash
 
     def pages(self, want: Want, budget_bytes: int) -> list[Page]:
-        """Return pages for a peer's request; none if the log or its tombstones are missing."""
+        """Return the pages of records that answer a peer's request, up to about `budget_bytes`.
+
+        The result is empty if the writer is unknown, or if the peer needs tombstones that have been
+        purged.
+        """
         log = self._space.logs.get(want.origin)
         if log is None or want.after < log.floor:
             return []
@@ -393,7 +399,11 @@ class ExternalStore:
         self._space.unsettled[log.origin] = None
 
     def _extend(self, log: Log, entries: Sequence[Entry]) -> bool:
-        """Store entries in bulk. Return False, changing nothing, if each needs `_put`."""
+        """Try to store new entries in bulk, which is faster than `_put`, and emit their changes.
+
+        Return False, changing nothing, if they must be stored one at a time, for example because a
+        key already exists.
+        """
         if not self._space.extend(log, entries):
             return False
         if self._unsaved is not None:

@@ -74,9 +74,10 @@ class ExternalSpace:
         return self._order[0 if cursor is None else bisect_left(self._order, cursor) :]
 
     def put(self, log: Log, entry: Entry) -> Entry | None:
-        """Store `entry` if it wins its key, and return the entry it replaced or None.
+        """Store `entry` in `log` if it is newer than the current entry for its key.
 
-        If `entry` loses, it is returned itself and nothing changes.
+        Return the entry that it replaced, or None if the key is new. If `entry` is not newer,
+        change nothing and return `entry` itself.
         """
         table, number = self._table, self._table.find(entry.key)
         if number is not None:
@@ -96,7 +97,10 @@ class ExternalSpace:
         return former
 
     def extend(self, log: Log, entries: Sequence[Entry]) -> bool:
-        """Store new keys in bulk. Return False, changing nothing, if each entry needs `put`."""
+        """Try to store entries with new keys in bulk, which is faster than `put`.
+
+        Return False, changing nothing, if they must be stored one at a time.
+        """
         before = log.hash
         numbers = log.extend(entries)
         if numbers is None:

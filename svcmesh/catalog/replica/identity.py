@@ -162,10 +162,10 @@ class Bindings:
         return self._claims.get(name)
 
     def _assign_id(self, node_id: NodeId) -> list[BindingChange]:
-        """Bind the ID to its first running claimant whose name is free.
+        """Decide which of the members that claim `node_id` holds it, and return the changes.
 
-        If there is none, the current holder keeps the ID, or else any claimant with a free name
-        gets it.
+        The first claimant that is alive, not restarting and whose name is free gets the ID. If
+        there is none, the current holder keeps it, or else any claimant with a free name gets it.
         """
         holder = self._by_id.get(node_id)
         claims = self._claims_of.get(node_id, ())

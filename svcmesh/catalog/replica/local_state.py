@@ -104,14 +104,20 @@ class ReplicaState:
         return summary.is_external or self._is_bound(summary.origin.node_id)
 
     def lacks(self, item: Item, wanted: Version) -> bool:
-        """Return whether this agent replicates `item` and is behind version `wanted`."""
+        """Return whether the local copy of the log `item` is older than version `wanted`.
+
+        False for the log of a node that is not a member, because such logs are not replicated.
+        """
         if item.is_external:
             return version(self.external.summary(Origin(NodeId(item.node_id), item.epoch))) < wanted
         node_id = NodeId(item.node_id)
         return self._is_bound(node_id) and version(self.own.summary(node_id)) < wanted
 
     def want(self, summary: Summary, *, loose_after: int, now: float) -> Want | None:
-        """Return the request for a peer with this summary, or None if nothing is needed."""
+        """Return a request for the records that, by a peer's `summary`, are missing locally.
+
+        Return None if there is nothing to request.
+        """
         if summary.is_external:
             return self.external.want(summary, loose_after=loose_after)
         node_id = summary.origin.node_id

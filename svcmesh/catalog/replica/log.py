@@ -122,10 +122,10 @@ class Log:
         return {key: body for key, body in records if body is not None}
 
     def put(self, entry: Entry) -> Entry | None:
-        """Store `entry` and return the older entry that it replaced, or None.
+        """Store `entry`, and return the older entry for its key that it replaced, or None.
 
-        If `entry` is not newer, or its sequence is in use, it is returned itself and nothing
-        changes.
+        If the key already has an entry at least as new, or the sequence number is in use, change
+        nothing and return `entry` itself.
         """
         number = self._table.find(entry.key)
         if number is not None and self._table.seqs[number] >= entry.seq:

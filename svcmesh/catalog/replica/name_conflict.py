@@ -28,7 +28,11 @@ class NameConflictTracker:
         self._config, self._name, self._id = config, name, node_id
 
     def handle_conflict(self, message: Contested, peer: str, *, now: float) -> bool:
-        """Record a peer's conflict report. Return True if it makes the identity lost."""
+        """Record a peer's report that another agent holds the local node name or ID.
+
+        Return True if this agent must now give way, because such reports have continued for
+        `contest_doubt_s`. Later reports of the same conflict return False.
+        """
         local = self._id if message.what == "name" else self._name
         if message.holder == local:
             return False
@@ -52,7 +56,10 @@ class NameConflictTracker:
             self.deadline_at = now
 
     def handle_timer(self, *, now: float) -> bool:
-        """Expire the conflict if it is due. Return True if that restores a lost identity."""
+        """End the conflict if no peer has reported it recently.
+
+        Return True if this agent had given way, and can now use its node name and ID again.
+        """
         if self.deadline_at is None or now < self.deadline_at:
             return False
         was_lost, self.is_lost = self.is_lost, False

@@ -142,9 +142,10 @@ class NodeRecordStore:
         return Summary(False, log.origin, log.through, log.floor, log.hash, log.loose_hash)
 
     def want(self, summary: Summary, *, loose_after: int, now: float) -> Want | None:
-        """Return the request for a peer with this summary, or None if nothing is needed.
+        """Return a request for the records that, by a peer's `summary`, are missing locally.
 
-        `loose_after` is the sequence up to which the peer's out-of-order entries were fetched.
+        Return None if there is nothing to request. `loose_after` is the sequence up to which the
+        peer's out-of-order entries were already fetched.
         """
         origin = summary.origin
         space = self._spaces.get(origin.node_id)
@@ -175,7 +176,12 @@ class NodeRecordStore:
         return None
 
     def pages(self, want: Want, budget_bytes: int) -> list[Page]:
-        """Return the next page for a peer's request, or one page per out-of-order entry."""
+        """Return the pages of records that answer a peer's request, up to about `budget_bytes`.
+
+        This is normally one page. If the peer has everything before the log's first gap, it is one
+        page for each entry after the gap. The result is empty if this agent does not have the
+        requested log.
+        """
         log = self.log(want.origin.node_id)
         if log is None or log.origin != want.origin:
             return []

@@ -127,7 +127,11 @@ class ShownRows:
         return self._nodes.get(name.lower())
 
     def node_by_id(self, prefix: str) -> NodeRow | None:
-        """Return the node whose ID starts with the prefix, or None unless exactly one does."""
+        """Return the visible node whose ID starts with `prefix`.
+
+        Return None if no node or several nodes match, or if `prefix` is shorter than
+        `ID_LETTERS_MIN` characters.
+        """
         if len(prefix) < ID_LETTERS_MIN:
             return None
         candidates = self._nodes_by_id_prefix.get(prefix[:ID_LETTERS_MIN], ())
@@ -166,7 +170,10 @@ class ShownRows:
         return self._service_tags
 
     def checks_in_state(self, state: str) -> Iterator[CheckRow]:
-        """Yield the checks with status `state`, grouped by node name. `any` matches all."""
+        """Yield the visible checks whose status is `state`, or all checks if `state` is "any".
+
+        The checks are grouped by node, in order of node name.
+        """
         if state not in ("any", HealthStatus.PASSING):
             held = self._not_passing.get(state, {})
             yield from sorted(held, key=lambda row: (row.node.key, row.record.id))

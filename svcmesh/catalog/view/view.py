@@ -265,7 +265,10 @@ class CatalogView:
             self._waiting.setdefault(node.key, []).append(node)
 
     def _withdraw(self, node: NodeRow) -> None:
-        """Hide or dequeue a node, and show the next node waiting for a name that it releases."""
+        """Hide a node, or remove it from the queue of nodes that wait for its name.
+
+        If the node was visible, a waiting node takes over the name. One with an agent is preferred.
+        """
         waiting = self._waiting.get(node.key, [])
         if node.is_shown:
             self._rows.hide_node(node)
