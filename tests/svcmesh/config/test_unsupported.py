@@ -24,12 +24,32 @@ def test_ignored_setting_warning_names_the_file_and_key(write: Write) -> None:
 
 
 @pytest.mark.parametrize(
+    "content",
+    [
+        {"http_config": {"read_timeout": "30s"}},
+        {"log_sublevels": {"agent.cache": "warn"}},
+        {"raft_prevote_disabled": True},
+        {"enable_xds_load_balancing": True},
+        {"ui_config": {"hcp_enabled": True}},
+        {"global_registry": {"enabled": False}},
+    ],
+    ids=lambda content: next(iter(content)),
+)
+def test_harmless_setting_of_current_consul_is_ignored_with_a_warning(
+    write: Write, content: dict[str, object]
+) -> None:
+    (warning,) = load(write("1.json", content)).warnings
+    assert next(iter(content)) in warning.partition(" is ignored: ")[0]
+
+
+@pytest.mark.parametrize(
     ("content", "instead"),
     [
         ({"auto_encrypt": {"tls": True}}, "svcmesh tls cert create -client"),
         ({"serf_lan_allowed_cidrs": ["10.0.0.0/8"]}, "set encrypt"),
         ({"connect": {"enabled": True, "ca_provider": "vault"}}, "remove it"),
         ({"primary_gateways": ["x"]}, "set retry_join_wan"),
+        ({"global_registry": {"enabled": True}}, "remove it"),
         ({"disable_host_node_id": False}, "set node_id"),
     ],
     ids=lambda one: next(iter(one)) if isinstance(one, dict) else "",
