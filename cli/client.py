@@ -17,7 +17,7 @@ from typing import IO, Any, Final, TypeAlias
 from urllib.parse import urlencode
 
 from cli.errors import ApiError, CommandError
-from cli.flags import HTTP_OPTIONS, Flag, FlagGroup
+from cli.flags import HTTP_OPTIONS, NO_PARTITIONS, Flag, FlagGroup
 from cli.response_schemas import Shape, fits, shape_of
 from svcmesh.lib.golang.formats import join_host_port, os_reason, parse_uint
 from svcmesh.lib.golang.urls import escaped_query
@@ -441,8 +441,10 @@ def access_from_flags(flags: Mapping[str, object]) -> ApiConnection:
     """Return the agent's address, token and TLS files from the values of `HTTP_FLAGS`.
 
     Raises:
-        CommandError: The address is invalid, or a file cannot be read.
+        CommandError: The address is invalid, a file cannot be read, or CONSUL_PARTITION is set.
     """
+    if (partition := PrefixedEnvironment(os.environ).text("PARTITION")) not in ("", "default"):
+        raise CommandError(f"CONSUL_PARTITION={partition} is not supported: {NO_PARTITIONS}")
 
     def text(name: str) -> str:
         return str(flags.get(name) or "")

@@ -3,7 +3,7 @@
 from typing import Final
 
 from cli.client import READER, Client, failing
-from cli.errors import CommandError
+from cli.errors import CommandError, FlagError
 from cli.flags import flag
 from cli.groups import LazyGroup
 from cli.inputs import read_file, read_stdin
@@ -33,7 +33,7 @@ def write(
         raise CommandError("Cannot specify -modify-index without -cas!")
     raw = read_stdin() if args[0] == "-" else read_file(args[0])
     entry = _parse(raw)
-    name = f"{entry.get('Kind') or entry.get('kind')}/{entry.get('Name') or entry.get('name')}"
+    name = "/".join(_kind_and_name(entry))
     query = f"?cas={modify_index or 0}" if cas else ""
     with failing("Error writing config entry " + name):
         written = client.send("PUT", PATH + query, body=entry)
@@ -57,23 +57,49 @@ def read(
 def list_(
     client: Client = READER,
     kind: str | None = flag("Kind of config entries to list.", required=True),
+    filter: str | None = flag("List only the entries that match this filter.", "expression"),
 ) -> None:
     """List the names of all config entries of a kind."""
     with failing(f"Error listing config entries for kind {kind}"):
-        for entry in client.get(f"{PATH}/{kind}") or ():
+        for entry in client.get(f"{PATH}/{kind}", [("filter", filter)] if filter else []) or ():
             echo(entry["Name"])
 
 
 @config.subcommand("Delete a config entry")
 def delete(
     client: Client = READER,
-    kind: str | None = flag("Kind of the config entry.", required=True),
-    name: str | None = flag("Name of the config entry.", required=True),
+    kind: str | None = flag("Kind of the config entry. Required without -filename."),
+    name: str | None = flag("Name of the config entry. Required without -filename."),
+    filename: str | None = flag("Read the kind and name from this config entry file.", "path"),
+    cas: bool = flag("Check-and-set: delete only if the entry's index equals -modify-index."),
+    modify_index: int | None = flag("Index expected by -cas.", "int"),
 ) -> None:
     """Delete a config entry."""
+    if cas and (modify_index or 0) <= 0:
+        raise CommandError("Must specify a -modify-index greater than 0 with -cas")
+    if modify_index is not None and not cas:
+        raise CommandError("Cannot specify -modify-index without -cas")
+    if filename:
+        if kind or name:
+            raise CommandError("-filename cannot be combined with -kind or -name")
+        kind, name = _kind_and_name(_parse(read_file(filename)))
+        if not (kind and name):
+            raise CommandError(f"{filename}: the config entry must have a Kind and a Name")
+    if not (kind and name):
+        raise FlagError(f"Missing required '-{'name' if kind else 'kind'}' flag")
+    query = [("cas", str(modify_index))] if cas else []
     with failing(f"Error deleting config entry {kind}/{name}"):
-        client.send("DELETE", f"{PATH}/{kind}/{name}")
+        deleted = client.send("DELETE", f"{PATH}/{kind}/{name}", query)
+    if deleted is False:
+        raise CommandError(f"Config entry not deleted: {kind}/{name}")
+    if cas and deleted is not True:
+        echo("Warning: the agent is too old for -cas, and did not compare the index", err=True)
     echo(f"Config entry deleted: {kind}/{name}")
+
+
+def _kind_and_name(entry: dict[str, object]) -> tuple[str, str]:
+    fields = {key.lower(): value for key, value in entry.items()}
+    return str(fields.get("kind") or ""), str(fields.get("name") or "")
 
 
 def _parse(raw: bytes) -> dict[str, object]:

@@ -20,16 +20,38 @@ PROXY_KIND: Final = "connect-proxy"
 PROXY_DEFAULTS_TIMEOUT_S: Final = 2.0
 """How long a starting sidecar waits for the `proxy-defaults` config entry."""
 
+GATEWAY_FLAGS: Final = (
+    "gateway", "mesh-gateway", "register", "service", "wan-address", "bind-address",
+    "expose-servers", "deregister-after-critical",
+)  # fmt: skip
+UNSUPPORTED_ENVOY_FLAGS: Final = {
+    **dict.fromkeys(GATEWAY_FLAGS, "svcmesh has no gateways"),
+    **dict.fromkeys(
+        ("prometheus-ca-file", "prometheus-ca-path", "prometheus-cert-file", "prometheus-key-file"),
+        "Envoy serves its metrics without TLS",
+    ),
+}
+
 ca: Final = LazyGroup("ca", purpose="Manage the service mesh certificate authority (CA).")
 
 connect: Final = LazyGroup(
     "connect",
     {"ca": Lazy("cli.connect", "ca", "Manage the certificate authority (CA)")},
     purpose="Manage the service mesh.",
+    unsupported={
+        "expose": "svcmesh has no ingress gateways",
+        "mcp-gateway": "svcmesh has no gateways",
+        "proxy": "svcmesh has no built-in proxy; use `svcmesh connect envoy`",
+        "redirect-traffic": "svcmesh has no transparent proxies; declare upstreams instead",
+    },
 )
 
 
-@connect.subcommand("Run Envoy as the sidecar of a service", arguments="[-- ENVOY_ARGUMENT...]")
+@connect.subcommand(
+    "Run Envoy as the sidecar of a service",
+    arguments="[-- ENVOY_ARGUMENT...]",
+    unsupported=UNSUPPORTED_ENVOY_FLAGS,
+)
 def envoy(
     args: tuple[str, ...],
     access: ApiConnection = ACCESS,
@@ -77,7 +99,7 @@ def envoy(
     envoy_ready_bind_port: int | None = flag("The port of -address, given separately.", "port"),
     envoy_version: str | None = flag("Warn if this version of Envoy is untested.", "version"),
     ignore_envoy_compatibility: bool = flag("Do not warn about -envoy-version."),
-    gateway: str | None = flag("Not supported: svcmesh has no gateways."),
+    enable_config_gen_logging: bool = flag("Ignored. Use -bootstrap to see the configuration."),
 ) -> None:
     """Run Envoy as the sidecar proxy of a service, configured by the agent.
 
@@ -91,8 +113,8 @@ def envoy(
     from cli.envoy_settings import EnvoySettings
     from cli.grpc_tls import agent_endpoint, transport_socket
 
-    if gateway:
-        raise CommandError("-gateway: gateways are not supported")
+    if enable_config_gen_logging:
+        echo("Note: -enable-config-gen-logging is ignored: there are no steps to log", err=True)
     if envoy_version and not ignore_envoy_compatibility:
         check_version(envoy_version)
     if envoy_ready_bind_address or envoy_ready_bind_port:

@@ -37,7 +37,7 @@ LOG_BYTES_MAX: Final = 64 * 1024 * 1024
 LOG_CHUNK_BYTES: Final = 64 * 1024
 
 
-@command()
+@command(unsupported={"since": "use `svcmesh changes -since` to see what happened earlier"})
 def debug(
     args: tuple[str, ...],
     client: Client = CLIENT,

@@ -7,6 +7,7 @@ the first positional argument or at `--`.
 import inspect
 import textwrap
 from collections.abc import Callable, Iterable, Mapping, Sequence
+from types import MappingProxyType
 from typing import Any, Final, Literal, NamedTuple, TypeAlias
 
 import click
@@ -23,6 +24,13 @@ COMMAND_OPTIONS: Final = "Command Options"
 HTTP_OPTIONS: Final = "HTTP API Options"
 HIDDEN: Final = ""
 """The `section` of flags that are omitted from the help."""
+
+NO_PARTITIONS: Final = "svcmesh has no admin partitions; use one datacenter per partition"
+UNSUPPORTED_EVERYWHERE: Final = {
+    "partition": NO_PARTITIONS,
+    "namespace": "svcmesh has no namespaces",
+}
+"""Consul flags that every command rejects unless it defines them, with the reason."""
 
 _WIDTH: Final = 72
 
@@ -160,11 +168,14 @@ class GoCommand(click.Command):
         params: Iterable[Flag] = (),
         arguments: str = "",
         failure_status: int = 1,
+        unsupported: Mapping[str, str] = MappingProxyType({}),
     ) -> None:
         """Create the command from the parameters of `callback`.
 
         `failure_status` is the lowest exit code for errors. Use 2 if 1 is a regular result.
+        `unsupported` maps flags of the Consul command to the reason why they are rejected.
         """
+        self._unsupported = {**UNSUPPORTED_EVERYWHERE, **unsupported}
         self._failure_status = failure_status
         parameters = inspect.signature(callback).parameters
         self._flag_groups: dict[str, FlagGroup] = {}
@@ -264,6 +275,11 @@ class GoCommand(click.Command):
                 break
             name, has_value, value = rest.pop(0).removeprefix("-").removeprefix("-").partition("=")
             option = flags.get(name)
+            if option is None and name in self._unsupported:
+                if not has_value:
+                    value = rest.pop(0) if rest[:1] == [""] else "true"
+                _reject_if_set(name, value, self._unsupported[name])
+                continue
             if option is None:
                 if name in HELP_FLAGS:
                     echo(self.get_help(ctx))
@@ -283,13 +299,18 @@ class GoCommand(click.Command):
 
 
 def command(
-    name: str = "", *, arguments: str = "", flags: Sequence[Flag] = (), failure_status: int = 1
+    name: str = "",
+    *,
+    arguments: str = "",
+    flags: Sequence[Flag] = (),
+    failure_status: int = 1,
+    unsupported: Mapping[str, str] = MappingProxyType({}),
 ) -> Callable[[Callable[..., int | None]], GoCommand]:
     """Return a decorator that turns a function into a command, with its docstring as help.
 
     The command is named after the function unless `name` is given. The function returns the exit
     code, or None for 0. It receives `flags` as extra keyword arguments. See `GoCommand` for
-    `failure_status`.
+    `failure_status` and `unsupported`.
     """
 
     def make(callback: Callable[..., int | None]) -> GoCommand:
@@ -300,9 +321,17 @@ def command(
             params=flags,
             arguments=arguments,
             failure_status=failure_status,
+            unsupported=unsupported,
         )
 
     return make
+
+
+def _reject_if_set(name: str, value: str, reason: str) -> None:
+    """Reject an unsupported flag. An empty or false value requests nothing and only gets a note."""
+    if value not in ("", "false"):
+        raise FlagError(f"-{name} is not supported: {reason}")
+    echo(f"Note: -{name} is ignored: {reason}", err=True)
 
 
 def _bool(name: str, value: str) -> bool:

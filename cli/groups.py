@@ -40,7 +40,7 @@ class LazyGroup(click.Group):
         no_command_status: int = 1,
         unsupported: Mapping[str, str] = MappingProxyType({}),
     ) -> None:
-        """Create the group. `unsupported` maps unsupported Consul commands to error messages."""
+        """Create the group. `unsupported` maps Consul commands to the reason for rejecting them."""
         super().__init__(name, add_help_option=False)
         self.entries = dict(entries)
         self._unsupported = unsupported
@@ -54,12 +54,17 @@ class LazyGroup(click.Group):
         arguments: str = "",
         flags: Sequence[Flag] = (),
         failure_status: int = 1,
+        unsupported: Mapping[str, str] = MappingProxyType({}),
     ) -> Callable[[Callable[..., int | None]], GoCommand]:
         """Return a decorator like `cli.flags.command` that also adds the command to this group."""
 
         def add(callback: Callable[..., int | None]) -> GoCommand:
             subcommand = command(
-                name, arguments=arguments, flags=flags, failure_status=failure_status
+                name,
+                arguments=arguments,
+                flags=flags,
+                failure_status=failure_status,
+                unsupported=unsupported,
             )(callback)
             self.entries[str(subcommand.name)] = Lazy(
                 callback.__module__, callback.__name__, summary
@@ -91,7 +96,7 @@ class LazyGroup(click.Group):
             echo(self.get_help(ctx))
             ctx.exit()
         if args and (reason := self._unsupported.get(args[0])):
-            raise CommandError(reason)
+            raise CommandError(f"{ctx.command_path} {args[0]} is not supported: {reason}")
         if not args or args[0] not in self.entries:
             text = self.get_help(ctx)
             if args and args[0] != "help":

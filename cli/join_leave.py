@@ -48,6 +48,7 @@ def force_leave(
     args: tuple[str, ...],
     client: Client = CLIENT,
     prune: bool = flag("Remove the member from the member list entirely."),
+    wan: bool = flag("Remove the member from the WAN pool only."),
 ) -> None:
     """Force a failed member into the "left" state on all agents.
 
@@ -56,6 +57,6 @@ def force_leave(
     """
     if len(args) != 1:
         raise FlagError("A single node name must be specified to force leave.")
-    query = [("prune", "1")] if prune else []
+    query = [(name, "1") for name, is_set in (("prune", prune), ("wan", wan)) if is_set]
     with failing("Error force leaving"):
         client.send("PUT", f"/v1/agent/force-leave/{path_segment(args[0])}", query)

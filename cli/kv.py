@@ -161,7 +161,11 @@ def export(args: tuple[str, ...], client: Client = READER) -> None:
 
 
 @kv.subcommand("Import keys from JSON", arguments="[DATA]")
-def import_(args: tuple[str, ...], client: Client = READER) -> None:
+def import_(
+    args: tuple[str, ...],
+    client: Client = READER,
+    prefix: str | None = flag("Import every key below this prefix."),
+) -> None:
     """Import keys from the JSON output of `kv export`.
 
     DATA is the JSON itself, `@FILE` to read a file, or `-` to read standard input.
@@ -176,6 +180,8 @@ def import_(args: tuple[str, ...], client: Client = READER) -> None:
         rows = _parse_export(read_input(args[0], failure="Error!", limit=KV_EXPORT))
     except (ValueError, RecursionError) as error:
         raise CommandError(f"Cannot unmarshal data: {error}") from None
+    if parent := (prefix or "").strip("/"):
+        rows = [(f"{parent}/{key.removeprefix('/')}", flags, value) for key, flags, value in rows]
     with client.one_connection():
         for key, flags, value in rows:
             data = _from_base64(value.encode(), f"Error base 64 decoding value for key {key}")

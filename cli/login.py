@@ -1,6 +1,7 @@
 """`svcmesh login` and `svcmesh logout`: exchange a JWT for an ACL token, and destroy it."""
 
 from pathlib import Path
+from typing import Final
 
 from cli.client import READER, Client, failing
 from cli.errors import CommandError
@@ -11,8 +12,16 @@ from svcmesh.lib.files import CREDENTIAL_FILE
 from svcmesh.lib.golang.formats import os_reason
 from svcmesh.lib.text_decoding import decode_text
 
+AWS_FLAGS: Final = (
+    "aws-access-key-id", "aws-auto-bearer-token", "aws-include-entity", "aws-region",
+    "aws-secret-access-key", "aws-server-id-header-value", "aws-session-token", "aws-sts-endpoint",
+)  # fmt: skip
+UNSUPPORTED_FLAGS: Final = dict.fromkeys(
+    AWS_FLAGS, "svcmesh has no aws-iam auth method; use a jwt method with -bearer-token-file"
+)
 
-@command()
+
+@command(unsupported=UNSUPPORTED_FLAGS)
 def login(
     client: Client = READER,
     bearer_token_file: str = flag("File that contains the JWT.", "path", required=True),

@@ -9,6 +9,7 @@ from typing import Final
 import click
 
 from cli.errors import CommandError
+from cli.flags import NO_PARTITIONS
 from cli.groups import Lazy, LazyGroup
 from cli.output import echo
 
@@ -32,6 +33,9 @@ COMMANDS: Final = {
     "consistency": Lazy(
         "cli.consistency", "consistency", "Show whether the agents agree on the catalog"
     ),
+    "consul-link": Lazy(
+        "cli.consul_link", "consul_link", "Install svcmesh under the name consul too"
+    ),
     "debug": Lazy("cli.debug", "debug", "Record a debugging archive for operators"),
     "doctor": Lazy("cli.doctor", "doctor", "Diagnose problems in the cluster"),
     "event": Lazy("cli.event", "event", "Send a user event"),
@@ -52,6 +56,7 @@ COMMANDS: Final = {
     "migrate": Lazy("cli.migrate", "migrate", "Migrate a running Consul cluster to svcmesh"),
     "monitor": Lazy("cli.monitor", "monitor", "Stream logs from a running agent"),
     "operator": Lazy("cli.operator", "operator", "Manage Raft peers and autopilot"),
+    "peering": Lazy("cli.peering", "peering", "List cluster peerings"),
     "reload": Lazy("cli.reload", "reload", "Reload the agent's configuration"),
     "resolve": Lazy("cli.resolve", "resolve", "Query the agent's DNS and explain the answer"),
     "rtt": Lazy("cli.rtt", "rtt", "Estimate the round-trip time between two nodes"),
@@ -68,10 +73,15 @@ COMMANDS: Final = {
 }
 
 UNSUPPORTED_COMMANDS: Final = {
-    "exec": "svcmesh does not support remote execution. Instead, run `svcmesh watch -type=event "
+    "exec": "svcmesh has no remote execution. Instead, run `svcmesh watch -type=event "
     "-name=NAME COMMAND` on each host, and trigger it with `svcmesh event -name=NAME`.",
+    "license": "svcmesh needs no license",
+    "namespace": "svcmesh has no namespaces",
+    "partition": NO_PARTITIONS,
+    "resource": "svcmesh has no resource API; use `svcmesh config` for config entries",
+    "troubleshoot": "use `svcmesh doctor`, or `svcmesh why -from=SOURCE DESTINATION`",
 }
-"""Unsupported Consul commands, with an error message that suggests an alternative."""
+"""Unsupported Consul commands, with the reason or an alternative."""
 
 ROOT: Final = LazyGroup(
     "svcmesh",

@@ -79,8 +79,14 @@ operator: Final = LazyGroup(
     {
         "autopilot": Lazy("cli.operator", "autopilot", "Show and configure autopilot"),
         "raft": Lazy("cli.operator", "raft", "Manage Raft peers"),
+        "usage": Lazy("cli.operator_usage", "usage", "Count services and their instances"),
     },
     purpose="Manage the servers of the Raft cluster.",
+    unsupported={
+        "area": "svcmesh has no network areas; join datacenters with `svcmesh join -wan`",
+        "feature": "svcmesh has no feature gates",
+        "utilization": "svcmesh needs no license reports; see `svcmesh operator usage instances`",
+    },
 )
 
 raft: Final = LazyGroup("raft", purpose="Manage the peers of the Raft cluster.")

@@ -11,6 +11,8 @@ from cli.flags import flag, key_value_pairs, reject_empty
 from cli.groups import LazyGroup
 from cli.inputs import read_stdin
 from cli.output import echo
+from cli.peering import NO_PEERING
+from cli.tables import FORMAT, print_json
 from svcmesh.lib.golang.urls import path_segment
 
 if TYPE_CHECKING:
@@ -22,6 +24,7 @@ STDIN: Final = "-"
 services: Final = LazyGroup(
     "services",
     purpose="Manage the local agent's services. To list all services, use `svcmesh catalog`.",
+    unsupported=dict.fromkeys(("export", "imported-services"), NO_PEERING),
 )
 
 
@@ -34,6 +37,7 @@ def register(
     meta: tuple[str, ...] = flag("Metadata. Can be repeated.", "key=value"),
     name: str | None = flag("Name of the service."),
     port: int | None = flag("Port of the service.", "int"),
+    socket: str | None = flag("Unix socket of the service, instead of -address and -port.", "path"),
     tag: tuple[str, ...] = flag("Tag of the service. Can be repeated."),
     tagged_address: tuple[str, ...] = flag("Tagged address. Can be repeated.", "key=address:port"),
 ) -> None:
@@ -44,8 +48,10 @@ def register(
     """
     if not args and not name:
         raise CommandError("Service registration requires at least one argument or flags.")
-    if args and any((address, id, meta, name, port, tag, tagged_address)):
+    if args and any((address, id, meta, name, port, socket, tag, tagged_address)):
         raise CommandError("Service registration requires arguments or -id, not both.")
+    if socket and (address or port):
+        raise CommandError("-socket cannot be combined with -address or -port")
     require_local_datacenter(client)
     bodies: list[tuple[str, dict[str, object]]]
     if args:
@@ -64,6 +70,8 @@ def register(
             "TaggedAddresses": tagged,
             "Meta": dict(key_value_pairs("meta", meta)),
         }
+        if socket:
+            body["SocketPath"] = socket
         bodies = [(str(name), body)]
     for service, body in bodies:
         with failing(f'Error registering service "{service}"'):
@@ -97,6 +105,17 @@ def deregister(
     ids = [definition.id for definition in _load(args)] if args else [str(id)]
     for service_id in ids:
         _deregister(client, service_id)
+
+
+@services.subcommand("List the services exported to cluster peers")
+def exported_services(client: Client = READER, as_json: bool = FORMAT) -> None:
+    """List the services exported to cluster peers. A svcmesh cluster has none."""
+    with failing("Error reading exported services"):
+        found = client.get("/v1/exported-services")
+    if as_json:
+        print_json(found)
+    else:
+        echo("\n".join(service["Service"] for service in found) or "No exported services found")
 
 
 def _deregister(client: Client, service_id: str) -> None:

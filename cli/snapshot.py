@@ -11,6 +11,7 @@ from cli.errors import ApiError, CommandError, FlagError
 from cli.flags import flag, only_argument
 from cli.groups import Lazy, LazyGroup
 from cli.output import echo
+from cli.tables import FORMAT, print_json
 from svcmesh.lib.golang.formats import os_reason
 
 PATH: Final = "/v1/snapshot"
@@ -21,10 +22,15 @@ snapshot: Final = LazyGroup(
     "snapshot",
     {"agent": Lazy("cli.snapshot_agent", "agent", "Save snapshots periodically")},
     purpose="Save, restore and inspect snapshots of the servers' state.",
+    unsupported={"decode": "use `svcmesh snapshot inspect` to see what a snapshot contains"},
 )
 
 
-@snapshot.subcommand("Save a snapshot to a file", arguments="FILE")
+@snapshot.subcommand(
+    "Save a snapshot to a file",
+    arguments="FILE",
+    unsupported={"append-filename": "put the details in FILE yourself"},
+)
 def save(args: tuple[str, ...], client: Client = READER) -> None:
     """Save a point-in-time snapshot of the servers' state, including keys, sessions and ACLs.
 
@@ -135,8 +141,14 @@ def _show_revived_tokens(before: Mapping[str, str], after: Mapping[str, str] | N
         echo(f"Token {accessor}{description} had been revoked and is now valid again")
 
 
-@snapshot.subcommand("Show the contents of a snapshot file", arguments="FILE")
-def inspect(args: tuple[str, ...]) -> None:
+@snapshot.subcommand(
+    "Show the contents of a snapshot file",
+    arguments="FILE",
+    unsupported=dict.fromkeys(
+        ("kvdetails", "kvdepth", "kvfilter"), "sizes are shown by record type, not by key prefix"
+    ),
+)
+def inspect(args: tuple[str, ...], as_json: bool = FORMAT) -> None:
     """Verify a snapshot file, and show its metadata and record counts."""
     from svcmesh.errors import DecodeError
     from svcmesh.store.forwarding.archive import ArchiveError, count_state, read_archive_untrusted
@@ -159,18 +171,25 @@ def inspect(args: tuple[str, ...]) -> None:
         raise CommandError(f"Error verifying snapshot: {text}") from None
     except OSError as error:
         raise _cannot_open(name, error) from None
-    for label, value in (
-        ("ID", meta.id), ("Size", meta.size_bytes), ("Index", meta.index), ("Term", meta.term),
-        ("Version", meta.version),
-    ):  # fmt: skip
-        echo(f"{label:<13}{value}")
-    echo()
-    if counts:
-        _show_counts(counts)
+    fields = {
+        "ID": meta.id, "Size": meta.size_bytes, "Index": meta.index, "Term": meta.term,
+        "Version": meta.version,
+    }  # fmt: skip
+    if as_json:
+        stats = [{"Name": kind, "Count": count, "Sum": size} for kind, count, size in counts]
+        print_json({"Meta": fields, "Stats": stats, "TotalSize": sum(size for *_, size in counts)})
+    else:
+        for label, value in fields.items():
+            echo(f"{label:<13}{value}")
+        echo()
+        if counts:
+            _show_counts(counts)
     if omitted:
-        echo(f"\nNot supported by svcmesh and omitted on restore: {', '.join(omitted)}")
+        echo(
+            f"\nNot supported by svcmesh and omitted on restore: {', '.join(omitted)}", err=as_json
+        )
     for note in notes:
-        echo(f"\n{note[0].upper()}{note[1:]}")
+        echo(f"\n{note[0].upper()}{note[1:]}", err=as_json)
 
 
 def _show_counts(counts: Sequence[tuple[str, int, int]]) -> None:

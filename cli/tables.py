@@ -51,11 +51,11 @@ def print_table(header: Sequence[str], rows: Sequence[Sequence[str]]) -> None:
 
 
 def _is_json(output_format: str) -> bool:
-    if output_format not in FORMATS:
+    if output_format.lower() not in FORMATS:
         raise CommandError(
             f"Invalid format: {output_format}. Valid formats are: {', '.join(FORMATS)}"
         )
-    return output_format == "json"
+    return output_format.lower() == "json"
 
 
 FORMAT: Final[Any] = Flag(

@@ -49,7 +49,14 @@ def _days(text: str) -> int:
     return days
 
 
-@ca.subcommand("Create a certificate authority", "create")
+@ca.subcommand(
+    "Create a certificate authority",
+    "create",
+    unsupported={
+        "common-name": "the name of the CA is generated",
+        "cluster-id": "this CA is separate from the service mesh CA and has no trust domain",
+    },
+)
 def create_authority(
     additional_name_constraint: tuple[str, ...] = flag(
         "Additional domain to permit with -name-constraint. Can be repeated."

@@ -62,6 +62,9 @@ def watch(
     name: str | None = flag("Filter by event name, for type `event`."),
     key: str | None = flag("Key to watch, for type `key`."),
     prefix: str | None = flag("Key prefix to watch, for type `keyprefix`."),
+    filter: str | None = flag(
+        "Filter the result, for types `checks`, `nodes`, `service` and `services`.", "expression"
+    ),
     shell: bool = flag("Run the command through the shell in SHELL.", default="true"),
 ) -> None:
     """Watch services, nodes, checks, events or keys, and run a command on every change.
@@ -74,7 +77,7 @@ def watch(
         raise FlagError("Watch type must be specified")
     given = {
         "key": key, "prefix": prefix, "service": service, "tag": tag, "state": state, "name": name,
-        "passingonly": _flag(passingonly),
+        "passingonly": _flag(passingonly), "filter": filter,
     }  # fmt: skip
     try:
         request = watch_request(

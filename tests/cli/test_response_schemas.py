@@ -13,7 +13,7 @@ from tests.cli.conftest import Run, StubApi
 
 OFFLINE_COMMANDS = {
     "acl translate-rules", "agent", "keygen", "simulate", "snapshot inspect", "tls ca create",
-    "tls cert create", "validate", "version",
+    "tls cert create", "consul-link", "validate", "version",
 }  # fmt: skip
 """Commands that do not query an agent."""
 
@@ -55,6 +55,7 @@ QUERYING_COMMANDS = (
     "services deregister -id=web", "services register -name=web", "session create",
     "session destroy 1", "session info 1", "session list", "session renew 1",
     "snapshot restore {file}", "snapshot save {folder}/x",
+    "operator usage instances", "peering list", "services exported-services",
     "watch -type=nodes", "why web", "why -node n1", "why -from=a b",
 )  # fmt: skip
 

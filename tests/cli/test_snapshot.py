@@ -1,6 +1,7 @@
 """Tests for `svcmesh snapshot`. Expected output was recorded from Consul 1.8.7."""
 
 import io
+import json
 from pathlib import Path
 
 import pytest
@@ -96,6 +97,16 @@ def test_inspect(run: Run, api: StubApi, folder: Path) -> None:
     assert lines[0] == "ID           2-12-5"
     assert lines[2:6] == ["Index        12", "Term         2", "Version      1", ""]
     assert lines[7].split()[:2] == ["Keys", "1"]
+
+
+def test_inspect_as_json_has_the_fields_of_consul(run: Run, folder: Path) -> None:
+    (folder / "c.snap").write_bytes(CONSUL_SNAPSHOT.read_bytes())
+    result = run("snapshot", "inspect", "-format=JSON", "c.snap")
+    found = json.loads(result.out)
+    assert list(found["Meta"]) == ["ID", "Size", "Index", "Term", "Version"]
+    assert {row["Name"]: row["Count"] for row in found["Stats"]}["Keys"] == 1
+    assert found["TotalSize"] == sum(row["Sum"] for row in found["Stats"]) > 0
+    assert "omitted on restore" in result.err
 
 
 def test_inspect_rejects_an_invalid_or_missing_file(run: Run, api: StubApi, folder: Path) -> None:

@@ -23,7 +23,7 @@ HTTP_TIMEOUT_S: Final = 10.0
 CONNECT_TYPES: Final = frozenset({"agent_service", "connect_leaf", "connect_roots"})
 """Watch types that the Consul agent supports but the Consul CLI rejects."""
 
-_TEXTS: Final = ("key", "prefix", "service", "state", "name")
+_TEXTS: Final = ("key", "prefix", "service", "state", "name", "filter")
 NO_DEFINITION: Final[Json] = {
     "Interval": "0s",
     "Timeout": "0s",
@@ -146,6 +146,8 @@ def watch_request(kind: str, parameters: Parameters) -> WatchRequest:
     unexpected = sorted(set(parameters.values) - accepted)
     if unexpected:
         raise ConfigError(f"Invalid parameters: [{' '.join(unexpected)}]")
+    if expression := parameters.text("filter"):
+        return replace(request, query=(*request.query, ("filter", expression)))
     return request
 
 
@@ -194,10 +196,10 @@ def _event(parameters: Parameters) -> WatchRequest:
 _TYPES: Final[Mapping[str, tuple[frozenset[str], Callable[[Parameters], WatchRequest]]]] = {
     "key": (frozenset({"key"}), _key),
     "keyprefix": (frozenset({"prefix"}), _key_prefix),
-    "services": (frozenset(), lambda _: WatchRequest("/v1/catalog/services")),
-    "nodes": (frozenset(), lambda _: WatchRequest("/v1/catalog/nodes")),
-    "service": (frozenset({"service", "tag", "passingonly"}), _service),
-    "checks": (frozenset({"service", "state"}), _checks),
+    "services": (frozenset({"filter"}), lambda _: WatchRequest("/v1/catalog/services")),
+    "nodes": (frozenset({"filter"}), lambda _: WatchRequest("/v1/catalog/nodes")),
+    "service": (frozenset({"service", "tag", "passingonly", "filter"}), _service),
+    "checks": (frozenset({"service", "state", "filter"}), _checks),
     "event": (frozenset({"name"}), _event),
 }
 
