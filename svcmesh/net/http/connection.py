@@ -493,8 +493,10 @@ class Connection(asyncio.Protocol):
         """
         self._set_receive_state(ReceiveState.DROPPED)
         self._queue.clear()
-        if is_sending and self._transport.can_write_eof():
-            self._transport.write_eof()
+        if is_sending:
+            # TLS transports cannot half-close. Their clients rely on `Connection: close`.
+            if self._transport.can_write_eof():
+                self._transport.write_eof()
             self._loop.call_later(LINGER_S, self._transport.close)
         else:
             self._transport.close()

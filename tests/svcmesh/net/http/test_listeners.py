@@ -5,7 +5,8 @@ import socket
 import ssl
 import stat
 from collections.abc import Awaitable, Callable
-from contextlib import nullcontext
+from contextlib import closing, nullcontext
+from http.client import HTTPSConnection
 from pathlib import Path
 
 import aiohttp
@@ -73,6 +74,24 @@ async def get_tls(port: int, context: ssl.SSLContext) -> int:
 def test_https_uses_the_configured_certificate(folder: Path) -> None:
     async def scenario(_: TlsMaterial, port: int) -> None:
         assert await get_tls(port, client_context(folder)) == 200
+
+    serve(tls_config(folder), scenario)
+
+
+def test_https_client_that_is_still_sending_receives_the_413(
+    folder: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("svcmesh.net.http.connection.LINGER_S", 60.0)
+
+    def upload(port: int) -> int:
+        client = HTTPSConnection("localhost", port, context=client_context(folder), timeout=60)
+        with closing(client):
+            client.request("PUT", "/v1/kv/large", bytes(32 * 1024 * 1024))
+            with client.getresponse() as response:
+                return response.status
+
+    async def scenario(_: TlsMaterial, port: int) -> None:
+        assert await asyncio.to_thread(upload, port) == 413
 
     serve(tls_config(folder), scenario)
 
