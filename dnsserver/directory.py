@@ -151,6 +151,15 @@ class SyncingDirectory(Protocol):
         """Wait briefly for the first sync. Return True if the directory is ready."""
 
 
+@runtime_checkable
+class PartialDirectory(Protocol):
+    """Optional `Directory` property for a directory that may know only some of the names."""
+
+    @property
+    def is_partial(self) -> bool:
+        """Whether unknown names currently get SERVFAIL instead of NXDOMAIN."""
+
+
 class Directory(Protocol):
     """The source of the nodes, services and prepared queries that the DNS server serves."""
 

@@ -20,6 +20,7 @@ from dnsserver.directory import (
     DelegatingDirectory,
     Directory,
     DottedNames,
+    PartialDirectory,
     PendingLookup,
     QueryAnswer,
     RemoteLookupFailure,
@@ -122,6 +123,7 @@ class Lookup:
         self._ttls = ServiceTtls(config.service_ttl_s)
         self._dotted = directory if isinstance(directory, DottedNames) else None
         self._syncing = directory if isinstance(directory, SyncingDirectory) else None
+        self._partial = directory if isinstance(directory, PartialDirectory) else None
         self._delegating = directory if isinstance(directory, DelegatingDirectory) else None
 
     def look_up(self, request: LookupRequest) -> LookupResult | OutOfZone:
@@ -517,13 +519,15 @@ class Lookup:
         *,
         uses_zone_soa: bool = False,
     ) -> LookupResult:
-        """Return NXDOMAIN for a name that is not in the directory, or raise if it is syncing.
+        """Return NXDOMAIN for a name that is not in the directory, or raise if it may exist.
 
         With `uses_zone_soa`, the SOA record's owner is the zone apex.
         """
         # A result from a remote datacenter does not depend on the local sync state.
         is_local_datacenter = datacenter is None or datacenter == self._directory.datacenter
         if is_local_datacenter and not request.is_ready and not self._directory.is_ready:
+            raise _UnavailableError
+        if is_local_datacenter and self._partial is not None and self._partial.is_partial:
             raise _UnavailableError
         if uses_zone_soa:
             owner_offset = len(request.name) - len(zone.name)

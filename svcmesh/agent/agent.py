@@ -45,6 +45,7 @@ from svcmesh.agent.settings import (
 from svcmesh.agent.watches import Watches
 from svcmesh.api import HttpApi
 from svcmesh.api.common import forwarding, leader
+from svcmesh.catalog import confirmation
 from svcmesh.catalog.catalog import Catalog
 from svcmesh.catalog.view.coordinates import SNAPSHOT_INTERVAL_S, NodeCoordinates
 from svcmesh.cluster.lan.events import UserEvents
@@ -176,6 +177,12 @@ class Agent:
         if not config.server:
             rate = CallRate(lambda: self.config.limits, now=time.monotonic())
         self.store = store = ConsistentStore(own.node_id, catalog, servers, calls, settings, rate)
+        self._confirmation = confirmation.WriteConfirmation(
+            catalog,
+            calls,
+            lambda: ((one.name, one.address) for one in servers.alive() if one.name != name),
+        )
+        catalog.wait_for_servers = self._confirmation.wait
         self.remote = remote = DatacenterRpc(
             calls,
             datacenter=datacenter,
@@ -315,7 +322,10 @@ class Agent:
         cutover = cutover_routes(None if self.cutover is None else self.cutover.calls)
         self._http = HttpApi(self, tls=tls.https, page=page, extra_routes=[cutover])
         names = RemoteDnsEndpoint(
-            view, is_ready=lambda: catalog.is_ready, rng=Random(), resolver=self.acl_resolver
+            view,
+            is_ready=lambda: catalog.is_ready and not catalog.readiness.is_partial,
+            rng=Random(),
+            resolver=self.acl_resolver,
         )
         remote_methods = {
             forwarding.METHOD: self._http.serve_datacenter,
@@ -326,7 +336,9 @@ class Agent:
                 else AclReplicationEndpoint(store.access, self.acl_resolver).methods
             ),
             **primary_methods(store, self.mesh, self.acl_resolver),
-            **QueryMethods(queries, lambda: catalog.is_ready).methods,
+            **QueryMethods(
+                queries, lambda: catalog.is_ready, lambda: catalog.readiness.is_partial
+            ).methods,
             **names.methods,
         }
         self._serving = RemoteServing(remote, remote_methods)
@@ -336,6 +348,7 @@ class Agent:
             **dc_health.methods,
             **self._serving.methods,
             leader.METHOD: RpcMethod(self._http.serve_agent, AllowedCallers.ALL),
+            confirmation.METHOD: RpcMethod(self._confirmation.handle, AllowedCallers.ALL),
             **access.methods,
             **({} if self.cutover is None else self.cutover.methods),
             **self.remote_commands.methods,
@@ -454,7 +467,7 @@ class Agent:
         yield from (self._calls.server, self._failed, self.store)
         if self._wan_pool is not None:
             yield self._wan_pool
-        yield from (self._serving, self._failover)
+        yield from (self._serving, self._failover, self._confirmation)
         if self.coexistence is not None:
             yield self.coexistence
         if self._dns is not None:

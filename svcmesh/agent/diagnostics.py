@@ -116,6 +116,7 @@ def pool_facts(lan: LanPool, wan: WanPool | None, catalog: Catalog) -> PoolFacts
     return PoolFacts(
         is_ready=readiness.is_ready,
         is_alone=readiness.is_alone,
+        awaited_peers=lan.pool.missing_peers() if readiness.is_partial else (),
         since_utc=readiness.since_utc,
         joins=[
             JoinFacts(joiner.what, joiner.failure.why, joiner.failure.since_utc)

@@ -16,7 +16,12 @@ from svcmesh.api.common.blocking import Read, read_headers
 from svcmesh.api.common.endpoints import DcForwarding, Endpoints
 from svcmesh.api.common.parameters import ReadOptions, agent_name, read_options
 from svcmesh.api.common.permissions import checked_by_handler
-from svcmesh.api.common.readiness import contact, contact_json, wait_for_catalog_sync
+from svcmesh.api.common.readiness import (
+    PartialCatalogError,
+    contact,
+    contact_json,
+    wait_for_catalog_sync,
+)
 from svcmesh.api.common.rows import selected_json
 from svcmesh.api.common.wan_addresses import prefer_wan
 from svcmesh.api.components import Call
@@ -55,11 +60,16 @@ def add_routes(endpoints: Endpoints) -> None:
 
     async def get(call: Call) -> HandlerResult:
         await wait_for_catalog_sync(call)
-        if _has_suffix(call.rest, _EXECUTE):
-            return await execute(call)
-        if _has_suffix(call.rest, _EXPLAIN):
-            return await explain(call)
-        return await await_result(reads.answer(call, partial(get_query, await _secrets(call))))
+        try:
+            if _has_suffix(call.rest, _EXECUTE):
+                return await execute(call)
+            if _has_suffix(call.rest, _EXPLAIN):
+                return await explain(call)
+            return await await_result(reads.answer(call, partial(get_query, await _secrets(call))))
+        except QueryNotFoundError:
+            if call.components.readiness.is_partial:
+                raise PartialCatalogError from None
+            raise
 
     query_only, permission = (
         checked_by_handler(Resource.QUERY),
@@ -159,6 +169,8 @@ def _query_source(call: Call) -> QuerySource:
 
 
 async def _result_response(call: Call, options: ReadOptions, outcome: QueryResult) -> Response:
+    if not outcome.rows and call.components.readiness.is_partial:
+        raise PartialCatalogError
     is_local = outcome.datacenter == call.components.view.datacenter
     translates = call.components.config.translate_wan_addrs and not is_local
     value = Rows(

@@ -7,7 +7,7 @@ import asyncio
 import logging
 import time
 from collections import deque
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Iterator, Sequence
 from pathlib import Path
 from random import Random
 from typing import Final, get_args
@@ -162,6 +162,9 @@ class Catalog:
         """Whether the initial local records are published. Republishing them is not a change."""
         self._file = None if node.directory is None else ExternalFile(node.directory, self.replica)
         self._outbox = Outbox(send)
+        self._received = asyncio.Event()
+        self.wait_for_servers: Callable[[], Awaitable[None]] | None = None
+        """Waits until the live servers have the external records written so far."""
         self.lost_identity: IdentityContested | None = None
         """The current conflict, if another agent holds this node's name or ID."""
         self._timer = DeadlineTimer(self._on_timer)
@@ -211,15 +214,17 @@ class Catalog:
             raise NameReservedError(self._node.name, self.lost_identity.holder)
 
     async def saved(self) -> None:
-        """Wait until all external records written so far are durable on disk.
+        """Wait until all external records written so far are on disk and on the live servers.
 
-        Returns immediately on an agent that does not persist them.
+        Only servers persist them. `confirmation.py` describes the wait for other servers.
 
         Raises:
             StorageError: The disk write failed. The records are still in effect.
         """
         if self._file is not None:
             await self._file.saved()
+        if self.wait_for_servers is not None:
+            await self.wait_for_servers()
 
     def forget_past(self) -> None:
         """Schedule the removal of superseded external records from the journal on disk."""
@@ -294,6 +299,16 @@ class Catalog:
                 payload, now=self._loop.time(), wall_ms=_wall_ms()
             )
             self._apply_effects(effects, source)
+        self._received.set()
+        self._received.clear()
+
+    async def next_message(self) -> None:
+        """Wait until the next catalog message from another agent has been processed."""
+        await self._received.wait()
+
+    def resend_external(self, peer: str, *, after: int) -> None:
+        """Send a peer one page of this agent's external records, after sequence number `after`."""
+        self._apply_effects(self.replica.resend_external(peer, after=after))
 
     def _apply_effects(
         self,
@@ -389,7 +404,10 @@ class Catalog:
             logger.info("synced: %d node%s", count, "" if count == 1 else "s")
             self._loop.call_soon(self._delete_former_records)
         self.readiness.change(
-            is_ready=change.is_ready, is_alone=change.is_alone, heard_at=self.replica.heard_at
+            is_ready=change.is_ready,
+            is_alone=change.is_alone,
+            is_partial=self.replica.is_partial,
+            heard_at=self.replica.heard_at,
         )
 
     def _on_timer(self) -> None:

@@ -1,7 +1,8 @@
 """Whether the local catalog has synced with its peers, for requests that must wait for that.
 
 Before the sync, a record that is missing locally may still exist in the cluster. An agent that
-reaches no peer for a while sets `is_alone` and serves its local data.
+reaches no peer for a while sets `is_alone` and serves its local data. If it has not synced
+since it restarted, it also sets `is_partial`, and must not report that something does not exist.
 """
 
 import asyncio
@@ -19,25 +20,36 @@ class Readiness:
         self.is_ready = is_ready
         self.is_alone = False
         """Whether peers are expected but none is reachable."""
+        self.is_partial = False
+        """Whether the agent has reached none of the peers that it had before it restarted."""
         self.is_whole = is_ready
         """Whether the catalog is ready and the agent is not isolated."""
         self.since_utc = time.time()
         """When the status last changed."""
         self._heard_at = 0.0
         self._waiting: dict[object, Callable[[], None]] = {}
+        self._listeners: list[Callable[[], object]] = []
 
-    def change(self, *, is_ready: bool, is_alone: bool, heard_at: float = 0.0) -> None:
+    def listen(self, on_change: Callable[[], object]) -> None:
+        """Call `on_change` after every change of the status."""
+        self._listeners.append(on_change)
+
+    def change(
+        self, *, is_ready: bool, is_alone: bool, is_partial: bool = False, heard_at: float = 0.0
+    ) -> None:
         """Update the status and, if ready, run the waiting callbacks.
 
         `heard_at` is the monotonic time of the last contact with another agent.
         """
         self.is_ready, self.is_alone, self._heard_at = is_ready, is_alone, heard_at
-        self.is_whole = is_ready and not is_alone
+        self.is_whole, self.is_partial = is_ready and not is_alone, is_partial
         self.since_utc = time.time()
         if is_ready:
             waiting, self._waiting = self._waiting, {}
             for call in waiting.values():
                 call()
+        for on_change in self._listeners:
+            on_change()
 
     def silent_s(self, now: float) -> float:
         """Return the seconds since the last contact with a peer, or 0 unless `is_alone`."""

@@ -98,6 +98,7 @@ class CatalogDirectory:
         *,
         is_ready: Callable[[], bool],
         when_ready: Callable[[], Awaitable[bool]] | None = None,
+        is_partial: Callable[[], bool] = lambda: False,
         rng: Random,
         only_passing: bool = False,
         authorizer: Authorizer = EVERYTHING,
@@ -113,6 +114,7 @@ class CatalogDirectory:
             view: The local catalog.
             is_ready: Returns whether the catalog is in sync with the cluster.
             when_ready: Waits briefly for the sync, and returns whether it has finished.
+            is_partial: Returns whether the catalog lacks the records of other nodes.
             rng: Shuffles instances.
             only_passing: Exclude instances with a warning as well as critical ones.
             authorizer: The ACL permissions that apply to DNS queries.
@@ -124,7 +126,7 @@ class CatalogDirectory:
         """
         self.others = others or NoRemoteDirectory()
         self._view, self._is_ready, self._rng = view, is_ready, rng
-        self._when_ready = when_ready
+        self._when_ready, self._is_partial = when_ready, is_partial
         self._only_passing, self._on_hidden = only_passing, on_hidden
         self._filter = ResultFilter(authorizer)
         self._may_read = self._filter.instances
@@ -161,6 +163,11 @@ class CatalogDirectory:
     def is_ready(self) -> bool:
         """Whether the catalog is in sync, so that DNS queries can be answered."""
         return self._is_ready()
+
+    @property
+    def is_partial(self) -> bool:
+        """Whether a name that is missing from the catalog may exist on other nodes."""
+        return self._is_partial()
 
     async def ready(self) -> bool:
         """Wait briefly for the catalog to sync. Return True if the directory is ready."""

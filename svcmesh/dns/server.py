@@ -75,6 +75,7 @@ class DnsRuntime:
             catalog.view,
             is_ready=self._readiness.is_ready,
             when_ready=self._readiness.wait,
+            is_partial=lambda: catalog.readiness.is_partial,
             rng=Random(),
             only_passing=config.dns.only_passing,
             queries=queries,

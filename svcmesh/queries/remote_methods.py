@@ -24,9 +24,17 @@ ROWS_MAX: Final = 8192
 class QueryMethods:
     """RPC handlers that execute prepared queries on behalf of other agents."""
 
-    def __init__(self, queries: PreparedQueries, is_ready: Callable[[], bool]) -> None:
-        """Until `is_ready` reports a synced catalog, RPCs fail so callers try another server."""
-        self._queries, self._is_ready = queries, is_ready
+    def __init__(
+        self,
+        queries: PreparedQueries,
+        is_ready: Callable[[], bool],
+        is_partial: Callable[[], bool] = lambda: False,
+    ) -> None:
+        """Until `is_ready` reports a synced catalog, RPCs fail so callers try another server.
+
+        While `is_partial` returns True, only those with an empty result fail.
+        """
+        self._queries, self._is_ready, self._is_partial = queries, is_ready, is_partial
 
     @property
     def methods(self) -> dict[str, Callable[[Body, float], Awaitable[Body]]]:
@@ -39,6 +47,7 @@ class QueryMethods:
         query = replace(_query_untrusted(packed), token="")
         self._check_ready()
         outcome = await self._queries.execute_local(query, QuerySource(), limit=_bounded(limit))
+        self._check_ready(is_empty=not outcome.rows)
         return await collect(pack_rows(outcome.rows))
 
     async def _handle_named(self, body: Body, _: float) -> Body:
@@ -49,15 +58,17 @@ class QueryMethods:
                 name, QuerySource(address=client), limit=_bounded(limit)
             )
         except QueryNotFoundError as error:
+            self._check_ready(is_empty=True)
             raise RpcError(NOT_FOUND, str(error)) from error
         except QueryError as error:
             raise RpcError(REFUSED, str(error)) from error
+        self._check_ready(is_empty=not outcome.rows)
         rows = await collect(pack_rows(outcome.rows))
         query = replace(outcome.query, token="")
         return [pack_query(query), outcome.datacenter, outcome.failovers, rows]
 
-    def _check_ready(self) -> None:
-        if not self._is_ready():
+    def _check_ready(self, *, is_empty: bool = False) -> None:
+        if not self._is_ready() or (is_empty and self._is_partial()):
             raise UnreachableError
 
 

@@ -15,7 +15,7 @@ from msgspec import Struct
 
 from svcmesh.api.common.authorization import filtered_header, is_still_authorized, reauthorize
 from svcmesh.api.common.parameters import ReadOptions, read_options
-from svcmesh.api.common.readiness import contact, wait_for_catalog_sync
+from svcmesh.api.common.readiness import PartialCatalogError, contact, wait_for_catalog_sync
 from svcmesh.api.components import Call
 from svcmesh.catalog.view.topics import COORDINATES, Topic
 from svcmesh.catalog.view.view import CatalogView
@@ -23,7 +23,7 @@ from svcmesh.lib.loop.time_slicing import run_sliced, try_run_inline
 from svcmesh.net.http.blocking import BlockingQueries, Waiter
 from svcmesh.net.http.cache import CachedResponse, QueryKey, ResponseCache, Topics, query_key_of
 from svcmesh.net.http.encoding import JSON_HEADERS
-from svcmesh.net.http.lists import RowJsonCache, encode
+from svcmesh.net.http.lists import RowJsonCache, Steps, encode
 from svcmesh.net.http.messages import HandlerResult, Response, await_result
 from svcmesh.net.http.responses import (
     COMPRESS_INLINE_BYTES_MAX,
@@ -35,6 +35,9 @@ from svcmesh.net.http.singleflight import SingleFlight
 DIRECT_BYTES_MAX: Final = 64 * 1024
 """Larger responses are written by each query's own task, which can wait for a slow client."""
 
+EMPTY_RESULTS: Final = frozenset({b"[]", b"{}", b"null", b'{"Node":null,"Services":null}'})
+EMPTY_BYTES_MAX: Final = 64
+"""The maximum size of one of `EMPTY_RESULTS`, with the whitespace that `?pretty` adds."""
 
 CACHED: Final = {"X-Cache": "HIT", "Age": "0"}
 
@@ -136,6 +139,8 @@ class ReadService:
             return response
 
         steps = encode(read.build(), pretty="pretty" in call.params, fragments=self._fragments)
+        if readiness.is_partial:
+            steps = _unless_empty(steps)
         body = try_run_inline(steps)
         if body is not None and len(body) <= COMPRESS_INLINE_BYTES_MAX:
             return respond(*maybe_compress(call, body))
@@ -162,6 +167,14 @@ class ReadService:
         return (
             cached if cached is not None and len(cached.response.body) <= DIRECT_BYTES_MAX else None
         )
+
+
+def _unless_empty(steps: Steps) -> Steps:
+    """Run the encoding `steps`, and raise `PartialCatalogError` if the result is empty."""
+    body = yield from steps
+    if len(body) <= EMPTY_BYTES_MAX and b"".join(body.split()) in EMPTY_RESULTS:
+        raise PartialCatalogError
+    return body
 
 
 class _BlockingQuery(Waiter):

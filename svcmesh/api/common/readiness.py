@@ -2,7 +2,8 @@
 
 Until this agent has synced with its peers, catalog reads wait and then fail, because tools that
 generate configuration would drop the missing entries. An agent that cannot reach any peer responds
-with the data it has, and reports this in response headers.
+with the data it has, and reports this in response headers. If it has reached none since it
+restarted, it returns an error instead of an empty result.
 """
 
 import asyncio
@@ -20,8 +21,18 @@ ALONE: Final = "X-Svcmesh-Alone"
 class NotReadyError(ApiError):
     """The local catalog is not in sync yet, so it may be missing entries."""
 
+    def __init__(self, reason: str = "") -> None:
+        super().__init__(500, f"The catalog is not in sync yet{reason}")
+
+
+class PartialCatalogError(NotReadyError):
+    """The result is empty, but the agent does not know the records of other nodes."""
+
     def __init__(self) -> None:
-        super().__init__(500, "The catalog is not in sync yet")
+        super().__init__(
+            ": this agent has reached none of its former peers since it restarted, so the result "
+            "is unknown. Run 'svcmesh doctor'"
+        )
 
 
 async def wait_for_catalog_sync(call: Call) -> None:

@@ -49,6 +49,7 @@ from svcmesh.catalog.replica.messages import (
     Pages,
     Same,
     Summaries,
+    Want,
     WantExternal,
     Wants,
 )
@@ -163,6 +164,18 @@ class Replica:
         return self._sync.is_alone
 
     @property
+    def is_partial(self) -> bool:
+        """Whether the agent is alone and has not synced with any peer since it restarted."""
+        return self._sync.is_partial
+
+    @property
+    def written_external(self) -> tuple[Origin, int]:
+        """This agent's origin, and the sequence number of its last external record, or 0."""
+        origin = self._state.own_log.origin
+        log = self.external.log(origin)
+        return origin, 0 if log is None else log.through
+
+    @property
     def heard_at(self) -> float:
         """Monotonic time of the last contact with a peer; initially the start time."""
         return self._sync.heard_at
@@ -258,6 +271,13 @@ class Replica:
     ) -> list[CatalogEffect]:
         """Delete an external record, whichever agent wrote it."""
         self._publisher.delete_external(node_name, kind, record_id, now=now, wall_ms=wall_ms)
+        return self._take_effects()
+
+    def resend_external(self, peer: str, *, after: int) -> list[CatalogEffect]:
+        """Send a peer one page of this agent's external records, after sequence number `after`."""
+        want = Want(True, self._state.own_log.origin, after, None)
+        if pages := self.external.pages(want, self._config.page_bytes):
+            self._send(peer, Pages(tuple(pages), is_answer=False, pass_on=False))
         return self._take_effects()
 
     # -- external records on disk ---------------------------------------------------------------

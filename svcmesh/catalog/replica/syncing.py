@@ -53,6 +53,7 @@ class SyncState:
         """When to check whether all peers have gone silent."""
         self._missing = set(known)
         """Peers known before the restart that gossip has not found yet."""
+        self._awaits_former_peers = bool(self._missing)
         self._compared: set[str] = set()
         """Peers that are not ready themselves and have no records that are missing locally."""
         self._compared_at = now
@@ -64,6 +65,11 @@ class SyncState:
         if self.is_ready:
             return SyncPhase.READY
         return SyncPhase.MEETING if self._has_served else SyncPhase.STARTING
+
+    @property
+    def is_partial(self) -> bool:
+        """Whether the agent is alone and has not synced with any peer since it restarted."""
+        return self.is_alone and self._awaits_former_peers
 
     @property
     def is_syncing(self) -> bool:
@@ -163,5 +169,6 @@ class SyncState:
         if self._is_shut_out:
             return
         self.is_ready = self._has_served = True
+        self._awaits_former_peers &= self.is_alone
         self._silence_check_at = self.heard_at + self._config.silent_s if self._has_peers else inf
         self._compared.clear()

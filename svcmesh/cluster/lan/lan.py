@@ -144,6 +144,14 @@ class LanPool:
             on_event=partial(self._on_event, members, events),
         )
         self._recall_failed(members)
+        check = self.pool.on_force_leave = partial(self._check_former_peers, members)
+        # Deferred, because the catalog reports a change while it is applying effects.
+        members.readiness.listen(partial(asyncio.get_running_loop().call_soon, check))
+
+    def _check_former_peers(self, catalog: Catalog) -> None:
+        """Stop waiting for former peers if each was removed, or was found and has no catalog."""
+        if catalog.readiness.is_partial and not self.pool.missing_peers():
+            catalog.expect_no_peers()
 
     def _recall_failed(self, members: Catalog) -> None:
         """Mark the members that had failed before this agent restarted as failed in the catalog."""

@@ -9,7 +9,7 @@ from typing import Final
 from gossip import Gossip, KeyOperation, KeyReport, Keyring
 from gossip.config import AWAY_S_MAX, GossipConfig
 from gossip.errors import StateError
-from gossip.serf.events import Event, Member
+from gossip.serf.events import Event, Member, MemberStatus
 from gossip.serf.restart_grace import AWAY_TAG
 from gossip.types import Address, MemberName
 from svcmesh.cluster.lan.keyring import PoolKeyring
@@ -35,6 +35,7 @@ class GossipPool:
     def __init__(self, state: PoolState, keyring: PoolKeyring) -> None:
         self._state, self._keyring = state, keyring
         self._gossip: Gossip | None = None
+        self.on_force_leave: Callable[[], None] = lambda: None
 
     async def start(
         self,
@@ -146,9 +147,18 @@ class GossipPool:
         """Mark a failed member as left on all agents, or remove it entirely if `prune` is set.
 
         Raises:
-            UnknownMemberError: No member has this name.
+            UnknownMemberError: No member, and no peer from before the restart, has this name.
             StateError: This agent is leaving.
         """
-        if self.gossip.member(MemberName(name)) is None:
+        if self.gossip.member(MemberName(name)) is None and name not in self.missing_peers():
             raise UnknownMemberError(name)
         self.gossip.force_leave(MemberName(name), prune=prune)
+        self._state.note_change()
+        self.on_force_leave()
+
+    def missing_peers(self) -> list[str]:
+        """Return the names of the former peers that this agent is trying to reconnect to."""
+        if self._gossip is None:
+            return []
+        alive = {one.name for one in self.members() if one.status is MemberStatus.ALIVE}
+        return sorted(peer.name for peer in self._gossip.peers() if peer.name not in alive)

@@ -9,6 +9,8 @@ from svcmesh.acl.result_filter import ResultFilter
 from svcmesh.diagnostics.problems import Cause, Problem, ProblemSource, Subject
 from svcmesh.diagnostics.redaction import redact_node
 
+PEERS_SHOWN_MAX: Final = 10
+
 
 class DuplicateName(Struct, frozen=True):
     """Two agents that use the same node name."""
@@ -36,6 +38,8 @@ class PoolFacts(Struct, frozen=True, kw_only=True):
     """True if the agent has synchronized its catalog with its peers, or runs alone."""
     is_alone: bool = False
     """True if the agent expects peers but cannot reach any."""
+    awaited_peers: Sequence[str] = ()
+    """The agent's former peers, if it has reached none of them since it restarted."""
     since_utc: float = 0.0
     """When `is_ready` or `is_alone` last changed."""
     joins: Sequence[JoinFacts] = ()
@@ -53,7 +57,20 @@ def pool_problems(facts: PoolFacts, name: str, result_filter: ResultFilter) -> I
         Cause(f"joining {join.pool} fails: {join.reason}", since_utc=join.since_utc)
         for join in facts.joins
     )
-    if facts.is_alone:
+    if facts.awaited_peers:
+        names = [redact_node(peer, result_filter) for peer in facts.awaited_peers[:PEERS_SHOWN_MAX]]
+        more = ", ..." if len(facts.awaited_peers) > PEERS_SHOWN_MAX else ""
+        yield agent.degraded(
+            "cannot reach any other agent since it restarted: it serves its own instances, and "
+            "returns an error (500, SERVFAIL) where the result would be empty",
+            f"{_join_advice(facts.joins) or 'Check the network.'} If its former peers "
+            f"({', '.join(names)}{more}) are gone for good, run `svcmesh force-leave NAME` on this "
+            "host for each, or stop the agent and delete serf/peers.json and serf/fallen.json in "
+            "its data_dir.",
+            since_utc=facts.since_utc,
+            causes=failures,
+        )
+    elif facts.is_alone:
         yield agent.degraded(
             "cannot reach any other agent, and serves only its local state",
             _join_advice(facts.joins)

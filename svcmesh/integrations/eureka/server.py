@@ -129,6 +129,8 @@ class EurekaServer:
         app, _, instance_id = call.rest.partition("/")
         found = await self._registered(call)
         if not app or call.rest == "delta":
+            if not found.instances:
+                self._require_peers()
             shown = found.changes if app else found.instances.values()
             return await self._answer(call, found, "applications", lambda: _all(shown, found))
         identity = app.upper(), instance_id
@@ -136,6 +138,7 @@ class EurekaServer:
             return await self._one(call, found, identity)
         instances = [one for (name, _), one in found.instances.items() if name == app.upper()]
         if not instances:
+            self._require_peers()
             await self._note_hidden(call, app)
             raise ApiError(404, "")
         value = {"name": app.upper(), "instance": instances}
@@ -149,6 +152,7 @@ class EurekaServer:
     async def _one(self, call: ServerCall, found: Registered, identity: Identity) -> Response:
         instance = found.instances.get(identity)
         if instance is None:
+            self._require_peers()
             raise ApiError(404, "")
         return await self._answer(call, found, "instance", lambda: instance)
 
@@ -159,8 +163,14 @@ class EurekaServer:
             one for one in found.instances.values() if call.rest in one.get(key, "").split(",")
         ]
         if not shown:
+            self._require_peers()
             raise ApiError(404, "")
         return await self._answer(call, found, "applications", lambda: _all(shown, found))
+
+    def _require_peers(self) -> None:
+        """Raise 503 if an empty result may only mean that the agent cannot reach its peers."""
+        if self._readiness.is_partial:
+            raise ApiError(503, "The agent does not know the whole catalog yet")
 
     async def _registered(self, call: ServerCall) -> Registered:
         """Return the registry as the client may read it, at most `CACHE_S` out of date."""

@@ -132,7 +132,7 @@ class Instances:
         for source in self._resolver, self._external:
             if source is not None:
                 source.listen(on_change)
-        self._readiness.when_ready(on_change)
+        self._readiness.listen(on_change)
 
     @property
     def poll_interval_s(self) -> float | None:
@@ -155,7 +155,7 @@ class Instances:
         """
         if self._external is None or not self._external.serves(self._datacenter):
             service = self._own_query(query)
-            if not service and not self._readiness.is_ready:
+            if not service and (self._readiness.is_partial or not self._readiness.is_ready):
                 # Reporting the query as missing would remove a sidecar's working listener.
                 raise SvcmeshError("the catalog is not in sync yet")
             return service
@@ -202,9 +202,15 @@ class Instances:
             raise SvcmeshError("the catalog is not in sync yet")
         authorizer = await self.authorizer(token)
         if isinstance(name, QueryName):
-            return await self._execute(name.query, token, authorizer)
-        await self._note_hidden(name, token, authorizer)
-        return Found(self._view.datacenter, self._in_catalog(name, authorizer), authorizer)
+            found = await self._execute(name.query, token, authorizer)
+        else:
+            await self._note_hidden(name, token, authorizer)
+            found = Found(self._view.datacenter, self._in_catalog(name, authorizer), authorizer)
+        if self._readiness.is_partial:
+            found = replace(found, instances=[*found.instances])
+            if not any(found.instances):
+                raise SvcmeshError("this agent has reached none of its former peers")
+        return found
 
     async def _note_hidden(self, service: ServiceName, token: str, authorizer: Authorizer) -> None:
         """Record the missing permission if ACLs make a service look empty."""

@@ -76,6 +76,11 @@ class CoexistenceDirectory:
         """Whether a name that is not found can be reported as nonexistent."""
         return self.asks_others or self._own.is_ready
 
+    @property
+    def is_partial(self) -> bool:
+        """Whether a name that is missing from the local catalog may exist on other nodes."""
+        return not self.asks_others and self._own.is_partial
+
     async def ready(self) -> bool:
         """Wait briefly for the directory to become ready, and return whether it is."""
         return self.asks_others or await self._own.ready()

@@ -304,7 +304,7 @@ def test_sidecar_binds_its_registered_address_only_if_this_host_has_it(
 def test_sidecar_gets_no_listeners_while_its_prepared_query_may_not_be_synced() -> None:
     async def scene() -> None:
         agent = FakeAgent()
-        agent.readiness = SimpleNamespace(is_ready=False)
+        agent.readiness = SimpleNamespace(is_ready=False, is_partial=False)
         await register(agent, QUERY)
         with connected(agent) as envoy:
             await asyncio.sleep(3)

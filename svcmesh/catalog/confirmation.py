@@ -1,0 +1,128 @@
+"""Waits until the live servers have this agent's writes of external records and prepared queries.
+
+A client behind a load balancer reads its write back from a different server. The write is already
+in effect, so this needs no quorum and never fails it: a server that does not confirm in time gets
+the records through anti-entropy, and later writes do not wait for it until it has caught up.
+
+The RPC only reports a log's version. The records travel as gossip messages, which the gossip key
+authenticates, so the RPC needs no ACL permission.
+"""
+
+import asyncio
+from collections.abc import Callable, Iterable
+from contextlib import suppress
+from typing import Final
+
+from msgspec import Struct, field
+
+from svcmesh.catalog.catalog import Catalog
+from svcmesh.catalog.records import NodeId
+from svcmesh.catalog.replica.entries import Origin
+from svcmesh.errors import SvcmeshError
+from svcmesh.lib.loop.tasks import BackgroundTasks
+from svcmesh.net.rpc import Address, Body, RpcPool
+from svcmesh.net.rpc.bodies import read_call_untrusted, read_untrusted
+from svcmesh.net.rpc.token_context import TOKEN
+
+METHOD: Final = "catalog.confirm"
+
+CONFIRM_S: Final = 1.0
+"""How long a catalog write waits for a server that is not known to be unresponsive."""
+BROADCAST_S: Final = 0.05
+"""How long a server waits for the broadcast before the writer sends it the records directly."""
+
+
+class _Server(Struct):
+    """What one server has confirmed of this agent's log."""
+
+    version: tuple[Origin, int] | None = None
+    is_lagging: bool = False
+    """Whether it failed to confirm in time. Writes do not wait for such a server."""
+    is_polled: bool = False
+    progress: asyncio.Event = field(default_factory=asyncio.Event)
+
+    def has(self, version: tuple[Origin, int]) -> bool:
+        return self.version is not None and self.version >= version
+
+
+class WriteConfirmation:
+    """Both sides of the confirmation RPC. Concurrent writes share one call to each server."""
+
+    def __init__(
+        self, catalog: Catalog, calls: RpcPool, servers: Callable[[], Iterable[tuple[str, Address]]]
+    ) -> None:
+        """`servers` returns the name and RPC address of each live server except this agent."""
+        self._catalog, self._calls, self._alive = catalog, calls, servers
+        self._servers: dict[str, _Server] = {}
+        self._tasks = BackgroundTasks()
+
+    async def close(self) -> None:
+        await self._tasks.cancel_all()
+
+    async def wait(self) -> None:
+        """Wait up to `CONFIRM_S` until the live servers have all writes made so far."""
+        version = self._catalog.replica.written_external
+        if not version[1]:
+            return
+        alive = dict(self._alive())
+        servers = self._servers = {name: self._servers.get(name) or _Server() for name in alive}
+        for name, server in servers.items():
+            if not (server.is_polled or server.has(version)):
+                server.is_polled = True
+                self._tasks.spawn(self._poll(name, alive[name], server))
+        try:
+            async with asyncio.timeout(CONFIRM_S):
+                for server in servers.values():
+                    while not (server.is_lagging or server.has(version)):
+                        await server.progress.wait()
+        except TimeoutError:
+            for server in servers.values():
+                server.is_lagging |= not server.has(version)
+
+    async def _poll(self, name: str, address: Address, server: _Server) -> None:
+        """Query a server until it has every write, fails, or stops making progress."""
+        TOKEN.set(None)
+        clock = asyncio.get_running_loop().time
+        ends_at = clock() + CONFIRM_S
+        try:
+            # Servers of earlier releases respond with an error, and are not waited for.
+            with suppress(SvcmeshError):
+                while clock() < ends_at:
+                    origin, wanted = self._catalog.replica.written_external
+                    if server.has((origin, wanted)):
+                        return
+                    request = [*origin, wanted]
+                    answer = await self._calls.call(address, METHOD, request, timeout_s=CONFIRM_S)
+                    through: int = read_untrusted(answer, int, METHOD)
+                    if not server.has((origin, through)):
+                        ends_at = clock() + CONFIRM_S
+                    server.version = origin, through
+                    if through < wanted:
+                        self._catalog.resend_external(name, after=max(0, through))
+                    else:
+                        server.is_lagging = False
+                    _notify(server)
+            server.is_lagging = True
+        finally:
+            server.is_polled = False
+            _notify(server)
+
+    async def handle(self, body: Body, _: float) -> Body:
+        """Return the local version of a writer's log, waiting briefly for the requested one."""
+        origin_id, epoch, wanted = read_call_untrusted(body, tuple[str, int, int], METHOD)
+        catalog, origin = self._catalog, Origin(NodeId(origin_id), epoch)
+
+        def through() -> int:
+            log = catalog.replica.external.log(origin)
+            return 0 if log is None else log.through
+
+        with suppress(TimeoutError):
+            async with asyncio.timeout(BROADCAST_S):
+                while through() < wanted:
+                    await catalog.next_message()
+        return through()
+
+
+def _notify(server: _Server) -> None:
+    server.progress.set()
+    server.progress.clear()

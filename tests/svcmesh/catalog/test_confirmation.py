@@ -1,0 +1,80 @@
+"""Catalog writes wait for the live servers, but not repeatedly for an unresponsive one."""
+
+import asyncio
+from typing import Any, cast
+
+import pytest
+
+from gossip.types import Address as GossipAddress
+from svcmesh.catalog import confirmation
+from svcmesh.catalog.catalog import Catalog, LocalNode
+from svcmesh.catalog.confirmation import WriteConfirmation
+from svcmesh.catalog.records import NodeRecord
+from svcmesh.net.rpc import Address, Body, RpcError, RpcPool
+
+
+class Pair:
+    """A writer and a server. Gossip drops the messages that precede the first RPC response."""
+
+    def __init__(self) -> None:
+        self.is_lossy = True
+        self.is_responsive = asyncio.Event()
+        self.error: RpcError | None = None
+        self.writer, self.server = self._catalog("writer"), self._catalog("server")
+        calls = cast("RpcPool", self)
+        self.waiting = WriteConfirmation(self.writer, calls, lambda: [("server", ("host", 1))])
+        self._serving = WriteConfirmation(self.server, calls, list)
+
+    def _catalog(self, name: str) -> Catalog:
+        def send(to: object, payload: bytes) -> None:
+            if to == "server" and not self.is_lossy:
+                self.server.receive(payload, GossipAddress("10.0.0.1", 1))
+
+        node = LocalNode(name, name, "dc1", epoch=1, index_start=1, expects_peers=False)
+        catalog = Catalog(node, send=send, raise_epoch=lambda _: None)
+        for member in ("writer", "server"):
+            catalog.member_alive(member, member, is_peer=True)
+        return catalog
+
+    async def call(self, _: Address, __: str, body: Body, *, timeout_s: float) -> Any:
+        if self.error is not None:
+            raise self.error
+        await self.is_responsive.wait()
+        answer = await self._serving.handle(body, timeout_s)
+        self.is_lossy = False
+        return answer
+
+    async def write(self, node: str) -> None:
+        self.writer.put_external(node, NodeRecord(node, "10.0.0.9", "dc1"))
+        await self.waiting.wait()
+
+    async def close(self) -> None:
+        for part in (self.waiting, self.writer, self.server):
+            await part.close()
+
+
+async def test_write_reaches_the_server_although_the_broadcast_is_lost() -> None:
+    pair = Pair()
+    pair.is_responsive.set()
+    await pair.write("db")
+    assert pair.server.view.node("db") is not None
+    await pair.close()
+
+
+async def test_unresponsive_server_delays_only_one_write(monkeypatch: pytest.MonkeyPatch) -> None:
+    pair = Pair()
+    monkeypatch.setattr(confirmation, "CONFIRM_S", 0.01)
+    await pair.write("first")
+    monkeypatch.setattr(confirmation, "CONFIRM_S", 3600.0)
+    await asyncio.wait_for(pair.write("second"), 30)
+    assert pair.server.view.node("second") is None
+    await pair.close()
+
+
+async def test_server_of_an_earlier_release_is_not_awaited(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(confirmation, "CONFIRM_S", 3600.0)
+    pair = Pair()
+    pair.error = RpcError("unknown-method", confirmation.METHOD)
+    await asyncio.wait_for(pair.write("db"), 30)
+    assert pair.writer.view.node("db") is not None
+    await pair.close()
