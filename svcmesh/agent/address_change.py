@@ -43,9 +43,10 @@ def new_address(
     *,
     addresses_of_host: Callable[[], list[InterfaceAddress]] = host_addresses,
 ) -> str:
-    """Return the new advertise address if the host has lost the old one, otherwise "".
+    """Return the address that a restart would advertise, if the host has lost the current one.
 
-    Reloads the configuration, so it blocks on I/O.
+    Return "" if the host still has the current address, or if a restart is not safe because the
+    configuration files were edited or are invalid. This rereads them, so it blocks on I/O.
     """
     current = {str(address.ip) for address in addresses_of_host() if address.is_forwardable}
     if config.advertise_addr in current:

@@ -15,20 +15,20 @@ QUIET_S: Final = 25.0
 
 
 class DeniedBackups:
-    """Keeps the tag set while denials continue."""
+    """Sets a gossip tag while ACLs keep denying the snapshot agent's requests to this agent."""
 
     def __init__(self, set_tag: Callable[[str, str], None]) -> None:
         self._set_tag = set_tag
         self._clearing: asyncio.TimerHandle | None = None
 
     def record(self) -> None:
-        """Record one denied request."""
+        """Record a denied request: set the tag, and clear it after `QUIET_S` without another."""
         self.close()
         self._set_tag(BACKUPS_DENIED_TAG, "1")
         loop = asyncio.get_running_loop()
         self._clearing = loop.call_later(QUIET_S, self._set_tag, BACKUPS_DENIED_TAG, "")
 
     def close(self) -> None:
-        """Cancel the timer."""
+        """Cancel the timer that would clear the tag."""
         if self._clearing is not None:
             self._clearing.cancel()

@@ -30,7 +30,7 @@ class Joining:
         *,
         give_up: Callable[[str], None],
     ) -> None:
-        """`wan` is None on client agents and if WAN gossip is disabled."""
+        """Create the object without joining. `wan` is None unless this agent uses WAN gossip."""
         self._lan, self._all_wan, self._give_up = lan, wan, give_up
         self._has_peers = lan.knew_others or bool(config.retry_join or config.start_join)
         """Whether there are join addresses or previously known peers to look for."""

@@ -103,7 +103,7 @@ class MeshReplicator:
         primary: str,
         datacenter: str,
     ) -> None:
-        """`primary` names the primary datacenter, and `datacenter` the local one."""
+        """Create a replicator from the datacenter `primary` to the local one, `datacenter`."""
         self._store, self._remote, self._resolver = store, remote, resolver
         self._primary, self._datacenter = primary, datacenter
 

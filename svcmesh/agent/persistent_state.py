@@ -196,7 +196,11 @@ class OwnState:
 
 
 def load_node_id(data_dir: DataDir) -> str | None:
-    """Return the persisted node ID in lowercase, or None if there is none."""
+    """Return the persisted node ID in lowercase, or None if there is none.
+
+    If the ID is missing although an agent has used `data_dir` before, add a warning to
+    `data_dir.warnings`.
+    """
     raw = data_dir.load("node-id", bytes)
     if raw is None and data_dir.load("epoch", bytes) is not None:
         # Not a loss for `doctor`: the file is also deleted on purpose, after cloning a host.
@@ -208,7 +212,10 @@ def load_node_id(data_dir: DataDir) -> str | None:
 
 
 def reserve_epoch(data_dir: DataDir, *, wall_ms: int) -> int:
-    """Reserve and return an epoch above all earlier ones, and at least `wall_ms`."""
+    """Choose, persist and return the catalog epoch that identifies this run of the agent.
+
+    It is above all earlier epochs, and at least `wall_ms`.
+    """
     epoch = max(wall_ms, _number(data_dir, "epoch") + 1)
     _reserve(data_dir, "epoch", epoch)
     return epoch

@@ -125,9 +125,10 @@ class _Process:
         return loop
 
     async def _replace_consul_agent(self, data_dir: DataDir) -> bool:
-        """Wait for the local Consul agent to stop, then import its state, unless already done.
+        """Wait in standby for this host's Consul agent to stop, then import its state.
 
-        Return False if a signal stopped the wait.
+        Return True once svcmesh can start, which is immediately if the host is already migrated.
+        Return False if SIGINT or SIGTERM ended the wait. SIGHUP restarts the process instead.
 
         Raises:
             SvcmeshError: The Consul agent cannot be replaced, or the configuration is invalid.

@@ -106,7 +106,11 @@ class ServerAuthenticator:
     def __init__(
         self, keys: Callable[[], Sequence[bytes]], *, can_all_prove: Callable[[], bool]
     ) -> None:
-        """`can_all_prove` returns whether every server's version supports this authentication."""
+        """Create the authenticator.
+
+        `can_all_prove` returns whether every server runs a release that supports this
+        authentication. Until then, it is not required.
+        """
         self._keys, self._can_all_prove = keys, can_all_prove
 
     def answer(self, challenge: str) -> str:

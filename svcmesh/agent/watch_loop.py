@@ -66,7 +66,11 @@ async def run_watch(
     handlers: BackgroundTasks,
     report_failure: ReportFailure,
 ) -> None:
-    """Run a watch until cancelled. Handlers run in `handlers`, so they survive the cancellation."""
+    """Run a watch until cancelled, invoking its handler for each new result.
+
+    Handler invocations run as tasks in `handlers`, so they survive the cancellation. If the HTTP
+    API is disabled, report that through `report_failure` and return immediately.
+    """
     access = local_api_connection(config)
     if access is None:
         logger.error("type=%s: watch needs the HTTP API, which is disabled", watch.type)
@@ -172,7 +176,10 @@ def _elements(text: str) -> Iterator[Json]:
 
 
 async def encode_result(result: Json, shape: Callable[[Json], Json]) -> bytes:
-    """Encode a result as JSON for the handler, after applying `shape`. Lists are incremental."""
+    """Encode a watch result as JSON for the handler, after converting it with `shape`.
+
+    A list is encoded item by item, so that a large one does not block the event loop.
+    """
     if isinstance(result, list) and len(result) > 1:
         each = await collect(_text(shape([item]))[1:-1] for item in result)
         return f"[{','.join(each)}]\n".encode()
@@ -184,10 +191,13 @@ class _ExitStatusError(ValueError):
 
 
 async def _invoke_handler(watch: WatchDefinition, body: bytes, index: int) -> tuple[str, bool]:
-    """Run the handler. Return its failure, or "", and whether the result counts as delivered.
+    """Run a watch's handler with the result `body`, and return (error, is delivered).
 
-    An event counts as delivered once a program has run for it, whatever the exit status. Unlike
-    applying the current state, acting on an event (a deployment, say) is not safe to repeat.
+    The error is empty on success. A result that is not delivered must be retried.
+
+    After a failure, only an event counts as delivered, and only if the handler program ran and
+    exited with a nonzero status. Unlike applying the current state, acting on an event (a
+    deployment, say) is not safe to repeat.
     """
     try:
         match watch.handler:

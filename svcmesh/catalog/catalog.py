@@ -197,10 +197,11 @@ class Catalog:
         return self.readiness.is_ready
 
     def expect_no_peers(self, *, any_more: bool = False) -> None:
-        """Stop waiting for peers, because all join addresses point to this agent.
+        """Stop waiting for an initial sync, and mark the catalog as ready.
 
-        If the agent is in contact with a peer, this has no effect unless `any_more` is set, which
-        means that earlier peers will not return.
+        Call this when there is no other agent to sync from, for example because all join addresses
+        point to this one. If the agent is in contact with a peer, this has no effect unless
+        `any_more` is set, which means that earlier peers will not return.
         """
         self._apply_effects(self.replica.expect_no_peers(any_more=any_more, now=self._loop.time()))
 
@@ -415,7 +416,7 @@ class Catalog:
 
 
 def _is_new_and_healthy(change: ViewChange) -> bool:
-    """Return whether the change adds a new record that is not a non-passing check."""
+    """Return whether the change adds a record, other than a check that is not passing."""
     if not isinstance(change, RecordChanged) or change.old is not None:
         return False
     return not isinstance(change.new, CheckRecord) or change.new.status == HealthStatus.PASSING

@@ -37,9 +37,10 @@ class Readiness:
     def change(
         self, *, is_ready: bool, is_alone: bool, is_partial: bool = False, heard_at: float = 0.0
     ) -> None:
-        """Update the status and, if ready, run the waiting callbacks.
+        """Update the sync status and, if `is_ready`, run the waiting callbacks.
 
-        `heard_at` is the monotonic time of the last contact with another agent.
+        `is_alone` means that peers are expected but none is reachable. `heard_at` is the monotonic
+        time of the last contact with another agent.
         """
         self.is_ready, self.is_alone, self._heard_at = is_ready, is_alone, heard_at
         self.is_whole, self.is_partial = is_ready and not is_alone, is_partial

@@ -224,7 +224,10 @@ class LeaderState:
         return list(self._confirmed_reads())
 
     def handle_commit(self) -> list[ConfirmedRead]:
-        """Advance a leadership transfer and return the reads confirmed after a commit."""
+        """Handle a possible advance of the commit index, and return the newly confirmed reads.
+
+        This also continues a leadership transfer that was waiting for entries to commit.
+        """
         if self.transferring_to is not None:
             self._maybe_send_timeout_now()
         return list(self._confirmed_reads()) if self._reads else []

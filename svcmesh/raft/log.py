@@ -196,7 +196,10 @@ class RaftLog:
                 self._cluster_metas.add(entry.index, ClusterMeta.decode_untrusted(entry.data))
 
     def conflict(self, entries: Sequence[LogEntry]) -> int:
-        """Return the position of the first of `entries` not in the log, or `len(entries)`."""
+        """Return the position in `entries` of the first one that the log lacks or contradicts.
+
+        Return `len(entries)` if the log already has all of them, with the same terms.
+        """
         for position, entry in enumerate(entries):
             if self.term(entry.index) != entry.term:
                 return position

@@ -255,10 +255,11 @@ class Raft:
     def propose(
         self, commands: Sequence[bytes], *, now: float
     ) -> tuple[LogIndex | NotLeader | Busy, list[Effect]]:
-        """Append commands to the leader's log. Return the first command's index and the effects.
+        """Append commands to the leader's log, and return (result, effects).
 
-        A command is committed if the entry at its index still has the current term when `Committed`
-        reaches it.
+        The result is the first command's index, or `NotLeader` or `Busy` if nothing was appended. A
+        command has been committed if, when `Committed` reaches its index, the entry there still has
+        the term in which it was proposed.
         """
         rejection = self._check_can_propose()
         if rejection is not None:
@@ -276,7 +277,11 @@ class Raft:
     def change_members(
         self, members: Membership, *, now: float
     ) -> tuple[LogIndex | NotLeader | Busy, list[Effect]]:
-        """Propose a membership that adds or removes at most one voter (thesis, 4.1)."""
+        """Propose a membership that adds or removes at most one voter (thesis, 4.1).
+
+        Return (result, effects). The result is the new entry's index, or `NotLeader` or `Busy` if
+        nothing was appended.
+        """
         rejection = self._check_can_propose()
         if rejection is not None:
             return rejection, []
@@ -316,10 +321,11 @@ class Raft:
     def read(
         self, *, now: float, by_lease: bool = False
     ) -> tuple[ReadId | NotLeader, list[Effect]]:
-        """Start a linearizable read. Its outcome is reported as `ReadReady` or `ReadFailed`.
+        """Start a linearizable read, and return (its ID, effects).
 
-        A follower requests the read index from the leader. With `by_lease`, the leader may rely on
-        its lease instead of a heartbeat round.
+        The outcome is reported later as `ReadReady` or `ReadFailed`. If no leader is known,
+        `NotLeader` is returned in place of the ID. A follower requests the read index from the
+        leader. With `by_lease`, the leader may rely on its lease instead of a heartbeat round.
         """
         self._read_id = ReadId(self._read_id + 1)
         if self._leader_state is not None:
@@ -335,7 +341,11 @@ class Raft:
         return self._read_id, self._drain_effects()
 
     def transfer(self, to: ServerId, *, now: float) -> tuple[bool | NotLeader, list[Effect]]:
-        """Start a leadership transfer. The result is False if `to` is not another voter."""
+        """Start transferring leadership to the server `to`, and return (result, effects).
+
+        The result is True if the transfer started, False if `to` is not another voter, and
+        `NotLeader` if this server is not the leader.
+        """
         if self._leader_state is None:
             return NotLeader(self.leader), []
         return self._leader_state.transfer(to, now=now), self._drain_effects()
@@ -351,7 +361,10 @@ class Raft:
     def accepts_snapshot(
         self, sender: ServerId, header: ClusterHeader | None
     ) -> tuple[bool, list[Effect]]:
-        """Check that a snapshot's sender is in this cluster, before the snapshot is written."""
+        """Return (whether a snapshot's sender is in this Raft cluster, effects).
+
+        Call this before writing any of the snapshot to disk.
+        """
         return self._accepts_header(sender, header), self._drain_effects()
 
     def handle_snapshot(
@@ -555,7 +568,10 @@ class Raft:
     # -- roles ----------------------------------------------------------------------------------
 
     def _accept_leader(self, sender: ServerId, term: Term, *, now: float) -> bool:
-        """Follow `sender` as leader of `term`. Return False if this server leads that term."""
+        """Accept `sender` as the leader of `term`, and restart the election timer.
+
+        Return False, changing nothing, if this server is itself the leader of that term.
+        """
         if term == self._term and self._leader_state is not None:
             return False
         self._last_contact_at = now

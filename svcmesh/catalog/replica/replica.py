@@ -313,7 +313,10 @@ class Replica:
         return self._take_effects()
 
     def expect_no_peers(self, *, any_more: bool = False, now: float) -> list[CatalogEffect]:
-        """Stop waiting for peers, because all join addresses point to this agent."""
+        """Stop waiting for an initial sync, because there is no other agent to sync from.
+
+        If a peer is in contact, this has no effect unless `any_more` is set.
+        """
         self._sync.expect_no_peers(any_more=any_more)
         self._follow_up(now=now)
         return self._take_effects()

@@ -103,7 +103,10 @@ class SyncState:
         self._become_ready()
 
     def expect_no_peers(self, *, any_more: bool = False) -> None:
-        """Stop waiting for peers. If in contact with one, do so only if `any_more` is set."""
+        """Become ready without a sync, because no peers are expected.
+
+        If a peer is in contact, this has no effect unless `any_more` is set.
+        """
         if any_more or not self._has_peers:
             self._has_peers = self._expects_peers = self.is_alone = False
             self._become_ready()
@@ -115,7 +118,11 @@ class SyncState:
         self.note_progress(now=now)
 
     def note_contact(self, *, now: float) -> bool:
-        """Record contact with a peer. Return True if there was none before and a sync starts."""
+        """Record contact with a peer, and return whether that starts a new sync.
+
+        It does if the agent had no peers until now. The agent is then not ready until it has
+        synced.
+        """
         self.heard_at = now
         if self._has_peers:
             return False
@@ -130,7 +137,10 @@ class SyncState:
         self._progress_at = now
 
     def note_phase(self, phase: SyncPhase) -> None:
-        """Become ready if this agent was already serving and the peer has only just started."""
+        """Handle a peer's sync phase, which may end the wait for that peer's records.
+
+        An agent that has served requests before becomes ready if the peer has only just started.
+        """
         if phase is SyncPhase.STARTING and self._has_served:
             self._become_ready()
 

@@ -188,7 +188,11 @@ def _ports(container: Container, place: Placement) -> Iterator[_Port]:
 
 
 def _metadata(config: Config, port: str) -> tuple[dict[str, str], set[str]]:
-    """Return a port's `SERVICE_` settings by lowercase key, and the port-specific keys."""
+    """Read the `SERVICE_*` labels and environment variables that apply to one container port.
+
+    Return their values by lowercase key without the prefix, and the set of keys that were given
+    specifically for this port.
+    """
     found: dict[str, str] = {}
     of_port: dict[str, str] = {}
     variables = dict(one.partition("=")[::2] for one in config.env or ())

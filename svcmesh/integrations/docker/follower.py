@@ -75,7 +75,7 @@ class ContainerFollower:
     def __init__(
         self, docker_socket: str, local: LocalState, place: Placement, resolver: AclResolver | None
     ) -> None:
-        """`resolver` authorizes the registrations; None if ACLs are disabled."""
+        """Create the follower. `resolver` authorizes registrations, or is None without ACLs."""
         self._docker, self._local, self._place = Docker(docker_socket), local, place
         self._resolver = resolver
         self._lock = asyncio.Lock()

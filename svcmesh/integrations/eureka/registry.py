@@ -86,7 +86,10 @@ class InstanceRegistry:
     # -- writing ----------------------------------------------------------------------------
 
     async def register(self, app: str, instance: Instance) -> None:
-        """Add or replace an instance, unless it has a newer, unexpired registration.
+        """Register an instance on this agent, replacing any earlier registration.
+
+        If an unexpired registration with a later `lastDirtyTimestamp` exists on any node, the
+        request only counts as a heartbeat.
 
         Raises:
             ConfigError, NameReservedError, StorageError: Registration failed; nothing changed.

@@ -32,7 +32,7 @@ class DependencyCache:
     """Caches the latest result of each dependency, and watches it for changes."""
 
     def __init__(self, transport: Transport, on_change: Callable[[], None]) -> None:
-        """`on_change` is called when a result changes or a dependency starts to fail."""
+        """Create the cache. `on_change` is called when a result changes or starts to fail."""
         self._transport, self._on_change = transport, on_change
         self._rng = Random()
         self._known: dict[Dependency, Any] = {}

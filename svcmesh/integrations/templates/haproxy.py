@@ -155,7 +155,11 @@ class RunningHaproxy:
         self._draining = None
 
     async def _is_gone(self, name: str, leaving: Leaving) -> bool:
-        """Try to delete a server, closing any remaining connections. Return True if done."""
+        """Try to delete a draining server from HAProxy, and return whether that is finished.
+
+        If HAProxy does not delete it, close the server's remaining connections, so that a later
+        attempt can succeed.
+        """
         try:
             if (await self._request(f"del server {name}")).startswith(NOT_LEAVING):
                 return True
@@ -167,7 +171,13 @@ class RunningHaproxy:
         return False
 
     async def _execute(self, command: str, expected: str = "") -> None:
-        """Run a command and require `expected` in its response, or by default no response."""
+        """Run an admin socket command, and check its response.
+
+        Raises:
+            RefusedError: The response does not contain `expected`, or is not empty although
+                `expected` is.
+            HaproxyError: The socket is unreachable.
+        """
         answer = await self._request(command)
         if expected not in answer or bool(answer) != bool(expected):
             raise RefusedError(f"{command}: {answer}")

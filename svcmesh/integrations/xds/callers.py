@@ -36,7 +36,12 @@ class Callers(Struct, frozen=True):
 
     @classmethod
     def from_intentions(cls, intentions: Iterable[Intention], *, default: bool) -> "Callers":
-        """Evaluate `intentions`, which are in order of precedence."""
+        """Reduce one destination's intentions to a general rule and its exceptions.
+
+        `intentions` must be in order of precedence. The first one with a wildcard source sets the
+        general rule, and later ones are ignored. Without one, `default` says whether callers are
+        allowed.
+        """
         named, wildcard_id = dict[str, Intention](), ""
         for intention in intentions:
             if intention.source == ALL:
@@ -60,7 +65,10 @@ class Callers(Struct, frozen=True):
 
 
 def rbac_rules(callers: Callers, trust_domain: str) -> Json:
-    """Build RBAC rules. Each policy is named after its intention, which Envoy logs on a denial."""
+    """Build the Envoy RBAC rules that deny all callers that `callers` does not allow.
+
+    Each policy is named after its intention, because Envoy logs that name on a denial.
+    """
     if callers.allows_others:
         policies = {id_: _named(name) for name, id_ in callers.exceptions.items()}
     else:
@@ -78,7 +86,10 @@ def rbac_rules(callers: Callers, trust_domain: str) -> Json:
 
 
 def certificate_matchers(callers: Callers, trust_domain: str) -> list[Json]:
-    """Build URI matchers, of which the certificate of an allowed caller matches at least one."""
+    """Build Envoy matchers for the SPIFFE URI in a client certificate.
+
+    A certificate matches at least one of them exactly if its service is an allowed caller.
+    """
     names = sorted(callers.exceptions)
     if not names:
         # An empty list would accept every certificate. No certificate has this URI.
@@ -136,7 +147,11 @@ def _leaving_trie(names: Collection[str], depth: int) -> str:
 
 
 def _leaving_node(names: Collection[str], children: Iterable[str]) -> str:
-    """Match a character that continues none of `names`, or the end unless a name ends here."""
+    """Return a regex that matches where the input diverges from all of `names`.
+
+    That is a first character that is not in `children`, the first characters of `names`, or the end
+    of the input unless `names` contains the empty string.
+    """
     other = f"[^{_escape(''.join(children))}/]"
     return other if "" in names else f"{other}|$"
 

@@ -187,7 +187,11 @@ class ServiceEndpoints:
 
 
 def _pack(followed: Subscription, found: Found) -> Generator[None, None, bytes]:
-    """Encode the endpoints, skipping invalid ones, which would make clients reject them all."""
+    """Encode a subscription's instances as a `ClusterLoadAssignment`, in short steps.
+
+    Instances without an IP address and a port are logged and skipped, because one invalid endpoint
+    makes clients reject them all.
+    """
     endpoints: dict[tuple[str, int], tuple[int, bytes]] = {}
     # Duplicate addresses are not allowed, so the one with the highest weight is used.
     left_out = set[str]()

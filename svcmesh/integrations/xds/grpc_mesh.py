@@ -29,7 +29,10 @@ def is_mesh_resource(name: str) -> bool:
 
 
 def client_tls(uri: str) -> bytes:
-    """Encode the TLS field to append to a cluster, which requires the server to have `uri`."""
+    """Encode a cluster's TLS settings, which accept only servers with the SPIFFE ID `uri`.
+
+    The result is a protobuf field, to be appended to an encoded `Cluster`.
+    """
     validation = {
         "match_subject_alt_names": [{"exact": uri, "ignore_case": True}],
         "ca_certificate_provider_instance": _INSTANCE,

@@ -92,7 +92,7 @@ class Proxies:
         *,
         node_name: str,
     ) -> None:
-        """`instances` resolves prepared queries to their services."""
+        """Create the object. `instances` resolves prepared queries to their services."""
         self._running, self._view, self.mesh, self._resolver = running, view, mesh, resolver
         self._instances, self._affected = instances, AffectedServices(mesh.known)
         self._topics = node_topic(node_name), QUERIES
@@ -202,7 +202,9 @@ class Proxies:
             raise CallError(PERMISSION_DENIED, why)
 
     async def sidecar(self, record: MeshServiceRecord, token: str) -> tuple[Sidecar, Callers]:
-        """Return the inputs of a sidecar's configuration, except for its leaf certificate.
+        """Return a sidecar's settings and the callers that its intentions allow.
+
+        Together with its leaf certificate, these determine its Envoy configuration.
 
         Raises:
             SvcmeshError: The mesh state or a prepared query is not available now.
@@ -398,7 +400,7 @@ class MeshStream:
         make: BuildResources,
         on_clusters: Callable[[], None],
     ) -> None:
-        """`node` is the client's node ID, and `make` builds its resources."""
+        """Create the stream. `node` is the client's node ID, and `make` builds its resources."""
         self._proxies, self._call, self._node, self._make = proxies, call, node, make
         self._on_clusters = on_clusters
         self._changed = asyncio.Event()

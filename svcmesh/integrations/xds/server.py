@@ -34,7 +34,7 @@ class XdsServer:
         tls: ssl.SSLContext | None,
         proxies: Proxies | None = None,
     ) -> None:
-        """`proxies` serves this host's sidecars; None disables the mesh methods."""
+        """Create the server without listening. If `proxies` is None, it serves no sidecars."""
         self._endpoints, self._proxies = endpoints, proxies
         ports = config.ports
         self._addresses = [

@@ -30,7 +30,10 @@ class SidecarFailures:
         self._denied.pop(proxy_id, None)
 
     def note_reply(self, stream: object, proxy_id: str, type_url: str, error: str) -> None:
-        """Record a NACK, or clear it if `error` is empty (an ACK)."""
+        """Record that a sidecar rejected (NACK) or accepted (ACK) resources of one type.
+
+        An empty `error` means an ACK, which clears an earlier NACK.
+        """
         if error:
             self._rejected.setdefault(stream, (proxy_id, {}))[1][type_url] = f"{error:.500}"
         elif stream in self._rejected:

@@ -121,8 +121,9 @@ class DiscoveryStream:
     def _may_be_sidecar(self, request: Request) -> bool:
         """Return True if `request` may come from a sidecar that is not registered at the moment.
 
-        Such a request gets no response, because an empty list would make the sidecar drop its
-        listeners. Any other Envoy that asks again loses nothing: it already has the empty list.
+        The caller must not respond to such a request, because an empty resource list would make the
+        sidecar drop its listeners. An Envoy that is not a sidecar loses nothing by that, because it
+        received the empty list earlier.
         """
         return not request.names and (request.has_resources or self._node.endswith(SIDECAR))
 

@@ -54,7 +54,10 @@ class V2Stream:
     def __init__(
         self, call: Call, endpoints: ServiceEndpoints, note: Callable[[str, str], None]
     ) -> None:
-        """`note` receives a proxy ID and advice for the operator; empty advice clears it."""
+        """Create the stream.
+
+        `note` is called with a proxy ID and advice for the operator. Empty advice clears it.
+        """
         self._call, self._note = call, note
         self._proxy = ""
         self._names: dict[str, str] = {}

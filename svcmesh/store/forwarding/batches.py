@@ -118,7 +118,10 @@ class WriteBatches:
     def _handle_results(
         self, batch: Sequence[_Waiting], verdicts: list[Any] | SvcmeshError
     ) -> None:
-        """Handle the fast path's results. If that server knew no leader, try the others."""
+        """Deliver the results of a batch that was sent without a task.
+
+        If the server knew no leader, resend the batch in a task, which tries every server.
+        """
         if isinstance(verdicts, NoLeaderError):
             self._tasks.spawn(self._send_batch(batch))
         else:

@@ -87,7 +87,10 @@ class LocalReads:
     def try_answer(
         self, query: StoreQuery, arguments: Sequence[Any], mode: ConsistencyMode
     ) -> ReadResult | None:
-        """Run a query synchronously. Return None if it is slow or a command is half applied.
+        """Run a query synchronously on the local state, without checking that it is current.
+
+        Return None if the query needs more than `SHORT_STEPS` steps, or if a command is only
+        partially applied.
 
         Raises:
             StoreError: The query was rejected.
@@ -252,7 +255,10 @@ async def wait_until_current(server: "StoreServer", mode: ConsistencyMode) -> No
 async def wait_for_change(
     server: "StoreServer", topic: Topic, has_changed: Callable[[], bool], wait_s: float
 ) -> None:
-    """Wait until `has_changed` returns True or `wait_s` elapses, and the state is current.
+    """Wait until `has_changed` returns True or `wait_s` elapses.
+
+    `has_changed` is checked at the start and after each change to `topic`. On return, the server's
+    state is current enough for a `default` read.
 
     Raises:
         NoLeaderError: No leader confirms that the state is current.

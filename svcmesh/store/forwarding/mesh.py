@@ -42,10 +42,12 @@ class StoredMesh:
         return self._server.consensus.is_leader
 
     async def use(self, service: str = "", token: str = "") -> MeshTable:
-        """Return all records, once the state is loaded.
+        """Return all mesh records in this server's state, which may be stale.
+
+        After a restart, this waits for the state to load. `service` and `token` are unused.
 
         Raises:
-            MeshUnknownError: It is not loaded, and there is no leader.
+            MeshUnknownError: The state is not loaded, and there is no leader.
         """
         if not self._server.is_loaded:
             try:
@@ -58,7 +60,7 @@ class StoredMesh:
         return self._part.table
 
     def watch(self, on_change: Callable[[], None]) -> Callable[[], object]:
-        """Call `on_change` once, at the next change."""
+        """Call `on_change` once, at the next mesh change. Return a function that cancels this."""
         state = self._server.state
         return partial(state.cancel_watch, state.watch((MESH,), on_change))
 
@@ -85,9 +87,10 @@ class StoredMesh:
         gone: Iterable[Key] = (),
         seen: Iterable[tuple[Key, int]] = (),
     ) -> bool:
-        """Atomically write `written` and delete `gone`, if the indexes in `seen` are current.
+        """Atomically write the mesh records in `written` and delete those in `gone`.
 
-        Return False, changing nothing, if any record in `seen` has a different modify index.
+        `seen` pairs record keys with their expected modify indexes (0: must not exist). If any
+        differs, change nothing and return False. Otherwise return True.
 
         Raises:
             NoLeaderError, StoreError, OutcomeUnknownError: See `StoreClient.write`.

@@ -482,7 +482,10 @@ class Consensus:
     async def _settle_first(
         self, sender: ServerId, message: ReadRequest, header: ClusterHeader | None
     ) -> None:
-        """Finish the leader's pending work first, so that follower reads see its results."""
+        """Handle a follower's read index request once the leader's `Readiness` work is done.
+
+        The follower's read then sees the results of that work, such as invalidated sessions.
+        """
         await self._readiness.settle()
         self._deliver(sender, message, header)
 
