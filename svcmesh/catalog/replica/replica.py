@@ -203,9 +203,10 @@ class Replica:
 
     @property
     def agrees(self) -> bool | None:
-        """Whether every compared peer matched last time; None if peers await a comparison.
+        """Whether the catalog matched each peer's catalog when they were last compared.
 
-        None is returned only if there are peers and none has been compared yet.
+        Peers that have not been compared yet are ignored. The value is True if there are no peers,
+        and None if there are peers but none has been compared yet.
         """
         compared = [peer.agrees for peer in self.peers.values() if peer is not None]
         return all(compared) if compared or not self._bindings.peers else None

@@ -72,7 +72,7 @@ class EurekaServer:
         readiness: Readiness,
         bounds: ConnectionLimiter,
     ) -> None:
-        """`resolver` is None if ACLs are disabled."""
+        """Create the server without listening. `resolver` is None if ACLs are disabled."""
         self._registry = InstanceRegistry(view, local)
         self._view, self._resolver, self._readiness = view, resolver, readiness
         self._bodies = SingleFlight[tuple[bytes, dict[str, str]]]()

@@ -118,9 +118,10 @@ class Instances:
         others: OtherDatacenters | None = None,
         external: ExternalCatalog | None = None,
     ) -> None:
-        """`resolver` is None if ACLs are disabled, and `others` is None if DNS is disabled.
+        """Create the lookup.
 
-        `external` takes precedence for the datacenters that it serves.
+        `resolver` is None if ACLs are disabled. `others` provides remote datacenters, and is None
+        if DNS is disabled. `external` takes precedence for the datacenters that it serves.
         """
         self._view, self._resolver, self._readiness = view, resolver, readiness
         self._queries, self._others, self._external = queries, others, external
