@@ -4,6 +4,7 @@ from collections.abc import Iterable, Iterator, Mapping
 from typing import Final
 
 from cli.client import READER, Client, Json, failing
+from cli.edits import author_names, by_author, describe_edit, describe_edits
 from cli.flags import command, flag
 from cli.output import echo
 from cli.tables import FORMAT, print_json
@@ -21,13 +22,14 @@ def changes(
     since: str = flag("Start of the period: 30m, 24h, 7d or a timestamp.", "time", default="24h"),
     until: str | None = flag("End of the period. Default: now.", "time"),
     about: str | None = flag(
-        "Comma-separated subjects to list: health, versions, registrations, nodes, keys, agent.",
+        "Comma-separated subjects to list: health, versions, registrations, nodes, keys, "
+        "intentions, agent.",
         "subjects",
     ),
     limit: str = flag("Maximum number of changes to list, up to 2000.", "number", default="200"),
     as_json: bool = FORMAT,
 ) -> int:
-    """Show recent changes to versions, services, nodes, keys and health.
+    """Show recent changes to versions, services, nodes, keys, intentions and health.
 
     A summary is followed by the individual changes that the queried agent observed, latest first.
     The agent retains 7 days of history and reports its own downtime.
@@ -40,13 +42,16 @@ def changes(
     if as_json:
         print_json(response)
         return 0
-    echo("\n".join(report_lines(response)))
+    authors = author_names(client, (change.get("ChangedBy", "") for change in response["Changes"]))
+    echo("\n".join(report_lines(response, authors)))
     if response["Missing"]:
         echo(f"No history available for {response['Missing']}", err=True)
     return 0
 
 
-def report_lines(response: dict[str, Json]) -> Iterator[str]:
+def report_lines(
+    response: dict[str, Json], authors: Mapping[str, str] | None = None
+) -> Iterator[str]:
     """Yield the output lines: a summary of the net difference, then the changes by day."""
     known = parse_timestamp(response["KnownSince"])
     if known > parse_timestamp(response["Since"]):
@@ -63,7 +68,8 @@ def report_lines(response: dict[str, Json]) -> Iterator[str]:
         if f"{at:%Y-%m-%d}" != day:
             day = f"{at:%Y-%m-%d}"
             yield from ("", day)
-        yield f"  {at:%H:%M:%S}  {describe_change(change)}"
+        author = by_author(change.get("ChangedBy", ""), authors or {})
+        yield f"  {at:%H:%M:%S}  {describe_change(change)}{author}"
     more = response["ChangeCount"] - len(response["Changes"])
     if more:
         yield f"  and {more} more"
@@ -145,8 +151,14 @@ def _key_change(change: dict[str, Json]) -> str:
 
 def describe_change(change: dict[str, Json]) -> str:
     """Return a one-line description of a change from `/v1/agent/history`."""
+    # Older agents do not send the old and new values.
+    edits = change.get("Edits", [])
     if change["About"] == "keys":
-        return _key_change(change)
+        return _key_change(change) + (f" ({describe_edits(edits)})" if edits else "")
+    if change["About"] == "intentions":
+        name = f"intention {change['Source']} => {change['Destination']}:"
+        description = f' ("{change["Text"]}")' if change["Text"] else ""
+        return describe_edit(name, change["From"], change["To"]) + description
     nodes, services = (_names(change, noun) for noun in ("Node", "Service"))
     where = f" on {nodes}" if nodes else ""
     away = " while this agent was down" if change["WhileAway"] else ""
@@ -155,9 +167,12 @@ def describe_change(change: dict[str, Json]) -> str:
             began, ended = (parse_timestamp(change[when]) for when in ("Began", "At"))
             return f"this agent was down from {began:%H:%M:%S} to {ended:%H:%M:%S}"
         case "versions", _:
-            return f"{services} {change['From'] or 'none'} → {change['To'] or 'none'}{where}{away}"
+            others = describe_edits(edit for edit in edits if edit["What"] != "version")
+            text = f" ({others})" if others else ""
+            return f"{describe_edit(services, change['From'], change['To'])}{where}{text}{away}"
         case "nodes", noun:
-            return f"{nodes} {noun.removeprefix('node ')}{away}"
+            text = f" ({describe_edits(edits)})" if edits else ""
+            return f"{nodes} {noun.removeprefix('node ')}{text}{away}"
         case "health", _:
             return (
                 f"{services}{where}{_health_change(change)}{away}"
@@ -165,7 +180,8 @@ def describe_change(change: dict[str, Json]) -> str:
                 else f"{nodes}{_health_change(change)}"
             )
         case _, noun:
-            text = f" ({change['Text']})" if change["Text"] else ""
+            detail = describe_edits(edits) or change["Text"]
+            text = f" ({detail})" if detail else ""
             return f"{services} {noun}{where}{text}{away}"
 
 

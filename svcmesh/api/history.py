@@ -1,8 +1,9 @@
-"""`/v1/agent/history`: catalog and KV changes over a time range. Not in Consul."""
+"""`/v1/agent/history`: catalog, KV and intention changes over a time range. Not in Consul."""
 
 import asyncio
 import time
-from collections.abc import Generator
+from collections.abc import Generator, Mapping, Sequence
+from contextlib import suppress
 from functools import partial
 from operator import itemgetter
 from typing import Any, Final
@@ -10,11 +11,13 @@ from typing import Any, Final
 from svcmesh.acl.authorizer import AccessLevel, Resource
 from svcmesh.api.common.authorization import authorizer_of, reauthorize, result_filter_of
 from svcmesh.api.common.blocking import ReadService
+from svcmesh.api.common.edits import edits_json, store_edits
 from svcmesh.api.common.endpoints import DcForwarding, Endpoints
 from svcmesh.api.common.parameters import limit, wait_options
 from svcmesh.api.common.permissions import checked_by_handler
 from svcmesh.api.components import Call
 from svcmesh.catalog.view.change_log import Change, ChangeKind
+from svcmesh.catalog.view.edits import Edit
 from svcmesh.catalog.view.topics import CHECKS, INSTANCES, NODES
 from svcmesh.diagnostics.history.difference import Downtime, Versions, compare
 from svcmesh.diagnostics.history.grouping import GROUP_WINDOW_S, ChangeGroup, Subject, group_changes
@@ -25,10 +28,13 @@ from svcmesh.lib.loop.time_slicing import collect, run_sliced
 from svcmesh.net.http.messages import ApiError, Response
 from svcmesh.net.http.responses import json_response
 from svcmesh.store.results import ConsistencyMode, NoLeaderError, StoreError
+from svcmesh.store.state.intention_edits import IntentionEdit
+from svcmesh.store.state.key_edits import KeyEdit
 from svcmesh.store.state.recent_keys import RecentKeys
 
 KEYS: Final = "keys"
-SUBJECTS: Final = (*(subject.value for subject in Subject), KEYS)
+INTENTIONS: Final = "intentions"
+SUBJECTS: Final = (*(subject.value for subject in Subject), KEYS, INTENTIONS)
 SINCE: Final = "24h"
 LINES: Final = 200
 LINES_MAX: Final = 2000
@@ -36,13 +42,18 @@ NAMES_MAX: Final = 20
 """The maximum number of node or service names per change entry. The counts include all."""
 POLL_INTERVAL_S: Final = 1.0
 NEVER_MS: Final = 1 << 53
-"""A far-future cutoff for queries that need only the KV index, not the changed keys."""
+"""A far-future cutoff for queries that need only the index, not the changes."""
+NO_SERVER: Final = "no server is reachable"
 KEYS_WAIT_S: Final = 60.0
 INDEX: Final = "X-Consul-Index"
 
+_Line = ChangeGroup | KeyGroup | IntentionEdit
+
 
 def add_routes(endpoints: Endpoints) -> None:
-    permission = checked_by_handler(Resource.NODE, Resource.SERVICE, Resource.KEY)
+    permission = checked_by_handler(
+        Resource.NODE, Resource.SERVICE, Resource.KEY, Resource.INTENTION
+    )
     endpoints.add(
         "GET", "/v1/agent/history", partial(history, endpoints.reads), permission, DcForwarding.ANY
     )
@@ -51,8 +62,8 @@ def add_routes(endpoints: Endpoints) -> None:
 async def history(reads: ReadService, call: Call) -> Response:
     """Return the net difference and the changes (newest first) from `?since` to `?until`.
 
-    With `?index=`, block until there is a new change. If no server is reachable, KV changes are
-    omitted, and `Missing` reports this.
+    With `?index=`, block until there is a new change. If no server is reachable, KV and intention
+    changes are omitted, and `Missing` reports this.
     """
     known_index, wait_s = wait_options(call)
     deadline_at = asyncio.get_running_loop().time() + wait_s
@@ -62,13 +73,19 @@ async def history(reads: ReadService, call: Call) -> Response:
         until_utc = _time(call, "until", "0s", now_utc)
         if since_utc >= until_utc:
             raise ApiError(400, "Invalid since: must be earlier than until")
-        key_changes, keys_index, missing = await _key_changes(call, since_utc, until_utc)
-        # Both numbers only increase, so their sum changes whenever either one does.
+        of_keys, of_intentions = await asyncio.gather(
+            _key_changes(call, since_utc, until_utc), _intention_changes(call, since_utc, until_utc)
+        )
+        key_changes, keys_index, missing = of_keys
+        intentions, mesh_index, unlisted = of_intentions
+        # These numbers only increase, so their sum changes whenever one of them does.
         index = 1 + await run_sliced(_last_readable_change(call, until_utc))
         index += 0 if missing else max((change.changed_at for change in key_changes), default=1)
+        index += max((edit.changed_at for edit in intentions), default=0)
         if index != known_index:
             break
-        if not await _has_changed(reads, call, number, keys_index, deadline_at):
+        indexes = {"kv.news": keys_index} | ({} if unlisted else {"intention.edits": mesh_index})
+        if not await _has_changed(reads, call, number, indexes, deadline_at):
             known_index = 0  # timed out: respond with the unchanged result
     max_lines, subjects = limit(call, LINES, maximum=LINES_MAX), _subjects(call)
     log, acl_filter = call.components.changes, result_filter_of(call)
@@ -85,10 +102,13 @@ async def history(reads: ReadService, call: Call) -> Response:
         )
     )
     groups = await run_sliced(group_changes(readable))
-    lines: list[ChangeGroup | KeyGroup] = [line for line in groups if line.subject in subjects]
+    lines: list[_Line] = [line for line in groups if line.subject in subjects]
     if KEYS in subjects:
         lines += await run_sliced(group_key_changes(key_changes, window_ms=GROUP_WINDOW_S * 1000))
-        lines.sort(key=_at_utc, reverse=True)
+    if INTENTIONS in subjects:
+        lines += reversed(intentions)
+    lines.sort(key=_at_utc, reverse=True)
+    values = await _key_values(call, lines[:max_lines])
     keys = await run_sliced(group_key_changes(key_changes, window_ms=float("inf")))
     body = {
         "Since": format_rfc3339(since_utc),
@@ -102,12 +122,9 @@ async def history(reads: ReadService, call: Call) -> Response:
             "Out": await collect(map(_out_json, difference.out)),
             "Keys": await collect(map(_keys_json, keys)),
         },
-        "Changes": await collect(
-            _line_json(line) if isinstance(line, ChangeGroup) else _key_line_json(line)
-            for line in lines[:max_lines]
-        ),
+        "Changes": await collect(_line_json(line, values) for line in lines[:max_lines]),
         "ChangeCount": len(lines),
-        "Missing": missing,
+        "Missing": _missing_text(missing, unlisted),
     }
     return await json_response(call, body, {INDEX: str(index)})
 
@@ -127,14 +144,19 @@ def _last_readable_change(call: Call, until_utc: float) -> Generator[None, None,
 
 
 async def _has_changed(
-    reads: ReadService, call: Call, number: int, keys_index: int, deadline_at: float
+    reads: ReadService, call: Call, number: int, indexes: Mapping[str, int], deadline_at: float
 ) -> bool:
-    """Wait for a new catalog or KV change, readable or not. Return False on timeout or shutdown."""
+    """Wait for a new change, readable or not. Return False on timeout or shutdown.
+
+    `indexes` has the known index of each store query to watch.
+    """
     loop, waiting = asyncio.get_running_loop(), reads.waiting
     next_poll_at = loop.time() + POLL_INTERVAL_S
-    keys = asyncio.create_task(_change_of_keys(call, keys_index))
+    watches = [asyncio.create_task(_change_in_store(call, *known)) for known in indexes.items()]
     try:
-        while call.components.changes.last_number == number and not keys.done():
+        while call.components.changes.last_number == number and not any(
+            watch.done() for watch in watches
+        ):
             if waiting.is_closed or loop.time() >= deadline_at:
                 return False
             # Keys may change constantly and the response is large, so poll them once a second.
@@ -142,26 +164,26 @@ async def _has_changed(
                 (CHECKS, INSTANCES, NODES), min(deadline_at, loop.time() + POLL_INTERVAL_S)
             )
     finally:
-        await cancel_and_wait([keys])
+        await cancel_and_wait(watches)
     # Rate-limit rebuilds, since most changes may be unreadable. Only shutdown ends this early.
     await waiting.next_change((), min(deadline_at, next_poll_at))
     await reauthorize(call)
     return True
 
 
-async def _change_of_keys(call: Call, known_index: int) -> None:
-    while await _keys_index(call, known_index) == known_index:
+async def _change_in_store(call: Call, name: str, known_index: int) -> None:
+    while await _store_index(call, name, known_index) == known_index:
         if not known_index:
             await asyncio.sleep(POLL_INTERVAL_S)
 
 
-async def _keys_index(call: Call, known_index: int = 0) -> int:
-    """Return the index of the last KV change, blocking on `known_index`, or 0 on failure."""
+async def _store_index(call: Call, name: str, known_index: int) -> int:
+    """Return the index of the store query `name`, blocking on `known_index`, or 0 on failure."""
     query = call.components.store.service.query
     try:
         return (
             await query(
-                "kv.news",
+                name,
                 NEVER_MS,
                 mode=ConsistencyMode.STALE,
                 index=known_index,
@@ -172,7 +194,7 @@ async def _keys_index(call: Call, known_index: int = 0) -> int:
         return 0
 
 
-def _at_utc(group: ChangeGroup | KeyGroup) -> float:
+def _at_utc(group: _Line) -> float:
     return group.at_utc if isinstance(group, ChangeGroup) else group.changed_ms / 1000
 
 
@@ -207,9 +229,9 @@ async def _key_changes(
             "kv.news", int(since_utc * 1000), mode=ConsistencyMode.STALE
         )
     except NoLeaderError:
-        return [], 0, "keys: no server is reachable"
+        return [], 0, NO_SERVER
     except StoreError as error:
-        return [], 0, f"keys: {error}"
+        return [], 0, str(error)
     rows: list[Any] = result.value
     found = await collect(RecentKeys(*row) for row in rows if row[2] <= until_utc * 1000)
     if call.components.config.acl.enable_key_list_policy:
@@ -220,6 +242,38 @@ async def _key_changes(
     elif (is_readable := result_filter_of(call).named(Resource.KEY, itemgetter(0))) is not None:
         found = await collect(found, is_readable)
     return found, result.index, ""
+
+
+async def _intention_changes(
+    call: Call, since_utc: float, until_utc: float
+) -> tuple[list[IntentionEdit], int, str]:
+    """Return the intention changes in the time range, their index, and an error message or ""."""
+    try:
+        found, index = await store_edits(call).intentions(since_utc)
+    except NoLeaderError:
+        return [], 0, NO_SERVER
+    except StoreError as error:
+        return [], 0, str(error)
+    return [edit for edit in found if edit.changed_ms <= until_utc * 1000], index, ""
+
+
+async def _key_values(call: Call, lines: Sequence[_Line]) -> dict[tuple[str, int], KeyEdit]:
+    """Return the values for the lines about a single key, by key and time, as far as known."""
+    single = [line for line in lines if isinstance(line, KeyGroup) and line.count == 1]
+    if single:
+        period = single[-1].changed_ms / 1000 - 1, single[0].changed_ms / 1000 + 1
+        with suppress(NoLeaderError, StoreError):
+            found = await store_edits(call).keys(*period, (line.keys[0].lower() for line in single))
+            return {(edit.key, edit.changed_ms): edit for edit in reversed(found)}
+    return {}
+
+
+def _missing_text(keys_error: str, intentions_error: str) -> str:
+    """Describe which changes are missing from the response and why, or return ""."""
+    if keys_error and keys_error == intentions_error:
+        return f"{KEYS} and {INTENTIONS}: {keys_error}"
+    errors = {KEYS: keys_error, INTENTIONS: intentions_error}
+    return "; ".join(f"{subject}: {error}" for subject, error in errors.items() if error)
 
 
 def _away_json(change: Change) -> dict[str, str]:
@@ -240,7 +294,41 @@ def _out_json(downtime: Downtime) -> dict[str, object]:
     }
 
 
-def _line_json(group: ChangeGroup) -> dict[str, object]:
+def _line_json(line: _Line, values: Mapping[tuple[str, int], KeyEdit]) -> dict[str, object]:
+    match line:
+        case ChangeGroup():
+            return _group_json(line)
+        case KeyGroup():
+            edit = values.get((line.keys[0], line.changed_ms)) if line.count == 1 else None
+            return _key_line_json(line, edit)
+        case IntentionEdit():
+            return _intention_json(line)
+
+
+def _intention_json(edit: IntentionEdit) -> dict[str, object]:
+    """Render an intention change with the fields of a catalog change, which older CLIs require."""
+    at_utc = edit.changed_ms / 1000
+    group = ChangeGroup(
+        at_utc,
+        at_utc,
+        Subject.REGISTRATIONS,
+        "intention",
+        services={edit.name: None},
+        old=edit.old,
+        new=edit.new,
+        text=edit.description,
+        count=1,
+    )
+    return {
+        **_group_json(group),
+        "About": INTENTIONS,
+        "Source": edit.source,
+        "Destination": edit.destination,
+        "ChangedBy": edit.accessor,
+    }
+
+
+def _group_json(group: ChangeGroup) -> dict[str, object]:
     return {
         "At": format_rfc3339(group.at_utc),
         "Began": format_rfc3339(group.began_utc),
@@ -259,15 +347,18 @@ def _line_json(group: ChangeGroup) -> dict[str, object]:
         "OutSeconds": None if group.out_s is None else round(group.out_s, 1),
         "Maintenance": group.is_maintenance,
         "WhileAway": group.was_created,
+        "Edits": edits_json(group.edits),
     }
 
 
-def _key_line_json(group: KeyGroup) -> dict[str, object]:
+def _key_line_json(group: KeyGroup, edit: KeyEdit | None) -> dict[str, object]:
+    edits = [Edit("value", edit.old, edit.new)] if edit and edit.old != edit.new else []
     return {
         "At": format_rfc3339(group.changed_ms / 1000),
         "Began": format_rfc3339(group.began_ms / 1000),
         "About": KEYS,
         **_keys_json(group),
+        "Edits": edits_json(edits),
     }
 
 

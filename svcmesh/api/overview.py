@@ -11,6 +11,7 @@ import orjson
 from svcmesh.acl.authorizer import Resource
 from svcmesh.acl.result_filter import ResultFilter
 from svcmesh.api.common.authorization import result_filter_of
+from svcmesh.api.common.edits import edits_json
 from svcmesh.api.common.endpoints import DcForwarding, Endpoints
 from svcmesh.api.common.hash_blocking import with_hash_blocking
 from svcmesh.api.common.permissions import CATALOG, OPEN, checked_by_handler
@@ -237,6 +238,7 @@ def _change_json(change: Change) -> orjson.Fragment:
         "VersionBefore": "" if change.check_id else change.old,
         "Version": "" if change.check_id else change.new,
         "Text": change.text,
+        "Edits": edits_json(change.edits),
     }
     return orjson.Fragment(json_bytes(fields))
 

@@ -31,9 +31,11 @@ from svcmesh.catalog.replica.changes import (
     RecordChanged,
     ViewChange,
 )
+from svcmesh.catalog.view.edits import Edit, check_edits, merge_edits, node_edits, service_edits
 from svcmesh.catalog.view.flapping import FlapDetector
 from svcmesh.catalog.view.rows import SERF_CHECK_ID
 from svcmesh.catalog.view.versions import version_of
+from svcmesh.lib.loop.bounded_dict import BoundedDict
 
 CHANGES_MAX: Final = 20_000
 """Number of entries retained, which uses a few megabytes."""
@@ -50,6 +52,9 @@ HOUR_S: Final = 3600
 
 OUTPUT_LETTERS_MAX: Final = 200
 
+DEREGISTERED_MAX: Final = 256
+"""Number of deregistered instances retained, to compare with their next registration."""
+
 
 class ChangeKind(StrEnum):
     """The type of a change log entry."""
@@ -58,6 +63,8 @@ class ChangeKind(StrEnum):
     NODE_LEFT = "node left"
     NODE_FAILED = "node failed"
     NODE_RETURNED = "node returned"
+    NODE_REDEFINED = "node redefined"
+    """A node's address or metadata, or the definition of one of its checks, changed."""
     REGISTERED = "registered"
     DEREGISTERED = "deregistered"
     REDEFINED = "redefined"
@@ -105,6 +112,8 @@ class Change(Struct, frozen=True, array_like=True, gc=False):
     """The time of the first merged change, or the start of the agent's downtime."""
     out_s: float = 0.0
     """How long the check was critical between the merged changes."""
+    edits: tuple[Edit, ...] = ()
+    """The old and new values of a service or node. Empty in entries of earlier releases."""
 
     @property
     def first_utc(self) -> float:
@@ -128,6 +137,9 @@ class ChangeLog:
         self._forgotten_utc = 0.0
         """The time of the latest evicted entry."""
         self._by_subject: dict[Subject, list[int]] = {}
+        self._by_service: dict[str, dict[Subject, None]] = {}
+        """The instances that have entries, by lowercase service name."""
+        self._deregistered: BoundedDict[Subject, ServiceRecord] = BoundedDict(DEREGISTERED_MAX)
         self._busy: set[Subject] = set()
         """Subjects with enough entries for `settle` to merge."""
         self.unsteady = FlapDetector()
@@ -165,6 +177,18 @@ class ChangeLog:
         found = self._by_subject.get(_subject(owner, "c", check_id), ())
         return (self._changes[number] for number in reversed(found))
 
+    def of_service(self, name: str) -> Iterator[list[Change]]:
+        """Yield the registration history of each current or former instance, oldest first."""
+        name = name.lower()
+        for subject in [*self._by_service.get(name, ())]:
+            found = (self._changes[number] for number in self._by_subject.get(subject, ()))
+            yield [change for change in found if change.service.lower() == name]
+
+    def of_node(self, owner: Owner) -> list[Change]:
+        """Return a node's own changes, without those of its health, oldest first."""
+        found = self._by_subject.get(_subject(owner, "n", ""), ())
+        return [self._changes[number] for number in found]
+
     def not_passing(self) -> list[Change]:
         """Return the last change of each check, including `serfHealth`, that is not passing."""
         last = (self._changes[numbers[-1]] for numbers in self._by_subject.values())
@@ -195,6 +219,8 @@ class ChangeLog:
         subject = _subject_of(change)
         numbers = self._by_subject.setdefault(subject, [])
         numbers.append(self.last_number)
+        if subject[1] == "s":
+            self._by_service.setdefault(change.service.lower(), {})[subject] = None
         if len(numbers) > DETAILED + 1:
             self._busy.add(subject)
         if change.check_id and not change.was_present:
@@ -233,6 +259,16 @@ class ChangeLog:
             remaining.remove(number)
             if not remaining:
                 del self._by_subject[subject]
+            if subject[1] == "s":
+                self._unindex(change.service.lower(), subject)
+
+    def _unindex(self, service: str, subject: Subject) -> None:
+        """Remove an instance from its service's index, unless it still has entries there."""
+        numbers = self._by_subject.get(subject, ())
+        if all(self._changes[number].service.lower() != service for number in numbers):
+            del self._by_service[service][subject]
+            if not self._by_service[service]:
+                del self._by_service[service]
 
     def _merge_hourly(self, subject: Subject, through: int) -> None:
         numbers = self._by_subject.get(subject, [])
@@ -243,6 +279,7 @@ class ChangeLog:
             if (
                 before is not None
                 and number <= through
+                and before.service == change.service
                 and before.at_utc // HOUR_S == change.at_utc // HOUR_S
             ):
                 del self._changes[retained.pop()]
@@ -312,26 +349,45 @@ class ChangeLog:
     def _note_record(self, change: RecordChanged, *, is_synced: bool, at_utc: float) -> None:
         match change.new or change.old:
             case CheckRecord() as check:
+                if is_synced and isinstance(change.old, CheckRecord):
+                    self._note_edits(change, check_edits(change.old, check), at_utc)
                 self._note_check(change, check, is_synced=is_synced, at_utc=at_utc)
             case ServiceRecord() as service:
                 if is_synced and (node := self._name(change.owner)):
                     self._note_service(change, service, node, at_utc)
-            case NodeRecord() if (
-                is_synced
-                and isinstance(change.owner, ExternalNode)
-                and not (change.old and change.new)
-            ):
+            case NodeRecord() as record if isinstance(change.old, NodeRecord) and change.new:
+                if is_synced:
+                    self._note_edits(change, node_edits(change.old, record), at_utc)
+            case NodeRecord() if is_synced and isinstance(change.owner, ExternalNode):
                 what = ChangeKind.NODE_LEFT if change.new is None else ChangeKind.NODE_JOINED
                 self.add(Change(at_utc, what, change.owner.name))
+
+    def _note_edits(self, change: RecordChanged, edits: tuple[Edit, ...], at_utc: float) -> None:
+        """Log the redefinition of a node or check, if any of its values changed."""
+        if not edits or not (node := self._name(change.owner)):
+            return
+        entry = Change(at_utc, ChangeKind.NODE_REDEFINED, node, _node_id(change.owner), edits=edits)
+        if isinstance(check := change.new, CheckRecord) and check.service_id:
+            entry = replace(
+                entry,
+                what=ChangeKind.REDEFINED,
+                service=check.service_name,
+                service_id=check.service_id,
+            )
+        self.add(entry)
 
     def _note_service(
         self, change: RecordChanged, service: ServiceRecord, node: str, at_utc: float
     ) -> None:
         old, new, text = change.old, change.new, ""
+        subject = _subject(change.owner, "s", service.id)
+        previous = self._deregistered.pop(subject, None)
         if isinstance(old, ServiceRecord) and isinstance(new, ServiceRecord):
-            what, text = ChangeKind.REDEFINED, _differing(old, new)
+            what, text, previous = ChangeKind.REDEFINED, _differing(old, new), old
+        elif new is None:
+            what, self._deregistered[subject] = ChangeKind.DEREGISTERED, service
         else:
-            what = ChangeKind.DEREGISTERED if new is None else ChangeKind.REGISTERED
+            what = ChangeKind.REGISTERED
         self.add(
             Change(
                 at_utc,
@@ -343,6 +399,7 @@ class ChangeLog:
                 old=version_of(old) if isinstance(old, ServiceRecord) else "",
                 new=version_of(new) if isinstance(new, ServiceRecord) else "",
                 text=text,
+                edits=() if previous is None else service_edits(previous, service),
             )
         )
 
@@ -445,6 +502,7 @@ def _merged(earlier: Change, later: Change) -> Change:
         count=earlier.count + later.count,
         began_utc=earlier.first_utc,
         out_s=earlier.out_s + out_s + later.out_s,
+        edits=merge_edits(earlier.edits, later.edits),
     )
 
 

@@ -13,6 +13,7 @@ from msgspec import Struct, field
 
 from svcmesh.catalog.records import HealthStatus, is_maintenance
 from svcmesh.catalog.view.change_log import Change, ChangeKind
+from svcmesh.catalog.view.edits import Edit
 from svcmesh.diagnostics.history.inventory import versions_in
 
 GROUP_WINDOW_S: Final = 10.0
@@ -56,11 +57,14 @@ class ChangeGroup(Struct):
     is_maintenance: bool = False
     was_created: bool = False
     """True if the change happened while the agent was down."""
+    edits: tuple[Edit, ...] = ()
+    """The old and new values, which are the same for all changes in the group."""
 
 
 _SUBJECTS: Final = {
     ChangeKind.NODE_JOINED: Subject.NODES,
     ChangeKind.NODE_LEFT: Subject.NODES,
+    ChangeKind.NODE_REDEFINED: Subject.NODES,
     ChangeKind.NODE_FAILED: Subject.HEALTH,
     ChangeKind.NODE_RETURNED: Subject.HEALTH,
     ChangeKind.REGISTERED: Subject.REGISTRATIONS,
@@ -146,6 +150,7 @@ def _entry_for(change: Change, ended_utc: float | None) -> ChangeGroup:
         out_s,
         is_maintenance(change.check_id),
         change.was_present,
+        change.edits,
     )
 
 
@@ -168,11 +173,11 @@ def _group_key(line: ChangeGroup) -> tuple[object, ...]:
             text = _VARYING.sub("", line.text)
             return line.kind, *line.services, line.old, line.new, text, line.out_s is None
         case Subject.VERSIONS:
-            return line.subject, *line.services, line.old, line.new
+            return line.subject, *line.services, line.old, line.new, line.edits
         case Subject.AGENT:
             return line.subject, line.at_utc
         case _:
-            return line.kind, line.was_created, line.text
+            return line.kind, line.was_created, line.text, line.edits
 
 
 def _add(last: ChangeGroup, line: ChangeGroup) -> None:

@@ -15,6 +15,7 @@ from svcmesh.acl.authorizer import (
     Resource,
 )
 from svcmesh.lib.loop.time_slicing import collect
+from svcmesh.services.definitions.config_entries import ALL
 from svcmesh.store.state import WRITES, CommandKind
 from svcmesh.store.state.sessions import SessionTable
 
@@ -85,7 +86,7 @@ def missing_for_query(
         case "txn.read", [operations]:
             found = (_missing_operation(authorizer, verb, key) for verb, key, *_ in operations)
             return next(filter(None, found), None)
-        case _ if name in _ROW_FILTERS:
+        case _ if name in _ROW_FILTERS or name == "intention.edits":
             return None
         case _:
             return authorizer.missing(RequiredAccess(Resource.ACL, WRITE))
@@ -98,12 +99,21 @@ async def filter_result(authorizer: Authorizer, name: str, value: Any) -> Any:  
             return [floor, rows and await _readable_rows(authorizer, name, rows)]
         case "txn.read", [results, problems]:
             return [await _readable_rows(authorizer, name, results), problems]
+        case "intention.edits", [*rows]:
+            return await collect(rows, lambda row: may_read_intention(authorizer, row[1], row[0]))
         case "session.get", [*_]:
             return next(iter(await _readable_rows(authorizer, name, [value])), None)
         case _, [*_] if name in _ROW_FILTERS:
             return await _readable_rows(authorizer, name, value)
         case _:
             return value
+
+
+def may_read_intention(authorizer: Authorizer, source: str, destination: str) -> bool:
+    """Return whether the token can read the intentions of the source or of the destination."""
+    return authorizer.allows(Resource.INTENTION, READ, destination) or (
+        source != ALL and authorizer.allows(Resource.INTENTION, READ, source)
+    )
 
 
 async def _readable_rows(authorizer: Authorizer, name: str, rows: list[Any]) -> list[Any]:
@@ -121,6 +131,7 @@ _ROW_FILTERS: Final[dict[str, tuple[Resource, Callable[[Any], str]]]] = {
     "kv.locks": _KEY_OF_ROW,
     "kv.listed": _KEY_OF_ROW,
     "kv.news": _KEY_OF_ROW,
+    "kv.edits": _KEY_OF_ROW,
     "kv.keys": (KEY, str),
     "kv.at": _KEY_OF_ROW,
     "kv.changes": (KEY, itemgetter(1)),

@@ -44,6 +44,9 @@ RAW_NAMES: Final = 6
 SEQUENCE_PRUNING: Final = 7
 """Counters of deleted sequential keys are replaced by one high-water mark (`sequences.py`)."""
 
+EDIT_HISTORY: Final = 7
+"""Queries for the old and new values of keys and intentions."""
+
 LATEST: Final = SEQUENCE_PRUNING
 """The highest cluster version that this release supports."""
 
@@ -69,6 +72,8 @@ KEY_AUDIT_KEY: Final = "marks-of-changes"
 """Snapshot header key for the number of modification metadata rows."""
 MESH_KEY: Final = "mesh-records"
 """Snapshot header key for the service mesh records."""
+INTENTION_EDITS_KEY: Final = "intention-edits"
+"""Snapshot header key for the recent changes to intentions. Earlier releases ignore it."""
 RAW_NAMES_KEY: Final = "raw-names"
 """Snapshot header key that is present if some names may not be valid UTF-8."""
 SEQUENCE_FLOOR_KEY: Final = "sequence-floor"

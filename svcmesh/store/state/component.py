@@ -51,6 +51,8 @@ class SharedState(Struct):
     fire: Callable[[Iterable[Topic]], None]
     """Wakes the blocking queries that watch any of these topics."""
     key_audit: KeyAudit = field(default_factory=KeyAudit)
+    accessor: str | None = None
+    """The accessor ID in the command being applied; None if the command has no such field."""
 
 
 class StateComponent(Protocol):

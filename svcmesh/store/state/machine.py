@@ -84,8 +84,6 @@ class StoreState:
         self._cutover = self.part(CutoverComponent)
         self.sequences = self.part(KeyComponent).sequences
         self._restoring: _PendingRestore | None = None
-        self._author: tuple[int, str] | None = None
-        """The time and accessor ID of the current command, if it has an accessor ID."""
         self._replaced: list[object] = []
         """The shards of replaced key spaces, which `clean_up` frees incrementally."""
         self._commands: dict[CommandKind, Apply] = {
@@ -137,7 +135,7 @@ class StoreState:
         try:
             kind, wall_ms, body, accessor = decode_command(command)
             self.wall_ms = wall_ms
-            self._author = None if accessor is None else (wall_ms, accessor)
+            self._shared.accessor = accessor
             if self._restoring is not None and wall_ms > self._restoring.ends_at_ms:
                 self._restoring = None
             if self._cutover.is_closed and kind in WRITES:
@@ -165,8 +163,9 @@ class StoreState:
         keys = self._shared.keys
         changed = keys.commit()
         self.sequences.handle_changes(changed, keys)
-        if self._author is not None and (changed or not keys.is_cleaned_up):
-            self._shared.key_audit.record(changed, self.index, *self._author)
+        accessor = self._shared.accessor
+        if accessor is not None and (changed or not keys.is_cleaned_up):
+            self._shared.key_audit.record(changed, self.index, self.wall_ms, accessor)
         return changed
 
     def _respond_in_steps(self, changed: Sequence[str], value: object) -> Steps[CommandAnswer]:

@@ -1,5 +1,6 @@
 """The service mesh component of the state machine. Callers validate records before writing."""
 
+from collections import deque
 from collections.abc import Mapping
 from typing import Any, Final
 
@@ -8,20 +9,24 @@ from msgspec.structs import replace
 
 from svcmesh.mesh.records import Intention, Record, key_of, pack_records, unpack_records_untrusted
 from svcmesh.mesh.table import MeshTable
-from svcmesh.store.state.cluster_version import MESH_KEY
+from svcmesh.store.state.cluster_version import INTENTION_EDITS_KEY, MESH_KEY
 from svcmesh.store.state.commands import CommandError, CommandKind, Decoded
 from svcmesh.store.state.component import MESH, Apply, Head, SharedState
+from svcmesh.store.state.intention_edits import EDITS_MAX, IntentionEdit, intention_edits
 
 _FROZEN: Final = msgspec.msgpack.Decoder(tuple[int, int, bytes])
 """The index and time of the last change, and all packed records."""
+_EDITS: Final = msgspec.msgpack.Decoder(list[IntentionEdit])
 
 
 class MeshComponent:
     """The state machine's service mesh records."""
 
     def __init__(self, shared: SharedState) -> None:
-        self._fire = shared.fire
+        self._shared = shared
         self.table = MeshTable()
+        self.edits = deque[IntentionEdit](maxlen=EDITS_MAX)
+        """The recent changes to intentions, oldest first."""
 
     @property
     def index(self) -> int:
@@ -38,16 +43,21 @@ class MeshComponent:
         if not self.table.index:
             return {}
         frozen = (*self.table.edition, pack_records(self.table.every()))
-        return {MESH_KEY: msgspec.msgpack.encode(frozen)}
+        head = {MESH_KEY: msgspec.msgpack.encode(frozen)}
+        if self.edits:
+            head[INTENTION_EDITS_KEY] = msgspec.msgpack.encode([*self.edits])
+        return head
 
     @staticmethod
     def check_untrusted(head: Head) -> None:
         """Validate the mesh records in a snapshot header."""
         _table(head)
+        _edits(head)
 
     def restore(self, head: Head) -> None:
         """Replace all mesh records with those in a snapshot header."""
         self.table = _table(head)
+        self.edits = deque(_edits(head), maxlen=EDITS_MAX)
 
     def _change(self, body: Decoded, index: int, wall_ms: int) -> int:
         """Write and delete records. Return the new index, or 0 if a check-and-set failed."""
@@ -67,8 +77,13 @@ class MeshComponent:
                 # duplicate here. The API rejects other spellings before they reach the log.
                 if (other.source, other.destination) == (record.source, record.destination):
                     raise CommandError(f"duplicate intention found: {other}")
+        replaced = map(self.table.get, [*deleted, *map(key_of, written)])
+        accessor = self._shared.accessor or ""
+        self.edits += intention_edits(
+            replaced, written, index=index, wall_ms=wall_ms, accessor=accessor
+        )
         self.table.change((index, wall_ms), written, deleted)
-        self._fire((MESH,))
+        self._shared.fire((MESH,))
         return index
 
     def _stamped(self, record: Record, index: int) -> Record:
@@ -80,6 +95,15 @@ class MeshComponent:
 def pack_mesh(records: list[Record], *, index: int) -> bytes:
     """Encode mesh records as a snapshot header's `MESH_KEY` value."""
     return msgspec.msgpack.encode((index, 0, pack_records(records)))
+
+
+def _edits(head: Head) -> list[IntentionEdit]:
+    if (packed := head.get(INTENTION_EDITS_KEY)) is None:
+        return []
+    try:
+        return _EDITS.decode(packed)
+    except msgspec.DecodeError as error:
+        raise ValueError(f"{INTENTION_EDITS_KEY}: {error}") from None
 
 
 def _table(head: Head) -> MeshTable:

@@ -10,10 +10,12 @@ from msgspec import Struct
 
 from svcmesh.store.state.autopilot_component import AutopilotComponent
 from svcmesh.store.state.commands import CommandError, is_transaction
-from svcmesh.store.state.component import SESSIONS, Topic
+from svcmesh.store.state.component import MESH, SESSIONS, Topic
 from svcmesh.store.state.folders import list_keys
+from svcmesh.store.state.key_edits import find_key_edits
 from svcmesh.store.state.keys import CompactedError
 from svcmesh.store.state.machine import StoreState
+from svcmesh.store.state.mesh_component import MeshComponent
 from svcmesh.store.state.recent_keys import find_recent_changes
 from svcmesh.store.state.records import Row
 from svcmesh.store.state.steps import Steps, run_to_completion
@@ -121,6 +123,21 @@ def _recent_changes(store: StoreState, since_ms: int) -> Steps[StateQueryResult]
     )
 
 
+def _key_edits(
+    store: StoreState, since_ms: int, until_ms: int, terms: str
+) -> Steps[StateQueryResult]:
+    """Return the changes to the keys that match `terms`, which has one term per line."""
+    index, wanted = store.keys.index, frozenset(filter(None, terms.split("\n")))
+    found = yield from find_key_edits(store.keys, store.key_audit, since_ms, until_ms, wanted)
+    return StateQueryResult(index, found)
+
+
+def _intention_edits(store: StoreState, since_ms: int) -> StateQueryResult:
+    mesh = store.part(MeshComponent)
+    found = [edit for edit in mesh.edits if edit.changed_ms >= since_ms]
+    return StateQueryResult(max(1, mesh.index), found)
+
+
 def _revisions(store: StoreState, key: str) -> StateQueryResult:
     """Return a key's revisions as [index, entry or None, time (ms), accessor], newest first."""
     found, size_bytes = list[Any](), 0
@@ -207,6 +224,8 @@ QUERIES: Final[dict[str, StoreQuery]] = {
     ),
     "kv.news": StoreQuery((int,), lambda _: (Topic("prefix", ""),), _recent_changes),
     "kv.revisions": StoreQuery((str,), lambda key: (Topic("key", key),), _revisions),
+    "kv.edits": StoreQuery((int, int, str), lambda *_: (), _key_edits),
+    "intention.edits": StoreQuery((int,), lambda _: (MESH,), _intention_edits),
     "txn.read": StoreQuery((list,), _transaction_topics, _read_transaction),
     "session.get": StoreQuery((str,), lambda session_id: (Topic("session", session_id),), _session),
     "session.list": StoreQuery((), lambda: (SESSIONS,), _sessions),

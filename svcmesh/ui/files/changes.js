@@ -27,6 +27,21 @@ export function latest(dc, changes) {
   );
 }
 
+/** Render "label old → new". */
+export const edit = (label, from, value) => [
+  label && `${label} `,
+  `${from || "none"} → `,
+  h("strong", value || "none"),
+];
+
+/** Render changed values as "port 8111 → 8011 and version 2.3.0 → 2.3.1". */
+export const edits = (all) =>
+  all.map((one, place) => [
+    place ? (place < all.length - 1 ? ", " : " and ") : "",
+    edit(one.What, one.From, one.To),
+  ]);
+
+const valuesOf = (entry) => JSON.stringify([entry.VersionBefore, entry.Version, entry.Text, entry.Edits]);
 const checkOf = (entry) => `${entry.Node}/${entry.ServiceID}/${entry.CheckID}`;
 const alike = (text) => summarizeOutput(text).replace(/[0-9a-f:.]*\d[0-9a-f:.]*/gi, "");
 
@@ -66,7 +81,10 @@ function mergeRelated(changes) {
       Date.parse(other.At) - Date.parse(entry.At) < (isHealth ? FAILING_MS : TOGETHER_MS) &&
       (isHealth
         ? other.Service === entry.Service && other.To === entry.To && alike(other.Text) === alike(entry.Text)
-        : other.Node === entry.Node && other === found.at(-1));
+        : other.Node === entry.Node &&
+          other === found.at(-1) &&
+          (!(entry.What === "redefined" || entry.Edits?.length || other.Edits?.length) ||
+            valuesOf(other) === valuesOf(entry)));
     const last = found.findLast(isAlike);
     if (last) {
       last.names.push(entry.Service);
@@ -101,17 +119,20 @@ function change(dc, entry) {
     ? some([...new Set(entry.names)], (name) => h("a", { href: to(dc, "services", [name]) }, name), 3)
     : null;
   const [before, what, kind] = happened(entry);
+  // Older agents do not send the old and new values.
+  const values = entry.Edits?.length ? edits(entry.Edits) : null;
   return h(
     "li",
-    { key: `${entry.At}/${entry.Node}/${entry.ServiceID}/${entry.CheckID}/${entry.What}` },
+    { key: `${entry.At}/${entry.Node}/${entry.ServiceID}/${entry.CheckID}/${entry.What}/${entry.Text}` },
     at(entry.At),
     h(
       "p",
       service ? [service, " on ", node] : node,
       " ",
-      before && `${before} → `,
-      h("strong", { class: kind }, what),
-      entry.Text && !entry.times && entry.Version === entry.VersionBefore
+      values
+        ? [entry.What === "registered" && "registered with ", values]
+        : [before && `${before} → `, h("strong", { class: kind }, what)],
+      entry.Text && !values && !entry.times && entry.Version === entry.VersionBefore
         ? [" ", h("span.output", { title: entry.Text }, summarizeOutput(entry.Text))]
         : null,
     ),

@@ -1,6 +1,7 @@
 // The change history page: the net difference and all changes in a period. Filters are in the URL.
 
 import { author } from "./authors.js";
+import { edit, edits } from "./changes.js";
 import { h } from "./dom.js";
 import { keyPlace } from "./keys.js";
 import { summarizeOutput } from "./gist.js";
@@ -16,6 +17,7 @@ const ABOUT = {
   registrations: "Registrations",
   nodes: "Nodes",
   keys: "Keys",
+  intentions: "Intentions",
 };
 const MANY = 2000;
 const DAY_MS = 86400000;
@@ -181,7 +183,8 @@ function rows(context, found) {
   ];
 }
 
-function keys(context, { Folder: folder, Keys: all, Count: total, What: what, ChangedBy: accessor }) {
+function keys(context, group) {
+  const { Folder: folder, Keys: all, Count: total, What: what, ChangedBy: accessor } = group;
   const place = (key) => keyPlace(context.dc, key, key.endsWith("/") ? undefined : "edit");
   const link = (key) => (what === "deleted" ? key : h("a", { href: place(key) }, key));
   const who = author(context, accessor);
@@ -192,6 +195,7 @@ function keys(context, { Folder: folder, Keys: all, Count: total, What: what, Ch
     " ",
     h("strong", what),
     who && ` ${who}`,
+    group.Edits?.map((one) => [": ", edit("", one.From, one.To)]),
   ];
 }
 
@@ -203,6 +207,11 @@ const keyOf = ({ At: instant, What: what, Folder: folder, Nodes: nodes, Services
 function line(context, one) {
   const { dc } = context;
   if (one.About === "keys") return keys(context, one);
+  if (one.About === "intentions") {
+    const who = author(context, one.ChangedBy);
+    const label = `Intention ${one.Source} => ${one.Destination}:`;
+    return [edit(label, one.From, one.To), who && `, ${who}`, " ", h("span.output", one.Text)];
+  }
   if (one.About === "agent") {
     return h("span.about", "This agent was down from ", at(one.Began), " to ", at(one.At));
   }
@@ -215,9 +224,10 @@ function line(context, one) {
   return [
     services ? [services, nodes && [" on ", nodes]] : nodes,
     " ",
-    happened(one),
+    one.Edits?.length ? [one.What === "registered" && "registered with ", edits(one.Edits)] : happened(one),
     one.WhileAway ? " while this agent was down" : "",
     one.Text &&
+      !one.Edits?.length &&
       one.About !== "versions" && [" ", h("span.output", { title: one.Text }, summarizeOutput(one.Text))],
   ];
 }

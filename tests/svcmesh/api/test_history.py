@@ -5,8 +5,12 @@ import time
 
 import pytest
 
+from cli.changes import describe_change
+from svcmesh.catalog.records import Kind, ServiceRecord
+from svcmesh.catalog.replica.changes import ExternalNode, RecordChanged
 from svcmesh.catalog.view.change_log import Change, ChangeKind
 from svcmesh.lib.golang.formats import format_rfc3339
+from svcmesh.mesh.records import Intention, key_of, pack_records
 from svcmesh.store.results import NoLeaderError, StoreError
 from svcmesh.store.state import CommandKind, encode_command
 from tests.svcmesh.api.client import Client, serving, waiting
@@ -91,7 +95,7 @@ async def test_history_can_be_filtered_by_subject_and_limited(
         ("since=1h&until=2h", "Invalid since: must be earlier than until"),
         ("limit=0", "Invalid limit: expected a number from 1 to 2000"),
         ("about=x", 'Invalid about: "x" is not one of '
-                    "health, versions, registrations, nodes, agent, keys"),
+                    "health, versions, registrations, nodes, agent, keys, intentions"),
     ],
 )  # fmt: skip
 async def test_invalid_parameters_are_rejected(client: Client, query: str, problem: str) -> None:
@@ -102,11 +106,11 @@ async def test_invalid_parameters_are_rejected(client: Client, query: str, probl
 @pytest.mark.parametrize(
     ("failure", "missing"),
     [
-        (NoLeaderError(), "keys: no server is reachable"),
-        (StoreError("unknown query 'kv.news'"), "keys: unknown query 'kv.news'"),
+        (NoLeaderError(), "keys and intentions: no server is reachable"),
+        (StoreError("unknown query 'kv.news'"), "keys and intentions: unknown query 'kv.news'"),
     ],
 )
-async def test_history_without_servers_omits_only_keys(
+async def test_history_without_servers_has_only_catalog_changes(
     client: Client, agent: FakeAgent, failure: Exception, missing: str
 ) -> None:
     fill(agent)
@@ -186,3 +190,58 @@ async def test_blocking_query_ignores_unreadable_changes(
         write(agent, "a/2")
         (line, *_) = (await task).json["Changes"]
         assert (line["About"], line["Count"]) == ("keys", 2)
+
+
+def set_intention(agent: FakeAgent, action: str, source: str = "web", target: str = "db") -> None:
+    """Write an intention, or delete it if `action` is empty."""
+    intention = Intention(f"{source}-{target}", source, target, action, "audit")
+    body = [pack_records([intention] if action else []), [] if action else [key_of(intention)], []]
+    state, wall_ms = agent.store.state, int(time.time() * 1000)
+    command = encode_command(CommandKind.MESH_CHANGE, body, wall_ms=wall_ms, accessor="ci")
+    assert state.apply(state.index + 1, command)[0] == "ok"
+
+
+async def test_intention_changes_have_both_actions_and_survive_a_snapshot(
+    client: Client, agent: FakeAgent
+) -> None:
+    for action in ("allow", "allow", "deny", ""):
+        set_intention(agent, action)
+    state = agent.store.state
+    snapshot = list(state.freeze())
+    set_intention(agent, "allow")
+    state.restore(state.load(snapshot))
+    lines = (await client.get(f"{HISTORY}?about=intentions")).json["Changes"]
+    assert [describe_change(line) for line in lines] == [
+        f'intention web => db: {change} ("audit")'
+        for change in ("deny → none", "allow → deny", "none → allow")
+    ]
+    assert {line["ChangedBy"] for line in lines} == {"ci"}
+
+
+async def test_blocking_query_wakes_on_an_intention(client: Client, agent: FakeAgent) -> None:
+    write(agent, "config/web")
+    index = (await client.get(HISTORY)).index
+    task = asyncio.create_task(client.get(f"{HISTORY}?index={index}&wait=60s"))
+    done, _ = await asyncio.wait([task], timeout=0.05)
+    assert not done
+    set_intention(agent, "deny")
+    assert (await task).json["Changes"][0]["To"] == "deny"
+
+
+async def test_intention_changes_are_filtered_by_acls() -> None:
+    agent = agent_with_acls(Tokens({"web": "service:r:web"}))
+    set_intention(agent, "deny")
+    set_intention(agent, "deny", "billing", "ledger")
+    async with serving(agent) as client:
+        lines = (await call_as(client, "web", "GET", HISTORY)).json["Changes"]
+    assert [line["Source"] for line in lines] == ["web"]
+
+
+async def test_redefinitions_have_old_and_new_values(client: Client, agent: FakeAgent) -> None:
+    owner = ExternalNode("n9")
+    old = ServiceRecord("cart", "cart", port=8111, meta={"version": "2.3.0"})
+    new = ServiceRecord("cart", "cart", port=8011, meta={"version": "2.3.1"})
+    change = RecordChanged(owner, Kind.SERVICE, "cart", old, new)
+    agent.changes.note(change, is_synced=True, now_utc=time.time() - 1)
+    (line,) = (await client.get(f"{HISTORY}?about=versions")).json["Changes"]
+    assert describe_change(line) == "cart 2.3.0 → 2.3.1 on n9 (port 8111 → 8011)"

@@ -84,7 +84,7 @@ def test_non_utf8_names_are_skipped(path: Path) -> None:
 def test_unknown_change_types_and_fields_are_ignored(path: Path) -> None:
     written(path, change(1))
     new = module._line(change(2)).partition(b" ")[2].replace(b"health", b"miracle")
-    more = module._line(change(3)).partition(b" ")[2].replace(b"]", b',"more"]')
+    more = module._line(change(3)).partition(b" ")[2].replace(b"]\n", b',"more"]\n')
     with path.open("ab") as file:
         for text in (new, more):
             file.write(b"%08x %s" % (module.crc32(text[:-1]), text))

@@ -1,0 +1,18 @@
+"""Gives handlers access to old and new values, and renders them as JSON."""
+
+from collections.abc import Iterable
+
+from svcmesh.api.common.authorization import authorizer_of
+from svcmesh.api.components import Call
+from svcmesh.catalog.view.edits import Edit
+from svcmesh.diagnostics.history.store_edits import StoreEdits
+
+
+def store_edits(call: Call) -> StoreEdits:
+    """Return the changes to keys and intentions, as far as the request's token can read them."""
+    needs_key_list = call.components.config.acl.enable_key_list_policy
+    return StoreEdits(call.components.store, authorizer_of(call), needs_key_list=needs_key_list)
+
+
+def edits_json(edits: Iterable[Edit]) -> list[dict[str, str]]:
+    return [{"What": edit.field, "From": edit.old, "To": edit.new} for edit in edits]

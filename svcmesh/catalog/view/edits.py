@@ -1,0 +1,108 @@
+"""Computes the old and new values that differ between two revisions of a catalog record."""
+
+from collections.abc import Iterable, Mapping
+from typing import Final, NamedTuple
+
+from svcmesh.catalog.records import CheckRecord, NodeRecord, ServiceRecord
+from svcmesh.catalog.view.versions import version_of
+
+EDITS_MAX: Final = 6
+"""The most edits retained per change. This and `LETTERS_MAX` bound the change log's size."""
+LETTERS_MAX: Final = 64
+
+VERSION: Final = "version"
+TAGS: Final = "tags"
+
+
+class Edit(NamedTuple):
+    """One changed value, as text for display. An empty value means that it was not set."""
+
+    field: str
+    """For example `port`, or `meta pool-size` for one metadata key."""
+    old: str
+    new: str
+
+
+def service_values(service: ServiceRecord) -> dict[str, str]:
+    """Return an instance's values by field, those most likely to break callers first."""
+    version = version_of(service)
+    return {
+        "port": str(service.port or ""),
+        "address": service.address,
+        VERSION: version,
+        TAGS: ", ".join(service.tags),
+        **_prefixed("meta", service.meta),
+        **{
+            f"address {name}": f"{tagged.address}:{tagged.port}"
+            for name, tagged in service.tagged_addresses.items()
+        },
+        "weights": f"{service.weight_passing}/{service.weight_warning}",
+    }
+
+
+def service_edits(old: ServiceRecord, new: ServiceRecord) -> tuple[Edit, ...]:
+    """Return what a registration changed. The tag or metadata key with the version is omitted."""
+    before, after = service_values(old), service_values(new)
+    versions = before[VERSION], after[VERSION]
+    if versions[0] != versions[1]:
+        for field in (*before, *after):
+            if field.startswith("meta ") and (before.get(field, ""), after.get(field, "")) == (
+                versions
+            ):
+                before[field] = after[field] = ""
+    removed = [tag for tag in old.tags if tag not in new.tags]
+    added = [tag for tag in new.tags if tag not in old.tags]
+    if _is_only_version(removed, *versions) and _is_only_version(added, *versions[::-1]):
+        before[TAGS] = after[TAGS] = ""
+    elif max(len(before[TAGS]), len(after[TAGS])) > LETTERS_MAX:
+        # Truncating the full lists could cut off the tags that changed.
+        before[TAGS], after[TAGS] = (", ".join([*tags, "…"]) for tags in (removed, added))
+    return _differences(before, after)
+
+
+def node_edits(old: NodeRecord, new: NodeRecord) -> tuple[Edit, ...]:
+    """Return the changes to a node's address and metadata."""
+    before, after = (
+        {"address": node.address, **_prefixed("meta", node.meta)} for node in (old, new)
+    )
+    return _differences(before, after)
+
+
+def check_edits(old: CheckRecord, new: CheckRecord) -> tuple[Edit, ...]:
+    """Return the changes to the parts of a check's definition that the catalog replicates."""
+    if old.type == new.type and old.interval == new.interval and old.timeout == new.timeout:
+        return ()
+    before, after = (
+        {"check type": check.type, "check interval": check.interval, "check timeout": check.timeout}
+        for check in (old, new)
+    )
+    return _differences(before, after)
+
+
+def merge_edits(earlier: Iterable[Edit], later: Iterable[Edit]) -> tuple[Edit, ...]:
+    """Combine two consecutive changes into one, from the first old to the last new values."""
+    merged = {edit.field: edit for edit in earlier}
+    for edit in later:
+        merged[edit.field] = edit._replace(old=merged.get(edit.field, edit).old)
+    return tuple(edit for edit in merged.values() if edit.old != edit.new)[:EDITS_MAX]
+
+
+def shorten(text: str) -> str:
+    """Truncate a value to `LETTERS_MAX` characters."""
+    return text if len(text) <= LETTERS_MAX else f"{text[: LETTERS_MAX - 1]}…"
+
+
+def _is_only_version(tags: Iterable[str], version: str, other: str) -> bool:
+    """Return whether `tags` only spell out `version`, which differs from `other`."""
+    return all(version and version != other and tag.endswith(version) for tag in tags)
+
+
+def _prefixed(prefix: str, values: Mapping[str, str]) -> dict[str, str]:
+    return {f"{prefix} {name}": value for name, value in values.items()}
+
+
+def _differences(before: Mapping[str, str], after: Mapping[str, str]) -> tuple[Edit, ...]:
+    found = (
+        Edit(field, before.get(field, ""), after.get(field, "")) for field in {**before, **after}
+    )
+    return tuple(Edit(*map(shorten, edit)) for edit in found if edit.old != edit.new)[:EDITS_MAX]

@@ -1,0 +1,60 @@
+"""Queries the servers for changes to keys and intentions, and filters them by the caller's ACLs."""
+
+from collections.abc import Iterable
+from typing import TYPE_CHECKING
+
+from svcmesh.acl.authorizer import AccessLevel, Authorizer, Resource
+from svcmesh.cluster.lan.servers import ServerLiveness
+from svcmesh.lib.loop.time_slicing import collect
+from svcmesh.store.forwarding.permissions import may_read_intention
+from svcmesh.store.results import ConsistencyMode, ReadResult, StoreError
+from svcmesh.store.state.cluster_version import EDIT_HISTORY
+from svcmesh.store.state.intention_edits import IntentionEdit
+from svcmesh.store.state.key_edits import KeyEdit
+
+if TYPE_CHECKING:
+    from svcmesh.store.store import ConsistentStore
+
+
+class StoreEdits:
+    """One caller's view of the store's change history. Any server can respond, without a leader.
+
+    The methods raise `NoLeaderError` if no server is reachable, and `StoreError` if the servers are
+    too old or reject the query.
+    """
+
+    def __init__(
+        self, store: "ConsistentStore", authorizer: Authorizer, *, needs_key_list: bool
+    ) -> None:
+        """`needs_key_list` is the setting `acl.enable_key_list_policy`."""
+        self._store, self._authorizer = store, authorizer
+        self._key_access = AccessLevel.LIST if needs_key_list else AccessLevel.READ
+
+    async def keys(self, since_utc: float, until_utc: float, terms: Iterable[str]) -> list[KeyEdit]:
+        """Return the changes to keys whose lowercase name or path segment is among `terms`."""
+        period = int(since_utc * 1000), int(until_utc * 1000)
+        result = await self._query("kv.edits", *period, "\n".join(terms))
+        return await collect(
+            (KeyEdit(*row) for row in result.value),
+            lambda edit: self._authorizer.allows(Resource.KEY, self._key_access, edit.key),
+        )
+
+    async def intentions(self, since_utc: float) -> tuple[list[IntentionEdit], int]:
+        """Return the changes to intentions, oldest first, and the index for a blocking query."""
+        result = await self._query("intention.edits", int(since_utc * 1000))
+        found = await collect(
+            (IntentionEdit(*row) for row in result.value),
+            lambda edit: may_read_intention(self._authorizer, edit.source, edit.destination),
+        )
+        return found, result.index
+
+    async def _query(self, name: str, *arguments: object) -> ReadResult:
+        # An older server would record the unknown query as an ACL denial against the token.
+        older = [
+            server.name
+            for server in self._store.known_servers()
+            if server.presence is ServerLiveness.ALIVE and server.store.reads < EDIT_HISTORY
+        ]
+        if older:
+            raise StoreError(f"not every server records them yet. Upgrade {', '.join(older)}")
+        return await self._store.service.query(name, *arguments, mode=ConsistencyMode.STALE)
