@@ -7,7 +7,7 @@ from collections.abc import Sequence
 from typing import Final
 
 from svcmesh.errors import SvcmeshError
-from svcmesh.mesh.entries import entry_changes, entry_keys
+from svcmesh.mesh.entries import entry_changes, entry_json
 from svcmesh.mesh.records import Record, key_of
 from svcmesh.mesh.serving import MeshStore
 from svcmesh.services.definitions.config_entries import EntryDefinition
@@ -40,7 +40,9 @@ async def write_missing(store: MeshStore, entries: Sequence[EntryDefinition]) ->
 async def _write(store: MeshStore, entries: Sequence[EntryDefinition]) -> None:
     table, missing = await store.read(), list[Record]()
     for entry in entries:
-        if not entry_keys(table, entry.kind, entry.name):
+        if entry_json(table, entry.kind, entry.name) is None:
             missing += entry_changes(entry, table, now_ns=time.time_ns())[0]
     if missing:
-        await store.change(missing, seen=[(key_of(one), 0) for one in missing])
+        stored = {key: table.get(key) for key in map(key_of, missing)}
+        seen = [(key, 0 if one is None else one.modify_index) for key, one in stored.items()]
+        await store.change(missing, seen=seen)

@@ -21,6 +21,7 @@ from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 from msgspec.structs import replace
 
 from svcmesh.errors import SvcmeshError
+from svcmesh.mesh.ca_config import RootSpec, root_spec
 from svcmesh.mesh.records import CertificateAuthority, Leaf, Root
 from svcmesh.net.tls.signing import (
     CA_KEY_USAGES,
@@ -39,8 +40,7 @@ SERIAL_MASK: Final = 2**64 - 1
 """As in Consul, the API reports the low 64 bits of a root's serial number, which can have 160."""
 CURVES: Final = (ec.SECP224R1, ec.SECP256R1, ec.SECP384R1, ec.SECP521R1)
 """The elliptic curves that Envoy and Go can verify."""
-ROOT_DAYS: Final = 3653
-"""Ten years, with their leap days."""
+RSA_EXPONENT: Final = 65537
 SKEW: Final = timedelta(hours=1)
 """Certificates are backdated by this for clock skew; leaves by at most a quarter of their TTL."""
 COMMON_NAME_MAX: Final = 64
@@ -52,9 +52,12 @@ class AuthorityError(SvcmeshError):
     """A private key or certificate is invalid, or cannot be used for signing."""
 
 
-def make_key() -> str:
-    """Generate a P-256 private key in PEM format."""
-    return key_pem(ec.generate_private_key(ec.SECP256R1())).decode()
+def make_key(key_type: str = "ec", bits: int = 256) -> str:
+    """Generate a private key in PEM format. A large RSA key can take a second."""
+    if key_type == "rsa":
+        return key_pem(rsa.generate_private_key(RSA_EXPONENT, bits)).decode()
+    curve = next(curve for curve in CURVES if curve.key_size == bits)
+    return key_pem(ec.generate_private_key(curve())).decode()
 
 
 def public_key(key: str) -> bytes:
@@ -66,9 +69,8 @@ def make_authority(settings: dict[str, str], *, now_utc: float) -> CertificateAu
     """Create a CA with a new trust domain, key and self-signed root."""
     cluster_id = str(uuid4())
     key = make_key()
-    return CertificateAuthority(
-        cluster_id, (_root(cluster_id, key, "", now_utc=now_utc),), key, settings
-    )
+    root = _root(cluster_id, key, "", life_s=RootSpec().life_s, now_utc=now_utc)
+    return CertificateAuthority(cluster_id, (root,), key, settings)
 
 
 def with_root(
@@ -91,8 +93,9 @@ def with_root(
     Raises:
         AuthorityError: The key or certificate is invalid.
     """
-    key = key or make_key()
-    root = _root(authority.cluster_id, key, certificate, now_utc=now_utc)
+    spec = root_spec(authority)
+    key = key or make_key(*spec.key)
+    root = _root(authority.cluster_id, key, certificate, life_s=spec.life_s, now_utc=now_utc)
     former = authority.roots[0]
     if root.id == former.id:
         return authority
@@ -260,9 +263,13 @@ def _load_public(key: bytes) -> PublicKey:
     return found
 
 
-def _root(cluster_id: str, key: str, certificate: str, *, now_utc: float) -> Root:
+def _root(cluster_id: str, key: str, certificate: str, *, life_s: float, now_utc: float) -> Root:
     private = _load_key(key)
-    root = _load(certificate) if certificate else _make_root(cluster_id, private, now_utc=now_utc)
+    root = (
+        _load(certificate)
+        if certificate
+        else _make_root(cluster_id, private, life_s=life_s, now_utc=now_utc)
+    )
     if certificate:
         try:
             _check_provided_root(root, private, now_utc=now_utc)
@@ -286,7 +293,9 @@ def _root(cluster_id: str, key: str, certificate: str, *, now_utc: float) -> Roo
     )
 
 
-def _make_root(cluster_id: str, key: PrivateKey, *, now_utc: float) -> x509.Certificate:
+def _make_root(
+    cluster_id: str, key: PrivateKey, *, life_s: float, now_utc: float
+) -> x509.Certificate:
     begins = datetime.fromtimestamp(int(now_utc), UTC) - SKEW
     return sign(
         key.public_key(),
@@ -294,7 +303,7 @@ def _make_root(cluster_id: str, key: PrivateKey, *, now_utc: float) -> x509.Cert
         name=_name(f"svcmesh mesh {cluster_id[:8]}"),
         serial=_new_serial(),
         not_before=begins,
-        not_after=begins + timedelta(days=ROOT_DAYS),
+        not_after=begins + timedelta(seconds=life_s),
         key_usages=CA_KEY_USAGES,
         extensions=[_uri(f"spiffe://{cluster_id}.consul")],
     )

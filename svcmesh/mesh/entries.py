@@ -1,57 +1,143 @@
-"""Maps configuration entries to stored records. No I/O.
+"""Maps configuration entries to stored records, and back. No I/O.
 
-A `service-intentions` entry is stored as the individual intentions of its destination.
+A `service-intentions` entry is stored as the individual intentions of its destination, which the
+intentions API can change too. A `ConfigEntry` beside them, the header, holds the rest of the entry:
+its `Meta` and the order of its sources. Intentions that were never written as an entry have none.
 """
 
+from typing import Any, Final
 from uuid import uuid4
 
 from msgspec.structs import replace
 
 from svcmesh.mesh.records import ConfigEntry, Intention, Key, Record, key_of
 from svcmesh.mesh.table import MeshTable
-from svcmesh.services.definitions.config_entries import INTENTIONS, EntryDefinition
+from svcmesh.services.definitions.config_entries import INTENTIONS, PROXY, EntryDefinition
+
+ORDER: Final = "Order"
+"""The field of a header that lists the lowercase source names."""
+
+_ALWAYS_PRESENT: Final[dict[str, Any]] = {"TransparentProxy": {}, "MeshGateway": {}, "Expose": {}}
+"""Consul returns these fields even if they are empty, and Terraform depends on them."""
 
 
 def entry_changes(
     entry: EntryDefinition, table: MeshTable, *, now_ns: int
 ) -> tuple[list[Record], list[Key]]:
     """Return the records to write and the keys to delete in order to store `entry`."""
-    if entry.kind != INTENTIONS:
-        stored = table.entry_spellings(entry.kind, entry.name)
-        replaced = [key_of(one) for one in stored if one.name != entry.name]
-        return [ConfigEntry(entry.kind, entry.name, entry.fields)], replaced
-    written, retained_ids = list[Record](), set[str]()
-    for source in entry.fields["Sources"]:
-        before = table.between(source["Name"], entry.name)
-        intention = Intention(
-            str(uuid4()) if before is None else before.id,
-            source["Name"],
-            entry.name,
-            source["Action"],
-            source["Description"],
-            entry.fields.get("Meta") or ({} if before is None else before.meta),
-            created_ns_utc=now_ns if before is None else before.created_ns_utc,
-            updated_ns_utc=now_ns,
-        )
-        retained_ids.add(intention.id)
-        is_same = before is not None and intention == replace(
-            before, updated_ns_utc=now_ns, create_index=0, modify_index=0
-        )
-        if not is_same:
-            written.append(intention)
+    fields, written = entry.fields, list[Record]()
+    retained = set[Key]()
+    if entry.kind == INTENTIONS:
+        order = [source["Name"].lower() for source in fields["Sources"]]
+        fields = {ORDER: order, "Meta": fields.get("Meta", {})}
+        for source in entry.fields["Sources"]:
+            before = table.between(source["Name"], entry.name)
+            intention = Intention(
+                str(uuid4()) if before is None else before.id,
+                source["Name"],
+                entry.name,
+                source["Action"],
+                source["Description"],
+                fields["Meta"],
+                created_ns_utc=now_ns if before is None else before.created_ns_utc,
+                updated_ns_utc=now_ns,
+            )
+            retained.add(key_of(intention))
+            if before is None or intention != replace(
+                before, updated_ns_utc=now_ns, create_index=0, modify_index=0
+            ):
+                written.append(intention)
+    written.append(ConfigEntry(entry.kind, entry.name, fields))
+    retained.add(key_of(written[-1]))
     return written, [
-        key_of(one) for one in intentions_to(table, entry.name) if one.id not in retained_ids
+        key for key in entry_keys(table, entry.kind, entry.name) if key not in retained
     ]
 
 
 def entry_keys(table: MeshTable, kind: str, name: str) -> list[Key]:
-    """Return the keys of the records that store a configuration entry."""
-    if kind == INTENTIONS:
-        return [key_of(one) for one in intentions_to(table, name)]
-    return [key_of(one) for one in table.entry_spellings(kind, name)]
+    """Return the keys to delete in order to remove a configuration entry."""
+    intentions = intentions_to(table, name) if kind == INTENTIONS else []
+    return [*map(key_of, intentions), *map(key_of, table.entry_spellings(kind, name))]
+
+
+def intention_keys(table: MeshTable, intention: Intention) -> list[Key]:
+    """Return the keys to delete in order to remove an intention. The last one takes the header."""
+    if len(intentions_to(table, intention.destination)) == 1:
+        return entry_keys(table, INTENTIONS, intention.destination)
+    return [key_of(intention)]
 
 
 def intentions_to(table: MeshTable, destination: str) -> list[Intention]:
     """Return the intentions with exactly this destination, without wildcard matching."""
     found = table.about(destination=destination)
     return [one for one in found if one.destination.lower() == destination.lower()]
+
+
+def entry_names(table: MeshTable, kind: str) -> list[str]:
+    """Return the sorted names for which `entry_json` may find an entry of `kind`."""
+    names = [entry.name for entry in table.entries(kind)]
+    if kind != INTENTIONS:
+        return names
+    names += [intention.destination for intention in table.intentions()]
+    return sorted({name.lower(): name for name in names}.values())
+
+
+def entry_json(table: MeshTable, kind: str, name: str) -> dict[str, Any] | None:
+    """Return a configuration entry as the HTTP API shows it, or None if it does not exist."""
+    entry = table.entry(kind, name)
+    if kind == INTENTIONS:
+        return _intentions_json(intentions_to(table, name), entry)
+    if entry is None:
+        return None
+    empty: dict[str, Any] = _ALWAYS_PRESENT | ({"AccessLogs": {}} if kind == PROXY else {})
+    indexes = {"CreateIndex": entry.create_index, "ModifyIndex": entry.modify_index}
+    return {"Kind": kind, "Name": entry.name, **entry.fields} | empty | entry.fields | indexes
+
+
+def _intentions_json(
+    intentions: list[Intention], header: ConfigEntry | None
+) -> dict[str, Any] | None:
+    if header is not None and _is_orphaned(header, intentions):
+        header = None
+    stored: list[Intention | ConfigEntry] = [*intentions]
+    if header is not None:
+        stored.append(header)
+        positions = {source: position for position, source in enumerate(header.fields[ORDER])}
+        intentions = sorted(
+            intentions,
+            key=lambda one: (-one.precedence, positions.get(one.source.lower(), len(positions))),
+        )
+        name, meta = header.name, header.fields["Meta"]
+    elif intentions:
+        name, meta = intentions[0].destination, intentions[0].meta
+        meta = meta if all(intention.meta == meta for intention in intentions) else {}
+    else:
+        return None
+    return {
+        "Kind": INTENTIONS,
+        "Name": name,
+        "Sources": [_source_json(intention) for intention in intentions],
+        **({"Meta": meta} if meta else {}),
+        "CreateIndex": min(record.create_index for record in stored),
+        "ModifyIndex": max(record.modify_index for record in stored),
+    }
+
+
+def _is_orphaned(header: ConfigEntry, intentions: list[Intention]) -> bool:
+    """Return whether all intentions that were written with `header` have been deleted.
+
+    Concurrent deletions leave such a header behind, as do servers of earlier releases.
+    """
+    return bool(header.fields[ORDER]) and all(
+        intention.create_index > header.modify_index for intention in intentions
+    )
+
+
+def _source_json(intention: Intention) -> dict[str, Any]:
+    return {
+        "Name": intention.source,
+        "Action": intention.action,
+        "Description": intention.description,
+        "Precedence": intention.precedence,
+        "Type": "consul",
+    }

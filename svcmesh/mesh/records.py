@@ -64,6 +64,8 @@ class CertificateAuthority(Struct, frozen=True, array_like=True, tag="authority"
     modify_index: int = 0
     intermediate: str = ""
     """In a secondary datacenter, the certificate for `key`, signed by the primary's root."""
+    config: str = ""
+    """The JSON of the last configuration that was written (`ca_config.py`); empty if none was."""
 
     @property
     def id(self) -> str:
@@ -140,7 +142,7 @@ class ConfigEntry(Struct, frozen=True, array_like=True, tag="entry"):
     kind: str
     name: str
     fields: dict[str, Any] = {}
-    """The entry's fields as the HTTP API returns them."""
+    """The entry's fields as the HTTP API returns them. For intentions, see `entries.py`."""
     create_index: int = 0
     modify_index: int = 0
 

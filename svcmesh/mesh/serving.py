@@ -41,7 +41,7 @@ RENEWED_PER_S: Final = 50
 """The rate limit for certificates that are reissued only because of a CA rotation."""
 RENEWAL_WAIT_S: Final = 5.0
 RENEWED_BEFORE_S: Final = 365 * 86400.0
-"""A generated root is rotated this long before it expires."""
+"""A generated root is rotated this long before it expires, at the earliest."""
 ROOT_CHECK_INTERVAL_S: Final = 60.0
 
 
@@ -189,7 +189,8 @@ class MeshEndpoint:
         active, *former = authority.roots
         still_needed = [root for root in former if root.last_leaf_ends_s_utc > now]
         changed = replace(authority, roots=(active, *still_needed))
-        if active.is_ours and active.ends_s_utc - now < RENEWED_BEFORE_S:
+        last_third_s = (active.ends_s_utc - active.begins_s_utc) / 3
+        if active.is_ours and active.ends_s_utc - now < min(RENEWED_BEFORE_S, last_third_s):
             from svcmesh.mesh.certificates import with_root
 
             life_s = authority.leaf_life_s

@@ -167,11 +167,11 @@ def reject_tenancy(call: Call) -> None:
                 raise ApiError(400, f'{_INVALID} header: "{name.title()}" - {reason}')
 
 
-def row_filter(call: Call, schema: Schema) -> RowTest | None:
+def row_filter(call: Call, schema: Schema, *, status: int = 500) -> RowTest | None:
     """Compile `?filter=` into a row predicate, or return None if there is no filter.
 
     Raises:
-        ApiError: 500 if the expression is invalid for `schema`.
+        ApiError: With `status` if the expression is invalid for `schema`.
     """
     expression = call.param("filter")
     if not expression:
@@ -182,7 +182,7 @@ def row_filter(call: Call, schema: Schema) -> RowTest | None:
         return compile_filter(expression, schema)
     except FilterError as error:
         bound = "filter" if isinstance(error, FilterTooLargeError) else ""
-        raise ApiError(500, f"{FILTER_PROBLEM}: {error}", bound=bound) from None
+        raise ApiError(status, f"{FILTER_PROBLEM}: {error}", bound=bound) from None
 
 
 def near(

@@ -2,6 +2,7 @@
 
 import logging
 import time
+from functools import partial
 from typing import Any, Final
 
 from msgspec.structs import replace
@@ -12,9 +13,9 @@ from svcmesh.api.common.permissions import OPERATOR_READ, OPERATOR_WRITE
 from svcmesh.api.components import Call
 from svcmesh.api.mesh import records
 from svcmesh.errors import SvcmeshError
-from svcmesh.lib.golang.formats import parse_duration
-from svcmesh.lib.golang.json_fields import DecodeOptions, JsonFields
-from svcmesh.mesh.records import SETTINGS, CertificateAuthority
+from svcmesh.lib.loop.threads import in_thread
+from svcmesh.mesh.ca_config import ROOT_FIELDS, CaConfig, parse_config, root_spec, written_config
+from svcmesh.mesh.records import CertificateAuthority
 from svcmesh.net.http.bodies import read_fields
 from svcmesh.net.http.messages import ApiError, Response
 from svcmesh.net.http.responses import empty_response, json_response
@@ -23,7 +24,6 @@ logger = logging.getLogger("mesh")
 
 PATH: Final = "/v1/connect/ca/configuration"
 PROVIDER: Final = "consul"
-LEAF_S_MIN: Final = 3600.0
 FAILED: Final = "Bad request: Request decode failed"
 
 
@@ -37,7 +37,7 @@ async def get(call: Call) -> Response:
     authority = await records.authority_of(call)
     body = {
         "Provider": PROVIDER,
-        "Config": dict(sorted(authority.settings.items())),
+        "Config": written_config(authority),
         "State": None,
         "ForceWithoutCrossSigning": False,
         "CreateIndex": authority.create_index,
@@ -47,73 +47,69 @@ async def get(call: Call) -> Response:
 
 
 async def put(call: Call) -> Response:
-    """Update the CA configuration. A new `PrivateKey` rotates the root.
+    """Replace the CA configuration. A new `PrivateKey` or key type rotates the root.
 
-    `DistrustOld`, a svcmesh extension, stops trusting all previous roots immediately.
+    A request that only rotates the root keeps the other settings. `DistrustOld`, a svcmesh
+    extension, stops trusting all previous roots immediately.
     """
     fields = await read_fields(call.request, failed=FAILED)
-    provider = fields.string("Provider") or PROVIDER
-    config = fields.nested("Config") or JsonFields({}, DecodeOptions(failed=FAILED))
-    key, certificate = config.string("PrivateKey"), config.string("RootCert")
-    given = {name: config.raw(name) for name in SETTINGS}
-    if not key and config.string("PrivateKeyType") not in ("", "ec"):
-        text = "PrivateKeyType: only EC keys are generated; supply other key types in PrivateKey"
-        raise ApiError(400, text)
-    config.skip("PrivateKeyType", "PrivateKeyBits", "CSRMaxPerSecond", "CSRMaxConcurrent")
-    config.skip("DisableCrossSigning")
-    config.finish()
+    provider, given = fields.string("Provider") or PROVIDER, fields.mapping("Config")
     distrusts_old = fields.boolean("DistrustOld")
     fields.skip("State", "ForceWithoutCrossSigning", "CreateIndex", "ModifyIndex")
     fields.finish()
     if provider != PROVIDER:
         text = f"Provider {provider!r} is not supported: only the built-in CA is available"
         raise ApiError(500, text)
-    if certificate and not key:
-        raise ApiError(500, "RootCert: its PrivateKey is missing")
+    config = parse_config(given, fields.options)
     authority = await records.authority_of(call)
     table = await records.read(call)
-    changed = replace(authority, settings=authority.settings | _settings(given))
-    if distrusts_old and not key and not authority.roots[0].is_ours:
-        text = "DistrustOld: the active root was supplied by an operator"
-        raise ApiError(500, f"{text}, so PrivateKey and RootCert of the next root are required")
-    if key or distrusts_old:
-        changed = _with_root(changed, key, certificate, distrusts_old=distrusts_old)
+    if (config.private_key or distrusts_old) and not _without_root(given):
+        config = parse_config(_without_root(written_config(authority)) | given)
+    changed = replace(authority, settings=config.settings, config=config.public_json)
+    if _rotates(authority, config, distrusts_old=distrusts_old):
+        changed = await _with_root(changed, config, distrusts_old=distrusts_old)
     await records.put(call, table, changed)
     return empty_response()
 
 
-def _with_root(
-    authority: CertificateAuthority, key: str, certificate: str, *, distrusts_old: bool
-) -> CertificateAuthority:
-    from svcmesh.mesh.certificates import with_root, without_former
+def _without_root(config: dict[str, Any]) -> dict[str, Any]:
+    return {name: value for name, value in config.items() if name.lower() not in ROOT_FIELDS}
 
-    now = time.time()
+
+def _rotates(authority: CertificateAuthority, config: CaConfig, *, distrusts_old: bool) -> bool:
+    """Return whether `config` requires a new root.
+
+    Raises:
+        ApiError: 500 if it does, but lacks the root's private key.
+    """
+    if config.private_key:
+        return True
+    active = authority.roots[0]
+    if config.root_cert and config.root_cert.strip() != active.certificate.strip():
+        raise ApiError(500, "RootCert: its PrivateKey is missing")
+    changes_key = config.root.key not in (
+        root_spec(authority).key,
+        (active.key_type, active.key_bits),
+    )
+    if distrusts_old and not active.is_ours:
+        text = "DistrustOld: the active root was supplied by an operator"
+        raise ApiError(500, f"{text}, so PrivateKey and RootCert of the next root are required")
+    return distrusts_old or (changes_key and active.is_ours)
+
+
+async def _with_root(
+    authority: CertificateAuthority, config: CaConfig, *, distrusts_old: bool
+) -> CertificateAuthority:
+    from svcmesh.mesh.certificates import make_key, with_root, without_former
+
+    key = config.private_key or await in_thread(partial(make_key, *config.root.key))
+    certificate = config.root_cert if config.private_key else ""
     try:
         changed = with_root(
-            authority, key, certificate, leaf_life_s=authority.leaf_life_s, now_utc=now
+            authority, key, certificate, leaf_life_s=authority.leaf_life_s, now_utc=time.time()
         )
     except SvcmeshError as error:
         raise ApiError(500, f"error configuring the certificate authority: {error}") from error
     if changed is not authority:
         logger.info("rotated the service mesh CA: new root %s", changed.roots[0].id)
     return without_former(changed) if distrusts_old else changed
-
-
-def _settings(given: dict[str, Any]) -> dict[str, str]:
-    """Validate the CA's duration settings and return them as strings, skipping None values.
-
-    Raises:
-        ApiError: 500 if a value is not a duration, or `LeafCertTTL` is under one hour.
-    """
-    found: dict[str, str] = {}
-    for name, value in given.items():
-        if value is None:
-            continue
-        try:
-            seconds = parse_duration(value) if isinstance(value, str) else float(value) / 1e9
-        except (ValueError, TypeError):
-            raise ApiError(500, f'{name}: expected a duration such as "72h"') from None
-        if name == "LeafCertTTL" and seconds < LEAF_S_MIN:
-            raise ApiError(500, "leaf cert TTL must be greater or equal than 1h0m0s")
-        found[name] = value if isinstance(value, str) else f"{int(seconds)}s"
-    return found

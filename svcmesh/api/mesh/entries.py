@@ -2,20 +2,22 @@
 
 import time
 from functools import partial
-from typing import Any, Final
+from typing import Final
 
 from svcmesh.acl.authorizer import AccessLevel, RequiredAccess, Resource
 from svcmesh.api.common.authorization import authorizer_of, require
 from svcmesh.api.common.endpoints import Endpoints
+from svcmesh.api.common.parameters import row_filter
 from svcmesh.api.common.permissions import checked_by_handler
 from svcmesh.api.common.store_reads import leader_headers
 from svcmesh.api.components import Call
 from svcmesh.api.mesh import records
+from svcmesh.api.mesh.entry_selectors import SELECTORS
 from svcmesh.lib.golang.formats import parse_uint
 from svcmesh.lib.golang.json_fields import DecodeOptions, JsonFields
 from svcmesh.lib.loop.time_slicing import collect
-from svcmesh.mesh.entries import entry_changes, entry_keys, intentions_to
-from svcmesh.mesh.records import Intention, key_of
+from svcmesh.mesh.entries import entry_changes, entry_json, entry_keys, entry_names, intentions_to
+from svcmesh.mesh.records import key_of
 from svcmesh.mesh.table import MeshTable
 from svcmesh.net.http.bodies import read_json
 from svcmesh.net.http.messages import ApiError, Response
@@ -62,29 +64,27 @@ async def get(call: Call) -> Response:
     table = await records.read(call)
     if name:
         require(call, *_to_read(kind, name))
-        found = _entry_json(table, kind, name)
+        found = entry_json(table, kind, name)
         if found is None:
             text = f'Config entry not found for "{kind}" / "{name}"'
             raise ApiError(404, text, leader_headers(table.index))
         return await json_response(call, found, leader_headers(table.index))
-    names = (
-        sorted(
-            {
-                record.destination.lower(): record.destination for record in table.intentions()
-            }.values()
-        )
-        if kind == INTENTIONS
-        else [entry.name for entry in table.entries(kind)]
-    )
+    matches, names = row_filter(call, SELECTORS[kind], status=400), entry_names(table, kind)
     authorizer = authorizer_of(call)
     readable = filter(lambda name: authorizer.allows(*_to_read(kind, name)), names)
-    listed = await collect(map(partial(_entry_json, table, kind), readable))
+    listed = await collect(map(partial(entry_json, table, kind), readable))
     # Skip entries that were deleted while the list was being built.
-    return await json_response(call, [*filter(None, listed)], leader_headers(table.index))
+    kept = await collect(filter(None, listed), matches)
+    return await json_response(call, kept, leader_headers(table.index))
 
 
 async def delete(call: Call) -> Response:
-    """Delete a configuration entry. A missing entry is not an error."""
+    """Delete a configuration entry. A missing entry is not an error.
+
+    With `?cas=`, delete it only if that is its modify index, and return whether it was deleted.
+    """
+    cas = call.param("cas")
+    expected = None if cas is None else _number(cas)
     kind, _, name = call.rest.partition("/")
     if problem := kind_problem(kind):
         raise ApiError(400, problem)
@@ -94,46 +94,19 @@ async def delete(call: Call) -> Response:
     table = await records.read(call)
     _require_stored_write(call, table, kind, name)
     keys = entry_keys(table, kind, name)
+    if expected is not None:
+        is_current = expected != 0 and expected == _modify_index(table, kind, name)
+        is_deleted = is_current and await records.write(call, [], keys, keys, table)
+        return await json_response(call, is_deleted)
     if keys and not await records.write(call, [], keys, keys, table):
         raise ApiError(500, records.CHANGED)
     return await json_response(call, {})
 
 
-def _entry_json(table: MeshTable, kind: str, name: str) -> dict[str, Any] | None:
-    if kind == INTENTIONS:
-        intentions = intentions_to(table, name)
-        if not intentions:
-            return None
-        fields: dict[str, Any] = {"Sources": [_source_json(intention) for intention in intentions]}
-        if (meta := intentions[0].meta) and all(intention.meta == meta for intention in intentions):
-            fields["Meta"] = meta
-        created = min(intention.create_index for intention in intentions)
-        name = intentions[0].destination
-    else:
-        found = table.entry(kind, name)
-        if found is None:
-            return None
-        # Consul includes these empty fields, and clients compare against them.
-        fields, created = {**found.fields, "MeshGateway": {}, "Expose": {}}, found.create_index
-        name = found.name
-    changed = _modify_index(table, kind, name)
-    return {"Kind": kind, "Name": name, **fields, "CreateIndex": created, "ModifyIndex": changed}
-
-
-def _source_json(intention: Intention) -> dict[str, Any]:
-    return {
-        "Name": intention.source,
-        "Action": intention.action,
-        "Description": intention.description,
-        "Precedence": intention.precedence,
-        "Type": "consul",
-    }
-
-
 def _modify_index(table: MeshTable, kind: str, name: str) -> int:
     """Return a configuration entry's modify index, or 0 if it does not exist."""
-    stored = (table.get(key) for key in entry_keys(table, kind, name))
-    return max((record.modify_index for record in stored if record is not None), default=0)
+    found = entry_json(table, kind, name)
+    return 0 if found is None else int(found["ModifyIndex"])
 
 
 def _to_read(kind: str, name: str) -> RequiredAccess:
@@ -152,10 +125,9 @@ def _to_write(kind: str, name: str) -> RequiredAccess:
 
 def _require_stored_write(call: Call, table: MeshTable, kind: str, name: str) -> None:
     """Require write permission for the stored spellings of `name`: ACL rules are case-sensitive."""
+    stored = {entry.name for entry in table.entry_spellings(kind, name)}
     if kind == INTENTIONS:
-        stored = {intention.destination for intention in intentions_to(table, name)}
-    else:
-        stored = {entry.name for entry in table.entry_spellings(kind, name)}
+        stored |= {intention.destination for intention in intentions_to(table, name)}
     for spelling in sorted(stored - {name}):
         require(call, *_to_write(kind, spelling))
 

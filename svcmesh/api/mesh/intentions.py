@@ -16,11 +16,12 @@ from svcmesh.api.common.store_reads import leader_headers, uuid_problem
 from svcmesh.api.components import Call
 from svcmesh.api.mesh import records
 from svcmesh.api.mesh.agent import with_mesh_replica
-from svcmesh.lib.filters.schema import Schema, Text, ValueMap
+from svcmesh.lib.filters.schema import Number, Schema, Text, ValueMap
 from svcmesh.lib.golang.formats import format_rfc3339_ns
 from svcmesh.lib.golang.json_fields import JsonFields
 from svcmesh.lib.loop.time_slicing import collect
-from svcmesh.mesh.records import Intention, key_of
+from svcmesh.mesh.entries import intention_keys
+from svcmesh.mesh.records import Intention
 from svcmesh.mesh.table import MeshTable
 from svcmesh.net.http.bodies import read_fields
 from svcmesh.net.http.lists import Rows
@@ -40,6 +41,7 @@ _FILTERED: Final[Schema] = {
     "DestinationNS": Text(lambda _: "default"),
     "SourceType": Text(lambda _: "consul"),
     "Action": Text(lambda intention: intention.action),
+    "Precedence": Number(lambda intention: intention.precedence),
     "Meta": ValueMap(lambda intention: intention.meta, Text()),
 }
 
@@ -154,11 +156,12 @@ async def match(call: Call, table: MeshTable) -> Response:
     if not any(names):
         raise ApiError(400, 'Bad request: required query parameter "name" not set')
     found: dict[str, Any] = {}
-    for name in filter(None, names):
+    for given in filter(None, names):
+        name = _without_namespace(given)
         require(call, Resource.INTENTION, AccessLevel.READ, name)
         matching = table.about(source=name) if by == "source" else table.about(destination=name)
         readable = await collect(matching, partial(_is_readable, call) if by == "source" else None)
-        found[name] = await collect(map(intention_json, readable)) or None
+        found[given] = await collect(map(intention_json, readable)) or None
     return await json_response(call, found)
 
 
@@ -231,8 +234,8 @@ async def _read(call: Call, *, source: str = "", destination: str = "") -> Inten
 
 async def _delete(call: Call, table: MeshTable, intention: Intention) -> Response:
     _require_write(call, intention)
-    key = key_of(intention)
-    if not await records.write(call, [], [key], [key], table):
+    keys = intention_keys(table, intention)
+    if not await records.write(call, [], keys, keys, table):
         raise ApiError(500, records.CHANGED)
     return await json_response(call, True)
 

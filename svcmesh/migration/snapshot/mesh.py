@@ -1,21 +1,25 @@
 """Converts service mesh records. The CA is preserved, so old and new sidecars trust each other."""
 
 import time
-from typing import Any
+from typing import Any, Final
 
 import msgpack
 from msgspec.structs import replace
 
-from svcmesh.errors import IntentionError
+from svcmesh.errors import IntentionError, SvcmeshError
 from svcmesh.lib.golang.formats import parse_duration
-from svcmesh.lib.golang.json_fields import FieldError, JsonFields
+from svcmesh.lib.golang.json_fields import FieldError, JsonFields, is_empty
+from svcmesh.mesh.ca_config import parse_config
 from svcmesh.mesh.entries import entry_changes
 from svcmesh.mesh.records import SETTINGS, CertificateAuthority, Intention, Root
 from svcmesh.mesh.table import MeshTable
 from svcmesh.migration.snapshot.builder import MESH, StateBuilder, UnsupportedRecordError
 from svcmesh.migration.snapshot.kinds import RecordType
 from svcmesh.migration.snapshot.stream import Fields, RawRecord, decode_strings, go_time_ns
-from svcmesh.services.definitions.config_entries import KINDS, parse_entry
+from svcmesh.services.definitions.config_entries import KINDS, PROXY, parse_entry
+
+FREE_FORM: Final = ("Config", "Meta")
+"""Fields of a config entry in which an empty value is significant."""
 
 
 class Reader:
@@ -28,7 +32,7 @@ class Reader:
         self._keys: dict[str, str] = {}
         """Private keys by root certificate."""
         self._cluster_id, self._settings = "", dict(SETTINGS)
-        self._indexes = 1, 1
+        self._indexes, self._config = (1, 1), ""
 
     def add(self, record: RawRecord) -> None:
         if record.type == RecordType.CONFIG_ENTRY:
@@ -54,6 +58,7 @@ class Reader:
                 self._indexes = fields["CreateIndex"], fields["ModifyIndex"]
                 given = fields["Config"] or {}
                 self._settings |= {name: str(given[name]) for name in SETTINGS if given.get(name)}
+                self._config = _written_config(given)
 
     def finish(self) -> None:
         """Assemble the CA.
@@ -67,7 +72,7 @@ class Reader:
         key = self._keys.get(roots[0].certificate.strip(), "")
         if key:
             authority = CertificateAuthority(
-                self._cluster_id, roots, key, self._settings, *self._indexes
+                self._cluster_id, roots, key, self._settings, *self._indexes, config=self._config
             )
             self._builder.mesh.append(authority)
 
@@ -95,14 +100,37 @@ class Reader:
         if kind not in KINDS:
             return
         fields = decode_strings(msgpack.unpackb(raw, raw=True) if isinstance(raw, bytes) else raw)
+        if kind == PROXY:
+            fields.pop("Protocol", None)  # Consul derives it from `Config`.
         try:
-            entry = parse_entry(JsonFields(fields))
+            entry = parse_entry(JsonFields(_in_use(fields)))
         except (FieldError, IntentionError) as error:
             description = f"config entry {kind}/{fields['Name']!r:.100}: {error}"
             raise UnsupportedRecordError(MESH, description) from error
-        ids = {source["Name"]: source.get("LegacyID") for source in fields.get("Sources") or ()}
+        sources = {source["Name"]: source for source in fields.get("Sources") or ()}
         for record in entry_changes(entry, MeshTable(), now_ns=time.time_ns())[0]:
-            indexes = {"create_index": fields["CreateIndex"], "modify_index": fields["ModifyIndex"]}
-            if isinstance(record, Intention) and ids[record.source]:
-                indexes["id"] = ids[record.source].lower()
-            self._builder.mesh.append(replace(record, **indexes))
+            kept = {"create_index": fields["CreateIndex"], "modify_index": fields["ModifyIndex"]}
+            if isinstance(record, Intention) and (source := sources[record.source]).get("LegacyID"):
+                kept |= {"id": source["LegacyID"].lower(), "meta": source.get("LegacyMeta") or {}}
+            self._builder.mesh.append(replace(record, **kept))
+
+
+def _in_use(fields: Fields) -> Fields:
+    """Return an entry without the empty fields that Consul writes, including unknown ones."""
+    used = {
+        name: value for name, value in fields.items() if name in FREE_FORM or not is_empty(value)
+    }
+    if "Sources" in used:
+        used["Sources"] = [_in_use(source) for source in used["Sources"]]
+    return used
+
+
+def _written_config(given: Fields) -> str:
+    """Return the CA's `Config` in the form that svcmesh stores, or "" if that is not possible.
+
+    The configuration of another provider, such as Vault, does not apply to the built-in CA.
+    """
+    try:
+        return parse_config(given).public_json
+    except (SvcmeshError, TypeError):
+        return ""

@@ -6,6 +6,7 @@ from msgspec import Struct
 
 from svcmesh.errors import IntentionError
 from svcmesh.lib.golang.json_fields import FieldError, JsonFields
+from svcmesh.services.definitions.mesh_modes import read_mesh_gateway, read_mode, read_proxy_mode
 
 DEFAULTS: Final = "service-defaults"
 PROXY: Final = "proxy-defaults"
@@ -57,28 +58,40 @@ def parse_entry(fields: JsonFields) -> EntryDefinition:
             raise FieldError(f"Protocol: expected one of {expected}")
     else:
         parsed["Sources"] = _sources(fields)
+    if kind != INTENTIONS:
+        parsed |= _modes(fields)
     if not name:
         raise FieldError("Bad request: Name: a config entry requires a name")
     if meta := fields.strings_map("Meta"):
         parsed["Meta"] = meta
     fields.reject_unsupported(
         {
-            "mesh gateways": ("MeshGateway",),
             "exposed paths in config entries": ("Expose",),
-            "transparent proxies": ("Mode", "TransparentProxy"),
+            "transparent proxies": ("TransparentProxy",),
             "upstream defaults": ("UpstreamConfig",),
             "external destinations": ("Destination", "ExternalSNI"),
             "Envoy extensions": ("EnvoyExtensions",),
             "proxy access logs": ("AccessLogs",),
             "connection and rate limits": ("MaxInboundConnections", "RateLimits"),
             "JWT requirements": ("JWT",),
-            "mutual TLS modes": ("MutualTLSMode",),
+            "timeouts in config entries": ("LocalConnectTimeoutMs", "LocalRequestTimeoutMs"),
+            "failover policies": ("FailoverPolicy", "PrioritizeByLocality"),
             "inbound connection balancers": ("BalanceInboundConnections",),
         }
     )
     fields.skip("CreateIndex", "ModifyIndex", "Hash", "Status")
     fields.finish()
     return EntryDefinition(kind, name, parsed)
+
+
+def _modes(fields: JsonFields) -> dict[str, Any]:
+    """Read the mode fields that are set."""
+    gateway = read_mesh_gateway(fields)
+    return {
+        **read_proxy_mode(fields),
+        **read_mode(fields, "MutualTLSMode", "strict", "other mutual TLS modes"),
+        **({"MeshGateway": gateway} if gateway else {}),
+    }
 
 
 def _sources(fields: JsonFields) -> list[dict[str, Any]]:

@@ -297,3 +297,13 @@ def test_corrupt_snapshot_is_rejected(end: bytes) -> None:
 def test_unknown_skip_category_is_rejected() -> None:
     with pytest.raises(ArchiveError, match="cannot skip 'token'"):
         restored(build_snapshot(), ["token"])
+
+
+def test_empty_fields_of_current_config_entries_are_ignored() -> None:
+    unused = {"LocalRequestTimeoutMs": 0, "FailoverPolicy": None, "FromTheFuture": {"Mode": ""}}
+    kept = {"Config": {"retries": 0}, "Mode": "direct", "MutualTLSMode": "strict"}
+    entry = {"Kind": "proxy-defaults", "Name": "global", "Protocol": "http", **kept, **INDEXES}
+    store = restored(build_snapshot((22, wrapped(entry | unused))))
+    assert [one.fields for one in store.part(MeshComponent).table.every()] == [kept]
+    with pytest.raises(ArchiveError, match="LocalRequestTimeoutMs"):
+        restored(build_snapshot((22, wrapped(entry | {"LocalRequestTimeoutMs": 5}))))
