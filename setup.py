@@ -1,5 +1,7 @@
-"""Record the Git revision in every build. All other build settings are in pyproject.toml."""
+"""Record the Git revision and the date in every build. All other settings are in pyproject.toml."""
 
+import os
+import time
 from pathlib import Path
 from runpy import run_path
 
@@ -13,11 +15,17 @@ def write_revision(root: str) -> None:
     Path(root, "svcmesh/REVISION").write_text(f"{revision}\n")
 
 
+def write_build_date(root: str) -> None:
+    built_utc = time.gmtime(float(os.environ.get("SOURCE_DATE_EPOCH") or time.time()))
+    Path(root, "svcmesh/BUILD_DATE").write_text(time.strftime("%Y-%m-%dT%H:%M:%SZ\n", built_utc))
+
+
 class BuildPy(build_py):
     def run(self) -> None:
         super().run()
         if not self.editable_mode:
             write_revision(self.build_lib)
+            write_build_date(self.build_lib)
 
 
 class Sdist(sdist):

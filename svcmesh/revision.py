@@ -10,6 +10,7 @@ from pathlib import Path
 from typing import Final
 
 _REVISION_FILE: Final = Path(__file__).with_name("REVISION")
+_BUILD_DATE_FILE: Final = Path(__file__).with_name("BUILD_DATE")
 _ARCHIVED: Final = "$Format:%h$"
 """`git archive` puts the commit here (.gitattributes)."""
 _GIT: Final = ("git", "describe", "--always", "--dirty", "--exclude=*")
@@ -29,3 +30,11 @@ def revision() -> str:
             result = subprocess.run(_GIT, cwd=root, capture_output=True, text=True, check=False)  # noqa: S603 -- git
             return result.stdout.strip()
     return ""
+
+
+@cache
+def build_date() -> str:
+    """Return when the package was built, in RFC 3339. A checkout has Consul's placeholder."""
+    with suppress(OSError):
+        return _BUILD_DATE_FILE.read_text("ascii").strip()
+    return "1970-01-01T00:00:01Z"

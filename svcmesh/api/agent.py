@@ -14,7 +14,7 @@ from svcmesh.api.common.authorization import result_filter_of
 from svcmesh.api.common.endpoints import DcForwarding, Endpoints
 from svcmesh.api.common.hash_blocking import with_hash_blocking
 from svcmesh.api.common.parameters import all_of, row_filter
-from svcmesh.api.common.permissions import AGENT_READ, AGENT_WRITE, checked_by_handler
+from svcmesh.api.common.permissions import AGENT_READ, AGENT_WRITE, OPEN, checked_by_handler
 from svcmesh.api.components import AgentComponents, Call
 from svcmesh.api.coordinates import coordinate_json
 from svcmesh.api.debug_config import debug_config
@@ -29,7 +29,7 @@ from svcmesh.lib.golang.formats import error_list
 from svcmesh.net.http.lists import Rows
 from svcmesh.net.http.messages import ApiError, Response
 from svcmesh.net.http.responses import empty_response, json_response
-from svcmesh.revision import revision
+from svcmesh.revision import build_date, revision
 from svcmesh.services.definitions.checks import Ttl
 from svcmesh.services.probes.script import ScriptProbe
 
@@ -59,6 +59,7 @@ Groups = dict[str, dict[str, str]]
 def add_routes(endpoints: Endpoints) -> None:
     list_members = with_hash_blocking(endpoints.reads, members)
     endpoints.add("GET", "/v1/agent/self", self_, AGENT_READ, DcForwarding.LOCAL)
+    endpoints.add("GET", "/v1/agent/version", version, OPEN, DcForwarding.LOCAL)
     endpoints.add(
         "GET",
         "/v1/agent/members",
@@ -81,11 +82,13 @@ async def self_(call: Call) -> Response:
         {
             "Config": {
                 "Datacenter": config.datacenter,
+                "PrimaryDatacenter": config.primary_datacenter or config.datacenter,
                 "NodeName": config.node_name,
                 "NodeID": components.node_id,
                 "Revision": revision(),
                 "Server": config.server,
-                "Version": f"{CONSUL_VERSION}+svcmesh.{components.version}",
+                "Version": _reported_version(components),
+                "BuildDate": build_date(),
             },
             "DebugConfig": debug_config(
                 config, node_id=components.node_id, version=components.version
@@ -97,6 +100,21 @@ async def self_(call: Call) -> Response:
             **_xds_section(config),
         },
     )
+
+
+async def version(call: Call) -> Response:
+    body = {
+        "SHA": revision(),
+        "BuildDate": build_date(),
+        "HumanVersion": _reported_version(call.components),
+        "FIPS": "",
+    }
+    return await json_response(call, body)
+
+
+def _reported_version(components: AgentComponents) -> str:
+    """Return the Consul version, with the svcmesh version as its build metadata."""
+    return f"{CONSUL_VERSION}+svcmesh.{components.version}"
 
 
 def _xds_section(config: AgentConfig) -> dict[str, object]:

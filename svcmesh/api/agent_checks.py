@@ -118,17 +118,23 @@ async def update(call: Call) -> Response:
         status = HealthStatus(given)
     except ValueError:
         raise ApiError(400, f"Invalid check status: '{given}'") from None
-    require_check_write(call, call.rest)
-    await asyncio.shield(call.components.local.report(call.rest, status, output))
-    return empty_response()
+    return await _report(call, status, output)
 
 
 def _reporter(status: HealthStatus) -> Handler:
     async def report(call: Call) -> Response:
         """Set a TTL check's status, with `?note=` as its output."""
-        note = call.param("note") or ""
-        require_check_write(call, call.rest)
-        await asyncio.shield(call.components.local.report(call.rest, status, note))
-        return empty_response()
+        return await _report(call, status, call.param("note") or "")
 
     return report
+
+
+async def _report(call: Call, status: HealthStatus, output: str) -> Response:
+    check_id, local = call.rest, call.components.local
+    require_check_write(call, check_id)
+    if check_id not in local.running.table:
+        # Current clients register again if they find the first sentence, older ones the second.
+        text = f'Unknown check ID "{check_id}". CheckID "{check_id}" does not have associated TTL'
+        raise ApiError(404, text)
+    await asyncio.shield(local.report(check_id, status, output))
+    return empty_response()

@@ -7,6 +7,7 @@ from dnsserver.names import CONNECT
 from svcmesh.api.common import selectors
 from svcmesh.api.common.authorization import result_filter_of
 from svcmesh.api.common.blocking import Read
+from svcmesh.api.common.central_config import add_instance_list
 from svcmesh.api.common.endpoints import Endpoints
 from svcmesh.api.common.instances import instances
 from svcmesh.api.common.parameters import all_of, flag, near, node_meta, row_filter
@@ -28,8 +29,8 @@ from svcmesh.net.http.lists import Rows, RowTest
 
 
 def add_routes(endpoints: Endpoints) -> None:
-    endpoints.add_read("/v1/health/service/", service, ONE_SERVICE, "service name")
-    endpoints.add_read("/v1/health/connect/", connect, ONE_SERVICE, "service name")
+    add_instance_list(endpoints, "/v1/health/service/", service)
+    add_instance_list(endpoints, "/v1/health/connect/", connect)
     endpoints.add_read("/v1/health/ingress/", ingress, KNOWN, "service name")
     endpoints.add_read("/v1/health/node/", node, ONE_NODE, "node name")
     endpoints.add_read("/v1/health/checks/", checks, ONE_SERVICE, "service name")

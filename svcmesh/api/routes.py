@@ -81,9 +81,11 @@ LAZY_AREAS: Final = {
     "node": ("/v1/node/",),
     "operator": ("/v1/operator/autopilot/", "/v1/operator/raft/"),
     "overview": ("/v1/agent/changes", "/v1/agent/datacenters", "/v1/agent/overview"),
+    "peerings": ("/v1/exported-services", "/v1/imported-services", "/v1/peering"),
     "prepared_queries": ("/v1/query",),
     "snapshot": ("/v1/snapshot",),
     "txn": ("/v1/txn",),
+    "usage": ("/v1/operator/usage",),
     "why": ("/v1/agent/doctor", "/v1/agent/why/"),
 }
 """Rarely used endpoint modules and their path prefixes.
@@ -95,6 +97,7 @@ LEADERLESS_S: Final = 7.0
 """How long a forwarded request waits for a leader to be elected, as in Consul."""
 LEADERLESS_PAUSE_S: Final = 0.1
 
+DEFAULT_POLICY_HEADER: Final = "X-Consul-Default-ACL-Policy"
 
 CACHE_BYPASS_HEADERS: Final = frozenset({"cache-control", *TENANCY_HEADERS})
 """Request headers, other than `Accept-Encoding`, that affect catalog reads."""
@@ -140,6 +143,7 @@ class HttpApi:
         self._bounds = bounds or ConnectionLimiter(
             per_client_max=lambda: components.config.limits.http_max_conns_per_client
         )
+        default_policy = config.acl.default_policy if config.acl.enabled else "allow"
         self._server = HttpServer(
             self._dispatcher.handle,
             self._cached_response,
@@ -149,7 +153,7 @@ class HttpApi:
             hosts=guard.known_hosts,
             has_tokens=components.acl_resolver is not None,
             limiter=self._bounds,
-            headers=guard.headers,
+            headers={DEFAULT_POLICY_HEADER: default_policy, **guard.headers},
             unix_sockets=unix_socket_settings(config),
             tls=tls,
             handshake_timeout_s=config.limits.https_handshake_timeout_s,

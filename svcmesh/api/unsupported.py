@@ -13,6 +13,10 @@ from svcmesh.net.http.messages import ApiError, Response
 UNSUPPORTED: Final = {
     "/v1/discovery-chain/": ("GET POST", "discovery chains are not supported"),
     "/v1/internal/ui/gateway-intentions/": ("GET", "gateways are not supported"),
+    "/v1/agent/metrics/stream": (
+        "GET",
+        "streaming metrics is not supported: poll /v1/agent/metrics",
+    ),
 }
 """Consul's methods and the error message, by path or by prefix (ending in a slash)."""
 

@@ -12,7 +12,13 @@ from msgspec.structs import replace
 
 from svcmesh.mesh.records import ConfigEntry, Intention, Key, Record, key_of
 from svcmesh.mesh.table import MeshTable
-from svcmesh.services.definitions.config_entries import INTENTIONS, PROXY, EntryDefinition
+from svcmesh.services.definitions.config_entries import (
+    DEFAULTS,
+    GLOBAL,
+    INTENTIONS,
+    PROXY,
+    EntryDefinition,
+)
 
 ORDER: Final = "Order"
 """The field of a header that lists the lowercase source names."""
@@ -141,3 +147,31 @@ def _source_json(intention: Intention) -> dict[str, Any]:
         "Precedence": intention.precedence,
         "Type": "consul",
     }
+
+
+def merged_proxy(table: MeshTable, proxy: dict[str, Any]) -> dict[str, Any]:
+    """Return the `Proxy` of a registration, completed by the config entries that apply to it."""
+    defaults = _defaults_of(table, proxy["DestinationServiceName"])
+    merged = proxy | {name: value for name, value in defaults.items() if not proxy.get(name)}
+    if "Config" in defaults:
+        merged["Config"] = defaults["Config"] | proxy.get("Config", {})
+    if "Upstreams" in proxy:
+        merged["Upstreams"] = [_merged_upstream(table, one) for one in proxy["Upstreams"]]
+    return merged
+
+
+def _merged_upstream(table: MeshTable, upstream: dict[str, Any]) -> dict[str, Any]:
+    config = _defaults_of(table, upstream["DestinationName"]).get("Config", {})
+    if upstream["DestinationType"] != "service" or "protocol" not in config:
+        return upstream
+    return upstream | {"Config": {"protocol": config["protocol"], **upstream.get("Config", {})}}
+
+
+def _defaults_of(table: MeshTable, service: str) -> dict[str, Any]:
+    """Return the proxy fields that `service-defaults`, or else `proxy-defaults`, set."""
+    fields: dict[str, Any] = {}
+    for entry in filter(None, (table.entry(PROXY, GLOBAL), table.entry(DEFAULTS, service))):
+        fields |= {name: value for name, value in entry.fields.items() if value and name != "Meta"}
+    if protocol := fields.pop("Protocol", ""):
+        fields["Config"] = fields.get("Config", {}) | {"protocol": protocol}
+    return fields

@@ -7,6 +7,7 @@ neither can be forgotten.
 from collections.abc import Awaitable, Callable
 from functools import partial
 from operator import attrgetter
+from typing import Final
 
 from msgspec import Struct
 
@@ -23,6 +24,9 @@ from svcmesh.net.http.routing import Router
 
 __all__ = ["DcForwarding", "Endpoint", "Endpoints"]
 
+UNKNOWN_PATH: Final = "Invalid URL path: not a recognized HTTP API endpoint"
+"""Consul's text, by which Terraform detects that enterprise endpoints are missing."""
+
 
 class Endpoint(Struct, frozen=True):
     """The path, ACL permission and datacenter forwarding mode declared for an endpoint."""
@@ -36,7 +40,7 @@ class Endpoints:
     """The registry of all HTTP endpoints, filled once at startup."""
 
     def __init__(self, reads: ReadService, acl_resolver: AclResolver | None) -> None:
-        self.router = Router[AgentComponents]()
+        self.router = Router[AgentComponents](UNKNOWN_PATH)
         self.reads = reads
         """Serves catalog reads, including blocking queries."""
         self.declared: dict[tuple[str, str], Endpoint] = {}

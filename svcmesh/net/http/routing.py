@@ -80,7 +80,9 @@ class RoutesNotLoadedError(SvcmeshError):
 class Router(Generic[Parts]):
     """Maps HTTP methods and paths to routes. Rarely used routes can be loaded on first use."""
 
-    def __init__(self) -> None:
+    def __init__(self, not_found: str = "") -> None:
+        """`not_found` is the body of the 404 response to an unknown path."""
+        self._not_found = not_found
         self._exact: dict[str, dict[str, Route[Parts]]] = {}
         self._prefixes: dict[str, dict[str, Route[Parts]]] = {}
         self._method_errors: dict[str, Callable[[str, str], ApiError]] = {}
@@ -176,7 +178,7 @@ class Router(Generic[Parts]):
         for prefixes in self._lazy:
             if path.startswith(prefixes):
                 raise RoutesNotLoadedError(partial(self._load, prefixes))
-        raise ApiError(404, "")
+        raise ApiError(404, self._not_found)
 
 
 def redirect_error(path: str, query: str = "", *, is_escaped: bool = False) -> ApiError:

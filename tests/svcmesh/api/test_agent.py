@@ -12,7 +12,7 @@ from svcmesh.config.reloading import DefinitionChanges, Reload, SettingChange
 from svcmesh.config.settings.agent import BY_PATH
 from svcmesh.errors import ConfigError, NameReservedError, StorageError
 from svcmesh.net.rpc import Callers
-from svcmesh.revision import revision
+from svcmesh.revision import build_date, revision
 from tests.svcmesh.api.client import Client, serving
 from tests.svcmesh.api.fakes import NODE_ID, FakeAgent, FakePool, config, member
 
@@ -22,6 +22,8 @@ async def test_self_describes_config_member_and_statistics() -> None:
         answer = (await client.get("/v1/agent/self")).json
         assert answer["Config"] == {
             "Datacenter": "dc1",
+            "PrimaryDatacenter": "dc1",
+            "BuildDate": build_date(),
             "NodeName": "n1",
             "NodeID": NODE_ID,
             "Revision": revision(),

@@ -36,6 +36,8 @@ CONSUL_ROUTES = """
     operator/autopilot/configuration operator/autopilot/health operator/raft/configuration
     operator/raft/peer query session/create session/destroy session/info session/list session/node
     session/renew snapshot status/leader status/peers
+    agent/metrics/stream agent/version exported-services imported-services operator/usage peering
+    peerings
 """
 
 
