@@ -232,7 +232,11 @@ class ChangeLog:
             self._evict(list(islice(self._changes, SPARE)))
 
     def settle(self, *, through: int, now_utc: float, age_s_max: float) -> None:
-        """Merge frequent changes up to entry `through`, and evict those older than the limit."""
+        """Compact the log, and evict entries older than `age_s_max`.
+
+        For a check, node or instance that changes often, older entries numbered up to `through` are
+        merged into one per hour. The latest entry of a check that is still failing is not evicted.
+        """
         for subject in self._busy:
             self._merge_hourly(subject, through)
         self._busy.clear()
@@ -288,7 +292,11 @@ class ChangeLog:
         numbers[:-DETAILED] = retained
 
     def note(self, *changes: ViewChange, is_synced: bool, now_utc: float) -> None:
-        """Log changes to the view. If not `is_synced`, they are treated as existing state."""
+        """Add log entries for changes to the catalog view.
+
+        If `is_synced` is false, the changes come from the initial sync, so they describe existing
+        state rather than something that just happened.
+        """
         for change in changes:
             match change:
                 case RecordChanged():

@@ -110,7 +110,11 @@ class KeySpace:
             yield KvEntry._make(self._entries[key])
 
     def find_keys(self, prefix: str, separator: str = "") -> Steps[list[str]]:
-        """List the keys under `prefix`, truncated after the next `separator` and deduplicated."""
+        """List the keys under `prefix` in order, as `GET /v1/kv/PREFIX?keys` does.
+
+        With `separator`, each key is cut after the first separator that follows the prefix, and
+        duplicates are removed.
+        """
         found: list[str] = []
         walk = self.walk(prefix, skips=bool(separator))
         for names in walk.names():
@@ -126,9 +130,10 @@ class KeySpace:
         return self.index if entry is None else entry[MODIFY_INDEX]
 
     def find_prefix_index(self, prefix: str) -> Steps[int]:
-        """Return the index of the last change under `prefix`, as of the last step.
+        """Return the index of the last change to any key under `prefix`, including deletions.
 
-        If no key has that prefix, return the index of the whole KV store.
+        The result is current when the generator finishes. If no key has that prefix, return the
+        index of the whole KV store.
         """
         index = yield from self._find_last_change(prefix)
         has_any = next(self._entries.keys(below(prefix)), None) is not None
@@ -210,9 +215,10 @@ class KeySpace:
         return found + changed
 
     def find_changes(self, after: int, prefix: str, *, is_exact: bool) -> Steps[list[Changed]]:
-        """Return the changes after an index under `prefix` (or to that key), oldest first.
+        """Return the changes to keys under `prefix` since the index `after`, oldest first.
 
-        If there are many, only the first are returned. Continue from the index of the last one.
+        With `is_exact`, `prefix` is a single key. Only about `CHANGES_MAX` changes are returned. To
+        get the rest, call again with the index of the last one.
 
         Raises:
             CompactedError: Some of the changes may no longer be in the history.
@@ -430,7 +436,10 @@ class KeySpace:
                 break
 
     def has_dropped(self, name: str, *, is_exact: bool) -> bool:
-        """Return whether the key `name` (or any under it, unless `is_exact`) awaits `clean_up`."""
+        """Return whether a large recursive delete that still awaits `clean_up` affected `name`.
+
+        `name` is a key if `is_exact` is set, and otherwise a prefix.
+        """
         if is_exact:
             return self._entries.get(name) is None and self._entries.peek(name) is not None
         return self._has_dropped(name)
@@ -526,7 +535,7 @@ class KeySpace:
         self.index, self._history_floor, self._forgotten_index = index, floor, forgotten
 
     def reset_history(self, *, index: int) -> None:
-        """Discard the history and tombstones, and restart at `index`, after a snapshot restore."""
+        """Discard the change history and tombstones after a restore, and continue from `index`."""
         self._history.clear()
         self._history_bytes = 0
         self._deleted.clear()

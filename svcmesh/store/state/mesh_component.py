@@ -39,7 +39,11 @@ class MeshComponent:
         return {CommandKind.MESH_CHANGE: self._change}
 
     def snapshot_header(self) -> dict[str, Any]:
-        """Return the snapshot header fields. Empty if unused, for the sake of older releases."""
+        """Return the mesh records as snapshot header fields.
+
+        The result is empty before the first mesh change, so that older releases can still read the
+        snapshot.
+        """
         if not self.table.index:
             return {}
         frozen = (*self.table.edition, pack_records(self.table.every()))

@@ -100,7 +100,11 @@ def _prefix_index(store: StoreState, prefix: str, *_: str) -> Steps[int]:
 
 
 def _at(store: StoreState, prefix: str, revision: int, is_exact: bool) -> Steps[StateQueryResult]:
-    """Return [oldest revision, entries at `revision`]. The entries are None if compacted."""
+    """Read the entries under `prefix` (or that key, if `is_exact`) as of a past revision.
+
+    The result's value is [oldest revision still in the history, entries]. The entries are None if
+    `revision` is older than that.
+    """
     index, floor = min(revision, store.index), store.keys.history_floor
     try:
         entries = yield from store.keys.find_at(revision, prefix, is_exact=is_exact)
@@ -139,7 +143,10 @@ def _intention_edits(store: StoreState, since_ms: int) -> StateQueryResult:
 
 
 def _revisions(store: StoreState, key: str) -> StateQueryResult:
-    """Return a key's revisions as [index, entry or None, time (ms), accessor], newest first."""
+    """List a key's retained revisions, newest first, up to `REVISIONS_BYTES_MAX` in total.
+
+    Each is [index, entry or None if deleted, wall-clock time (ms), accessor ID of the writer].
+    """
     found, size_bytes = list[Any](), 0
     for index, row in store.keys.revisions(key):
         size_bytes += 0 if row is None else len(row[1])
@@ -151,9 +158,11 @@ def _revisions(store: StoreState, key: str) -> StateQueryResult:
 
 
 def _changes(store: StoreState, prefix: str, after: int, is_exact: bool) -> Steps[StateQueryResult]:
-    """Return [floor, changes after the index `after`]. The changes are None if compacted.
+    """List the changes under `prefix` (or to that key, if `is_exact`) since the index `after`.
 
-    `floor` is the oldest retained revision if `after` is 0 or was compacted, and otherwise 0.
+    The result's value is [floor, changes]. Each change is [index, key, entry or None if deleted].
+    `changes` is empty if `after` is 0, and None if the history no longer reaches back to `after`.
+    In those two cases `floor` is the oldest revision in the history, and otherwise it is 0.
     """
     if not after:
         return StateQueryResult(store.keys.index, [store.keys.history_floor, []])
