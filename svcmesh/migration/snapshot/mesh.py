@@ -61,9 +61,10 @@ class Reader:
                 self._config = _written_config(given)
 
     def finish(self) -> None:
-        """Assemble the CA.
+        """Build the certificate authority from the collected roots, key and settings.
 
-        If its key is external, as with Vault, omit it so a new CA is created.
+        If the snapshot lacks the active root's private key, as with the Vault provider, the CA is
+        omitted, and svcmesh later creates a new one.
         """
         self._roots.sort(key=lambda pair: not pair[0])
         if not self._roots or not self._roots[0][0] or not self._cluster_id:
