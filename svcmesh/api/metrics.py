@@ -36,7 +36,8 @@ async def metrics(call: Call) -> Response:
     components = call.components
     components.metrics.refresh()
     values = gauges(components) | await _problems(components)
-    if call.param("format") == "prometheus":
+    accepted = call.request.headers.get("accept", "")
+    if call.param("format") == "prometheus" or "application/openmetrics-text" in accepted:
         prometheus = await import_in_thread("svcmesh.api.prometheus")
         text: Response = prometheus.text_of(components, values)
         return text

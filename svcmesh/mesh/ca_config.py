@@ -9,7 +9,7 @@ from msgspec import Struct
 from svcmesh.errors import SvcmeshError
 from svcmesh.lib.golang.formats import parse_duration
 from svcmesh.lib.golang.json_fields import DecodeOptions, JsonFields
-from svcmesh.mesh.records import SETTINGS, CertificateAuthority
+from svcmesh.mesh.records import SETTINGS, CertificateAuthority, unpack_records_untrusted
 
 LEAF_LIFE_S_MIN: Final = 3600.0
 LIFE_S_MAX: Final = 250 * 365 * 86400.0
@@ -85,6 +85,22 @@ def written_config(authority: CertificateAuthority) -> dict[str, Any]:
 def root_spec(authority: CertificateAuthority) -> RootSpec:
     """Return how to generate the next root of `authority`."""
     return parse_config(json.loads(authority.config)).root if authority.config else RootSpec()
+
+
+def has_root_settings(packed_records: bytes) -> bool:
+    """Return whether mesh records contain a CA that generates its roots in a non-default way.
+
+    A secondary datacenter's CA generates no roots. Malformed records are rejected when applied.
+    """
+    try:
+        return any(
+            isinstance(record, CertificateAuthority)
+            and not record.intermediate
+            and root_spec(record) != RootSpec()
+            for record in unpack_records_untrusted(packed_records)
+        )
+    except (SvcmeshError, ValueError, TypeError):
+        return False
 
 
 def _duration(fields: JsonFields, name: str) -> str:

@@ -24,11 +24,13 @@ FILTER_PROBLEM: Final = "Failed to create boolean expression evaluator"
 _INVALID: Final = "Bad request: Invalid"
 _NO_NAMESPACES: Final = "there are no namespaces"
 _NO_PARTITIONS: Final = "there are no partitions"
+_NO_SAMENESS_GROUPS: Final = "there are no sameness groups"
 _TENANCY_PARAMETERS: Final = {
     "ns": _NO_NAMESPACES,
     "partition": _NO_PARTITIONS,
     "peer": "there are no cluster peerings",
-    "sg": "there are no sameness groups",
+    "sg": _NO_SAMENESS_GROUPS,
+    "sameness-group": _NO_SAMENESS_GROUPS,
 }
 TENANCY_HEADERS: Final = {
     "x-consul-namespace": _NO_NAMESPACES,

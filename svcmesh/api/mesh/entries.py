@@ -9,7 +9,6 @@ from svcmesh.api.common.authorization import authorizer_of, require
 from svcmesh.api.common.endpoints import Endpoints
 from svcmesh.api.common.parameters import row_filter
 from svcmesh.api.common.permissions import checked_by_handler
-from svcmesh.api.common.store_reads import leader_headers
 from svcmesh.api.components import Call
 from svcmesh.api.mesh import records
 from svcmesh.api.mesh.entry_selectors import SELECTORS
@@ -67,15 +66,15 @@ async def get(call: Call) -> Response:
         found = entry_json(table, kind, name)
         if found is None:
             text = f'Config entry not found for "{kind}" / "{name}"'
-            raise ApiError(404, text, leader_headers(table.index))
-        return await json_response(call, found, leader_headers(table.index))
+            raise ApiError(404, text, records.headers(call, table))
+        return await json_response(call, found, records.headers(call, table))
     matches, names = row_filter(call, SELECTORS[kind], status=400), entry_names(table, kind)
     authorizer = authorizer_of(call)
     readable = filter(lambda name: authorizer.allows(*_to_read(kind, name)), names)
     listed = await collect(map(partial(entry_json, table, kind), readable))
     # Skip entries that were deleted while the list was being built.
     kept = await collect(filter(None, listed), matches)
-    return await json_response(call, kept, leader_headers(table.index))
+    return await json_response(call, kept, records.headers(call, table))
 
 
 async def delete(call: Call) -> Response:

@@ -12,7 +12,7 @@ from svcmesh.api.common.authorization import authorizer_of, require
 from svcmesh.api.common.endpoints import DcForwarding, Endpoints
 from svcmesh.api.common.parameters import all_of, row_filter
 from svcmesh.api.common.permissions import checked_by_handler
-from svcmesh.api.common.store_reads import leader_headers, uuid_problem
+from svcmesh.api.common.store_reads import uuid_problem
 from svcmesh.api.components import Call
 from svcmesh.api.mesh import records
 from svcmesh.api.mesh.agent import with_mesh_replica
@@ -67,7 +67,7 @@ async def list_(call: Call) -> Response:
     table = await records.read(call)
     keep = all_of(partial(_is_readable, call), row_filter(call, _FILTERED))
     rows = Rows(table.intentions(), intention_json, keep=keep)
-    return await json_response(call, rows, leader_headers(table.index))
+    return await json_response(call, rows, records.headers(call, table))
 
 
 async def create(call: Call) -> Response:
@@ -88,9 +88,9 @@ async def get(call: Call) -> Response:
     table = await records.read(call)
     found = table.intention(_id(call))
     if found is None:
-        raise ApiError(404, "Intention not found", leader_headers(table.index))
+        raise ApiError(404, "Intention not found", records.headers(call, table))
     require(call, Resource.INTENTION, AccessLevel.READ, found.destination)
-    return await json_response(call, intention_json(found), leader_headers(table.index))
+    return await json_response(call, intention_json(found), records.headers(call, table))
 
 
 async def update(call: Call) -> Response:
@@ -119,8 +119,8 @@ async def get_exact(call: Call) -> Response:
     table = await records.read(call)
     found = table.between(source, destination)
     if found is None:
-        raise ApiError(404, "Intention not found", leader_headers(table.index))
-    return await json_response(call, _exact_json(found), leader_headers(table.index))
+        raise ApiError(404, "Intention not found", records.headers(call, table))
+    return await json_response(call, _exact_json(found), records.headers(call, table))
 
 
 async def put_exact(call: Call) -> Response:

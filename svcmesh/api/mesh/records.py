@@ -1,18 +1,23 @@
 """Helpers for the endpoints that read and write service mesh records on the leader."""
 
 from collections.abc import Callable, Iterable
+from contextlib import suppress
+from functools import partial
 from typing import Final
 
 from svcmesh.api.common.authorization import Permission
 from svcmesh.api.common.endpoints import DcForwarding, Endpoints
-from svcmesh.api.common.leader import at_leader, at_mesh_primary
-from svcmesh.api.common.store_reads import read_records
+from svcmesh.api.common.leader import at_leader, at_mesh_primary, forward_to_leader
+from svcmesh.api.common.parameters import read_options
+from svcmesh.api.common.readiness import contact_headers
+from svcmesh.api.common.store_reads import leader_headers, read_records
 from svcmesh.api.components import Call, Handler
 from svcmesh.errors import SvcmeshError
 from svcmesh.mesh.records import CertificateAuthority, Key, Record, key_of
 from svcmesh.mesh.serving import NotEnabledError
+from svcmesh.mesh.state import MeshState, wait_for
 from svcmesh.mesh.table import MeshTable
-from svcmesh.net.http.messages import ApiError
+from svcmesh.net.http.messages import ApiError, HandlerResult, await_result
 
 CHANGED: Final = "The record was modified concurrently: try again"
 
@@ -23,10 +28,51 @@ def leader_routes(
     """Return a function that adds leader routes, with writes sent to the primary datacenter."""
 
     def add(method: str, path: str, handler: Handler) -> None:
-        answer = handler if method == "GET" else at_mesh_primary(handler)
-        endpoints.add(method, path, at_leader(answer), permission, DcForwarding.ANY)
+        answer = (
+            with_stale_reads(handler) if method == "GET" else at_leader(at_mesh_primary(handler))
+        )
+        endpoints.add(method, path, answer, permission, DcForwarding.ANY)
 
     return add
+
+
+def with_stale_reads(handler: Handler) -> Handler:
+    """Wrap `handler` to run on the leader, except that `?stale` works without one.
+
+    A server then reads its own state. A client agent falls back to its replica.
+    """
+    on_leader = at_leader(handler)
+
+    async def handle(call: Call) -> HandlerResult:
+        if not _is_stale(call):
+            return await await_result(on_leader(call))
+        if call.components.mesh.store is None:
+            with suppress(SvcmeshError):
+                return await forward_to_leader(call)
+        return await await_result(handler(call))
+
+    return handle
+
+
+def _is_stale(call: Call) -> bool:
+    """Return whether `call` is a read that may be served from this agent's state."""
+    return (
+        call.request.method == "GET"
+        and not call.components.store.access.is_leader
+        and read_options(call).consistency == "stale"
+    )
+
+
+def headers(call: Call, table: MeshTable) -> dict[str, str]:
+    """Return the query headers of a response that is built from the result of `read`."""
+    if not _is_stale(call):
+        return leader_headers(table.index)
+    has_leader, age_s = bool(call.components.store.leader_id), call.components.mesh.known.age_s
+    return {
+        **leader_headers(table.index),
+        "X-Consul-Effective-Consistency": "stale",
+        **contact_headers(has_leader, round(age_s * 1000)),
+    }
 
 
 async def authority_of(call: Call) -> CertificateAuthority:
@@ -55,9 +101,18 @@ async def read(call: Call) -> MeshTable:
     Raises:
         ApiError: There is no leader, or the query parameters are invalid.
     """
-    store = call.components.mesh.store
-    assert store is not None
-    return await read_records(call, store.read)
+    mesh = call.components.mesh
+    if _is_stale(call):
+        return await read_records(call, partial(_read_local, mesh.known))
+    assert mesh.store is not None
+    return await read_records(call, mesh.store.read)
+
+
+async def _read_local(known: MeshState, *, index: int, wait_s: float) -> MeshTable:
+    await known.use()
+    if index:
+        await wait_for(known, lambda table: max(1, table.index) != index, wait_s=wait_s)
+    return known.table
 
 
 async def write(

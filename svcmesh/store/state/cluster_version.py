@@ -47,6 +47,9 @@ SEQUENCE_PRUNING: Final = 7
 EDIT_HISTORY: Final = 7
 """Queries for the old and new values of keys and intentions."""
 
+CA_ROOT_SETTINGS: Final = 7
+"""`RootCertTTL` and the key type of the mesh CA. Older servers drop them from its record."""
+
 LATEST: Final = SEQUENCE_PRUNING
 """The highest cluster version that this release supports."""
 
@@ -109,6 +112,14 @@ def _is(*kinds: CommandKind, restores: str = "") -> FeatureTest:
     return is_in
 
 
+def _configures_ca_roots(kind: CommandKind | None, body: Any) -> bool:  # noqa: ANN401 -- as in `VersionedFeature`
+    if kind is not CommandKind.MESH_CHANGE:
+        return False
+    from svcmesh.mesh.ca_config import has_root_settings  # lazy: few agents need it
+
+    return has_root_settings(body[0])
+
+
 _restores_raw_names: Final = _is(restores=RAW_NAMES_KEY)
 
 VERSIONED_FEATURES: Final[tuple[VersionedFeature, ...]] = (
@@ -142,6 +153,9 @@ VERSIONED_FEATURES: Final[tuple[VersionedFeature, ...]] = (
         KEY_AUDIT, "a snapshot with key modification times", _is(restores=KEY_AUDIT_KEY)
     ),
     VersionedFeature(MESH, "the service mesh", _is(CommandKind.MESH_CHANGE, restores=MESH_KEY)),
+    VersionedFeature(
+        CA_ROOT_SETTINGS, "RootCertTTL or a key type for the mesh CA", _configures_ca_roots
+    ),
     VersionedFeature(
         CUTOVER,
         "store cutover from Consul",

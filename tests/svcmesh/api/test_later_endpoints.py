@@ -84,3 +84,15 @@ async def test_merged_blocking_query_returns_when_a_config_entry_changes(client:
     answer = await waiting
     assert answer.index > index
     assert answer.json[0]["Service"]["Proxy"]["Config"]["protocol"] == "http2"
+
+
+async def test_sameness_group_is_rejected_under_the_name_that_go_clients_send(
+    client: Client,
+) -> None:
+    answer = await client.get("/v1/health/service/web?sameness-group=east")
+    assert (answer.status, "sameness-group" in answer.text) == (400, True)
+
+
+async def test_openmetrics_client_gets_the_prometheus_format(client: Client) -> None:
+    accept = {"Accept": "application/openmetrics-text; version=1.0.0"}
+    assert "# TYPE" in (await client.get("/v1/agent/metrics", **accept)).text

@@ -8,6 +8,7 @@ from urllib.parse import quote
 import pytest
 
 from tests.svcmesh.api.client import Client
+from tests.svcmesh.api.fakes import FakeAgent
 
 CA = "/v1/connect/ca/configuration"
 EXACT = "/v1/connect/intentions/exact"
@@ -176,3 +177,11 @@ async def test_config_entries_can_be_filtered(client: Client) -> None:
     (found,) = (await client.get(path + quote('Protocol == "http"'))).json
     assert found["Name"] == "web"
     assert (await client.get(path + quote('Color == "red"'))).status == 400
+
+
+async def test_stale_reads_need_no_leader(client: Client, agent: FakeAgent) -> None:
+    await client.put(f"{EXACT}?source=web&destination=db", json={"Action": "deny"})
+    agent.store.is_leader = False
+    for path in ("/v1/config/service-intentions", "/v1/connect/intentions"):
+        answer = await client.get(f"{path}?stale")
+        assert (len(answer.json), answer.headers["X-Consul-Effective-Consistency"]) == (1, "stale")
