@@ -21,9 +21,9 @@ from svcmesh.api.debug_config import debug_config
 from svcmesh.api.status import leader_address
 from svcmesh.cluster.lan.servers import server_address
 from svcmesh.cluster.lan.tags import is_server
-from svcmesh.compatibility import CONSUL_VERSION, ENVOY_VERSIONS
 from svcmesh.config import AgentConfig
 from svcmesh.errors import ConfigError, JoinUnreachableError
+from svcmesh.lib.compatibility import CONSUL_VERSION, ENVOY_VERSIONS
 from svcmesh.lib.filters.schema import Number, Schema, Text, ValueMap
 from svcmesh.lib.golang.formats import error_list
 from svcmesh.net.http.lists import Rows
