@@ -5,7 +5,7 @@ from functools import partial
 
 from svcmesh.acl.agent_tokens import AgentTokenStore
 from svcmesh.agent.settings import node_record
-from svcmesh.api.common.rows import definition_json, local_check_json
+from svcmesh.api.common.rows import local_check_json, local_service_json
 from svcmesh.api.coordinates import coordinate_json
 from svcmesh.catalog.catalog import Catalog
 from svcmesh.cluster.lan.lan import LanPool
@@ -21,6 +21,7 @@ from svcmesh.net.tls.contexts import TlsMaterial
 from svcmesh.queries.failover import QueryFailover
 from svcmesh.services.active import ActiveServices
 from svcmesh.services.checks.alias import CatalogNodes
+from svcmesh.services.definitions.placement import locality_json
 
 
 def create_coexistence(
@@ -41,6 +42,7 @@ def create_coexistence(
             "Address": record.address,
             "TaggedAddresses": record.tagged_addresses,
             "Meta": record.meta,
+            "Locality": record.locality and locality_json(record.locality),
         }
 
     agent = Agent(
@@ -50,7 +52,7 @@ def create_coexistence(
         view=catalog.view,
         others=CatalogNodes(catalog.view, catalog.readiness, own_name=at_start.node_name),
         node=node,
-        service=definition_json,
+        service=partial(local_service_json, at_start),
         check=lambda record: local_check_json(at_start.node_name, record),
         agent_token=lambda: at_start.consul.token or tokens.agent,
         default_token=lambda: tokens.default,

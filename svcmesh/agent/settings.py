@@ -43,6 +43,7 @@ def node_record(config: AgentConfig) -> NodeRecord:
         datacenter=config.datacenter,
         tagged_addresses=config.tagged_addresses,
         meta={**config.node_meta, "consul-network-segment": ""},
+        locality=config.locality,
     )
 
 
@@ -82,6 +83,7 @@ def local_settings(config: AgentConfig) -> LocalSettings:
         range(ports.sidecar_min_port, ports.sidecar_max_port + 1)
         if ports.sidecar_min_port > 0
         else range(0),
+        config.locality,
     )
 
 

@@ -11,7 +11,7 @@ from svcmesh.acl.authorizer import AccessLevel, Resource
 from svcmesh.api.common.authorization import require
 from svcmesh.api.common.endpoints import DcForwarding, Endpoints
 from svcmesh.api.common.permissions import CATALOG, SERVICE_READ
-from svcmesh.api.common.rows import Json, definition_json, local_check_json
+from svcmesh.api.common.rows import Json, local_check_json, local_service_json
 from svcmesh.api.components import AgentComponents, Call
 from svcmesh.catalog.records import NODE_MAINTENANCE, CheckRecord, HealthStatus
 from svcmesh.net.http.encoding import BASE_HEADERS
@@ -81,7 +81,7 @@ def _health(components: AgentComponents, definition: ServiceDefinition) -> tuple
         status = max(statuses, key=_BEST_TO_WORST.index, default=HealthStatus.PASSING.value)
     return status, {
         "AggregatedStatus": status,
-        "Service": definition_json(definition),
+        "Service": local_service_json(components.config, definition),
         "Checks": [_check_json(components, check) for check in checks],
     }
 

@@ -12,12 +12,14 @@ from svcmesh.api.common import selectors
 from svcmesh.api.common.agent_permissions import require_service_write, with_token
 from svcmesh.api.common.authorization import reauthorize, require, result_filter_of
 from svcmesh.api.common.blocking import ReadService
+from svcmesh.api.common.catalog_version import require_readable
 from svcmesh.api.common.endpoints import DcForwarding, Endpoints
 from svcmesh.api.common.parameters import all_of, enables_maintenance, row_filter, wait_options
 from svcmesh.api.common.permissions import CATALOG, local_node_name, requires
-from svcmesh.api.common.rows import definition_json
+from svcmesh.api.common.rows import local_service_json
 from svcmesh.api.components import Call
 from svcmesh.catalog.view.topics import node_topic
+from svcmesh.config import AgentConfig
 from svcmesh.errors import UnknownServiceError
 from svcmesh.net.http.bodies import read_json
 from svcmesh.net.http.encoding import json_bytes
@@ -63,9 +65,9 @@ class ServiceList:
             result_filter_of(call).named(Resource.SERVICE, lambda definition: definition.name),
             row_filter(call, selectors.AGENT_SERVICE),
         )
-        services = call.components.local.running.services
+        config, services = call.components.config, call.components.local.running.services
         if keep is not None:
-            return json_response(call, _by_id(services, keep))
+            return json_response(call, _by_id(config, services, keep))
         definitions = list(services.values())
         if definitions != self._definitions:
             self._definitions, self._answers = definitions, {}
@@ -73,7 +75,8 @@ class ServiceList:
         answers = self._answers
         if key in answers:
             return answers[key]
-        rows = _by_id(services)  # Capture the services now, in case they change before encoding.
+        # Capture the services now, in case they change before encoding.
+        rows = _by_id(config, services)
 
         async def build() -> Response:
             answers[key] = await json_response(call, rows)
@@ -82,10 +85,12 @@ class ServiceList:
         return build()
 
 
-def _by_id(services: Mapping[str, ServiceDefinition], keep: RowTest | None = None) -> Rows:
+def _by_id(
+    config: AgentConfig, services: Mapping[str, ServiceDefinition], keep: RowTest | None = None
+) -> Rows:
     return Rows(
         [services[service_id] for service_id in sorted(services)],
-        definition_json,
+        partial(local_service_json, config),
         keep=keep,
         key=lambda definition: definition.id,
     )
@@ -112,7 +117,7 @@ def _definition(call: Call) -> tuple[dict[str, object], str]:
     if definition is None:
         raise ApiError(404, f"unknown service ID: {call.rest}")
     require(call, Resource.SERVICE, AccessLevel.READ, definition.name)
-    value = definition_json(definition)
+    value = local_service_json(call.components.config, definition)
     return value, hashlib.blake2b(json_bytes(value), digest_size=HASH_BYTES).hexdigest()
 
 
@@ -133,6 +138,7 @@ async def _register(call: Call, body: object, *, replaces_checks: bool) -> None:
     require_service_write(call, definition.id, definition)
     if (sidecar := sidecar_of(definition, port=1)) is not None:
         require_service_write(call, sidecar.id, sidecar)
+    require_readable(call, [service.record for service in (definition, sidecar) if service])
     await call.components.local.register_service(definition, replaces_checks=replaces_checks)
 
 

@@ -13,6 +13,7 @@ from svcmesh.acl.authorizer import Resource
 from svcmesh.api.common import selectors
 from svcmesh.api.common.authorization import authorizer_of, require_all, result_filter_of
 from svcmesh.api.common.blocking import CACHED, Read
+from svcmesh.api.common.catalog_version import require_readable
 from svcmesh.api.common.endpoints import DcForwarding, Endpoints
 from svcmesh.api.common.external import publish, withdraw
 from svcmesh.api.common.forwarding import forward_write, remote_datacenter
@@ -182,6 +183,7 @@ async def register(call: Call) -> Response:
     await wait_for_catalog_sync(call)
     require_all(call, catalog_permissions.registration_permissions(registration, view))
     bodies = plan_registration(registration, view)
+    require_readable(call, bodies)
     with view.one_step():
         for renamed_node in renamed_nodes(registration, view):
             keys = plan_deregistration(Deregistration(renamed_node), view)

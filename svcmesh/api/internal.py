@@ -160,9 +160,8 @@ def _summary(
 def _node_steps(row: NodeRow, acl_filter: ResultFilter) -> Generator[None, None, orjson.Fragment]:
     """Encode a node with its services and checks incrementally, since there may be thousands."""
     fields = node_json(row)
-    value: Json = {
-        name: fields[name] for name in ("ID", "Node", "Address", "TaggedAddresses", "Meta")
-    }
+    names = ("ID", "Node", "Address", "TaggedAddresses", "Meta", "Locality")
+    value: Json = {name: fields[name] for name in names if name in fields}
     rows: tuple[tuple[str, Iterable[ServiceRow | CheckRow], RowTest | None, Render], ...] = (
         (
             "Services",

@@ -15,6 +15,7 @@ from msgspec.structs import astuple
 
 from svcmesh.acl.authorizer import Resource
 from svcmesh.acl.resolver import DENIED
+from svcmesh.api.common.catalog_version import require_readable
 from svcmesh.api.common.endpoints import DcForwarding, Endpoints
 from svcmesh.api.common.external import publish, withdraw
 from svcmesh.api.common.key_txn import (
@@ -103,6 +104,8 @@ async def run(call: Call) -> Response:
     if any(isinstance(op, Operation) for op in operations):
         await wait_for_catalog_sync(call)
     steps, problems = _draft(operations, call.components.view)
+    if steps:
+        require_readable(call, (body for step in steps.values() for body in step.bodies))
     only_reads = all(_is_read(op) for op in operations)
     has_leader, last_contact_ms, _ = contact(call)
     done = KvTxnResult(has_leader=has_leader, last_contact_ms=last_contact_ms)

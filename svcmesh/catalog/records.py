@@ -60,6 +60,13 @@ class HealthStatus(StrEnum):
     CRITICAL = "critical"
 
 
+class Locality(Struct, frozen=True, gc=False, array_like=True):
+    """The region and zone in which a node or service runs. It has no effect on routing."""
+
+    region: str
+    zone: str = ""
+
+
 class NodeRecord(Struct, frozen=True, array_like=True):
     """A node's catalog record. An agent publishes its node record first in every epoch."""
 
@@ -74,6 +81,7 @@ class NodeRecord(Struct, frozen=True, array_like=True):
     """An external node's network coordinate. Agents distribute their coordinates by gossip."""
     given_empty: Texts | None = None
     """Names of the maps that were set but empty, which the API distinguishes from absent maps."""
+    locality: Locality | None = None
 
 
 class TaggedAddress(Struct, frozen=True, gc=False, array_like=True):
@@ -81,7 +89,26 @@ class TaggedAddress(Struct, frozen=True, gc=False, array_like=True):
     port: U16
 
 
-class ServiceRecord(Struct, frozen=True, gc=False, array_like=True):
+class NamedPort(Struct, frozen=True, gc=False, array_like=True):
+    name: str
+    port: U16
+    is_default: bool
+
+
+class _Placement(Struct, frozen=True, gc=False, array_like=True, kw_only=True):
+    """The service fields that were added in catalog version 2.
+
+    Keyword-only fields are encoded after those of all subclasses, where older agents ignore them.
+    """
+
+    ports: Annotated[tuple[NamedPort, ...], Meta(max_length=ELEMENTS_MAX)] = ()
+    """The named ports, if any. Exactly one is the default, and `port` has its number."""
+    socket_path: str = ""
+    """The Unix socket on which the service listens instead of a port."""
+    locality: Locality | None = None
+
+
+class ServiceRecord(_Placement, frozen=True, gc=False, array_like=True):
     """One service instance. `id` is unique within its node.
 
     Services and checks are not tracked by the garbage collector, because there can be hundreds of
@@ -103,6 +130,11 @@ class ServiceRecord(Struct, frozen=True, gc=False, array_like=True):
     enable_tag_override: bool = False
     given_empty: Texts | None = None
     """As in `NodeRecord`."""
+
+    @property
+    def has_placement(self) -> bool:
+        """Whether `ports`, `socket_path` or `locality` is set."""
+        return bool(self.ports or self.socket_path or self.locality)
 
 
 PROXY_KIND: Final = "connect-proxy"

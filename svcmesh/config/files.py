@@ -31,7 +31,7 @@ class Format(StrEnum):
 _ENTRIES: Final = "configentries.bootstrap"
 _PROXY_LISTS: Final = ("proxy.upstreams", "proxy.expose.paths")
 _SERVICE_LISTS: Final = (
-    "checks", "connect.sidecarservice.checks", *_PROXY_LISTS,
+    "checks", "ports", "connect.sidecarservice.checks", *_PROXY_LISTS,
     *(f"connect.sidecarservice.{path}" for path in _PROXY_LISTS),
 )  # fmt: skip
 LISTS: Final = frozenset(

@@ -59,7 +59,7 @@ require a restart.
 _SECTIONS: Final[Mapping[str, str]] = {
     "Node and agent": (
         "node_name node_id node_meta datacenter server bootstrap bootstrap_expect data_dir "
-        "pid_file auto_reload_config"
+        "locality.* pid_file auto_reload_config"
     ),
     "Joining and leaving": (
         "start_join* retry_* rejoin_after_leave leave_on_terminate skip_leave_on_interrupt "

@@ -42,7 +42,13 @@ from svcmesh.services.definitions.watches import ScriptHandler, WatchDefinition
 _KEY_BYTES: Final = (16, 24, 32)
 CONSUL_DOMAIN: Final = "consul."
 """Consul's default DNS domain, which svcmesh also serves by default."""
-_PUBLISHED: Final = ("node_name", "node_meta", "tagged_addresses")
+_PUBLISHED: Final = (
+    "node_name",
+    "node_meta",
+    "tagged_addresses",
+    "locality.region",
+    "locality.zone",
+)
 """Settings whose values are published to all agents through the catalog."""
 _DATACENTER: Final = re.compile(r"[a-z0-9_-]+")
 _DOMAIN_LABEL: Final = re.compile(r"[a-z0-9_-]{1,63}")
@@ -219,6 +225,8 @@ class Resolver:
             text = value_text(self._values.all.get(path, ""))
             if valid_utf8(text) != text:
                 problems.append(f"{path}: expected valid UTF-8")
+        if self._values.text("locality.zone") and not self._values.text("locality.region"):
+            problems.append("locality.zone: cannot be set without locality.region")
         if problems:
             raise ConfigError(problems[0] if len(problems) == 1 else error_list(problems))
 

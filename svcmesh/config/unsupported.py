@@ -129,7 +129,6 @@ UNSUPPORTED: Final = (
     *_ignored("the snapshot agent is a separate program", "snapshot_agent"),
     *_ignored("svcmesh needs no license", "license_path", "license_poll_base_time",
               "license_poll_max_time", "license_update_base_time", "license_update_max_time"),
-    *_ignored("localities are not supported", "locality"),
     *_ignored("it is internal to Consul", "experiments", "version", "version_prerelease",
               "version_metadata", "revision", "build_date", "segment_limit",
               "segment_name_limit"),

@@ -36,7 +36,8 @@ def instance_answer(row: ServiceRow, *, prefers_wan: bool = False) -> ServiceAns
     wan = row.record.tagged_addresses.get(WAN) if prefers_wan else None
     if wan is None:
         return answer
-    return replace(answer, address=wan.address, port=wan.port, lan_ipv4="", lan_ipv6="")
+    port = wan.port or answer.port
+    return replace(answer, address=wan.address, port=port, lan_ipv4="", lan_ipv6="")
 
 
 def weighted_answer(row: ServiceRow, node: NodeAnswer, weight: int) -> ServiceAnswer:

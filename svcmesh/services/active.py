@@ -13,7 +13,7 @@ from typing import Final
 from msgspec.structs import replace
 
 from svcmesh.catalog.catalog import Catalog
-from svcmesh.catalog.records import Body, CheckRecord, HealthStatus, Kind, ServiceRecord
+from svcmesh.catalog.records import Body, CheckRecord, HealthStatus, Kind, Locality, ServiceRecord
 from svcmesh.catalog.replica.bodies import body_key
 from svcmesh.catalog.replica.errors import CatalogFullError, RecordTooLargeError
 from svcmesh.services.checks.alias import AliasFollower, CatalogNodes, OtherNodes
@@ -21,7 +21,7 @@ from svcmesh.services.checks.publishing import check_record, log_status_change
 from svcmesh.services.checks.runner import CheckEvent, CheckRunner
 from svcmesh.services.checks.table import CheckChanged, CheckConfig, CheckTable, ServiceExpired
 from svcmesh.services.definitions.checks import CheckDefinition
-from svcmesh.services.definitions.services import ServiceDefinition
+from svcmesh.services.definitions.services import ServiceDefinition, with_default_locality
 from svcmesh.services.probes.kind import ProbeResult
 
 logger = logging.getLogger("agent.checks")
@@ -45,13 +45,16 @@ class ActiveServices:
         rng: Random,
         on_checked: Callable[[str], object],
         on_expired: Callable[[str], object],
+        locality: Locality | None = None,
     ) -> None:
         """Start with no services or checks.
 
         `on_checked` is called with a check's ID when a new result is published. `on_expired` is
         called with the ID of a service that was critical for too long and must be deregistered.
+        Services without a locality are published with `locality`.
         """
         self._catalog, self._on_checked, self._on_expired = catalog, on_checked, on_expired
+        self._locality = locality
         self._loop = asyncio.get_running_loop()
         self._services: dict[str, ServiceDefinition] = {}
         self.services: Final[Mapping[str, ServiceDefinition]] = self._services
@@ -149,6 +152,8 @@ class ActiveServices:
     def publish(self, body: Body) -> None:
         """Publish a record. If it exceeds a catalog limit, log it and add it to `failed`."""
         key = body_key(body)
+        if isinstance(body, ServiceRecord):
+            body = with_default_locality(body, self._locality)
         try:
             self._catalog.put_own(body)
         except (CatalogFullError, RecordTooLargeError) as error:

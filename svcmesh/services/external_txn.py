@@ -22,6 +22,7 @@ from svcmesh.services.definitions.external import (
     parse_service,
     read_empty_maps,
 )
+from svcmesh.services.definitions.placement import read_locality
 from svcmesh.services.external import require_external_node
 from svcmesh.services.external_draft import ItemKey, NodeDraft, WrittenRecord
 
@@ -201,6 +202,7 @@ def _node(fields: JsonFields) -> NodeRecord:
         meta=fields.strings_map("Meta"),
         id=parse_node_id(fields.string("ID")),
         given_empty=given_empty,
+        locality=read_locality(fields),
     )
     fields.skip("CreateIndex", "ModifyIndex")
     fields.finish()

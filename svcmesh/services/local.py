@@ -24,7 +24,7 @@ from weakref import WeakValueDictionary
 from msgspec import Struct, field
 
 from svcmesh.catalog.catalog import Catalog
-from svcmesh.catalog.records import HealthStatus, Kind
+from svcmesh.catalog.records import HealthStatus, Kind, Locality
 from svcmesh.errors import StorageError, UnknownCheckError, UnknownServiceError
 from svcmesh.lib.disk.data_dir import FileChanges
 from svcmesh.lib.disk.group_commit import GroupCommitter
@@ -67,6 +67,8 @@ class LocalSettings(Struct, frozen=True):
     """The socket path for Docker checks. Empty means Docker's default."""
     sidecar_ports: range = range(21000, 21256)
     """Ports assigned to sidecars that specify none. If empty, each must specify its port."""
+    locality: Locality | None = None
+    """The locality of services that do not have their own."""
 
 
 class LocalState:
@@ -87,6 +89,7 @@ class LocalState:
             settings.checks,
             node_name=settings.node_name,
             docker_socket=settings.docker_socket,
+            locality=settings.locality,
             rng=rng,
             on_checked=lambda check_id: self._last_states.save_soon(check_id),
             on_expired=lambda service_id: self._expiring.spawn(self._expire(service_id)),

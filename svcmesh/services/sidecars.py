@@ -119,6 +119,7 @@ class Sidecars:
 def _ports_of(service: ServiceDefinition) -> Iterator[int]:
     """Yield the ports that the definition of a service and its sidecar specify."""
     yield service.record.port
+    yield from (named.port for named in service.record.ports)
     if isinstance(service.record, MeshServiceRecord) and service.record.proxy:
         yield from listener_ports(
             JsonFields(msgspec.json.decode(service.record.proxy), SIDECAR_DECODE_OPTIONS)

@@ -11,7 +11,9 @@ import orjson
 
 from svcmesh.catalog.records import CheckRecord, MeshServiceRecord, NodeRecord, ServiceRecord
 from svcmesh.catalog.view.rows import CheckRow, NodeRow, ServiceRow
-from svcmesh.services.definitions.services import ServiceDefinition
+from svcmesh.config import AgentConfig
+from svcmesh.services.definitions.placement import locality_json, placement_json
+from svcmesh.services.definitions.services import ServiceDefinition, with_default_locality
 
 Json = dict[str, object]
 
@@ -26,7 +28,7 @@ NO_PROXY: Json = {"MeshGateway": {}, "Expose": {}}
 def node_json(node: NodeRow) -> Json:
     """Render a node as in `/v1/catalog/nodes`."""
     record = node.body
-    return {
+    value: Json = {
         "ID": node.id,
         "Node": node.name,
         "Address": record.address,
@@ -36,6 +38,9 @@ def node_json(node: NodeRow) -> Json:
         "CreateIndex": node.create_index,
         "ModifyIndex": node.modify_index,
     }
+    if record.locality is not None:
+        value["Locality"] = locality_json(record.locality)
+    return value
 
 
 def catalog_service_json(row: ServiceRow) -> Json:
@@ -60,6 +65,8 @@ def catalog_service_json(row: ServiceRow) -> Json:
     value["ServiceWeights"] = _weights(record)
     value["ServiceMeta"] = record.meta
     value["ServicePort"] = record.port
+    if record.has_placement:
+        value |= placement_json(record, "Service")
     value["ServiceEnableTagOverride"] = record.enable_tag_override
     value["ServiceProxy"], value["ServiceConnect"] = _proxy_and_connect(record)
     value["CreateIndex"] = row.create_index
@@ -81,6 +88,8 @@ def node_service_json(row: ServiceRow) -> Json:
         value["TaggedAddresses"] = tagged
     value["Meta"] = _or_null(record, "meta", record.meta)
     value["Port"] = record.port
+    if record.has_placement:
+        value |= placement_json(record)
     value["Weights"] = _weights(record)
     value["EnableTagOverride"] = record.enable_tag_override
     value["Proxy"], value["Connect"] = _proxy_and_connect(record)
@@ -93,7 +102,10 @@ def check_json(row: CheckRow) -> Json:
     """Render a health check as in `/v1/health/node/:name`."""
     record = row.record
     definition = orjson.Fragment(record.definition) if record.definition else {}
-    return _check(row.node.name, record, definition, (row.create_index, row.modify_index))
+    value = _check(row.node.name, record, definition, (row.create_index, row.modify_index))
+    if not row.node.is_own and (record.interval or record.timeout):
+        value["Interval"], value["Timeout"] = record.interval, record.timeout
+    return value
 
 
 def health_json(row: ServiceRow) -> Json:
@@ -124,8 +136,14 @@ def local_check_json(node: str, record: CheckRecord) -> Json:
     return _check(node, record, {}, (0, 0))
 
 
+def local_service_json(config: AgentConfig, definition: ServiceDefinition) -> Json:
+    """Render a local service as in `/v1/agent/services`, with what it inherits from the agent."""
+    inherited = placement_json(with_default_locality(definition.record, config.locality))
+    return definition_json(definition) | inherited | {"Datacenter": config.datacenter}
+
+
 def definition_json(definition: ServiceDefinition) -> Json:
-    """Render a local service as in `/v1/agent/services`."""
+    """Render a local service as it was defined."""
     record = definition.record
     value: Json = _kind(record)
     value |= {
@@ -135,6 +153,7 @@ def definition_json(definition: ServiceDefinition) -> Json:
         "Meta": record.meta,
         "Port": record.port,
         "Address": record.address,
+        **placement_json(record),
     }
     if tagged := agent_addresses(record):
         value["TaggedAddresses"] = tagged

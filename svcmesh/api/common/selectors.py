@@ -77,6 +77,17 @@ _WEIGHTS: Final[Schema] = {
     "Warning": Number(lambda record: record.weight_warning),
 }
 
+_NAMED_PORT: Final[Schema] = {
+    "Name": Text(lambda named: named.name),
+    "Port": Number(lambda named: named.port),
+    "Default": Flag(lambda named: named.is_default),
+}
+_PORTS: Final = GroupList(lambda row: row.record.ports, _NAMED_PORT)
+_LOCALITY: Final[Schema] = {
+    "Region": Text(lambda record: record.locality.region if record.locality else ""),
+    "Zone": Text(lambda record: record.locality.zone if record.locality else ""),
+}
+
 NODE: Final[Schema] = {
     "ID": Text(lambda node: node.id),
     "Node": Text(lambda node: node.name),
@@ -84,6 +95,7 @@ NODE: Final[Schema] = {
     "Datacenter": Text(lambda node: node.body.datacenter),
     "TaggedAddresses": ValueMap(lambda node: node.body.tagged_addresses, Text()),
     "Meta": ValueMap(lambda node: node.body.meta, Text()),
+    "Locality": Group(_LOCALITY, lambda node: node.body),
 }
 """Filter selectors for a `NodeRow`."""
 
@@ -103,6 +115,9 @@ CATALOG_SERVICE: Final[Schema] = {
     "ServiceWeights": Group(_WEIGHTS, lambda row: row.record),
     "ServiceMeta": ValueMap(lambda row: row.record.meta, Text()),
     "ServicePort": Number(lambda row: row.record.port),
+    "ServicePorts": _PORTS,
+    "ServiceSocketPath": Text(lambda row: row.record.socket_path),
+    "ServiceLocality": Group(_LOCALITY, lambda row: row.record),
     "ServiceEnableTagOverride": Flag(lambda row: row.record.enable_tag_override),
     "ServiceProxy": _PROXY,
     "ServiceConnect": _CONNECT,
@@ -118,6 +133,9 @@ NODE_SERVICE: Final[Schema] = {
     "TaggedAddresses": ValueMap(row_addresses, _ADDRESS),
     "Meta": ValueMap(lambda row: row.record.meta, Text()),
     "Port": Number(lambda row: row.record.port),
+    "Ports": _PORTS,
+    "SocketPath": Text(lambda row: row.record.socket_path),
+    "Locality": Group(_LOCALITY, lambda row: row.record),
     "Weights": Group(_WEIGHTS, lambda row: row.record),
     "EnableTagOverride": Flag(lambda row: row.record.enable_tag_override),
     "Proxy": _PROXY,

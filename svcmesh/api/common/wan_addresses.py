@@ -46,8 +46,7 @@ def prefer_wan(value: Json) -> Json:
         if isinstance(wan, str):
             translated[f"{prefix}Address"] = wan
         elif wan:
-            translated[f"{prefix}Address"], translated[f"{prefix}Port"] = (
-                wan["Address"],
-                wan["Port"],
-            )
+            translated[f"{prefix}Address"] = wan["Address"]
+            if wan["Port"]:
+                translated[f"{prefix}Port"] = wan["Port"]
     return translated

@@ -34,7 +34,13 @@ from svcmesh.errors import DecodeError
 T = TypeVar("T")
 
 _MESH_HEAD: Final = b"\x9f"
-"""The msgpack array header of a mesh instance. Other instances have fewer fields."""
+"""The smallest msgpack array header of a mesh instance, which has at least 15 fields.
+
+Other instances have up to 14. One that needs a further field must use the mesh layout, with empty
+mesh fields.
+"""
+_PLACEMENT_FIELDS: Final = 3
+"""Number of trailing service fields that are omitted unless one of them is set."""
 _QUERY_FIELDS: Final = 19
 """Number of fields of a prepared query in the first release."""
 
@@ -63,9 +69,7 @@ def encode_body(body: Body) -> bytes:
         case CheckRecord():
             pass
         case ServiceRecord() | NodeRecord():
-            tagged, meta = body.tagged_addresses, body.meta
-            if (len(tagged) > 1 or len(meta) > 1) and not (_is_sorted(tagged) and _is_sorted(meta)):
-                fields = replace(body, tagged_addresses=_sorted(tagged), meta=_sorted(meta))
+            fields = _canonical(body)
         case QueryRecord():
             values = list(astuple(body))
             for place in _PAIRS_OF_QUERY:
@@ -76,6 +80,19 @@ def encode_body(body: Body) -> bytes:
     except UnicodeEncodeError:
         # No agent can decode this; `replication_problem` reports that to the writer.
         return _pack(msgspec.to_builtins(fields))
+
+
+def _canonical(body: ServiceRecord | NodeRecord) -> object:
+    """Return the fields to encode, with sorted maps.
+
+    A record that needs nothing from catalog version 2 gets the same bytes as in version 1.
+    """
+    tagged, meta = body.tagged_addresses, body.meta
+    if (len(tagged) > 1 or len(meta) > 1) and not (_is_sorted(tagged) and _is_sorted(meta)):
+        body = replace(body, tagged_addresses=_sorted(tagged), meta=_sorted(meta))
+    if isinstance(body, ServiceRecord):
+        return body if body.has_placement else astuple(body)[:-_PLACEMENT_FIELDS]
+    return body if body.locality else astuple(body)[:-1]
 
 
 def _is_sorted(values: Mapping[str, object]) -> bool:
@@ -147,6 +164,9 @@ def _decode_service(raw: bytes) -> ServiceRecord:
         read.weight_warning,
         read.enable_tag_override,
         read.given_empty,
+        ports=read.ports,
+        socket_path=read.socket_path,
+        locality=read.locality,
     )
 
 

@@ -39,6 +39,11 @@ BACKUPS_DENIED_TAG: Final = "backups_denied"
 CUT_OFF_TAG: Final = "cut_off"
 """A reason code, set while the agent cannot reach any server (`server_connectivity.py`)."""
 
+CATALOG_TAG: Final = "catalog"
+"""The highest catalog version that the agent can read. Without the tag, it is 1."""
+CATALOG_VERSION: Final = 2
+"""Version 2 adds named ports, socket paths and localities (`catalog/records.py`)."""
+
 
 def local_tags(
     *,
@@ -75,6 +80,7 @@ def local_tags(
         "build": f"{version}:{revision}",
         "acls": "1" if has_acls else "0",
         "svcmesh": version,
+        CATALOG_TAG: str(CATALOG_VERSION),
     }
     if has_acls and not enforces_acls:
         tags[ENFORCED_TAG] = "0"
@@ -98,7 +104,7 @@ def wan_tags(lan_tags: Mapping[str, str]) -> dict[str, str]:
 
     Consul only recognizes a server that advertises its Raft protocol version.
     """
-    left_out = ("wan_join_port", "wan_join_addr", COEXISTENCE_SERVER_TAG)
+    left_out = ("wan_join_port", "wan_join_addr", COEXISTENCE_SERVER_TAG, CATALOG_TAG)
     tags = {key: value for key, value in lan_tags.items() if key not in left_out}
     return tags | {"role": SERVER_ROLE, "raft_vsn": RAFT_VERSION}
 
@@ -116,6 +122,15 @@ def is_server(tags: Mapping[str, str]) -> bool:
 def is_consul_server(tags: Mapping[str, str]) -> bool:
     """Whether these are the tags of a server that is a real Consul."""
     return is_server(tags) and "svcmesh" not in tags
+
+
+def has_older_catalog(member: Member) -> bool:
+    """Whether `member` is a live svcmesh agent that cannot read all catalog fields."""
+    return (
+        member.status is MemberStatus.ALIVE
+        and "svcmesh" in member.tags
+        and (number_of(member.tags, CATALOG_TAG) or 1) < CATALOG_VERSION
+    )
 
 
 class StoreTag(NamedTuple):

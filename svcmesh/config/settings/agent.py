@@ -6,6 +6,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
 from gossip.config import AWAY_S_MAX
+from svcmesh.catalog.records import Locality
 from svcmesh.config.setting import (
     ANY,
     BOOL,
@@ -76,6 +77,11 @@ class AgentConfig:
     node_meta: dict[str, str] = setting("node_meta", Kind.STRING_MAP, {},
         flag="node-meta", reloadable=True,
         doc="Node metadata, at most 64 pairs. The flag takes `key:value`.")
+    locality_region: str = setting("locality.region", S, "",
+        doc="Region in which this node runs. Its services inherit the locality unless they set "
+            "their own. It is published in the catalog and has no effect on routing.")
+    locality_zone: str = setting("locality.zone", S, "",
+        doc="Zone in which this node runs. Requires locality.region.")
     datacenter: str = setting("datacenter", S, "dc1", flag="datacenter",
         doc="Datacenter of this agent. The name is converted to lowercase.")
     primary_datacenter: str = setting("primary_datacenter", S, "", aliases=("acl_datacenter",),
@@ -293,6 +299,11 @@ class AgentConfig:
     """The merged, unresolved value of each setting by path. Includes secrets."""
 
     # fmt: on
+
+    @property
+    def locality(self) -> Locality | None:
+        """The locality of this node, or None if it is not configured."""
+        return Locality(self.locality_region, self.locality_zone) if self.locality_region else None
 
     @property
     def followed_datacenter(self) -> str:

@@ -71,6 +71,11 @@ class DecodeOptions(Struct, frozen=True):
     """The prefix of error messages about a request body."""
     is_strict: bool = True
     """Whether to reject unknown fields. Files written by a newer version may contain some."""
+    is_lossless: bool = False
+    """Whether, without `is_strict`, an unknown field must be empty.
+
+    This is for Consul's stored data, which has many fields even when they are not set.
+    """
 
 
 class JsonFields:
@@ -95,9 +100,11 @@ class JsonFields:
 
     def finish(self) -> None:
         """Raise `FieldError` if any field is still unread, unless decoding is not strict."""
-        for key, _ in self._unread.values():
+        for key, value in self._unread.values():
             if not self.options.is_strict:
-                return
+                if self.options.is_lossless and not is_empty(value):
+                    raise self.error(f"{self._path(key)}: this field is not supported")
+                continue
             if self.options.where:
                 path = ".".join(filter(None, (self.options.where, self._at, key)))
                 raise FieldError(f"invalid config key {path}")
@@ -204,15 +211,15 @@ class JsonFields:
 
     def optional_strings(self, key: str) -> tuple[str, ...] | None:
         """Read an array of strings. Return None if the field is absent or null."""
-        return self.strings(key) if self._is_given(key) else None
+        return self.strings(key) if self.is_given(key) else None
 
     def optional_string(self, key: str) -> str | None:
         """Read a string field. Return None if it is absent or null."""
-        return self.string(key) if self._is_given(key) else None
+        return self.string(key) if self.is_given(key) else None
 
     def optional_strings_map(self, key: str) -> dict[str, str] | None:
         """Read an object with string values. Return None if the field is absent or null."""
-        return self.strings_map(key) if self._is_given(key) else None
+        return self.strings_map(key) if self.is_given(key) else None
 
     def strings_map(self, key: str) -> dict[str, str]:
         """Read a field that is an object with string values."""
@@ -245,7 +252,7 @@ class JsonFields:
             for name, inner, value in self._entries(key)
         }
 
-    def _is_given(self, key: str) -> bool:
+    def is_given(self, key: str) -> bool:
         """Return whether a field is present and not null. A null field is consumed."""
         if self._unread.get(_normalize_key(key, self._snake), ("", None))[1] is not None:
             return True

@@ -21,7 +21,7 @@ from svcmesh.services.definitions.checks import (
     Maintenance,
     Ttl,
 )
-from svcmesh.services.probes.kinds import probe_to_json, read_probes
+from svcmesh.services.probes.kinds import DEFAULT_TRUE, probe_to_json, read_probes
 
 CHECKS_MAX: Final = 256
 """Limit on checks per service or registration.
@@ -32,9 +32,6 @@ to block the agent for seconds.
 
 UNSUPPORTED: Final = {
     "checks of operating system services": ("OSService",),
-    "HTTP/2 ping checks": ("H2Ping", "H2PingUseTLS"),
-    "HTTP checks without redirects": ("DisableRedirects",),
-    "TCP checks with TLS": ("TCPUseTLS",),
     "namespaces": ("Namespace",),
     "admin partitions": ("Partition",),
 }
@@ -51,13 +48,16 @@ and would leave the check permanently critical.
 _STATUSES: Final = frozenset(HealthStatus)
 
 
-def parse_check_definition(obj: object, *, where: str, strict: bool) -> CheckDefinition:
-    """Parse a standalone check from decoded JSON. See `DecodeOptions` for `where` and `strict`.
+def parse_check_definition(
+    obj: object, *, where: str, strict: bool, lossless: bool = False
+) -> CheckDefinition:
+    """Parse a standalone check from decoded JSON. See `DecodeOptions` for the other arguments.
 
     Raises:
         FieldError: The definition is invalid or uses an unsupported feature.
     """
-    fields = JsonFields(obj, DecodeOptions(where, accepts_snake_case=True, is_strict=strict))
+    options = DecodeOptions(where, accepts_snake_case=True, is_strict=strict, is_lossless=lossless)
+    fields = JsonFields(obj, options)
     check_id, name = fields.string("ID"), fields.string("Name")
     return _definition(
         fields,
@@ -112,7 +112,9 @@ def check_to_json(
         **{key: duration_string(given_s) for key, given_s in durations.items() if given_s},
         **_source_to_json(definition.source),
     }
-    return {key: inner for key, inner in value.items() if not is_empty(inner)}
+    return {
+        key: inner for key, inner in value.items() if key in DEFAULT_TRUE or not is_empty(inner)
+    }
 
 
 def _source_to_json(source: CheckSource) -> dict[str, object]:

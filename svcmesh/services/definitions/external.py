@@ -14,9 +14,10 @@ from msgspec.structs import replace
 from svcmesh.catalog.records import CheckRecord, HealthStatus, NodeRecord, ServiceRecord
 from svcmesh.errors import SvcmeshError, limit_exceeded
 from svcmesh.lib.golang.formats import duration_string
-from svcmesh.lib.golang.json_fields import JsonFields, is_empty
+from svcmesh.lib.golang.json_fields import DecodeOptions, JsonFields, is_empty
 from svcmesh.services.definitions.check_parsing import CHECKS_MAX
 from svcmesh.services.definitions.mesh import read_connect
+from svcmesh.services.definitions.placement import read_locality
 from svcmesh.services.definitions.services import (
     UNSUPPORTED,
     check_metadata,
@@ -25,7 +26,10 @@ from svcmesh.services.definitions.services import (
 )
 
 _DEFINITION_TEXTS: Final = ("HTTP", "Method", "Body", "TCP", "GRPC", "AliasNode", "AliasService",
-                            "DockerContainerID", "Shell")  # fmt: skip
+                            "DockerContainerID", "Shell", "H2PING", "UDP", "OSService",
+                            "TLSServerName", "SessionName")  # fmt: skip
+_DEFINITION_FLAGS: Final = ("TLSSkipVerify", "GRPCUseTLS", "H2PingUseTLS", "TCPUseTLS",
+                            "DisableRedirects")  # fmt: skip
 
 
 class RegistrationError(SvcmeshError):
@@ -55,19 +59,20 @@ class Deregistration(Struct, frozen=True):
     check_id: str = ""
 
 
-def parse_registration(body: object) -> Registration:
+def parse_registration(body: object, options: DecodeOptions = DecodeOptions()) -> Registration:
     """Parse the body of a `/v1/catalog/register` request.
 
     Raises:
         FieldError: The body cannot be decoded.
         RegistrationError: A value is missing or invalid.
     """
-    fields = JsonFields(body)
+    fields = JsonFields(body, options)
     name, address = fields.string("Node"), fields.string("Address")
     node_id, datacenter = fields.string("ID"), fields.string("Datacenter")
     keeps_node = fields.boolean("SkipNodeUpdate")
     given_empty = read_empty_maps(fields, meta="NodeMeta", tagged_addresses="TaggedAddresses")
     meta, tagged = fields.strings_map("NodeMeta"), fields.strings_map("TaggedAddresses")
+    locality = read_locality(fields)
     service_fields = fields.nested("Service")
     # As in Consul, the last check with a given ID wins, and `Check` comes after `Checks`.
     given_checks = [*fields.nested_list("Checks"), fields.nested("Check")]
@@ -92,6 +97,7 @@ def parse_registration(body: object) -> Registration:
         meta=meta,
         id=parse_node_id(node_id),
         given_empty=given_empty,
+        locality=locality,
     )
     return Registration(name, record, keeps_node, datacenter, service, tuple(checks))
 
@@ -126,7 +132,8 @@ def parse_service(fields: JsonFields) -> ServiceRecord:
     Raises:
         FieldError, RegistrationError: The service is invalid.
     """
-    fields.skip("CreateIndex", "ModifyIndex")
+    # Clients send back what they have read, including these derived fields.
+    fields.skip("CreateIndex", "ModifyIndex", "Datacenter", "ContentHash")
     given_empty = read_empty_maps(fields, meta="Meta")
     record = read_service(
         fields, name_as="Service", weight_absent=0, is_native=read_connect(fields)[0]
@@ -160,7 +167,7 @@ def parse_check(fields: JsonFields, node: str, *, infers_type: bool = True) -> C
         FieldError, RegistrationError: The check is invalid.
     """
     of_node, name = fields.string("Node"), fields.string("Name")
-    definition = _definition(fields.raw("Definition"))
+    definition = _definition(fields.raw("Definition"), is_lossless=fields.options.is_lossless)
     record = CheckRecord(
         id=fields.string("CheckID") or name,
         name=name,
@@ -172,6 +179,8 @@ def parse_check(fields: JsonFields, node: str, *, infers_type: bool = True) -> C
         service_tags=fields.strings("ServiceTags"),
         type=fields.string("Type") or (_check_type(definition) if infers_type else ""),
         definition=orjson.dumps(definition).decode() if definition else "",
+        interval=fields.string("Interval"),
+        timeout=fields.string("Timeout"),
     )
     fields.skip("CreateIndex", "ModifyIndex")
     fields.reject_unsupported(UNSUPPORTED | {"exposed checks": ("ExposedPort",)})
@@ -191,34 +200,38 @@ def read_empty_maps(fields: JsonFields, **keys: str) -> tuple[str, ...] | None:
     return tuple(name for name, key in keys.items() if fields.has_empty_object(key)) or None
 
 
-def _definition(given: object) -> dict[str, object]:
+def _definition(given: object, *, is_lossless: bool) -> dict[str, object]:
     """Normalize a check's `Definition`: drop empty fields and format durations like Consul."""
     if given is None:
         return {}
     if isinstance(given, dict):
         given = {key: value for key, value in given.items() if value != ""}
-    fields = JsonFields(given, at="Definition")
+    # As in Consul, a request may have unknown fields here, unlike everywhere else.
+    options = DecodeOptions(is_strict=False, is_lossless=is_lossless)
+    fields = JsonFields(given, options, at="Definition")
     definition: dict[str, object] = {}
     for key in ("Interval", "Timeout", "DeregisterCriticalServiceAfter"):
         duration_s = _duration_s(fields, key)
         definition[key] = duration_string(duration_s) if duration_s else ""
     for key in _DEFINITION_TEXTS:
         definition[key] = fields.string(key)
-    for key in ("TLSSkipVerify", "GRPCUseTLS"):
+    for key in _DEFINITION_FLAGS:
         definition[key] = fields.boolean(key)
+    definition["OutputMaxSize"] = fields.unsigned("OutputMaxSize")
     definition["Header"] = fields.string_lists_map("Header")
     definition["ScriptArgs"] = fields.strings("ScriptArgs")
     ttl_ns = _duration_s(fields, "TTL") * 1e9
     if abs(ttl_ns) >= 2**63:
         raise fields.error("Definition.TTL: expected a duration that fits in 64-bit nanoseconds")
     definition["TTL"] = round(ttl_ns)
-    # As in Consul, unknown fields are silently ignored here, unlike everywhere else.
+    fields.finish()
     return {key: value for key, value in definition.items() if not is_empty(value)}
 
 
 def _duration_s(fields: JsonFields, key: str) -> float:
     """Read a duration from `key` or `<key>Duration`. Consul's responses use both names."""
-    return fields.duration_s(key) or fields.duration_s(f"{key}Duration")
+    given_s, alternative_s = fields.duration_s(key), fields.duration_s(f"{key}Duration")
+    return given_s or alternative_s
 
 
 def _check_type(definition: Mapping[str, object]) -> str:
@@ -231,10 +244,15 @@ def _check_type(definition: Mapping[str, object]) -> str:
         return "ttl"
     if is_timed and "TCP" in definition:
         return "tcp"
+    if is_timed and "UDP" in definition:
+        return "udp"
     if "AliasNode" in definition or "AliasService" in definition:
         return "alias"
     if is_timed and "ScriptArgs" in definition:
         return "docker" if "DockerContainerID" in definition else "script"
+    for key, name in (("H2PING", "h2ping"), ("OSService", "os_service")):
+        if is_timed and key in definition:
+            return name
     return ""
 
 

@@ -145,7 +145,7 @@ def with_listening_defaults(check: CheckDefinition) -> CheckDefinition:
     if check.name != LISTENING:
         return check
     if isinstance(check.source, TcpProbe):
-        check = replace(check, source=SidecarProbe(check.source.address))
+        check = replace(check, source=SidecarProbe(**asdict(check.source)))
     return replace(check, retry_s=LISTENING_RETRY_S)
 
 
@@ -227,6 +227,7 @@ def _read_upstream(fields: JsonFields) -> dict[str, Any]:
     fields.reject_unsupported(
         {
             "cluster peerings": ("DestinationPeer",),
+            "named ports in the service mesh": ("DestinationPort",),
             "Unix sockets of upstreams": ("LocalBindSocketPath", "LocalBindSocketMode"),
         }
     )

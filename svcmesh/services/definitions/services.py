@@ -14,9 +14,9 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from dnsserver.addresses import normalize_address
-from svcmesh.catalog.records import MeshServiceRecord, ServiceRecord, TaggedAddress
+from svcmesh.catalog.records import Locality, MeshServiceRecord, ServiceRecord, TaggedAddress
 from svcmesh.errors import limit_exceeded
-from svcmesh.lib.golang.json_fields import DecodeOptions, JsonFields, is_empty
+from svcmesh.lib.golang.json_fields import DecodeOptions, FieldError, JsonFields, is_empty
 from svcmesh.services.definitions.check_parsing import (
     CHECKS_MAX,
     DURATIONS,
@@ -25,11 +25,13 @@ from svcmesh.services.definitions.check_parsing import (
 )
 from svcmesh.services.definitions.checks import CheckDefinition
 from svcmesh.services.definitions.mesh import (
+    SIDECAR_DECODE_OPTIONS,
     read_connect,
     sidecar_body,
     with_listening_defaults,
     with_role,
 )
+from svcmesh.services.definitions.placement import placement_json, read_locality, read_ports
 
 META_PAIRS_MAX: Final = 64
 META_KEY_BYTES_MAX: Final = 128
@@ -45,12 +47,9 @@ _HOST_NAME: Final = re.compile(r"(?:[\w-]+\.)*[\w-]*[^\W\d][\w-]*\.?")
 _ANY_ADDRESSES: Final = frozenset({"0.0.0.0", "::"})  # noqa: S104 -- rejected, not bound
 
 UNSUPPORTED: Final = {
-    "Unix sockets of services": ("SocketPath",),
     "namespaces": ("Namespace",),
     "admin partitions": ("Partition",),
     "cluster peerings": ("PeerName",),
-    "localities": ("Locality",),
-    "named ports": ("Ports",),
 }
 """Consul fields that must be empty, by the unsupported feature that they belong to."""
 
@@ -101,6 +100,11 @@ def with_id(service: ServiceDefinition, service_id: str) -> ServiceDefinition:
     )
 
 
+def with_default_locality(record: ServiceRecord, locality: Locality | None) -> ServiceRecord:
+    """Return `record` with the agent's `locality`, unless the service has its own."""
+    return replace(record, locality=locality) if locality and not record.locality else record
+
+
 class CheckIds:
     """Keeps check IDs unique when a copied definition reuses another service's check ID."""
 
@@ -115,13 +119,15 @@ class CheckIds:
         return replace(check, id=f"{check.id}:{check.service_id or 'node'}")
 
 
-def parse_service_definition(obj: object, *, where: str, strict: bool) -> ServiceDefinition:
-    """Parse a service from decoded JSON. See `DecodeOptions` for `where` and `strict`.
+def parse_service_definition(
+    obj: object, *, where: str, strict: bool, lossless: bool = False
+) -> ServiceDefinition:
+    """Parse a service from decoded JSON. See `DecodeOptions` for the other arguments.
 
     Raises:
         FieldError: The definition is invalid or uses an unsupported feature.
     """
-    options = DecodeOptions(where, accepts_snake_case=True, is_strict=strict)
+    options = DecodeOptions(where, accepts_snake_case=True, is_strict=strict, is_lossless=lossless)
     fields = JsonFields(obj, options)
     is_native, sidecar = read_connect(fields)
     token = fields.string("Token")
@@ -134,6 +140,8 @@ def parse_service_definition(obj: object, *, where: str, strict: bool) -> Servic
     )
     if not record.name:
         raise fields.error("Missing service name")
+    if sidecar is not None and record.socket_path:
+        raise fields.error("SocketPath: sidecars for services on Unix sockets are not supported")
     # Persisted definitions were validated when they were registered.
     if strict and (problem := check_metadata(record.meta)):
         raise limit_exceeded("meta", fields.error(f"Invalid Service Meta: {problem}"))
@@ -167,9 +175,12 @@ def sidecar_of(service: ServiceDefinition, *, port: int) -> ServiceDefinition | 
     if service.sidecar is None:
         return None
     body = sidecar_body(service.record, service.sidecar, port=port)
+    if JsonFields(body, SIDECAR_DECODE_OPTIONS).first_nonempty("Ports"):
+        raise FieldError("Connect.SidecarService: Ports: named ports of sidecars are not supported")
     found = parse_service_definition(body, where="", strict=True)
+    record = with_default_locality(found.record, service.record.locality)
     checks = tuple(map(with_listening_defaults, found.checks))
-    return replace(found, checks=checks, token=service.token, is_sidecar=True)
+    return replace(found, record=record, checks=checks, token=service.token, is_sidecar=True)
 
 
 def read_service(
@@ -192,18 +203,24 @@ def read_service(
     for tag, inner in fields.nested_map("TaggedAddresses").items():
         tagged_addresses[tag] = TaggedAddress(inner.string("Address"), inner.integer("Port"))
         inner.finish()
+    port, ports = read_ports(fields)
     record = ServiceRecord(
         id=fields.string("ID") or name,
         name=name,
         tags=fields.strings("Tags"),
-        port=fields.integer("Port"),
+        port=port,
         address=fields.string("Address"),
         tagged_addresses=tagged_addresses,
         meta=fields.strings_map("Meta"),
         weight_passing=passing,
         weight_warning=warning,
         enable_tag_override=fields.boolean("EnableTagOverride"),
+        ports=ports,
+        socket_path=fields.string("SocketPath"),
+        locality=read_locality(fields),
     )
+    if record.socket_path and port:
+        raise fields.error("Invalid SocketPath: it cannot be combined with Port or Ports")
     record = with_role(record, fields, is_native=is_native)
     fields.reject_unsupported(UNSUPPORTED)
     fields.finish()
@@ -234,7 +251,8 @@ def definition_to_json(definition: ServiceDefinition) -> dict[str, object]:
         "ID": record.id,
         "Name": record.name,
         "Tags": list(record.tags),
-        "Port": record.port,
+        # Consul rejects a definition that has both `Port` and `Ports`.
+        "Port": 0 if record.ports else record.port,
         "Address": record.address,
         "TaggedAddresses": {
             key: {"Address": tagged.address, "Port": tagged.port}
@@ -243,6 +261,7 @@ def definition_to_json(definition: ServiceDefinition) -> dict[str, object]:
         "Meta": dict(record.meta),
         "Weights": {"Passing": record.weight_passing, "Warning": record.weight_warning},
         "EnableTagOverride": record.enable_tag_override,
+        **placement_json(record),
     }
     if isinstance(record, MeshServiceRecord):
         if record.proxy:

@@ -72,9 +72,11 @@ class Dialer:
         assert first_error is not None
         raise first_error
 
-    async def probe_tcp(self, address: str) -> None:
+    async def probe_tcp(
+        self, address: str, *, tls: ssl.SSLContext | None = None, server_name: str = ""
+    ) -> None:
         """Open a TCP connection and close it immediately. Raise `ProbeError` on failure."""
-        protocol = await self.connect(_Closing, address)
+        protocol = await self.connect(_Closing, address, tls=tls, server_name=server_name)
         protocol.transport.abort()
 
     async def probe_udp(self, address: str, *, wait_s: float) -> None:

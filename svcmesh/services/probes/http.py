@@ -21,6 +21,7 @@ class HttpProbe(Struct, frozen=True):
     tls_server_name: str = field(default="", name="TLSServerName")
     """If empty, the host of the URL is used."""
     tls_skip_verify: bool = field(default=False, name="TLSSkipVerify")
+    disables_redirects: bool = field(default=False, name="DisableRedirects")
 
     async def probe(self, context: ProbeContext) -> ProbeResult:
         from svcmesh.services.probes.http_exchange import HttpTarget, probe_http
@@ -32,6 +33,7 @@ class HttpProbe(Struct, frozen=True):
             self.body,
             self.tls_server_name,
             self.tls_skip_verify,
+            self.disables_redirects,
         )
         return await probe_http(target, context)
 

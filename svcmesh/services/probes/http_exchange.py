@@ -46,6 +46,8 @@ class HttpTarget(Struct, frozen=True):
     body: str
     tls_server_name: str
     tls_skip_verify: bool
+    disables_redirects: bool = False
+    """Whether a redirect counts as the final response."""
 
 
 async def probe_http(target: HttpTarget, context: ProbeContext) -> ProbeResult:
@@ -66,7 +68,7 @@ async def probe_http(target: HttpTarget, context: ProbeContext) -> ProbeResult:
             response = await _exchange(request, body, target, context, body_until)
         except ProbeError as error:
             raise ProbeError(f'{verb} "{request.shown_url}": {error}') from error
-        if response.status not in _REDIRECTS:
+        if response.status not in _REDIRECTS or target.disables_redirects:
             return _result(target.method, first.shown_url, response, context.output_bytes_max)
         named = (value for name, value in response.fields if name.lower() == b"location")
         location = next(named, b"").decode("utf-8", "replace")

@@ -9,6 +9,7 @@ from msgspec.structs import fields
 from svcmesh.lib.golang.json_fields import JsonFields
 from svcmesh.services.probes.docker import DockerProbe
 from svcmesh.services.probes.grpc import GrpcProbe
+from svcmesh.services.probes.h2ping import H2PingProbe
 from svcmesh.services.probes.http import HttpProbe
 from svcmesh.services.probes.kind import Header, Probe, Texts
 from svcmesh.services.probes.script import ScriptProbe
@@ -22,13 +23,18 @@ KINDS: Final[tuple[type[Probe], ...]] = (
     GrpcProbe,
     DockerProbe,
     ScriptProbe,
+    H2PingProbe,
 )
 """In order of precedence if a definition specifies several, as in Consul."""
 
 _FIELDS: Final = {kind: fields(cast("type[Struct]", kind)) for kind in KINDS}
+DEFAULT_TRUE: Final = frozenset(
+    info.encode_name for infos in _FIELDS.values() for info in infos if info.default is True
+)
+"""The boolean fields that are true unless a definition sets them to false."""
 _READERS: Final[Mapping[object, Callable[[JsonFields, str], object]]] = {
     str: JsonFields.string,
-    bool: JsonFields.boolean,
+    bool: lambda given, key: given.boolean(key) if given.is_given(key) else key in DEFAULT_TRUE,
     Texts: JsonFields.strings,
     Header: lambda given, key: tuple(given.string_lists_map(key).items()),
 }
@@ -56,7 +62,8 @@ def read_probes(given: JsonFields) -> list[Probe]:
                 name = kind.TYPE.capitalize()
                 raise given.error(f"Invalid check: {one.encode_name} must be set for {name} checks")
         keys = {one.name: one.encode_name for one in (first, *others)}
-        found.append(kind(**{name: values[key] for name, key in keys.items() if values[key]}))
+        keys = {name: key for name, key in keys.items() if values[key] or key in DEFAULT_TRUE}
+        found.append(kind(**{name: values[key] for name, key in keys.items()}))
     return found
 
 

@@ -12,17 +12,24 @@ from svcmesh.services.probes.localnet import is_local_address
 
 
 class TcpProbe(Struct, frozen=True):
-    """A TCP check, which passes if the address accepts a connection."""
+    """A TCP check, which passes if the address accepts a connection, optionally with TLS."""
 
     TYPE: ClassVar = "tcp"
     RUNS_COMMANDS: ClassVar = False
 
     address: str = field(name="TCP")
     """`host:port`."""
+    uses_tls: bool = field(default=False, name="TCPUseTLS")
+    tls_server_name: str = field(default="", name="TLSServerName")
+    tls_skip_verify: bool = field(default=False, name="TLSSkipVerify")
 
     async def probe(self, context: ProbeContext) -> ProbeResult:
-        await context.dialer.probe_tcp(self.address)
-        return ProbeResult(HealthStatus.PASSING, f"TCP connect {self.address}: Success")
+        dialer, tls = context.dialer, None
+        if self.uses_tls:
+            tls = await dialer.tls_context(skip_verify=self.tls_skip_verify)
+        await dialer.probe_tcp(self.address, tls=tls, server_name=self.tls_server_name)
+        protocol = "TCP+TLS" if self.uses_tls else "TCP"
+        return ProbeResult(HealthStatus.PASSING, f"{protocol} connect {self.address}: Success")
 
     def timed_out(self, timeout_s: float) -> str:
         return f"dial tcp {self.address}: i/o timeout"

@@ -190,6 +190,7 @@ async def test_a_registered_service_is_echoed_with_its_defaults(client: Client) 
             "Address": "",
             "Weights": {"Passing": 1, "Warning": 1},
             "EnableTagOverride": False,
+            "Datacenter": "dc1",
         }
     }
 
@@ -234,6 +235,7 @@ async def test_a_full_definition_is_echoed_with_addresses_by_family(
         },
         "Weights": {"Passing": 10, "Warning": 2},
         "EnableTagOverride": True,
+        "Datacenter": "dc1",
         "ContentHash": answer.headers["X-Consul-ContentHash"],
     }
     tagged = agent.local.running.services["web-1"].record.tagged_addresses

@@ -4,12 +4,15 @@ import msgpack
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
+from msgspec.structs import asdict, replace
 
 from gossip import Coordinate
 from svcmesh.catalog.records import (
     Body,
     CheckRecord,
     Kind,
+    Locality,
+    MeshServiceRecord,
     NodeId,
     NodeRecord,
     QueryRecord,
@@ -193,9 +196,19 @@ def test_bodies_round_trip(body: Body) -> None:
 
 @given(bodies, st.lists(st.one_of(st.none(), st.integers(0, 9), texts), max_size=3))
 def test_unknown_trailing_body_fields_are_ignored(body: Body, added: list[object]) -> None:
+    # Only a record that uses the newest fields is encoded with all of them.
+    if isinstance(body, ServiceRecord):
+        body = MeshServiceRecord(**asdict(body))
+    if isinstance(body, ServiceRecord | NodeRecord):
+        body = replace(body, locality=Locality("eu"))
     key = body_key(body)
     raw = msgpack.packb([*msgpack.unpackb(encode_body(body)), *added])
     assert decode_body_untrusted(key.kind, key.id, raw) == body
+
+
+def test_records_without_newer_fields_keep_their_original_length() -> None:
+    records = NodeRecord("n", "a", "dc"), ServiceRecord("s", "s"), MeshServiceRecord("s", "s")
+    assert [len(msgpack.unpackb(encode_body(record))) for record in records] == [8, 11, 15]
 
 
 @given(st.sampled_from([*Kind, "future"]), texts, st.binary(max_size=60))

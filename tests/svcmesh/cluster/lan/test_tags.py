@@ -52,7 +52,7 @@ def member(
 
 
 def without_svcmesh(its_tags: dict[str, str]) -> dict[str, str]:
-    return {key: value for key, value in its_tags.items() if key != "svcmesh"}
+    return {key: value for key, value in its_tags.items() if key not in ("svcmesh", "catalog")}
 
 
 def admission(*, is_server: bool = False, is_coexisting: bool = False) -> LanAdmission:

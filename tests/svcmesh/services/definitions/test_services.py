@@ -189,7 +189,7 @@ def test_definition_too_large_to_replicate_is_rejected() -> None:
     ("key", "value", "reason"),
     [
         ("Kind", "mesh-gateway", "gateways are not supported"),
-        ("socket_path", "/secret", "Unix sockets of services are not "),
+        ("peer_name", "/secret", "cluster peerings are not "),
     ],
 )
 def test_unsupported_field_is_rejected_by_name_without_leaking_its_value(

@@ -20,9 +20,11 @@ from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 
 from svcmesh.services.checks.runner import run_probe
+from svcmesh.services.definitions.check_parsing import check_to_json, parse_check_definition
 from svcmesh.services.definitions.checks import CheckDefinition, Probe
 from svcmesh.services.probes.dialing import Dialer
 from svcmesh.services.probes.grpc import GrpcProbe
+from svcmesh.services.probes.h2ping import H2PingProbe
 from svcmesh.services.probes.http import HttpProbe
 from svcmesh.services.probes.kind import ProbeResult
 from svcmesh.services.probes.script import ScriptProbe
@@ -374,6 +376,36 @@ def test_service_with_tls_1_0_passes(certificate: ssl.SSLContext) -> None:
         certificate.maximum_version = newest
 
 
+def test_redirect_is_the_final_response_if_redirects_are_disabled() -> None:
+    def answer(request: bytes) -> bytes:
+        return http("200 OK") if b"/new" in request else http("302 Found", b"", "Location: /new")
+
+    async def scenario() -> None:
+        async with serving(answer) as port:
+            url = f"http://127.0.0.1:{port}/"
+            assert (await probe(HttpProbe(url))).status == "passing"
+            result = await probe(HttpProbe(url, disables_redirects=True))
+            assert result.status == "critical"
+            assert "302 Found" in result.output
+
+    run(scenario())
+
+
+def test_tcp_check_with_tls_requires_a_handshake(certificate: ssl.SSLContext) -> None:
+    async def scenario() -> None:
+        async with serving(lambda _: b"", tls=certificate) as port:
+            address = f"127.0.0.1:{port}"
+            result = await probe(TcpProbe(address, uses_tls=True, tls_skip_verify=True))
+            assert result.status == "passing"
+            assert result.output == f"TCP+TLS connect {address}: Success"
+            assert (await probe(TcpProbe(address, uses_tls=True))).output.startswith("x509: ")
+        async with serving(lambda _: http("400 Bad Request"), until=b"\x16") as port:
+            plain = TcpProbe(f"127.0.0.1:{port}", uses_tls=True, tls_skip_verify=True)
+            assert (await probe(plain)).status == "critical"
+
+    run(scenario())
+
+
 def test_a_certificate_is_verified_unless_that_is_skipped(certificate: ssl.SSLContext) -> None:
     async def scenario() -> None:
         async with serving(lambda _: http("200 OK"), tls=certificate) as port:
@@ -713,3 +745,32 @@ def test_http_output_omits_credentials(url: str, response: str) -> None:
                 assert "hunter2" not in output
 
     run(scenario())
+
+
+# -- HTTP/2 ping --------------------------------------------------------------------------------
+
+
+def test_h2ping_passes_only_if_the_ping_is_acknowledged(certificate: ssl.SSLContext) -> None:
+    async def scenario() -> None:
+        async with grpc_server(b"") as (port, _):
+            assert (await probe(H2PingProbe(f"127.0.0.1:{port}", False))).status == "passing"
+        async with grpc_server(b"", tls=certificate) as (port, _):
+            address = f"127.0.0.1:{port}"
+            assert (await probe(H2PingProbe(address, tls_skip_verify=True))).status == "passing"
+            assert (await probe(H2PingProbe(address))).output.startswith("x509: ")
+        async with serving(lambda _: http("400 Bad Request")) as port:
+            result = await probe(H2PingProbe(f"127.0.0.1:{port}", False))
+            assert result.status == "critical"
+            assert result.output.startswith(f"HTTP2 ping 127.0.0.1:{port}: ")
+
+    run(scenario())
+
+
+@pytest.mark.parametrize(("given", "uses_tls"), [(None, True), (True, True), (False, False)])
+def test_h2ping_uses_tls_unless_disabled_and_persists_that(
+    given: bool | None, uses_tls: bool
+) -> None:
+    body = {"name": "c", "h2ping": "a:1", "h2ping_use_tls": given, "interval": "5s"}
+    check = parse_check_definition(body, where="check", strict=True)
+    assert check.source == H2PingProbe("a:1", uses_tls)
+    assert parse_check_definition(check_to_json(check), where="", strict=True) == check

@@ -9,7 +9,7 @@ from svcmesh.services.probes.tcp import SidecarProbe
 
 
 def context_reaching(listening: str) -> SimpleNamespace:
-    async def reach(address: str) -> None:
+    async def reach(address: str, **_: object) -> None:
         if address != listening:
             raise ProbeError("connection refused")
 
