@@ -35,6 +35,7 @@ from svcmesh.migration.host.preflight import (
     own_settings,
     security_advice,
 )
+from svcmesh.migration.host.raft_dir import RaftDir
 from svcmesh.migration.host.sandbox import sandbox_risks
 from svcmesh.migration.host.sidecars import restart_advice, sidecar_losses
 from svcmesh.migration.snapshot.acl import JWT
@@ -116,6 +117,7 @@ def check(
             "May fail in svcmesh's systemd sandbox", sandbox_risks(config, persisted.checks)
         )
         _print_section("Security settings to carry over", security_advice(config))
+    _print_section("Prevents a rollback", RaftDir(consul_dir).rollback_warnings())
     _print_section("Has no effect in svcmesh", notes)
     _print_section("Required after migrating", restart_advice(services.values()))
     _print_section(

@@ -15,7 +15,7 @@ from cli.migrate.migrate_host import (
 )
 from cli.migrate.migrate_server import migrate_with_cutover
 from cli.migrate.process_control import ConsulProgram, SystemdUnit, consul_program
-from cli.migrate.rollback_host import roll_back_host
+from cli.migrate.rollback_host import check_rollback, roll_back_host
 from cli.migrate.rollback_server import roll_back_with_store
 from svcmesh.errors import StorageError
 from svcmesh.migration.host.ports import PortError
@@ -102,6 +102,7 @@ def _migrate(context: HostContext, consul: ConsulProgram) -> int:
 def _roll_back(context: HostContext, consul: ConsulProgram) -> int:
     if not context.handover.is_migrated:
         raise CommandError("This host has not been migrated")
+    check_rollback(context)
     phase, raft = context.cutover_state().phase, RaftDir(context.consul_dir)
     if phase in (CutoverPhase.SVCMESH, CutoverPhase.ROLLING_BACK) and raft.exists:
         roll_back_with_store(context, consul)

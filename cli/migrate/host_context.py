@@ -2,7 +2,7 @@
 
 import os
 import signal
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from dataclasses import replace
 from pathlib import Path
@@ -25,7 +25,7 @@ from svcmesh.lib.disk.data_dir import lock_holder
 from svcmesh.lib.files import STATE_FILE, read_limited
 from svcmesh.lib.golang.formats import join_host_port
 from svcmesh.lib.golang.urls import path_segment
-from svcmesh.migration.host.compatibility import RunningConsul
+from svcmesh.migration.host.compatibility import RunningConsul, placement_changes
 from svcmesh.migration.host.consul_dir import ConsulState, read_consul_dir
 from svcmesh.migration.host.handover import Handover
 from svcmesh.migration.host.ports import are_free, needed_ports
@@ -226,8 +226,8 @@ def storage_failure(error: StorageError) -> CommandError:
 class NodeState(NamedTuple):
     """A node's services and checks at one moment, for comparison across a migration."""
 
-    services: frozenset[str]
-    """Service IDs."""
+    services: Mapping[str, Json]
+    """The services in API format, by ID."""
     checks: Mapping[str, HealthStatus]
     outputs: Mapping[str, str]
     """Check output by check ID."""
@@ -260,13 +260,25 @@ class NodeState(NamedTuple):
 
     def within(self, services: frozenset[str]) -> "NodeState":
         """Return a copy that has only the services whose IDs are in `services`."""
-        return self._replace(services=self.services & services)
+        return self._replace(
+            services={name: self.services[name] for name in self.services.keys() & services}
+        )
 
     def missing_in(self, later: "NodeState") -> list[str]:
         """Describe the services and checks that are missing from `later`."""
-        services = [f'service "{name}"' for name in sorted(self.services - later.services)]
+        services = [
+            f'service "{name}"' for name in sorted(self.services.keys() - later.services.keys())
+        ]
         return services + [
             f'check "{name}"' for name in sorted(self.checks.keys() - later.checks.keys())
+        ]
+
+    def moved_in(self, later: "NodeState") -> list[str]:
+        """Describe the services whose address, ports, socket or locality differ in `later`."""
+        return [
+            change
+            for name in sorted(self.services.keys() & later.services.keys())
+            for change in placement_changes(name, self.services[name], later.services[name])
         ]
 
     def worse_in(self, later: "NodeState") -> list[str]:
@@ -315,11 +327,11 @@ def probe_server(address: str, tls: TlsFiles) -> Exception | None:
     return None
 
 
-def node_state_from_api(services: Iterable[str], checks: Mapping[str, Json]) -> NodeState:
+def node_state_from_api(services: Mapping[str, Json], checks: Mapping[str, Json]) -> NodeState:
     """Build a `NodeState` from the responses of `/v1/agent/services` and `/v1/agent/checks`."""
     statuses = {name: HealthStatus(check["Status"]) for name, check in checks.items()}
     outputs = {name: check.get("Output", "") for name, check in checks.items()}
-    return NodeState(frozenset(services), statuses, outputs)
+    return NodeState(services, statuses, outputs)
 
 
 def context_from_flags(files: Sequence[str], http: Mapping[str, object]) -> HostContext:

@@ -16,6 +16,7 @@ from svcmesh.migration.host.compatibility import RunningConsul, losses
 from svcmesh.migration.host.consul_dir import copied_files
 from svcmesh.migration.host.handover import Go, LastCheckResult
 from svcmesh.migration.host.preflight import expired_certificates
+from svcmesh.migration.host.raft_dir import RaftDir
 from svcmesh.migration.host.sandbox import sandbox_risks
 from svcmesh.migration.host.sidecars import restart_advice
 from svcmesh.net.tls.contexts import TlsMaterial
@@ -79,6 +80,8 @@ def check_preconditions(context: HostContext) -> RunningConsul:
         raise CommandError(f"This host was not migrated, because something would be lost:{lines}")
     _check_certificates(context)
     context.check_servers()
+    for warning in RaftDir(context.consul_dir).rollback_warnings():
+        echo(f"Warning: {warning}", err=True)
     return running
 
 
@@ -114,6 +117,7 @@ def switch_agents(context: HostContext, consul: ConsulProgram) -> NodeState:
     sidecars = tuple(
         service for service in running.services.values() if service.get("Kind") == PROXY_KIND
     )
+    context.handover.save_consul_version(running.version)
     context.handover.set_go(Go(time.time(), check_states, sidecars))
     try:
         consul.kill()
@@ -184,18 +188,18 @@ def verify_migration(
     """Verify that the migrated node has the services and checks in `before`, none less healthy.
 
     This waits for svcmesh to run every check. Return True on success, and also, with a warning, if
-    some checks still have no result after `FIRST_PROBE_S`. Return False if a check got worse and
-    the host cannot be rolled back.
+    some checks still have no result after `FIRST_PROBE_S`. Return False if a service moved or a
+    check got worse, and the host cannot be rolled back.
 
     Raises:
-        CommandError: Something is missing, or a check got worse and `can_roll_back` is set. With
-            `can_roll_back`, the host has been rolled back to Consul in both cases.
+        CommandError: Something is missing, or it moved or got worse and `can_roll_back` is set.
+            With `can_roll_back`, the host has been rolled back to Consul in both cases.
     """
     began_at = time.monotonic()
     while True:
         now = context.node_state()
         missing = ["a response from the svcmesh agent"] if now is None else before.missing_in(now)
-        worse = [] if now is None else before.worse_in(now)
+        worse = [] if now is None else before.moved_in(now) + before.worse_in(now)
         unconfirmed = [] if now is None else before.unconfirmed_in(now)
         if not (missing or worse or unconfirmed):
             return True

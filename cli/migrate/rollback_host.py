@@ -1,6 +1,9 @@
 """Rolls back a host: stops svcmesh, starts Consul, and replays the registration changes."""
 
+import shutil
+import tempfile
 import time
+from pathlib import Path
 from typing import Final
 
 from cli.client import Client, ForbiddenError, HttpStatusError
@@ -9,15 +12,37 @@ from cli.migrate.host_context import HostContext
 from cli.migrate.process_control import ConsulProgram, svcmesh_killed, uninterruptible
 from cli.output import echo
 from svcmesh.errors import StorageError
-from svcmesh.lib.disk.data_dir import DataDir
+from svcmesh.lib.disk.data_dir import JOURNAL, DataDir
 from svcmesh.migration.host.handover import as_owner_of
-from svcmesh.migration.host.rollback import ReplayRequest, changes_since
+from svcmesh.migration.host.raft_dir import SERVER_METADATA
+from svcmesh.migration.host.rollback import ReplayRequest, changes_since, rollback_blockers
 from svcmesh.services.persistence import REGISTRATIONS, PersistedState, load_persisted
 
 START_TIMEOUT_S: Final = 60.0
 POLL_S: Final = 0.05
 SERVERS_S: Final = 15.0
 """How long a newly started Consul agent may take to find a server."""
+
+
+def check_rollback(context: HostContext) -> None:
+    """Check that Consul supports the registrations made since the migration. Changes nothing.
+
+    Raises:
+        CommandError: A service or check uses a field that the Consul version lacks.
+    """
+    try:
+        # The running agent holds the lock on its directory, so read a copy.
+        with as_owner_of(context.data_dir), tempfile.TemporaryDirectory() as copy:
+            shutil.copyfile(context.data_dir / JOURNAL, Path(copy) / JOURNAL)
+            persisted = _load_registrations(Path(copy))
+    except (OSError, StorageError):
+        return  # The rollback itself reports registrations that cannot be read.
+    requests = changes_since(context.consul_on_disk(), persisted, now_utc=time.time())
+    if found := [*rollback_blockers(requests, context.handover.consul_version)]:
+        lines = "".join(f"\n  {blocker}" for blocker in found)
+        raise CommandError(
+            f"This host was not rolled back. First change or deregister these:{lines}"
+        )
 
 
 @uninterruptible()
@@ -33,10 +58,12 @@ def roll_back_host(context: HostContext, consul: ConsulProgram) -> None:
         # A svcmesh agent that never took over has no changes to replay.
         if context.handover.is_migrated:
             try:
-                persisted = _load_registrations(context)
+                with as_owner_of(context.data_dir):
+                    persisted = _load_registrations(context.data_dir)
             except StorageError as error:
                 read_error = str(error)
         context.handover.mark_rolled_back()
+        _remove_server_metadata(context)
         try:
             consul.start()
         except CommandError as error:
@@ -50,6 +77,15 @@ def roll_back_host(context: HostContext, consul: ConsulProgram) -> None:
     if persisted is not None:
         _replay_changes(context, persisted)
     echo(f"{context.config.node_name} has been rolled back to Consul")
+
+
+def _remove_server_metadata(context: HostContext) -> None:
+    """Let a Consul server start regardless of how long it has been stopped."""
+    path = context.consul_dir / SERVER_METADATA
+    try:
+        path.unlink(missing_ok=True)
+    except OSError as error:
+        echo(f"Warning: if Consul does not start, delete {path}: {error.strerror}", err=True)
 
 
 def _replay_changes(context: HostContext, persisted: PersistedState) -> None:
@@ -87,18 +123,17 @@ def _replay(agent: Client, request: ReplayRequest, *, ends_at: float) -> ApiErro
             return None
 
 
-def _load_registrations(context: HostContext) -> PersistedState:
-    """Read the registrations that the stopped svcmesh agent persisted.
+def _load_registrations(directory: Path) -> PersistedState:
+    """Read the registrations from a svcmesh data directory that no agent is using.
 
     Raises:
         StorageError: The data directory cannot be read.
     """
-    with as_owner_of(context.data_dir):
-        data_dir = DataDir(context.data_dir, journaled=REGISTRATIONS)
-        try:
-            return load_persisted(data_dir)
-        finally:
-            data_dir.close()
+    data_dir = DataDir(directory, journaled=REGISTRATIONS)
+    try:
+        return load_persisted(data_dir)
+    finally:
+        data_dir.close()
 
 
 def _await_consul(context: HostContext) -> None:

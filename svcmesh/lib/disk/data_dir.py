@@ -16,7 +16,7 @@ import os
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from pathlib import Path
-from typing import TypeVar
+from typing import Final, TypeVar
 
 from svcmesh.errors import StorageError
 from svcmesh.lib.disk.durable import fsync_directory, is_out_of_space, replace_file, write_all
@@ -26,6 +26,8 @@ from svcmesh.lib.files import STATE_FILE, read_limited, read_stream
 logger = logging.getLogger("agent")
 
 T = TypeVar("T")
+
+JOURNAL: Final = "registrations.journal"
 
 FileChanges = dict[str, bytes | None]
 """The new content of each file, by name. None deletes the file."""
@@ -61,7 +63,7 @@ class DataDir:
         if root is None:
             return
         self._lock(root)
-        self._journal = Journal(root / "registrations.journal", contents="services and checks")
+        self._journal = Journal(root / JOURNAL, contents="services and checks")
         try:
             # Every run writes `epoch`, after it has created the journal.
             self.is_new = not (root / "epoch").exists()

@@ -32,6 +32,8 @@ _SERVICE: Final[Json] = {
 _CHECK: Final[Json] = {"Name": "", "Status": "", "Notes": "", "Output": "", "ServiceID": ""}
 _NODE: Final[Json] = {"ID": "", "Address": "", "TaggedAddresses": {}, "Meta": {}}
 """The fields that are compared, each with the value that replaces null."""
+_ONLY_IF_SET: Final = ("Ports", "SocketPath", "Locality")
+"""Fields that are compared and sent only if set, because older Consul versions reject them."""
 
 Key = tuple[str, str]
 """Identifies a catalog entry by ID field and value, such as `("ServiceID", "web-1")`."""
@@ -185,6 +187,10 @@ def _comparable(value: Json, fields: Json) -> Json:
     found = {name: value.get(name) or absent for name, absent in fields.items()}
     if not all(isinstance(found[name], str) for name, absent in fields.items() if absent == ""):
         raise TypeError("expected a string field in the catalog entry")
+    found |= {name: _without_empty(value[name]) for name in _ONLY_IF_SET if value.get(name)}
+    if "Ports" in found:
+        # Consul rejects a registration that has both, and derives `Port` itself.
+        found["Port"] = 0
     if "Proxy" in found:
         found["Proxy"] = _without_empty(found["Proxy"])
     return found

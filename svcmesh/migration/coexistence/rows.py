@@ -25,6 +25,11 @@ class _Tagged(Struct, rename="pascal"):
     port: int = 0
 
 
+class _NamedPort(Struct, rename="pascal"):
+    port: int = 0
+    default: bool = False
+
+
 class _Weights(Struct, rename="pascal"):
     passing: int = 1
     warning: int = 1
@@ -47,6 +52,7 @@ class _Service(Struct, rename="pascal"):
     tagged_addresses: dict[str, _Tagged] | None = None
     meta: dict[str, str] | None = None
     port: int = 0
+    ports: list[_NamedPort] | None = None
     weights: _Weights = field(default_factory=_Weights)
 
 
@@ -189,11 +195,12 @@ def _node(given: _Node) -> NodeRow:
 
 def _instance(given: _Instance) -> ServiceRow:
     node, service = _node(given.node), given.service
+    default_ports = (named.port for named in service.ports or () if named.default)
     record = ServiceRecord(
         id=service.id or service.service,
         name=service.service,
         tags=service.tags or (),
-        port=_number(service.port),
+        port=_number(service.port or next(default_ports, 0)),
         address=service.address,
         tagged_addresses={
             tag: TaggedAddress(tagged.address, _number(tagged.port))

@@ -17,6 +17,8 @@ from svcmesh.acl.authorizer import Authorizer
 from svcmesh.acl.records import ANONYMOUS, Token
 from svcmesh.errors import SvcmeshError
 from svcmesh.lib.loop.threads import in_thread
+from svcmesh.lib.phrases import join_truncated
+from svcmesh.migration.consul_versions import release_of, too_new_for
 from svcmesh.migration.cutover.consul import (
     AclsDisabledError,
     ConsulError,
@@ -29,6 +31,8 @@ from svcmesh.migration.cutover.rollback_records import RollbackRecords
 from svcmesh.migration.snapshot import writing
 from svcmesh.migration.snapshot.acl import BOOTSTRAP
 from svcmesh.migration.snapshot.kinds import RecordType
+from svcmesh.migration.snapshot.nodes import describe_record
+from svcmesh.migration.snapshot.stream import RawRecord, decode_strings
 from svcmesh.store.state import Row
 from svcmesh.store.state.acl_component import AclComponent
 from svcmesh.store.state.records import MODIFY_INDEX
@@ -38,6 +42,9 @@ TABLES: Final = (
     "acl-binding-rules", "acl-auth-methods",
 )  # fmt: skip
 """Tables whose index is raised, so that blocking queries with a svcmesh index miss no change."""
+
+NAMED_MAX: Final = 10
+"""How many catalog records that block a rollback are listed in the error message."""
 
 
 Span = tuple[int, int]
@@ -128,7 +135,8 @@ async def export_rest(
     The result has all non-KV records, and the KV entries that have changed since then.
 
     Raises:
-        SvcmeshError: A read failed, `token` lacks permissions, or tokens exist but ACLs are off.
+        SvcmeshError: A read failed, `token` lacks permissions, tokens exist but ACLs are off,
+            or the catalog uses a field that the Consul servers are too old for.
     """
     server, config = agent.server, agent.config()
     state, access = server.state, server.state.part(AclComponent)
@@ -145,6 +153,7 @@ async def export_rest(
         check_reads_all(access.authorizer_for(secret, wall_ms=wall_ms) or Authorizer(()))
     store = LocalStoreReader(agent, token)
     non_kv = await read_non_kv_records(store, {}, datacenter=config.datacenter, at="")
+    _check_catalog_fields(non_kv, rollback_records)
     # Each agent has its own catalog index, which starts from the clock if it has no data_dir.
     index = max(state.index, agent.catalog.view.index, time.time_ns() // 1_000_000)
     after = [
@@ -166,6 +175,21 @@ async def export_rest(
     )
     file = await in_thread(partial(_write, records))
     return ExportedState(file, file.tell(), index, gone)
+
+
+def _check_catalog_fields(records: Iterable[RawRecord], rollback_records: RollbackRecords) -> None:
+    """Raise `SvcmeshError` if a Consul server would drop a field of a node, service or check."""
+    known = [voter.version for voter in rollback_records.voters if voter.version]
+    oldest = min(known, key=release_of, default="")
+    problems = list[str]()
+    for record in records:
+        if record.type == RecordType.NODE:
+            raw = record.value
+            fields = decode_strings(raw[b"Service"] or raw[b"Check"] or raw)
+            problems += (f"{describe_record(raw)}: {why}" for why in too_new_for(oldest, fields))
+    if problems:
+        listed = join_truncated(problems, NAMED_MAX, separator="\n")
+        raise SvcmeshError(f"the store cannot be rolled back until these are changed\n{listed}")
 
 
 def _write(records: Iterable[bytes]) -> BinaryIO:

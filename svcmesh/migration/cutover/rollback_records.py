@@ -36,6 +36,8 @@ class Voter(Struct, frozen=True):
     id: str
     address: str
     """The server's Raft address."""
+    version: str = ""
+    """The server's Consul version, or "" if it is unknown."""
 
 
 class RollbackRecords(Struct, frozen=True):

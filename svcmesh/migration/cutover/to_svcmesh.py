@@ -67,6 +67,8 @@ class StoreCutover:
         """The node name of the Consul leader."""
         self._servers: Sequence[str] = ()
         """The node names of the Consul servers."""
+        self._versions: dict[str, str] = {}
+        """The Consul version of each Consul member, by node name."""
         self._term = 0
         """The term of the last entry in Consul's Raft log."""
         self._attempt: Attempt | None = None
@@ -115,6 +117,11 @@ class StoreCutover:
             waiting = await self._hosts.waiting_nodes(servers)
             missing += missing_servers(servers, self._consul.nodes, waiting)
         self._servers = [node for node in servers if node in self._consul.nodes]
+        self._versions = {
+            member.name: member.tags.get("build", "").partition(":")[0]
+            for member in members
+            if "svcmesh" not in member.tags
+        }
         return missing
 
     async def _risks(self) -> list[str]:
@@ -211,7 +218,10 @@ class StoreCutover:
     async def read_last(self) -> None:
         """Copy the final changes from the former Consul leader, which still serves stale reads."""
         await self._copy.catch_up(at=self._leader)
-        voters = [Voter(peer.node, peer.id, peer.address) for peer in self._consul.peers]
+        voters = [
+            Voter(peer.node, peer.id, peer.address, self._versions.get(peer.node, ""))
+            for peer in self._consul.peers
+        ]
         await self._copy.finish(at=self._leader, term=self._term, voters=voters)
         if (
             self._is_single

@@ -10,12 +10,17 @@ from svcmesh.config import AgentConfig
 from svcmesh.migration.host.consul_dir import ConsulState
 from svcmesh.migration.host.protections import consul_protections, protections
 from svcmesh.migration.host.sidecars import sidecar_losses
-from svcmesh.services.definitions.services import ServiceDefinition, sidecar_of
+from svcmesh.services.definitions.placement import default_port
+from svcmesh.services.definitions.services import (
+    META_RESERVED_PREFIX,
+    ServiceDefinition,
+    definition_to_json,
+    sidecar_of,
+    with_default_locality,
+)
 
 JsonObject = dict[str, Any]
 
-SEGMENT: Final = "consul-network-segment"
-"""A node metadata key that Consul adds automatically."""
 _PORTS: Final = {
     "http": "HTTPPort",
     "https": "HTTPSPort",
@@ -38,6 +43,10 @@ class RunningConsul(Struct, frozen=True):
     """`/v1/agent/checks`."""
     chains: Mapping[str, JsonObject] = {}
     """`/v1/discovery-chain/NAME` for each upstream service of the sidecars."""
+
+    @property
+    def version(self) -> str:
+        return str(self.agent_self["Config"].get("Version") or "")
 
     @property
     def is_server(self) -> bool:
@@ -63,6 +72,11 @@ def losses(config: AgentConfig, running: RunningConsul, on_disk: ConsulState) ->
         else:
             reason = "is in Consul's configuration files, but not in svcmesh's"
         yield f'service "{service_id}": {reason}'
+    for own in config.services:
+        if (before := running.services.get(own.id)) is not None:
+            record = with_default_locality(own.record, config.locality)
+            after = definition_to_json(ServiceDefinition(record))
+            yield from placement_changes(own.id, before, after)
     debug = running.agent_self.get("DebugConfig") or {}
     for protection in sorted(consul_protections(debug) - protections(config)):
         yield f"less secure than the Consul agent: set {protection}"
@@ -76,6 +90,33 @@ def losses(config: AgentConfig, running: RunningConsul, on_disk: ConsulState) ->
     for definition in on_disk.checks:
         if definition.runs_commands and not config.enable_script_checks:
             yield f'check "{definition.id}": runs a command: set enable_script_checks'
+
+
+def placement_changes(service_id: str, before: JsonObject, after: JsonObject) -> Iterator[str]:
+    """Yield a message for each difference in a service's address, ports, socket or locality.
+
+    `before` is the service on Consul and `after` on svcmesh, both in API format.
+    """
+    old, new = _placement(before), _placement(after)
+    # svcmesh may add a locality, and gives a sidecar the address of its service.
+    may_be_added = ("Locality", "Address") if before.get("Kind") == PROXY_KIND else ("Locality",)
+    for name, value in old.items():
+        if new[name] != value and (value or name not in may_be_added):
+            yield (
+                f'service "{service_id}": {name} is "{new[name]}" in svcmesh, but "{value}" in '
+                "Consul"
+            )
+
+
+def _placement(service: JsonObject) -> dict[str, object]:
+    ports, locality = service.get("Ports") or (), service.get("Locality") or {}
+    return {
+        "Address": service.get("Address") or "",
+        "Port": default_port(service),
+        "Ports": " ".join(f"{port.get('Name')}:{port.get('Port')}" for port in ports),
+        "SocketPath": service.get("SocketPath") or "",
+        "Locality": "/".join(filter(None, (locality.get("Region"), locality.get("Zone")))),
+    }
 
 
 def _with_sidecars(services: Iterable[ServiceDefinition]) -> Iterator[ServiceDefinition]:
@@ -106,8 +147,14 @@ def _settings(config: AgentConfig, agent_self: JsonObject) -> Iterator[str]:
     if not config.recursors and (recursors := debug.get("DNSRecursors")):
         pairs.append(("recursors", None, " ".join(recursors)))
     for key, value in (agent_self.get("Meta") or {}).items():
-        if key != SEGMENT:
+        # Consul adds these keys itself, and a configuration cannot set them.
+        if not key.startswith(META_RESERVED_PREFIX):
             pairs.append((f"node_meta.{key}", config.node_meta.get(key), value))
+    locality = debug.get("Locality") or {}
+    pairs += [
+        ("locality.region", config.locality_region or None, locality.get("Region") or None),
+        ("locality.zone", config.locality_zone or None, locality.get("Zone") or None),
+    ]
     for name, configured, consul_value in pairs:
         if consul_value is not None and configured != consul_value:
             given = "is missing" if configured is None else f'is "{configured}"'

@@ -1,4 +1,4 @@
-"""Reads a Consul agent's `data_dir` without modifying it (Consul 1.8, `agent/agent.go`).
+"""Reads a Consul agent's `data_dir` without modifying it (Consul's `agent/agent.go`).
 
 | File | Contents |
 | --- | --- |
@@ -10,11 +10,12 @@
 | `serf/local.keyring`, `serf/remote.keyring` | LAN and WAN gossip keys, primary key first |
 
 Definitions from Consul's configuration files are not stored there. Like Consul, this module skips
-corrupt files, which a crash can leave behind. All functions block.
+corrupt files, which a crash can leave behind. A field that svcmesh does not know must be empty,
+or its service or check is reported as unsupported. All functions block.
 """
 
 import json
-from collections.abc import Iterator, Mapping
+from collections.abc import Collection, Iterator, Mapping
 from contextlib import suppress
 from pathlib import Path
 from typing import Any, Final
@@ -26,6 +27,7 @@ from msgspec.structs import replace
 from svcmesh.catalog.records import HealthStatus
 from svcmesh.errors import ConfigError, StorageError
 from svcmesh.lib.files import STATE_FILE, read_limited
+from svcmesh.lib.golang.json_fields import is_empty
 from svcmesh.services.checks.maintenance import maintenance_check, maintenance_id
 from svcmesh.services.definitions.check_parsing import parse_check_definition
 from svcmesh.services.definitions.checks import CheckDefinition
@@ -43,11 +45,18 @@ STATES: Final = "checks/state"
 
 _UNFINISHED: Final = ".tmp"
 """The suffix of the temporary files that Consul uses for atomic writes."""
-_SERVICE_FIELDS: Final = (
-    "ID", "Tags", "Address", "TaggedAddresses", "Meta", "Port", "Weights", "EnableTagOverride",
-)  # fmt: skip
-_PROXY_FIELDS: Final = ("Kind", "Proxy")
 _TENANTS: Final = ("Namespace", "Partition")
+_BOOKKEEPING: Final = frozenset(
+    {"CreateIndex", "ModifyIndex", "Datacenter", "ContentHash", "PeerName", IS_SIDECAR, *_TENANTS}
+)
+"""Fields that Consul maintains itself, and that a migration need not carry over."""
+_SERVICE_FILE: Final = _BOOKKEEPING | {"Service", "Token", "Source"}
+_CHECK_FILE: Final = _BOOKKEEPING | {"Check", "ChkType", "Token", "Source"}
+_CHECK: Final = _BOOKKEEPING | {
+    "CheckID", "ServiceID", "Name", "Notes", "Status", "Output", "Node", "ServiceName",
+    "ServiceTags", "Type", "Interval", "Timeout", "ExposedPort", "Definition",
+}  # fmt: skip
+"""The fields of `Check` that are carried over, or derived from `ChkType` and the service."""
 
 
 class ConsulState(Struct, frozen=True):
@@ -167,12 +176,17 @@ def read_service(service: JsonObject, content: JsonObject) -> ServiceDefinition:
         ConfigError: The service is a gateway, is in a namespace or partition, or is invalid.
     """
     _reject_enterprise(service)
-    names = (*_SERVICE_FIELDS, *(_PROXY_FIELDS if service.get("Kind") else ("Connect",)))
-    given = {key: value for key in names if (value := service.get(key)) is not None}
+    _reject_unknown(content, _SERVICE_FILE)
+    if not service.get("Kind") and not is_empty(service.get("Proxy")):
+        raise ConfigError("Proxy: not supported for a service that is not a proxy")
+    given = {
+        key: value
+        for key, value in service.items()
+        if value is not None and key not in _BOOKKEEPING
+    }
+    given["Name"] = given.pop("Service", None)
     defaults = {"Weights": {"Passing": 1, "Warning": 1}, "Token": content.get("Token")}
-    found = parse_service_definition(
-        {**defaults, **given, "Name": service.get("Service")}, where="", strict=False
-    )
+    found = parse_service_definition(defaults | given, where="", strict=False, lossless=True)
     return replace(found, is_sidecar=content.get(IS_SIDECAR) is True)
 
 
@@ -184,6 +198,8 @@ def _check(check: JsonObject, content: JsonObject) -> CheckDefinition:
     """
     check_id, service_id = check.get("CheckID"), str(check.get("ServiceID") or "")
     _reject_enterprise(check)
+    _reject_unknown(content, _CHECK_FILE)
+    _reject_unknown(check, _CHECK)
     kind = content.get("ChkType")
     if kind is None and check_id == maintenance_id(service_id):
         return maintenance_check(service_id, str(check.get("Notes") or ""))
@@ -192,7 +208,15 @@ def _check(check: JsonObject, content: JsonObject) -> CheckDefinition:
     description = {key: check.get(key) for key in ("Name", "Notes", "Status")}
     identity = {"ID": check_id, "ServiceID": service_id, "Token": content.get("Token")}
     given = {key: value for key, value in kind.items() if key != "CheckID" and value is not None}
-    return parse_check_definition({**given, **description, **identity}, where="", strict=False)
+    return parse_check_definition(
+        {**given, **description, **identity}, where="", strict=False, lossless=True
+    )
+
+
+def _reject_unknown(stored: JsonObject, known: Collection[str]) -> None:
+    for key, value in stored.items():
+        if key not in known and not is_empty(value):
+            raise ConfigError(f"{key}: this field is not supported")
 
 
 def _reject_enterprise(registered: JsonObject) -> None:

@@ -9,6 +9,7 @@ and writes there as the directory's owner so that a symlink cannot redirect a pr
 | `go.json` | command | the Consul agent is being stopped; holds its last check results |
 | `copy-wanted` | agent | the ports are free, but the agent cannot read Consul's files |
 | `copy/` | command | a copy of those files, renamed into place when complete |
+| `consul.json` | command | the version of the replaced Consul agent, for a rollback |
 | `over` | agent | the host is migrated, and the agent's own `data_dir` is authoritative |
 
 All functions block.
@@ -36,6 +37,7 @@ GO_S: Final = 120.0
 
 _WAITING: Final = "waiting.json"
 _GO: Final = "go.json"
+_CONSUL: Final = "consul.json"
 _COPY_WANTED: Final = "copy-wanted"
 
 
@@ -63,6 +65,12 @@ class Go(Struct, frozen=True):
 
     Consul does not save sidecars that come from configuration files, nor their assigned ports.
     """
+
+
+class ReplacedConsul(Struct, frozen=True):
+    """The contents of `consul.json`."""
+
+    version: str
 
 
 class Handover:
@@ -149,6 +157,20 @@ class Handover:
             return
         with self._writing():
             self._remove(_GO)
+
+    def save_consul_version(self, version: str) -> None:
+        """Record the version of the Consul agent that is being replaced.
+
+        Raises:
+            StorageError: The write failed.
+        """
+        self._write(_CONSUL, ReplacedConsul(version))
+
+    @property
+    def consul_version(self) -> str:
+        """The version of the replaced Consul agent, or "" if it was not recorded."""
+        found: ReplacedConsul | None = self._read(_CONSUL, ReplacedConsul)
+        return "" if found is None else found.version
 
     def put_copy(self, files: Mapping[str, bytes]) -> None:
         """Atomically create a copy of Consul's files that the standby agent is able to read.

@@ -27,6 +27,9 @@ DIRECTORY: Final = "raft"
 WAL_DIRECTORY: Final = "wal"
 """The write-ahead log of later Consul versions, which does not tolerate gaps in the index."""
 
+SERVER_METADATA: Final = "server_metadata.json"
+"""Records when a server last ran. Consul does not start if that exceeds `server_rejoin_age_max`."""
+
 PIECE_BYTES: Final = 1024 * 1024
 _VOTER: Final = 0
 
@@ -79,6 +82,19 @@ class RaftDir:
                 "which cannot continue from a snapshot that svcmesh exports"
             )
         return None
+
+    def rollback_warnings(self) -> list[str]:
+        """Return a warning if a store cutover could not be rolled back on this server."""
+        try:
+            reason = self.incompatibility
+        except PermissionError:
+            return []  # `migrate host` checks again as root.
+        if reason is None:
+            return []
+        return [
+            f"{reason}. To be able to roll back the store cutover, first switch this server to "
+            'raft_logstore { backend = "boltdb" }'
+        ]
 
     def stage_keys(self, keys: Iterable[bytes]) -> None:
         """Write the pre-exported KV records to disk in advance, so that `put` is fast."""

@@ -4,7 +4,7 @@ The Consul agent restarts with the state it had when it was stopped. The request
 registrations, changes, deregistrations and check results since then.
 """
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from typing import Final
 
 from msgspec import Struct
@@ -12,6 +12,7 @@ from msgspec.structs import replace
 
 from svcmesh.catalog.records import HealthStatus
 from svcmesh.lib.golang.urls import path_segment
+from svcmesh.migration.consul_versions import too_new_for
 from svcmesh.migration.host.consul_dir import ConsulState
 from svcmesh.services.definitions.check_parsing import check_to_json
 from svcmesh.services.definitions.checks import Alias, CheckDefinition, Maintenance, Ttl
@@ -116,6 +117,15 @@ def changes_since(
             yield ReplayRequest(
                 f"check/update/{path_segment(state.check_id)}", body, is_needed=False
             )
+
+
+def rollback_blockers(requests: Iterable[ReplayRequest], consul_version: str) -> Iterator[str]:
+    """Yield a message for each field in the required `requests` that Consul is too old for."""
+    for request in requests:
+        if request.is_needed and request.body and "ID" in request.body:
+            subject = f'{request.path.partition("/")[0]} "{request.body["ID"]}"'
+            for problem in too_new_for(consul_version, request.body):
+                yield f"{subject}: {problem}"
 
 
 def _as_last_seen(check: CheckDefinition, state: LastState | None) -> CheckDefinition:

@@ -55,11 +55,16 @@ def sidecar_losses(
     proxies = [name for name, service in services.items() if service.get("Kind") == PROXY_KIND]
     if not proxies:
         return
-    port, consul_port = config.ports.grpc, debug.get("GRPCPort") or 0
-    if port <= 0:
-        yield f'service "{proxies[0]}": sidecars need ports.grpc for xDS, but it is not set'
-    elif consul_port > 0 and port != consul_port:
-        yield f'ports.grpc is "{port}": the Consul agent has "{consul_port}"'
+    ports = {"grpc": config.ports.grpc, "grpc_tls": config.ports.grpc_tls}
+    if max(ports.values()) <= 0:
+        yield (
+            f'service "{proxies[0]}": sidecars need ports.grpc or ports.grpc_tls for xDS, but '
+            "neither is set"
+        )
+    else:
+        for name, key in (("grpc", "GRPCPort"), ("grpc_tls", "GRPCTLSPort")):
+            if (consul_port := debug.get(key) or 0) > 0 and ports[name] != consul_port:
+                yield f'ports.{name} is "{ports[name]}": the Consul agent has "{consul_port}"'
     for name in upstream_services(services.values()):
         if name in chains and not _is_plain(chains[name]):
             yield (

@@ -57,6 +57,7 @@ def records_of_node(api_object: ApiObject, datacenter: str) -> Iterator[RawRecor
         "Datacenter": datacenter,
         "TaggedAddresses": api_object.get("TaggedAddresses"),
         "NodeMeta": api_object.get("Meta"),
+        "Locality": api_object.get("Locality"),
         "Service": None,
         "Check": None,
     }

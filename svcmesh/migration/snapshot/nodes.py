@@ -2,17 +2,18 @@
 
 A node with a `serfHealth` check is or was a gossip member. It is omitted, because its agent
 registers it again and a copy would never be health checked. During a store cutover, however,
-members that still run a Consul agent are converted too.
+members that still run a Consul agent are converted too, except for their proxies and gateways.
+
+A field that svcmesh does not know must be empty, or its record is reported as unsupported.
 """
 
-from collections.abc import Iterable
 from typing import Final
 
 from svcmesh.catalog.records import CheckRecord, NodeRecord, ServiceRecord
 from svcmesh.catalog.replica.bodies import body_key, replication_problem
 from svcmesh.catalog.view.rows import SERF_CHECK_ID
 from svcmesh.lib.golang.formats import duration_string
-from svcmesh.lib.golang.json_fields import FieldError, JsonFields
+from svcmesh.lib.golang.json_fields import DecodeOptions, FieldError, JsonFields
 from svcmesh.migration.snapshot.builder import NODES, StateBuilder, UnsupportedRecordError
 from svcmesh.migration.snapshot.stream import Fields, Raw, RawRecord, decode_strings
 from svcmesh.services.definitions.external import (
@@ -25,15 +26,14 @@ from svcmesh.services.definitions.external import (
 SERF_CHECK: Final = SERF_CHECK_ID.encode()
 CONSUL: Final = b"consul"
 """The service that Consul servers register for themselves."""
-OF_NODE: Final = (b"Node", b"ID", b"Address", b"Datacenter", b"TaggedAddresses", b"NodeMeta")
-OF_SERVICE: Final = (
-    *(b"ID", b"Service", b"Tags", b"Address", b"Port", b"Meta", b"Weights"),
-    *(b"EnableTagOverride", b"TaggedAddresses"),
-)
-OF_CHECK: Final = (
-    *(b"Node", b"CheckID", b"Name", b"Status", b"Notes", b"Output", b"ServiceID", b"ServiceName"),
-    *(b"ServiceTags", b"Type", b"Definition"),
-)
+BOOKKEEPING: Final = frozenset(
+    {
+        b"CreateIndex", b"ModifyIndex", b"RaftIndex", b"LocallyRegisteredAsSidecar", b"ExposedPort",
+        b"EnterpriseMeta", b"Namespace", b"Partition", b"PeerName",
+    }
+)  # fmt: skip
+"""Fields that Consul maintains itself. `conversion.py` rejects records of tenants and peers."""
+LOSSLESS: Final = DecodeOptions(failed="invalid record", is_strict=False, is_lossless=True)
 DURATIONS: Final = ("Interval", "Timeout", "TTL", "DeregisterCriticalServiceAfter")
 
 
@@ -58,27 +58,42 @@ class Reader:
         if agents is not None and name in agents:
             return
         if check and check[b"CheckID"] == SERF_CHECK:
-            if agents is not None:
-                return  # svcmesh derives this check from gossip too
+            # The check itself is omitted, because svcmesh derives it from gossip too.
             self._members.add(name)
-        if name in self._members:
-            self._nodes.pop(name, None)
-        elif not (service and (service.get(b"Kind") or service[b"ID"] == CONSUL)):
+        elif not (service and service[b"ID"] == CONSUL):
             self._nodes.setdefault(name, []).append(fields)
 
     def finish(self) -> None:
         """Convert the collected records to external catalog records."""
         for name, entries in self._nodes.items():
+            is_member = name in self._members
+            if is_member and self._builder.agents is None:
+                continue
             for raw in entries:
+                if is_member and raw[b"Service"] and raw[b"Service"].get(b"Kind"):
+                    self._builder.notes.append(
+                        f"{describe_record(raw)} is omitted: a proxy or gateway cannot work "
+                        "until its host is migrated"
+                    )
+                    continue
                 try:
                     record = _record(raw)
                     if (problem := replication_problem(record)) is not None:
                         raise RegistrationError(f"a record {problem}")
                 except (FieldError, RegistrationError) as error:
-                    description = f"node {_name(raw)!r:.100}: {error}"
+                    description = f"{describe_record(raw)}: {error}"
                     self._builder.reject(UnsupportedRecordError(NODES, description))
                 else:
                     self._builder.external[body_key(record, node=name)] = record
+
+
+def describe_record(raw: Raw) -> str:
+    """Name the node, service or check in one registration, for a message."""
+    node = f"node {_name(raw)!r:.100}"
+    for kind, key in ((b"Service", b"ID"), (b"Check", b"CheckID")):
+        if inner := raw[kind]:
+            return f"{node}: {kind.decode().lower()} {inner[key].decode(errors='replace')!r:.100}"
+    return node
 
 
 def _record(one: Raw) -> NodeRecord | ServiceRecord | CheckRecord:
@@ -88,12 +103,12 @@ def _record(one: Raw) -> NodeRecord | ServiceRecord | CheckRecord:
         FieldError, RegistrationError: The API would reject the registration.
     """
     if service := one[b"Service"]:
-        return parse_service(JsonFields(_given(service, OF_SERVICE)))
+        return parse_service(JsonFields(_given(service), LOSSLESS))
     if check := one[b"Check"]:
-        fields = _given(check, OF_CHECK)
+        fields = _given(check)
         fields["Definition"] = _definition(fields.get("Definition")) or None
-        return parse_check(JsonFields(fields), _name(one))
-    return parse_registration(_given(one, OF_NODE)).node_record
+        return parse_check(JsonFields(fields, LOSSLESS), _name(one))
+    return parse_registration(_given(one), LOSSLESS).node_record
 
 
 def _name(raw: Raw) -> str:
@@ -101,10 +116,14 @@ def _name(raw: Raw) -> str:
     return name
 
 
-def _given(raw: Raw, names: Iterable[bytes]) -> Fields:
-    """Return the named fields as strings, omitting nil values as a request body would."""
+def _given(raw: Raw) -> Fields:
+    """Return the fields as a request body would have them, without nil values or bookkeeping."""
     fields: Fields = decode_strings(
-        {name: value for name in names if (value := raw.get(name)) is not None}
+        {
+            name: value
+            for name, value in raw.items()
+            if value is not None and name not in BOOKKEEPING
+        }
     )
     return fields
 

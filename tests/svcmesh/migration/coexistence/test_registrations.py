@@ -175,3 +175,17 @@ def test_check_with_non_string_service_id_is_rejected() -> None:
         Registrations("n1", "dc1").load(
             {"Node": NODE, "Services": {}}, [check("c") | {"ServiceID": ["web"]}]
         )
+
+
+def test_fields_of_later_consul_versions_are_sent_only_if_set() -> None:
+    ports, locality = [{"Name": "http", "Port": 80, "Default": True}], {"Region": "eu"}
+    named = service("named", Ports=ports, Locality=locality)
+    local = own({"named": Entry(named, ""), "plain": Entry(service("plain"), "")}, Locality=None)
+    registrations = Registrations("n1", "dc1")
+    of_node, of_named, of_plain = (write.body for write in registrations.writes(local))
+    sent = of_named["Service"]
+    assert (sent["Port"], sent["Ports"], sent["Locality"]) == (0, ports, locality)
+    assert not {"Ports", "SocketPath", "Locality"} & {*of_node, *of_plain["Service"]}
+    # Consul's responses have the default port, which is not a difference.
+    registrations.load({"Node": NODE, "Services": {"named": named, "plain": service("plain")}}, [])
+    assert [*registrations.writes(local)] == []

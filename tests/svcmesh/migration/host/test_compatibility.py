@@ -88,7 +88,7 @@ def test_sidecar_of_a_configured_service_is_not_reported(tmp_path: Path) -> None
         tmp_path,
         'ports { grpc = 8502 } service { name = "side" port = 80 connect { sidecar_service {} } }',
     )
-    services = {"side": {"ID": "side"}, "side-sidecar-proxy": SIDECAR["Service"]}
+    services = {"side": {"ID": "side", "Port": 80}, "side-sidecar-proxy": SIDECAR["Service"]}
     checks = {"service:side-sidecar-proxy:1": {"ServiceID": "side-sidecar-proxy"}}
     assert [*losses(config, running(services, checks), kept)] == []
 

@@ -49,14 +49,14 @@ def test_ttl_check_keeps_its_last_state_and_expiration(tmp_path: Path) -> None:
 
 def test_unsupported_services_and_checks_are_reported_by_id(tmp_path: Path) -> None:
     tenant = WORKER | {"Service": WORKER["Service"] | {"ID": "t", "Namespace": "team"}}
-    unknown = check("h2", H2PING="127.0.0.1:1", Interval=1_000_000_000)
+    unknown = check("os", OSService="nginx", Interval=1_000_000_000)
     gateway = WORKER | {"Service": WORKER["Service"] | {"ID": "g", "Kind": "mesh-gateway"}}
     directory = write_consul_dir(tmp_path, services=(gateway, tenant), checks=(unknown,))
-    of_gateway, of_tenant, h2 = read_consul_dir(directory).unsupported
+    of_gateway, of_tenant, of_check = read_consul_dir(directory).unsupported
     assert 'service "g"' in of_gateway
     assert "gateways are not supported" in of_gateway
     assert "namespace" in of_tenant
-    assert 'check "h2"' in h2
+    assert 'check "os"' in of_check
 
 
 @pytest.mark.parametrize("left", ["", "[]", '{"Service": {"ID": "a'])

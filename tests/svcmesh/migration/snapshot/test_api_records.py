@@ -6,12 +6,13 @@ from pathlib import Path
 
 import pytest
 
+from svcmesh.catalog.records import Locality, NamedPort
 from svcmesh.migration.snapshot.api_records import record_of, records_of_node
 from svcmesh.migration.snapshot.builder import StateBuilder
 from svcmesh.migration.snapshot.conversion import collect_untrusted
 from svcmesh.migration.snapshot.kinds import RecordType
 from svcmesh.migration.snapshot.stream import RawRecord, read_untrusted
-from svcmesh.store.forwarding.archive import read_archive_untrusted
+from svcmesh.store.forwarding.archive import ArchiveError, read_archive_untrusted
 
 SAMPLES = Path(__file__).parent / "samples"
 
@@ -65,3 +66,36 @@ def test_nodes_with_a_consul_agent_are_converted_only_in_a_cutover(
 def test_session_fields_that_the_api_omits_get_defaults() -> None:
     plain = {"ID": "s", "Node": "n", "CreateIndex": 1, "ModifyIndex": 1}
     assert collected([record_of(RecordType.SESSION, plain)]).sessions[0][5:8] == [0, "release", ""]
+
+
+def test_fields_of_later_consul_versions_are_restored() -> None:
+    locality = {"Region": "eu", "Zone": "a"}
+    ports = [{"Name": "http", "Port": 80, "Default": True}]
+    proxy = {"Kind": "connect-proxy", "Port": 1, "Proxy": {"DestinationServiceName": "web"}}
+    node = NODE | {
+        "Locality": locality,
+        "Services": [
+            {"ID": "web", "Service": "web", "Port": 0, "Ports": ports, "Later": None},
+            {"ID": "db", "Service": "db", "SocketPath": "/run/db", "Locality": locality},
+            {"ID": "proxy", "Service": "proxy", **proxy},
+        ],
+        "Checks": [{"CheckID": "c", "Interval": "5s", "Definition": {"H2PING": "a:1"}}],
+    }
+    builder = collected([*records_of_node(node, "dc1")])
+    found = {key.id: record for key, record in builder.external.items()}
+    assert found[""].locality == found["db"].locality == Locality("eu", "a")
+    assert (found["web"].port, found["web"].ports) == (80, (NamedPort("http", 80, True),))
+    assert (found["db"].socket_path, found["proxy"].stands_for) == ("/run/db", "web")
+    assert (found["c"].interval, found["c"].definition) == ("5s", '{"H2PING":"a:1"}')
+
+
+def test_unknown_catalog_values_are_reported() -> None:
+    node = NODE | {
+        "Services": [{"ID": "web", "Service": "web", "Later": 1}],
+        "Checks": [{"CheckID": "c", "Definition": {"Later": "x"}}],
+    }
+    with pytest.raises(ArchiveError) as caught:
+        collected([*records_of_node(node, "dc1")])
+    problem = str(caught.value)
+    assert "service 'web': Later: this field is not supported" in problem
+    assert "check 'c': Definition.Later: this field is not supported" in problem

@@ -1,0 +1,45 @@
+"""The Consul version that introduced each registration field, for checking a rollback."""
+
+import re
+from collections.abc import Iterator, Mapping
+from typing import Final
+
+SINCE: Final = {
+    "SocketPath": (1, 10),
+    "H2PING": (1, 10),
+    "DisableRedirects": (1, 13),
+    "TCPUseTLS": (1, 16),
+    "Locality": (1, 17),
+    "Ports": (1, 22),
+}
+_NESTED: Final = ("Checks", "Connect", "SidecarService", "Definition")
+"""The fields of a registration that can contain further services and checks."""
+_RELEASE: Final = re.compile(r"v?(\d{1,4})\.(\d{1,4})")
+
+
+def release_of(version: str) -> tuple[int, int]:
+    """Return the major and minor number of a Consul version, or zeros if it is unknown."""
+    found = _RELEASE.match(version)
+    return (int(found[1]), int(found[2])) if found else (0, 0)
+
+
+def too_new_for(version: str, registration: object) -> Iterator[str]:
+    """Yield a message for each field of a node, service or check that Consul `version` lacks.
+
+    `registration` is in API format. An unknown version supports none of the fields in `SINCE`.
+    """
+    actual = f"this is {version}" if version else "its version is unknown"
+    for name in dict.fromkeys(_new_fields(registration)):
+        if release_of(version) < SINCE[name]:
+            major, minor = SINCE[name]
+            yield f"{name} is not supported before Consul {major}.{minor}, and {actual}"
+
+
+def _new_fields(value: object) -> Iterator[str]:
+    if isinstance(value, list):
+        for item in value:
+            yield from _new_fields(item)
+    elif isinstance(value, Mapping):
+        yield from (name for name in SINCE if value.get(name))
+        for name in _NESTED:
+            yield from _new_fields(value.get(name))
