@@ -14,6 +14,7 @@ from svcmesh.api.common import selectors
 from svcmesh.api.common.authorization import authorizer_of, require_all, result_filter_of
 from svcmesh.api.common.blocking import CACHED, Read
 from svcmesh.api.common.catalog_version import require_readable
+from svcmesh.api.common.central_config import add_instance_list
 from svcmesh.api.common.endpoints import DcForwarding, Endpoints
 from svcmesh.api.common.external import publish, withdraw
 from svcmesh.api.common.forwarding import forward_write, remote_datacenter
@@ -22,7 +23,6 @@ from svcmesh.api.common.parameters import all_of, near, node_meta, row_filter
 from svcmesh.api.common.permissions import (
     CATALOG,
     ONE_NODE,
-    ONE_SERVICE,
     OPEN,
     SERVICE_READ,
     list_of,
@@ -62,12 +62,12 @@ def add_routes(endpoints: Endpoints) -> None:
 
     endpoints.add_read("/v1/catalog/nodes", nodes, list_of(Resource.NODE))
     endpoints.add("GET", "/v1/catalog/services", all_services, some_service, DcForwarding.CATALOG)
-    endpoints.add_read("/v1/catalog/service/", service, ONE_SERVICE, "service name")
-    endpoints.add_read("/v1/catalog/connect/", connect, ONE_SERVICE, "service name")
+    add_instance_list(endpoints, "/v1/catalog/service/", service)
+    add_instance_list(endpoints, "/v1/catalog/connect/", connect)
     gateway = "/v1/catalog/gateway-services/"
     endpoints.add_read(gateway, gateway_services, SERVICE_READ, "gateway name")
     endpoints.add_read("/v1/catalog/node/", node, ONE_NODE, "node name")
-    endpoints.add_read("/v1/catalog/node-services/", node_services, ONE_NODE, "node name")
+    add_instance_list(endpoints, "/v1/catalog/node-services/", node_services, ONE_NODE, "node name")
     endpoints.add("GET", "/v1/catalog/datacenters", datacenters, OPEN, DcForwarding.LOCAL)
     endpoints.add("PUT", "/v1/catalog/register", register, CATALOG, DcForwarding.IN_BODY)
     endpoints.add("PUT", "/v1/catalog/deregister", deregister, CATALOG, DcForwarding.IN_BODY)

@@ -96,3 +96,16 @@ async def test_sameness_group_is_rejected_under_the_name_that_go_clients_send(
 async def test_openmetrics_client_gets_the_prometheus_format(client: Client) -> None:
     accept = {"Accept": "application/openmetrics-text; version=1.0.0"}
     assert "# TYPE" in (await client.get("/v1/agent/metrics", **accept)).text
+
+
+async def test_catalog_reads_merge_config_entries(client: Client) -> None:
+    await client.put(REGISTER, json=WEB)
+    await set_protocol(client, "web", "http")
+    for path in ("connect/web", "service/web-sidecar-proxy"):
+        (row,) = (await client.get(f"/v1/catalog/{path}?merge-central-config")).json
+        assert row["ServiceProxy"]["Config"]["protocol"] == "http"
+    node = (await client.get("/v1/catalog/node-services/n1?merge-central-config")).json
+    configs = [service["Proxy"].get("Config") for service in node["Services"]]
+    assert configs == [None, {"protocol": "http", "own": 1}]
+    missing = await client.get("/v1/catalog/node-services/gone?merge-central-config")
+    assert missing.json["Services"] is None
