@@ -162,6 +162,7 @@ class LocalReads:
     async def _find_changed(self, read: _Read, index: int, wait_s: float) -> StateQueryResult:
         """Return the query's result once it has changed since `index`, or after `wait_s`."""
         store = self._server.state
+        replaced_index = store.replaced_index
         try:
             async with asyncio.timeout(wait_s):
                 while True:
@@ -177,16 +178,15 @@ class LocalReads:
                     if not self._is_known(found, index):
                         break
                     found = await self._next(read)
-                    if not self._is_known(found, index):
+                    # Restored data can differ even if its index is the same.
+                    if not self._is_known(found, index) or store.replaced_index != replaced_index:
                         return found
         except TimeoutError:
             await wait_until_current(self._server, read.mode)
         return await self._find(read)
 
     def _is_known(self, found: StateQueryResult, index: int) -> bool:
-        # An index above the local one is from a different store or predates a restore. Do not
-        # block.
-        return max(1, found.index) <= index <= max(1, self._server.state.index)
+        return self._server.state.is_unchanged(found.index, index)
 
     async def _next(self, read: _Read) -> StateQueryResult:
         """Wait for the next change, and return the query's result after it.

@@ -71,12 +71,10 @@ class StoredMesh:
             NoLeaderError: No leader confirms that the local state is current.
         """
         state = self._server.state
-        # An index above the local one is from a different store or predates a restore. Do not
-        # block.
         await wait_for_change(
             self._server,
             MESH,
-            lambda: not max(1, self.table.index) <= index <= state.index,
+            lambda: not state.is_unchanged(self.table.index, index),
             wait_s,
         )
         return self.table

@@ -67,6 +67,8 @@ class StoreState:
 
         Clients have seen the indexes in a restored snapshot, so those must not be reused.
         """
+        self.replaced_index = 0
+        """The index at which a snapshot last replaced the state on this server. Not persisted."""
         self.moved_index = 0
         """The index of the last restore above a snapshot's indexes.
 
@@ -113,6 +115,17 @@ class StoreState:
     def part(self, kind: type[P]) -> P:
         """Return the state component of type `kind`, for reading."""
         return next(part for part in self._components if isinstance(part, kind))
+
+    def is_unchanged(self, data_index: int, seen_index: int) -> bool:
+        """Return whether data last changed at `data_index` is what a client saw at `seen_index`.
+
+        A restore can lower the data's index, so an index from before it must match exactly. An
+        index above the state's is from a different store.
+        """
+        data_index = max(1, data_index)
+        if seen_index < self.replaced_index:
+            return seen_index == data_index
+        return data_index <= seen_index <= max(1, self.index)
 
     def index_at(self, log_index: int) -> int:
         """Convert the index of the current or a later log entry to the index that clients see."""
@@ -230,6 +243,9 @@ class StoreState:
     def restore(self, state: LoadedState) -> None:
         """Replace the current state with one that `load` returned."""
         head = state.head
+        if self.index:
+            # The entries that this server skips may include a restore.
+            self.replaced_index = head["index"]
         self.index, self._ahead = head["index"], head.get(AHEAD_KEY, 0)
         self.moved_index = head.get(MOVED_KEY, 0)
         self._install(state, session_index=head["session_index"])
@@ -347,6 +363,7 @@ class StoreState:
             raise CommandError(f"snapshot: {error}") from error
 
     def _replace(self, state: LoadedState, *, index: int) -> None:
+        self.replaced_index = index
         state.keys.reset_history(index=index)
         # The snapshot may come from a time or cluster in which a different store was authoritative.
         head = {name: value for name, value in state.head.items() if name not in OWN_KEYS}

@@ -142,3 +142,26 @@ def test_blocking_query_returns_current_state_on_timeout() -> None:
         assert (answer.index, len(answer.value)) == (1, KEYS)
 
     run(scenario)
+
+
+def test_blocking_query_returns_after_a_restore_to_a_lower_index() -> None:
+    async def scenario(local: Local) -> None:
+        def apply(kind: CommandKind, *body: object) -> None:
+            local.store.apply(local.store.index + 1, encode_command(kind, [*body], wall_ms=1))
+
+        local.write("app/a", b"good")
+        snapshot = [*local.store.freeze()]
+        local.write("app/a", b"mistake")
+        seen = (await local.query("app/")).index
+        blocked = local.query("app/", seen, 3600)
+        await asyncio.sleep(0)
+        apply(CommandKind.RESTORE_BEGIN, "id")
+        for part in snapshot:
+            apply(CommandKind.RESTORE_PART, "id", part)
+        apply(CommandKind.RESTORE_END, "id")
+        restored = (await blocked).index
+        assert restored < seen
+        assert (await local.query("app/", seen, 3600)).index == restored
+        assert local.store.is_unchanged(restored, restored)
+
+    run(scenario)
