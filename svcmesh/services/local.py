@@ -17,6 +17,7 @@ import logging
 import time
 from collections.abc import Iterable, Iterator, Sequence
 from contextlib import ExitStack, contextmanager, suppress
+from itertools import chain
 from random import Random
 from typing import Final
 from weakref import WeakValueDictionary
@@ -136,10 +137,13 @@ class LocalState:
             for state in persisted.last_states
             if self._last_states.is_valid(state, now_utc=now_utc)
         }
+        # The status in a definition was true at registration, and says nothing after a restart.
+        unknown = ProbeResult(HealthStatus.CRITICAL, "")
         # Persisted checks may also belong to configured services.
         running.expect(services)
         for check in persisted.checks:
-            self._restore(check, states.get(check.id), is_complete=persisted.is_complete)
+            initial = None if check.status is HealthStatus.CRITICAL else unknown
+            self._restore(check, states.get(check.id, initial), is_complete=persisted.is_complete)
         configured = {service.id for service in services}
         for service in persisted.services:
             if service.id not in configured:
@@ -155,7 +159,13 @@ class LocalState:
             logger.error("check %s: its service %s is not registered", check.id, check.service_id)
             running.failed[Kind.CHECK, check.id] = f"has no service {check.service_id}"
         found = [check for check in checks if check not in orphaned]
-        for _ in self._configured.replace(services, found, states):
+        saved = {state.check_id for state in persisted.last_states}
+        expired = {
+            check.id: unknown
+            for check in chain(found, *(service.checks for service in services))
+            if isinstance(check.source, Ttl) and check.id in saved
+        }
+        for _ in self._configured.replace(services, found, expired | states):
             pass
         for state in persisted.last_states:
             if state.check_id not in running.table:

@@ -239,6 +239,23 @@ def test_expired_ttl_state_is_not_restored(tmp_path: Path) -> None:
     play(tmp_path, story)
 
 
+@pytest.mark.parametrize("is_configured", [False, True])
+def test_initial_status_does_not_replace_an_expired_ttl_state(
+    tmp_path: Path, is_configured: bool
+) -> None:
+    async def story(local: LocalState, published: Published, data_dir: DataDir) -> None:
+        check = replace(ttl("c"), status=HealthStatus.PASSING)
+        await local.register_check(check)
+        await local.report("c", HealthStatus.WARNING, "slow")
+        expired = [replace(one, expires_utc=1.0) for one in load_persisted(data_dir).last_states]
+        persisted, configured = ([], [check]) if is_configured else ([check], [])
+        later = Published()
+        local_state(data_dir, later).load(PersistedState((), persisted, expired), [], configured)
+        assert later.statuses == {"c": "critical"}
+
+    play(tmp_path, story)
+
+
 def test_a_damaged_check_is_set_aside_and_the_rest_loads(tmp_path: Path) -> None:
     async def story(local: LocalState, published: Published, data_dir: DataDir) -> None:
         await local.register_check(ttl("good"))
