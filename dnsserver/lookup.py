@@ -256,7 +256,8 @@ class Lookup:
         stamp = pool.stamp if found.is_kept and pool.is_complete else None
         if not len(pool):
             return self._absent(request, zone)
-        ttl_s = self._ttls.ttl_s(found.service.lower()) if found.ttl_s is None else found.ttl_s
+        service = found.service.removeprefix(CONNECT).lower()
+        ttl_s = self._ttls.ttl_s(service) if found.ttl_s is None else found.ttl_s
         result = self._instances(request, zone, pool, found.datacenter, ttl_s, stamp)
         if not result.soa:
             # As in Consul, scope the answer to the client subnet, which can affect the order.

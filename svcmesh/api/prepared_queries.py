@@ -13,6 +13,7 @@ from svcmesh.acl.denials import strict
 from svcmesh.acl.resolver import AclUnavailableError, UnknownTokenError
 from svcmesh.api.common.authorization import authorizer_of, record_hidden, require, result_filter_of
 from svcmesh.api.common.blocking import Read, read_headers
+from svcmesh.api.common.catalog_version import require_readable
 from svcmesh.api.common.endpoints import DcForwarding, Endpoints
 from svcmesh.api.common.parameters import ReadOptions, agent_name, read_options
 from svcmesh.api.common.permissions import checked_by_handler
@@ -231,6 +232,7 @@ async def _admit(call: Call, record: QueryRecord) -> QueryRecord:
         ApiError: 403 if write access is denied or the query's token does not exist.
     """
     _require_access(call, record, AccessLevel.WRITE)
+    require_readable(call, [record])
     return await _with_named_token(call, record)
 
 

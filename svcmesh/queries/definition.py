@@ -10,6 +10,7 @@ from uuid import UUID
 
 from msgspec.structs import replace
 
+from dnsserver.names import CONNECT
 from svcmesh.catalog.records import QueryRecord
 from svcmesh.catalog.replica.bodies import replication_problem
 from svcmesh.errors import SvcmeshError
@@ -61,6 +62,14 @@ def parse_query(body: object) -> tuple[QueryRecord, str]:
     fields.skip("CreateIndex", "ModifyIndex", "NameHeldBy")
     fields.finish()
     return record, given_id
+
+
+def mesh_service(service: str) -> str:
+    """Return the catalog name of a service's mesh endpoints. `service` may already be that name.
+
+    A query with `Connect` stores this name as its service.
+    """
+    return CONNECT + service.removeprefix(CONNECT)
 
 
 def check_query(record: QueryRecord) -> None:
@@ -115,7 +124,7 @@ def query_json(
             "RemoveEmptyTags": record.removes_empty_tags,
         },
         "Service": {
-            "Service": record.service,
+            "Service": record.service.removeprefix(CONNECT),
             "Failover": failover,
             "OnlyPassing": record.only_passing,
             "IgnoreCheckIDs": record.ignored_checks,
@@ -123,7 +132,7 @@ def query_json(
             "Tags": record.tags,
             "NodeMeta": None if record.node_meta is None else dict(record.node_meta),
             "ServiceMeta": None if record.service_meta is None else dict(record.service_meta),
-            "Connect": False,
+            "Connect": record.service.startswith(CONNECT),
         },
         "DNS": {"TTL": record.dns_ttl},
         "CreateIndex": create_index,
@@ -155,9 +164,12 @@ def _with_service(record: QueryRecord, fields: JsonFields) -> QueryRecord:
     if targets and (nearest_n or datacenters):
         problem = "Targets cannot be populated with NearestN or Datacenters"
         raise QueryError(f"Invalid prepared query: {problem}")
+    service, is_connect = fields.string("Service"), fields.boolean("Connect")
+    if service.startswith(CONNECT):
+        raise QueryError("Invalid prepared query: Service must not start with a NUL character")
     record = replace(
         record,
-        service=fields.string("Service"),
+        service=mesh_service(service) if service and is_connect else service,
         nearest_n=nearest_n,
         datacenters=tuple(targets) if targets else datacenters,
         are_targets=bool(targets),
@@ -168,7 +180,6 @@ def _with_service(record: QueryRecord, fields: JsonFields) -> QueryRecord:
         node_meta=_pairs(fields.optional_strings_map("NodeMeta")),
         service_meta=_pairs(fields.optional_strings_map("ServiceMeta")),
     )
-    _reject_if_set(fields, ("Connect",), "execute it with ?connect=true instead")
     _reject_if_set(fields, ("SamenessGroup", "Peer"), _NO_PEERINGS)
     _reject_if_set(fields, _ENTERPRISE, "not supported")
     fields.finish()

@@ -11,7 +11,6 @@ from uuid import uuid4
 
 from msgspec.structs import replace
 
-from dnsserver.names import CONNECT
 from svcmesh.acl.authorizer import Authorizer, RequiredAccess
 from svcmesh.acl.resolver import (
     UNKNOWN,
@@ -32,6 +31,7 @@ from svcmesh.queries.definition import (
     QueryError,
     check_query,
     check_template,
+    mesh_service,
     parse_query,
     uuid_problem,
 )
@@ -180,7 +180,7 @@ class PreparedQueries:
         query, _ = self.engine.resolve(name)
         if is_connect:
             # Fail over with the modified query, because its name does not convey `is_connect`.
-            query, name = replace(query, service=CONNECT + query.service), ""
+            query, name = replace(query, service=mesh_service(query.service)), ""
         return await self._execute(query, source, limit=limit, name=name)
 
     async def preview(

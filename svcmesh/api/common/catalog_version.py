@@ -7,8 +7,9 @@ that it does not know, but its responses lack them.
 from collections.abc import Iterable
 from typing import Final
 
+from dnsserver.names import CONNECT
 from svcmesh.api.components import Call
-from svcmesh.catalog.records import Body, NodeRecord, ServiceRecord
+from svcmesh.catalog.records import Body, NodeRecord, QueryRecord, ServiceRecord
 from svcmesh.cluster.lan.tags import has_older_catalog
 from svcmesh.lib.phrases import join_truncated
 from svcmesh.net.http.messages import ApiError
@@ -38,4 +39,6 @@ def require_readable(call: Call, records: Iterable[Body]) -> None:
 def _new_fields(record: Body) -> Iterable[str]:
     if isinstance(record, ServiceRecord):
         return placement_json(record)
+    if isinstance(record, QueryRecord):
+        return ("Connect",) if record.service.startswith(CONNECT) else ()
     return ("Locality",) if isinstance(record, NodeRecord) and record.locality else ()

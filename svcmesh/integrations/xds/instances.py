@@ -24,7 +24,7 @@ from svcmesh.catalog.view.view import CatalogView
 from svcmesh.config import AgentConfig
 from svcmesh.errors import SvcmeshError
 from svcmesh.net.rpc.token_context import ANONYMOUS, TOKEN
-from svcmesh.queries.definition import QueryError
+from svcmesh.queries.definition import QueryError, mesh_service
 from svcmesh.queries.execution import QueryNotFoundError, QuerySource
 from svcmesh.queries.failover import has_failover
 from svcmesh.queries.prepared import PreparedQueries
@@ -267,7 +267,7 @@ class Instances:
         except QueryNotFoundError:
             return Found(datacenter, (), again_s=REMOTE_S)
         wanted = replace(
-            query, service=CONNECT + query.service, datacenters=(datacenter,), nearest_n=0
+            query, service=mesh_service(query.service), datacenters=(datacenter,), nearest_n=0
         )
         if (found := await failover.execute(wanted, limit=0)) is None:
             raise SvcmeshError(f"datacenter {datacenter} does not respond")
@@ -312,7 +312,7 @@ class Instances:
 
     def _own_query(self, query: str) -> str:
         try:
-            return self._queries.resolve(query)[0].service
+            return self._queries.resolve(query)[0].service.removeprefix(CONNECT)
         except (QueryNotFoundError, QueryError):
             return ""
 

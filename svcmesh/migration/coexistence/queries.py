@@ -7,6 +7,7 @@ no local instances.
 from collections.abc import Mapping
 from typing import Any, Final
 
+from dnsserver.names import CONNECT
 from svcmesh.catalog.records import QueryRecord
 from svcmesh.lib.golang.urls import path_segment
 from svcmesh.lib.loop.time_slicing import collect
@@ -41,7 +42,8 @@ def query_methods(reads: ConsulReads) -> Mapping[str, Method]:
     async def execute(datacenter: str, body: Body) -> Body:
         packed, limit = read_call_untrusted(body, tuple[Any, int], failover.EXECUTE)
         selection = Selection.of(unpack_query_untrusted(packed))
-        path = f"/v1/health/service/{path_segment(selection.service)}"
+        endpoint = "connect" if selection.service.startswith(CONNECT) else "service"
+        path = f"/v1/health/{endpoint}/{path_segment(selection.service.removeprefix(CONNECT))}"
         found = instances_untrusted((await reads.read(datacenter, path)).body)
         rows = [row for row in found if selection.matches(row)][: limit or ROWS_MAX]
         return await collect(pack_rows(rows))

@@ -17,7 +17,7 @@ from svcmesh.errors import NameReservedError, StorageError
 from svcmesh.queries.failover import QueryResult
 from svcmesh.store.results import NoLeaderError
 from tests.svcmesh.api.client import Client
-from tests.svcmesh.api.fakes import FakeAgent, config
+from tests.svcmesh.api.fakes import FakeAgent, config, member
 
 WEB = {"Service": "web"}
 
@@ -108,10 +108,6 @@ async def test_a_query_is_stored_listed_replaced_and_removed(client: Client) -> 
             "Key contains invalid characters",
         ),
         ({"Foo": 1}, 400, 'Request decode failed: json: unknown field "Foo"'),
-        (
-            {"Service": {"Service": "web", "Connect": True}},
-            500, "Invalid prepared query: Connect: execute it with ?connect=true instead",
-        ),
         (
             {"Service": {"Service": "web", "Failover": {"Targets": [{"Peer": "x"}]}}},
             500,
@@ -417,3 +413,26 @@ async def test_instance_without_checks_has_null_checks(client: Client) -> None:
     assert (found["Checks"], found["Service"]["Tags"]) == (None, None)
     (listed,) = (await client.get("/v1/health/service/bare")).json
     assert listed["Checks"] == []
+
+
+async def test_query_with_connect_finds_only_mesh_instances(
+    client: Client, agent: FakeAgent
+) -> None:
+    add_instance(agent, 1)
+    native = {"Service": "web", "Port": 1, "Connect": {"Native": True}}
+    node = {"Node": "mesh", "Address": "10.0.0.2", "Service": native}
+    assert (await client.put("/v1/catalog/register", json=node)).status == 200
+    await create(client, Service=WEB | {"Connect": True})
+    for parameters in ("", "?connect=true"):
+        assert await nodes(client, f"/v1/query/q/execute{parameters}") == ["mesh"]
+    assert (await client.get("/v1/query/q/execute")).json["Service"] == "web"
+
+
+async def test_connect_is_rejected_until_all_agents_are_upgraded(
+    client: Client, agent: FakeAgent
+) -> None:
+    agent.table.append(member("old", svcmesh="1"))
+    query = {"Name": "q", "Service": WEB | {"Connect": True}}
+    answer = await client.call("POST", "/v1/query", json=query)
+    assert answer.status == 400
+    assert answer.text == "Connect: not every agent can read that yet. Upgrade old"
