@@ -92,6 +92,7 @@ from svcmesh.telemetry.metrics import Metrics, MetricsRuntime
 from svcmesh.ui import Page
 
 if TYPE_CHECKING:
+    from svcmesh.agent.auto_encrypt import CertificateIssuer, CertificateRenewer
     from svcmesh.agent.cutover import Cutover
     from svcmesh.api.extensions import Upstream
     from svcmesh.diagnostics.doctor import Doctor
@@ -354,7 +355,9 @@ class Agent:
             **self.remote_commands.methods,
             **self.mesh.methods,
         }
-        self._calls.create_server(self.offers, self.acl_resolver)
+        self._auto_encrypt: CertificateIssuer | CertificateRenewer | None = None
+        enrollment = self._create_auto_encrypt(servers, tokens)
+        self._calls.create_server(self.offers, enrollment, self.acl_resolver)
         self.calls = RpcStatus(tls, self._calls.server.callers)
 
         appliers = ReloadHandlers(
@@ -369,6 +372,33 @@ class Agent:
         self.reloading: Reloading = Reloading(
             self._current, appliers=appliers.by_setting(), apply_files=appliers.apply_files
         )
+
+    def _create_auto_encrypt(self, servers: Servers, tokens: AgentTokenStore) -> RpcMethods:
+        """Create this agent's side of `auto_encrypt`, if any. Return the enrollment methods."""
+        config, coexistence = self.config, self.coexistence
+        if not (config.tls.requests_certificate or config.tls.issues_certificates):
+            return {}
+        from svcmesh.agent.auto_encrypt import CertificateIssuer, CertificateRenewer
+
+        if config.tls.requests_certificate:
+            self._auto_encrypt = CertificateRenewer(
+                self._calls,
+                servers.addresses,
+                lambda: tokens.agent,
+                node_name=config.node_name,
+                is_enabled=lambda: coexistence is None or coexistence.active_store.is_svcmesh,
+                rng=Random(),
+            )
+        elif self.store.mesh is not None and self.mesh.offer is not None:
+            self._auto_encrypt = CertificateIssuer(
+                self._calls,
+                self.store.mesh,
+                self.mesh.offer,
+                datacenter=config.datacenter,
+                requires_gossip_key=config.encrypt_verify_incoming,
+            )
+            return self._auto_encrypt.methods
+        return {}
 
     # -- starting and stopping --------------------------------------------------------------
 
@@ -413,6 +443,8 @@ class Agent:
             for problem in access_problems(acl_facts, ResultFilter(EVERYTHING), config.node_name):
                 logger.warning("%s", format_problem(problem))
         self._tasks.spawn(self.remote.run())
+        if self._auto_encrypt is not None:
+            self._tasks.spawn(self._auto_encrypt.run())
         if not config.server:
             self._tasks.spawn(self._command_poller.run())
         if self._dns is not None:
@@ -592,6 +624,8 @@ class Agent:
             found |= integration.failures
         if self.coexistence is not None:
             found |= self.coexistence.failures
+        if self._auto_encrypt is not None:
+            found |= self._auto_encrypt.failures
         if self._data_dir.losses:
             found["data_dir"] = "; ".join(self._data_dir.losses)
         return found

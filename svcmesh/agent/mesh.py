@@ -46,11 +46,16 @@ def create_mesh(
         disk,
         datacenter=config.datacenter,
         domains=domains,
-        is_enabled=config.connect.enabled,
+        is_enabled=_is_enabled(config),
         allows_by_default=policy == "allow",
         primary=config.followed_datacenter,
         host=host,
     )
+
+
+def _is_enabled(config: AgentConfig) -> bool:
+    # As in Consul, `auto_encrypt` enables the mesh, because it depends on the mesh CA.
+    return config.connect.enabled or (config.server and config.tls.issues_certificates)
 
 
 def primary_methods(store: ConsistentStore, mesh: Mesh, resolver: AclResolver | None) -> Methods:
@@ -77,7 +82,7 @@ def mesh_record_tasks(
         replicator = MeshReplicator(
             store.mesh, remote, resolver, primary=primary, datacenter=datacenter
         )
-        yield _replicate_when_enabled(replicator, store.mesh, is_enabled=config.connect.enabled)
+        yield _replicate_when_enabled(replicator, store.mesh, is_enabled=_is_enabled(config))
 
 
 async def _replicate_when_enabled(

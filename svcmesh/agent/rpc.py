@@ -1,9 +1,12 @@
 """Sets up the agent's RPC client pool and server, with TLS and server authentication."""
 
+import ssl
 from collections.abc import Callable, Iterable, Sequence
 from functools import partial
 from hashlib import sha256
 from hmac import new as hmac
+from math import inf
+from pathlib import Path
 from typing import Final
 
 from msgspec.structs import replace
@@ -21,6 +24,8 @@ from svcmesh.lib.loop.threads import in_thread
 from svcmesh.net.rpc import IncomingTlsPolicy, OutgoingTlsPolicy, RpcPool, RpcServer
 from svcmesh.net.tls.contexts import Contexts, TlsMaterial
 from svcmesh.store.state.cluster_version import ACCESS
+
+_ENROLLMENT_PURPOSE: Final = b"svcmesh auto_encrypt: "
 
 
 def older_servers(servers: Iterable[KnownServer]) -> list[str]:
@@ -46,11 +51,52 @@ class AgentRpc:
             lambda: () if pool.keys is None else pool.keys.keys,
             can_all_prove=lambda: not self._older_servers(),
         )
+        self._gossip = pool
+        self._client_ca = b""
+        """On a server, the CA of `auto_encrypt` in PEM. Empty if there is none."""
+        self._issued = b""
+        """On a client agent, the certificate and key from `auto_encrypt` in PEM, or empty."""
         self.pool = RpcPool(policy=self._dial_rules())
 
-    def create_server(self, offers: RpcMethods, resolver: AclResolver | None) -> None:
-        """Create the RPC server for the methods in `offers`, authorized by `resolver`."""
-        self.server = RpcServer(authorized_methods(offers, resolver), policy=self._accept_rules())
+    def create_server(
+        self, offers: RpcMethods, enrollment: RpcMethods, resolver: AclResolver | None
+    ) -> None:
+        """Create the RPC server for the methods in `offers`, authorized by `resolver`.
+
+        `enrollment` has the methods for client agents that request a certificate.
+        """
+        self.server = RpcServer(
+            authorized_methods(offers, resolver),
+            enrollment_methods=authorized_methods(enrollment, resolver),
+            policy=self._accept_rules(),
+        )
+
+    def trust_client_ca(self, pem: bytes) -> None:
+        """Accept client certificates from this CA, instead of any previous one.
+
+        Raises:
+            ConfigError: The TLS files cannot be read.
+        """
+        self._client_ca = pem
+        self.server.reconfigure(self._accept_rules())
+
+    def use_certificate(self, pem: bytes) -> None:
+        """Present this certificate and key to servers. If `pem` is empty, use `cert_file`.
+
+        Raises:
+            ConfigError: The certificate is unusable. The previous one stays in use.
+        """
+        self.pool.reconfigure(self._dial_rules(pem))
+        self._issued = pem
+
+    def enrollment_policy(self) -> OutgoingTlsPolicy:
+        """Return the policy for requesting a certificate, which verifies servers as usual."""
+        return replace(self._tls.outgoing_policy(), is_enrollment=True, expires_utc=inf)
+
+    def enrollment_proofs(self, public_key: bytes) -> list[bytes]:
+        """Sign a certificate request with each gossip key, the primary one first."""
+        keys = () if self._gossip.keys is None else self._gossip.keys.keys
+        return [hmac(key, _ENROLLMENT_PURPOSE + public_key, sha256).digest() for key in keys]
 
     async def prepare(self, config: AgentConfig) -> Contexts:
         """Load the certificates of a new configuration without activating them.
@@ -72,7 +118,7 @@ class AgentRpc:
         """Activate prepared TLS contexts. Return log lines for the certificates if they changed."""
         if not self._tls.apply(tls_settings(config), prepared):
             return ()
-        self.pool.reconfigure(self._dial_rules())
+        self.pool.reconfigure(self._dial_rules(self._issued))
         self.server.reconfigure(self._accept_rules())
         return [f"certificates: {cert}" for cert in self._tls.certificates]
 
@@ -80,13 +126,39 @@ class AgentRpc:
         own = self._current.config.node_name
         return older_servers(server for server in self._known_servers() if server.name != own)
 
-    def _dial_rules(self) -> OutgoingTlsPolicy:
+    def _dial_rules(self, issued: bytes = b"") -> OutgoingTlsPolicy:
         rules, is_server = self._tls.outgoing_policy(), self._current.config.server
+        if issued:
+            context = self._tls.rpc_context(
+                ssl.PROTOCOL_TLS_CLIENT, verifies=True, has_certificate=False
+            )
+            _load_certificate(context, issued, self._current.config.data_dir)
+            return replace(rules, tls=context, expires_utc=inf)
         return replace(rules, prove=self._authenticator.answer) if is_server else rules
 
     def _accept_rules(self) -> IncomingTlsPolicy:
         rules, has_tokens = self._tls.incoming_policy(), self._current.config.acl.enabled
+        if self._current.config.tls.issues_certificates and rules.tls is not None:
+            build = partial(self._tls.rpc_context, ssl.PROTOCOL_TLS_SERVER)
+            rules = replace(rules, enrollment_tls=build(verifies=False))
+            if self._client_ca and rules.requires_tls:
+                context = build(verifies=True)
+                context.load_verify_locations(cadata=self._client_ca.decode())
+                rules = replace(rules, tls=context)
         return replace(rules, proofs=self._authenticator.expected) if has_tokens else rules
+
+
+def _load_certificate(context: ssl.SSLContext, pem: bytes, directory: Path | None) -> None:
+    """Load a certificate and its key through a temporary file, which `ssl` requires."""
+    from tempfile import NamedTemporaryFile
+
+    try:
+        with NamedTemporaryFile(dir=directory) as file:
+            file.write(pem)
+            file.flush()
+            context.load_cert_chain(file.name)
+    except OSError as error:
+        raise ConfigError(f"cannot load the issued certificate: {error}") from error
 
 
 # Servers without certificates authenticate each other with the gossip key.

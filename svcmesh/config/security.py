@@ -8,6 +8,14 @@ from svcmesh.config.settings.agent import AgentConfig
 def server_tls_gaps(config: AgentConfig) -> Iterator[str]:
     """Yield a warning for each way in which a server with certificates fails to enforce TLS."""
     rpc = config.tls.internal_rpc
+    if config.tls.issues_certificates:
+        if not (config.server and rpc.cert_file):
+            yield "auto_encrypt.allow_tls has no effect except on a server with cert_file"
+        elif not (config.acl.enabled and config.acl.default_policy == "deny"):
+            yield (
+                'auto_encrypt.allow_tls is set without ACLs and default_policy = "deny": any host '
+                "that can join the gossip pool can obtain a client certificate"
+            )
     if not (config.server and rpc.cert_file and (rpc.ca_file or rpc.ca_path)):
         return
     if not rpc.verify_incoming:

@@ -40,6 +40,8 @@ def resolve_tls(values: TypedValues) -> dict[str, object]:
     Raises:
         ConfigError: A required CA, certificate or key is not set, or a cipher is unknown.
     """
+    if values.boolean("auto_encrypt.tls") and values.boolean("server"):
+        raise ConfigError("auto_encrypt.tls can only be used on a client")
     known = _tls_files(values, "tls.internal_rpc", "verify_incoming_rpc", verifies_servers=True)
     known |= _tls_files(values, "tls.https", "verify_incoming_https", verifies_servers=False)
     known |= _tls_files(values, "tls.grpc", "", verifies_servers=False)
@@ -64,13 +66,16 @@ def _tls_files(
     outgoing = {
         "verify_outgoing": found["verify_outgoing"],
         "verify_server_hostname": values.boolean("verify_server_hostname"),
+        "auto_encrypt.tls": values.boolean("auto_encrypt.tls"),
     }
     verified = verify_paths + [
         path for path, is_on in outgoing.items() if is_on and verifies_servers
     ]
     if verified and not (found["ca_file"] or found["ca_path"]):
         raise ConfigError(f"{verified[0]} set, and no CA certificate provided (ca_file, ca_path)")
-    if verify_paths and not (found["cert_file"] and found["key_file"]):
+    # Without cert_file, a client agent with `auto_encrypt` has no TLS listener to verify peers on.
+    needs_certificate = verify_paths and not values.boolean("auto_encrypt.tls")
+    if needs_certificate and not (found["cert_file"] and found["key_file"]):
         raise ConfigError(
             f"{verify_paths[0]} set, and no Cert/Key pair provided (cert_file, key_file)"
         )

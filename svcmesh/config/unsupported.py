@@ -140,8 +140,8 @@ UNSUPPORTED: Final = (
               "disable_http_unprintable_char_filter"),
     *_ignored("KV keys may contain any characters", "disable_kv_key_validation"),
     *_ignored("the gated features are not supported", "feature_gates"),
-    *_ignored("client agents need their own certificates ('svcmesh tls cert create -client')",
-              "auto_encrypt.allow_tls", "auto_encrypt.dns_san", "auto_encrypt.ip_san"),
+    *_ignored("certificates from auto_encrypt are used only for RPC; HTTPS needs cert_file",
+              "auto_encrypt.dns_san", "auto_encrypt.ip_san"),
     *_ignored("xDS uses the certificate in cert_file", "tls.grpc.use_auto_cert"),
     *_ignored("ACL changes reach agents immediately", "acl.policy_ttl", "acl.role_ttl",
               "acl.disabled_ttl", "acl_disabled_ttl"),
@@ -149,9 +149,6 @@ UNSUPPORTED: Final = (
     *_ignored("it is a Consul Enterprise feature", "acl.msp_disable_bootstrap",
               "acl.tokens.managed_service_provider"),
     # -- rejected: security -----------------------------------------------------------------
-    *_rejected("servers do not distribute certificates",
-               "create one for this agent with 'svcmesh tls cert create -client', and set "
-               "ca_file, cert_file and key_file", "auto_encrypt.tls"),
     *_rejected("servers do not distribute configuration", "put the settings in this agent's files",
                "auto_config", is_requested=_is_enabled),
     *_rejected("audit logs are not supported", "remove it, and log in a proxy in front of the API",

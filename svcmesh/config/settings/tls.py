@@ -46,7 +46,7 @@ class TlsFiles:
 class TlsConfig:
     """TLS settings for RPC (port 8300), HTTPS and xDS. Gossip uses `encrypt` instead.
 
-    All of these settings are reloadable, and every reload rereads the files.
+    All of these settings except `auto_encrypt` are reloadable, and every reload rereads the files.
     """
 
     defaults: TlsFiles = group(TlsFiles)
@@ -67,8 +67,15 @@ class TlsConfig:
         doc="Enable verify_outgoing, and require server certificates to be valid for "
             "`server.DATACENTER.DOMAIN` (domain or alt_domain). With verify_incoming_rpc, only "
             "agents with such a certificate can act as servers.")
+    requests_certificate: bool = setting("auto_encrypt.tls", BOOL, False,
+        doc="On a client agent, obtain and renew the certificate for RPC from the servers. "
+            "Enables verify_outgoing. Requires ca_file, and an agent token with `node:write`.")
+    issues_certificates: bool = setting("auto_encrypt.allow_tls", BOOL, False,
+        doc="On a server, issue certificates to client agents that set auto_encrypt.tls. Enables "
+            "connect.enabled. Requires cert_file.")
 
     @property
     def verifies_outgoing(self) -> bool:
-        """Whether RPCs to servers use TLS. As in Consul, `verify_server_hostname` implies it."""
-        return self.internal_rpc.verify_outgoing or self.verify_server_hostname
+        """Whether RPCs to servers use TLS. As in Consul, other settings imply it."""
+        is_implied = self.verify_server_hostname or self.requests_certificate
+        return self.internal_rpc.verify_outgoing or is_implied

@@ -60,7 +60,9 @@ def from_command_line(
 
 
 def advice(config: AgentConfig) -> Iterator[str]:
-    """Yield the steps to take on a Consul server before migrating, given its configuration."""
+    """Yield the steps to take before migrating, given the Consul agent's configuration."""
+    if config.tls.requests_certificate and not config.tls.internal_rpc.cert_file:
+        yield _certificate_advice(config)
     if not config.server:
         return
     if not _is_reachable_remotely(config):
@@ -73,6 +75,18 @@ def advice(config: AgentConfig) -> Iterator[str]:
             "acl: ACLs are disabled, so any client that reaches this server's HTTP API can change "
             "anything: use a firewall to allow only the hosts of this cluster"
         )
+
+
+def _certificate_advice(config: AgentConfig) -> str:
+    files = f"{config.datacenter}-client-consul-0"
+    return (
+        "auto_encrypt.tls: it takes effect after the store cutover, and until then this host needs "
+        "a certificate from the CA in ca_file. In the directory with that CA and its key, run "
+        f"`svcmesh tls cert create -client -dc={config.datacenter}` (with -ca and -key if they "
+        "are not named consul-agent-ca.pem and consul-agent-ca-key.pem). Then run "
+        f"`scp {files}.pem {files}-key.pem {config.node_name}:/etc/svcmesh.d/`, and set "
+        f'cert_file = "/etc/svcmesh.d/{files}.pem" and key_file = "/etc/svcmesh.d/{files}-key.pem"'
+    )
 
 
 def differences(config: AgentConfig) -> Iterator[str]:
@@ -90,6 +104,8 @@ def security_advice(config: AgentConfig) -> Iterator[str]:
     so copying each host's own configuration is not enough.
     """
     has = protections(config)
+    if config.server and config.tls.issues_certificates:
+        yield "auto_encrypt.allow_tls: this Consul server has it, so set it on svcmesh's servers"
     if config.server:
         # These are on by default.
         has -= {Protection.GOSSIP_INCOMING, Protection.GOSSIP_OUTGOING, Protection.ACL_ENFORCED}

@@ -220,6 +220,10 @@ class Connection(asyncio.Protocol):
         self._challenge, self._proofs = nonce, proofs
         self._served.is_proof_waived = lambda: not proofs(nonce)
 
+    def limit_lifetime(self, seconds: float) -> None:
+        """Abort the connection if it is still open after `seconds`."""
+        self._start_timeout("lifetime", seconds, partial(self.drop, "lifetime"))
+
     def withhold_tokens(self) -> None:
         """Never send ACL tokens on this connection, because it could be intercepted."""
         self._sends_tokens = False

@@ -1,17 +1,18 @@
 """A pool of RPC connections to other agents, which are dialed on demand and then reused."""
 
 import asyncio
+import socket
 import ssl
 import time
 from collections import Counter
-from typing import Final
+from typing import Any, Final
 
 from svcmesh.lib.golang.formats import join_host_port
 from svcmesh.lib.loop.callbacks import Done, retrieve_exception
 from svcmesh.net.rpc.connection import Connection, RpcLimits
 from svcmesh.net.rpc.errors import RpcRefusedError
 from svcmesh.net.rpc.frames import Body
-from svcmesh.net.rpc.security import ConnectionRejection, OutgoingTlsPolicy, dns_names
+from svcmesh.net.rpc.security import ENROLLMENT, ConnectionRejection, OutgoingTlsPolicy, dns_names
 from svcmesh.net.rpc.sockets import keep_alive
 from svcmesh.net.rpc.throttled_log import ThrottledLog
 
@@ -219,6 +220,10 @@ class RpcPool:
         tls, names = policy.tls, policy.server_names(datacenter)
         loop = asyncio.get_running_loop()
         self.counters["dialled"] += 1
+        # Any: `create_connection` takes either a socket, or a host and a port.
+        target: dict[str, Any] = {"host": host, "port": port}
+        if policy.is_enrollment:
+            target = {"sock": await _begin_enrollment(to)}
         try:
             transport, connection = await loop.create_connection(
                 lambda: Connection(
@@ -227,7 +232,7 @@ class RpcPool:
                     on_made=lambda made, _: self._connections.update({made: peer}),
                     on_lost=self._on_lost,
                 ),
-                *to,
+                **target,
                 ssl=tls,
                 # Without expected names, any certificate name is accepted. "" disables SNI.
                 server_hostname=None if tls is None else (names[0] if names else ""),
@@ -275,6 +280,20 @@ class RpcPool:
             del self._open[peer]
         self._loss.set()
         self._loss = asyncio.Event()
+
+
+async def _begin_enrollment(to: Address) -> socket.socket:
+    """Connect to a server, and send the byte that precedes an enrollment's TLS handshake."""
+    loop = asyncio.get_running_loop()
+    sock = socket.socket(socket.AF_INET6 if ":" in to[0] else socket.AF_INET)
+    try:
+        sock.setblocking(False)
+        await loop.sock_connect(sock, to)
+        await loop.sock_sendall(sock, bytes([ENROLLMENT]))
+    except BaseException:
+        sock.close()
+        raise
+    return sock
 
 
 def _describe_dial_error(error: Exception) -> str:

@@ -14,6 +14,13 @@ from svcmesh.net.rpc.errors import RpcRefusedError
 
 TLS_RECORD: Final = 0x16
 """First byte of a TLS handshake."""
+ENROLLMENT: Final = 0x07
+"""Sent before the TLS handshake by a client agent that requests a certificate (`auto_encrypt`).
+
+Such a connection needs no client certificate, and can call only the enrollment methods.
+"""
+CLIENT_URI_PREFIX: Final = "svcmesh://client/"
+"""The start of the URI in a certificate issued by `auto_encrypt`."""
 HUNG_UP: Final = "the peer closed the connection before accepting it"
 
 
@@ -22,6 +29,8 @@ class IncomingTlsPolicy(Struct, frozen=True, kw_only=True):
 
     tls: ssl.SSLContext | None = None
     """None if this agent has no certificate and therefore cannot accept TLS."""
+    enrollment_tls: ssl.SSLContext | None = None
+    """The context for enrollment connections. None rejects them."""
     requires_tls: bool = False
     server_names: tuple[str, ...] = ()
     """A peer's certificate must have one of these names for it to call server-only methods.
@@ -54,6 +63,8 @@ class OutgoingTlsPolicy(Struct, frozen=True, kw_only=True):
     """None means plaintext."""
     shared_tls: ssl.SSLContext | None = None
     """Like `tls`, but for multiplexed HTTP/2 connections."""
+    is_enrollment: bool = False
+    """Whether to open enrollment connections. Requires `tls`."""
     datacenter: str = ""
     """The local datacenter, assumed for any address whose datacenter is not given."""
     domains: tuple[str, ...] = ()
@@ -103,6 +114,12 @@ def dns_names(certificate: Mapping[str, Any] | None) -> tuple[str, ...]:
     """
     found = () if certificate is None else certificate.get("subjectAltName", ())
     return tuple(value.lower() for kind, value in found if kind == "DNS")
+
+
+def is_client_certificate(certificate: Mapping[str, Any] | None) -> bool:
+    """Return whether a certificate from `SSLSocket.getpeercert` was issued by `auto_encrypt`."""
+    found = () if certificate is None else certificate.get("subjectAltName", ())
+    return any(kind == "URI" and value.startswith(CLIENT_URI_PREFIX) for kind, value in found)
 
 
 class ConnectionRejection(Struct, frozen=True):

@@ -18,13 +18,15 @@ from svcmesh.lib.loop.tasks import BackgroundTasks
 from svcmesh.net.rpc.connection import Connection, RpcLimits
 from svcmesh.net.rpc.frames import rejection_frame
 from svcmesh.net.rpc.security import (
+    ENROLLMENT,
     TLS_RECORD,
     ConnectionRejection,
     IncomingTlsPolicy,
     dns_names,
     explain_handshake_error,
+    is_client_certificate,
 )
-from svcmesh.net.rpc.serving import Methods
+from svcmesh.net.rpc.serving import NO_METHODS, Methods
 from svcmesh.net.rpc.sockets import keep_alive
 from svcmesh.net.rpc.throttled_log import ThrottledLog
 
@@ -36,6 +38,9 @@ DRAIN_POLL_S: Final = 0.01
 CHALLENGE_BYTES: Final = 16
 ACCEPT_PAUSE_S: Final = 0.5
 """The delay after a failed accept, typically because no file descriptors are left."""
+ENROLLMENT_S: Final = 15.0
+"""The maximum lifetime of an enrollment connection, whose peer is not authenticated."""
+ENROLLMENT_LIMITS: Final = RpcLimits(call_bytes_max=8192, call_containers_max=8, calls_max=1)
 
 
 class Callers(Struct, frozen=True):
@@ -53,12 +58,14 @@ class RpcServer:
         self,
         methods: Methods,
         *,
+        enrollment_methods: Methods = NO_METHODS,
         limits: RpcLimits | None = None,
         policy: IncomingTlsPolicy | None = None,
         held_bytes_max: int = HELD_BYTES_MAX,
     ) -> None:
         self.counters: Counter[str] = Counter()
         self._methods, self._limits = methods, limits or RpcLimits()
+        self._enrollment_methods = enrollment_methods
         self._policy = policy or IncomingTlsPolicy()
         self._held_bytes_max = held_bytes_max
         self._warnings = ThrottledLog(asyncio.get_running_loop().time)
@@ -184,7 +191,12 @@ class RpcServer:
             nonlocal is_made
             is_made = True
             certificate = transport.get_extra_info("peercert")
-            if policy.server_names:
+            if is_enrollment:
+                connection.distrust()
+                connection.limit_lifetime(ENROLLMENT_S)
+            elif is_client_certificate(certificate):
+                connection.distrust()
+            elif policy.server_names:
                 if set(dns_names(certificate)).isdisjoint(policy.server_names):
                     connection.distrust()
             elif policy.proofs is not None:
@@ -209,12 +221,14 @@ class RpcServer:
             if first is None:
                 sock.close()
                 return
-            is_encrypted = first == TLS_RECORD
+            is_enrollment = first == ENROLLMENT
+            is_encrypted = is_enrollment or first == TLS_RECORD
+            tls = policy.enrollment_tls if is_enrollment else policy.tls
             keep_alive(sock)
             await asyncio.get_running_loop().connect_accepted_socket(
                 lambda: Connection(
-                    self._methods,
-                    limits=self._limits,
+                    self._enrollment_methods if is_enrollment else self._methods,
+                    limits=ENROLLMENT_LIMITS if is_enrollment else self._limits,
                     counters=self.counters,
                     is_dialer=False,
                     on_made=on_made,
@@ -222,7 +236,7 @@ class RpcServer:
                     on_large=lambda _: self._enforce_memory_limit(),
                 ),
                 sock,
-                ssl=policy.tls if is_encrypted else None,
+                ssl=tls if is_encrypted else None,
                 ssl_handshake_timeout=policy.handshake_timeout_s if is_encrypted else None,
             )
         except OSError as error:
@@ -248,6 +262,12 @@ class RpcServer:
         if first is None:
             # The peer closed without sending anything, as a port check does.
             self.counters["silent"] += 1
+        elif first == ENROLLMENT:
+            if policy.enrollment_tls is not None:
+                sock.recv(1)
+                return first
+            text = "it requests a certificate, but auto_encrypt.allow_tls is not in effect"
+            self._reject(sock, host, ConnectionRejection("no-auto-encrypt", text))
         elif first == TLS_RECORD and policy.tls is None:
             self._reject(
                 sock,

@@ -125,6 +125,19 @@ class TlsMaterial:
             ),
         )
 
+    def rpc_context(
+        self, protocol: int, *, verifies: bool, has_certificate: bool = True
+    ) -> ssl.SSLContext:
+        """Build a new context from the RPC settings, for the caller to extend. Reads the files.
+
+        Raises:
+            ConfigError: A file is missing or invalid.
+        """
+        profile = self._settings.internal_rpc
+        if not has_certificate:
+            profile = replace(profile, cert_file="", key_file="")
+        return _Files(profile).context(protocol, verifies=verifies)
+
     def consul_policy(self) -> OutgoingTlsPolicy:
         """Return the TLS policy for HTTPS requests to Consul servers."""
         contexts = self._contexts

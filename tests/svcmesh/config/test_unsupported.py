@@ -10,7 +10,7 @@ def test_ignored_setting_warning_names_the_file_and_key(write: Write) -> None:
         "ui_dir": "/ui", "ui_config": {"dir": "/ui"}, "telemetry": {"statsd_address": "x"},
         "performance": {"raft_multiplier": 1}, "disable_update_check": True,
         "connect": {"ca_config": {"a": 1}}, "non_voting_server": False, "raft_protocol": 3,
-        "acl": {"policy_ttl": "30s"}, "auto_encrypt": {"allow_tls": True},
+        "acl": {"policy_ttl": "30s"}, "auto_encrypt": {"dns_san": ["web"]},
         "ports": {"expose_min_port": 1}, "dns_config": {"use_cache": True},
     }  # fmt: skip
     path = write("1.json", harmless)
@@ -18,7 +18,7 @@ def test_ignored_setting_warning_names_the_file_and_key(write: Write) -> None:
     named = [warning.removeprefix(f"{path}: ").split(" is ignored: ")[0] for warning in warnings]
     assert named == [
         "ui_dir", "ui_config.dir", *list(harmless)[2:5], "connect.ca_config", "non_voting_server",
-        "raft_protocol", "acl.policy_ttl", "auto_encrypt.allow_tls", "ports.expose_min_port",
+        "raft_protocol", "acl.policy_ttl", "auto_encrypt.dns_san", "ports.expose_min_port",
         "dns_config.use_cache",
     ]  # fmt: skip
 
@@ -45,7 +45,6 @@ def test_harmless_setting_of_current_consul_is_ignored_with_a_warning(
 @pytest.mark.parametrize(
     ("content", "instead"),
     [
-        ({"auto_encrypt": {"tls": True}}, "svcmesh tls cert create -client"),
         ({"serf_lan_allowed_cidrs": ["10.0.0.0/8"]}, "set encrypt"),
         ({"connect": {"enabled": True, "ca_provider": "vault"}}, "remove it"),
         ({"primary_gateways": ["x"]}, "set retry_join_wan"),

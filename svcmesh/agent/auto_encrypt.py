@@ -1,0 +1,230 @@
+"""`auto_encrypt`: servers issue TLS certificates to client agents, which renew them.
+
+A client without a certificate opens an enrollment connection (`net/rpc/security.py`), on which the
+server offers only `METHOD`. The private key never leaves the client. `net/tls/client_ca.py`
+describes what the certificates are valid for.
+"""
+
+import asyncio
+import logging
+import time
+from collections.abc import Callable, Mapping, Sequence
+from hmac import compare_digest
+from random import Random
+from typing import TYPE_CHECKING, Final
+
+from msgspec import Struct
+from msgspec.structs import astuple
+
+from svcmesh.acl.rpc_methods import RpcMethod, RpcMethods, requires_node_write
+from svcmesh.agent.rpc import AgentRpc
+from svcmesh.errors import SvcmeshError
+from svcmesh.lib.loop.threads import import_in_thread
+from svcmesh.mesh.serving import MeshEndpoint, MeshStore
+from svcmesh.mesh.state import wait_for
+from svcmesh.net.rpc import Address, Body, RpcError, RpcPool
+from svcmesh.net.rpc.bodies import read_call_untrusted, read_untrusted
+from svcmesh.net.rpc.token_context import ANONYMOUS, TOKEN
+
+if TYPE_CHECKING:
+    from svcmesh.net.tls.client_ca import ClientCa
+
+logger = logging.getLogger("agent.tls")
+
+METHOD: Final = "auto_encrypt.sign"
+NODE_NAME_MAX: Final = 255
+SIGN_S: Final = 10.0
+CHECK_S: Final = 0.25
+"""How often a client checks whether it needs a new certificate."""
+RETRY_S_MIN: Final = 0.5
+RETRY_S_MAX: Final = 10.0
+CA_WAIT_S: Final = 60.0
+"""Timeout of each blocking wait for the mesh CA to change."""
+RENEW_AT: Final = (0.5, 0.7)
+"""The range of a certificate's lifetime in which it is renewed."""
+REJECTIONS: Final = ("refused-by-peer", "hung-up", "tls-error")
+"""The reasons for a failed connection that can mean that a server rejected the certificate."""
+
+
+class Issued(Struct, frozen=True, array_like=True):
+    """A server's response to a certificate request."""
+
+    certificate: bytes
+    ca_id: str
+    life_s: float
+
+
+class CertificateIssuer:
+    """Signs client certificates on a server, and makes its RPC listener trust them."""
+
+    def __init__(
+        self,
+        rpc: AgentRpc,
+        store: MeshStore,
+        mesh: MeshEndpoint,
+        *,
+        datacenter: str,
+        requires_gossip_key: bool,
+    ) -> None:
+        self._rpc, self._store, self._mesh = rpc, store, mesh
+        self._datacenter, self._requires_gossip_key = datacenter, requires_gossip_key
+        self._secret = ""
+        self._ca: ClientCa | None = None
+        self.failures: Mapping[str, str] = {}
+
+    @property
+    def methods(self) -> RpcMethods:
+        """The methods of enrollment connections."""
+        return {METHOD: RpcMethod(self._sign, requires_node_write)}
+
+    async def run(self) -> None:
+        """Replace the client CA whenever the mesh CA's key changes, until canceled."""
+        await import_in_thread("svcmesh.net.tls.client_ca")
+        while True:
+            try:
+                self._current_ca()
+                self.failures = {}
+            except SvcmeshError as error:
+                self.failures = {"auto_encrypt": f"cannot trust client certificates: {error}"}
+                await asyncio.sleep(RETRY_S_MAX)
+            await wait_for(
+                self._store, lambda _: self._stored_secret() != self._secret, wait_s=CA_WAIT_S
+            )
+
+    def _stored_secret(self) -> str:
+        authority = self._store.table.authority
+        return "" if authority is None else authority.key
+
+    def _current_ca(self) -> "ClientCa | None":
+        from svcmesh.net.tls.client_ca import ClientCa
+
+        if (secret := self._stored_secret()) != self._secret:
+            ca = ClientCa(secret) if secret else None
+            self._rpc.trust_client_ca(b"" if ca is None else ca.pem)
+            self._secret, self._ca = secret, ca
+        return self._ca
+
+    async def _sign(self, body: Body, _: float) -> Body:
+        node, public_key, proof = read_call_untrusted(body, tuple[str, bytes, bytes], METHOD)
+        if not 0 < len(node) <= NODE_NAME_MAX or not node.isprintable():
+            raise RpcError("refused", f"node: expected 1 to {NODE_NAME_MAX} printable characters")
+        proofs = self._rpc.enrollment_proofs(public_key) if self._requires_gossip_key else ()
+        if proofs and not any(compare_digest(proof, valid) for valid in proofs):
+            raise RpcError("refused", "the request is not signed with the gossip key (encrypt)")
+        try:
+            life_s = (await self._mesh.authority()).leaf_life_s
+            await import_in_thread("svcmesh.net.tls.client_ca")
+            if (ca := self._current_ca()) is None:
+                raise SvcmeshError("this server does not have the CA's key yet")
+            certificate = ca.issue(
+                public_key,
+                node=node,
+                datacenter=self._datacenter,
+                life_s=life_s,
+                now_utc=time.time(),
+            )
+        except SvcmeshError as error:
+            raise RpcError("unsigned", str(error)) from error
+        logger.info("auto_encrypt: issued a certificate: node=%s", node)
+        return list(astuple(Issued(certificate, ca.id, life_s)))
+
+
+class CertificateRenewer:
+    """Obtains a client agent's certificate, and replaces it before it expires or once rejected."""
+
+    def __init__(
+        self,
+        rpc: AgentRpc,
+        servers: Callable[[], Sequence[Address]],
+        token: Callable[[], str],
+        *,
+        node_name: str,
+        is_enabled: Callable[[], bool],
+        rng: Random,
+    ) -> None:
+        """`is_enabled` returns False while the Consul servers are authoritative."""
+        self._rpc, self._servers, self._token = rpc, servers, token
+        self._node_name, self._is_enabled, self._rng = node_name, is_enabled, rng
+        self._ca_id = ""
+        """The CA of the certificate in use. Empty if there is none."""
+        self._renew_utc = 0.0
+        self._rejections_seen = 0
+        self.failures: Mapping[str, str] = {}
+
+    async def run(self) -> None:
+        """Keep the certificate valid, until canceled."""
+        await import_in_thread("svcmesh.net.tls.client_ca")
+        retry_s = RETRY_S_MIN
+        while True:
+            pause_s = CHECK_S
+            if not self._is_enabled():
+                self._discard()
+            elif self._is_due() or self._rejections() > self._rejections_seen:
+                if await self._try_renewal():
+                    retry_s = RETRY_S_MIN
+                elif self._servers():
+                    pause_s = retry_s * self._rng.uniform(0.5, 1.0)
+                    retry_s = min(2 * retry_s, RETRY_S_MAX)
+            await asyncio.sleep(pause_s)
+
+    def _is_due(self) -> bool:
+        # The wall clock keeps running while the host is suspended, as the certificate's life does.
+        return time.time() >= self._renew_utc
+
+    def _rejections(self) -> int:
+        return sum(self._rpc.pool.counters[f"not_connected.{reason}"] for reason in REJECTIONS)
+
+    def _discard(self) -> None:
+        """Go back to `cert_file`, for example after a rollback to Consul."""
+        if self._ca_id:
+            self._rpc.use_certificate(b"")
+        self._ca_id, self._renew_utc, self.failures = "", 0.0, {}
+
+    async def _try_renewal(self) -> bool:
+        """Request a certificate. Return True if a new one is in use."""
+        from svcmesh.net.tls.client_ca import generate_key
+
+        if not (servers := [*self._servers()]):
+            return False
+        private_key, public_key = generate_key()
+        try:
+            issued = await self._request(servers, public_key)
+            # If the CA is unchanged, a rejection had a cause that a new certificate does not fix.
+            is_needed = self._is_due() or issued.ca_id != self._ca_id
+            if is_needed:
+                self._rpc.use_certificate(issued.certificate + private_key)
+        except SvcmeshError as error:
+            failures = {"auto_encrypt": f"cannot obtain a certificate: {error}"}
+            if not self.failures:
+                logger.error("auto_encrypt: %s", failures["auto_encrypt"])
+            self.failures = failures
+            return False
+        self.failures, self._rejections_seen = {}, self._rejections()
+        if is_needed:
+            action = "renewed the" if self._ca_id else "obtained a"
+            logger.info("auto_encrypt: %s certificate: valid_for=%ds", action, issued.life_s)
+            self._ca_id = issued.ca_id
+            self._renew_utc = time.time() + issued.life_s * self._rng.uniform(*RENEW_AT)
+        return is_needed
+
+    async def _request(self, servers: list[Address], public_key: bytes) -> Issued:
+        """Try the servers in random order, and raise the most specific error if none signs."""
+        TOKEN.set(self._token() or ANONYMOUS)
+        proof = next(iter(self._rpc.enrollment_proofs(public_key)), b"")
+        self._rng.shuffle(servers)
+        errors: list[SvcmeshError] = []
+        pool = RpcPool(policy=self._rpc.enrollment_policy())
+        try:
+            for server in servers:
+                try:
+                    request = [self._node_name, public_key, proof]
+                    answer = await pool.call(server, METHOD, request, timeout_s=SIGN_S)
+                    issued: Issued = read_untrusted(answer, Issued, METHOD)
+                    return issued
+                except SvcmeshError as error:
+                    errors.append(error)
+        finally:
+            await pool.close()
+        if responses := [error for error in errors if isinstance(error, RpcError)]:
+            raise responses[0]
+        raise SvcmeshError(f"{errors[0]} (the servers need auto_encrypt.allow_tls and cert_file)")

@@ -1,0 +1,93 @@
+"""When a client agent requests certificates, and the settings of `auto_encrypt`."""
+
+import asyncio
+from collections import Counter
+from random import Random
+from types import SimpleNamespace
+from typing import Any, cast
+
+import pytest
+
+from svcmesh.agent import auto_encrypt
+from svcmesh.agent.auto_encrypt import CertificateIssuer, CertificateRenewer
+from svcmesh.config import load_config
+from svcmesh.errors import ConfigError
+from svcmesh.migration.host.preflight import advice
+from svcmesh.net.rpc import Body, RpcError
+from svcmesh.net.tls.client_ca import ClientCa, generate_key
+from tests.virtual import run
+
+HOUR_S = 3600.0
+
+
+def test_certificate_is_renewed_before_it_expires_and_only_after_the_cutover(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    installed: list[float] = []
+    is_cut_over = False
+
+    def now() -> float:
+        return asyncio.get_running_loop().time()
+
+    async def nothing(*_: object) -> None:
+        pass
+
+    async def sign(*_: object, timeout_s: float) -> Body:
+        return [b"certificate", "ca", HOUR_S]
+
+    pool = SimpleNamespace(call=sign, close=nothing)
+    monkeypatch.setattr(auto_encrypt, "RpcPool", lambda policy: pool)
+    monkeypatch.setattr(auto_encrypt, "import_in_thread", nothing)
+    monkeypatch.setattr(auto_encrypt, "time", SimpleNamespace(time=now))
+    rpc: Any = SimpleNamespace(
+        pool=SimpleNamespace(counters=Counter()),
+        enrollment_policy=lambda: None,
+        enrollment_proofs=lambda _: [],
+        use_certificate=lambda _: installed.append(now()),
+    )
+
+    async def scenario() -> None:
+        nonlocal is_cut_over
+        renewer = CertificateRenewer(
+            rpc, lambda: [("server", 1)], str,
+            node_name="web", is_enabled=lambda: is_cut_over, rng=Random(1),
+        )  # fmt: skip
+        task = asyncio.create_task(renewer.run())
+        await asyncio.sleep(60)
+        assert not installed
+        is_cut_over = True
+        await asyncio.sleep(0.9 * HOUR_S)
+        task.cancel()
+
+    run(scenario())
+    first, second = installed
+    assert 0.5 * HOUR_S <= second - first < 0.75 * HOUR_S
+
+
+async def test_request_without_the_gossip_key_is_refused() -> None:
+    rpc: Any = SimpleNamespace(enrollment_proofs=lambda _: [b"valid"])
+    issuer = CertificateIssuer(rpc, rpc, rpc, datacenter="dc1", requires_gossip_key=True)
+    sign = cast("Any", issuer.methods[auto_encrypt.METHOD].handler)
+    with pytest.raises(RpcError, match="gossip key"):
+        await sign(["web", generate_key()[1], b"wrong"], 1.0)
+
+
+def test_servers_with_the_same_mesh_key_have_the_same_client_ca() -> None:
+    assert ClientCa("key").id == ClientCa("key").id != ClientCa("other key").id
+
+
+@pytest.mark.parametrize(
+    ("text", "error"),
+    [("server = true", "only be used on a client"), ("", "auto_encrypt.tls set, and no CA")],
+)
+def test_auto_encrypt_requires_a_client_agent_and_a_ca(text: str, error: str) -> None:
+    with pytest.raises(ConfigError, match=error):
+        load_config({"data-dir": "/data", "hcl": (text + " auto_encrypt { tls = true }",)}, [])
+
+
+def test_migration_advice_has_the_command_that_issues_a_certificate() -> None:
+    text = (
+        'datacenter = "eu" ca_file = "ca.pem" bind_addr = "127.0.0.1" auto_encrypt { tls = true }'
+    )
+    [step] = advice(load_config({"data-dir": "/data", "hcl": (text,)}, []))
+    assert "svcmesh tls cert create -client -dc=eu" in step
