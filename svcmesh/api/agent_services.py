@@ -30,6 +30,7 @@ from svcmesh.services.definitions.services import (
     ServiceDefinition,
     parse_service_definition,
     sidecar_of,
+    with_default_locality,
 )
 
 HASH_BYTES: Final = 8
@@ -63,7 +64,7 @@ class ServiceList:
         """Return this agent's services, keyed by service ID."""
         keep = all_of(
             result_filter_of(call).named(Resource.SERVICE, lambda definition: definition.name),
-            row_filter(call, selectors.AGENT_SERVICE),
+            _definition_filter(call),
         )
         config, services = call.components.config, call.components.local.running.services
         if keep is not None:
@@ -83,6 +84,16 @@ class ServiceList:
             return answers[key]
 
         return build()
+
+
+def _definition_filter(call: Call) -> RowTest | None:
+    """Return the test for `?filter=`, which also sees the locality that services inherit."""
+    matches, locality = row_filter(call, selectors.AGENT_SERVICE), call.components.config.locality
+    if matches is None or locality is None:
+        return matches
+    return lambda service: matches(
+        ServiceDefinition(with_default_locality(service.record, locality))
+    )
 
 
 def _by_id(

@@ -120,8 +120,17 @@ def test_host_migration_and_rollback_preserve_registrations(host: Host, tmp_path
 
         change("service/register", {"Name": "late", "Port": 82})
         change("service/deregister/worker")
+        change("check/register", {"Name": "ping", "H2PING": "127.0.0.1:1", "Interval": "1h"})
+        rejected = host.migrate("-back")
+        assert 'check "ping": H2PING is not supported before Consul 1.10' in rejected.stderr
+        assert "version is unknown" not in rejected.stderr
+        change("check/deregister/ping")
+
+        metadata = tmp_path / "consul/server_metadata.json"
+        metadata.write_text('{"last_seen_unix": 1}')
         rollback = host.migrate("-back")
         assert rollback.returncode == 0, rollback.stderr + agent.output()
+        assert not metadata.exists()
     assert "svcmesh" not in http(HOST, "/v1/agent/self")["Member"]["Tags"]
     assert [*http(HOST, "/v1/agent/services")] == ["late"]
     wait_until(lambda: is_passing("late") and not is_passing("worker"), what="the catalog agrees")

@@ -148,6 +148,12 @@ def test_agent_registrations_are_read_back(seed: int) -> None:
             assert_read_back(local, (await client.get("/v1/agent/services")).json[service["ID"]])
             assert_read_back(check, (await client.get("/v1/agent/checks")).json[check["CheckID"]])
             await assert_in_catalog(client, "n1", service, check)
+            # A critical check would exclude the instance from the query's result.
+            await put(client, f"/v1/agent/check/deregister/{check['CheckID']}", None)
+            query = {"Name": generator.name(), "Service": {"Service": service["Service"]}}
+            query_id = (await client.call("POST", "/v1/query", json=query)).json["ID"]
+            (selected,) = (await client.get(f"/v1/query/{query_id}/execute")).json["Nodes"]
+            assert_read_back(service, selected["Service"])
 
     run(scenario)
 

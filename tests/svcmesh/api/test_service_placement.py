@@ -6,8 +6,9 @@ from urllib.parse import quote
 import pytest
 
 from gossip.serf.events import MemberStatus
+from svcmesh.errors import ConfigError
 from tests.svcmesh.api.client import Client, run
-from tests.svcmesh.api.fakes import FakeAgent, member
+from tests.svcmesh.api.fakes import FakeAgent, config, member
 
 REGISTER = "/v1/agent/service/register"
 HTTP = {"Name": "http", "Port": 8080, "Default": True}
@@ -116,3 +117,18 @@ def test_new_fields_are_rejected_until_all_live_agents_can_read_them(
         assert (await client.put(path, body)).status == 200
 
     run(scenario)
+
+
+def test_filter_sees_the_locality_that_a_service_inherits() -> None:
+    async def scenario(client: Client, _: FakeAgent) -> None:
+        await client.put(REGISTER, {"Name": "inherits"})
+        await client.put(REGISTER, {"Name": "own", "Locality": {"Region": "us"}})
+        found = (await client.get("/v1/agent/services?filter=Locality.Region==eu")).json
+        assert {name: service["Locality"] for name, service in found.items()} == {"inherits": EU}
+
+    run(scenario, FakeAgent(config(hcl=['locality { region = "eu" zone = "eu-a" }'])))
+
+
+def test_agent_locality_requires_a_region() -> None:
+    with pytest.raises(ConfigError, match="zone: cannot be set without"):
+        config(hcl=['locality { zone = "eu-a" }'])

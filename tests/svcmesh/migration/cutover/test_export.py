@@ -1,5 +1,6 @@
 """The export of KV entries for a rollback."""
 
+import json
 from io import BytesIO
 from types import SimpleNamespace
 from typing import Any
@@ -10,9 +11,10 @@ from hypothesis import strategies as st
 
 from svcmesh.acl.records import Policy, Token, encode_record
 from svcmesh.config import load_config
+from svcmesh.errors import SvcmeshError
 from svcmesh.migration.cutover.consul import ConsulError
 from svcmesh.migration.cutover.export import KeyPreExport, Span, export_rest
-from svcmesh.migration.cutover.rollback_records import RollbackRecords
+from svcmesh.migration.cutover.rollback_records import RollbackRecords, Voter
 from svcmesh.migration.snapshot import writing
 from svcmesh.migration.snapshot.stream import read_untrusted
 from svcmesh.store.state import CommandKind, Row, StoreState, encode_command
@@ -60,3 +62,22 @@ async def test_token_that_cannot_read_everything_is_rejected() -> None:
     )
     with pytest.raises(ConsulError, match="not allowed to read every node"):
         await export_rest(agent, RollbackRecords(1, (), ()), "secret", KeyPreExport())
+
+
+async def test_catalog_field_that_the_oldest_consul_server_lacks_is_rejected() -> None:
+    service = {"ID": "web", "Service": "web", "SocketPath": "/a", "Locality": {"Region": "eu"}}
+    nodes = [{"Node": "db", "Address": "192.0.2.1", "Services": [service]}]
+
+    async def read(path: str, _: str) -> SimpleNamespace:
+        return SimpleNamespace(body=json.dumps(nodes if path.endswith("/nodes") else []))
+
+    config = load_config({"dev": True}, [])
+    agent: Any = SimpleNamespace(
+        server=SimpleNamespace(state=StoreState()), config=lambda: config, read=read
+    )
+    voters = Voter("a", "1", "a:8300", "1.17.0"), Voter("b", "2", "b:8300", "1.16.2")
+    with pytest.raises(SvcmeshError) as caught:
+        await export_rest(agent, RollbackRecords(1, voters, ()), "", KeyPreExport())
+    assert str(caught.value).splitlines()[1:] == [
+        "node 'db': service 'web': Locality is not supported before Consul 1.17, and this is 1.16.2"
+    ]
