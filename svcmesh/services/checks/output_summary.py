@@ -14,12 +14,19 @@ from typing import Any, Final
 from svcmesh.lib.phrases import join_truncated
 
 SUMMARY_CHARS_MAX: Final = 300
+PART_CHARS: Final = 150
+"""A summary of several unhealthy components can be this long for each of them."""
 _DEPTH_MAX: Final = 8
 _PARTS_MAX: Final = 5
 
 _REQUEST_LINE: Final = re.compile(r"^HTTP \w+ \S+: ")
-_MARKUP: Final = re.compile(r"<(?:!doctype|html|head|\?xml).*", re.IGNORECASE)
+_MARKUP: Final = re.compile(r"<(?:!doctype|html|head|\?xml).*", re.IGNORECASE | re.DOTALL)
 """Matches an HTML or XML body, such as a proxy's error page, which adds nothing to the status."""
+_EXCEPTION: Final = re.compile(
+    r"(?:nested exception is )?(?<![\w.])(?:[a-z]\w*\.)+(?!UnknownHost)\w*(?:Exception|Error): "
+)
+"""Matches a qualified exception class, unless only its name explains the message that follows."""
+_CLAUSE_END: Final = re.compile(r"\n|; ")
 _SPACE: Final = re.compile(r"\s+")
 _HEALTHY_STATUSES: Final = frozenset(
     {"up", "ok", "pass", "passing", "passed", "healthy", "success", "green"}
@@ -49,13 +56,35 @@ _VARYING: Final = re.compile(r"\b(?=[a-f]*\d)[0-9a-f]+(?:[:.-]+[0-9a-f]+)*\b|\d+
 def summarize_output(output: str) -> str:
     """Return a one-line summary of a check's output, or an empty string if there is none."""
     text = _REQUEST_LINE.sub("", output.strip()).replace(" Output: ", ": ", 1)
-    json_start = text.find("{")
-    if json_start >= 0:
-        summary = _summarize_json(text[json_start:])
-        head = text[:json_start].rstrip(": \n")
-        text = ": ".join(filter(None, (head, summary))) if summary else text
-    text = _MARKUP.sub("", _SPACE.sub(" ", text)).strip(": ")
-    return text if len(text) <= SUMMARY_CHARS_MAX else f"{text[: SUMMARY_CHARS_MAX - 1]}…"
+    head, brace, body = text.partition("{")
+    if brace and (parts := _json_parts(brace + body)):
+        summary = _fit(parts, max(SUMMARY_CHARS_MAX, PART_CHARS * len(parts[:_PARTS_MAX])))
+        head = _shorten(_clean(head), PART_CHARS)
+        return f"{head}: {summary}" if head else summary
+    text = _MARKUP.sub("", text)
+    if len(whole := _clean(text)) <= SUMMARY_CHARS_MAX:
+        return whole
+    return _fit(_CLAUSE_END.split(_EXCEPTION.sub("", text)), SUMMARY_CHARS_MAX)
+
+
+def _clean(text: str) -> str:
+    return _SPACE.sub(" ", _EXCEPTION.sub("", _MARKUP.sub("", text))).strip(": ")
+
+
+def _shorten(text: str, chars_max: int) -> str:
+    return text if len(text) <= chars_max else f"{text[: chars_max - 1]}…"
+
+
+def _fit(parts: list[str], chars_max: int) -> str:
+    """Join the first parts, shortening the longest so that none hides those after it."""
+    parts = list(dict.fromkeys(filter(None, map(_clean, parts))))
+    shown = parts[:_PARTS_MAX]
+    blank = join_truncated([""] * len(parts), _PARTS_MAX, separator="; ")
+    left = chars_max - len(blank)
+    for done, position in enumerate(sorted(range(len(shown)), key=lambda at: len(shown[at]))):
+        shown[position] = _shorten(shown[position], left // (len(shown) - done))
+        left -= len(shown[position])
+    return join_truncated(shown, _PARTS_MAX, count=len(parts), separator="; ")
 
 
 @lru_cache(2048)
@@ -64,14 +93,12 @@ def normalize_cause(text: str) -> str:
     return _VARYING.sub("#", text.lower())
 
 
-def _summarize_json(text: str) -> str:
+def _json_parts(text: str) -> list[str]:
     try:
         value, _ = json.JSONDecoder().raw_decode(text)
     except (ValueError, RecursionError):
-        found = _TRUNCATED_MESSAGE.search(text)
-        return "" if found is None else found[1].replace('\\"', '"')
-    parts = list(dict.fromkeys(_unhealthy_components(value, "", _DEPTH_MAX)))
-    return join_truncated(parts, _PARTS_MAX, separator="; ")
+        return [message.replace('\\"', '"') for message in _TRUNCATED_MESSAGE.findall(text)]
+    return list(_unhealthy_components(value, "", _DEPTH_MAX))
 
 
 def _unhealthy_components(part: Any, name: str, depth: int) -> Iterator[str]:  # noqa: ANN401 -- arbitrary JSON

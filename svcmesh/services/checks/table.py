@@ -28,6 +28,7 @@ from msgspec import Struct
 
 from svcmesh.catalog.records import HealthStatus
 from svcmesh.lib.golang.strings import valid_utf8
+from svcmesh.services.checks.output_summary import normalize_cause, summarize_output
 from svcmesh.services.definitions.checks import OUTPUT_BYTES_MAX, CheckDefinition, Ttl
 from svcmesh.services.probes.kind import ProbeResult
 
@@ -54,6 +55,10 @@ LATE_S: Final = 1.0
 SPREAD_S_MAX: Final = 60.0
 """New and missed runs are spread over the check's interval, capped at this duration."""
 
+REASONS_MAX: Final = 3
+REASONS_S: Final = 60.0
+"""A failing check publishes a new reason immediately, up to `REASONS_MAX` times in this period."""
+
 
 class CheckConfig(Struct, frozen=True):
     """Agent settings that apply to all health checks."""
@@ -62,7 +67,7 @@ class CheckConfig(Struct, frozen=True):
     discards_output: bool = False
     """Whether to discard the output of all checks."""
     update_interval_s: float = 300.0
-    """How often changed output is published if the status is unchanged. 0: immediately."""
+    """How often changed output is published if status and reason are unchanged. 0: immediately."""
     probes_max: int = 1024
     """Limit on concurrent probes; the rest wait.
 
@@ -129,6 +134,11 @@ class _Check(Struct, eq=False):
     status: HealthStatus
     since: float
     output: str = ""
+    published_output: str = ""
+    reasons_at: tuple[float, ...] = ()
+    """When the last `REASONS_MAX` new reasons were published, oldest first."""
+    is_output_obsolete: bool = False
+    """Whether `output` does not come from the current probe target."""
     checked_at: float | None = None
     last_result: HealthStatus | None = None
     successes: int = 0
@@ -254,6 +264,7 @@ class CheckTable:
             check.status, check.output, check.since = old.status, old.output, old.since
             check.checked_at, check.last_report = old.checked_at, old.last_report
             check.is_new, check.last_result = old.is_new, old.last_result
+            check.reasons_at, check.is_output_obsolete = old.reasons_at, old.is_output_obsolete
         elif state is not None:
             check.status, check.output = state.status, self._shortened(definition, state.output)
             check.last_report = state.output
@@ -264,7 +275,7 @@ class CheckTable:
         self._schedule_deregistration(check, now)
         self._checks[definition.id] = check
         self._arm(check)
-        self._effects.append(CheckChanged(definition.id))
+        self._publish(check)
         if old is not None and old.run != check.run:
             # The result of a run of the old definition does not apply to the new one.
             self._cancel_run(old)
@@ -292,7 +303,9 @@ class CheckTable:
         check.is_untried = True
         check.next_at = now + self._rng.uniform(0, definition.interval_s)
         check.run_at = min(check.next_at, now + self._rng.uniform(0, SPREAD_S_MAX))
-        if check.status is HealthStatus.CRITICAL:
+        is_retargeted = old is not None and old.definition.source != definition.source
+        check.is_output_obsolete = is_retargeted or not check.output
+        if check.status is HealthStatus.CRITICAL or is_retargeted:
             self._untried.append(definition.id)
 
     # -- inputs ----- -----------------------------------------------------------------------
@@ -384,8 +397,7 @@ class CheckTable:
                 output += f" (last output before timeout follows): {check.last_report}"
             self._set(check, HealthStatus.CRITICAL, output, now)
         if check.publish_at <= now:
-            check.publish_at = inf
-            self._effects.append(CheckChanged(check.definition.id))
+            self._publish_output(check, now)
         if check.deregister_at <= now:
             # Retry after the same delay, in case the deregistration cannot be persisted.
             check.deregister_at = now + check.definition.deregister_after_s
@@ -448,24 +460,41 @@ class CheckTable:
 
     def _set(self, check: _Check, status: HealthStatus, output: str, now: float) -> None:
         output = "" if self._config.discards_output else output
-        check_id = check.definition.id
         check.was_extended = False
         if status is not check.status:
             check.status, check.output, check.since = status, output, now
-            check.publish_at = inf
             self._schedule_deregistration(check, now)
             is_status_change = not check.is_new or status is not HealthStatus.PASSING
-            self._effects.append(CheckChanged(check_id, is_status_change=is_status_change))
+            self._publish(check, is_status_change=is_status_change)
         elif output != check.output:
             check.output = output
-            # Publish a new check's first failure immediately, so that operators see the reason.
-            is_first_failure = check.is_new and status is not HealthStatus.PASSING
-            wait_s = 0.0 if is_first_failure else self._config.update_interval_s
-            if wait_s <= 0:
-                self._effects.append(CheckChanged(check_id))
-            elif check.publish_at == inf:
-                check.publish_at = now + wait_s * self._rng.uniform(0.5, 1.5)
-        check.is_new = False
+            self._schedule_output(check, now)
+        check.is_new = check.is_output_obsolete = False
+
+    def _schedule_output(self, check: _Check, now: float) -> None:
+        """Publish changed output now if operators need it, and otherwise defer it."""
+        wait_s = self._config.update_interval_s
+        is_first_failure = check.is_new and check.status is not HealthStatus.PASSING
+        if wait_s <= 0 or is_first_failure or check.is_output_obsolete:
+            self._publish(check)
+            return
+        if check.publish_at == inf:
+            check.publish_at = now + wait_s * self._rng.uniform(0.5, 1.5)
+        if _has_new_reason(check):
+            is_limited = len(check.reasons_at) == REASONS_MAX
+            allowed_at = check.reasons_at[0] + REASONS_S if is_limited else now
+            check.publish_at = min(check.publish_at, allowed_at)
+            if allowed_at <= now:
+                self._publish_output(check, now)
+
+    def _publish_output(self, check: _Check, now: float) -> None:
+        if _has_new_reason(check):
+            check.reasons_at = (*check.reasons_at, now)[-REASONS_MAX:]
+        self._publish(check)
+
+    def _publish(self, check: _Check, *, is_status_change: bool = False) -> None:
+        check.published_output, check.publish_at = check.output, inf
+        self._effects.append(CheckChanged(check.definition.id, is_status_change))
 
     def _schedule_deregistration(self, check: _Check, now: float) -> None:
         definition = check.definition
@@ -538,6 +567,14 @@ class CheckTable:
 
     def _shortened(self, definition: CheckDefinition, output: str) -> str:
         return shorten(output, self._output_max(definition))
+
+
+def _has_new_reason(check: _Check) -> bool:
+    """Return whether a failing check's output differs from the published one, numbers aside."""
+    if check.status is HealthStatus.PASSING:
+        return False
+    old, new = (summarize_output(text) for text in (check.published_output, check.output))
+    return normalize_cause(old) != normalize_cause(new)
 
 
 def shorten(output: str, bytes_max: int) -> str:

@@ -80,3 +80,19 @@ def test_any_output_becomes_one_short_line(output: str) -> None:
     summary = summarize_output(output)
     assert len(summary) <= SUMMARY_CHARS_MAX
     assert "\n" not in summary
+
+
+@pytest.mark.parametrize(
+    "output",
+    [
+        '{"checks": {"db": {"status": "DOWN", "error": "LONG"}, '
+        '"pay": {"status": "DOWN", "error": "reset"}}}',
+        '{"checks": [{"error": "LONG"}, {"error": "pay: reset',
+        "db: LONG\npay: reset",
+    ],
+)
+def test_long_part_does_not_hide_the_next(output: str) -> None:
+    summary = summarize_output(output.replace("LONG", "org.sql.PoolException: " + "slow " * 100))
+    assert summary.endswith("…; pay: reset")
+    assert "Exception" not in summary
+    assert len(summary) <= SUMMARY_CHARS_MAX

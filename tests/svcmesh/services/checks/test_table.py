@@ -284,6 +284,31 @@ def test_first_failure_of_a_new_check_is_published_immediately() -> None:
     assert bench.statuses == ["critical", "critical"]
 
 
+def test_new_failure_reason_is_published_at_once_but_three_times_a_minute_at_most() -> None:
+    bench = Bench(CheckConfig(update_interval_s=300.0))
+    bench.put(ttl_check(3600.0))
+    bench.report(CRITICAL, "db refused after 1 ms")
+    bench.published.clear()
+    bench.report(CRITICAL, "db refused after 27 ms")
+    assert bench.published == []
+    for output in ("payments reset", "queue full", "disk full", "out of memory", "no route"):
+        bench.report(CRITICAL, output)
+        bench.run(1.0)
+    bench.run(600.0)
+    assert [at for at, _, _ in bench.published] == [1000.0, 1001.0, 1002.0, 1060.0]
+
+
+def test_output_of_a_new_probe_target_is_published_at_once() -> None:
+    bench = Bench(CheckConfig(update_interval_s=300.0))
+    bench.put(check(interval_s=3600.0))
+    bench.run(100.0)
+    bench.outcome = lambda *_: ProbeResult(PASSING, "ok on port 2")
+    bench.put(check(source=TcpProbe("127.0.0.1:2"), interval_s=3600.0))
+    bench.published.clear()
+    bench.run(1.0)
+    assert (bench.statuses, bench.table["c"].output) == (["passing"], "ok on port 2")
+
+
 def test_output_can_be_discarded() -> None:
     bench = Bench(CheckConfig(discards_output=True))
     bench.put(check())
