@@ -14,8 +14,10 @@ from cli.terminal import Line, print_lines
 from cli.times import age, age_s, parse_timestamp, since
 from svcmesh.lib.golang.formats import join_host_port
 from svcmesh.lib.golang.urls import path_segment
+from svcmesh.lib.phrases import join_truncated
 
 OUTPUT_LINES_MAX: Final = 4
+NODES_SHOWN: Final = 10
 FLAPPING_S: Final = 600.0
 FLAPPING_CHANGES: Final = 4
 """A check is flapping if its status changed this many times within `FLAPPING_S`."""
@@ -84,6 +86,12 @@ def _explain_connection(client: Client, source: str, destination: str, *, as_jso
         pair = f"{intention['SourceName']} => {intention['DestinationName']}, {intention['Action']}"
         reason = f"intention {intention['ID']} ({pair}), {since(intention['UpdatedAt'])}"
     echo(f"{source} {'may' if found['Allowed'] else 'may not'} call {destination}: {reason}")
+    # Older agents do not send this field.
+    if nodes := found.get("UnreachableNodes"):
+        echo(
+            f"  This may not be in effect on {join_truncated(nodes, NODES_SHOWN)}: a node that "
+            "cannot reach the servers keeps enforcing the intentions that it last received."
+        )
     for denial in found["Refused"]:
         echo(f"  {describe_denial(denial)}")
     return status

@@ -178,3 +178,9 @@ def test_from_cannot_be_combined_with_node(run: Run, api: StubApi) -> None:
     result = run("why", "-from=web", "-node", "n1")
     assert (result.status, api.requests) == (1, [])
     assert result.err == "-node may not be provided with -from: intentions apply to services\n"
+
+
+def test_from_names_the_nodes_that_may_enforce_older_intentions(run: Run, api: StubApi) -> None:
+    found = {"Allowed": False, "Intention": None, "Refused": [], "UnreachableNodes": ["n2"]}
+    api.answer("/v1/connect/intentions/why", found)
+    assert "This may not be in effect on n2" in run("why", "-from=web", "db").out

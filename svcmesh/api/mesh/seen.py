@@ -3,14 +3,17 @@
 import time
 from typing import Any
 
+from gossip.serf.events import MemberStatus
 from svcmesh.acl.authorizer import AccessLevel, Resource
-from svcmesh.api.common.authorization import authorizer_of, require
+from svcmesh.api.common.authorization import authorizer_of, require, result_filter_of
 from svcmesh.api.common.endpoints import DcForwarding, Endpoints
 from svcmesh.api.common.leader import at_leader
 from svcmesh.api.common.permissions import checked_by_handler
 from svcmesh.api.components import Call
 from svcmesh.api.mesh import records
 from svcmesh.api.mesh.intentions import PATH, intention_json, pair_of
+from svcmesh.cluster.lan.tags import CUT_OFF_TAG
+from svcmesh.diagnostics.redaction import redact_node
 from svcmesh.lib.golang.formats import format_rfc3339
 from svcmesh.mesh.connection_stats import RETENTION_S, ConnectionStats, Pair
 from svcmesh.mesh.records import Intention
@@ -66,8 +69,27 @@ async def why(call: Call) -> Response:
     calls = await call.components.mesh.seen.all()
     stats = calls.between(source, destination, since_s_utc=time.time() - RETENTION_S)
     intention = None if decision.intention is None else intention_json(decision.intention)
-    body = {"Allowed": decision.is_allowed, "Intention": intention, **_json(stats)}
+    body = {
+        "Allowed": decision.is_allowed,
+        "Intention": intention,
+        "UnreachableNodes": _unreachable_nodes(call, destination),
+        **_json(stats),
+    }
     return await json_response(call, body)
+
+
+def _unreachable_nodes(call: Call, service: str) -> list[str]:
+    """Return the nodes of `service` whose agents may not have received the current intentions."""
+    components, acl_filter = call.components, result_filter_of(call)
+    names = {row.node.name for row in components.view.service_rows(service) if row.node.is_own}
+    return sorted(
+        {
+            redact_node(member.name, acl_filter)
+            for member in components.lan.members()
+            if member.name in names
+            and (member.status is MemberStatus.FAILED or CUT_OFF_TAG in member.tags)
+        }
+    )
 
 
 def _row_json(row: tuple[Pair, ConnectionStats]) -> dict[str, Any]:

@@ -6,7 +6,7 @@ import pytest
 
 from svcmesh.mesh.connection_stats import ConnectionStats
 from tests.svcmesh.api.client import Client, serving
-from tests.svcmesh.api.fakes import FakeAgent, config
+from tests.svcmesh.api.fakes import FakeAgent, config, member
 
 INTENTIONS = "/v1/connect/intentions"
 CONFIG = "/v1/connect/ca/configuration"
@@ -233,3 +233,13 @@ async def test_self_lists_envoy_versions_only_if_grpc_is_enabled(client: Client)
             "Port": 8502,
             "Ports": {"Plaintext": 8502, "TLS": -1},
         }
+
+
+async def test_why_lists_the_destinations_nodes_that_reach_no_server(
+    client: Client, agent: FakeAgent
+) -> None:
+    await client.put("/v1/agent/service/register", json={"Name": "db"})
+    path, name = f"{INTENTIONS}/why?source=web&destination=db", agent.table[0].name
+    assert (await client.get(path)).json["UnreachableNodes"] == []
+    agent.table = [member(name, cut_off="silent"), member("other", cut_off="silent")]
+    assert (await client.get(path)).json["UnreachableNodes"] == [name]
