@@ -16,6 +16,7 @@ from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 from msgspec.structs import replace
 
+from gossip.errors import ConfigError
 from svcmesh.agent.acl import AccessControl
 from svcmesh.agent.rpc import older_servers
 from svcmesh.catalog.catalog import Catalog
@@ -29,15 +30,27 @@ from svcmesh.diagnostics.consistency import CatalogConsistency
 from svcmesh.diagnostics.detectors.acl import AclFacts
 from svcmesh.diagnostics.detectors.agent import AgentFacts, UnhealthyMinutes
 from svcmesh.diagnostics.detectors.backups import is_unregistered
-from svcmesh.diagnostics.detectors.certificates import CertificateFacts
+from svcmesh.diagnostics.detectors.certificates import DAYS_MIN, CertificateFacts
 from svcmesh.diagnostics.detectors.config import ConfigFacts
 from svcmesh.diagnostics.detectors.dns import DnsFacts
 from svcmesh.diagnostics.detectors.hardening import HardeningFacts
-from svcmesh.diagnostics.detectors.host import DiskFacts, HostFacts, measure
+from svcmesh.diagnostics.detectors.host import (
+    DiskCode,
+    DiskFacts,
+    HostFacts,
+    estimate_disk,
+    measure,
+)
 from svcmesh.diagnostics.detectors.mesh import MeshFacts
 from svcmesh.diagnostics.detectors.pool import DuplicateName, JoinFacts, PoolFacts
 from svcmesh.diagnostics.detectors.store import StoreFacts
-from svcmesh.diagnostics.member_summary import MemberSummary, summarize_members
+from svcmesh.diagnostics.member_summary import (
+    AUTHORITY_TAG,
+    CERTIFICATE_TAG,
+    DISK_TAG,
+    MemberSummary,
+    summarize_members,
+)
 from svcmesh.errors import SvcmeshError
 from svcmesh.lib.loop.sandbox import sandbox_drop_in
 from svcmesh.lib.loop.threads import in_thread
@@ -65,6 +78,8 @@ HEALTH_S: Final = 2.0
 MINUTE_S: Final = 60.0
 HOST_S: Final = 60.0
 """Minimum interval between host checks, because each check writes to disk."""
+ANNOUNCE_S: Final = 5.0
+"""How often the disk and certificates are inspected. Normally, nothing is sent or written."""
 DISK_S_MAX: Final = 5.0
 """A disk that takes longer than this to write a few bytes is considered stalled."""
 
@@ -179,6 +194,7 @@ class DiagnosticsCollector:
     _minutes: UnhealthyMinutes = field(default_factory=UnhealthyMinutes)
     _host: HostFacts | None = None
     _measured_at: float = 0.0
+    _disk_estimate: DiskCode = DiskCode.NONE
 
     async def gather(self) -> "Facts":
         """Collect all current facts. A source that fails is logged and omitted."""
@@ -204,7 +220,10 @@ class DiagnosticsCollector:
             host=host,
             datacenters=datacenters or (),
             dns=_try_collect_sync(self.dns, "DNS"),
-            certificates=_try_collect_sync(self._certificates, "certificates") or (),
+            certificates=_try_collect_sync(
+                partial(self._certificates, member_summary), "certificates"
+            )
+            or (),
             config=_try_collect_sync(self.reloading, "the configuration"),
             hardening=_try_collect_sync(self.hardening, "security settings"),
             failures=_try_collect_sync(self.failures, "agent components") or {},
@@ -254,14 +273,48 @@ class DiagnosticsCollector:
         )
 
     async def sample_health(self) -> None:
+        """Monitor this agent's event loop, gossip health, disk and certificates until canceled."""
+        await asyncio.gather(self._sample_minutes(), self._announce_problems())
+
+    async def _sample_minutes(self) -> None:
         """Sample event loop lag and health score every minute, to detect persistent problems."""
         while True:
             await asyncio.sleep(MINUTE_S)
             now = self.agent_facts()
             self._minutes.record(loop_lag_s=now.loop_lag_s, health_score=now.health_score)
 
-    def _certificates(self) -> list[CertificateFacts]:
-        """Return the expiry of this agent's certificates and of those presented by servers."""
+    async def _announce_problems(self) -> None:
+        """Keep the gossip tags about this agent's disk and certificates current."""
+        while True:
+            await asyncio.sleep(ANNOUNCE_S)
+            disk = await _try_collect(self._disk_code(), "the disk")
+            for tag, value in {DISK_TAG: str(disk or ""), **self._expiry_tags()}.items():
+                with suppress(ConfigError):  # The tags are at their size limit.
+                    self.lan.pool.set_tag(tag, value)
+
+    async def _disk_code(self) -> DiskCode:
+        if self.data_dir is None:
+            return DiskCode.NONE
+        estimate = await in_thread(partial(estimate_disk, self.data_dir))
+        if estimate is not self._disk_estimate or estimate is DiskCode.FULL:
+            self._disk_estimate, self._host = estimate, None
+        # Test writes are needed only to confirm a problem, or to see that it is over.
+        if not estimate and not (self._host and self._host.disk and self._host.disk.code):
+            return DiskCode.NONE
+        disk = (await self._measured_host()).disk
+        return DiskCode.NONE if disk is None else disk.code
+
+    def _expiry_tags(self) -> dict[str, str]:
+        tags = dict.fromkeys((CERTIFICATE_TAG, AUTHORITY_TAG), "")
+        now = datetime.now(UTC)
+        for cert in sorted(self.tls.certificates, key=lambda cert: cert.expires_utc, reverse=True):
+            if (cert.expires_utc - now).days < DAYS_MIN:
+                tag = AUTHORITY_TAG if cert.is_authority else CERTIFICATE_TAG
+                tags[tag] = str(int(cert.expires_utc.timestamp()))
+        return tags
+
+    def _certificates(self, member_summary: MemberSummary) -> list[CertificateFacts]:
+        """Return the expiry of the local certificates, and of those that other agents disclose."""
         local = [
             CertificateFacts(
                 self.node,
@@ -271,12 +324,19 @@ class DiagnosticsCollector:
             for cert in self.tls.certificates
         ]
         ends = self.calls.peer_certificate_expiries()
+        presented = {
+            (server.name, CERTIFICATE_TAG): end_utc
+            for server in self.store.known_servers()
+            if (end_utc := ends.get(server.address)) is not None
+        }
         return local + [
             CertificateFacts(
-                server.name, "its certificate", datetime.fromtimestamp(end_utc, tz=UTC)
+                name,
+                "its CA certificate" if tag == AUTHORITY_TAG else "its certificate",
+                datetime.fromtimestamp(end_utc, tz=UTC),
             )
-            for server in self.store.known_servers()
-            if server.name != self.node and (end_utc := ends.get(server.address)) is not None
+            for (name, tag), end_utc in {**presented, **member_summary.expiries}.items()
+            if name != self.node
         ]
 
     async def _measured_host(self) -> HostFacts:

@@ -19,13 +19,14 @@ from svcmesh.diagnostics.detectors.acl import AclFacts, access_problems
 from svcmesh.diagnostics.detectors.agent import AgentFacts, agent_problems, version_problems
 from svcmesh.diagnostics.detectors.backups import as_backups, backup_problems
 from svcmesh.diagnostics.detectors.certificates import CertificateFacts, certificate_problems
+from svcmesh.diagnostics.detectors.checked_ports import PortMismatch, port_problems
 from svcmesh.diagnostics.detectors.config import ConfigFacts, config_problems
 from svcmesh.diagnostics.detectors.consistency import disagreements
 from svcmesh.diagnostics.detectors.datacenters import datacenter_problems
 from svcmesh.diagnostics.detectors.dns import DnsFacts, dns_problems
 from svcmesh.diagnostics.detectors.failures import failure_problems
 from svcmesh.diagnostics.detectors.hardening import HardeningFacts, hardening_problems
-from svcmesh.diagnostics.detectors.host import HostFacts, host_problems
+from svcmesh.diagnostics.detectors.host import HostFacts, host_problems, reported_disk_problems
 from svcmesh.diagnostics.detectors.mesh import MeshFacts, mesh_problems
 from svcmesh.diagnostics.detectors.pool import PoolFacts, pool_problems
 from svcmesh.diagnostics.detectors.server_connectivity import contact_problems
@@ -100,6 +101,7 @@ def problems_of(
         yield from pool_problems(facts.pool, facts.node, result_filter)
     if facts.host is not None:
         yield from host_problems(facts.host, facts.node)
+    yield from reported_disk_problems(facts.members.disks, facts.node)
     if facts.dns is not None:
         yield from dns_problems(facts.dns, facts.node)
     if facts.config is not None:
@@ -146,26 +148,31 @@ def is_visible(
 ) -> bool:
     """Return whether the caller is allowed to see a problem that `problems_of` found.
 
-    Outages are visible to every caller. Other problems require operator:read, or agent:read on this
-    agent. If no server is available to resolve the token (`is_token_unresolved`), this agent's own
-    problems are visible too. `redaction.py` hides node names within messages.
+    Outages and unreachable datacenters are visible to every caller. Other problems require
+    operator:read, or agent:read on this agent. If no server is available to resolve the token
+    (`is_token_unresolved`), this agent's own problems are visible too. `redaction.py` hides node
+    names within messages.
     """
     return (
         problem.severity is Severity.OUTAGE
+        or problem.subject is Subject.DATACENTER
         or (is_token_unresolved and problem.name == own_name)
         or result_filter.may_read(Resource.OPERATOR)
         or result_filter.may_read(Resource.AGENT, own_name)
     )
 
 
-def _redact(problem: Problem, result_filter: ResultFilter) -> Problem:
+def _redact(problem: Problem, result_filter: ResultFilter, own_name: str) -> Problem:
     """Return the problem with unreadable nodes removed from its `name` and `node` fields."""
 
     def visible_name(name: str) -> str:
         return name if name and result_filter.node(name) else ""
 
     if problem.subject is Subject.DATACENTER:
-        return problem
+        # The causes can contain the addresses of remote servers.
+        may_read = result_filter.may_read
+        is_operator = may_read(Resource.OPERATOR) or may_read(Resource.AGENT, own_name)
+        return problem if is_operator else replace(problem, causes=())
     causes = tuple(replace(cause, node=visible_name(cause.node)) for cause in problem.causes)
     return replace(problem, name=visible_name(problem.name), causes=causes)
 
@@ -188,6 +195,7 @@ class Findings:
         """
         self._explainer, self._verdict, self._gather = explainer, verdict, gather
         self._facts: Facts | None = None
+        self._port_mismatches: Sequence[PortMismatch] = ()
         self._gathered_at = 0.0
         self._renewing = SharedTasks[None, None]()
 
@@ -206,8 +214,9 @@ class Findings:
         facts = await self._latest(age_s_max)
         catalog = self._explainer.problems(self._verdict, result_filter, now_utc=facts.at_utc)
         found = [as_backups(problem) for problem in await catalog.find()]
+        found += port_problems(self._port_mismatches, result_filter)
         found += [
-            problem if is_token_unresolved else _redact(problem, result_filter)
+            problem if is_token_unresolved else _redact(problem, result_filter, facts.node)
             for problem in problems_of(facts, result_filter, catalog.failures)
             if is_visible(
                 problem, result_filter, facts.node, is_token_unresolved=is_token_unresolved
@@ -253,5 +262,6 @@ class Findings:
         return self._facts
 
     async def _renew(self) -> None:
+        self._port_mismatches = await self._explainer.port_mismatches()
         self._facts = await self._gather()
         self._gathered_at = asyncio.get_running_loop().time()

@@ -16,9 +16,10 @@ from svcmesh.catalog.records import CheckRecord, HealthStatus, is_maintenance
 from svcmesh.catalog.view.change_log import Change, ChangeLog
 from svcmesh.catalog.view.rows import CheckRow, ServiceRow
 from svcmesh.catalog.view.view import CatalogView
+from svcmesh.diagnostics.detectors.checked_ports import PortMismatch, find_port_mismatches
 from svcmesh.diagnostics.detectors.services import CatalogProblems, is_serf_check, known_since
 from svcmesh.diagnostics.failure_cause import FailureCause
-from svcmesh.lib.loop.time_slicing import collect
+from svcmesh.lib.loop.time_slicing import collect, run_sliced
 
 STEPS_MAX: Final = 10
 """The most state changes shown per check."""
@@ -115,6 +116,10 @@ class Explainer:
             now_utc=now_utc,
             only_passing=self._only_passing(),
         )
+
+    async def port_mismatches(self) -> list[PortMismatch]:
+        """Scan the catalog for instances whose checks do not test their advertised port."""
+        return await run_sliced(find_port_mismatches(self._view))
 
     async def instances(self, name: str, result_filter: ResultFilter) -> list[ExplainedInstance]:
         """Explain the instances with service ID `name` or, if none, with service name `name`.

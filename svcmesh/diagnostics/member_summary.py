@@ -6,10 +6,18 @@ from typing import Final
 from msgspec import Struct
 
 from gossip.serf.events import Member, MemberStatus
-from svcmesh.cluster.lan.tags import BACKUPS_DENIED_TAG, CUT_OFF_TAG, ENFORCED_TAG
+from svcmesh.cluster.lan.tags import BACKUPS_DENIED_TAG, CUT_OFF_TAG, ENFORCED_TAG, number_of
+
+DISK_TAG: Final = "disk"
+"""A code, set while the data directory is short of space or not writable (`DiskFacts.code`)."""
+CERTIFICATE_TAG: Final = "cert"
+AUTHORITY_TAG: Final = "cert_ca"
+"""The Unix time at which the agent's certificate or its CA expires, set only when that is near."""
 
 STEP: Final = 50
 """Number of members to scan before yielding to the event loop."""
+_UNIX_TIME_MAX: Final = 2**36
+"""Later times cannot be converted to a date."""
 
 
 class MemberSummary(Struct, frozen=True, kw_only=True):
@@ -27,6 +35,10 @@ class MemberSummary(Struct, frozen=True, kw_only=True):
     """Agents that cannot reach any server, each with a reason code."""
     backups_denied: Sequence[str] = ()
     """Agents that deny the requests of a snapshot agent."""
+    disks: Mapping[str, str] = {}
+    """Agents with a disk problem, each with its code."""
+    expiries: Mapping[tuple[str, str], int] = {}
+    """The Unix times at which certificates expire soon, by agent name and tag."""
 
 
 def summarize_members(members: Iterable[Member]) -> Generator[None, None, MemberSummary]:
@@ -35,6 +47,8 @@ def summarize_members(members: Iterable[Member]) -> Generator[None, None, Member
     acls_disabled, acls_enabled, not_enforcing = list[str](), set[str](), list[str]()
     cut_off: dict[str, str] = {}
     backups_denied: list[str] = []
+    disks: dict[str, str] = {}
+    expiries: dict[tuple[str, str], int] = {}
     for number, member in enumerate(members):
         if number % STEP == 0:
             yield
@@ -45,6 +59,11 @@ def summarize_members(members: Iterable[Member]) -> Generator[None, None, Member
             builds.setdefault(tags.get("build", ""), []).append(name)
         if reason := tags.get(CUT_OFF_TAG):
             cut_off[name] = reason
+        if code := tags.get(DISK_TAG):
+            disks[name] = code
+        for tag in (CERTIFICATE_TAG, AUTHORITY_TAG):
+            if tag in tags and 0 < (expires_utc := number_of(tags, tag) or 0) < _UNIX_TIME_MAX:
+                expiries[name, tag] = expires_utc
         if BACKUPS_DENIED_TAG in tags:
             backups_denied.append(name)
         if (acls := tags.get("acls")) == "0":
@@ -60,4 +79,6 @@ def summarize_members(members: Iterable[Member]) -> Generator[None, None, Member
         not_enforcing=not_enforcing,
         cut_off=cut_off,
         backups_denied=backups_denied,
+        disks=disks,
+        expiries=expiries,
     )

@@ -99,6 +99,8 @@ class Problem(Struct, frozen=True):
     """
     changes: int = 0
     """Number of state changes since the flapping started; 0 if nothing is flapping."""
+    flapping: tuple[tuple[str, str], ...] = ()
+    """The node and service ID of each flapping instance."""
     blames: tuple[Ref, ...] = ()
     """Candidate root causes, inferred from `causes`, the most likely first."""
     under: Ref | None = None

@@ -26,3 +26,11 @@ def replace_unprintable(text: str, *, keep: str = "\n\t") -> str:
         return text
     # Keep Unicode spaces, which occur in ordinary text, such as before a colon in French.
     return "".join(c if c.isprintable() or c in keep or category(c) == "Zs" else "?" for c in text)
+
+
+def format_span(seconds: float) -> str:
+    """Format a duration in the largest unit of which it has at least two: `90 s`, `14 min`."""
+    for unit_s, unit in ((86400, "d"), (3600, "h"), (60, "min")):
+        if seconds >= 2 * unit_s:
+            return f"{seconds // unit_s:.0f} {unit}"
+    return f"{seconds:.0f} s"

@@ -14,6 +14,7 @@ from svcmesh.catalog.catalog import Catalog
 from svcmesh.cluster.lan.servers import KnownServer, ServerLiveness, Servers
 from svcmesh.errors import SvcmeshError
 from svcmesh.lib.golang.formats import duration_string
+from svcmesh.lib.phrases import format_span
 from svcmesh.net.rpc import Address, RpcPool
 from svcmesh.raft.effects import Role
 from svcmesh.raft.types import ServerId
@@ -132,7 +133,8 @@ class ConsistentStore:
         except (SvcmeshError, TimeoutError):
             return []  # Also when the caller lacks permission.
         return [
-            f"{server['name']} has not answered the leader for {server['last_contact_s']:.0f} s, "
+            f"{server['name']} has not answered the leader for "
+            f"{format_span(server['last_contact_s'])}, "
             "and is not participating in Raft: see that server's log"
             for server in servers
             if server["presence"] == ServerLiveness.ALIVE.value

@@ -8,6 +8,7 @@ from msgspec import Struct
 from svcmesh.acl.result_filter import ResultFilter
 from svcmesh.diagnostics.problems import Cause, Problem, ProblemSource, Subject
 from svcmesh.diagnostics.redaction import redact_nodes
+from svcmesh.lib.phrases import format_span
 
 LOOP_LAG_S_MAX: Final = 0.25
 CLOCK_DRIFT_S_MAX: Final = 1.0
@@ -51,7 +52,7 @@ def agent_problems(facts: AgentFacts, name: str) -> Iterator[Problem]:
     if abs(facts.clock_drift_s) > CLOCK_DRIFT_S_MAX:
         ahead = "ahead of" if facts.clock_drift_s > 0 else "behind"
         yield agent.warning(
-            f"its clock is {abs(facts.clock_drift_s):.0f} s {ahead} its peers' median",
+            f"its clock is {format_span(abs(facts.clock_drift_s))} {ahead} its peers' median",
             "Synchronize it with a time service such as chrony.",
         )
     if facts.unhealthy_minutes >= SUSTAINED_MINUTES:

@@ -11,15 +11,12 @@ def datacenter_problems(datacenters: Sequence[DcHealth]) -> Iterator[Problem]:
     for datacenter in datacenters[1:]:  # Other detectors cover the local datacenter.
         if not datacenter.servers or not datacenter.is_lost:
             continue
-        failed = (
-            "its server has"
-            if datacenter.servers == 1
-            else f"all {datacenter.servers} servers have"
-        )
+        servers = "its server" if datacenter.servers == 1 else f"its {datacenter.servers} servers"
+        silent = f"no gossip from {servers}: either the datacenter or the network to it is down"
         yield ProblemSource(Subject.DATACENTER, datacenter.name).degraded(
             "does not answer",
             "Its KV store and services cannot be queried, and no prepared query fails over to it. "
             "Check its servers, and ports 8300 and 8302 between the datacenters.",
             since_utc=datacenter.failed_utc,
-            causes=(Cause(datacenter.why or f"{failed} failed"),),
+            causes=(Cause(datacenter.why or silent),),
         )

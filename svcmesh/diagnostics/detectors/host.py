@@ -8,7 +8,8 @@ import os
 import resource
 import socket
 import time
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
+from enum import StrEnum
 from pathlib import Path
 from typing import Final
 
@@ -25,6 +26,22 @@ WRITES: Final = 3
 """Number of test writes. The fastest is used, because the disk may be briefly busy."""
 DESCRIPTORS_MIN: Final = 4096
 DESCRIPTORS_SHARE_MAX: Final = 0.8
+EXHAUSTED_BYTES: Final = 1024 * 1024
+"""With less free space than this, any write may be the last that succeeds."""
+
+_FAILING_ADVICE: Final = "Registrations on this agent fail, and a server cannot take part in Raft."
+_LOW_ADVICE: Final = (
+    "When the disk is full, registrations fail and a server cannot take part in Raft."
+)
+
+
+class DiskCode(StrEnum):
+    """A disk problem, as an agent announces it in a gossip tag."""
+
+    NONE = ""
+    LOW = "low"
+    FULL = "full"
+    FAILING = "failing"
 
 
 class DiskFacts(Struct, frozen=True):
@@ -41,6 +58,14 @@ class DiskFacts(Struct, frozen=True):
     def is_full(self) -> bool:
         """Whether free space is below `FREE_BYTES_MIN` or `FREE_SHARE_MIN`."""
         return self.free_bytes < max(FREE_BYTES_MIN, FREE_SHARE_MIN * self.total_bytes)
+
+    @property
+    def code(self) -> DiskCode:
+        """The problem to announce to the other agents."""
+        if self.error:
+            is_out_of_space = self.error in map(os.strerror, (errno.ENOSPC, errno.EDQUOT))
+            return DiskCode.FULL if is_out_of_space else DiskCode.FAILING
+        return DiskCode.LOW if self.is_full else DiskCode.NONE
 
 
 class HostFacts(Struct, frozen=True):
@@ -63,6 +88,20 @@ def measure(data_dir: Path | None, bind_addr: str) -> HostFacts:
         files_max=files_max,
         lost_address="" if _has_address(bind_addr) else bind_addr,
     )
+
+
+def estimate_disk(directory: Path) -> DiskCode:
+    """Predict the result of `measure` without writing. Blocks if the file system is stalled."""
+    try:
+        usage = os.statvfs(directory)
+    except OSError:
+        return DiskCode.FAILING
+    free_bytes = usage.f_bavail * usage.f_frsize
+    if free_bytes < EXHAUSTED_BYTES or (usage.f_files and not usage.f_favail):
+        return DiskCode.FULL
+    if not os.access(directory, os.W_OK):
+        return DiskCode.FAILING
+    return DiskFacts(str(directory), free_bytes, usage.f_blocks * usage.f_frsize).code
 
 
 def _has_address(address: str) -> bool:
@@ -98,6 +137,19 @@ def _write_s(directory: Path) -> float:
         probe.unlink(missing_ok=True)  # A concurrent measurement may have removed it.
 
 
+def reported_disk_problems(disks: Mapping[str, str], own_name: str) -> Iterator[Problem]:
+    """Yield the disk problems that other agents announce, given their codes by node name."""
+    for name, code in disks.items():
+        if name == own_name:
+            continue  # `host_problems` has the details.
+        agent = ProblemSource(Subject.AGENT, name)
+        if code == DiskCode.LOW:
+            yield agent.warning("has little free space on the disk of its data_dir", _LOW_ADVICE)
+        else:
+            reason = "is full" if code == DiskCode.FULL else "is read-only or failing"
+            yield agent.degraded(f"cannot write its data_dir: the disk {reason}", _FAILING_ADVICE)
+
+
 def host_problems(facts: HostFacts, name: str) -> Iterator[Problem]:
     """Yield the address, disk and open file problems of the host of node `name`."""
     agent = ProblemSource(Subject.AGENT, name)
@@ -111,12 +163,12 @@ def host_problems(facts: HostFacts, name: str) -> Iterator[Problem]:
         if disk.error:
             yield agent.degraded(
                 f"{where} cannot be written: {disk.error}",
-                "Registrations on this agent fail, and a server cannot take part in Raft.",
+                _FAILING_ADVICE,
             )
         elif disk.is_full:
             yield agent.warning(
                 f"{where}: only {disk.free_bytes // 2**20} MB are free on its disk",
-                "When the disk is full, registrations fail and a server cannot take part in Raft.",
+                _LOW_ADVICE,
             )
         if disk.write_s > WRITE_S_MAX:
             yield agent.warning(

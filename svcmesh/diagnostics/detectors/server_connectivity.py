@@ -36,7 +36,10 @@ _ADVICE: Final = {
     "expired": "Correct its clock, or renew the servers' certificates.",
     "not-yet-valid": "Check its clock, and synchronize it with a time service such as chrony.",
 }
-_IMPACT: Final = "Until then it cannot use the KV store or locks or, with ACLs, register services."
+_IMPACT: Final = (
+    "Until then it cannot use the KV store or locks or, with ACLs, register services, and it "
+    "allows or denies calls by the intentions that it last received."
+)
 _IMPACT_BEFORE_CUTOVER: Final = "It will need the servers after the store cutover from Consul."
 
 

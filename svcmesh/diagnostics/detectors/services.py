@@ -219,6 +219,7 @@ class CatalogProblems:
             about=_about(rows),
             blames=self._blamed(reasons.causes, rows),
             changes=self._changes(checks),
+            flapping=self._flapping_instances(checks),
         )
         return [problem]
 
@@ -310,7 +311,12 @@ class CatalogProblems:
             more_causes=reasons.more,
             about=_about(list(rows)),
             changes=self._changes(checks),
+            flapping=self._flapping_instances(checks),
         )
+
+    def _flapping_instances(self, checks: FailingChecks) -> tuple[tuple[str, str], ...]:
+        rows = {row: None for check, row in checks if row is not None and check in self._flaps}
+        return tuple((row.node.name, row.record.id) for row in rows)
 
     def _changes(self, checks: FailingChecks) -> int:
         """Return the highest state change count among the flapping checks, or 0 if none flaps."""
@@ -382,7 +388,9 @@ class CatalogProblems:
                 text = f"in maintenance: {text}"
         else:
             # Use the last failure's output for a flapping check, which may be passing right now.
-            text = summarize_output(record.output if flaps is None else flaps.text) or NO_REASON
+            is_passing = record.status == HealthStatus.PASSING
+            output = flaps.text if flaps is not None and is_passing else record.output
+            text = summarize_output(output) or NO_REASON
         latest = next(self._log.of(node.owner, record.id), None)
         return Cause(
             text,

@@ -33,3 +33,10 @@ def test_summary_includes_only_alive_agents() -> None:
         not_enforcing=["b"],
         backups_denied=["a"],
     )
+
+
+def test_summary_includes_announced_disks_and_valid_expiries() -> None:
+    found = summarize(
+        [member("a", disk="full", cert="1800000000"), member("b", cert="soon", cert_ca="9" * 18)]
+    )
+    assert (found.disks, found.expiries) == ({"a": "full"}, {("a", "cert"): 1800000000})

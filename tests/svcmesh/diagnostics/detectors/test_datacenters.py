@@ -13,7 +13,8 @@ def test_unreachable_remote_datacenter_is_reported() -> None:
         ("dc3", "does not answer", None),
     ]
     assert [one.causes[0].text for one in found] == [
-        "all 3 servers have failed", "no connection: its certificate",
+        "no gossip from its 3 servers: either the datacenter or the network to it is down",
+        "no connection: its certificate",
     ]  # fmt: skip
 
 

@@ -2,7 +2,13 @@ from pathlib import Path
 
 import pytest
 
-from svcmesh.diagnostics.detectors.host import DiskFacts, HostFacts, host_problems, measure
+from svcmesh.diagnostics.detectors.host import (
+    DiskFacts,
+    HostFacts,
+    host_problems,
+    measure,
+    reported_disk_problems,
+)
 
 
 @pytest.mark.parametrize(
@@ -40,3 +46,15 @@ def test_disk_measurement_leaves_no_file_behind(tmp_path: Path) -> None:
     gone = measure(tmp_path / "gone", "0.0.0.0").disk
     assert gone is not None
     assert gone.error == "No such file or directory"
+
+
+def test_other_agents_report_an_announced_disk_problem_with_the_same_severity() -> None:
+    for disk in (
+        DiskFacts("/data", free_bytes=1, total_bytes=100),
+        DiskFacts("/data", error="No space left on device"),
+        DiskFacts("/data", error="Input/output error"),
+    ):
+        (own,) = host_problems(HostFacts(disk), "n2")
+        (reported,) = reported_disk_problems({"n1": "low", "n2": disk.code}, "n1")
+        assert (reported.name, reported.severity) == ("n2", own.severity)
+        assert ("is full" in reported.text) == ("No space" in disk.error)
