@@ -1,9 +1,10 @@
 // Compares the services of all datacenters, differences first, and lists prepared query failover.
 
+import { get } from "./api.js";
 import { serversOf, sign } from "./chooser.js";
 import { h } from "./dom.js";
 import { byText, chooser, memoize } from "./list.js";
-import { count, heading, mark, tools } from "./parts.js";
+import { at, count, heading, mark, tools } from "./parts.js";
 import { failover } from "./queries.js";
 import { show, to } from "./router.js";
 
@@ -16,23 +17,48 @@ export function sources() {
   return {
     datacenters: { at: "/v1/agent/datacenters" },
     services: { at: "/v1/catalog/services", params: { global: true }, or: [] },
+    versions: { load: fetchVersions, everyMs: REFRESH_MS },
+    overview: { at: "/v1/agent/overview", or: null },
     queries: { at: "/v1/query", wait: true, or: [] },
   };
 }
 
+const REFRESH_MS = 10000;
+const REMOTE_MS = 2000;
+
+/** Fetch each datacenter's versions by service. A datacenter that does not respond in time is omitted. */
+async function fetchVersions(signal) {
+  const found = new Map();
+  const fetchFrom = async ({ Name: dc }) => {
+    const limited = AbortSignal.any([signal, AbortSignal.timeout(REMOTE_MS)]);
+    const { value } = await get("/v1/catalog/details", { dc }, limited);
+    found.set(dc, new Map(value.map((one) => [one.Name.toLowerCase(), one.Versions.join(", ")])));
+  };
+  const { value: datacenters } = await get("/v1/agent/datacenters", {}, signal);
+  await Promise.allSettled(datacenters.filter((one) => !one.Lost).map(fetchFrom));
+  return found;
+}
+
 const SHOWN = 200;
 
-/** One row per service, with a cell per datacenter, whether they differ, and a severity rank. */
-const rows = memoize((services, names) =>
+/** One row per service, with a cell per datacenter, whether the known cells differ, and a severity rank. */
+const rows = memoize((services, datacenters, versionsByDc) =>
   services.map(({ Service: name, Datacenters: places }) => {
-    const cells = names.map((dc) => places.find((one) => one.Datacenter === dc));
-    const there = cells.filter(Boolean);
+    const cells = datacenters.map(({ Name: dc, Lost: isLost }) => ({
+      dc,
+      isLost,
+      counts: places.find((one) => one.Datacenter === dc),
+      version: versionsByDc.get(dc)?.get(name),
+      // Only the datacenter itself can confirm that it does not have the service.
+      isAbsent: versionsByDc.get(dc)?.has(name) === false,
+    }));
+    const there = cells.filter((one) => one.counts && !one.isLost).map((one) => one.counts);
     const out = there.filter((one) => one.Healthy < one.Instances);
-    const versions = new Set(there.map((one) => one.Version).filter(Boolean));
+    const versions = new Set(cells.map((one) => one.version).filter(Boolean));
     return {
       name,
       cells,
-      isDifferent: out.length > 0 || there.length < names.length || versions.size > 1,
+      isDifferent: out.length > 0 || cells.some((one) => one.isAbsent) || versions.size > 1,
       rank: there.some((one) => !one.Healthy) ? 0 : out.length ? 1 : versions.size > 1 ? 2 : 3,
     };
   }),
@@ -43,10 +69,11 @@ const ORDERS = {
 };
 const choose = chooser(ORDERS, (one) => one.name);
 
-function cell(dc, name, found) {
-  if (!found) return h("td.about", "none");
-  const { Instances: all, Healthy: healthy, Version: version } = found;
+function cell(name, { dc, isLost, isAbsent, counts, version }) {
+  if (!counts) return h("td.about", isAbsent ? "none" : "unknown");
+  const { Instances: all, Healthy: healthy } = counts;
   const text = `${healthy} of ${all}`;
+  if (isLost) return h("td.about", `last known: ${text}`);
   const severity = healthy ? "degraded" : "outage";
   return h(
     "td",
@@ -59,7 +86,7 @@ function cell(dc, name, found) {
   );
 }
 
-export function view(context, { datacenters, services, queries }) {
+export function view(context, { datacenters, services, versions, overview, queries }) {
   const { dc, query, redraw } = context;
   const names = datacenters.map((one) => one.Name);
   const failing = queries.filter(failover);
@@ -74,10 +101,14 @@ export function view(context, { datacenters, services, queries }) {
       ),
     ];
   }
-  const all = rows(services, names);
+  const all = rows(services, datacenters, versions);
   const differing = all.filter((one) => one.isDifferent);
   const isAll = Boolean(query.all) || !differing.length;
   const found = choose(isAll ? all : differing, query);
+  const lostSince = (name) => {
+    const began = overview?.Problems.find((one) => one.Subject === "datacenter" && one.Name === name)?.Since;
+    return began && [" since ", at(began)];
+  };
   const chip = (text, value) =>
     h(
       "button",
@@ -102,7 +133,9 @@ export function view(context, { datacenters, services, queries }) {
           h("a", { href: to(one.Name, "now") }, one.Name),
           " ",
           sign(one),
-          ` ${[serversOf(one), one.RttMs ? `${one.RttMs} ms away` : ""].filter(Boolean).join(", ")}`,
+          one.Lost
+            ? [" unreachable", lostSince(one.Name)]
+            : ` ${[serversOf(one), one.RttMs ? `${one.RttMs} ms away` : ""].filter(Boolean).join(", ")}`,
         ),
       ),
     ),
@@ -127,7 +160,7 @@ export function view(context, { datacenters, services, queries }) {
               "tr",
               { key: one.name },
               h("th", { scope: "row" }, one.name),
-              one.cells.map((each, place) => cell(names[place], one.name, each)),
+              one.cells.map((each) => cell(one.name, each)),
             ),
           ),
         ),

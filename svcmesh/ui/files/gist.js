@@ -3,6 +3,7 @@
 const HEALTHY = /^(up|ok|pass|passing|passed|healthy|success|green)$/i;
 const MESSAGE_FIELDS = ["error", "message", "description", "output", "reason", "exception", "detail"];
 const PARTS = ["components", "checks", "results", "entries", "details"];
+const EXCEPTION = /(nested exception is )?(?<![\w.])([a-z]\w*\.)+(?!UnknownHost)\w*(Exception|Error): /g;
 const TRUNCATED_MESSAGE = new RegExp(`"(?:${MESSAGE_FIELDS.join("|")})"\\s*:\\s*"((?:[^"\\\\]|\\\\.)+)`, "i");
 
 /** Drop the HTTP request line, and reduce a JSON health response to its unhealthy components. */
@@ -10,7 +11,8 @@ export function summarizeOutput(output) {
   const text = output
     .trim()
     .replace(/^HTTP \w+ \S+: /, "")
-    .replace(" Output: ", ": ");
+    .replace(" Output: ", ": ")
+    .replace(EXCEPTION, "");
   const begin = text.indexOf("{");
   if (begin < 0) return text;
   const summary = summarizeJson(text.slice(begin));

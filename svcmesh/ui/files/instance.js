@@ -6,7 +6,8 @@ import { h } from "./dom.js";
 import { decode } from "./names.js";
 import { at, addressOf, copyable, facts, heading, isMaintenance, lasting, some, state } from "./parts.js";
 import { move, to } from "./router.js";
-import { namesOf, healthOf } from "./service.js";
+import { namesOf } from "./service.js";
+import { REFRESH_MS, instanceHealth } from "./verdicts.js";
 
 const things = ({ rest }) => {
   const [service, , node, id] = rest.map(decode);
@@ -19,12 +20,13 @@ export function sources(context) {
   const { node, id } = things(context);
   return {
     node: { at: path`/v1/internal/ui/node/${node}`, params: context.params, wait: true },
+    overview: { at: "/v1/agent/overview", params: context.params, or: null, everyMs: REFRESH_MS },
     // The why endpoint covers only the agent's own datacenter.
     why: context.isHere && { at: path`/v1/agent/why/service/${id}`, or: null },
   };
 }
 
-export function view(context, { node, why }) {
+export function view(context, { node, overview, why }) {
   const { about, dc } = context;
   const { service, id } = things(context);
   const record = node.Services.find((one) => one.ID === id);
@@ -35,7 +37,7 @@ export function view(context, { node, why }) {
   const plain = new Map(own.map((one) => [one.CheckID, { ...one, Excludes: one.Status === "critical" }]));
   const checks = known?.Checks.map((one) => ({ ...plain.get(one.CheckID), ...one })) ?? [...plain.values()];
   const excluding = checks.filter((one) => one.Excludes);
-  const [status, reason] = healthOf(excluding.length ? excluding : checks);
+  const [status, reason] = instanceHealth(overview, node.Node, id, excluding.length ? excluding : checks);
   const host = h("a", { href: to(dc, "nodes", [node.Node]) }, node.Node);
   return [
     heading(id, {
@@ -45,6 +47,7 @@ export function view(context, { node, why }) {
         " On ",
         host,
         excluding.length ? `. Excluded from DNS: ${reason}` : ". Included in DNS",
+        !excluding.length && reason ? `: ${reason}` : null,
       ],
       actions: actions(context, checks),
     }),

@@ -7,7 +7,7 @@ import { h } from "./dom.js";
 import { byText, chooser, list } from "./list.js";
 import { decode } from "./names.js";
 import { count, heading, emptyMessage, tools } from "./parts.js";
-import { move, to } from "./router.js";
+import { move, redirect, to } from "./router.js";
 import { bytesOf, download, exported, restoreEntries, removeTree, write } from "./tree.js";
 
 /** Return the URL of a folder or, depending on `what`, of a key (`edit`) or a new key (`create`). */
@@ -70,6 +70,14 @@ function valueOf(context, entry) {
 export function view(context, { keys }) {
   const { dc, query, isReadOnly } = context;
   const prefix = folder(context);
+  if (prefix && !prefix.endsWith("/")) {
+    // A handwritten URL lacks the suffix that tells a key from a folder.
+    const has = (key) => keys.some((entry) => entry.Key === key);
+    const isFolder = !has(prefix) && has(`${prefix}/`);
+    const address = isFolder ? keyPlace(dc, `${prefix}/`) : keyPlace(dc, prefix, "edit");
+    queueMicrotask(() => redirect(address + location.search));
+    return null;
+  }
   // Hide the empty key that represents an explicitly created folder.
   const all = keys.filter((entry) => entry.Key !== prefix || entry.Size);
   const found = choose(all, query);

@@ -17,6 +17,7 @@ const LATE_MS = 700;
 /**
  * Fetch all `sources`, and again whenever the one with `wait` changes, until `signal` is aborted. Each
  * source is `{at, params, wait, or}`, or false to skip it. `or` is the fallback for an HTTP error.
+ * If one has `everyMs`, all are refreshed that often. `{load}` is a function that fetches the value itself.
  *
  * `onUpdate(values, known)` receives the responses by name. Without a leader the values are stale, and
  * `known` has the server and time that they are from. `onError(error)` is called if there is no data.
@@ -24,6 +25,7 @@ const LATE_MS = 700;
 export async function follow(sources, signal, onUpdate, onError) {
   const names = Object.keys(sources).filter((name) => sources[name]);
   const waited = names.find((name) => sources[name].wait);
+  const everyMs = names.map((name) => sources[name].everyMs).find(Boolean);
   const values = {};
   let index = null;
   let chars = 0;
@@ -32,8 +34,9 @@ export async function follow(sources, signal, onUpdate, onError) {
   let ending = endOrHidden(signal);
 
   async function fetchSource(name, ending, more) {
-    const { at, params, or } = sources[name];
+    const { at, params, or, load } = sources[name];
     try {
+      if (load) return { value: await load(ending), chars: 0 };
       return await get(at, { ...params, ...more }, ending);
     } catch (error) {
       // For the blocking source, only a 404 uses the fallback.
@@ -81,8 +84,8 @@ export async function follow(sources, signal, onUpdate, onError) {
       if (index === null) {
         index = await fetchAll(ending);
       } else {
-        const next = await fetchAndStore(waited, ending, { index, wait: WAIT });
-        if (next === index) {
+        const next = await fetchAndStore(waited, ending, { index, wait: everyMs ? `${everyMs}ms` : WAIT });
+        if (next === index && !everyMs) {
           await pause(SAME_MS);
           continue;
         }
@@ -92,8 +95,8 @@ export async function follow(sources, signal, onUpdate, onError) {
       failures = 0;
       isFresh = true;
       onUpdate(values);
-      if (index === null) return;
-      await pause(Math.min(PACE_MS + chars / CHARS_PER_MS, PACE_MS_MAX));
+      if (index === null && !everyMs) return;
+      await pause(index === null ? everyMs : Math.min(PACE_MS + chars / CHARS_PER_MS, PACE_MS_MAX));
       chars = 0;
     } catch (error) {
       if (signal.aborted) return;

@@ -25,6 +25,7 @@ const SCREENS = {
   ],
   nodes: ["Nodes", (rest) => (rest[0] ? import("./node.js") : import("./nodes.js"))],
   kv: ["Keys", ofKeys],
+  intentions: ["Intentions", () => import("./intentions.js")],
   sessions: ["Locks", () => import("./sessions.js")],
   queries: ["Queries", (rest) => (rest[0] ? import("./query.js") : import("./queries.js"))],
   datacenters: ["Datacenters", () => import("./datacenters.js")],
@@ -55,6 +56,7 @@ const about = {
   dashboards: {},
   node: "",
   hasAccess: null,
+  hasMesh: null,
   who: null,
 };
 /** Renders the identity link. It is loaded only if ACLs are enabled. */
@@ -209,6 +211,7 @@ async function fetchAgentInfo() {
   about.node = here?.NodeName ?? "";
   // If the request failed, assume that ACLs denied it.
   about.hasAccess = config?.ACLsEnabled ?? true;
+  about.hasMesh = config?.ConnectEnabled ?? null;
   about.domain = config?.DNSDomain?.replace(/\.$/, "") || about.domain;
   about.dashboards = config?.UIConfig?.DashboardURLTemplates ?? {};
   complete(about.dc);

@@ -8,7 +8,7 @@ import { checkList } from "./instance.js";
 import { decode } from "./names.js";
 import { at, copyable, facts, heading, state } from "./parts.js";
 import { move, to } from "./router.js";
-import { healthOf } from "./service.js";
+import { REFRESH_MS, healthOf, instanceHealth, nodeProblems } from "./verdicts.js";
 
 const name = ({ rest }) => decode(rest[0]);
 
@@ -17,6 +17,7 @@ export const title = name;
 export function sources(context) {
   return {
     node: { at: path`/v1/internal/ui/node/${name(context)}`, params: context.params, wait: true },
+    overview: { at: "/v1/agent/overview", params: context.params, or: null, everyMs: REFRESH_MS },
     // The why endpoint covers only the agent's own datacenter.
     why: context.isHere && { at: path`/v1/agent/why/${name(context)}`, or: null },
     members: context.isHere && { at: "/v1/agent/members", or: [] },
@@ -24,10 +25,11 @@ export function sources(context) {
   };
 }
 
-export function view(context, { node, why, members = [], changes }) {
+export function view(context, { node, overview, why, members = [], changes }) {
   const { dc } = context;
   const checks = node.Checks.filter((one) => !one.ServiceID);
-  const [status, text] = healthOf(checks);
+  const problem = nodeProblems(overview).get(node.Node);
+  const [status, text] = problem ?? healthOf(checks);
   const tags = members.find((one) => one.Name === node.Node)?.Tags;
   return [
     heading(node.Node, {
@@ -36,7 +38,7 @@ export function view(context, { node, why, members = [], changes }) {
         state(status),
         " ",
         status === "passing" ? "The node's checks pass" : text,
-        status === "failed" && why?.Timeline.length ? `: ${why.Timeline.at(-1).Text}` : null,
+        !problem && status === "failed" && why?.Timeline.length ? `: ${why.Timeline.at(-1).Text}` : null,
       ],
       actions: actions(context, checks, why),
     }),
@@ -58,7 +60,10 @@ export function view(context, { node, why, members = [], changes }) {
           ? h(
               "ul.rows",
               node.Services.map((one) => {
-                const [health, reason] = healthOf(
+                const [health, reason] = instanceHealth(
+                  overview,
+                  node.Node,
+                  one.ID,
                   node.Checks.filter((check) => !check.ServiceID || check.ServiceID === one.ID),
                 );
                 return h(

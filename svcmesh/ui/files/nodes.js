@@ -5,6 +5,7 @@ import { map, roundTripMs } from "./distances.js";
 import { byText, chooser, list, memoize } from "./list.js";
 import { RANKS, heading, state, tools } from "./parts.js";
 import { to } from "./router.js";
+import { nodeProblems } from "./verdicts.js";
 
 export const title = () => "Nodes";
 
@@ -32,29 +33,23 @@ const ORDERS = {
 const NONE = [];
 
 const rows = memoize((overview, nodes, members, places) => {
-  // If an agent has several problems, show the worst.
-  const problems = new Map(
-    overview.Problems.filter((one) => ["node", "agent"].includes(one.Subject))
-      .reverse()
-      .map((one) => [one.Name, one]),
-  );
   const member = new Map(members.map((one) => [one.Name, one]));
   const where = new Map(places.map((one) => [one.Node, one.Coord]));
   const here = where.get(overview.Node);
   return nodes.map((node) => {
-    const problem = problems.get(node.Node);
+    const [severity, text] = nodeProblems(overview).get(node.Node) ?? ["healthy", ""];
     const tags = member.get(node.Node)?.Tags;
-    // Show an unhealthy node as failed (gossip) or critical (a check), not as degraded.
-    const word = problem?.Text === "does not answer" ? "failed" : "critical";
-    const isUnhealthy = problem?.Subject === "node" && problem.Severity === "degraded";
-    const severity = isUnhealthy ? word : (problem?.Severity ?? "healthy");
     const there = where.get(node.Node);
     return {
       name: node.Node,
       address: node.Address,
       severity,
       rank: RANKS.indexOf(severity),
-      text: problem ? [problem.Text, problem.Causes[0]?.Text].filter(Boolean).join(": ") : "",
+      text,
+      terms: [
+        ...Object.values(node.TaggedAddresses ?? {}),
+        ...Object.entries(node.Meta ?? {}).map((pair) => pair.join("=")),
+      ],
       role: !tags ? "" : tags.role === "consul" ? "server" : "client",
       version: tags?.svcmesh ?? "",
       rttMs: here && there && node.Node !== overview.Node ? roundTripMs(here, there) : null,
@@ -63,7 +58,7 @@ const rows = memoize((overview, nodes, members, places) => {
 });
 
 const choose = chooser(ORDERS, (one) =>
-  [one.name, one.address, one.severity, one.text, one.role, one.version].join(" "),
+  [one.name, one.address, one.severity, one.text, one.role, one.version, ...one.terms].join(" "),
 );
 
 export function view(context, { overview, nodes, members = NONE, places, far }) {

@@ -209,7 +209,7 @@ export function tools({ query, redraw }, orders, shown, total, what, all = `${wh
       redraw();
     };
   const number = `${shown === total ? "" : `${written(shown)} of `}${count(total, what, all)}`;
-  return h(
+  const controls = h(
     "div.tools",
     h("input", {
       type: "search",
@@ -232,4 +232,6 @@ export function tools({ query, redraw }, orders, shown, total, what, all = `${wh
       ),
     h("output", number),
   );
+  const isUnmatched = total > 0 && !shown && query.filter;
+  return [controls, isUnmatched ? h("p.well", `No ${all} match "${query.filter}".`) : null];
 }

@@ -8,7 +8,7 @@ import { discardButton, form, submitting, words } from "./form.js";
 import { decode } from "./names.js";
 import { addressOf, copyable, count, failure, heading, state } from "./parts.js";
 import { move, to } from "./router.js";
-import { healthOf } from "./service.js";
+import { healthOf } from "./verdicts.js";
 
 /** The definition being edited, its preview result, and any error. */
 let draft = {};

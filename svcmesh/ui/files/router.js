@@ -51,6 +51,12 @@ export function move(address) {
   go();
 }
 
+/** Navigate to a URL in place of the current one. */
+export function redirect(address) {
+  history.replaceState(null, "", address);
+  go();
+}
+
 /** Update the query string without adding a browser history entry. */
 export function show(changes) {
   const query = new URLSearchParams(location.search);

@@ -4,7 +4,6 @@ import { path } from "./api.js";
 import { latest } from "./changes.js";
 import { h } from "./dom.js";
 import { lastHour } from "./hours.js";
-import { summarizeOutput } from "./gist.js";
 import { byText, chooser, list, memoize } from "./list.js";
 import { decode } from "./names.js";
 import {
@@ -14,7 +13,6 @@ import {
   count,
   facts,
   heading,
-  isMaintenance,
   emptyMessage,
   some,
   state,
@@ -22,7 +20,7 @@ import {
   tools,
 } from "./parts.js";
 import { to } from "./router.js";
-import { serviceProblems } from "./services.js";
+import { REFRESH_MS, healthOf, instanceHealth, serviceProblems } from "./verdicts.js";
 
 const TAGS_SHOWN = 3;
 
@@ -34,22 +32,10 @@ export function sources(context) {
   const { params } = context;
   return {
     instances: { at: path`/v1/health/service/${name(context)}`, params, wait: true },
-    overview: { at: "/v1/agent/overview", params, or: null },
+    overview: { at: "/v1/agent/overview", params, or: null, everyMs: REFRESH_MS },
     changes: { at: "/v1/agent/changes", params: { ...params, service: name(context) }, or: [] },
     everywhere: { at: "/v1/catalog/services", params: { global: true }, or: [] },
   };
-}
-
-/** Return the health status that results from `checks`, and the reason. */
-export function healthOf(checks) {
-  const critical = checks.filter((one) => one.Status === "critical");
-  const takesPrecedence = (one) => isMaintenance(one) || one.CheckID === "serfHealth";
-  const worst =
-    critical.find(takesPrecedence) ?? critical[0] ?? checks.find((one) => one.Status === "warning");
-  if (!worst) return ["passing", ""];
-  if (isMaintenance(worst)) return ["maintenance", worst.Notes];
-  if (worst.CheckID === "serfHealth") return ["failed", "the node does not answer"];
-  return [worst.Status, worst.Output ? summarizeOutput(worst.Output) : worst.Name];
 }
 
 const byId = (one, other) => byText(one.id, other.id) || byText(one.node, other.node);
@@ -59,9 +45,9 @@ const ORDERS = {
   node: ["node", (one, other) => byText(one.node, other.node) || byId(one, other)],
 };
 
-const rows = memoize((instances) =>
+const rows = memoize((instances, overview) =>
   instances.map(({ Node: node, Service: service, Checks: checks }) => {
-    const [status, text] = healthOf(checks);
+    const [status, text] = instanceHealth(overview, node.Node, service.ID, checks);
     return {
       id: service.ID,
       node: node.Node,
@@ -69,7 +55,8 @@ const rows = memoize((instances) =>
       status,
       text,
       rank: RANKS.indexOf(status),
-      isOut: ["maintenance", "failed", "critical"].includes(status),
+      isOut: ["maintenance", "failed", "critical"].includes(healthOf(checks)[0]),
+      meta: Object.entries(service.Meta ?? {}).map((pair) => pair.join("=")),
       address: addressOf(node, service),
     };
   }),
@@ -87,22 +74,28 @@ export function namesOf(service, tags, dc, about) {
 const tagsOf = memoize((all) => [...new Set(all.flatMap((one) => one.tags))].filter(isLabel));
 
 const choose = chooser(ORDERS, (one) =>
-  [one.id, one.node, one.address, one.status, one.text, ...one.tags].join(" "),
+  [one.id, one.node, one.address, one.status, one.text, ...one.tags, ...one.meta].join(" "),
 );
+
+/** Return the status of a service that the overview does not list, such as a sidecar. */
+function summarize(all) {
+  const out = all.filter((one) => one.isOut).length;
+  if (out) return [out === all.length ? "outage" : "degraded", `${out} of ${count(all.length, "instance")} down`];
+  const hasWarning = all.some((one) => one.status === "warning");
+  return [hasWarning ? "warning" : "healthy", `${count(all.length, "instance")} in use`];
+}
 
 export function view(context, { instances, overview, changes, everywhere }) {
   const { about, dc, query } = context;
   const service = name(context);
-  const all = rows(instances);
+  const all = rows(instances, overview);
   const found = choose(all, query);
-  const [severity, text] = serviceProblems(overview).get(service) ?? [
-    "healthy",
-    `${count(all.length, "instance")} in use`,
-  ];
+  const [severity, text] = serviceProblems(overview).get(service) ?? summarize(all);
   const names = namesOf(service, tagsOf(all).slice(0, TAGS_SHOWN), dc, about);
   const others = (everywhere.find((one) => one.Service === service)?.Datacenters ?? []).filter(
     (one) => one.Datacenter !== dc,
   );
+  const isLost = (one) => overview?.Datacenters?.some((each) => each.Name === one.Datacenter && each.Lost);
   const dashboard = about.dashboards.service
     ?.replaceAll("{{Service.Name}}", encodeURIComponent(service))
     .replaceAll("{{Datacenter}}", encodeURIComponent(dc))
@@ -126,9 +119,20 @@ export function view(context, { instances, overview, changes, everywhere }) {
           h(
             "a",
             { href: to(one.Datacenter, "services", [service]) },
-            `${one.Datacenter} (${one.Healthy} of ${count(one.Instances, "instance")} healthy)`,
+            isLost(one)
+              ? `${one.Datacenter} (unreachable)`
+              : `${one.Datacenter} (${one.Healthy} of ${count(one.Instances, "instance")} healthy)`,
           ),
         ),
+      ],
+      [
+        "Service mesh",
+        about.hasMesh &&
+          h(
+            "a",
+            { href: `${to(dc, "intentions")}?${new URLSearchParams({ filter: service })}` },
+            "Intentions and denied calls",
+          ),
       ],
     ]),
     overview && all.length ? lastHour(all, changes, overview) : null,

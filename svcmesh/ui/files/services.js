@@ -1,17 +1,18 @@
 // All services, those with problems first.
 
 import { h } from "./dom.js";
-import { summarizeOutput } from "./gist.js";
 import { byText, chooser, list, memoize } from "./list.js";
-import { RANKS, count, heading, emptyMessage, state, tags, tools } from "./parts.js";
+import { RANKS, count, heading, emptyMessage, firstService, state, tags, tools } from "./parts.js";
 import { to } from "./router.js";
+import { REFRESH_MS, serviceProblems } from "./verdicts.js";
 
 export const title = () => "Services";
 
 export function sources({ params }) {
   return {
     services: { at: "/v1/internal/ui/services", params, wait: true },
-    overview: { at: "/v1/agent/overview", params, or: null },
+    details: { at: "/v1/catalog/details", params, or: [] },
+    overview: { at: "/v1/agent/overview", params, or: null, everyMs: REFRESH_MS },
   };
 }
 
@@ -22,36 +23,30 @@ const ORDERS = {
   instances: ["instances", (one, other) => other.instances - one.instances || byName(one, other)],
 };
 
-/** Map each service with a problem, its own or its node's, to the severity and description. */
-export const serviceProblems = memoize((overview) => {
-  const found = new Map();
-  const note = (name, one, text) => found.has(name) || found.set(name, [one.Severity, text]);
-  const problems = overview?.Problems ?? [];
-  for (const one of problems.filter(({ Subject }) => Subject === "service")) {
-    const [cause] = one.Causes;
-    note(one.Name, one, cause ? `${one.Text}: ${cause.Node} ${summarizeOutput(cause.Text)}` : one.Text);
-  }
-  for (const one of problems) one.Services.forEach((name) => note(name, one, `${one.Name} ${one.Text}`));
-  return found;
-});
-
-const rows = memoize((services, overview) =>
-  services.map((one) => {
+const rows = memoize((services, details, overview) => {
+  const detailsOf = new Map(details.map((one) => [one.Name, [...one.Addresses, ...one.Meta]]));
+  return services.map((one) => {
     // Fall back to the check counts: the overview may be denied, and lists only the worst problems.
     const checks = one.ChecksCritical ? "degraded" : one.ChecksWarning ? "warning" : "healthy";
     // A token that cannot read the service's nodes sees no instances.
     const seen = one.InstanceCount ? checks : "unknown";
-    const [severity, text] = serviceProblems(overview).get(one.Name) ?? [seen, ""];
+    const problems = serviceProblems(overview);
+    // A sidecar that fails along with its service is reported as part of that service.
+    const served = checks !== "healthy" && problems.get(one.ProxyFor?.[0]);
+    const [severity, text] = problems.get(one.Name) ?? (served || [seen, ""]);
+    const terms = [...(detailsOf.get(one.Name) ?? []), ...new Set(one.Nodes)];
     const [name, tags, instances] = [one.Name, one.Tags ?? [], one.InstanceCount];
-    return { name, tags, instances, severity, text, rank: RANKS.indexOf(severity) };
-  }),
+    return { name, tags, instances, severity, text, terms, rank: RANKS.indexOf(severity) };
+  });
+});
+
+const choose = chooser(ORDERS, (one) =>
+  [one.name, one.severity, one.text, ...one.tags, ...one.terms].join(" "),
 );
 
-const choose = chooser(ORDERS, (one) => [one.name, one.severity, one.text, ...one.tags].join(" "));
-
-export function view(context, { services, overview }) {
+export function view(context, { services, details, overview }) {
   const { dc, query } = context;
-  const all = rows(services, overview);
+  const all = rows(services, details, overview);
   const found = choose(all, query);
   return [
     heading("Services"),
@@ -66,6 +61,8 @@ export function view(context, { services, overview }) {
         h("span.more", one.text || tags(context, one.tags)),
       ],
     })),
-    all.length ? null : emptyMessage(context, "There are no services"),
+    overview?.SeesAll && all.every((one) => one.name === "consul")
+      ? firstService()
+      : !all.length && emptyMessage(context, "There are no services"),
   ];
 }

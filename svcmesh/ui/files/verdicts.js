@@ -1,0 +1,70 @@
+// The status of nodes, services and instances. All pages use these functions, so that they agree.
+
+import { summarizeOutput } from "./gist.js";
+import { memoize } from "./list.js";
+import { isMaintenance } from "./parts.js";
+
+/** How often a page refreshes the overview if its own data does not change. */
+export const REFRESH_MS = 5000;
+
+/** Return the health status that results from `checks`, and the reason. */
+export function healthOf(checks) {
+  const critical = checks.filter((one) => one.Status === "critical");
+  const takesPrecedence = (one) => isMaintenance(one) || one.CheckID === "serfHealth";
+  const worst =
+    critical.find(takesPrecedence) ?? critical[0] ?? checks.find((one) => one.Status === "warning");
+  if (!worst) return ["passing", ""];
+  if (isMaintenance(worst)) return ["maintenance", worst.Notes];
+  if (worst.CheckID === "serfHealth") return ["failed", "the node does not answer"];
+  return [worst.Status, worst.Output ? summarizeOutput(worst.Output) : worst.Name];
+}
+
+/** Map each service with a problem, its own or its node's, to the severity and description. */
+export const serviceProblems = memoize((overview) => {
+  const found = new Map();
+  const note = (name, one, text) => found.has(name) || found.set(name, [one.Severity, text]);
+  const problems = overview?.Problems ?? [];
+  for (const one of problems.filter(({ Subject }) => Subject === "service")) {
+    const [cause] = one.Causes;
+    note(one.Name, one, cause ? `${one.Text}: ${cause.Node} ${summarizeOutput(cause.Text)}` : one.Text);
+  }
+  for (const one of problems) one.Services.forEach((name) => note(name, one, `${one.Name} ${one.Text}`));
+  return found;
+});
+
+/** Map each node with a problem, its own or its agent's, to the status and description of the worst. */
+export const nodeProblems = memoize((overview) => {
+  const problems = (overview?.Problems ?? []).filter((one) => ["node", "agent"].includes(one.Subject));
+  return new Map(
+    problems.reverse().map((one) => {
+      // Show an unhealthy node as failed (gossip) or critical (a check), not as degraded.
+      const word = one.Text === "does not answer" ? "failed" : "critical";
+      const status = one.Subject === "node" && one.Severity === "degraded" ? word : one.Severity;
+      return [one.Name, [status, [one.Text, one.Causes[0]?.Text].filter(Boolean).join(": ")]];
+    }),
+  );
+});
+
+/** Map instances to problems that the current status of their checks does not show. */
+const instanceProblems = memoize((overview) => {
+  const found = new Map();
+  for (const one of overview?.Problems ?? []) {
+    for (const cause of one.Causes.filter((each) => each.ServiceID && !each.Check)) {
+      found.set(`${cause.Node}/${cause.ServiceID}`, [one.Severity, cause.Text]);
+    }
+    for (const [node, id] of one.Flapping ?? []) {
+      found.set(`${node}/${id}`, ["flapping", "its checks fail and recover repeatedly"]);
+    }
+  }
+  return found;
+});
+
+/** Return the status of instance `id` on `node`, and the reason. */
+export function instanceHealth(overview, node, id, checks) {
+  const [status, reason] = healthOf(checks);
+  const known = instanceProblems(overview).get(`${node}/${id}`);
+  const isNodeFlapping = nodeProblems(overview).get(node)?.[0] === "flapping";
+  if (isNodeFlapping && ["passing", "failed"].includes(status)) return ["flapping", "its node is flapping"];
+  const applies = known && (status === "passing" || (known[0] === "flapping" && status !== "maintenance"));
+  return applies ? [known[0], reason || known[1]] : [status, reason];
+}
