@@ -86,5 +86,5 @@ def _standard_row(member: Member) -> tuple[str, ...]:
     if "svcmesh_server" in tags:
         # A svcmesh server that hides its role, because Consul servers would make it a voter.
         kind = "server"
-    build = tags.get("build", "").partition(":")[0]
+    build = tags.get("svcmesh") or tags.get("build", "").partition(":")[0]
     return *start, kind, build, tags.get("vsn", ""), tags.get("dc", ""), tags["segment"]

@@ -2,7 +2,6 @@
 
 from typing import TYPE_CHECKING
 
-from svcmesh import __version__
 from svcmesh.acl.authorizer import AccessLevel
 from svcmesh.agent.joining import Joining
 from svcmesh.agent.persistent_state import OwnState
@@ -10,6 +9,7 @@ from svcmesh.catalog.catalog import LocalNode
 from svcmesh.catalog.records import NodeRecord, ServiceRecord
 from svcmesh.cluster.lan.pool import AWAY_ALONE_S, AWAY_S
 from svcmesh.config import AgentConfig
+from svcmesh.lib.compatibility import CONSUL_VERSION
 from svcmesh.services.checks.runner import concurrent_probes_max
 from svcmesh.services.checks.table import CheckConfig
 from svcmesh.services.local import LocalSettings
@@ -50,7 +50,7 @@ def node_record(config: AgentConfig) -> NodeRecord:
 def server_record(config: AgentConfig) -> ServiceRecord:
     """Return the record of the `consul` service, which every server registers, as in Consul."""
     return ServiceRecord(
-        id="consul", name="consul", port=config.ports.server, meta={"version": __version__}
+        id="consul", name="consul", port=config.ports.server, meta={"version": CONSUL_VERSION}
     )
 
 

@@ -56,7 +56,9 @@ def summarize_members(members: Iterable[Member]) -> Generator[None, None, Member
             continue
         name, tags = member.name, member.tags
         if "svcmesh" in tags:
-            builds.setdefault(tags.get("build", ""), []).append(name)
+            # The version in `build` is Consul's, and the same for many svcmesh releases.
+            revision = tags.get("build", "").partition(":")[2]
+            builds.setdefault(f"{tags['svcmesh']}:{revision}", []).append(name)
         if reason := tags.get(CUT_OFF_TAG):
             cut_off[name] = reason
         if code := tags.get(DISK_TAG):

@@ -97,3 +97,9 @@ def test_connection_error_includes_the_request_url(run: Run) -> None:
         'Error retrieving members: Get "http://127.0.0.1:1/v1/agent/members?segment=_all": '
         "dial tcp 127.0.0.1:1: connect: connection refused\n"
     )
+
+
+def test_build_of_a_svcmesh_member_is_its_own_version(run: Run, api: StubApi) -> None:
+    tags = {"role": "node", "build": "1.17.0:abc", "svcmesh": "0.2.0", "segment": ""}
+    api.answer("/v1/agent/members", [member("n1", "127.0.0.1", status=1, **tags)])
+    assert run("members").out.splitlines()[1].split()[4] == "0.2.0"

@@ -2,7 +2,8 @@
 
 Both follow Consul (gossip protocol, section 12), so Consul accepts a svcmesh client agent in its
 LAN pool and a svcmesh server in its WAN pool. The tag `svcmesh` marks members that understand
-svcmesh's own messages. Consul requires `raft_vsn` of servers in the WAN pool.
+svcmesh's own messages. Its value is svcmesh's version, whereas `build` has the Consul version that
+clients compare. Consul requires `raft_vsn` of servers in the WAN pool.
 """
 
 from collections.abc import Callable, Mapping, Sequence
@@ -12,6 +13,7 @@ from typing import Final, NamedTuple
 from gossip.serf.events import Member, MemberStatus
 from gossip.serf.restart_grace import AWAY_TAG
 from gossip.types import Address
+from svcmesh.lib.compatibility import CONSUL_VERSION
 from svcmesh.lib.golang.formats import PORT_MAX, join_host_port, parse_uint
 
 CONSUL_PROTOCOL: Final = "2"
@@ -77,7 +79,7 @@ def local_tags(
         "vsn": CONSUL_PROTOCOL,
         "vsn_min": "2",
         "vsn_max": "3",
-        "build": f"{version}:{revision}",
+        "build": f"{CONSUL_VERSION}:{revision}",
         "acls": "1" if has_acls else "0",
         "svcmesh": version,
         CATALOG_TAG: str(CATALOG_VERSION),

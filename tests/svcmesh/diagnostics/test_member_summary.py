@@ -19,9 +19,9 @@ def summarize(members: Iterable[Member]) -> MemberSummary:
 def test_summary_includes_only_alive_agents() -> None:
     found = summarize(
         [
-            member("a", svcmesh="1", build="1:x", acls="1", backups_denied="1"),
-            member("b", svcmesh="1", build="2:y", acls="1", acls_enforced="0"),
-            member("c", svcmesh="1", build="2:y", acls="0"),
+            member("a", svcmesh="1", build="1.17.0:x", acls="1", backups_denied="1"),
+            member("b", svcmesh="2", build="1.17.0:y", acls="1", acls_enforced="0"),
+            member("c", svcmesh="2", build="1.17.0:y", acls="0"),
             member("consul", build="1.8"),
             member("gone", MemberStatus.FAILED, svcmesh="1", build="0", acls="0"),
         ]

@@ -12,6 +12,7 @@ from svcmesh.cluster.lan.tags import (
     wan_join_target,
     wan_tags,
 )
+from svcmesh.lib.compatibility import CONSUL_VERSION
 
 OUR_ID = "00000000-0000-4000-8000-000000000001"
 OTHER_ID = "00000000-0000-4000-8000-000000000002"
@@ -75,7 +76,7 @@ def test_client_tags_match_consul() -> None:
         "vsn": "2",
         "vsn_min": "2",
         "vsn_max": "3",
-        "build": "0.1.0:",
+        "build": f"{CONSUL_VERSION}:",
         "acls": "0",
     }
 
@@ -95,7 +96,7 @@ def test_wan_tags_match_consul() -> None:
         "vsn": "2",
         "vsn_min": "2",
         "vsn_max": "3",
-        "build": "0.1.0:",
+        "build": f"{CONSUL_VERSION}:",
         "acls": "0",
         "port": "8300",
         "expect": "3",
