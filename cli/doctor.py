@@ -1,10 +1,12 @@
 """`svcmesh doctor`: lists cluster problems and tests connectivity to every member."""
 
+from functools import partial
 from typing import Final
 
 from cli.client import CLIENT, Client, Json
 from cli.errors import ApiError, CommandError
 from cli.flags import command
+from cli.preceding import authors_of
 from cli.problems import problem_lines
 from cli.tables import FORMAT, print_table, show
 from cli.terminal import Line, print_lines
@@ -38,7 +40,7 @@ def doctor(client: Client = CLIENT, as_json: bool = FORMAT) -> int:
         raise CommandError(
             "\n".join([f"Error diagnosing the cluster: {error}", *port_users])
         ) from None
-    show(report, _print, as_json=as_json)
+    show(report, partial(_print, client), as_json=as_json)
     return 0 if report["Healthy"] else UNHEALTHY_STATUS
 
 
@@ -54,14 +56,15 @@ def _port_users() -> list[str]:
     ]
 
 
-def _print(report: dict[str, Json]) -> None:
+def _print(client: Client, report: dict[str, Json]) -> None:
     found, members = report["Problems"], report["Members"]
     if summary := report.get("Summary"):
         print_lines([*map(Line, f"{summary}.".splitlines()), Line()])
     if found:
         # Older agents send only one string per problem.
         details = report.get("Details")
-        lines = problem_lines(details) if details else (Line(text, "  ") for text in found)
+        authors = authors_of(client, details or ())
+        lines = problem_lines(details, authors) if details else (Line(text, "  ") for text in found)
         print_lines([*lines, Line()])
     if _is_unusual(report):
         print_lines([Line(_own_health(report), f"{report['Node']}: "), Line()])

@@ -1,10 +1,11 @@
 """Lays out the agent's problem list for `doctor` and `why`: severity, time and description."""
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from datetime import UTC, datetime
 from typing import Final
 
 from cli.client import Json
+from cli.preceding import SHOWN, describe_preceding, lead_time, preceding_changes
 from cli.terminal import Line
 from cli.times import parse_timestamp
 from svcmesh.diagnostics.problems import subject_label
@@ -21,11 +22,20 @@ Entry = list[dict[str, Json]]
 """Problems with the same reason, which are printed together."""
 
 
-def problem_lines(problems: Sequence[dict[str, Json]]) -> Iterator[Line]:
-    """Yield the lines of all problems. An empty line separates a longer entry from the next."""
+def problem_lines(
+    problems: Sequence[dict[str, Json]], authors: Mapping[str, str] | None = None
+) -> Iterator[Line]:
+    """Yield the lines of all problems. An empty line separates a longer entry from the next.
+
+    `authors` has the names of tokens by accessor ID.
+    """
     previous: list[Line] = []
+    printed: set[object] = set()
     for entry in _entries(problems):
+        if not entry[0].get("Under"):
+            printed = set()
         lines = list(_entry_lines(entry))
+        lines[1:1] = _change_lines(entry, printed, authors or {})
         # Older agents do not send `Under`. A problem stays attached to the one that caused it.
         if previous and not entry[0].get("Under") and max(len(previous), len(lines)) > 1:
             yield Line()
@@ -59,6 +69,19 @@ def _entry_lines(entry: Entry) -> Iterator[Line]:
     ]
     details.append(first["Advice"])
     yield from (Line(text, MARGIN) for text in details if text)
+
+
+def _change_lines(entry: Entry, printed: set[object], authors: Mapping[str, str]) -> Iterator[Line]:
+    """Yield the preceding changes, except those `printed` for the entry's root cause."""
+    changes, count = preceding_changes(entry, printed)
+    own = entry[0]["Name"] if len(entry) == 1 else ""
+    for change in changes[:SHOWN]:
+        margin = lead_time(change["Seconds"]).rjust(len(MARGIN) - 2).ljust(len(MARGIN))
+        yield Line(describe_preceding(change, own, authors), margin)
+    if count > SHOWN:
+        yield Line(
+            f"and {format_count(count - SHOWN, 'more change')}: see `svcmesh changes`", MARGIN
+        )
 
 
 def _start(entry: Entry) -> str:

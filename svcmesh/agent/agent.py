@@ -98,6 +98,7 @@ if TYPE_CHECKING:
     from svcmesh.diagnostics.doctor import Doctor
     from svcmesh.diagnostics.findings import Findings
     from svcmesh.diagnostics.instances import Explainer
+    from svcmesh.diagnostics.preceding.finder import PrecedingChanges
     from svcmesh.migration.coexistence.coexistence import Coexistence
 
 logger = logging.getLogger("agent")
@@ -597,6 +598,13 @@ class Agent:
             own_check=self.local.running.find_check,
             only_passing=lambda: self.config.dns.only_passing,
         )
+
+    @cached_property
+    def preceding(self) -> "PrecedingChanges":
+        """Finds what changed just before each problem began."""
+        from svcmesh.diagnostics.preceding.finder import PrecedingChanges
+
+        return PrecedingChanges(self.view, self.changes)
 
     @cached_property
     def doctor(self) -> "Doctor":

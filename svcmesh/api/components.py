@@ -35,6 +35,7 @@ if TYPE_CHECKING:
     from svcmesh.diagnostics.doctor import Doctor
     from svcmesh.diagnostics.findings import Findings
     from svcmesh.diagnostics.instances import Explainer
+    from svcmesh.diagnostics.preceding.finder import PrecedingChanges
 
 
 class Reloads(Protocol):
@@ -104,6 +105,9 @@ class AgentComponents(Protocol):
 
     @property
     def findings(self) -> "Findings": ...
+
+    @property
+    def preceding(self) -> "PrecedingChanges": ...
 
     @property
     def doctor(self) -> "Doctor": ...

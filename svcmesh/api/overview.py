@@ -11,11 +11,12 @@ import orjson
 from svcmesh.acl.authorizer import Resource
 from svcmesh.acl.result_filter import ResultFilter
 from svcmesh.api.common.authorization import result_filter_of
-from svcmesh.api.common.edits import edits_json
+from svcmesh.api.common.edits import edits_json, store_edits
 from svcmesh.api.common.endpoints import DcForwarding, Endpoints
 from svcmesh.api.common.hash_blocking import with_hash_blocking
 from svcmesh.api.common.permissions import CATALOG, OPEN, checked_by_handler
 from svcmesh.api.components import Call
+from svcmesh.api.problems import list_problems, optional_timestamp
 from svcmesh.catalog.view.change_log import Change, ChangeKind
 from svcmesh.cluster.lan.servers import ServerLiveness
 from svcmesh.cluster.wan.health import DcHealth
@@ -23,7 +24,7 @@ from svcmesh.diagnostics.cluster_summary import count_services, last_backup_utc
 from svcmesh.diagnostics.detectors.backups import SERVICE as BACKUPS
 from svcmesh.diagnostics.detectors.store import StoreFacts
 from svcmesh.diagnostics.findings import Facts
-from svcmesh.diagnostics.problems import Cause, Problem, Severity
+from svcmesh.diagnostics.problems import Severity
 from svcmesh.diagnostics.root_cause import headline
 from svcmesh.lib.golang.formats import format_rfc3339
 from svcmesh.lib.loop.time_slicing import run_sliced
@@ -36,8 +37,6 @@ from svcmesh.net.http.singleflight import SingleFlight
 AGE_S_MAX: Final = 0.5
 CHANGES_SHOWN: Final = 100
 CHANGES_MAX: Final = 1000
-PROBLEMS_SHOWN: Final = 200
-"""The maximum number of problems listed, most severe first. The counts include all."""
 SERVICES_SHOWN: Final = 300
 SINGLE_SHOWN: Final = 12
 BUILT_IN_SERVICES: Final = ("consul", BACKUPS)
@@ -46,8 +45,9 @@ BUILT_IN_SERVICES: Final = ("consul", BACKUPS)
 
 def add_routes(endpoints: Endpoints) -> None:
     permission = checked_by_handler(
-        Resource.NODE, Resource.SERVICE, Resource.OPERATOR, Resource.AGENT, Resource.ACL
-    )
+        Resource.NODE, Resource.SERVICE, Resource.OPERATOR, Resource.AGENT, Resource.ACL,
+        Resource.KEY, Resource.INTENTION,
+    )  # fmt: skip
     handler = with_hash_blocking(endpoints.reads, partial(overview, SingleFlight()))
     endpoints.add("GET", "/v1/agent/overview", handler, permission, DcForwarding.ANY)
     handler = with_hash_blocking(endpoints.reads, changes)
@@ -73,14 +73,15 @@ async def overview(responses: SingleFlight[Response], call: Call) -> Response:
     state = components.view.index, components.changes.last_number, components.readiness.is_ready
     # Changes that `state` does not capture appear within `AGE_S_MAX`.
     time_slot = asyncio.get_running_loop().time() // AGE_S_MAX
-    cache_key = request.visibility, request.accepts_gzip, "pretty" in call.params
+    visibility = request.visibility, store_edits(call).visibility
+    cache_key = visibility, request.accepts_gzip, "pretty" in call.params
     source = (*state, components.consistency.agrees, time_slot)
     return await responses.get(cache_key, source, partial(_overview, call))
 
 
 async def _overview(call: Call) -> Response:
     components, acl_filter = call.components, result_filter_of(call)
-    problems = await components.findings.problems(acl_filter)
+    problems, listed = await list_problems(call, await components.findings.problems(acl_filter))
     facts = await components.findings.recent_facts()
     services = await run_sliced(count_services(components.view, acl_filter))
     single = [
@@ -107,14 +108,14 @@ async def _overview(call: Call) -> Response:
         "Each": services[:SERVICES_SHOWN] if is_healthy else [],
         "Store": _store_json(facts.store, acl_filter),
         "Datacenters": [_datacenter_json(dc) for dc in facts.datacenters],
-        "BackupAt": _timestamp(last_backup_utc(view, acl_filter)),
+        "BackupAt": optional_timestamp(last_backup_utc(view, acl_filter)),
         "CertificatesEnd": _earliest_expiry(facts, acl_filter),
         "Summary": headline(problems),
         "Counts": {
             severity.value: sum(problem.severity is severity for problem in problems)
             for severity in Severity
         },
-        "Problems": [problem_json(problem) for problem in problems[:PROBLEMS_SHOWN]],
+        "Problems": listed,
         "Changes": [_change_json(change) for change in islice(changes, CHANGES_SHOWN)],
         "ChangesSince": format_rfc3339(components.changes.whole_since_utc),
     }
@@ -155,7 +156,7 @@ def _earliest_expiry(facts: Facts, acl_filter: ResultFilter) -> str | None:
     ):
         return None
     expiries = [cert.expires_utc.timestamp() for cert in facts.certificates]
-    return _timestamp(min(expiries, default=None))
+    return optional_timestamp(min(expiries, default=None))
 
 
 async def changes(call: Call) -> Response:
@@ -187,39 +188,6 @@ async def changes(call: Call) -> Response:
     return await json_response(call, IncrementalJson(steps))
 
 
-def problem_json(problem: Problem) -> dict[str, object]:
-    return {
-        "Severity": problem.severity,
-        "Subject": problem.subject,
-        "Name": problem.name,
-        "Text": problem.text,
-        "Since": _timestamp(problem.since_utc),
-        "Causes": [_cause_json(cause) for cause in problem.causes],
-        "CauseCount": problem.cause_count,
-        "Services": list(problem.services),
-        "Advice": problem.advice,
-        "About": problem.about,
-        "Changes": problem.changes,
-        "Repeats": problem.repeats,
-        "Under": None
-        if problem.under is None
-        else {"Subject": problem.under[0], "Name": problem.under[1]},
-    }
-
-
-def _cause_json(cause: Cause) -> dict[str, object]:
-    return {
-        "Text": cause.text,
-        "Node": cause.node,
-        "Service": cause.service,
-        "ServiceID": cause.service_id,
-        "Check": cause.check,
-        "Since": _timestamp(cause.since_utc),
-        "Count": cause.count,
-        "Names": cause.names,
-    }
-
-
 @lru_cache(CHANGES_MAX)
 def _change_json(change: Change) -> orjson.Fragment:
     """Encode a change as JSON. Cached, because watchers refetch the whole list on each change."""
@@ -241,7 +209,3 @@ def _change_json(change: Change) -> orjson.Fragment:
         "Edits": edits_json(change.edits),
     }
     return orjson.Fragment(json_bytes(fields))
-
-
-def _timestamp(at_utc: float | None) -> str | None:
-    return None if at_utc is None else format_rfc3339(at_utc)

@@ -19,7 +19,7 @@ from svcmesh.api.common.endpoints import DcForwarding, Endpoints
 from svcmesh.api.common.hash_blocking import with_hash_blocking
 from svcmesh.api.common.permissions import AGENT_READ, NODE_READ, ONE_SERVICE
 from svcmesh.api.components import Call
-from svcmesh.api.overview import PROBLEMS_SHOWN, problem_json
+from svcmesh.api.problems import PROBLEMS_SHOWN, list_problems, problems_json
 from svcmesh.catalog.view.change_log import Change
 from svcmesh.catalog.view.queries import QueryRow
 from svcmesh.cluster.lan import suspicion_text
@@ -58,7 +58,7 @@ async def why_member(call: Call) -> Response:
         raise ApiError(404, f'No current or former member named "{name}" is known')
     problems = await call.components.findings.problems(result_filter_of(call))
     body = member_status_json(name, report, result_filter_of(call))
-    body["Problems"] = [problem_json(problem) for problem in about_nodes(problems, {name.lower()})]
+    body["Problems"] = await problems_json(call, about_nodes(problems, {name.lower()}))
     return await json_response(call, body)
 
 
@@ -84,6 +84,7 @@ async def doctor(call: Call) -> Response:
             acl_filter, age_s_max=0.0, is_token_unresolved=is_token_unresolved(call)
         ),
     )
+    problems, details = await list_problems(call, problems)
     members = [member for member in report.members if acl_filter.node(member.diagnosis.name)]
     # Unhealthy services and nodes do not make the cluster itself unhealthy.
     is_healthy = all(
@@ -96,7 +97,7 @@ async def doctor(call: Call) -> Response:
         "Summary": headline(problems),
         "Healthy": is_healthy and not any(member.problems for member in members),
         "Problems": [format_problem(problem) for problem in problems[:PROBLEMS_SHOWN]],
-        "Details": [problem_json(problem) for problem in problems[:PROBLEMS_SHOWN]],
+        "Details": details,
         "ProblemCount": len(problems),
         "LoopLagMs": _ms(report.own.loop_lag_s),
         "ClockDriftMs": _ms(report.own.clock_drift_s),
@@ -172,7 +173,7 @@ async def why_service(call: Call) -> Response:
     head = {
         "AskedOf": redact_node(components.config.node_name, acl_filter),
         "RemembersSince": format_rfc3339(components.explainer.remembers_since_utc),
-        "Problems": [problem_json(problem) for problem in related],
+        "Problems": await problems_json(call, related),
     }
     return await json_response(
         call, Rows(found, partial(_instance_json, call, queries), head=head, name="Instances")

@@ -220,8 +220,10 @@ class Page:
         self.call("Input.dispatchKeyEvent", type="keyUp", key=key, code=key)
 
     def screenshot(self, path: Path) -> None:
-        """Save a PNG screenshot, for the manual or for debugging a test."""
-        found = self.call("Page.captureScreenshot", format="png")
+        """Save the whole page as PNG or WebP, for the manual or for debugging a test."""
+        found = self.call(
+            "Page.captureScreenshot", format=path.suffix[1:], quality=90, captureBeyondViewport=True
+        )
         path.write_bytes(base64.b64decode(found["data"]))
 
     def close(self) -> None:

@@ -1,7 +1,7 @@
 """Queries the servers for changes to keys and intentions, and filters them by the caller's ACLs."""
 
-from collections.abc import Iterable
-from typing import TYPE_CHECKING
+from collections.abc import Hashable, Iterable
+from typing import TYPE_CHECKING, Final
 
 from svcmesh.acl.authorizer import AccessLevel, Authorizer, Resource
 from svcmesh.cluster.lan.servers import ServerLiveness
@@ -14,6 +14,8 @@ from svcmesh.store.state.key_edits import KeyEdit
 
 if TYPE_CHECKING:
     from svcmesh.store.store import ConsistentStore
+
+_RESOURCES: Final = (Resource.NODE, Resource.SERVICE, Resource.KEY, Resource.INTENTION)
 
 
 class StoreEdits:
@@ -29,6 +31,13 @@ class StoreEdits:
         """`needs_key_list` is the setting `acl.enable_key_list_policy`."""
         self._store, self._authorizer = store, authorizer
         self._key_access = AccessLevel.LIST if needs_key_list else AccessLevel.READ
+
+    @property
+    def visibility(self) -> Hashable:
+        """A cache key that is equal only for callers that can read the same changes."""
+        if self._key_access is AccessLevel.LIST:
+            return self._authorizer  # `readable` does not tell list from read access
+        return self._authorizer.readable_together(_RESOURCES)
 
     async def keys(self, since_utc: float, until_utc: float, terms: Iterable[str]) -> list[KeyEdit]:
         """Return the changes to keys whose lowercase name or path segment is among `terms`."""

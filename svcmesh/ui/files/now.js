@@ -5,8 +5,10 @@ import { sign } from "./chooser.js";
 import { h } from "./dom.js";
 import { memoize } from "./list.js";
 import { at, count, firstService, heading, linked, mark, since, some, state } from "./parts.js";
+import { addChanges, changeLines, firstChange } from "./preceding.js";
 import { show, to } from "./router.js";
 import { steady } from "./steady.js";
+import { timeline } from "./timeline.js";
 import { date, now, span } from "./times.js";
 
 export const title = (context, values) => (values ? summary(values.overview) : "Now");
@@ -16,13 +18,15 @@ export function sources({ params }) {
 }
 
 const hold = steady();
+/** After this many lines, simple problems take one line each. */
+const FULL_LINES = 24;
 
 /** Fill in the fields that older agents omit, such as those in a remote datacenter. */
 const withDefaults = memoize((overview) => ({
   ...{ Datacenters: [], Each: [], Single: [], SingleCount: 0 },
   ...overview,
   Problems: overview.Problems.map((one) => ({
-    ...{ About: {}, ...one },
+    ...{ About: {}, Before: [], BeforeCount: 0, ...one },
     Causes: one.Causes.map((cause) => ({ Count: 1, Names: [], ...cause })),
   })),
 }));
@@ -33,12 +37,14 @@ export function view(context, values) {
   const isAll = overview.Problems.length === totalOf(overview);
   const problems = hold.problems(overview.Problems, dc, redraw, isAll);
   const isHealthy = !problems.length;
+  const shown = wanted(entries(problems), query).map(addChanges);
   return [
     h(
       "div",
       { class: "first", css: hold.height("first") },
       heading(h("span", { "aria-live": "polite" }, summary(overview))),
       cluster(context, overview, isHealthy),
+      isHealthy ? null : timeline(dc, shown, overview.Changes),
       isHealthy ? null : chips(overview.Counts, query, redraw),
     ),
     h(
@@ -46,7 +52,7 @@ export function view(context, values) {
       h(
         "div",
         overview.SeesAll && isEmpty(overview) ? firstService() : null,
-        isHealthy ? null : list(dc, overview, problems, query),
+        isHealthy ? null : list(context, overview, shown),
         isHealthy || overview.Each.length ? serviceTiles(dc, overview) : null,
       ),
       latest(dc, overview.Changes),
@@ -87,7 +93,7 @@ function cluster({ isHere, about }, overview, isHealthy) {
             count(overview.Nodes, "node"),
           ].join(", "),
         )
-      : first?.Since && h("span", "since ", at(first.Since), ", ", since(first.Since)),
+      : first?.Since && h("span", "since ", at(first.Since), ", ", firstChange(first) ?? since(first.Since)),
     store && h("span", "Store ", storeDots(store), " ", leaderStatus(store)),
     isHealthy && backup && h("span", "Last backup ", since(backup)),
     isHealthy && end && h("span", "Certificates valid until ", date(end)),
@@ -206,14 +212,27 @@ function entries(problems) {
   return roots;
 }
 
-function list(dc, overview, problems, { severity }) {
-  const total = totalOf(overview);
+/** Return the entries that contain a problem of the selected severity. */
+function wanted(roots, { severity }) {
   const isWanted = ({ all, then }) => all.some((one) => one.Severity === severity) || then.some(isWanted);
-  const shown = entries(problems).filter((one) => !severity || isWanted(one));
+  return roots.filter((one) => !severity || isWanted(one));
+}
+
+const linesOf = ({ one, then, changes }) =>
+  1 + one.Causes.length + Math.min(changes.length, 2) + then.reduce((sum, each) => sum + linesOf(each), 0);
+
+function list(context, overview, shown) {
+  const total = totalOf(overview);
+  let lines = 0;
   return h(
     "ol.problems",
     { "aria-label": "Problems, root cause first", onpointerenter: hold.begin, onpointerleave: hold.end },
-    shown.map((one) => problem(dc, one, overview.RemembersSince)),
+    shown.map((entry) => {
+      const { one, then } = entry;
+      const isBrief = lines > FULL_LINES && !then.length && one.Causes.length < 2 && !one.Advice;
+      lines += linesOf(entry);
+      return problem(context, entry, overview.RemembersSince, isBrief);
+    }),
     total > overview.Problems.length
       ? h("li.about", { key: "more" }, `and ${total - overview.Problems.length} more`)
       : null,
@@ -222,18 +241,21 @@ function list(dc, overview, problems, { severity }) {
 
 const severityOf = (one) => (one.isOver ? "over" : one.Severity);
 
-function problem(dc, entry, remembersSince) {
+function problem(context, entry, remembersSince, isBrief) {
+  const { dc } = context;
   const { one, then } = entry;
   return h(
     "li",
-    { key: one.key, class: severityOf(one), css: hold.height(one.key) },
+    { key: one.key, class: `${severityOf(one)}${isBrief ? " brief" : ""}`, css: hold.height(one.key) },
     h(
       "div.what",
-      state(severityOf(one)),
+      h("span.began", mark(severityOf(one)), " ", one.Since ? at(one.Since) : null),
       h("h2", subjects(dc, entry), " ", h("span", problemText(entry))),
-      lasting(one, remembersSince),
+      isBrief ? causes(dc, entry) : null,
+      h("div.aside", links(entry), lasting(one, remembersSince)),
     ),
-    details(dc, entry),
+    changeLines(context, entry),
+    isBrief ? null : details(dc, entry),
     then.length
       ? h(
           "ul.then",
@@ -249,7 +271,9 @@ function problem(dc, entry, remembersSince) {
                 " ",
                 problemText(each),
               ),
+              changeLines(context, each),
               details(dc, each),
+              links(each),
             ),
           ),
         )
@@ -271,38 +295,43 @@ function lasting({ Since: began, Changes: changes, Causes: causes }, remembersSi
     const first = known.sort()[0];
     return h("span.since", `${changes} times${first ? ` in ${span(now() - Date.parse(first))}` : ""}`);
   }
-  if (began) return h("span.since", at(began), ", ", since(began));
+  if (began) return h("span.since", since(began));
   return h("span.since", causes[0]?.Check && remembersSince && ["before ", at(remembersSince)]);
 }
 
-/** Render a problem's causes, advice and links. */
-function details(dc, { one, all }) {
+function causes(dc, { one, all }) {
   const rest = one.CauseCount - one.Causes.reduce((sum, cause) => sum + cause.Count, 0);
-  const shared = Object.entries(one.About).filter(([name, value]) => all.every((each) => each.About[name] === value));
-  return [
-    h(
-      "ul",
-      one.Causes.map((cause, place) =>
-        reason(
-          dc,
-          one,
-          cause,
-          all.reduce((sum, { Causes: causes }) => sum + (causes[place]?.Count ?? 0), 0),
-          all.some(({ Causes: causes }) => causes[place]?.Text !== cause.Text),
-        ),
+  return h(
+    "ul",
+    one.Causes.map((cause, place) =>
+      reason(
+        dc,
+        one,
+        cause,
+        all.reduce((sum, each) => sum + (each.Causes[place]?.Count ?? 0), 0),
+        all.some((each) => each.Causes[place]?.Text !== cause.Text),
       ),
-      rest > 0 ? h("li", `and ${rest} more`) : null,
     ),
-    one.Services.length
-      ? h(
-          "p.about",
-          "Runs ",
-          some(one.Services, (name) => h("a", { href: to(dc, "services", [name]) }, name)),
-        )
-      : null,
-    one.Advice ? h("p.advice", withCode(one.Advice)) : null,
-    shared.length ? h("p.links", shared.map(about)) : null,
+    rest > 0 ? h("li", `and ${rest} more`) : null,
+  );
+}
+
+/** Render a problem's causes, the services on its node, and its advice. */
+function details(dc, entry) {
+  const { Services: services, Advice: advice } = entry.one;
+  const link = (name) => h("a", { href: to(dc, "services", [name]) }, name);
+  return [
+    causes(dc, entry),
+    services.length ? h("p.about", "Runs ", some(services, link)) : null,
+    advice ? h("p.advice", withCode(advice)) : null,
   ];
+}
+
+/** Render the runbook, dashboard and team that all problems of an entry share. */
+function links({ one, all }) {
+  const isShared = ([name, value]) => all.every((each) => each.About[name] === value);
+  const shared = Object.entries(one.About).filter(isShared);
+  return shared.length ? h("p.links", shared.map(about)) : null;
 }
 
 /** Render a runbook, dashboard or team, as a link if it is a URL. */

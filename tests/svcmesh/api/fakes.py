@@ -47,6 +47,7 @@ from svcmesh.diagnostics.doctor import DoctorReport, MemberStatusReport
 from svcmesh.diagnostics.failure_cause import FailureCause
 from svcmesh.diagnostics.findings import Facts, Findings
 from svcmesh.diagnostics.instances import Explainer
+from svcmesh.diagnostics.preceding.finder import PrecedingChanges
 from svcmesh.errors import JoinError, JoinUnreachableError, UnknownMemberError
 from svcmesh.lib.disk.data_dir import DataDir
 from svcmesh.lib.disk.group_commit import GroupCommitter
@@ -284,6 +285,7 @@ class FakeAgent:
         )
         self.facts = Facts(node="n1")
         """Diagnostic facts set by the test. Store and consistency facts are added when gathered."""
+        self.preceding = PrecedingChanges(self.view, self.changes)
         self.findings = Findings(self.explainer, self.doctor.verdict, self._gather)
         self.coordinates = NodeCoordinates(self.view, moves=lambda: self.agent_coordinates.items())
         self.pool = FakePool()

@@ -9,7 +9,7 @@ import pytest
 from msgspec.structs import replace
 
 from svcmesh.api.common.hash_blocking import POLL_INTERVAL_S_MIN
-from svcmesh.api.overview import PROBLEMS_SHOWN
+from svcmesh.api.problems import PROBLEMS_SHOWN
 from svcmesh.catalog.records import CheckRecord, Kind, NodeId, ServiceRecord
 from svcmesh.catalog.replica.changes import (
     ExternalNode,
