@@ -278,7 +278,8 @@ def test_failed_rewrite_is_retried_when_space_is_freed(
             bench.writer.rewrite(HardState(Term(1)), save(1).entries)
             bench.writer.save(save(2))
             await until(lambda: len(bench.reported) == 2)
-            assert not (tmp_path / "log.tmp").exists()
+            # Each retry creates the file again for a moment.
+            await until(lambda: not (tmp_path / "log.tmp").exists())
         await until(lambda: bench.reported[-1:] == [2])
         assert bench.reported[2:] == ["accepted", 2]
         assert bench.entries() == [1, 2]
