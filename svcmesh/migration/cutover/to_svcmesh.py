@@ -37,7 +37,7 @@ PASSES_MAX: Final = 10
 """Maximum number of additional catch-up passes before requests are paused."""
 CONVERGENCE_RATIO: Final = 0.8
 """Catch-up ends once a pass takes more than this fraction of the previous pass's time."""
-MOVED_ALREADY: Final = "The store has already moved to svcmesh"
+MOVED_ALREADY: Final = "The store has moved to svcmesh already"
 
 
 class StoreCutover:
