@@ -19,6 +19,9 @@ acl: Final = LazyGroup(
         "set-agent-token": Lazy(
             "cli.acl.agent_token", "set_agent_token", "Set one of the agent's tokens"
         ),
+        "templated-policy": Lazy(
+            "cli.acl.templates", "templated_policy", "Inspect templated policies"
+        ),
         "token": Lazy("cli.acl.kinds", "token", "Manage tokens"),
         "translate-rules": Lazy(
             "cli.acl.commands", "translate", "Translate legacy (pre-1.4) Consul rules"

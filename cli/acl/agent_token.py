@@ -11,7 +11,10 @@ KINDS: Final = {
     "default": "default",
     "agent": "agent",
     "master": "agent_master",
+    "recovery": "agent_master",
     "replication": "replication",
+    "dns": "dns",
+    "config_file_service_registration": "config_file_service_registration",
 }
 """Maps the TYPE argument to the token's name in the API."""
 
@@ -20,9 +23,11 @@ KINDS: Final = {
 def set_agent_token(args: tuple[str, ...], client: Client = CLIENT) -> None:
     """Set one of the agent's tokens at runtime.
 
-    TYPE is `default` (for DNS and requests without a token), `agent` (for the agent's internal
-    operations), `master` (for access to this agent only, even if no server is reachable) or
-    `replication` (for replication from the primary datacenter).
+    TYPE is `default` (for requests without a token), `agent` (for the agent's internal operations),
+    `dns` (for DNS queries), `recovery` or `master` (for access to this agent only, even if no
+    server is reachable), `replication` (for replication from the primary datacenter) or
+    `config_file_service_registration` (for registering the services of configuration files with
+    Consul servers; it has no effect unless consul.servers is set).
 
     An empty TOKEN clears the token. The change is lost on restart unless
     acl.enable_token_persistence is set.
@@ -30,7 +35,7 @@ def set_agent_token(args: tuple[str, ...], client: Client = CLIENT) -> None:
     if not args:
         raise CommandError("Error! Missing TYPE and TOKEN arguments")
     if args[0] not in KINDS:
-        raise CommandError("Unknown token type")
+        raise CommandError(f"Unknown token type: expected one of {', '.join(KINDS)}")
     if len(args) == 1:
         raise CommandError("Error! Missing TOKEN argument")
     check_arguments(args, most=2)

@@ -1,16 +1,22 @@
 """Builds the create, read, list, update and delete commands from a `RecordKind`."""
 
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Mapping
 from contextlib import suppress
 from typing import Final
 
 import click
 
-from cli.acl.kinds import GRANT_FIELDS, POLICY, ROLE, RULE, TOKEN, Flags, RecordKind
+from cli.acl.grants import (
+    check_template_flags,
+    grants_from_flags,
+    updated_role_grants,
+    updated_token_grants,
+)
+from cli.acl.kinds import POLICY, ROLE, RULE, TOKEN, Flags, RecordKind
 from cli.acl.records import RECORDS, RECORDS_WITH_OUTPUT, Records
 from cli.client import Json, NotFoundError, failing
 from cli.errors import CommandError, FlagError
-from cli.flags import GoCommand, command, only_argument
+from cli.flags import GoCommand, command, key_value_pairs, only_argument
 from cli.inputs import read_input
 from cli.output import echo, print_raw
 from svcmesh.acl.rules import RulesError, parse_policy, translate_rules
@@ -43,15 +49,15 @@ def create_command(kind: RecordKind) -> click.Command:
     def run(records: Records = RECORDS_WITH_OUTPUT, **flags: object) -> None:
         if kind is RULE and not flags["bind_name"]:
             raise FlagError("Missing required '-bind-name' flag")
-        given = _fields_from_flags(records, flags)
-        if kind in (ROLE, TOKEN) and not any(given[key] for key in GRANT_FIELDS if key in given):
+        given, grants = _fields_from_flags(flags), grants_from_flags(records, flags)
+        if kind in (ROLE, TOKEN) and not grants:
             roles = "-role-name, -role-id, " if kind is TOKEN else ""
             raise CommandError(
                 f"Cannot create a {kind.name} without specifying -policy-name, -policy-id, {roles}"
-                "-service-identity, or -node-identity at least once"
+                "-service-identity, -node-identity, or -templated-policy at least once"
             )
         defaults = {"BindType": "service"} if kind is RULE else {}
-        body = defaults | {name: value for name, value in given.items() if value != ""}
+        body = defaults | grants | {name: value for name, value in given.items() if value != ""}
         with failing(f"Failed to create new {kind.name}"):
             created = records.send("PUT", kind.path, body)
         _show_changed(records, kind, created)
@@ -64,7 +70,14 @@ def read_command(kind: RecordKind) -> click.Command:
 
     def run(records: Records = RECORDS_WITH_OUTPUT, **flags: object) -> None:
         id_ = "self" if flags.get("self") else records.find(kind, flags)
-        records.show(kind, _read(records, kind, id_, "reading"))
+        if not flags.get("expanded"):
+            records.show(kind, _read(records, kind, id_, "reading"))
+            return
+        if id_ == "self":
+            id_ = _read(records, kind, id_, "reading")[kind.key]
+        with failing(f'Error reading token "{id_}"'):
+            token = records.get(f"token/{id_}", [("expanded", "true")])
+        records.show_expanded(token)
 
     return _command(kind, "read", (*kind.selectors, *kind.read), run)
 
@@ -84,12 +97,19 @@ def update_command(kind: RecordKind) -> click.Command:
     """Build the `update` subcommand for a kind of ACL record."""
 
     def run(records: Records = RECORDS_WITH_OUTPUT, **flags: object) -> None:
+        given = _fields_from_flags(flags)
         id_ = records.find(kind, flags)
-        given = _fields_from_flags(records, flags)
-        before = _retained_fields(kind, _read(records, kind, id_, "updating"), flags)
-        for key in GRANT_FIELDS:
-            if key in given:
-                given[key] = merge_grants(before.get(key), given[key])
+        stored = _read(records, kind, id_, "updating")
+        before = _retained_fields(kind, stored, flags)
+        if kind is TOKEN:
+            given |= updated_token_grants(records, flags, stored)
+        elif kind is ROLE:
+            given |= updated_role_grants(records, flags, before)
+        elif kind is RULE and any(
+            given.get(key, before.get(key)) != before.get(key) for key in ("BindType", "BindName")
+        ):
+            # The variables belong to the previous template.
+            before.pop("BindVars", None)
         with failing(f'Error updating {kind.name} "{id_}"'):
             changed = records.send("PUT", f"{kind.path}/{id_}", before | given)
         _show_changed(records, kind, changed)
@@ -144,16 +164,25 @@ def _read(records: Records, kind: RecordKind, id_: str, action: str) -> Json:
             raise CommandError(text) from None
 
 
-def _fields_from_flags(records: Records, flags: Mapping[str, object]) -> dict[str, Json]:
-    """Return the record fields that the flags set, keyed by API field name."""
+def _fields_from_flags(flags: Mapping[str, object]) -> dict[str, Json]:
+    """Return the fields that the flags set, except for `GRANT_FIELDS`, by API field name.
+
+    Raises:
+        CommandError: A flag is invalid or not supported.
+    """
+    for key, name in (("token_name", "-name"), ("token_name_format", "-token-name-format")):
+        if flags.get(key):
+            raise CommandError(f"{name} is not supported: tokens have a description, but no name")
+    check_template_flags(flags)
     given: dict[str, Json] = {name: flags.get(flag) for flag, name in FIELDS.items()}
     given["Name"] = given["Name"] or None
     if isinstance(rules := flags.get("rules"), str):
         given["Rules"] = read_rules(rules)
     if isinstance(config := flags.get("config"), str):
         given["Config"] = _read_config(config)
-    given = {name: value for name, value in given.items() if value not in (None, ())}
-    return given | (grants_from_flags(records, flags) if "policy_id" in flags else {})
+    if isinstance(variables := flags.get("bind_vars"), tuple):
+        given["BindVars"] = dict(key_value_pairs("bind-vars", variables)) or None
+    return {name: value for name, value in given.items() if value not in (None, ())}
 
 
 def _read_config(text: str) -> Json:
@@ -169,10 +198,7 @@ def _retained_fields(
 ) -> dict[str, Json]:
     """Return the fields of the existing record that an update keeps unless flags override them."""
     if kind is TOKEN:
-        merged = [
-            name for name in GRANT_FIELDS if flags[f"merge_{name.replace('Iden', '_iden').lower()}"]
-        ]
-        return {name: before.get(name) for name in ("Description", "Local", *merged)}
+        return {name: before.get(name) for name in ("Description", "Local")}
     return {name: before[name] for name in kind.retained_fields} if flags["no_merge"] else before
 
 
@@ -180,69 +206,6 @@ def _show_changed(records: Records, kind: RecordKind, changed: Json) -> None:
     if kind is POLICY:
         warn_of_unknown_rules(changed)
     records.show(kind, changed)
-
-
-# Policies, roles and identities attached to roles and tokens.
-
-
-def grants_from_flags(records: Records, flags: Mapping[str, object]) -> dict[str, list[Json]]:
-    """Return the policies, roles and identities that the flags specify, by API field name.
-
-    Raises:
-        FlagError: An identity is malformed.
-        CommandError: An ID prefix matches no record, or several.
-    """
-    return {
-        "Policies": _links(records, POLICY, flags),
-        **({"Roles": _links(records, ROLE, flags)} if "role_id" in flags else {}),
-        "ServiceIdentities": [_service(text) for text in _texts(flags, "service_identity")],
-        "NodeIdentities": [_node(text) for text in _texts(flags, "node_identity")],
-    }
-
-
-def merge_grants(before: Sequence[Json] | None, more: Iterable[Json]) -> list[Json]:
-    """Return `before`, followed by the items of `more` that it does not already contain."""
-    found = list(before or ())
-    known = {_grant_key(grant) for grant in found}
-    return [*found, *(grant for grant in more if _grant_key(grant) not in known)]
-
-
-def _links(records: Records, kind: RecordKind, flags: Mapping[str, object]) -> list[Json]:
-    ids = [records.find_id(kind, text) for text in _texts(flags, f"{kind.name}_id")]
-    names = _texts(flags, f"{kind.name}_name")
-    # Names come before IDs, so that the output has the same order as Consul's.
-    return [*({"Name": value} for value in names), *({"ID": value} for value in ids)]
-
-
-def _texts(flags: Mapping[str, object], name: str) -> tuple[str, ...]:
-    given = flags[name]
-    assert isinstance(given, tuple)
-    return given
-
-
-def _service(text: str) -> Json:
-    name, _, datacenters = text.partition(":")
-    identity: dict[str, object] = {"ServiceName": name}
-    if datacenters:
-        identity["Datacenters"] = datacenters.split(",")
-    return identity
-
-
-def _node(text: str) -> Json:
-    name, colon, datacenter = text.partition(":")
-    if not colon or not datacenter:
-        raise FlagError(f'invalid value "{text}" for flag -node-identity: expected NODE:DATACENTER')
-    return {"NodeName": name, "Datacenter": datacenter}
-
-
-def _grant_key(grant: Json) -> tuple[object, ...]:
-    """Return the key by which duplicate links and identities are detected when merging."""
-    name = (
-        grant.get("Name")
-        or grant.get("ServiceName")
-        or (grant.get("NodeName"), grant.get("Datacenter"))
-    )
-    return (name, *grant.get("Datacenters", ()))
 
 
 # Policy rules on the command line, and `svcmesh acl translate-rules`.

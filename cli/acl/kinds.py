@@ -4,20 +4,27 @@
 """
 
 import json
+import re
 from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass, field
 from typing import Final
 
 from cli.client import Json
-from cli.flags import Flag, FlagKind
+from cli.flags import HIDDEN, Flag, FlagKind
 from cli.groups import Lazy, LazyGroup
 
 Lines = Iterable[tuple[str, str]]
 """Output lines as (label, value) pairs."""
 Flags = tuple[Flag, ...]
 
-GRANT_FIELDS: Final = ("Policies", "Roles", "ServiceIdentities", "NodeIdentities")
-"""The fields that list the policies, roles and identities of a role or token."""
+GRANT_FIELDS: Final = (
+    "Policies",
+    "Roles",
+    "ServiceIdentities",
+    "NodeIdentities",
+    "TemplatedPolicies",
+)
+"""The fields that list the policies, roles, identities and templates of a role or token."""
 
 
 @dataclass(frozen=True, kw_only=True, slots=True, eq=False)
@@ -79,7 +86,7 @@ def _text_flags(*rows: tuple[str, str, str], kind: FlagKind = "text") -> Flags:
     return tuple(Flag(name, kind=kind, metavar=value, help=text) for name, value, text in rows)
 
 
-def _grant_flags(holder: str, *linked: str) -> Flags:
+def _grant_flags(holder: str, *linked: str, prefix: str = "") -> Flags:
     """Return the flags that attach identities and the `linked` kinds to a role or token."""
     rows = [
         (f"{name}-{field.lower()}", "value", f"{field} of a {name} to attach to the {holder}.")
@@ -94,10 +101,23 @@ def _grant_flags(holder: str, *linked: str) -> Flags:
         ),
         ("node-identity", "node:datacenter", f"Node identity to attach to the {holder}."),
     )
+    suffix = "Keeps the existing ones. Can be repeated." if prefix else "Can be repeated."
     return _text_flags(
-        *((name, value, f"{text} Can be repeated.") for name, value, text in (*rows, *identities)),
+        *((prefix + name, value, f"{text} {suffix}") for name, value, text in (*rows, *identities)),
         kind="list",
     )
+
+
+def _template_flags(*prefixes: str) -> Flags:
+    """Return the flags that give templated policies, once for each prefix of their names."""
+    flags = [VAR]
+    for prefix in prefixes:
+        text = "to replace the existing ones" if prefix == "replace-" else "to attach"
+        flags += _text_flags(
+            (f"{prefix}templated-policy", "name", f"Templated policy {text}, with -var."),
+            (f"{prefix}templated-policy-file", "file", f"File with templated policies {text}."),
+        )
+    return tuple(flags)
 
 
 def _labels(*names: str) -> Callable[[Json], Lines]:
@@ -111,6 +131,13 @@ def _policy_lines(found: Json) -> Lines:
 
 def _rules_below(found: Json) -> str:
     return "\n".join(filter(None, ["Rules:", found["Rules"].rstrip("\n")]))
+
+
+def _rule_lines(found: Json) -> Lines:
+    yield from _labels("ID", "AuthMethod", "Description", "BindType", "BindName")(found)
+    for name, value in (found.get("BindVars") or {}).items():
+        yield "BindVars", f"{name}={value}"
+    yield "Selector", found["Selector"]
 
 
 def _method_lines(found: Json) -> Lines:
@@ -139,14 +166,23 @@ def _token_lines(found: Json) -> Lines:
 
 
 def _go_timestamp(text: str) -> str:
-    """Reformat an RFC 3339 UTC timestamp the way Go prints it."""
-    return text.replace("T", " ").replace("Z", " +0000 UTC")
+    """Reformat an RFC 3339 timestamp the way Go prints it."""
+    text = re.sub(r"([+-]\d\d):(\d\d)$", r" \1\2 \1\2", text.replace("T", " "))
+    return text.replace("Z", " +0000 UTC")
 
 
 ID: Final = Flag("id", help="The ID, or a unique prefix of it.")
 ID_REQUIRED: Final = Flag("id", required=True, help="The ID, or a unique prefix of it.")
-TOKEN_ID: Final = Flag(
-    "id", help="The accessor ID, a unique prefix of it, or `anonymous` for the anonymous token."
+TOKEN_ID: Final = (
+    Flag(
+        "accessor-id",
+        help="The accessor ID, a unique prefix of it, or `anonymous` for the anonymous token.",
+    ),
+    Flag("id", help="The earlier name of -accessor-id."),
+)
+TOKEN_NAME: Final = Flag("name", section=HIDDEN, fills="token_name", help="Not supported.")
+VAR: Final = Flag(
+    "var", kind="list", metavar="name:value", help="Variable of the template, such as name:web."
 )
 NAME: Final = Flag("name", help="The name, as an alternative to -id.")
 NAME_REQUIRED: Final = Flag("name", required=True, help="Name of the auth method.")
@@ -192,9 +228,10 @@ ROLE: Final = RecordKind(
     plural="roles",
     purpose="roles: named sets of policies and identities that are attached to tokens.",
     selectors=(ID, NAME),
-    create=(*_grant_flags("role", "policy"), DESCRIPTION, NEW_NAME),
+    create=(*_grant_flags("role", "policy"), *_template_flags(""), DESCRIPTION, NEW_NAME),
     update=(
         *_grant_flags("role", "policy"),
+        *_template_flags("append-", "replace-"),
         DESCRIPTION,
         ID,
         OTHER_NAME,
@@ -213,9 +250,18 @@ TOKEN: Final = RecordKind(
     plural="tokens",
     purpose="tokens, which authenticate requests.",
     key="AccessorID",
-    selectors=(TOKEN_ID,),
-    read=(Flag("self", kind="bool", help="Show the token used for this request."),),
+    selectors=TOKEN_ID,
+    read=(
+        Flag("self", kind="bool", help="Show the token used for this request."),
+        Flag(
+            "expanded",
+            kind="bool",
+            help="Also show all rules of the token, and the default policy.",
+        ),
+    ),
     create=(
+        TOKEN_NAME,
+        *_template_flags(""),
         *_grant_flags("token", "policy", "role"),
         *_text_flags(
             ("accessor", "uuid", "Accessor ID. Default: a random UUID."),
@@ -228,7 +274,10 @@ TOKEN: Final = RecordKind(
     update=(
         *_grant_flags("token", "policy", "role"),
         Flag("description", help="Human-readable description. Default: the current one."),
-        TOKEN_ID,
+        *_grant_flags("token", "policy", "role", prefix="append-"),
+        *_template_flags("append-", "replace-"),
+        *TOKEN_ID,
+        TOKEN_NAME,
         *(
             Flag(
                 f"merge-{held.replace(' ', '-')}",
@@ -242,32 +291,40 @@ TOKEN: Final = RecordKind(
     help_suffixes={
         "delete": ". Requests that use it are denied from then on.",
         "list": ", without their secret IDs.",
-        "update": ". Its policies, roles and identities are replaced by those specified, unless "
-        "the corresponding -merge flag is set.",
+        "update": ". Its policies, roles and identities are replaced by those specified, and "
+        "the -append flags add to them. With -id and none of the -append or -replace flags, lists "
+        "that are not specified are cleared, unless their -merge flag is set.",
     },
     lines=_token_lines,
     width=18,
     title="",
 )
+BIND_VARS: Final = Flag(
+    "bind-vars",
+    kind="list",
+    metavar="name=value",
+    help="Variable of the templated policy. `${value.NAME}` inserts a claim.",
+)
 RULE_FLAGS: Final = _text_flags(
-    ("bind-name", "name", "Name of the role, service or node. `${value.NAME}` inserts a claim."),
-    ("bind-type", "service|node|role", "Type of -bind-name. Default: service."),
+    ("bind-name", "name", "Name of the object to grant. `${value.NAME}` inserts a claim."),
+    ("bind-type", "type", "service (the default), node, role, policy or templated-policy."),
     ("description", "value", "Human-readable description."),
     ("selector", "expression", "Logins to match, such as 'value.team == ops'. Default: all."),
 )
 RULE: Final = RecordKind(
     name="binding rule",
     plural="binding-rules",
-    purpose="binding rules, which assign roles and identities to logins.",
+    purpose="binding rules, which assign policies, roles and identities to logins.",
     selectors=(ID_REQUIRED,),
     create=(
         *RULE_FLAGS,
+        BIND_VARS,
         Flag("method", required=True, help="Auth method that the rule applies to."),
     ),
-    update=(*RULE_FLAGS, ID_REQUIRED, NO_MERGE),
+    update=(*RULE_FLAGS, BIND_VARS, ID_REQUIRED, NO_MERGE),
     list=(Flag("method", help="List only the rules of this auth method."),),
     help_suffixes={"delete": ". Tokens from earlier logins remain valid."},
-    lines=_labels("ID", "AuthMethod", "Description", "BindType", "BindName", "Selector"),
+    lines=_rule_lines,
     title="ID",
     retained_fields=("AuthMethod",),
 )
@@ -278,6 +335,7 @@ METHOD_FLAGS: Final = _text_flags(
     ("max-token-ttl", "duration", "Time until tokens from a login expire. Default: never."),
     ("token-locality", "local|global", "Whether tokens are valid in this datacenter or in all."),
 )
+NAME_FORMAT: Final = Flag("token-name-format", section=HIDDEN, help="Not supported.")
 METHOD: Final = RecordKind(
     name="auth method",
     plural="auth-methods",
@@ -286,10 +344,11 @@ METHOD: Final = RecordKind(
     selectors=(NAME_REQUIRED,),
     create=(
         *METHOD_FLAGS,
+        NAME_FORMAT,
         NEW_NAME,
         Flag("type", required=True, help="Type of the auth method. Only `jwt` is supported."),
     ),
-    update=(*METHOD_FLAGS, NAME_REQUIRED, NO_MERGE),
+    update=(*METHOD_FLAGS, NAME_FORMAT, NAME_REQUIRED, NO_MERGE),
     help_suffixes={
         "delete": ", its binding rules, and all tokens created through it.",
         "update": ". Its configuration is replaced as a whole.",

@@ -1,10 +1,12 @@
 """API access and output formatting shared by all `svcmesh acl` record commands."""
 
+import re
+import textwrap
 from base64 import b64decode
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Any, Final
 
-from cli.acl.kinds import GRANT_FIELDS, TOKEN, Lines, RecordKind
+from cli.acl.kinds import GRANT_FIELDS, POLICY, ROLE, TOKEN, Lines, RecordKind
 from cli.client import READ_FLAGS, Json, client_from_flags, failing
 from cli.errors import ApiError, CommandError
 from cli.flags import Flag, FlagGroup
@@ -20,7 +22,7 @@ class Records:
 
     def __init__(self, flags: Mapping[str, object]) -> None:
         self._client = client_from_flags(flags)
-        self.as_json, self._with_meta = bool(flags.get("as_json")), bool(flags.get("meta"))
+        self.as_json, self.with_meta = bool(flags.get("as_json")), bool(flags.get("meta"))
 
     def list(self, kind: RecordKind, query: Iterable[tuple[str, str]] = ()) -> list[Json]:
         """Return all records of a kind.
@@ -31,13 +33,13 @@ class Records:
         found: list[Json] = self._client.get(f"/v1/acl/{kind.plural}", query)
         return found
 
-    def get(self, path: str) -> Json:
+    def get(self, path: str, query: Iterable[tuple[str, str]] = ()) -> Json:
         """Return the response to a GET request for `path` under `/v1/acl/`.
 
         Raises:
             ApiError: The request failed.
         """
-        return self._client.get(f"/v1/acl/{path}")
+        return self._client.get(f"/v1/acl/{path}", query)
 
     def send(self, method: str, path: str, body: Mapping[str, object] | str = "") -> Json:
         """Send a write request to `path` under `/v1/acl/`, and return the response.
@@ -61,10 +63,15 @@ class Records:
             CommandError: Neither flag is set, or they do not match exactly one record.
         """
         id_, name = (str(flags.get(key) or "") for key in ("id", "name"))
+        if accessor := str(flags.get("accessor_id") or ""):
+            if id_ not in ("", accessor):
+                raise CommandError("Cannot combine -accessor-id and -id")
+            id_ = accessor
         if kind.key == "Name":
             return name
         if not id_ and not name:
             both = "either the -id or -name parameters" if "name" in flags else "the -id parameter"
+            both = "the -accessor-id parameter" if kind is TOKEN else both
             raise CommandError(f"Must specify {both}")
         return self.find_id(kind, id_, name)
 
@@ -101,6 +108,26 @@ class Records:
         if below := kind.below(found):
             echo(below)
 
+    def show_expanded(self, token: Json) -> None:
+        """Print a token that was read with `?expanded`, followed by its roles and all rules.
+
+        Raises:
+            CommandError: The server ignored the parameter.
+        """
+        if "AgentACLDefaultPolicy" not in token:
+            raise CommandError("-expanded is not supported by these servers: upgrade them")
+        self.show(TOKEN, token)
+        if self.as_json:
+            return
+        for kind, key in ((ROLE, "ExpandedRoles"), (POLICY, "ExpandedPolicies")):
+            for record in token.get(key) or ():
+                echo(f"\n=== {kind.name.capitalize()} {record['Name']} ===")
+                self.show(kind, record)
+        echo("\n=== Agent configuration ===")
+        echo(f"Resolved By Agent: {token['ResolvedByAgent']}")
+        echo(f"Default Policy: {token['AgentACLDefaultPolicy']}")
+        echo(f"Down Policy: {token['AgentACLDownPolicy']}")
+
     def show_all(self, kind: RecordKind, found: Sequence[Json]) -> None:
         """Print a list of records in the format selected by `-format`."""
         if self.as_json:
@@ -121,13 +148,13 @@ class Records:
     def _print(self, found: Json, lines: Lines, *, indent: int = 0, width: int = 14) -> None:
         """Print labels padded to `width` with their values, then any links and identities."""
         margin = " " * indent
-        for label, value in [*lines, *(_meta_lines(found) if self._with_meta else ())]:
+        for label, value in [*lines, *(_meta_lines(found) if self.with_meta else ())]:
             echo(f"{margin}{f'{label}:':<{width}}{value}")
         for key in GRANT_FIELDS:
             if grants := found.get(key):
-                echo(f"{margin}{key.replace('Identities', ' Identities')}:")
+                echo(f"{margin}{re.sub(r'(?<=[a-z])(?=[A-Z])', ' ', key)}:")
                 for grant in grants:
-                    echo(f"{margin}   {_describe_grant(grant)}")
+                    echo(textwrap.indent(_describe_grant(grant), f"{margin}   "))
 
 
 def _meta_lines(found: Json) -> Lines:
@@ -139,8 +166,12 @@ def _meta_lines(found: Json) -> Lines:
 
 
 def _describe_grant(grant: Json) -> str:
+    where = ", ".join(grant.get("Datacenters") or ["all"])
+    if "TemplateName" in grant:
+        variables = (grant.get("TemplateVariables") or {}).items()
+        lines = [f"{name.capitalize()}: {value}" for name, value in variables]
+        return "\n   ".join([grant["TemplateName"], *lines, f"Datacenters: {where}"])
     if "ServiceName" in grant:
-        where = ", ".join(grant.get("Datacenters") or ["all"])
         return f"{grant['ServiceName']} (Datacenters: {where})"
     if "NodeName" in grant:
         return f"{grant['NodeName']} (Datacenter: {grant['Datacenter']})"

@@ -6,24 +6,41 @@ from cli.acl.kinds import TOKEN, TOKEN_ID
 from cli.acl.records import RECORDS_WITH_OUTPUT, Records
 from cli.client import failing
 from cli.errors import ApiError, CommandError
-from cli.flags import command, flag
+from cli.flags import check_arguments, command, flag
+from cli.inputs import read_file, read_stdin
+from svcmesh.lib.files import CREDENTIAL_FILE
+from svcmesh.lib.text_decoding import decode_text
 
 
-@command()
-def bootstrap(records: Records = RECORDS_WITH_OUTPUT) -> None:
+@command(arguments="[FILE]")
+def bootstrap(args: tuple[str, ...], records: Records = RECORDS_WITH_OUTPUT) -> None:
     """Create the initial management token. This can be done only once.
+
+    FILE contains the UUID to use as the secret ID. `-` reads it from standard input. Default: a
+    random UUID.
 
     If that token is lost, run this command again: the error explains how to reset the bootstrap
     with the file acl-bootstrap-reset in the leader's data directory.
     """
+    check_arguments(args, most=1)
+    secret = _read_secret(args[0]) if args else ""
     try:
-        token = records.send("PUT", "bootstrap")
+        token = records.send("PUT", "bootstrap", {"BootstrapSecret": secret} if secret else "")
     except ApiError as error:
         raise CommandError(
             f"Failed ACL bootstrapping: {error}{_reset_instructions(records, error)}"
         ) from None
     token.pop("ID", None)
     records.show(TOKEN, token)
+    if secret and token["SecretID"] != secret:
+        raise CommandError("The servers are too old to accept a secret: use the SecretID above")
+
+
+def _read_secret(path: str) -> str:
+    raw = read_stdin(CREDENTIAL_FILE) if path == "-" else read_file(path, limit=CREDENTIAL_FILE)
+    if secret := decode_text(raw, "replace").strip():
+        return secret
+    raise CommandError(f"No secret found in {'standard input' if path == '-' else path}")
 
 
 def _reset_instructions(records: Records, error: ApiError) -> str:
@@ -38,7 +55,7 @@ def _reset_instructions(records: Records, error: ApiError) -> str:
     )
 
 
-@command(flags=[TOKEN_ID])
+@command(flags=TOKEN_ID)
 def clone(
     records: Records = RECORDS_WITH_OUTPUT,
     description: str | None = flag(

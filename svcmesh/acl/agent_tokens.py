@@ -21,6 +21,8 @@ FILE: Final = "acl-tokens.json"
 
 CONFIGURED_SUFFIX: Final = " beside"
 """Key suffix in `FILE` for the digest of the token that was configured when another was set."""
+RECOVERY: Final = "agent_recovery"
+"""The name of `agent_master` since Consul 1.11. In `FILE`, it takes precedence."""
 SAVE_S: Final = 2.0
 SAVE_RETRY_S: Final = 60.0
 
@@ -29,13 +31,17 @@ class TokenKind(StrEnum):
     """The purpose of an agent token, as named in `acl.tokens` and in Consul's API."""
 
     DEFAULT = "default"
-    """For requests without a token, and DNS."""
+    """For requests without a token, and operations that have no token of their own."""
     AGENT = "agent"
     """For the agent's internal operations."""
     AGENT_MASTER = "agent_master"
     """Emergency read and write access to this agent. Other agents do not recognize it."""
     REPLICATION = "replication"
     """For replicating ACLs from the primary datacenter."""
+    DNS = "dns"
+    """For answering DNS queries."""
+    CONFIG_FILE = "config_file_service_registration"
+    """In coexistence mode, for registering the services and checks of configuration files."""
 
 
 class TokenReplacedError(SvcmeshError):
@@ -62,6 +68,7 @@ class AgentTokenStore:
         if self._is_persistent:
             disk.data_dir.restrict_permissions(FILE)
             saved = disk.data_dir.load(FILE, _parse) or {}
+            _warn_of_unknown_keys(saved)
             self._overrides = {kind: saved[kind] for kind in TokenKind if kind in saved}
             self._configured_digests = {
                 kind: saved[kind + CONFIGURED_SUFFIX]
@@ -92,6 +99,16 @@ class AgentTokenStore:
         return self.get(TokenKind.AGENT) or self.default
 
     @property
+    def dns(self) -> str:
+        """The secret ID of the `dns` token, falling back to the default token."""
+        return self.get(TokenKind.DNS) or self.default
+
+    @property
+    def config_file(self) -> str:
+        """The secret ID for definitions in configuration files, falling back to the default."""
+        return self.get(TokenKind.CONFIG_FILE) or self.default
+
+    @property
     def has_shared_recovery(self) -> bool:
         """Whether `agent_master` has the same secret as the master, default or agent token."""
         own = self.get(TokenKind.AGENT_MASTER)
@@ -99,7 +116,14 @@ class AgentTokenStore:
 
     def reconfigure(self, config: AclConfig) -> None:
         """Apply reloaded token settings. A newly configured token replaces its override."""
-        self._configured = {kind: getattr(config.tokens, kind) for kind in TokenKind}
+        self._configured = {
+            TokenKind.DEFAULT: config.tokens.default,
+            TokenKind.AGENT: config.tokens.agent,
+            TokenKind.AGENT_MASTER: config.tokens.agent_master,
+            TokenKind.REPLICATION: config.tokens.replication,
+            TokenKind.DNS: config.tokens.dns,
+            TokenKind.CONFIG_FILE: config.tokens.config_file_service_registration,
+        }
         self._master = config.tokens.master
         for kind, secret in [*self._overrides.items()]:
             configured = self._configured[kind]
@@ -191,4 +215,13 @@ def _parse(raw: bytes) -> dict[str, str]:
     ):
         # The error omits the content, which contains secrets.
         raise ValueError("expected a JSON object with string values")
-    return dict(found)
+    tokens = dict(found)
+    if recovery := tokens.pop(RECOVERY, ""):
+        tokens[TokenKind.AGENT_MASTER] = recovery
+    return tokens
+
+
+def _warn_of_unknown_keys(saved: Mapping[str, str]) -> None:
+    known = {kind + suffix for kind in TokenKind for suffix in ("", CONFIGURED_SUFFIX)}
+    for key in sorted(saved.keys() - known):
+        logger.warning("%s: ignoring the unknown agent token %.80r", FILE, key)

@@ -5,6 +5,7 @@ It fetches nothing: the caller supplies the issuer's keys.
 """
 
 from collections.abc import Mapping, Sequence
+from contextlib import suppress
 from importlib import import_module
 from math import isfinite
 from typing import Any, Final
@@ -13,6 +14,7 @@ import msgspec
 from msgspec import Struct
 
 from svcmesh.errors import SvcmeshError
+from svcmesh.lib.golang.formats import parse_duration
 
 ALGORITHMS: Final = (
     *("RS256", "RS384", "RS512", "ES256", "ES384", "ES512", "PS256", "PS384", "PS512"),
@@ -26,10 +28,16 @@ SKEW_S: Final = 60.0
 SECONDS_END: Final = 2**53
 SOURCES: Final = ("JWTValidationPubKeys", "JWKSURL", "OIDCDiscoveryURL")
 LISTS: Final = (SOURCES[0], "JWTSupportedAlgs", "BoundAudiences")
+LEEWAYS: Final = ("ExpirationLeeway", "NotBeforeLeeway", "ClockSkewLeeway")
+MAPPINGS: Final = ("ClaimMappings", "ListClaimMappings")
 
 
 class LoginError(SvcmeshError):
     """An auth method's configuration is invalid, or a JWT failed validation."""
+
+
+class UnknownKeyError(LoginError):
+    """None of the issuer's known keys signed the JWT. The issuer may have rotated them."""
 
 
 class LoginConfig(Struct, frozen=True, forbid_unknown_fields=True, rename="pascal"):
@@ -81,7 +89,13 @@ def read_config(given: Mapping[str, Any]) -> LoginConfig:
     fields = {name: value for name, value in given.items() if value is not None}
     # As in Consul, field names are case-insensitive, and a single string is accepted as a list.
     fields = {_NAMES.get(name.lower(), name): value for name, value in fields.items()}
-    fields |= {name: [fields[name]] for name in LISTS if isinstance(fields.get(name), str)}
+    fields |= {
+        name: [fields[name]] if fields[name] else []
+        for name in LISTS
+        if isinstance(fields.get(name), str)
+    }
+    fields |= {name: _nanoseconds(fields[name]) for name in LEEWAYS if name in fields}
+    fields |= {name: _mapping(fields[name]) for name in MAPPINGS if name in fields}
     try:
         config = msgspec.convert(fields, LoginConfig)
     except msgspec.ValidationError as error:
@@ -109,6 +123,29 @@ def read_config(given: Mapping[str, Any]) -> LoginConfig:
             problem = "data does not contain any valid RSA, ECDSA, or ED25519 public keys"
             raise LoginError(f"error parsing public key {SOURCES[0]}[{number}]: {problem}")
     return config
+
+
+def _nanoseconds(value: object) -> object:
+    """Convert a float, numeric string or duration to an integer. Return other values unchanged.
+
+    Consul's snapshots hold floats, and Terraform's `config` attribute sends strings.
+    """
+    if isinstance(value, float) and isfinite(value):
+        return int(value)
+    if not isinstance(value, str):
+        return value
+    with suppress(ValueError):
+        return int(value or "0")
+    with suppress(ValueError, OverflowError):
+        return round(parse_duration(value) * 1e9)
+    return value
+
+
+def _mapping(value: object) -> object:
+    """Merge a list of objects, which is how HCL encodes a block. Return other values unchanged."""
+    if isinstance(value, list) and all(isinstance(item, dict) for item in value):
+        return {claim: name for item in value for claim, name in item.items()}
+    return value
 
 
 def load_key(text: str) -> Any:  # noqa: ANN401 -- a public key of one of several kinds
@@ -179,7 +216,7 @@ def _verified(token: str, algorithms: Sequence[str], keys: Sequence[Any]) -> dic
         except (jwt.InvalidTokenError, ValueError, RecursionError) as error:
             raise LoginError(f"error parsing token: {error}") from None
         return found
-    raise LoginError(
+    raise UnknownKeyError(
         "error verifying token: no known key successfully validated the token signature"
     )
 

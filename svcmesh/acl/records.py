@@ -6,6 +6,7 @@ be appended and have a default. Older releases ignore fields that they do not kn
 
 from base64 import b64encode
 from collections.abc import Mapping
+from enum import StrEnum
 from hashlib import blake2b
 from typing import Any, Final, get_args
 
@@ -18,13 +19,15 @@ from svcmesh.net.rpc.bodies import decode_untrusted
 GLOBAL_MANAGEMENT: Final = "00000000-0000-0000-0000-000000000001"
 ANONYMOUS: Final = "00000000-0000-0000-0000-000000000002"
 """IDs of the built-in global-management policy and anonymous token, which always exist."""
+GLOBAL_READ_ONLY: Final = "00000000-0000-0000-0000-000000000002"
+"""ID of the built-in policy that reads everything. It always exists."""
 ANONYMOUS_SECRET: Final = token_context.ANONYMOUS
 RESERVED: Final = "00000000-0000-0000-0000-0000000000"
 """IDs with this prefix are reserved for built-in records."""
 
 
 class ServiceIdentity(Struct, frozen=True, array_like=True):
-    """Shorthand for the ACL rules that a service needs (`rules.service_rules`)."""
+    """Shorthand for the ACL rules that a service needs (the template `builtin/service`)."""
 
     service: str
     datacenters: tuple[str, ...] = ()
@@ -32,10 +35,21 @@ class ServiceIdentity(Struct, frozen=True, array_like=True):
 
 
 class NodeIdentity(Struct, frozen=True, array_like=True):
-    """Shorthand for the ACL rules that a node's agent needs (`rules.node_rules`)."""
+    """Shorthand for the ACL rules that a node's agent needs (the template `builtin/node`)."""
 
     node: str
     datacenter: str
+
+
+class TemplatedPolicy(Struct, frozen=True, array_like=True):
+    """The use of a built-in template (`templates.py`) by a role or token."""
+
+    template: str
+    """The template's name."""
+    variable: str = ""
+    """The value of the variable `name`, or empty if the template has none."""
+    datacenters: tuple[str, ...] = ()
+    """The datacenters in which the rules apply. Empty means all."""
 
 
 class Policy(Struct, frozen=True, array_like=True, tag="policy"):
@@ -58,7 +72,7 @@ class Policy(Struct, frozen=True, array_like=True, tag="policy"):
 
 
 class Role(Struct, frozen=True, array_like=True, tag="role"):
-    """An ACL role: a named set of policies, service identities and node identities."""
+    """An ACL role: a named set of policies, templated policies and identities."""
 
     id: str
     name: str
@@ -69,6 +83,7 @@ class Role(Struct, frozen=True, array_like=True, tag="role"):
     nodes: tuple[NodeIdentity, ...] = ()
     create_index: int = 0
     modify_index: int = 0
+    templates: tuple[TemplatedPolicy, ...] = ()
 
     @property
     def hash(self) -> str:
@@ -101,6 +116,9 @@ class Token(Struct, frozen=True, array_like=True, tag="token"):
 
     It is only displayed, and earlier releases omit it.
     """
+    templates: tuple[TemplatedPolicy, ...] = ()
+    expires_offset_s: int = 0
+    """The UTC offset with which the expiration time was written. It is only displayed."""
 
     @property
     def accessor(self) -> str:
@@ -150,7 +168,7 @@ class AuthMethod(Struct, frozen=True, array_like=True, tag="auth-method"):
 
 
 class BindingRule(Struct, frozen=True, array_like=True, tag="binding-rule"):
-    """An ACL binding rule, which grants a role or identity to tokens created by a login."""
+    """An ACL binding rule, which grants permissions to tokens created by a login."""
 
     id: str
     auth_method: str
@@ -161,6 +179,18 @@ class BindingRule(Struct, frozen=True, array_like=True, tag="binding-rule"):
     description: str = ""
     create_index: int = 0
     modify_index: int = 0
+    bind_variable: str = ""
+    """For a templated policy, the value of its variable before interpolation."""
+
+
+class BindType(StrEnum):
+    """What a binding rule grants."""
+
+    SERVICE = "service"
+    NODE = "node"
+    ROLE = "role"
+    POLICY = "policy"
+    TEMPLATED_POLICY = "templated-policy"
 
 
 Record = Policy | Role | Token | AuthMethod | BindingRule
@@ -180,18 +210,29 @@ def is_global(record: Record) -> bool:
     return isinstance(record, Policy | Role) or (isinstance(record, Token) and not record.is_local)
 
 
+def newer_field(record: Record) -> str | None:
+    """Return the API field in which a record uses a feature of Consul 1.17, or None.
+
+    Neither earlier svcmesh releases nor Consul 1.8 can read such a record.
+    """
+    if isinstance(record, Token | Role):
+        return "TemplatedPolicies" if record.templates else None
+    if isinstance(record, BindingRule) and record.bind_type in _NEWER_BIND_TYPES:
+        return f"BindType {record.bind_type}"
+    return None
+
+
 def digest_of(record: Record) -> bytes:
     """Return a hash of the record's content that ignores its create and modify indexes."""
     content = msgspec.structs.replace(record, create_index=0, modify_index=0)
-    packed = encode_record(content)
-    if isinstance(content, Token):
-        # Encode only the fields that earlier releases know, so that their digests match.
-        fields = msgspec.structs.astuple(content)[:_COMPARED]
-        packed = msgspec.msgpack.encode((kind_of(record), *fields))
-    return blake2b(packed, digest_size=16).digest()
+    # Omit the fields that were added later, so that the digests of earlier releases match.
+    fields = msgspec.structs.astuple(content)[: record.__struct_fields__.index("modify_index") + 1]
+    if isinstance(record, Token | Role) and record.templates:
+        fields += (record.templates,)
+    return blake2b(msgspec.msgpack.encode((kind_of(record), *fields)), digest_size=16).digest()
 
 
-_COMPARED: Final = Token.__struct_fields__.index("given_id")
+_NEWER_BIND_TYPES: Final = (BindType.POLICY, BindType.TEMPLATED_POLICY)
 _DECODER: Final = msgspec.msgpack.Decoder(Record)
 
 
@@ -214,7 +255,10 @@ def _texts(holder: Role | Token) -> tuple[str, ...]:
         text for identity in holder.services for text in (identity.service, *identity.datacenters)
     )
     nodes = (text for identity in holder.nodes for text in (identity.node, identity.datacenter))
-    return (*services, *nodes)
+    templates = (
+        text for use in holder.templates for text in (use.template, use.variable, *use.datacenters)
+    )
+    return (*services, *nodes, *templates)
 
 
 def _hash(*texts: str) -> str:

@@ -167,6 +167,7 @@ class AclResolver:
         is_lenient: Callable[[], bool] = lambda: False,
         recall: Callable[[str], ResolvedToken | None] = lambda _: None,
         asks_others: Callable[[], bool] = lambda: False,
+        on_write: Callable[[int], None] = lambda _: None,
     ) -> None:
         """Create the resolver.
 
@@ -178,11 +179,12 @@ class AclResolver:
             recall: On a server without a leader, resolves a secret ID from the data on disk.
             asks_others: Returns True while some permissions need a remote decision
                 (`deferred_authorizer.py`).
+            on_write: Notifies a caching `source` of an ACL write, with the index to catch up to.
         """
         self.denials = Denials(time.time)
         """The permissions that each token was denied."""
         self.denial_log = DenialLog(self.denials, time.monotonic)
-        self.recall = recall
+        self.recall, self._on_write = recall, on_write
         self._is_lenient, self._needs_remote_decisions = is_lenient, asks_others
         self._lenient: dict[str, ResolvedToken] = {}
         """Permissive wrappers by accessor ID, used while ACLs are not enforced."""
@@ -196,7 +198,9 @@ class AclResolver:
         """Cache: the token that shares the `agent_master` secret, and their combined permissions.
         """
         self.default = AgentTokenWatcher(lambda: self.find(tokens.default))
-        """The token for clients that cannot present one, such as DNS clients."""
+        """The token for clients that cannot present one."""
+        self.dns = AgentTokenWatcher(lambda: self.find(tokens.dns))
+        """The token for DNS queries."""
         self.agent = AgentTokenWatcher(lambda: self.find(tokens.agent))
         """The token for the agent's internal operations."""
 
@@ -207,7 +211,7 @@ class AclResolver:
 
     @property
     def default_authorizer(self) -> Authorizer | None:
-        """The authorizer for tokenless requests such as DNS queries. None if unresolved."""
+        """The authorizer for requests without a token. None if unresolved."""
         return self.default.authorizer
 
     def known(self, secret: str, *, of_agent: bool = False) -> ResolvedToken | None:
@@ -298,9 +302,18 @@ class AclResolver:
 
     def hide_by_default(self, need: RequiredAccess, operation: str) -> None:
         """Record that ACLs hid all results from a client that uses the default token."""
+        self._hide_from_watched(self.default, need, operation)
+
+    def hide_from_dns(self, need: RequiredAccess) -> None:
+        """Record that ACLs hid all results from a DNS client."""
+        self._hide_from_watched(self.dns, need, "a DNS query")
+
+    def _hide_from_watched(
+        self, watcher: AgentTokenWatcher, need: RequiredAccess, operation: str
+    ) -> None:
         self._has_hidden = True
-        if self.default.token is not None:
-            self.hide(self.default.token, need, operation)
+        if watcher.token is not None:
+            self.hide(watcher.token, need, operation)
 
     async def hide_from_token(self, secret: str, need: RequiredAccess, operation: str) -> None:
         """Record that ACLs hid all results from the client whose token has this secret ID."""
@@ -347,10 +360,18 @@ class AclResolver:
         finally:
             await self.refresh()
 
+    async def observe_write(self, index: int) -> None:
+        """Make an ACL write through this agent apply to all later requests.
+
+        `index` is the ACL index that local copies of tokens must reach, or 0 if it is unknown.
+        """
+        self._on_write(index)
+        await self.refresh()
+
     async def agent_token_ttls_s(self) -> dict[TokenKind, float]:
         """Return the seconds left for each expiring agent token, and 0 for an unknown token."""
         found = dict[TokenKind, float]()
-        for kind in (TokenKind.DEFAULT, TokenKind.AGENT, TokenKind.REPLICATION):
+        for kind in (TokenKind.DEFAULT, TokenKind.AGENT, TokenKind.DNS, TokenKind.REPLICATION):
             if not (secret := self.tokens.get(kind)):
                 continue
             try:
@@ -378,15 +399,18 @@ class AclResolver:
         if self._has_hidden:
             self._has_hidden = False
             self.default.notify()
+            self.dns.notify()
 
     def invalidate_agent_tokens(self) -> None:
         """Mark the agent tokens as unresolved. Call this when the token source changes."""
         self.default.unregister()
+        self.dns.unregister()
         self.agent.unregister()
 
     async def refresh(self) -> None:
-        """Resolve the default token and the agent token again."""
+        """Resolve the default, DNS and agent tokens again."""
         await self.default.refresh()
+        await self.dns.refresh()
         await self.agent.refresh()
 
     def _with_recovery(self, token: ResolvedToken) -> ResolvedToken:

@@ -1,7 +1,4 @@
-"""Parses ACL policies in Consul's HCL or JSON syntax into rules.
-
-Also generates the rules for service identities and node identities.
-"""
+"""Parses ACL policies in Consul's HCL or JSON syntax into rules."""
 
 import json
 import re
@@ -110,26 +107,6 @@ def _as_hcl(fields: Mapping[str, object]) -> Iterator[str]:
                 yield "}"
         else:
             yield f"{head} = {json.dumps(value)}"
-
-
-def service_rules(name: str) -> tuple[Rule, ...]:
-    """Return a service identity's rules: write the service and its proxy, read the catalog."""
-    identity = f"service identity {name}"
-    return (
-        Rule(Resource.SERVICE, name, False, AccessLevel.WRITE, identity),
-        Rule(Resource.SERVICE, f"{name}-sidecar-proxy", False, AccessLevel.WRITE, identity),
-        Rule(Resource.SERVICE, "", True, AccessLevel.READ, identity),
-        Rule(Resource.NODE, "", True, AccessLevel.READ, identity),
-    )
-
-
-def node_rules(name: str) -> tuple[Rule, ...]:
-    """Return a node identity's rules: write the node and read all services."""
-    identity = f"node identity {name}"
-    return (
-        Rule(Resource.NODE, name, False, AccessLevel.WRITE, identity),
-        Rule(Resource.SERVICE, "", True, AccessLevel.READ, identity),
-    )
 
 
 def _parse_hcl(text: str) -> Mapping[str, object]:

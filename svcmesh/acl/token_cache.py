@@ -18,7 +18,7 @@ from svcmesh.acl.resolver import AclUnavailableError, ResolvedToken
 from svcmesh.errors import DecodeError, SvcmeshError
 from svcmesh.lib.loop.bounded_dict import BoundedDict
 from svcmesh.lib.loop.tasks import SharedTasks
-from svcmesh.net.rpc import Address, Body, RpcPool
+from svcmesh.net.rpc import Address, Body, RpcError, RpcPool
 from svcmesh.net.rpc.packing import pack, typed_decoder
 
 METHOD: Final = "acl.bearer"
@@ -28,6 +28,8 @@ The body is ["secret" or "accessor", ID]. The response is [accessor, rules, mill
 or None if there is no such token. Accessor IDs are not secret, so a lookup by accessor returns only
 the service and node rules, which prepared queries need.
 """
+METHOD_AT_INDEX: Final = "acl.token-at-index"
+"""Like `METHOD`, but the server first applies a write. The body is [lookup, the write's index]."""
 SECRETS: Final = "acl.secrets"
 """RPC that returns secret IDs to a caller that may manage tokens.
 
@@ -37,6 +39,8 @@ SECRET, ACCESSOR = "secret", "accessor"
 FRESH_S: Final = 0.5
 STALE_RETRY_S: Final = 2.0
 """How long a stale entry is served without retrying after no server responded."""
+AFTER_WRITE_S: Final = 10.0
+"""How long after an ACL write through this agent its lookups insist on seeing that write."""
 ENTRIES_MAX: Final = 10_000
 """Maximum cached tokens. The least recently used are evicted first."""
 QUERY_TIMEOUT_S: Final = 2.0
@@ -58,6 +62,8 @@ class _CacheEntry(Struct):
     expires_at: float = inf
     """When the token expires, in `boot_time` seconds."""
     fresh_until: float = 0.0
+    write_count: int = 0
+    """The number of ACL writes through this agent that preceded the lookup."""
 
 
 def boot_time() -> float:
@@ -88,14 +94,25 @@ class TokenCache:
         self._joined = joined
         self._loop = asyncio.get_running_loop()
         self._entries: BoundedDict[_Key, _CacheEntry] = BoundedDict(ENTRIES_MAX)
-        self._in_flight = SharedTasks[_Key, ResolvedToken | None]()
+        self._in_flight = SharedTasks[tuple[_Key, int], ResolvedToken | None]()
+        self._write_count, self._written_index, self._written_at = 0, 0, -inf
+
+    def observe_write(self, index: int) -> None:
+        """Look tokens up again after an ACL write, in a state that has reached `index`."""
+        self._write_count += 1
+        self._written_index, self._written_at = max(index, self.index_min), self._loop.time()
+
+    @property
+    def index_min(self) -> int:
+        """The ACL index that lookups must reflect because of a recent write, or 0."""
+        if self._written_index and self._loop.time() - self._written_at >= AFTER_WRITE_S:
+            self._written_index = 0
+        return self._written_index
 
     def known(self, secret: str) -> ResolvedToken | None:
         """Return the token if the cache has a fresh entry for it, else None."""
         entry = self._entries.get((SECRET, secret))
-        if entry is None or entry.fresh_until <= self._loop.time():
-            return None
-        return entry.token
+        return entry.token if entry is not None and self._is_fresh(entry) else None
 
     async def find(self, secret: str) -> ResolvedToken | None:
         """Resolve a secret ID. If no server responds, fall back to a stale cache entry.
@@ -139,31 +156,46 @@ class TokenCache:
         entry = self._entries.get((SECRET, secret))
         return None if entry is None or entry.expires_at == inf else entry.expires_at - boot_time()
 
+    def _is_fresh(self, entry: _CacheEntry) -> bool:
+        return entry.write_count == self._write_count and entry.fresh_until > self._loop.time()
+
     async def _find(self, key: _Key) -> ResolvedToken | None:
         entry = self._entries.get(key)
-        if entry is not None and entry.fresh_until > self._loop.time():
+        if entry is not None and self._is_fresh(entry):
             return entry.token
-        return await asyncio.shield(self._in_flight.get_or_start(key, lambda: self._query(key)))
+        # A lookup that started before a write cannot serve a request that arrived after it.
+        count = self._write_count
+        query = self._in_flight.get_or_start((key, count), lambda: self._query(key, count))
+        return await asyncio.shield(query)
 
-    async def _query(self, key: _Key) -> ResolvedToken | None:
+    async def _query(self, key: _Key, write_count: int) -> ResolvedToken | None:
         if not self._servers():
             await self._joined()
         for server in self._servers()[:SERVERS_TRIED_MAX]:
             try:
-                answer = await self._calls.call(
-                    server, METHOD, list(key), timeout_s=QUERY_TIMEOUT_S
-                )
-                return self._store_untrusted(key, answer)
+                return self._store_untrusted(key, await self._call(server, key), write_count)
             except SvcmeshError:
                 # This server is unreachable or cannot resolve tokens now. Try the next.
                 continue
+        # Waiting for the servers again would only delay the requests that the replica can serve.
+        self._written_index = 0
         entry = self._entries.get(key)
         if entry is None or entry.token is None or boot_time() >= entry.expires_at:
             raise AclUnavailableError
-        entry.fresh_until = self._loop.time() + STALE_RETRY_S
+        entry.fresh_until, entry.write_count = self._loop.time() + STALE_RETRY_S, write_count
         return entry.token
 
-    def _store_untrusted(self, key: _Key, answer: Body) -> ResolvedToken | None:
+    async def _call(self, server: Address, key: _Key) -> Body:
+        if index := self.index_min:
+            # The server may be of an earlier release, or have no leader to catch up with.
+            with suppress(RpcError):
+                body = [list(key), index]
+                return await self._calls.call(
+                    server, METHOD_AT_INDEX, body, timeout_s=QUERY_TIMEOUT_S
+                )
+        return await self._calls.call(server, METHOD, list(key), timeout_s=QUERY_TIMEOUT_S)
+
+    def _store_untrusted(self, key: _Key, answer: Body, write_count: int) -> ResolvedToken | None:
         entry = self._entries.get(key) or _CacheEntry()
         match answer:
             case None:
@@ -179,7 +211,7 @@ class TokenCache:
                 entry.expires_at = boot_time() + left_ms / 1000 if left_ms else inf
             case _:
                 raise DecodeError("acl-bearer", "expected [accessor, rules, milliseconds left]")
-        entry.fresh_until = self._loop.time() + FRESH_S
+        entry.fresh_until, entry.write_count = self._loop.time() + FRESH_S, write_count
         self._entries[key] = entry
         return entry.token
 

@@ -13,6 +13,7 @@ import asyncio
 import logging
 import time
 from collections.abc import Collection, Iterator, Mapping
+from contextlib import suppress
 from typing import Final
 from zlib import crc32
 
@@ -20,7 +21,7 @@ import msgspec
 from msgspec import Struct
 
 from svcmesh.acl.authorizer import AccessLevel, Authorizer
-from svcmesh.acl.resolver import ResolvedToken
+from svcmesh.acl.resolver import AclUnavailableError, ResolvedToken
 from svcmesh.acl.server_sync import ServerSync
 from svcmesh.acl.token_cache import TokenCache, boot_time, unpack_rules_untrusted
 from svcmesh.acl.token_sync import METHOD, NOTHING, WAIT_S, ReplicatedToken, TokenUpdate, hash_of
@@ -139,6 +140,14 @@ class TokenReplica:
 
     def known(self, secret: str) -> ResolvedToken | None:
         """Return the token if it is in the replica or freshly cached, else None."""
+        return self._cache.known(secret) if self._is_behind else self._replicated(secret)
+
+    @property
+    def _is_behind(self) -> bool:
+        """Whether the replica lacks an ACL change that was made through this agent."""
+        return bool(index := self._cache.index_min) and self.revision[0] < index
+
+    def _replicated(self, secret: str) -> ResolvedToken | None:
         entry = self._found.get(secret)
         if entry is None:
             entry = self._entries.get(hash_of(secret))
@@ -153,7 +162,15 @@ class TokenReplica:
         Raises:
             AclUnavailableError: No server is reachable.
         """
-        return self.known(secret) or await self._cache.find(secret)
+        if (token := self.known(secret)) is not None:
+            return token
+        try:
+            return await self._cache.find(secret)
+        except AclUnavailableError:
+            # The replica may have been bypassed because it is behind.
+            if (token := self._replicated(secret)) is None:
+                raise
+            return token
 
     async def find_accessor(self, accessor: str) -> ResolvedToken | None:
         """Resolve an accessor ID, querying a server if needed. Return None if it does not exist.
@@ -163,6 +180,9 @@ class TokenReplica:
         """
         digest = self._accessors.get(accessor)
         token = None if digest is None else self._resolved_token(self._entries[digest])
+        if token is not None and self._is_behind:
+            with suppress(AclUnavailableError):
+                return await self._cache.find_accessor(accessor)
         return token or await self._cache.find_accessor(accessor)
 
     def secret_of(self, accessor: str) -> str | None:

@@ -76,15 +76,14 @@ class AccessControl:
 
         name, to_servers = at_start.node_name, self.to_servers
         source: TokenSource | None = store.tokens
+        cache: TokenCache | None = None
         if source is None:
             default = default_access(at_start)
+            cache = TokenCache(
+                calls, servers.addresses, default=default, joined=lambda: readiness.wait(JOINING_S)
+            )
             source = self._replica = TokenReplica(
-                TokenCache(
-                    calls,
-                    servers.addresses,
-                    default=default,
-                    joined=lambda: readiness.wait(JOINING_S),
-                ),
+                cache,
                 to_servers,
                 disk,
                 datacenter=at_start.datacenter,
@@ -99,6 +98,7 @@ class AccessControl:
             node_name=name,
             is_lenient=is_lenient,
             recall=recall,
+            on_write=(lambda _: None) if cache is None else cache.observe_write,
             asks_others=lambda: self.is_consul_authoritative,
         )
         if coexistence is not None:

@@ -18,6 +18,7 @@ from msgspec.structs import replace
 from svcmesh.acl.agent_tokens import TokenKind, TokenReplacedError
 from svcmesh.acl.authorizer import AccessLevel, RequiredAccess, Resource
 from svcmesh.acl.records import (
+    GLOBAL_READ_ONLY,
     KINDS,
     Policy,
     Role,
@@ -78,6 +79,7 @@ OPERATION: Final = "ACL replication to another datacenter"
 
 Key = tuple[str, str]
 """A record's kind and ID."""
+_READ_ONLY: Final[Key] = ("policy", GLOBAL_READ_ONLY)
 
 
 class AclReplicationEndpoint:
@@ -249,7 +251,8 @@ class AclReplicator:
         index, remote = _digests_untrusted(answer)
         part = await self._store.access.read()
         local = await run_sliced(_digests(part))
-        deleted = [key for key in local if key not in remote]
+        # A primary datacenter of an earlier release lacks the built-in read-only policy.
+        deleted = [key for key in local if key not in remote and key != _READ_ONLY]
         for kind in KINDS:
             if ids := [id_ for record_kind, id_ in deleted if record_kind == kind]:
                 await self._store.service.write(CommandKind.ACCESS_DELETE, [kind, ids])

@@ -56,6 +56,7 @@ def create_coexistence(
         check=lambda record: local_check_json(at_start.node_name, record),
         agent_token=lambda: at_start.consul.token or tokens.agent,
         default_token=lambda: tokens.default,
+        config_file_token=lambda: tokens.config_file,
         place=lambda: coordinate_json(lan.pool.gossip.coordinate()),
         members=lan.pool.present_count,
         expect_no_peers=partial(catalog.expect_no_peers, any_more=True),

@@ -1,5 +1,6 @@
 """`/v1/agent/token/...`: sets the agent's ACL tokens at runtime."""
 
+import logging
 from typing import Final
 
 from svcmesh.acl.agent_tokens import TokenKind
@@ -9,9 +10,12 @@ from svcmesh.api.common.authorization import Permission, authorizer_of, denied
 from svcmesh.api.common.endpoints import DcForwarding, Endpoints
 from svcmesh.api.common.permissions import local_node_name
 from svcmesh.api.components import Call
+from svcmesh.config.settings.acl import CONFIG_FILE_TOKEN_UNUSED
 from svcmesh.net.http.bodies import read_fields
 from svcmesh.net.http.messages import ApiError, Response
 from svcmesh.net.http.responses import empty_response
+
+logger = logging.getLogger("acl")
 
 _KINDS: Final = {
     **{kind.value: kind for kind in TokenKind},
@@ -19,6 +23,7 @@ _KINDS: Final = {
     "acl_agent_token": TokenKind.AGENT,
     "acl_agent_master_token": TokenKind.AGENT_MASTER,
     "agent_recovery": TokenKind.AGENT_MASTER,
+    "dns_token": TokenKind.DNS,
     "acl_replication_token": TokenKind.REPLICATION,
 }
 """Agent token types by name, including the names in older and newer Consul versions."""
@@ -48,4 +53,6 @@ async def put(call: Call) -> Response:
     secret = fields.string("Token")
     fields.finish()
     await resolver.set_agent_token(kind, secret)
+    if kind is TokenKind.CONFIG_FILE and secret and not resolver.asks_others:
+        logger.info("the agent token %s %s", kind, CONFIG_FILE_TOKEN_UNUSED)
     return empty_response()

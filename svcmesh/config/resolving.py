@@ -26,6 +26,7 @@ from svcmesh.config.network import (
 )
 from svcmesh.config.security import server_tls_gaps
 from svcmesh.config.setting import build, settings_of
+from svcmesh.config.settings.acl import CONFIG_FILE_TOKEN_UNUSED
 from svcmesh.config.settings.agent import BY_PATH, LOG_LEVELS, AgentConfig, Origin
 from svcmesh.config.settings.dns import TTL
 from svcmesh.config.settings.listeners import IpNetwork, Ports
@@ -203,6 +204,7 @@ class Resolver:
             "values": self._values.all,
         }
         self._warn_about_shared_secrets()
+        self._warn_about_unused_token()
         config: AgentConfig = build(
             AgentConfig, self._values.all, resolved | {"warnings": (*warnings, *self._warnings)}
         )
@@ -335,8 +337,13 @@ class Resolver:
             )
         return policy
 
+    def _warn_about_unused_token(self) -> None:
+        key = "acl.tokens.config_file_service_registration"
+        if self._values.text(key) and not self._values.texts("consul.servers"):
+            self._warnings.append(f"{key} {CONFIG_FILE_TOKEN_UNUSED}")
+
     def _warn_about_shared_secrets(self) -> None:
-        names = ("master", "agent_master", "agent", "default", "replication")
+        names = ("master", "agent_master", "agent", "default", "replication", "dns")
         secrets = {name: self._values.text(f"acl.tokens.{name}") for name in names}
         for name in ("master", "agent_master"):
             duplicates = [other for other in names if secrets[other] == secrets[name]]

@@ -25,18 +25,18 @@ class DnsReadiness:
         self._catalog, self._resolver = catalog, resolver
         self._waiting = 0
         self._acl_changed = asyncio.Event()
-        """Set when the permissions of the agent's default token may have changed."""
+        """Set when the permissions of the agent's DNS token may have changed."""
         self._unready_since: float | None = None
 
     def is_ready(self) -> bool:
-        """Return True if the catalog has synced and the default ACL token, if any, resolves.
+        """Return True if the catalog has synced and the ACL token for DNS, if any, resolves.
 
         If the token is unresolved or has expired, names that exist would get NXDOMAIN, which
         resolvers would cache.
         """
         resolver = self._resolver
         is_ready = self._catalog.is_ready and (
-            resolver is None or resolver.default_authorizer not in (None, UNKNOWN.authorizer)
+            resolver is None or resolver.dns.authorizer not in (None, UNKNOWN.authorizer)
         )
         if is_ready:
             self._unready_since = None

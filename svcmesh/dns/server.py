@@ -29,8 +29,8 @@ class ExternalSource(Protocol):
     def wrap_calls(self, remote: Calls) -> Calls:
         """Return the transport to use instead of `remote` for lookups in other datacenters."""
 
-    def wrap_directory(self, local: CatalogDirectory) -> Directory:
-        """Return the directory to use instead of `local` for lookups in this datacenter."""
+    def wrap_directory(self, local: CatalogDirectory, token: Callable[[], str]) -> Directory:
+        """Return the directory to use instead of `local`, which sends `token` with its requests."""
 
     def listen(self, on_change: Callable[[], None]) -> None:
         """Call `on_change` whenever cached results must be discarded."""
@@ -55,12 +55,12 @@ class DnsRuntime:
             catalog: The nodes and services to serve.
             queries: Executes prepared queries.
             remote: The RPC client for other datacenters.
-            resolver: Resolves the default ACL token. None if ACLs are disabled.
+            resolver: Resolves the ACL token for DNS. None if ACLs are disabled.
             external: Resolves some names instead of the catalog.
         """
         self._config, self._resolver = config, resolver
         self._readiness = DnsReadiness(catalog.readiness, resolver)
-        token = None if resolver is None else lambda: resolver.tokens.default
+        token = None if resolver is None else lambda: resolver.tokens.dns
         if external is not None:
             remote = external.wrap_calls(remote)
         self.others = RemoteNames(
@@ -87,7 +87,7 @@ class DnsRuntime:
         )
         directory: Directory = self._directory
         if external is not None:
-            directory = external.wrap_directory(self._directory)
+            directory = external.wrap_directory(self._directory, token or str)
             external.listen(self._invalidate_caches)
         self._server = DnsServer(
             directory,
@@ -97,7 +97,7 @@ class DnsRuntime:
         )
         self._addresses = [Address(host, config.ports.dns) for host in config.dns_addrs]
         if resolver is not None:
-            resolver.listen(self._invalidate_caches)
+            resolver.dns.listen(self._invalidate_caches)
 
     def _invalidate_caches(self) -> None:
         self._readiness.notify_acl_change()
@@ -106,12 +106,12 @@ class DnsRuntime:
 
     def _report_denial(self, missing: RequiredAccess) -> None:
         if self._resolver is not None:
-            self._resolver.hide_by_default(missing, "a DNS query")
+            self._resolver.hide_from_dns(missing)
 
     @property
     def _authorizer(self) -> Authorizer | None:
-        """The permissions for all DNS queries: the default token's, or None if unresolved."""
-        return EVERYTHING if self._resolver is None else self._resolver.default_authorizer
+        """The permissions for all DNS queries: the DNS token's, or None if unresolved."""
+        return EVERYTHING if self._resolver is None else self._resolver.dns.authorizer
 
     async def start(self) -> None:
         """Listen on the configured DNS addresses, over UDP and TCP.

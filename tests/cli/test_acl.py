@@ -113,7 +113,11 @@ Service Identities:
         (("token", "create"), "Cannot create a token without specifying -policy-name"),
         (("role", "create", "-name=a"), "Cannot create a role without specifying -policy-name"),
         (("policy", "create"), "Missing required '-name' flag"),
-        (("token", "read"), "Must specify the -id parameter"),
+        (("token", "read"), "Must specify the -accessor-id parameter"),
+        (("token", "create", "-name=a"), "-name is not supported"),
+        (("token", "create", "-var=name:a"), "-var requires the name of a templated policy"),
+        (("token", "create", "-templated-policy=a", "-templated-policy-file=b"), "Cannot combine"),
+        (("templated-policy", "preview"), "Specify either -name"),
         (("token", "create", "-node-identity=n1"), "expected NODE:DATACENTER"),
         (("set-agent-token", "cheese", "x"), "Unknown token type"),
         (("set-agent-token", "default"), "Error! Missing TOKEN argument"),
@@ -197,3 +201,46 @@ def test_repeated_bootstrap_explains_how_to_reset(run: Run, api: StubApi) -> Non
     assert denial in first
     assert "write 13 into" in second
     assert "the leader (10.0.0.1:8300), and" in second
+
+
+WEB = {"TemplateName": "builtin/service", "TemplateVariables": {"name": "web"}}
+DNS = {"TemplateName": "builtin/dns"}
+
+
+@pytest.mark.parametrize(
+    ("flags", "policies", "templates"),
+    [
+        (("-id=" + ACCESSOR,), [], [WEB]),
+        (("-accessor-id=" + ACCESSOR,), ["app-read"], [WEB]),
+        (("-accessor-id=" + ACCESSOR, "-policy-name=b"), ["b"], [WEB]),
+        (("-id=" + ACCESSOR, "-append-policy-name=b"), ["app-read", "b"], [WEB]),
+        (("-id=" + ACCESSOR, "-append-templated-policy=builtin/dns"), ["app-read"], [WEB, DNS]),
+        (("-id=" + ACCESSOR, "-replace-templated-policy=builtin/dns"), ["app-read"], [DNS]),
+    ],
+)
+def test_token_update_keeps_replaces_or_extends_lists(
+    run: Run, api: StubApi, flags: tuple[str, ...], policies: list[str], templates: list[object]
+) -> None:
+    api.answer(f"/v1/acl/token/{ACCESSOR}", {**TOKEN, "TemplatedPolicies": [WEB]})
+    result = run("acl", "token", "update", *flags)
+    assert "Templated Policies:\n   builtin/service\n      Name: web\n" in result.out
+    body = api.requests[-1].body
+    assert [link["Name"] for link in body["Policies"]] == policies
+    assert body["TemplatedPolicies"] == templates
+
+
+def test_templated_policies_are_read_from_a_file(run: Run, api: StubApi, tmp_path: Path) -> None:
+    api.answer("/v1/acl/role", ROLE)
+    path = tmp_path / "templates.hcl"
+    path.write_text(
+        'TemplatedPolicy "builtin/service" { name = "web" }\nTemplatedPolicy "builtin/dns" {}'
+    )
+    assert run("acl", "role", "create", "-name=a", f"-templated-policy-file={path}").status == 0
+    assert api.requests[-1].body == {"Name": "a", "TemplatedPolicies": [WEB, DNS]}
+
+
+def test_bootstrap_sends_the_secret_in_a_file(run: Run, api: StubApi, tmp_path: Path) -> None:
+    api.answer("/v1/acl/bootstrap", TOKEN)
+    (tmp_path / "secret").write_text(f" {TOKEN['SecretID']}\n")
+    assert run("acl", "bootstrap", str(tmp_path / "secret")).status == 0
+    assert api.requests[-1].body == {"BootstrapSecret": TOKEN["SecretID"]}

@@ -34,6 +34,8 @@ QUERYING_COMMANDS = (
     "acl policy update -name=p", "acl role create -name=r -policy-name=p",
     "acl role delete -name=r", "acl role list", "acl role read -name=r", "acl role update -name=r",
     "acl set-agent-token agent x", "acl token clone -id=1", "acl token create -policy-name=p",
+    "acl templated-policy list", "acl templated-policy preview -name=t",
+    "acl templated-policy read -name=t",
     "acl token delete -id=1", "acl token list", "acl token read -self", "acl token update -id=1",
     "catalog datacenters", "catalog nodes", "catalog services", "catalog services -node=n",
     "catalog services -global", "changes", "config delete -kind=k -name=n", "config list -kind=k",

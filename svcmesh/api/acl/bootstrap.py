@@ -8,14 +8,16 @@ from typing import Final
 from uuid import uuid4
 
 from svcmesh.acl.records import GLOBAL_MANAGEMENT, Token, encode_record
+from svcmesh.api.acl.records import read_optional_body
 from svcmesh.api.acl.tokens import token_response
 from svcmesh.api.common.parameters import check_datacenter
+from svcmesh.api.common.store_reads import uuid_problem
 from svcmesh.api.components import Call
 from svcmesh.lib.files import STATE_FILE, read_limited
 from svcmesh.lib.loop.threads import in_thread
 from svcmesh.lib.text_decoding import decode_text
 from svcmesh.net.http.messages import ApiError, Response
-from svcmesh.store.state import CommandKind
+from svcmesh.store.state import AclComponent, CommandKind
 
 logger = logging.getLogger("acl")
 
@@ -43,7 +45,7 @@ async def bootstrap(call: Call) -> Response:
             raise ApiError(500, f"Invalid bootstrap reset index {details}")
     token = Token(
         str(uuid4()),
-        str(uuid4()),
+        await _chosen_secret(call, acls) or str(uuid4()),
         "Bootstrap Token (Global Management)",
         policies=(GLOBAL_MANAGEMENT,),
         created_ns_utc=time.time_ns(),
@@ -61,6 +63,26 @@ async def bootstrap(call: Call) -> Response:
     return await token_response(
         call, acls, acls.get(Token, token.id) or token, {"ID": token.secret}
     )
+
+
+async def _chosen_secret(call: Call, acls: AclComponent) -> str:
+    """Return the `BootstrapSecret` in the request body, or "" if there is none.
+
+    Raises:
+        ApiError: 400 if the secret cannot be used. The message does not contain it.
+    """
+    fields = await read_optional_body(call, "Request decode failed")
+    secret = fields.string("BootstrapSecret")
+    fields.finish()
+    if not secret:
+        return ""
+    if uuid_problem(secret) or [len(part) for part in secret.split("-")] != [8, 4, 4, 4, 12]:
+        raise ApiError(400, "Bad request: BootstrapSecret is not a valid UUID")
+    if secret.replace("-", "").startswith(24 * "0"):
+        raise ApiError(400, "Bad request: BootstrapSecret starts with 24 zeros, which is reserved")
+    if acls.has_token_id(secret):
+        raise ApiError(400, "Bad request: BootstrapSecret is already in use")
+    return secret
 
 
 def _reset_index(path: Path) -> int:

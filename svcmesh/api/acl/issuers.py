@@ -1,33 +1,62 @@
 """JWT issuers' public keys, taken from the auth method or fetched via JWKS or OIDC discovery."""
 
+import asyncio
 import json
+import logging
 import ssl
 import time
-from functools import partial
+from math import inf
 from typing import Any, Final
 from urllib.parse import urlsplit
-
-from msgspec import Struct
 
 from svcmesh.acl.logins import LoginConfig, LoginError, load_key
 from svcmesh.lib.loop.bounded_dict import BoundedDict
 from svcmesh.lib.loop.threads import in_thread
 from svcmesh.lib.redaction import redact_url
-from svcmesh.net.http.singleflight import SingleFlight
+
+logger = logging.getLogger("acl")
 
 FRESH_S: Final = 300.0
-"""How long fetched keys are cached."""
-REFETCH_S_MIN: Final = 10.0
-"""The minimum age at which keys are fetched again after they fail to verify a JWT."""
+"""How long fetched keys are used before they are fetched again."""
+RETRY_S: Final = 30.0
+"""How long older keys are used after a failed attempt to fetch them again."""
+REFETCH_S_MIN: Final = 1.0
+"""Minimum time between two fetches from one issuer. Logins wait for the next fetch."""
 TIMEOUT_S: Final = 5.0
 ANSWER_BYTES_MAX: Final = 1024 * 1024
 CACHED_ISSUERS_MAX: Final = 100
 DISCOVERY: Final = "/.well-known/openid-configuration"
 
 
-class _CachedKeys(Struct, frozen=True):
-    keys: list[Any]
-    fetched_at: float
+class _Issuer:
+    """One issuer's cached keys, and the fetch that will replace them."""
+
+    def __init__(self) -> None:
+        self.keys: list[Any] | None = None
+        self.fresh_until = self._started_at = -inf
+        self._running = asyncio.Lock()
+        self._next: asyncio.Task[list[Any]] | None = None
+        """The fetch that has not sent its request yet, which all new callers share."""
+
+    async def fetch(self, config: LoginConfig) -> list[Any]:
+        """Return keys that were requested from the issuer after this call began.
+
+        Raises:
+            LoginError: The keys cannot be fetched. The cached keys are unchanged.
+        """
+        if self._next is None:
+            self._next = asyncio.create_task(self._fetch_in_turn(config))
+            # Mark a failure as retrieved, because all callers may have disconnected.
+            self._next.add_done_callback(lambda task: task.cancelled() or task.exception())
+        return await asyncio.shield(self._next)
+
+    async def _fetch_in_turn(self, config: LoginConfig) -> list[Any]:
+        async with self._running:
+            await asyncio.sleep(max(0.0, self._started_at + REFETCH_S_MIN - time.monotonic()))
+            self._next, self._started_at = None, time.monotonic()
+            keys = self.keys = await in_thread(lambda: _fetch_keys(config))
+            self.fresh_until = time.monotonic() + FRESH_S
+            return keys
 
 
 _Source = tuple[str, str]
@@ -38,14 +67,13 @@ class IssuerKeys:
     """Fetches and caches the public keys of JWT issuers."""
 
     def __init__(self) -> None:
-        self._cache: BoundedDict[_Source, _CachedKeys] = BoundedDict(CACHED_ISSUERS_MAX)
-        self._fetching = SingleFlight[list[Any]]()
-        """Shares one fetch per issuer among concurrent logins."""
+        self._issuers: BoundedDict[_Source, _Issuer] = BoundedDict(CACHED_ISSUERS_MAX)
 
     async def of(self, config: LoginConfig, *, refresh: bool = False) -> list[Any]:
         """Return the public keys that verify JWTs for an auth method.
 
-        `refresh` fetches them again unless they were fetched in the last `REFETCH_S_MIN` seconds.
+        `refresh` fetches them again. Otherwise cached keys are used while they are fresh, and
+        also while the issuer is unreachable.
 
         Raises:
             LoginError: The keys cannot be loaded or fetched.
@@ -56,17 +84,17 @@ class IssuerKeys:
             config.jwks_url or config.oidc_discovery_url,
             config.jwks_ca_cert or config.oidc_discovery_ca_cert,
         )
-        cached = self._cache.get(source)
-        if cached is not None and time.monotonic() - cached.fetched_at < (
-            REFETCH_S_MIN if refresh else FRESH_S
-        ):
-            return cached.keys
-        return await self._fetching.get(source, None, partial(self._fetch, source, config))
-
-    async def _fetch(self, source: _Source, config: LoginConfig) -> list[Any]:
-        keys = await in_thread(lambda: _fetch_keys(config))
-        self._cache[source] = _CachedKeys(keys, time.monotonic())
-        return keys
+        issuer = self._issuers[source] = self._issuers.get(source) or _Issuer()
+        if refresh or issuer.keys is None:
+            return await issuer.fetch(config)
+        if time.monotonic() >= issuer.fresh_until:
+            # Other logins use the cached keys during this attempt, and for a while if it fails.
+            issuer.fresh_until = time.monotonic() + RETRY_S
+            try:
+                return await issuer.fetch(config)
+            except LoginError as error:
+                logger.warning("using the cached keys of a JWT issuer: %s", error)
+        return issuer.keys
 
 
 def _fetch_keys(config: LoginConfig) -> list[Any]:
@@ -91,6 +119,7 @@ def _fetch_keys(config: LoginConfig) -> list[Any]:
 
 
 def _fetch(url: str, ca_cert: str) -> dict[str, Any]:
+    from http.client import HTTPException
     from urllib.error import URLError
     from urllib.request import urlopen
 
@@ -109,7 +138,7 @@ def _fetch(url: str, ca_cert: str) -> dict[str, Any]:
         context.verify_flags &= ~ssl.VERIFY_X509_STRICT
         with urlopen(url, timeout=TIMEOUT_S, context=context) as response:  # noqa: S310 -- as above
             document = json.loads(response.read(ANSWER_BYTES_MAX))
-    except (OSError, ValueError) as error:
+    except (OSError, ValueError, HTTPException) as error:
         reason = error.reason if type(error) is URLError else error
         raise LoginError(f"fetching keys: {redact_url(url)}: {reason}") from None
     if not isinstance(document, dict):

@@ -1,19 +1,18 @@
 """Parsing and rendering of the policies, roles and identities linked to a role or token."""
 
-import re
 from collections.abc import Iterable
 from typing import Final, TypeVar
 
 from msgspec import Struct
 from msgspec.structs import replace
 
-from svcmesh.acl.records import NodeIdentity, Policy, Role, ServiceIdentity, Token
+from svcmesh.acl.records import NodeIdentity, Policy, Role, ServiceIdentity, TemplatedPolicy, Token
+from svcmesh.acl.templates import IDENTITY, TEMPLATES, template_problem
 from svcmesh.api.common.store_reads import uuid_problem
 from svcmesh.lib.golang.json_fields import JsonFields
 from svcmesh.net.http.messages import ApiError
 from svcmesh.store.state import AclComponent
 
-IDENTITY: Final = re.compile(r"[a-z0-9]([a-z0-9_-]{0,254}[a-z0-9])?")
 INVALID_NAME: Final = "has an invalid name. Only alphanumeric characters, '-' and '_' are allowed"
 
 K = TypeVar("K", Policy, Role)
@@ -34,6 +33,7 @@ class Grants(Struct, frozen=True):
     roles: tuple[Link, ...]
     services: tuple[ServiceIdentity, ...]
     nodes: tuple[NodeIdentity, ...]
+    templates: tuple[TemplatedPolicy, ...]
 
 
 def read_grants(fields: JsonFields, holder: str, *, is_local: bool = False) -> Grants:
@@ -50,6 +50,7 @@ def read_grants(fields: JsonFields, holder: str, *, is_local: bool = False) -> G
         _links(fields, "Roles") if holder == "token" else (),
         _services(fields, holder, is_local=is_local),
         _nodes(fields, holder),
+        _templates(fields, holder, is_local=is_local),
     )
 
 
@@ -59,10 +60,12 @@ def with_grants(acls: AclComponent, holder: H, grants: Grants) -> H:
     Raises:
         ApiError: 500 if a linked policy or role does not exist.
     """
-    found = {"policies": _find(acls, Policy, grants.policies)}
+    found: dict[str, object] = {"policies": _find(acls, Policy, grants.policies)}
     if isinstance(holder, Token):
         found["roles"] = _find(acls, Role, grants.roles)
-    return replace(holder, services=grants.services, nodes=grants.nodes, **found)
+    return replace(
+        holder, services=grants.services, nodes=grants.nodes, templates=grants.templates, **found
+    )
 
 
 def _find(acls: AclComponent, kind: type[K], links: Iterable[Link]) -> tuple[str, ...]:
@@ -102,6 +105,28 @@ def grants_json(acls: AclComponent, holder: Role | Token) -> dict[str, object]:
             {"NodeName": identity.node, "Datacenter": identity.datacenter}
             for identity in holder.nodes
         ],
+        "TemplatedPolicies": [_template_json(use) for use in holder.templates],
+    }
+    return {name: value for name, value in fields.items() if value}
+
+
+def read_variable(fields: JsonFields, key: str) -> str:
+    """Read the variables of a templated policy from the field `key`. Return `name`, or ""."""
+    variables = fields.nested(key)
+    if variables is None:
+        return ""
+    name = variables.string("Name")
+    variables.finish()
+    return name
+
+
+def _template_json(use: TemplatedPolicy) -> dict[str, object]:
+    template = TEMPLATES.get(use.template)
+    fields = {
+        "TemplateID": template and template.id,
+        "TemplateName": use.template,
+        "TemplateVariables": use.variable and {"name": use.variable},
+        "Datacenters": use.datacenters,
     }
     return {name: value for name, value in fields.items() if value}
 
@@ -133,16 +158,41 @@ def _services(fields: JsonFields, holder: str, *, is_local: bool) -> tuple[Servi
             raise ApiError(500, f'Service identity "{name}" {text}')
         if not IDENTITY.fullmatch(name):
             raise ApiError(500, f'Service identity "{name}" {INVALID_NAME}')
-        if (before := found.get(name)) is not None:
-            # An identity without a datacenter list already covers all datacenters.
-            everywhere = not (before and datacenters)
-            datacenters = () if everywhere else tuple(sorted({*before, *datacenters}))
-        found[name] = datacenters
-    return tuple(ServiceIdentity(name, found[name]) for name in sorted(found))
+        found[name] = _merged(found.get(name), datacenters)
+    return tuple(ServiceIdentity(*pair) for pair in found.items())
+
+
+def _templates(fields: JsonFields, holder: str, *, is_local: bool) -> tuple[TemplatedPolicy, ...]:
+    found: dict[tuple[str, str], tuple[str, ...]] = {}
+    for given in fields.nested_list("TemplatedPolicies"):
+        if given is None:
+            continue
+        name, id_ = given.string("TemplateName"), given.string("TemplateID")
+        variable = read_variable(given, "TemplateVariables")
+        datacenters = given.strings("Datacenters")
+        given.finish()
+        if not name:
+            raise ApiError(500, f"Templated policy is missing the TemplateName on this {holder}")
+        if problem := template_problem(name, variable):
+            raise ApiError(500, f"Invalid TemplatedPolicies: {problem}")
+        if id_ not in ("", TEMPLATES[name].id):
+            raise ApiError(500, f'Templated policy "{name}" does not have the TemplateID "{id_}"')
+        if is_local and datacenters:
+            text = "cannot specify a list of datacenters on a local token"
+            raise ApiError(500, f'Templated policy "{name}" {text}')
+        found[name, variable] = _merged(found.get((name, variable)), datacenters)
+    return tuple(TemplatedPolicy(*key, datacenters) for key, datacenters in found.items())
+
+
+def _merged(before: tuple[str, ...] | None, datacenters: tuple[str, ...]) -> tuple[str, ...]:
+    """Combine the datacenters of duplicate entries. An empty list already covers all of them."""
+    if before is None or before == datacenters:
+        return datacenters
+    return tuple(sorted({*before, *datacenters})) if before and datacenters else ()
 
 
 def _nodes(fields: JsonFields, holder: str) -> tuple[NodeIdentity, ...]:
-    found: set[tuple[str, str]] = set()
+    found: dict[NodeIdentity, None] = {}
     for given in fields.nested_list("NodeIdentities"):
         if given is None:
             continue
@@ -154,5 +204,5 @@ def _nodes(fields: JsonFields, holder: str) -> tuple[NodeIdentity, ...]:
             raise ApiError(500, f"Node identity is missing the datacenter field on this {holder}")
         if not IDENTITY.fullmatch(identity.node):
             raise ApiError(500, f'Node identity "{identity.node}" {INVALID_NAME}')
-        found.add((identity.node, identity.datacenter))
-    return tuple(NodeIdentity(*pair) for pair in sorted(found))
+        found[identity] = None
+    return tuple(found)

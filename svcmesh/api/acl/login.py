@@ -11,14 +11,16 @@ from svcmesh.acl.logins import (
     LoginConfig,
     LoginError,
     LoginIdentity,
+    UnknownKeyError,
     identify,
     load_libraries,
     read_config,
 )
 from svcmesh.acl.records import AuthMethod, Token
+from svcmesh.acl.resolver import NOT_FOUND
 from svcmesh.api.acl.binding import evaluate_rules
 from svcmesh.api.acl.issuers import IssuerKeys
-from svcmesh.api.acl.records import NotFoundError, delete, write
+from svcmesh.api.acl.records import TENANTS, delete, write
 from svcmesh.api.acl.tokens import own_token, token_response
 from svcmesh.api.components import Call
 from svcmesh.net.http.bodies import read_fields
@@ -33,17 +35,17 @@ async def login(issuers: IssuerKeys, call: Call) -> Response:
     fields = await read_fields(call.request, failed="Bad request: Failed to decode request body")
     name, jwt = fields.string("AuthMethod"), fields.string("BearerToken")
     meta = fields.strings_map("Meta")
+    fields.reject_unsupported(TENANTS)
     fields.finish()
     method = (await call.components.store.access.read()).named(AuthMethod, name)
     if method is None:
-        raise NotFoundError
+        raise ApiError(403, NOT_FOUND)
     await asyncio.to_thread(load_libraries)
     try:
         config = read_config(method.config)
         identity = await _identify(issuers, jwt, config)
     except LoginError as error:
-        logger.info("login with auth method %s denied: %s", method.name, error)
-        raise ApiError(403, f"Permission denied: {error}") from None
+        raise _denied(method, error) from None
     meta_suffix = ""
     if meta:
         text = json.dumps(meta, separators=(",", ":"), ensure_ascii=False, sort_keys=True)
@@ -51,16 +53,21 @@ async def login(issuers: IssuerKeys, call: Call) -> Response:
     now_ns = time.time_ns()
 
     def compose(acls: AclComponent) -> Token:
-        bindings = evaluate_rules(
-            acls, method, identity, datacenter=call.components.config.datacenter
-        )
-        if not (bindings.roles or bindings.services or bindings.nodes):
+        try:
+            bindings = evaluate_rules(
+                acls, method, identity, datacenter=call.components.config.datacenter
+            )
+        except LoginError as error:
+            raise _denied(method, error) from None
+        if bindings.is_empty:
             raise ApiError(403, "Permission denied: no binding rule matches this login")
         return Token(
             str(uuid4()),
             str(uuid4()),
             f"token created via login{meta_suffix}",
+            policies=bindings.policies,
             roles=bindings.roles,
+            templates=bindings.templates,
             services=bindings.services,
             nodes=bindings.nodes,
             is_local=not method.makes_global,
@@ -77,7 +84,12 @@ async def logout(call: Call) -> Response:
     token = own_token(call, await call.components.store.access.read())
     if not token.auth_method:
         raise ApiError(403, "Permission denied: only a token from a login can log out")
-    return await delete(call, "token", token.id)
+    return await delete(call, "token", token.id, missing_ok=True)
+
+
+def _denied(method: AuthMethod, error: LoginError) -> ApiError:
+    logger.info("login with auth method %s denied: %s", method.name, error)
+    return ApiError(403, f"Permission denied: {error}")
 
 
 async def _identify(issuers: IssuerKeys, jwt: str, config: LoginConfig) -> LoginIdentity:
@@ -86,13 +98,11 @@ async def _identify(issuers: IssuerKeys, jwt: str, config: LoginConfig) -> Login
     Raises:
         LoginError: The JWT is invalid, or the issuer's keys cannot be fetched.
     """
-    has_static_keys = bool(config.jwt_validation_pub_keys)
-    keys = await issuers.of(config)
     check = partial(identify, jwt, config, now_utc=time.time())
+    keys = await issuers.of(config)
     try:
         return await asyncio.to_thread(check, keys)
-    except LoginError:
-        refreshed = keys if has_static_keys else await issuers.of(config, refresh=True)
-        if refreshed is keys:
+    except UnknownKeyError:
+        if config.jwt_validation_pub_keys:
             raise
-    return await asyncio.to_thread(check, refreshed)
+    return await asyncio.to_thread(check, await issuers.of(config, refresh=True))

@@ -11,6 +11,7 @@ from svcmesh.acl.records import AuthMethod, BindingRule
 from svcmesh.api.acl import records
 from svcmesh.api.acl.binding import BindingError, check_rule
 from svcmesh.api.acl.issuers import IssuerKeys
+from svcmesh.api.acl.links import read_variable
 from svcmesh.api.acl.tokens import TTL_S_MAX, TTL_S_MIN
 from svcmesh.api.components import Call
 from svcmesh.lib.golang.formats import duration_string
@@ -37,7 +38,8 @@ async def get_method(call: Call) -> Response:
     """Return the auth method named in the path."""
     acls = await records.read(call)
     method = acls.named(AuthMethod, records.in_path(call, "auth method name"))
-    return await records.read_response(call, acls, None if method is None else _json(method))
+    method = records.found(acls, "auth method", method)
+    return await records.read_response(call, acls, _json(method))
 
 
 async def put_method(issuers: IssuerKeys, call: Call) -> Response:
@@ -55,6 +57,7 @@ async def put_method(issuers: IssuerKeys, call: Call) -> Response:
         fields.string("TokenLocality"),
         _object(fields.raw("Config")),
     )
+    fields.reject_unsupported({"token names": ("TokenNameFormat",)})
     records.finish(fields)
     records.check_name("Auth Method", given.name)
     await asyncio.to_thread(load_libraries)
@@ -109,8 +112,8 @@ async def list_rules(call: Call) -> Response:
 async def get_rule(call: Call) -> Response:
     """Return the binding rule whose ID is in the path."""
     acls = await records.read(call)
-    rule = acls.get(BindingRule, _rule_id(call))
-    return await records.read_response(call, acls, None if rule is None else _rule_json(rule))
+    rule = records.found(acls, "binding rule", acls.get(BindingRule, _rule_id(call)))
+    return await records.read_response(call, acls, _rule_json(rule))
 
 
 async def put_rule(call: Call) -> Response:
@@ -124,6 +127,7 @@ async def put_rule(call: Call) -> Response:
         fields.string("BindName"),
         fields.string("Selector"),
         fields.string("Description"),
+        bind_variable=read_variable(fields, "BindVars"),
     )
     records.finish(fields)
     if id_ and id_.lower() != given.id:
@@ -173,6 +177,9 @@ async def delete_rule(call: Call) -> Response:
 def _check(method: AuthMethod) -> None:
     if method.kind == "kubernetes":
         raise ApiError(501, NO_KUBERNETES)
+    if method.kind in ("oidc", "aws-iam"):
+        text = f"auth methods of type {method.kind} are not supported. {KINDS}"
+        raise ApiError(500, f"Invalid Auth Method: {text}")
     if method.kind != "jwt":
         raise ApiError(500, f"Invalid Auth Method: {KINDS}")
     if method.locality not in ("", "local", "global"):
@@ -205,7 +212,7 @@ def _rule_id(call: Call) -> str:
 
 def _json(method: AuthMethod, *, is_listed: bool = False) -> dict[str, object]:
     fields: dict[str, object] = {}
-    if method.token_ttl_ns and not is_listed:
+    if method.token_ttl_ns:
         fields["MaxTokenTTL"] = duration_string(method.token_ttl_ns / 1e9)
     fields |= {"Name": method.name, "Type": method.kind}
     for name, text in (
@@ -228,6 +235,7 @@ def _rule_json(rule: BindingRule) -> dict[str, object]:
         "Selector": rule.selector,
         "BindType": rule.bind_type,
         "BindName": rule.bind_name,
+        **({"BindVars": {"name": rule.bind_variable}} if rule.bind_variable else {}),
         "CreateIndex": rule.create_index,
         "ModifyIndex": rule.modify_index,
     }

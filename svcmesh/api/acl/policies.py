@@ -3,11 +3,12 @@
 import asyncio
 import logging
 from functools import partial
+from typing import Final
 from uuid import uuid4
 
 from msgspec.structs import replace
 
-from svcmesh.acl.records import GLOBAL_MANAGEMENT, Policy
+from svcmesh.acl.records import GLOBAL_MANAGEMENT, GLOBAL_READ_ONLY, Policy
 from svcmesh.acl.rules import RulesError, parse_policy, translate_rules
 from svcmesh.api.acl import records
 from svcmesh.api.common.store_reads import uuid_problem
@@ -21,11 +22,14 @@ from svcmesh.store.state import AclComponent
 
 logger = logging.getLogger("acl")
 
+BUILT_IN_PREFIX: Final = "builtin/"
+_BUILT_IN: Final = {GLOBAL_MANAGEMENT: "global-management", GLOBAL_READ_ONLY: "global-read-only"}
+
 
 async def list_policies(call: Call) -> Response:
     """List all ACL policies, without their rules."""
     acls = await records.read(call)
-    rows = Rows(acls.all(Policy), partial(_json, is_listed=True))
+    rows = Rows(acls.all(Policy), partial(policy_json, is_listed=True))
     return await records.read_response(call, acls, rows)
 
 
@@ -63,6 +67,9 @@ async def put_policy(call: Call) -> Response:
     elif id_:
         raise ApiError(400, "Bad request: Cannot specify the ID when creating a new policy")
     records.check_name("Policy", given.name)
+    if given.name.lower().startswith(BUILT_IN_PREFIX) and given.id != GLOBAL_READ_ONLY:
+        text = f'The prefix "{BUILT_IN_PREFIX}" is reserved'
+        raise ApiError(500, f"Invalid Policy: invalid Name. {text}")
     await _check_rules(given)
 
     def compose(acls: AclComponent) -> Policy:
@@ -71,23 +78,25 @@ async def put_policy(call: Call) -> Response:
         before = acls.get(Policy, given.id)
         if before is None:
             raise ApiError(500, f"cannot find policy {given.id}")
-        if given.id == GLOBAL_MANAGEMENT:
-            suffix = "the builtin global-management policy is not permitted"
+        if given.id in _BUILT_IN:
+            suffix = f"the builtin {_BUILT_IN[given.id]} policy is not permitted"
             if given.text != before.text:
                 raise ApiError(500, f"Changing the Rules for {suffix}")
             if given.datacenters != before.datacenters:
                 raise ApiError(500, f"Changing the Datacenters of {suffix}")
+            if given.id == GLOBAL_READ_ONLY and given.hash != before.hash:
+                raise ApiError(500, f"Changing the Name or Description of {suffix}")
         return replace(given, create_index=before.create_index, modify_index=before.modify_index)
 
     _, policy = await records.write(call, compose)
-    return await json_response(call, _json(policy))
+    return await json_response(call, policy_json(policy))
 
 
 async def delete_policy(call: Call) -> Response:
     """Delete an ACL policy. Roles and tokens that link to it remain, without its rules."""
     id_ = records.id_in_path(call, "policy")
-    if id_ == GLOBAL_MANAGEMENT:
-        text = "Delete operation not permitted on the builtin global-management policy"
+    if id_ in _BUILT_IN:
+        text = f"Delete operation not permitted on the builtin {_BUILT_IN[id_]} policy"
         raise ApiError(500, text)
     return await records.delete(call, "policy", id_)
 
@@ -114,12 +123,13 @@ async def _check_rules(policy: Policy) -> None:
 
 
 async def _policy_response(call: Call, acls: AclComponent, policy: Policy | None) -> Response:
-    if policy is None:
-        raise records.NotFoundError
-    return await records.read_response(call, acls, _json(policy))
+    return await records.read_response(
+        call, acls, policy_json(records.found(acls, "policy", policy))
+    )
 
 
-def _json(policy: Policy, *, is_listed: bool = False) -> dict[str, object]:
+def policy_json(policy: Policy, *, is_listed: bool = False) -> dict[str, object]:
+    """Render a policy as JSON. A listed policy has no rules."""
     fields: dict[str, object] = {
         "ID": policy.id,
         "Name": policy.name,

@@ -7,9 +7,11 @@ from typing import Final, TypeVar
 from msgspec.structs import replace
 
 from svcmesh.acl.records import AuthMethod, BindingRule, Policy, Role, Token, encode_record
+from svcmesh.acl.resolver import NOT_FOUND
 from svcmesh.api.common.store_reads import leader_headers, read_records, uuid_problem
 from svcmesh.api.components import Call
-from svcmesh.lib.golang.json_fields import JsonFields
+from svcmesh.lib.golang.json_fields import DecodeOptions, JsonFields
+from svcmesh.net.http.bodies import read_fields
 from svcmesh.net.http.messages import ApiError, Response
 from svcmesh.net.http.responses import json_response
 from svcmesh.store.state import AclComponent, CommandKind
@@ -17,19 +19,24 @@ from svcmesh.store.state import AclComponent, CommandKind
 TRIES_MAX: Final = 5
 """Limits check-and-set attempts when the same record is written concurrently."""
 _NAMES: Final = {
-    "Policy": re.compile(r"[A-Za-z0-9_-]{1,128}"),
+    "Policy": re.compile(r"(?=.{1,128}$)[A-Za-z0-9_-]+(/[A-Za-z0-9_-]+)?"),
     "Role": re.compile(r"[A-Za-z0-9_-]{1,256}"),
     "Auth Method": re.compile(r"[A-Za-z0-9_-]{1,128}"),
 }
+TENANTS: Final = {
+    "namespaces": ("Namespace", "AuthMethodNamespace", "NamespaceRules"),
+    "admin partitions": ("Partition",),
+}
+"""Fields of Consul Enterprise, by feature."""
 
 R = TypeVar("R", Policy, Role, Token, AuthMethod, BindingRule)
 
 
 class NotFoundError(ApiError):
-    """The ACL object does not exist. Clients match on the message, `ACL not found`."""
+    """The ACL object does not exist. Clients match on `ACL not found` in the message."""
 
-    def __init__(self) -> None:
-        super().__init__(403, "ACL not found")
+    def __init__(self, noun: str, headers: dict[str, str] | None = None) -> None:
+        super().__init__(404, f"Requested {noun} does not exist: {NOT_FOUND}", headers)
 
 
 async def read(call: Call) -> AclComponent:
@@ -43,26 +50,40 @@ async def read(call: Call) -> AclComponent:
 
 
 async def read_response(call: Call, acls: AclComponent, value: object) -> Response:
-    """Return `value` as a JSON response with the current ACL index.
+    """Return `value` as a JSON response with the current ACL index."""
+    return await json_response(call, value, leader_headers(acls.index))
+
+
+def found(acls: AclComponent, noun: str, record: R | None) -> R:
+    """Return `record` if it exists. `noun` names its type in the error.
 
     Raises:
-        ApiError: 404 if `value` is None. It carries the index, so clients can block on it.
+        NotFoundError: It is None. The response carries the index, so clients can block on it.
     """
-    headers = leader_headers(acls.index)
-    if value is None:
-        raise ApiError(404, "", headers)
-    return await json_response(call, value, headers)
+    if record is None:
+        raise NotFoundError(noun, leader_headers(acls.index))
+    return record
+
+
+async def read_optional_body(call: Call, failed: str) -> JsonFields:
+    """Read the request body as a JSON object. An empty body or `null` has no fields."""
+    failed = f"Bad request: {failed}"
+    has_body = (await call.request.read()).strip() not in (b"", b"null")
+    if not has_body:
+        return JsonFields({}, DecodeOptions(failed=failed))
+    return await read_fields(call.request, failed=failed)
 
 
 def finish(fields: JsonFields) -> None:
     """Finish parsing an ACL record, ignoring server-generated fields that clients send back.
 
     Raises:
-        FieldError: The body has unknown fields.
+        FieldError: The body has unknown or unsupported fields.
     """
     fields.string("Hash")
     for name in ("CreateIndex", "ModifyIndex"):
         fields.unsigned(name)
+    fields.reject_unsupported(TENANTS)
     fields.finish()
 
 
@@ -88,10 +109,15 @@ async def write(call: Call, compose: Callable[[AclComponent], R]) -> tuple[AclCo
     raise ApiError(500, "The ACL record is being modified concurrently: try again")
 
 
-async def delete(call: Call, tag: str, id_: str) -> Response:
-    """Delete the ACL record with type `tag` and ID `id_`. A missing record is not an error."""
-    body = [tag, [id_]]
-    await call.components.store.service.write(CommandKind.ACCESS_DELETE, body)
+async def delete(call: Call, tag: str, id_: str, *, missing_ok: bool = False) -> Response:
+    """Delete the ACL record with type `tag` and ID `id_`.
+
+    Raises:
+        NotFoundError: The record does not exist, and `missing_ok` is not set.
+    """
+    existed = await call.components.store.service.write(CommandKind.ACCESS_DELETE, [tag, [id_]])
+    if not existed and not missing_ok:
+        raise NotFoundError(tag.replace("-", " "))
     return await json_response(call, True)
 
 
@@ -105,6 +131,7 @@ def check_name(kind: str, name: str) -> None:
         raise ApiError(500, f"Invalid {kind}: no Name is set")
     if not is_name(kind, name):
         expected = "Only alphanumeric characters, '-' and '_' are allowed"
+        expected += ", with at most one '/' between them" if kind == "Policy" else ""
         raise ApiError(500, f"Invalid {kind}: invalid Name. {expected}")
 
 

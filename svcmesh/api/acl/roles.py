@@ -21,7 +21,7 @@ async def list_roles(call: Call) -> Response:
     acls = await records.read(call)
     policy = call.param("policy")
     roles = [role for role in acls.all(Role) if not policy or policy.lower() in role.policies]
-    return await records.read_response(call, acls, Rows(roles, partial(_json, acls)))
+    return await records.read_response(call, acls, Rows(roles, partial(role_json, acls)))
 
 
 async def get_role(call: Call) -> Response:
@@ -57,7 +57,7 @@ async def put_role(call: Call) -> Response:
         return with_grants(acls, replace(before, name=name, description=description), grants)
 
     acls, role = await records.write(call, compose)
-    return await json_response(call, _json(acls, role))
+    return await json_response(call, role_json(acls, role))
 
 
 async def delete_role(call: Call) -> Response:
@@ -66,10 +66,13 @@ async def delete_role(call: Call) -> Response:
 
 
 async def _role_response(call: Call, acls: AclComponent, role: Role | None) -> Response:
-    return await records.read_response(call, acls, None if role is None else _json(acls, role))
+    return await records.read_response(
+        call, acls, role_json(acls, records.found(acls, "role", role))
+    )
 
 
-def _json(acls: AclComponent, role: Role) -> dict[str, object]:
+def role_json(acls: AclComponent, role: Role) -> dict[str, object]:
+    """Render a role as JSON."""
     return {
         "ID": role.id,
         "Name": role.name,

@@ -5,12 +5,13 @@ from typing import Final
 
 from svcmesh.acl.authorizer import AccessLevel, RequiredAccess, Resource
 from svcmesh.acl.denials import rule_text, strict
-from svcmesh.api.acl import bootstrap, denied, login, methods, policies, roles, tokens
+from svcmesh.api.acl import bootstrap, denied, login, methods, policies, roles, templates, tokens
+from svcmesh.api.acl.forwarding import at_acl_leader
 from svcmesh.api.acl.issuers import IssuerKeys
 from svcmesh.api.common.authorization import Permission, authorizer_of
 from svcmesh.api.common.endpoints import DcForwarding, Endpoints
 from svcmesh.api.common.hash_blocking import with_hash_blocking
-from svcmesh.api.common.leader import at_leader, at_primary
+from svcmesh.api.common.leader import at_primary
 from svcmesh.api.common.parameters import check_datacenter
 from svcmesh.api.common.permissions import ACL_READ, ACL_WRITE, KNOWN, OPEN
 from svcmesh.api.components import AclReplicationStatus, Call, Handler
@@ -53,7 +54,7 @@ def add_routes(endpoints: Endpoints) -> None:
         permission: Permission,
         dc: DcForwarding = DcForwarding.ANY,
     ) -> None:
-        add(method, path, at_leader(handler), permission, dc)
+        add(method, path, at_acl_leader(handler, is_write=method != "GET"), permission, dc)
 
     add_at_leader(
         "PUT", "/v1/acl/bootstrap", at_primary(bootstrap.bootstrap), OPEN, DcForwarding.LOCAL
@@ -98,6 +99,12 @@ def add_routes(endpoints: Endpoints) -> None:
 
     add_at_leader("GET", "/v1/acl/binding-rules", methods.list_rules, ACL_READ)
     add_crud("/v1/acl/binding-rule", methods.get_rule, methods.put_rule, methods.delete_rule)
+
+    # Templates are built in, so every agent has them.
+    any_dc = DcForwarding.ANY
+    add("GET", "/v1/acl/templated-policies", templates.list_templates, ACL_READ, any_dc)
+    add("GET", "/v1/acl/templated-policy/name/", templates.get_template, ACL_READ, any_dc)
+    add("POST", "/v1/acl/templated-policy/preview/", templates.preview, ACL_READ, any_dc)
 
     add("POST", "/v1/acl/rules/translate", policies.translate, ACL_READ)
     add("POST", "/v1/internal/acl/authorize", authorize, KNOWN)

@@ -10,14 +10,24 @@ from uuid import uuid4
 from msgspec.structs import replace
 
 from svcmesh.acl.authorizer import AccessLevel, Resource
-from svcmesh.acl.records import ANONYMOUS, RESERVED, Token
+from svcmesh.acl.records import ANONYMOUS, RESERVED, Policy, Role, Token
+from svcmesh.acl.resolver import NOT_FOUND
+from svcmesh.acl.templates import SERVICE_TEMPLATE
 from svcmesh.api.acl import records
 from svcmesh.api.acl.links import grants_json, read_grants, with_grants
+from svcmesh.api.acl.policies import policy_json
+from svcmesh.api.acl.roles import role_json
+from svcmesh.api.acl.templates import synthetic_policies
 from svcmesh.api.common.authorization import authorizer_of
 from svcmesh.api.common.leader import forward_to_primary
 from svcmesh.api.common.store_reads import uuid_problem
 from svcmesh.api.components import Call
-from svcmesh.lib.golang.formats import duration_string, format_rfc3339_ns, parse_rfc3339_ns
+from svcmesh.lib.golang.formats import (
+    duration_string,
+    format_rfc3339_ns,
+    parse_rfc3339_ns,
+    rfc3339_offset_s,
+)
 from svcmesh.lib.golang.json_fields import JsonFields
 from svcmesh.net.http.bodies import read_fields
 from svcmesh.net.http.lists import Rows
@@ -33,18 +43,21 @@ CLONE: Final = "/clone"
 NOT_CLONED: Final = (
     *("AccessorID", "SecretID", "Policies", "Roles", "ServiceIdentities", "NodeIdentities"),
     *("Local", "AuthMethod", "ExpirationTTL", "ExpirationTime", "CreateTime", "Rules"),
+    "TemplatedPolicies",
 )
 """Fields that a clone request may include but that are ignored."""
+UNSUPPORTED: Final = {"token names": ("Name",)}
 CANNOT_DELETE_SELF: Final = "Deletion of the request's authorization token is not permitted"
 
 
 async def list_tokens(call: Call) -> Response:
-    """List unexpired tokens without secrets, optionally by policy, role or auth method."""
+    """List unexpired tokens without secrets, optionally by service, policy, role or auth method."""
     acls = await records.read(call)
     wall_ms = time.time_ns() // 1_000_000
     policy, role, method = (call.param(name) or "" for name in ("policy", "role", "authmethod"))
     if sum(map(bool, (policy, role, method))) > 1:
         raise ApiError(500, "can only filter by one of policy, role, or methodName at a time")
+    service = (call.param("servicename") or "").lower()
     found = [
         token
         for token in acls.all(Token)
@@ -52,6 +65,7 @@ async def list_tokens(call: Call) -> Response:
         and (not policy or policy.lower() in token.policies)
         and (not role or role.lower() in token.roles)
         and (not method or method == token.auth_method)
+        and (not service or _has_service(token, service))
     ]
     return await records.read_response(call, acls, Rows(found, partial(_json, acls, secret=None)))
 
@@ -62,7 +76,10 @@ async def get_token(call: Call) -> Response:
     token = _get_unexpired(acls, records.id_in_path(call, "token"))
     may_read_secret = authorizer_of(call).allows(Resource.ACL, AccessLevel.WRITE)
     secret = token.secret if may_read_secret else HIDDEN
-    return await records.read_response(call, acls, _json(acls, token, secret=secret))
+    fields = _json(acls, token, secret=secret)
+    if call.param("expanded") is not None:
+        fields |= _expanded_json(call, acls, token)
+    return await records.read_response(call, acls, fields)
 
 
 async def get_own_token(call: Call) -> Response:
@@ -89,10 +106,11 @@ async def put_token(call: Call) -> Response:
         created_ns_utc=time.time_ns(),
         given_id="" if accessor == accessor.lower() else accessor,
     )
-    expires_ns = _expiry(fields, given.created_ns_utc)
+    given = _with_expiry(given, fields)
     grants = read_grants(fields, "token", is_local=given.is_local)
     has_rules = bool(fields.string("Rules"))
-    _timestamp_ns(fields, "CreateTime")
+    _timestamp(fields, "CreateTime")
+    fields.reject_unsupported(UNSUPPORTED)
     records.finish(fields)
     if has_rules:
         raise ApiError(500, "Rules cannot be specified for this token: use policies instead")
@@ -100,17 +118,17 @@ async def put_token(call: Call) -> Response:
         return await forward_to_primary(call)
 
     def compose(acls: AclComponent) -> Token:
-        if call.rest:
-            token = _check_update(acls, call.rest, given, expires_ns)
-        else:
-            token = _new(acls, given, expires_ns)
+        token = _check_update(acls, call.rest, given) if call.rest else _new(acls, given)
         return with_grants(acls, replace(token, description=given.description), grants)
 
     return await token_response(call, *await records.write(call, compose))
 
 
 async def delete_token(call: Call) -> Response:
-    """Delete a token by accessor ID. A missing token is not an error."""
+    """Delete a token by accessor ID.
+
+    Differs from Consul: a missing token is not an error, or Vault could not revoke its lease.
+    """
     accessor = records.in_path(call, "token ID")
     if uuid_problem(accessor):
         raise ApiError(500, "Accessor ID is missing or an invalid UUID")
@@ -120,7 +138,7 @@ async def delete_token(call: Call) -> Response:
         raise ApiError(500, CANNOT_DELETE_SELF)
     if await _belongs_to_primary(call, accessor):
         return await forward_to_primary(call)
-    return await records.delete(call, "token", accessor.lower())
+    return await records.delete(call, "token", accessor.lower(), missing_ok=True)
 
 
 async def token_response(
@@ -139,7 +157,7 @@ def own_token(call: Call, acls: AclComponent) -> Token:
     secret = "" if call.identity is None else call.identity.secret
     token = acls.token(secret, wall_ms=time.time_ns() // 1_000_000)
     if token is None:
-        raise records.NotFoundError
+        raise ApiError(403, NOT_FOUND)
     return token
 
 
@@ -157,9 +175,10 @@ async def _belongs_to_primary(call: Call, accessor: str) -> bool:
 async def _clone(call: Call, accessor: str) -> Response:
     if await _belongs_to_primary(call, accessor):
         return await forward_to_primary(call)
-    fields = await read_fields(call.request, failed="Bad request: Token decoding failed")
+    fields = await records.read_optional_body(call, "Token decoding failed")
     description = fields.string("Description")
     fields.skip(*NOT_CLONED)
+    fields.reject_unsupported(UNSUPPORTED)
     records.finish(fields)
 
     def compose(acls: AclComponent) -> Token:
@@ -180,8 +199,8 @@ async def _clone(call: Call, accessor: str) -> Response:
     return await token_response(call, *await records.write(call, compose))
 
 
-def _new(acls: AclComponent, given: Token, expires_ns: int) -> Token:
-    """Validate a new token and fill in its IDs and expiry. The caller adds its links.
+def _new(acls: AclComponent, given: Token) -> Token:
+    """Validate a new token and fill in its IDs. The caller adds its links.
 
     Raises:
         ApiError: 500 with Consul's message if the token is invalid.
@@ -197,17 +216,12 @@ def _new(acls: AclComponent, given: Token, expires_ns: int) -> Token:
             raise ApiError(500, f"Invalid Token: {name} is already in use")
     if given.id.startswith(RESERVED) or given.secret.startswith(RESERVED):
         raise ApiError(500, f'Invalid Token: UUIDs with the prefix "{RESERVED}" are reserved')
-    if expires_ns:
-        _check_ttl((expires_ns - given.created_ns_utc) / 1e9)
-    return replace(
-        given,
-        id=given.id or str(uuid4()),
-        secret=given.secret or str(uuid4()),
-        expires_ns_utc=expires_ns,
-    )
+    if given.expires_ns_utc:
+        _check_ttl((given.expires_ns_utc - given.created_ns_utc) / 1e9)
+    return replace(given, id=given.id or str(uuid4()), secret=given.secret or str(uuid4()))
 
 
-def _check_update(acls: AclComponent, accessor: str, given: Token, expires_ns: int) -> Token:
+def _check_update(acls: AclComponent, accessor: str, given: Token) -> Token:
     """Check that an update leaves the immutable fields alone, and return the stored token.
 
     Raises:
@@ -225,30 +239,33 @@ def _check_update(acls: AclComponent, accessor: str, given: Token, expires_ns: i
         raise ApiError(500, f"cannot toggle local mode of {before.id}")
     if given.auth_method and given.auth_method != before.auth_method:
         raise ApiError(500, f"Cannot change AuthMethod of {before.id}")
-    if expires_ns and expires_ns != before.expires_ns_utc:
+    if given.expires_ns_utc not in (0, before.expires_ns_utc):
         raise ApiError(500, f"Cannot change expiration time of {before.id}")
     return before
 
 
-def _expiry(fields: JsonFields, now_ns: int) -> int:
-    """Return the expiry from `ExpirationTTL` or `ExpirationTime` in Unix ns, or 0 for never.
+def _with_expiry(token: Token, fields: JsonFields) -> Token:
+    """Return `token` with the expiry from `ExpirationTTL` or `ExpirationTime`, if either is set.
 
     Raises:
         ApiError: Both fields are set, the TTL is negative, or the time is malformed.
     """
-    ttl_s, expires_ns = fields.duration_s("ExpirationTTL"), _timestamp_ns(fields, "ExpirationTime")
+    ttl_s = fields.duration_s("ExpirationTTL")
+    expires_ns, offset_s = _timestamp(fields, "ExpirationTime")
     if ttl_s and expires_ns:
         raise ApiError(500, "Token Expiration TTL and Expiration Time cannot both be set")
     if ttl_s < 0:
         raise ApiError(500, f"Token Expiration TTL '{duration_string(ttl_s)}' should be > 0")
-    return now_ns + round(ttl_s * 1e9) if ttl_s else expires_ns
+    if ttl_s:
+        return replace(token, expires_ns_utc=token.created_ns_utc + round(ttl_s * 1e9))
+    return replace(token, expires_ns_utc=expires_ns, expires_offset_s=offset_s)
 
 
-def _timestamp_ns(fields: JsonFields, name: str) -> int:
-    """Parse a timestamp field into Unix nanoseconds, or return 0 if it is absent."""
+def _timestamp(fields: JsonFields, name: str) -> tuple[int, int]:
+    """Return a timestamp field as Unix nanoseconds and UTC offset, or zeros if it is absent."""
     text = fields.optional_string(name)
     try:
-        return 0 if text is None else parse_rfc3339_ns(text)
+        return (0, 0) if text is None else (parse_rfc3339_ns(text), rfc3339_offset_s(text))
     except ValueError as error:
         raise ApiError(400, f"Bad request: Token decoding failed: {error}") from None
 
@@ -266,9 +283,35 @@ def _check_ttl(ttl_s: float) -> None:
 
 def _get_unexpired(acls: AclComponent, accessor: str) -> Token:
     token = acls.get(Token, accessor)
-    if token is None or token.is_expired(wall_ms=time.time_ns() // 1_000_000):
-        raise records.NotFoundError
-    return token
+    is_expired = token is not None and token.is_expired(wall_ms=time.time_ns() // 1_000_000)
+    return records.found(acls, "token", None if is_expired else token)
+
+
+def _has_service(token: Token, service: str) -> bool:
+    """Return whether a token has the identity or templated policy of `service`, not via a role."""
+    return any(identity.service == service for identity in token.services) or any(
+        (use.template, use.variable) == (SERVICE_TEMPLATE.name, service) for use in token.templates
+    )
+
+
+def _expanded_json(call: Call, acls: AclComponent, token: Token) -> dict[str, object]:
+    """Render the fields that `?expanded` adds: everything that determines a token's permissions."""
+    config, roles = call.components.config, acls.known(Role, token.roles)
+    holders: list[Token | Role] = [token, *roles]
+    policies = dict.fromkeys(
+        policy
+        for holder in holders
+        for policy in (*acls.known(Policy, holder.policies), *synthetic_policies(holder))
+    )
+    return {
+        "ExpandedPolicies": [policy_json(policy) for policy in policies],
+        "ExpandedRoles": [role_json(acls, role) for role in roles],
+        "NamespaceDefaultPolicyIDs": None,
+        "NamespaceDefaultRoleIDs": None,
+        "AgentACLDefaultPolicy": config.acl.default_policy,
+        "AgentACLDownPolicy": config.acl.down_policy,
+        "ResolvedByAgent": config.node_name,
+    }
 
 
 def _json(acls: AclComponent, token: Token, *, secret: str | None) -> dict[str, object]:
@@ -281,7 +324,7 @@ def _json(acls: AclComponent, token: Token, *, secret: str | None) -> dict[str, 
     if token.auth_method:
         fields["AuthMethod"] = token.auth_method
     if token.expires_ns_utc:
-        fields["ExpirationTime"] = format_rfc3339_ns(token.expires_ns_utc)
+        fields["ExpirationTime"] = format_rfc3339_ns(token.expires_ns_utc, token.expires_offset_s)
     return fields | {
         "CreateTime": format_rfc3339_ns(token.created_ns_utc),
         "Hash": token.hash,

@@ -1,8 +1,13 @@
 """ACL settings and agent tokens."""
 
 from dataclasses import dataclass
+from typing import Final
 
 from svcmesh.config.setting import BOOL, DUR, NOT_NEGATIVE, S, group, setting
+
+CONFIG_FILE_TOKEN_UNUSED: Final = (
+    "has no effect without consul.servers: services in configuration files need no token"  # noqa: S105
+)
 
 # Formatted by hand to keep each setting compact.
 # fmt: off
@@ -18,7 +23,15 @@ class AclTokens:
             "deleted.")
     default: str = setting("acl.tokens.default", S, "", is_secret=True, reloadable=True,
         aliases=("acl_token",),
-        doc="Token for DNS queries and for requests without a token. Default: the anonymous token.")
+        doc="Token for requests without a token. Default: the anonymous token.")
+    dns: str = setting("acl.tokens.dns", S, "", is_secret=True, reloadable=True,
+        doc="Token for answering DNS queries. HTTP requests do not get its permissions. Default: "
+            "acl.tokens.default.")
+    config_file_service_registration: str = setting("acl.tokens.config_file_service_registration",
+        S, "", is_secret=True, reloadable=True,
+        doc="In coexistence mode (consul.servers): token for registering the services and checks "
+            "of configuration files that have no `token`. Otherwise it has no effect, because "
+            "those files are trusted. Default: acl.tokens.default.")
     agent: str = setting("acl.tokens.agent", S, "", is_secret=True, reloadable=True,
         aliases=("acl_agent_token",),
         doc="Token for the agent's internal operations. It should have `node:write` for this node. "

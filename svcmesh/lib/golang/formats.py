@@ -161,17 +161,27 @@ def format_rfc3339(at_utc: float) -> str:
     return at.isoformat(timespec="milliseconds").replace("+00:00", "Z")
 
 
-def format_rfc3339_ns(at_ns_utc: int) -> str:
-    """Format Unix nanoseconds as an RFC 3339 timestamp in UTC, without trailing zeros.
+def format_rfc3339_ns(at_ns_utc: int, offset_s: int = 0) -> str:
+    """Format Unix nanoseconds as an RFC 3339 timestamp, without trailing zeros.
 
-    0 is formatted as Go's zero time, which means "never".
+    `offset_s` is the offset from UTC.
+    The time 0 is formatted as Go's zero time, which means "never".
     """
     if not at_ns_utc:
         return "0001-01-01T00:00:00Z"
     seconds, left_ns = divmod(at_ns_utc, 10**9)
-    text = datetime.fromtimestamp(seconds, UTC).strftime("%Y-%m-%dT%H:%M:%S")
+    text = datetime.fromtimestamp(seconds + offset_s, UTC).strftime("%Y-%m-%dT%H:%M:%S")
     digits = f"{left_ns:09d}".rstrip("0")
-    return f"{text}.{digits}Z" if digits else f"{text}Z"
+    hours, minutes = divmod(abs(offset_s) // 60, 60)
+    zone = f"{'-' if offset_s < 0 else '+'}{hours:02d}:{minutes:02d}" if offset_s else "Z"
+    return f"{text}.{digits}{zone}" if digits else f"{text}{zone}"
+
+
+def rfc3339_offset_s(text: str) -> int:
+    """Return the offset from UTC of a timestamp that `parse_rfc3339_ns` accepts."""
+    if text.endswith("Z"):
+        return 0
+    return int(f"{text[-6]}1") * (3600 * int(text[-5:-3]) + 60 * int(text[-2:]))
 
 
 def parse_rfc3339_ns(text: str) -> int:

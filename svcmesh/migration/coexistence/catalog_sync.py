@@ -81,6 +81,8 @@ class Agent(Struct, frozen=True):
     agent_token: Callable[[], str]
     default_token: Callable[[], str]
     """The token for services and checks that were registered without one."""
+    config_file_token: Callable[[], str]
+    """Replaces `default_token` for services and checks in configuration files."""
     members: Callable[[], int]
     expect_no_peers: Callable[[], None]
     """Notifies the catalog that there is no other svcmesh agent to sync from."""
@@ -235,9 +237,12 @@ class CatalogSyncer:
     def _local_state(self) -> LocalState:
         agent, running = self._agent, self._agent.running
         default = agent.default_token() or ANONYMOUS
+        configured = agent.config_file_token() or default
         services = {
             replace_surrogates(service_id): Entry(
-                _as_stored(agent.service(service)), service.token or default
+                _as_stored(agent.service(service)),
+                service.token
+                or (configured if service_id in running.configured_services else default),
             )
             for service_id, service in running.services.items()
         }
@@ -247,7 +252,8 @@ class CatalogSyncer:
             state = running.table[check_id]
             definition = state.definition
             of_service = services.get(replace_surrogates(definition.service_id))
-            token = definition.token or (default if of_service is None else of_service.token)
+            fallback = configured if check_id in running.configured_checks else default
+            token = definition.token or (fallback if of_service is None else of_service.token)
             if is_maintenance(check_id) and of_service is None:
                 token = agent.agent_token()
             # Prefer the published record, which changes less often than the check's output.

@@ -31,6 +31,7 @@ from svcmesh.lib.loop.bounded_dict import BoundedDict
 from svcmesh.migration.coexistence.queries import execute_in_consul
 from svcmesh.migration.coexistence.reads import ConsulReads
 from svcmesh.migration.coexistence.rows import nodes_untrusted
+from svcmesh.net.rpc.token_context import TOKEN
 
 CACHE_TTL_S: Final = 1.0
 """How long the result of a prepared query is cached."""
@@ -47,13 +48,15 @@ class CoexistenceDirectory:
         own: CatalogDirectory,
         reads: ConsulReads,
         members: Callable[[], Iterable[Member]],
+        token: Callable[[], str] = str,
     ) -> None:
         """Create the directory.
 
         `own` serves lookups after the store cutover, and `reads` queries Consul before it.
-        `members` returns the LAN pool's members.
+        `members` returns the LAN pool's members, and `token` the agent's ACL token for DNS.
         """
         self._own, self._reads, self._members = own, reads, members
+        self._token = token
         self.datacenter = own.datacenter
         self._loop = asyncio.get_running_loop()
         self._selected: BoundedDict[
@@ -132,6 +135,7 @@ class CoexistenceDirectory:
         """Return a pending reverse lookup of `address` in the Consul catalog."""
 
         async def fetch() -> ReverseAnswer | RemoteLookupFailure:
+            TOKEN.set(self._token())
             try:
                 response = await self._reads.read(
                     self.datacenter, "/v1/catalog/nodes", {"filter": f'Address == "{address}"'}
@@ -168,6 +172,7 @@ class CoexistenceDirectory:
         return RemoteQuery(execute)
 
     async def _select(self, name: str, datacenter: str, client: str) -> QueryAnswer | None:
+        TOKEN.set(self._token())
         try:
             found = await execute_in_consul(self._reads, name, datacenter, client=client)
         except FAILURES:

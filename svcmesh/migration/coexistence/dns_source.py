@@ -21,8 +21,8 @@ class ConsulDnsSource:
     def wrap_calls(self, remote: Calls) -> Calls:
         return CoexistenceCalls(remote, self._reads, name_methods(self._reads, Random()))
 
-    def wrap_directory(self, local: CatalogDirectory) -> Directory:
-        return CoexistenceDirectory(local, self._reads, self._members)
+    def wrap_directory(self, local: CatalogDirectory, token: Callable[[], str]) -> Directory:
+        return CoexistenceDirectory(local, self._reads, self._members, token)
 
     def listen(self, on_change: Callable[[], None]) -> None:
         self._reads.listen(on_change)

@@ -14,7 +14,7 @@ import msgspec
 from msgspec import Struct
 
 from svcmesh.acl.authorizer import Authorizer
-from svcmesh.acl.records import ANONYMOUS, Token
+from svcmesh.acl.records import ANONYMOUS, GLOBAL_READ_ONLY, Role, Token, kind_of, newer_field
 from svcmesh.errors import SvcmeshError
 from svcmesh.lib.loop.threads import in_thread
 from svcmesh.lib.phrases import join_truncated
@@ -140,6 +140,12 @@ async def export_rest(
     """
     server, config = agent.server, agent.config()
     state, access = server.state, server.state.part(AclComponent)
+    for record in access.every():
+        if field := newer_field(record):
+            raise SvcmeshError(
+                f"{kind_of(record)} {record.id} has {field}, which a rollback to Consul does not "
+                "support: replace it with policies or identities first"
+            )
     has_tokens = any(
         isinstance(record, Token) and record.id != ANONYMOUS for record in access.every()
     )
@@ -153,6 +159,10 @@ async def export_rest(
         check_reads_all(access.authorizer_for(secret, wall_ms=wall_ms) or Authorizer(()))
     store = LocalStoreReader(agent, token)
     non_kv = await read_non_kv_records(store, {}, datacenter=config.datacenter, at="")
+    if not _uses_read_only_policy(access):
+        # Consul 1.8 has no such policy, and later releases create it themselves.
+        own = (RecordType.POLICY, GLOBAL_READ_ONLY.encode())
+        non_kv = [record for record in non_kv if (record.type, record.value.get(b"ID")) != own]
     _check_catalog_fields(non_kv, rollback_records)
     # Each agent has its own catalog index, which starts from the clock if it has no data_dir.
     index = max(state.index, agent.catalog.view.index, time.time_ns() // 1_000_000)
@@ -190,6 +200,11 @@ def _check_catalog_fields(records: Iterable[RawRecord], rollback_records: Rollba
     if problems:
         listed = join_truncated(problems, NAMED_MAX, separator="\n")
         raise SvcmeshError(f"the store cannot be rolled back until these are changed\n{listed}")
+
+
+def _uses_read_only_policy(access: AclComponent) -> bool:
+    holders = (record for record in access.every() if isinstance(record, Token | Role))
+    return any(GLOBAL_READ_ONLY in holder.policies for holder in holders)
 
 
 def _write(records: Iterable[bytes]) -> BinaryIO:

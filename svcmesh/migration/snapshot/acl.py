@@ -1,5 +1,6 @@
 """Converts ACL tokens, policies, roles, auth methods and binding rules, keeping IDs and secrets."""
 
+from collections.abc import Mapping
 from typing import Final
 from uuid import NAMESPACE_OID, uuid5
 
@@ -10,14 +11,18 @@ from svcmesh.acl.records import (
     GLOBAL_MANAGEMENT,
     AuthMethod,
     BindingRule,
+    BindType,
     NodeIdentity,
     Policy,
     Record,
     Role,
     ServiceIdentity,
+    TemplatedPolicy,
     Token,
 )
 from svcmesh.acl.rules import RulesError, translate_rules
+from svcmesh.acl.templates import TEMPLATES
+from svcmesh.lib.golang.json_fields import is_empty
 from svcmesh.migration.snapshot.builder import (
     ACCESS,
     AUTH_METHODS,
@@ -27,13 +32,34 @@ from svcmesh.migration.snapshot.builder import (
 from svcmesh.migration.snapshot.kinds import RecordType
 from svcmesh.migration.snapshot.oidc import OIDC, advice, check_rules, jwt_config
 from svcmesh.migration.snapshot.stream import Fields, Raw, RawRecord, decode_strings, go_time_ns
-from svcmesh.migration.snapshot.templates import policy_of
+from svcmesh.migration.snapshot.templates import policy_of, variable_of
 
 BOOTSTRAP: Final = b"acl-token-bootstrap"
 """The key of the index record in which Consul notes that ACLs have been bootstrapped."""
-BIND_TYPES: Final = ("service", "role", "node")
 JWT: Final = "jwt"
-SERVICE_TEMPLATE, NODE_TEMPLATE = "builtin/service", "builtin/node"
+
+_COMMON: Final = ("Description", "Hash", "CreateIndex", "ModifyIndex", "Namespace", "Partition")
+_GRANTS: Final = ("Policies", "ServiceIdentities", "NodeIdentities", "TemplatedPolicies")
+_FIELDS: Final[Mapping[int, tuple[str, tuple[str, ...]]]] = {
+    RecordType.TOKEN: ("token", (
+        "AccessorID", "SecretID", *_GRANTS, "Roles", "Type", "Rules", "Legacy", "Local", "Name",
+        "AuthMethod", "AuthMethodNamespace", "CreateTime", "ExpirationTime", "ExpirationTTL",
+    )),
+    RecordType.POLICY: ("policy", ("ID", "Name", "Rules", "Syntax", "Datacenters")),
+    RecordType.ROLE: ("role", ("ID", "Name", *_GRANTS)),
+    RecordType.BINDING_RULE: ("binding rule", (
+        "ID", "AuthMethod", "Selector", "BindType", "BindName", "BindVars",
+    )),
+    RecordType.AUTH_METHOD: ("auth method", (
+        "Name", "Type", "DisplayName", "MaxTokenTTL", "TokenLocality", "Config", "TokenNameFormat",
+    )),
+}  # fmt: skip
+"""Each record type's name and known fields besides `_COMMON`. The first identifies a record."""
+_TOKEN_NAMES: Final[Mapping[int, str]] = {
+    RecordType.TOKEN: "Name",
+    RecordType.AUTH_METHOD: "TokenNameFormat",
+}
+"""Fields that are dropped with a note, because they do not affect permissions."""
 
 
 class Reader:
@@ -60,6 +86,7 @@ class Reader:
                 self._builder.bootstrap_index = raw[b"Value"]
             return
         fields = decode_strings(raw)
+        self._check_fields(record.type, fields)
         indexes = fields["CreateIndex"], fields["ModifyIndex"]
         found: Record
         match record.type:
@@ -72,7 +99,9 @@ class Reader:
             case RecordType.ROLE:
                 policies = self._policies(fields, f"role {fields['Name']!r:.100}", indexes)
                 about = fields["Name"], fields["Description"], policies
-                found = Role(fields["ID"].lower(), *about, *_identities(fields), *indexes)
+                found = Role(
+                    fields["ID"].lower(), *about, *_identities(fields), *indexes, _templates(fields)
+                )
             case RecordType.BINDING_RULE:
                 found = _binding_rule(fields, indexes)
             case _:
@@ -117,6 +146,22 @@ class Reader:
             description = f"auth method {name!r:.100} with {logins[name]} login tokens: {reason}"
             self._builder.reject(UnsupportedRecordError(AUTH_METHODS, description))
 
+    def _check_fields(self, kind: int, fields: Fields) -> None:
+        """Report the fields of a record that are not carried over.
+
+        Raises:
+            UnsupportedRecordError: An unknown field has a value.
+        """
+        noun, known = _FIELDS[kind]
+        for name in sorted(fields.keys() - {*known, *_COMMON}):
+            if not is_empty(fields[name]):
+                description = f"{noun} {fields[known[0]]} has the unsupported field {name!r:.60}"
+                raise UnsupportedRecordError(ACCESS, description)
+        if kind in _TOKEN_NAMES and fields.get(_TOKEN_NAMES[kind]):
+            note = f"the {_TOKEN_NAMES[kind]} of {noun}s is dropped: token names are not supported"
+            if note not in self._builder.notes:
+                self._builder.notes.append(note)
+
     def _token(self, fields: Fields, raw: Raw, indexes: tuple[int, int]) -> Token:
         # Just after a Consul upgrade, a legacy token may not have an accessor ID yet.
         accessor = fields["AccessorID"] or str(uuid5(NAMESPACE_OID, fields["SecretID"]))
@@ -143,13 +188,15 @@ class Reader:
             go_time_ns(raw[b"ExpirationTime"]),
             *indexes,
             given_id="" if accessor == id_ else accessor,
+            templates=_templates(fields),
+            expires_offset_s=_go_offset_s(raw[b"ExpirationTime"]),
         )
 
     def _policies(self, fields: Fields, holder: str, indexes: tuple[int, int]) -> tuple[str, ...]:
-        """Return the linked policy IDs, plus a generated one for each non-identity template."""
+        """Return the linked policy IDs, plus a generated one for each undocumented template."""
         ids = [*_links(fields["Policies"])]
         for template in fields.get("TemplatedPolicies") or ():
-            if _is_identity(template):
+            if template["TemplateName"] in TEMPLATES:
                 continue
             if (policy := policy_of(template, indexes)) is None:
                 name = template["TemplateName"]
@@ -189,13 +236,16 @@ class Reader:
 
 
 def _binding_rule(fields: Fields, indexes: tuple[int, int]) -> BindingRule:
-    if fields["BindType"] not in BIND_TYPES:
-        description = (
-            f"binding rule {fields['ID']} has the unsupported type {fields['BindType']!r:.40}"
-        )
+    bind_type, bind_name = fields["BindType"], fields["BindName"]
+    is_template = bind_type == BindType.TEMPLATED_POLICY
+    if bind_type not in tuple(BindType) or (is_template and bind_name not in TEMPLATES):
+        what = f"templated policy {bind_name!r:.60}" if is_template else f"type {bind_type!r:.40}"
+        description = f"binding rule {fields['ID']} has the unsupported {what}"
         raise UnsupportedRecordError(AUTH_METHODS, description)
-    about = fields["AuthMethod"], fields["BindType"], fields["BindName"], fields["Selector"]
-    return BindingRule(fields["ID"].lower(), *about, fields["Description"], *indexes)
+    about = fields["AuthMethod"], bind_type, bind_name, fields["Selector"], fields["Description"]
+    has_variable = is_template and TEMPLATES[bind_name].has_variable
+    variable = variable_of(fields.get("BindVars")) if has_variable else ""
+    return BindingRule(fields["ID"].lower(), *about, *indexes, variable)
 
 
 def _legacy_policy(accessor: str, rules: str, indexes: tuple[int, int]) -> Policy:
@@ -209,21 +259,33 @@ def _legacy_policy(accessor: str, rules: str, indexes: tuple[int, int]) -> Polic
     return Policy(str(uuid5(NAMESPACE_OID, name)), name, about, text, (), *indexes)
 
 
+def _go_offset_s(raw: bytes | None) -> int:
+    """Return the UTC offset of a time in Go's binary format, where -1 minute stands for UTC."""
+    minutes = int.from_bytes((raw or b"")[13:15], "big", signed=True)
+    return 60 * minutes if minutes != -1 and abs(minutes) < 24 * 60 else 0
+
+
 def _links(linked: list[Fields] | None) -> tuple[str, ...]:
     return tuple(link["ID"].lower() for link in linked or ())
 
 
-def _is_identity(template: Fields) -> bool:
-    """Return whether a templated policy is equivalent to a service or node identity.
-
-    A node template is equivalent only if it lists datacenters.
-    """
-    name = template["TemplateName"]
-    return name == SERVICE_TEMPLATE or bool(name == NODE_TEMPLATE and template.get("Datacenters"))
+def _templates(fields: Fields) -> tuple[TemplatedPolicy, ...]:
+    """Return the templated policies that svcmesh supports unchanged."""
+    return tuple(
+        TemplatedPolicy(
+            each["TemplateName"],
+            variable_of(each.get("TemplateVariables"))
+            if TEMPLATES[each["TemplateName"]].has_variable
+            else "",
+            tuple(each.get("Datacenters") or ()),
+        )
+        for each in fields.get("TemplatedPolicies") or ()
+        if each["TemplateName"] in TEMPLATES
+    )
 
 
 def _identities(fields: Fields) -> tuple[tuple[ServiceIdentity, ...], tuple[NodeIdentity, ...]]:
-    """Return the service and node identities, including those expressed as templated policies."""
+    """Return the service and node identities of a role or token."""
     services = [
         ServiceIdentity(each["ServiceName"], tuple(each["Datacenters"] or ()))
         for each in fields["ServiceIdentities"] or ()
@@ -232,10 +294,4 @@ def _identities(fields: Fields) -> tuple[tuple[ServiceIdentity, ...], tuple[Node
         NodeIdentity(each["NodeName"], each["Datacenter"])
         for each in fields.get("NodeIdentities") or ()
     ]
-    for each in filter(_is_identity, fields.get("TemplatedPolicies") or ()):
-        name, datacenters = each["TemplateVariables"]["Name"], tuple(each.get("Datacenters") or ())
-        if each["TemplateName"] == SERVICE_TEMPLATE:
-            services.append(ServiceIdentity(name, datacenters))
-        else:
-            nodes += [NodeIdentity(name, datacenter) for datacenter in datacenters]
     return tuple(services), tuple(nodes)

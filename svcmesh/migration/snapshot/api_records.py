@@ -7,7 +7,7 @@ readers as the snapshot.
 from collections.abc import Iterator, Mapping
 from typing import Any, Final
 
-from svcmesh.lib.golang.formats import parse_duration, parse_rfc3339_ns
+from svcmesh.lib.golang.formats import parse_duration, parse_rfc3339_ns, rfc3339_offset_s
 from svcmesh.migration.snapshot.kinds import RecordType
 from svcmesh.migration.snapshot.stream import YEAR_1_S, RawRecord
 
@@ -85,4 +85,6 @@ def _go_time(text: str | None) -> bytes | None:
         return None
     seconds, nanoseconds = divmod(found_ns, 10**9)
     parts = (seconds + YEAR_1_S).to_bytes(8, "big", signed=True), nanoseconds.to_bytes(4, "big")
-    return b"\x01" + b"".join(parts) + _UTC
+    minutes = rfc3339_offset_s(text or "Z") // 60
+    zone = minutes.to_bytes(2, "big", signed=True) if minutes else _UTC
+    return b"\x01" + b"".join(parts) + zone

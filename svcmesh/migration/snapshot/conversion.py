@@ -26,7 +26,7 @@ from svcmesh.migration.snapshot.stream import RawRecord, read_untrusted
 from svcmesh.net.rpc.packing import pack
 from svcmesh.store.forwarding import external_records
 from svcmesh.store.forwarding.archive import ArchiveError, SnapshotArchive
-from svcmesh.store.state.acl_component import pack_acls
+from svcmesh.store.state.acl_component import acl_version_markers, pack_acls
 from svcmesh.store.state.cluster_version import ACCESS_KEY, MESH_KEY, RAW_NAMES_KEY
 from svcmesh.store.state.mesh_component import pack_mesh
 from svcmesh.store.state.snapshot import FORMAT
@@ -196,6 +196,7 @@ def state_head(builder: StateBuilder, index: int) -> dict[str, Any]:
         head[ACCESS_KEY] = pack_acls(
             builder.access, index=index, bootstrap_index=builder.bootstrap_index
         )
+        head |= acl_version_markers(builder.access)
     if builder.mesh:
         head[MESH_KEY] = pack_mesh(builder.mesh, index=index)
     return head

@@ -85,13 +85,15 @@ def check_rules(rules: Iterable[BindingRule], roles: Collection[str]) -> None:
         LoginError: A rule might grant such access. The message names the rule.
     """
     for rule in rules:
-        variables, rest = _VARIABLE.findall(rule.bind_name), _VARIABLE.sub("", rule.bind_name)
+        text = rule.bind_variable or rule.bind_name
+        variables, rest = _VARIABLE.findall(text), _VARIABLE.sub("", text)
         # An identity name cannot start or end with a hyphen or underscore.
         is_name = (
             rest.lower() in roles if rule.bind_type == "role" else rest == rest.strip("-_") != ""
         )
+        is_name = is_name or (rule.bind_type == "policy" and rest != "")
         if len(variables) > 1 or (variables and is_name):
-            field = "BindName"
+            field = "BindVars" if rule.bind_variable else "BindName"
         elif rule.selector and _may_hold_without(rule.selector):
             field = "Selector"
         else:

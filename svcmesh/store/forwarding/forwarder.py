@@ -25,7 +25,12 @@ from svcmesh.store.forwarding.batches import NO_LEADER, UNKNOWN, malformed_respo
 from svcmesh.store.forwarding.rate import CallRate
 from svcmesh.store.results import NoLeaderError, RateLimitedError, StoreError
 from svcmesh.store.state import CommandKind
-from svcmesh.store.state.cluster_version import LATEST, features_in, rejection_reason
+from svcmesh.store.state.cluster_version import (
+    LATEST,
+    features_in,
+    rejection_reason,
+    upgrade_needed,
+)
 
 if TYPE_CHECKING:
     from svcmesh.store.server.consensus import Consensus
@@ -157,6 +162,11 @@ class Forwarder:
         return rejection_reason(
             features_in(kind, body), version=None, reads=levels_read(self._known)
         )
+
+    def upgrade_needed(self, version: int) -> str | None:
+        """Return a message that names the servers without the cluster version, or None."""
+        self._refresh_servers()
+        return upgrade_needed(version, levels_read(self._known))
 
     def begin_writes(self, writes: list[Any], done: Done) -> bool:
         """Forward `store.writes` without a task, if a connection to the target server is open.

@@ -212,7 +212,7 @@ class TokenSyncEndpoint:
                 or not roles.isdisjoint(token.roles)
             ):
                 continue
-            source = token.policies, token.roles, token.services, token.nodes
+            source = token.policies, token.roles, token.services, token.nodes, token.templates
             if source not in packed:
                 packed[source] = pack_rules(part.rules_of(token))
                 size_bytes += len(packed[source])

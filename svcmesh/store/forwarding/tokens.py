@@ -10,7 +10,7 @@ from svcmesh.acl.authorizer import AccessLevel, Resource
 from svcmesh.acl.records import ANONYMOUS, Token
 from svcmesh.acl.resolver import AclUnavailableError, ResolvedToken
 from svcmesh.acl.rpc_methods import AllowedCallers, RpcMethod, RpcMethods, requires
-from svcmesh.acl.token_cache import ACCESSOR, METHOD, SECRETS, pack_rules
+from svcmesh.acl.token_cache import ACCESSOR, METHOD, METHOD_AT_INDEX, SECRETS, pack_rules
 from svcmesh.acl.token_sync import is_random
 from svcmesh.net.rpc import Body, RpcError
 from svcmesh.net.rpc.bodies import read_call_untrusted
@@ -27,7 +27,7 @@ if TYPE_CHECKING:
 NOT_KNOWN: Final = "not-known-now"
 CREATION_WAIT_S: Final = 1.5
 """How long a lookup waits for a new cluster's initial token. Agents time out after 2 s."""
-_Lookup: Final = tuple[Literal["secret", "accessor"], Annotated[str, Meta(max_length=1024)]]
+_Lookup = tuple[Literal["secret", "accessor"], Annotated[str, Meta(max_length=1024)]]
 CATALOG_RESOURCES: Final = frozenset({Resource.NODE, Resource.SERVICE})
 
 
@@ -61,6 +61,7 @@ class StoredTokens:
         return {
             # Authorized by knowing the secret ID, or an accessor ID that a prepared query uses.
             METHOD: RpcMethod(self._handle, AllowedCallers.ALL),
+            METHOD_AT_INDEX: RpcMethod(self._handle_at_index, AllowedCallers.ALL),
             SECRETS: RpcMethod(self._handle_secrets, requires(Resource.ACL, AccessLevel.WRITE)),
         }
 
@@ -219,6 +220,16 @@ class StoredTokens:
             return None
         rules = [rule for rule in resolved.authorizer.rules() if rule.resource in resources]
         return [token.id, pack_rules(rules), left_ms(token.expires_ns_utc)]
+
+    async def _handle_at_index(self, body: Body, timeout_s: float) -> Body:
+        """Handle a lookup from an agent that has seen a write, catching up with it first."""
+        lookup, index = read_call_untrusted(body, tuple[_Lookup, int], METHOD_AT_INDEX)
+        if self._part.index < index:
+            try:
+                await self._wait_until_current(ConsistencyMode.DEFAULT)
+            except AclUnavailableError as error:
+                raise RpcError(NOT_KNOWN, str(error)) from error
+        return await self._handle(list(lookup), timeout_s)
 
     async def _handle_secrets(self, body: Body, _: float) -> Body:
         accessors = read_call_untrusted(body, list[str], SECRETS)

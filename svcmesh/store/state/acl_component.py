@@ -16,6 +16,7 @@ from svcmesh.acl.records import (
     ANONYMOUS,
     ANONYMOUS_SECRET,
     GLOBAL_MANAGEMENT,
+    GLOBAL_READ_ONLY,
     KINDS,
     AuthMethod,
     BindingRule,
@@ -25,11 +26,13 @@ from svcmesh.acl.records import (
     Token,
     decode_record_untrusted,
     is_global,
+    newer_field,
 )
-from svcmesh.acl.rules import RulesError, node_rules, parse_policy, service_rules
+from svcmesh.acl.rules import RulesError, parse_policy
+from svcmesh.acl.templates import NODE_TEMPLATE, SERVICE_TEMPLATE, TEMPLATES
 from svcmesh.acl.token_sync import StateRevision
 from svcmesh.lib.loop.bounded_dict import BoundedDict
-from svcmesh.store.state.cluster_version import ACCESS_KEY
+from svcmesh.store.state.cluster_version import ACCESS_KEY, ACL_TEMPLATES_KEY
 from svcmesh.store.state.commands import CommandError, CommandKind, Decoded
 from svcmesh.store.state.component import ACCESS, Apply, Head, SharedState
 from svcmesh.store.state.keys import KeySpace
@@ -70,7 +73,16 @@ session_prefix "" {
 }"""
 """Formatted exactly as Consul returns them, because tools send them back."""
 
+_READ_ONLY: Final = Policy(
+    GLOBAL_READ_ONLY,
+    "builtin/global-read-only",
+    "Builtin Policy that grants unlimited read-only access to all components",
+    MANAGEMENT_RULES.replace('"write"', '"read"'),
+    create_index=BUILT_IN,
+    modify_index=BUILT_IN,
+)
 _BUILT_IN: Final[tuple[Record, ...]] = (
+    _READ_ONLY,
     Policy(
         GLOBAL_MANAGEMENT,
         "global-management",
@@ -178,9 +190,11 @@ class AclComponent:
         The first entry is the initial version.
         """
         self._changes[self.revision] = []
-        self._urgent_index = metadata.index
+        self.urgent_index = metadata.index
         """The index of the last change that may have revoked a permission."""
         self._all = access.records
+        # Snapshots of earlier releases lack this policy.
+        self._all.tables[Policy].setdefault(GLOBAL_READ_ONLY, _READ_ONLY)
         self._records, self._by_secret = self._all.tables, self._all.by_secret
         self._rules: dict[str, tuple[Rule, ...] | None] = {}
         """Cache of parsed rules by policy ID. None means that the policy cannot be parsed."""
@@ -230,7 +244,7 @@ class AclComponent:
         return None if token is None or token.is_expired(wall_ms=wall_ms) else token
 
     def rules_of(self, token: Token) -> tuple[Rule, ...]:
-        """Return the rules of a token's policies, roles and identities for this datacenter."""
+        """Return the rules of a token's policies, roles and identities in this datacenter."""
         holders: list[Token | Role] = [token, *self.known(Role, token.roles)]
         rules: list[Rule] = []
         for holder in holders:
@@ -243,10 +257,15 @@ class AclComponent:
                     rules += found
             for service in holder.services:
                 if self._applies_locally(service.datacenters):
-                    rules += service_rules(service.service)
+                    origin = f"service identity {service.service}"
+                    rules += SERVICE_TEMPLATE.rules(service.service, origin=origin)
             for node in holder.nodes:
                 if self._applies_locally((node.datacenter,)):
-                    rules += node_rules(node.node)
+                    rules += NODE_TEMPLATE.rules(node.node, origin=f"node identity {node.node}")
+            for use in holder.templates:
+                # A template from a newer release grants nothing.
+                if use.template in TEMPLATES and self._applies_locally(use.datacenters):
+                    rules += TEMPLATES[use.template].rules(use.variable)
         return tuple(dict.fromkeys(rules))
 
     def has_token_id(self, id_: str) -> bool:
@@ -287,7 +306,7 @@ class AclComponent:
 
         Creating tokens and deleting expired tokens do not. An unknown `revision` gives True.
         """
-        return revision not in self._changes or revision[0] < self._urgent_index
+        return revision not in self._changes or revision[0] < self.urgent_index
 
     def changed_since(self, revision: StateRevision) -> set[Changed] | None:
         """Return the records changed since `revision`, or None if that version is not retained."""
@@ -328,8 +347,9 @@ class AclComponent:
         if not self.index:
             return {}
         index, changed_ms = self.revision
-        fields = self.bootstrap_index, self.every(), self.global_index, changed_ms
-        return {ACCESS_KEY: AclSnapshot(index, *fields)}
+        records = self.every()
+        fields = self.bootstrap_index, records, self.global_index, changed_ms
+        return {ACCESS_KEY: AclSnapshot(index, *fields), **acl_version_markers(records)}
 
     @staticmethod
     def check_untrusted(head: Head) -> None:
@@ -368,7 +388,9 @@ class AclComponent:
         if kind is None:
             raise CommandError(f"unknown ACL record type: {kind_name}")
         table = self._records[kind]
-        deleted = [record for id_ in dict.fromkeys(ids) if (record := table.get(id_)) is not None]
+        # A leader of an earlier release deletes the built-in policy if its primary lacks it.
+        ids = [id_ for id_ in dict.fromkeys(ids) if (kind, id_) != (Policy, GLOBAL_READ_ONLY)]
+        deleted = [record for id_ in ids if (record := table.get(id_)) is not None]
         for record in deleted:
             self._drop(record, revision=(index, wall_ms))
         if deleted:
@@ -454,7 +476,7 @@ class AclComponent:
 
     def _record_change(self, record: Record, revision: StateRevision, *, is_urgent: bool) -> None:
         if is_urgent:
-            self._urgent_index, _ = revision
+            self.urgent_index, _ = revision
         self._changes.setdefault(revision, []).append((type(record), record.id))
 
     def _end_change(self, revision: StateRevision) -> None:
@@ -476,6 +498,11 @@ def pack_acls(records: Iterable[Record], *, index: int, bootstrap_index: int) ->
     """Encode `records` plus the built-in records as a snapshot header's `ACCESS_KEY` value."""
     known = Records((*_BUILT_IN, *records)).every()
     return msgspec.msgpack.encode(AclSnapshot(index, bootstrap_index, known, index))
+
+
+def acl_version_markers(records: Iterable[Record]) -> dict[str, bool]:
+    """Return the snapshot header fields that keep older servers from restoring `records`."""
+    return {ACL_TEMPLATES_KEY: True} if any(map(newer_field, records)) else {}
 
 
 def highest_acl_index(head: Head) -> int:

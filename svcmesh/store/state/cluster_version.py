@@ -11,6 +11,14 @@ it to `VERSIONED_FEATURES`.
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any, Final, NamedTuple
 
+from svcmesh.acl.records import (
+    GLOBAL_READ_ONLY,
+    Role,
+    Token,
+    decode_record_untrusted,
+    newer_field,
+)
+from svcmesh.errors import DecodeError
 from svcmesh.net.rpc.packing import has_raw_text, pack
 from svcmesh.store.state.commands import CommandKind
 
@@ -50,6 +58,9 @@ EDIT_HISTORY: Final = 7
 CA_ROOT_SETTINGS: Final = 7
 """`RootCertTTL` and the key type of the mesh CA. Older servers drop them from its record."""
 
+ACL_TEMPLATES: Final = 7
+"""Templated policies, binding rules that grant policies, and `builtin/global-read-only`."""
+
 LATEST: Final = SEQUENCE_PRUNING
 """The highest cluster version that this release supports."""
 
@@ -69,6 +80,8 @@ class VersionedFeature(NamedTuple):
 
 ACCESS_KEY: Final = "access-records"
 """Snapshot header key for the ACL state."""
+ACL_TEMPLATES_KEY: Final = "acl-templates"
+"""Snapshot header key that is present if an ACL record needs `ACL_TEMPLATES`."""
 INITIAL_TOKENS_KEY: Final = "made-tokens"
 """Snapshot header key for the tokens created from the configuration."""
 KEY_AUDIT_KEY: Final = "marks-of-changes"
@@ -121,6 +134,20 @@ def _configures_ca_roots(kind: CommandKind | None, body: Any) -> bool:  # noqa: 
 
 
 _restores_raw_names: Final = _is(restores=RAW_NAMES_KEY)
+_restores_acl_templates: Final = _is(restores=ACL_TEMPLATES_KEY)
+
+
+def _has_acl_templates(kind: CommandKind | None, body: Any) -> bool:  # noqa: ANN401 -- as in `VersionedFeature`
+    if kind is not CommandKind.ACCESS_SET:
+        return _restores_acl_templates(kind, body)
+    try:
+        record = decode_record_untrusted(body[0])
+    except (DecodeError, LookupError, TypeError):
+        # The state machine rejects a malformed command.
+        return False
+    is_read_only = isinstance(record, Token | Role) and GLOBAL_READ_ONLY in record.policies
+    return is_read_only or newer_field(record) is not None
+
 
 VERSIONED_FEATURES: Final[tuple[VersionedFeature, ...]] = (
     VersionedFeature(LARGE_VALUES, "a value of more than 512 KiB", _has_large_value),
@@ -133,6 +160,11 @@ VERSIONED_FEATURES: Final[tuple[VersionedFeature, ...]] = (
             CommandKind.ACCESS_BOOTSTRAP,
             restores=ACCESS_KEY,
         ),
+    ),
+    VersionedFeature(
+        ACL_TEMPLATES,
+        "TemplatedPolicies, builtin/global-read-only, or a binding rule that grants a policy",
+        _has_acl_templates,
     ),
     VersionedFeature(
         INITIAL_TOKENS,
@@ -196,7 +228,12 @@ def rejection_reason(
     found = next((feature for feature in new if feature.version > version), None)
     if found is None:
         return None
-    behind = sorted(name for name, supported in reads.items() if supported < found.version)
-    if not behind:
-        return f"{found.description}: the servers have just been upgraded, try again in a moment"
-    return f"{found.description}: not every server can read that yet. Upgrade {', '.join(behind)}"
+    reason = upgrade_needed(found.version, reads)
+    reason = reason or "the servers have just been upgraded, try again in a moment"
+    return f"{found.description}: {reason}"
+
+
+def upgrade_needed(version: int, reads: Mapping[str, int]) -> str | None:
+    """Return a message that names the servers that do not support `version`, or None if all do."""
+    behind = sorted(name for name, supported in reads.items() if supported < version)
+    return f"not every server can read that yet. Upgrade {', '.join(behind)}" if behind else None

@@ -100,3 +100,20 @@ async def test_replacing_a_token_cancels_work_that_uses_it(disk: GroupCommitter)
         await work("new")
     await work("")
     await own.put(TokenKind.AGENT, "newer")
+
+
+async def test_token_file_of_a_current_consul_is_loaded(
+    disk: GroupCommitter, caplog: pytest.LogCaptureFixture
+) -> None:
+    saved = {
+        "default": "a",
+        "agent_master": "b",
+        "agent_recovery": "c",
+        "dns": "d",
+        "new": "s3cr3t",
+    }
+    await disk.commit({FILE: json.dumps(saved).encode()})
+    own = AgentTokenStore(configured(), disk)
+    assert (own.get(TokenKind.AGENT_MASTER), own.dns, own.config_file) == ("c", "d", "a")
+    assert "unknown agent token 'new'" in caplog.text
+    assert "s3cr3t" not in caplog.text

@@ -484,3 +484,28 @@ def test_cleared_replica_is_deleted_from_disk_after_a_full_disk_recovers() -> No
         saver.cancel()
 
     virtual.run(main())
+
+
+async def test_replica_is_bypassed_until_it_has_a_write_made_through_this_agent() -> None:
+    server, lookups = Server(), list[object]()
+
+    async def call(_: object, method: str, body: object, **__: object) -> object:
+        lookups.append(body)
+        return None
+
+    calls: Any = SimpleNamespace(call=call)
+    cache = TokenCache(
+        calls, lambda: [("s1", 1)], default=AccessLevel.DENY, joined=partial(asyncio.sleep, 0)
+    )
+    sync = ServerSync(calls, list, own_tokens(), node_name="n1", rng=Random(1))
+    disk = GroupCommitter(DataDir(None))
+    replica = TokenReplica(cache, sync, disk, datacenter="dc1", default=AccessLevel.DENY)
+    server.write(Token("a", SECRET, policies=("p",)))
+    server.write(Token("b", OTHER, policies=("p",)))
+    await server.sync(replica)
+    server.delete("a")
+    cache.observe_write(server.state.index)
+    assert await replica.find(SECRET) is None
+    assert lookups == [[["secret", SECRET], server.state.index]]
+    await server.sync(replica)
+    assert may_read(replica, OTHER)

@@ -93,6 +93,7 @@ def test_global_records_are_replicated_and_local_tokens_are_kept() -> None:
         primary: Datacenter, secondary: Datacenter, replicator: AclReplicator, _: AgentTokenStore
     ) -> None:
         both = {"global-management", "rules", "ops", "t1", "00000000-0000-0000-0000-000000000002"}
+        both.add("builtin/global-read-only")
         # The local policy with the same name is replaced, and the local token survives.
         await until(lambda: secondary.names() == {*both, "t9"})
         assert secondary.part.get(Policy, "p1") is not None

@@ -108,7 +108,8 @@ class FakeStoreParts:
     def __init__(self) -> None:
         self.state = StoreState()
         self.service = self.access = self.search = self
-        self.is_leader = True
+        self.is_leader = self.is_server = True
+        self.upgrade_needed: Callable[[], str | None] = lambda: None
         """Whether this agent is the leader, and so handles ACL requests itself."""
         self.operator = FakeOperator()
         self.snapshots = FakeSnapshots()

@@ -148,7 +148,7 @@ def run_as_root(
         (f"token/{ANONYMOUS}", {"Local": True}, 500, "cannot toggle local mode"),
         (f"token/{ANONYMOUS}", {"ExpirationTTL": "2h"}, 500, "Cannot change expiration time"),
         (f"token/{SOME_ID}", {}, 500, f'Cannot find token "{SOME_ID}"'),
-        (f"token/{SOME_ID}/clone", {"Policies": []}, 403, "ACL not found"),
+        (f"token/{SOME_ID}/clone", {"Policies": []}, 404, "ACL not found"),
         (f"token/{SOME_ID}/clone", {"X": 1}, 400, 'json: unknown field "X"'),
         ("auth-method", {"Name": "a", "Type": "x"}, 500, "Type should be one of: [jwt kubernetes]"),
         ("auth-method", {"Name": "a", "Type": "kubernetes"}, 501, "use type jwt"),
@@ -180,6 +180,11 @@ def run_as_root(
             500,
             'cannot find auth method with name "a"',
         ),
+        ("token", {"Name": "a"}, 400, "Name: token names are not supported"),
+        ("role", {"Name": "a", "Namespace": "a"}, 400, "Namespace: namespaces are not supported"),
+        ("auth-method", {"TokenNameFormat": "a"}, 400, "TokenNameFormat: token names are not"),
+        ("policy", {"Name": "builtin/a"}, 500, 'The prefix "builtin/" is reserved'),
+        ("policy", {"Name": "a/b/c"}, 500, "at most one '/'"),
         ("create", {}, 410, "/v1/acl/create was removed in Consul 1.11"),
     ],
 )
@@ -223,7 +228,7 @@ def test_accessor_id_keeps_its_case_and_is_matched_case_insensitively() -> None:
         clone = (await call("PUT", f"token/{given}/clone", {})).json["AccessorID"]
         assert clone == clone.lower()
         assert (await call("DELETE", f"token/{given.lower()}")).status == 200
-        assert (await call("GET", f"token/{given}")).status == 403
+        assert (await call("GET", f"token/{given}")).status == 404
 
     run_as_root(scenario)
 
@@ -263,8 +268,8 @@ def test_duplicate_service_identities_are_merged() -> None:
         ]
         role = (await call("PUT", "role", {"Name": "r", "ServiceIdentities": services})).json
         assert role["ServiceIdentities"] == [
-            {"ServiceName": "db"},
             {"ServiceName": "web", "Datacenters": ["dc1", "dc2"]},
+            {"ServiceName": "db"},
         ]
 
     run_as_root(scenario)
@@ -299,6 +304,37 @@ def test_local_acl_endpoints_reject_unknown_datacenter(method: str, path: str) -
     async def scenario(call: Caller) -> None:
         answer = await call(method, f"{path}?dc=nowhere")
         assert (answer.status, answer.text) == (500, "No path to datacenter")
+
+    run_as_root(scenario)
+
+
+async def test_bootstrap_uses_the_given_secret_unless_it_is_invalid() -> None:
+    async with serving(agent_with_acls()) as client:
+        call = Caller(client)
+        for body in ({"BootstrapSecret": "root"}, {"BootstrapSecret": ANONYMOUS}, {"Secret": ROOT}):
+            assert (await call("PUT", "bootstrap", body)).status == 400
+        assert (await call("PUT", "bootstrap", {"BootstrapSecret": ROOT})).json["SecretID"] == ROOT
+        assert (await call("PUT", "bootstrap", {"BootstrapSecret": "root"})).status == 403
+
+
+async def test_new_input_is_not_forwarded_while_a_server_would_ignore_it() -> None:
+    agent = agent_with_acls()
+    async with serving(agent) as client:
+        await with_tokens(agent)
+        agent.store.is_leader, agent.store.upgrade_needed = False, lambda: "Upgrade s2"
+        call = Caller(client)
+        assert (await call("GET", "tokens?servicename=a")).text == "servicename: Upgrade s2"
+        answer = await call("PUT", "bootstrap", {"BootstrapSecret": READER})
+        assert answer.text == "BootstrapSecret: Upgrade s2"
+
+
+@pytest.mark.parametrize("kind", ["policy", "role", "token", "auth-method", "binding-rule"])
+def test_missing_object_gives_404_except_for_token_deletion(kind: str) -> None:
+    async def scenario(call: Caller) -> None:
+        answer = await call("GET", f"{kind}/{SOME_ID}")
+        assert (answer.status, "ACL not found" in answer.text) == (404, True)
+        deleted = await call("DELETE", f"{kind}/{SOME_ID}")
+        assert deleted.status == (200 if kind == "token" else 404)
 
     run_as_root(scenario)
 
@@ -458,7 +494,7 @@ def test_concurrent_logins_share_one_issuer_key_fetch(monkeypatch: pytest.Monkey
     async def main() -> None:
         issuers, config = IssuerKeys(), read_config({"OIDCDiscoveryURL": "https://issuer/"})
         found = await asyncio.gather(*(issuers.of(config) for _ in range(9)))
-        assert all(keys is found[0] for keys in (*found, await issuers.of(config, refresh=True)))
+        assert all(keys is found[0] for keys in (*found, await issuers.of(config)))
         for issuer, is_right in (("https://issuer/", True), ("https://other/", False)):
             with nullcontext() if is_right else pytest.raises(LoginError, match="invalid issuer"):
                 identify(signed(iss=issuer), config, found[0], now_utc=time.time())

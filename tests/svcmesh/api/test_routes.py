@@ -22,6 +22,7 @@ CONSUL_ROUTES = """
     acl/auth-method acl/auth-methods acl/binding-rule acl/binding-rules acl/bootstrap acl/clone
     acl/create acl/destroy acl/info acl/list acl/login acl/logout acl/policies acl/policy
     acl/policy/name acl/replication acl/role acl/role/name acl/roles acl/rules/translate acl/token
+    acl/templated-policies acl/templated-policy/name acl/templated-policy/preview
     acl/token/self acl/tokens acl/update agent/check/deregister agent/check/fail agent/check/pass
     agent/check/register agent/check/update agent/check/warn agent/checks agent/connect/authorize
     agent/connect/ca/leaf agent/connect/ca/roots agent/force-leave agent/health/service/id

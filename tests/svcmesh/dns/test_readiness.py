@@ -24,14 +24,14 @@ async def test_queries_wait_until_the_catalog_has_synced() -> None:
     assert dns.is_ready()
 
 
-async def test_queries_wait_until_the_default_token_resolves() -> None:
-    resolver: Any = SimpleNamespace(default_authorizer=None)
+async def test_queries_wait_until_the_dns_token_resolves() -> None:
+    resolver: Any = SimpleNamespace(dns=SimpleNamespace(authorizer=None))
     dns = DnsReadiness(Readiness(is_ready=True), resolver)
     waiting = asyncio.ensure_future(dns.wait())
     for authorizer in (UNKNOWN.authorizer, EVERYTHING):
         await asyncio.sleep(0)
         assert not waiting.done()
-        resolver.default_authorizer = authorizer
+        resolver.dns.authorizer = authorizer
         dns.notify_acl_change()
     assert await waiting
 

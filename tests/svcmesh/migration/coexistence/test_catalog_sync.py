@@ -24,7 +24,7 @@ NODE = {"ID": "i", "Address": "10.0.0.1", "TaggedAddresses": {}, "Meta": {}}
 def agent(*services: dict[str, Any]) -> Agent:
     """Return an agent with these services and no ACL tokens."""
     definitions = [parse_service_definition(one, where="s", strict=True) for one in services]
-    running = SimpleNamespace(services={one.id: one for one in definitions}, table={})
+    running = SimpleNamespace(services={one.id: one for one in definitions}, table={}, configured_services=set(), configured_checks=set())
     return Agent(
         node_name="a",
         datacenter="dc1",
@@ -36,6 +36,7 @@ def agent(*services: dict[str, Any]) -> Agent:
         check=lambda _: {},
         agent_token=str,
         default_token=str,
+        config_file_token=str,
         place=lambda: None,  # unused
         members=int,
         expect_no_peers=lambda: None,
@@ -56,7 +57,9 @@ def test_each_service_is_written_with_its_own_or_the_anonymous_token(
     async def main() -> None:
         async with consul(answer) as one:
             servers = ConsulServers([one.address], Random())
-            local = agent({"name": "web", "token": "t"}, {"name": "db"})
+            local = agent({"name": "web", "token": "t"}, {"name": "db"}, {"name": "file"})
+            local = structs.replace(local, config_file_token=lambda: "f")
+            local.running.configured_services |= {"web", "file"}
             work = CatalogSyncer(local, servers, FakeTracker(), Random())
             running = asyncio.create_task(work.run())
             # Wait for another full comparison, which retries the rejected write.
@@ -69,7 +72,7 @@ def test_each_service_is_written_with_its_own_or_the_anonymous_token(
                 for request in one.requests
                 if request.method == "PUT"
             }
-            assert by_token == {(None, "anonymous"), ("web", "t"), ("db", "anonymous")}
+            assert by_token == {(None, "anonymous"), ("web", "t"), ("db", "anonymous"), ("file", "f")}
             assert "Permission denied" in work.failures["service db"]
             assert "service web" not in work.failures
             assert caplog.text.count("service db could not be synced") == 1

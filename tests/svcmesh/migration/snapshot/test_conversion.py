@@ -14,7 +14,7 @@ import pytest
 from cryptography import x509
 
 from svcmesh.acl.authorizer import AccessLevel, Resource
-from svcmesh.acl.records import AuthMethod, BindingRule, Policy, ServiceIdentity, Token
+from svcmesh.acl.records import AuthMethod, BindingRule, Policy, TemplatedPolicy, Token
 from svcmesh.catalog.records import CheckRecord, NodeRecord, QueryRecord, ServiceRecord
 from svcmesh.mesh.certificates import make_key, public_key, sign_leaf
 from svcmesh.migration.snapshot.conversion import convert_untrusted
@@ -184,10 +184,11 @@ def test_mesh_keeps_its_ca_intentions_and_config_entries() -> None:
         (2, {**KEY, **INDEXES, "Value": bytes(3 * 1024 * 1024 + 1)}, "'k'", "keys"),
         (
             17,
-            {**TOKEN, "TemplatedPolicies": [{"TemplateName": "builtin/dns"}]},
-            "'builtin/dns'",
+            {**TOKEN, "TemplatedPolicies": [{"TemplateName": "builtin/new"}]},
+            "'builtin/new'",
             "access",
         ),
+        (17, {**TOKEN, "Scopes": ["a"], "Unset": None}, "field 'Scopes'", "access"),
         (27, {"Name": "k8s", "Type": "kubernetes", "Config": None, **INDEXES}, "'k8s'",
          "auth-methods"),
         (22, wrapped({"Kind": "service-intentions", "Name": "db", "Sources": [
@@ -216,33 +217,20 @@ def test_skipping_an_auth_method_drops_its_tokens_and_rules() -> None:
     assert part.all(BindingRule) == []
 
 
-def test_service_template_becomes_a_service_identity() -> None:
+def test_templated_policy_is_restored_unchanged() -> None:
     template = {"TemplateName": "builtin/service", "TemplateVariables": {"Name": "api"}}
     part = restored(build_snapshot((17, {**TOKEN, "TemplatedPolicies": [template]}))).part(
         AclComponent
     )
     token = part.get(Token, TOKEN["AccessorID"])
     assert token is not None
-    assert token.services == (ServiceIdentity("api"),)
+    assert (token.services, token.templates) == ((), (TemplatedPolicy("builtin/service", "api"),))
     assert token.accessor == TOKEN["AccessorID"]
 
 
 @pytest.mark.parametrize(
     ("number", "name", "may", "may_not"),
     [
-        (
-            5,
-            "",
-            (Resource.QUERY, AccessLevel.READ, "any"),
-            (Resource.SERVICE, AccessLevel.WRITE, "any"),
-        ),
-        (6, "", (Resource.ACL, AccessLevel.WRITE, ""), (Resource.KEY, AccessLevel.READ, "any")),
-        (
-            9,
-            "",
-            (Resource.SERVICE, AccessLevel.WRITE, "any"),
-            (Resource.KEY, AccessLevel.WRITE, "any"),
-        ),
         (
             14,
             "app/",
@@ -307,3 +295,11 @@ def test_empty_fields_of_current_config_entries_are_ignored() -> None:
     assert [one.fields for one in store.part(MeshComponent).table.every()] == [kept]
     with pytest.raises(ArchiveError, match="LocalRequestTimeoutMs"):
         restored(build_snapshot((22, wrapped(entry | {"LocalRequestTimeoutMs": 5}))))
+
+
+def test_binding_rule_for_a_templated_policy_keeps_its_variable() -> None:
+    rule = {"ID": "r", "AuthMethod": "m", "BindType": "templated-policy", "Selector": "",
+            "BindName": "builtin/node", "BindVars": {"Name": "${value.n}"}, "Description": "",
+            **INDEXES}  # fmt: skip
+    (found,) = restored(build_snapshot((25, rule))).part(AclComponent).all(BindingRule)
+    assert (found.bind_name, found.bind_variable) == ("builtin/node", "${value.n}")

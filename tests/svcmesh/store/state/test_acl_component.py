@@ -8,6 +8,7 @@ from svcmesh.acl.authorizer import AccessLevel, Resource
 from svcmesh.acl.records import (
     ANONYMOUS_SECRET,
     GLOBAL_MANAGEMENT,
+    GLOBAL_READ_ONLY,
     AuthMethod,
     BindingRule,
     NodeIdentity,
@@ -15,12 +16,13 @@ from svcmesh.acl.records import (
     Record,
     Role,
     ServiceIdentity,
+    TemplatedPolicy,
     Token,
     encode_record,
 )
 from svcmesh.store.state import ACCESS, AclComponent, CommandKind, StoreState, encode_command
 from svcmesh.store.state.acl_component import pack_acls
-from svcmesh.store.state.cluster_version import ACCESS_KEY
+from svcmesh.store.state.cluster_version import ACCESS_KEY, features_in, rejection_reason
 
 NOW_MS = 1_000_000
 READS_APP = Policy("p1", "app-read", text='key_prefix "app/" { policy = "read" }')
@@ -169,3 +171,19 @@ def test_restored_tokens_with_the_same_secret_can_be_updated_and_deleted(world: 
     assert world.drop("token", "t3", "t2") == ["ok", True]
     assert world.may("s", Resource.KEY, AccessLevel.READ) is None
     assert world.may("new", Resource.KEY, AccessLevel.READ) is False
+
+
+@pytest.mark.parametrize(
+    ("record", "is_new"),
+    [
+        (Token("t", policies=("p1",), expires_offset_s=3600), False),
+        (Token("t", policies=(GLOBAL_READ_ONLY,)), True),
+        (Role("r", "r", templates=(TemplatedPolicy("builtin/dns"),)), True),
+        (BindingRule("b", "m", "role", "r"), False),
+        (BindingRule("b", "m", "policy", "p"), True),
+    ],
+)
+def test_records_that_older_servers_misread_need_an_upgrade(record: Record, is_new: bool) -> None:
+    features = features_in(CommandKind.ACCESS_SET, [encode_record(record), 0])
+    reason = rejection_reason(features, version=None, reads={"s1": 7, "s2": 6})
+    assert (reason or "").endswith("Upgrade s2") == is_new

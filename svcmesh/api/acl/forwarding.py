@@ -1,0 +1,97 @@
+"""What an agent does before it forwards an ACL request to the leader, and after a write.
+
+An acknowledged write must apply to the next request on the agent that received it. The leader
+therefore reports its ACL indexes in a response header. A server waits until it has applied the
+write, and a client agent bypasses its token replica until that has reached the index.
+"""
+
+import asyncio
+from collections.abc import Awaitable
+from contextlib import suppress
+from typing import Final
+
+from svcmesh.api.common.leader import forward_to_leader
+from svcmesh.api.components import Call, Handler
+from svcmesh.errors import SvcmeshError
+from svcmesh.net.http.bodies import read_fields
+from svcmesh.net.http.messages import ApiError, HandlerResult, Response
+
+URGENT_INDEX: Final = "X-Svcmesh-Acl-Index"
+"""Header between agents: the index of the last change to the permissions of existing tokens."""
+GLOBAL_INDEX: Final = "X-Svcmesh-Acl-Global-Index"
+"""Header between agents: the index of the last change that other datacenters replicate."""
+CATCH_UP_S: Final = 3.0
+"""How long the response to a write waits for the write to reach this agent."""
+REPLICATION_POLL_S: Final = 0.02
+
+_NEW_PARAMETERS: Final = ("servicename", "expanded")
+_NEW_FIELDS: Final = ("BootstrapSecret", "TemplatedPolicies", "BindVars")
+"""Input that servers of earlier releases ignore, or report as a typo."""
+
+
+def at_acl_leader(handler: Handler, *, is_write: bool) -> Handler:
+    """Wrap `handler` to run on the leader. After a write, this agent enforces the change."""
+
+    async def run(call: Call) -> HandlerResult:
+        if not call.components.store.access.is_leader:
+            await _check_servers(call)
+            return await forward_to_leader(call)
+        result = handler(call)
+        return await result if isinstance(result, Awaitable) else result
+
+    async def write(call: Call) -> HandlerResult:
+        response = await run(call)
+        if isinstance(response, Response) and response.status == 200:
+            await _catch_up(call, response)
+        return response
+
+    return write if is_write else run
+
+
+async def _check_servers(call: Call) -> None:
+    """Reject a request that the leader may be too old to understand.
+
+    Raises:
+        ApiError: 500, with the names of the servers to upgrade.
+    """
+    reason = call.components.store.access.upgrade_needed()
+    if reason is None:
+        return
+    name = next((name for name in _NEW_PARAMETERS if call.param(name) is not None), "")
+    # The leader reports a malformed body.
+    with suppress(SvcmeshError, ApiError):
+        name = name or (await read_fields(call.request)).first_nonempty(*_NEW_FIELDS)
+    if name:
+        raise ApiError(500, f"{name}: {reason}")
+
+
+async def _catch_up(call: Call, response: Response) -> None:
+    """Make the write that `response` acknowledges apply on this agent, if it can in time."""
+    components, headers = call.components, dict(response.headers)
+    urgent_index, global_index = (_pop_index(headers, key) for key in (URGENT_INDEX, GLOBAL_INDEX))
+    # The write has succeeded, so a failure here must not change the response.
+    with suppress(TimeoutError, SvcmeshError):
+        async with asyncio.timeout(CATCH_UP_S):
+            if components.store.access.is_leader:
+                # An index in the leader's own response is from the primary datacenter.
+                await _wait_for_replication(call, global_index)
+            if components.store.access.is_server:
+                acls = await components.store.access.read()
+                urgent_index, global_index = acls.urgent_index, acls.global_index
+            if components.acl_resolver is not None:
+                await components.acl_resolver.observe_write(urgent_index)
+    if call.origin is not None:
+        headers |= {URGENT_INDEX: str(urgent_index), GLOBAL_INDEX: str(global_index)}
+    response.headers = headers
+
+
+async def _wait_for_replication(call: Call, primary_index: int) -> None:
+    status = call.components.acl_replication
+    while status is not None and not status.failure and status.index < primary_index:  # noqa: ASYNC110 -- a plain record
+        await asyncio.sleep(REPLICATION_POLL_S)
+
+
+def _pop_index(headers: dict[str, str], name: str) -> int:
+    """Remove a header and return its index, or 0 if a server of an earlier release omitted it."""
+    text = headers.pop(name, "")
+    return int(text) if text.isdecimal() and len(text) < 20 else 0
