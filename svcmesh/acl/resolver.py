@@ -25,6 +25,8 @@ from svcmesh.net.rpc.token_context import ANONYMOUS, TOKEN
 
 REFRESH_S: Final = 0.5
 """Interval between refreshes of the agent tokens' permissions."""
+CATCH_UP_S: Final = 1.0
+"""How long a server waits for the leader before it denies an RPC."""
 REFRESHES_PER_INVALIDATION: Final = 1200
 """Cached responses are invalidated every ten minutes, so that ongoing denials are recorded again.
 """
@@ -245,6 +247,12 @@ class AclResolver:
             found = self._recovery if token is None else self._with_recovery(token)
             return self._permissive(found) if self._is_lenient() else found
         return await self._found(self._source.find(secret), is_anonymous=secret == ANONYMOUS)
+
+    async def catch_up(self, secret: str) -> None:
+        """On a server, apply the leader's ACL changes to a token, if that is quickly possible."""
+        with suppress(AclUnavailableError, TimeoutError):
+            async with asyncio.timeout(CATCH_UP_S):
+                await self._source.find(secret or ANONYMOUS)
 
     def _permissive(self, token: ResolvedToken) -> ResolvedToken:
         known = self._lenient.get(token.accessor)

@@ -41,6 +41,12 @@ class Caller(Protocol):
             RpcError: The token is unknown.
         """
 
+    async def current_authorizer(self) -> Authorizer:
+        """Like `authorizer`, but catch up with the leader first. Use it to confirm a denial.
+
+        A follower may not have applied a change that was already acknowledged to the caller.
+        """
+
     def check(self, need: RequiredAccess | None) -> None:
         """Deny the call because it lacks `need`. Do nothing if `need` is None.
 

@@ -74,6 +74,10 @@ class _Caller:
             raise RpcError(NO_LEADER, str(error)) from error
         return self._resolved.authorizer
 
+    async def current_authorizer(self) -> Authorizer:
+        await self._resolver.catch_up(self._token)
+        return await self.authorizer()
+
     def check(self, need: RequiredAccess | None) -> None:
         if need is not None:
             raise RpcError(REFUSED, self.record_denial(need))
@@ -103,7 +107,8 @@ def _guarded(resolver: AclResolver | None, method: RpcMethod) -> Handler:
         caller = _Caller(resolver, token)
         if isinstance(requirement, SelfAuthorizing):
             return await requirement.handler(caller, body, timeout_s)
-        caller.check(requirement(await caller.authorizer(), body))
+        if requirement(await caller.authorizer(), body) is not None:
+            caller.check(requirement(await caller.current_authorizer(), body))
         return await handler(body, timeout_s)
 
     return guarded

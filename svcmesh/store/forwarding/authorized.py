@@ -1,5 +1,6 @@
 """Wrappers that authorize store RPCs against the caller's token and filter their results."""
 
+from collections.abc import Callable
 from functools import partial
 
 from svcmesh.acl.authorizer import AccessLevel, Authorizer, RequiredAccess, Resource
@@ -32,10 +33,16 @@ def authorize_renewals(handler: Handler, state: StoreState) -> SelfAuthorizing:
     return SelfAuthorizing(partial(_renew, handler, state))
 
 
+async def _check(caller: Caller, missing: Callable[[Authorizer], RequiredAccess | None]) -> None:
+    """Deny the call if it lacks a permission even after this server has caught up."""
+    if missing(await caller.authorizer()) is not None:
+        caller.check(missing(await caller.current_authorizer()))
+
+
 async def _query(handler: Handler, caller: Caller, body: Body, timeout_s: float) -> Body:
     match body:
         case [str() as name, list() as arguments, *_]:
-            caller.check(_first_missing(await caller.authorizer(), name, arguments))
+            await _check(caller, lambda authorizer: _first_missing(authorizer, name, arguments))
         case _:
             return await handler(body, timeout_s)
     index, value, *more = await handler(body, timeout_s)
@@ -63,12 +70,11 @@ async def _write(
             denied, allowed, kinds = dict[int, Body](), list[Body](), list[CommandKind]()
         case _:
             return await handler(body, timeout_s)
-    for number, packed in enumerate(writes):
-        try:
-            kind, command = unpack_write_untrusted(packed)
-            need = missing_for_write(authorizer, kind, command, state.sessions)
-        except (DecodeError, LookupError, TypeError, ValueError) as error:
-            raise RpcError(REFUSED, f"{WRITES}: {error!r:.100}") from error
+    checked = [_authorize_untrusted(authorizer, packed, state) for packed in writes]
+    if any(need is not None for _, need in checked):
+        authorizer = await caller.current_authorizer()
+        checked = [_authorize_untrusted(authorizer, packed, state) for packed in writes]
+    for number, (packed, (kind, need)) in enumerate(zip(writes, checked, strict=True)):
         if need is not None:
             denied[number] = ["error", caller.record_denial(need)]
         else:
@@ -82,6 +88,17 @@ async def _write(
     return [denied.get(number) or next(rest) for number in range(len(writes))]
 
 
+def _authorize_untrusted(
+    authorizer: Authorizer, packed: Body, state: StoreState
+) -> tuple[CommandKind, RequiredAccess | None]:
+    """Return the kind of a write, and the permission that it lacks, if any."""
+    try:
+        kind, command = unpack_write_untrusted(packed)
+        return kind, missing_for_write(authorizer, kind, command, state.sessions)
+    except (DecodeError, LookupError, TypeError, ValueError) as error:
+        raise RpcError(REFUSED, f"{WRITES}: {error!r:.100}") from error
+
+
 async def _filter_verdict(authorizer: Authorizer, kind: CommandKind, verdict: Body) -> Body:
     match verdict:
         case ["ok", value] if kind is CommandKind.TRANSACTION:
@@ -93,12 +110,11 @@ async def _filter_verdict(authorizer: Authorizer, kind: CommandKind, verdict: Bo
 async def _renew(
     handler: Handler, state: StoreState, caller: Caller, body: Body, timeout_s: float
 ) -> Body:
-    authorizer = await caller.authorizer()
+    await caller.authorizer()  # Rejects an unknown token, even for an unknown session.
     session = None
     if isinstance(body, list) and body and isinstance(body[0], str):
         session = state.sessions.get(body[0])
     if session is not None:
-        caller.check(
-            authorizer.missing(RequiredAccess(Resource.SESSION, AccessLevel.WRITE, session.node))
-        )
+        need = RequiredAccess(Resource.SESSION, AccessLevel.WRITE, session.node)
+        await _check(caller, lambda authorizer: authorizer.missing(need))
     return await handler(body, timeout_s)

@@ -241,3 +241,15 @@ def test_permission_lost_during_a_blocking_query_denies_the_response() -> None:
     )
     with pytest.raises(RpcError, match="Permission denied"):
         server.call("a", "store.query", query("kv.get", "a/1"))
+
+
+def test_follower_catches_up_before_it_denies_a_write() -> None:
+    server = Server({"t": ""})
+    granted = Tokens({"t": 'key "k" { policy = "write" }'})
+
+    async def find(secret: str) -> object:
+        server.tokens.by_secret = granted.by_secret
+        return granted.known(secret)
+
+    server.tokens.find = find
+    assert server.call("t", forwarder.WRITES, writes(("kv.set", ["k", b"", 0]))) == [["ok", True]]

@@ -24,7 +24,12 @@ NODE = {"ID": "i", "Address": "10.0.0.1", "TaggedAddresses": {}, "Meta": {}}
 def agent(*services: dict[str, Any]) -> Agent:
     """Return an agent with these services and no ACL tokens."""
     definitions = [parse_service_definition(one, where="s", strict=True) for one in services]
-    running = SimpleNamespace(services={one.id: one for one in definitions}, table={}, configured_services=set(), configured_checks=set())
+    running = SimpleNamespace(
+        services={one.id: one for one in definitions},
+        table={},
+        configured_services=set(),
+        configured_checks=set(),
+    )
     return Agent(
         node_name="a",
         datacenter="dc1",
@@ -72,7 +77,12 @@ def test_each_service_is_written_with_its_own_or_the_anonymous_token(
                 for request in one.requests
                 if request.method == "PUT"
             }
-            assert by_token == {(None, "anonymous"), ("web", "t"), ("db", "anonymous"), ("file", "f")}
+            assert by_token == {
+                (None, "anonymous"),
+                ("web", "t"),
+                ("db", "anonymous"),
+                ("file", "f"),
+            }
             assert "Permission denied" in work.failures["service db"]
             assert "service web" not in work.failures
             assert caplog.text.count("service db could not be synced") == 1
