@@ -18,7 +18,6 @@ from svcmesh.acl.records import ANONYMOUS, GLOBAL_READ_ONLY, Role, Token, kind_o
 from svcmesh.errors import SvcmeshError
 from svcmesh.lib.loop.threads import in_thread
 from svcmesh.lib.phrases import join_truncated
-from svcmesh.migration.consul_versions import release_of, too_new_for
 from svcmesh.migration.cutover.consul import (
     AclsDisabledError,
     ConsulError,
@@ -33,6 +32,7 @@ from svcmesh.migration.snapshot.acl import BOOTSTRAP
 from svcmesh.migration.snapshot.kinds import RecordType
 from svcmesh.migration.snapshot.nodes import describe_record
 from svcmesh.migration.snapshot.stream import RawRecord, decode_strings
+from svcmesh.services.definitions.consul_versions import release_of, too_new_for
 from svcmesh.store.state import Row
 from svcmesh.store.state.acl_component import AclComponent
 from svcmesh.store.state.records import MODIFY_INDEX

@@ -12,10 +12,10 @@ from msgspec.structs import replace
 
 from svcmesh.catalog.records import HealthStatus
 from svcmesh.lib.golang.urls import path_segment
-from svcmesh.migration.consul_versions import too_new_for
 from svcmesh.migration.host.consul_dir import ConsulState
 from svcmesh.services.definitions.check_parsing import check_to_json
 from svcmesh.services.definitions.checks import Alias, CheckDefinition, Maintenance, Ttl
+from svcmesh.services.definitions.consul_versions import too_new_for
 from svcmesh.services.definitions.mesh import SIDECAR
 from svcmesh.services.definitions.services import ServiceDefinition, definition_to_json
 from svcmesh.services.persistence import LastState, PersistedState

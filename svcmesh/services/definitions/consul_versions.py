@@ -1,4 +1,4 @@
-"""The Consul version that introduced each registration field, for checking a rollback."""
+"""The Consul version that introduced each registration field, for coexistence and rollback."""
 
 import re
 from collections.abc import Iterator, Mapping
