@@ -7,6 +7,7 @@ import shutil
 import signal
 import subprocess
 import sys
+import urllib.error
 import urllib.request
 from collections.abc import Iterator
 from pathlib import Path
@@ -120,6 +121,9 @@ def test_host_migration_and_rollback_preserve_registrations(host: Host, tmp_path
 
         change("service/register", {"Name": "late", "Port": 82})
         change("service/deregister/worker")
+        with pytest.raises(urllib.error.HTTPError, match="400") as rejection:
+            change("service/register", {"Name": "db", "SocketPath": "/run/db"})
+        rejection.value.close()
         change("check/register", {"Name": "ping", "H2PING": "127.0.0.1:1", "Interval": "1h"})
         rejected = host.migrate("-back")
         assert 'check "ping": H2PING is not supported before Consul 1.10' in rejected.stderr

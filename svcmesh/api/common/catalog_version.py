@@ -1,18 +1,21 @@
 """Rejects registrations with fields that some agents of the datacenter cannot read yet.
 
 Every agent serves the catalog from its own replica. An older agent stores and replicates fields
-that it does not know, but its responses lack them.
+that it does not know, but its responses lack them. In coexistence mode, a Consul server that
+does not know a field rejects the whole registration.
 """
 
 from collections.abc import Iterable
 from typing import Final
 
 from dnsserver.names import CONNECT
+from gossip.serf.events import MemberStatus
 from svcmesh.api.components import Call
 from svcmesh.catalog.records import Body, NodeRecord, QueryRecord, ServiceRecord
-from svcmesh.cluster.lan.tags import has_older_catalog
+from svcmesh.cluster.lan.tags import has_older_catalog, is_consul_server
 from svcmesh.lib.phrases import join_truncated
 from svcmesh.net.http.messages import ApiError
+from svcmesh.services.definitions.consul_versions import too_new_for
 from svcmesh.services.definitions.placement import placement_json
 
 NAMED_MAX: Final = 10
@@ -25,7 +28,7 @@ def require_readable(call: Call, records: Iterable[Body]) -> None:
     Raises:
         ApiError: 400, with the fields and the agents to upgrade.
     """
-    used = dict.fromkeys(name for record in records for name in _new_fields(record))
+    used = dict.fromkeys((name for record in records for name in _new_fields(record)), True)
     if not used:
         return
     members = call.components.lan.pool.gossip.members()
@@ -34,6 +37,14 @@ def require_readable(call: Call, records: Iterable[Body]) -> None:
         raise ApiError(
             400, f"{', '.join(used)}: not every agent can read that yet. Upgrade {upgrade}"
         )
+    upstream = call.components.upstream
+    if upstream is None or not upstream.is_authoritative:
+        return
+    for member in members:
+        if member.status is MemberStatus.ALIVE and is_consul_server(member.tags):
+            version = member.tags.get("build", "").partition(":")[0]
+            if problem := next(too_new_for(version, used), None):
+                raise ApiError(400, f"Consul server {member.name}: {problem}")
 
 
 def _new_fields(record: Body) -> Iterable[str]:
