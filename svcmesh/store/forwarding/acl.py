@@ -52,10 +52,8 @@ class AclStore:
         if self._server is None:
             raise NoLeaderError
         state = self._server.state
-        # An index above the local one is from a different store or predates a restore. Do not
-        # block.
         return await self.wait(
-            lambda part: not max(1, part.index) <= index <= state.index, wait_s=wait_s
+            lambda part: not state.is_unchanged(part.index, index), wait_s=wait_s
         )
 
     async def wait(
