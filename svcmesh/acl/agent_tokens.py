@@ -115,7 +115,11 @@ class AgentTokenStore:
         return bool(own) and own in (self._master, self.default, self.agent)
 
     def reconfigure(self, config: AclConfig) -> None:
-        """Apply reloaded token settings. A newly configured token replaces its override."""
+        """Apply the token settings of a reloaded configuration.
+
+        A token that was set at runtime is discarded if the configuration now has a new, nonempty
+        value for it. Blocks inside `in_use` are cancelled.
+        """
         self._configured = {
             TokenKind.DEFAULT: config.tokens.default,
             TokenKind.AGENT: config.tokens.agent,

@@ -148,7 +148,10 @@ class Authorizer:
         return [rule for table in self._tables.values() for rule in table.rules()]
 
     def readable(self, resource: Resource) -> Readable:
-        """Return the canonical set of rules that says which names of `resource` are readable."""
+        """Return a canonical description of which names of `resource` the token can read.
+
+        Tokens that can read the same names get equal results, so the result can be a cache key.
+        """
         found = self._readable.get(resource)
         if found is None:
             found = self._readable[resource] = self._reduce(resource)

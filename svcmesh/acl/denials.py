@@ -167,9 +167,10 @@ class Denials:
 def missing_rules(
     denials: Iterable[tuple[Resource, AccessLevel, Denial]], authorizer: Authorizer | None = None
 ) -> list[tuple[str, DenialStats]]:
-    """Return the narrowest rules, in policy syntax, that would have allowed the denied requests.
+    """Return the narrowest ACL rules that would have allowed the denied requests.
 
-    Permissions that `authorizer` already grants are omitted.
+    Each rule is in policy syntax, and paired with the count and times of the denials that it
+    covers. Permissions that `authorizer` already grants are omitted.
     """
     wanted: dict[tuple[Resource, str, bool], tuple[AccessLevel, DenialStats]] = {}
     for resource, access, name, stats in _still_missing(denials, authorizer):
@@ -251,9 +252,10 @@ class PermissiveAuthorizer(Authorizer):
         return self.strict.rules()
 
     def readable(self, resource: Resource) -> Readable:
-        """Return the readable names, made unique per token unless all names are readable.
+        """Return the key under which responses that were filtered for this token are cached.
 
-        Tokens then do not share cached responses, so each token's denials are recorded.
+        Unless the token can read every name, the key is unique to it. Tokens then do not share
+        cached responses, so each token's would-be denials are recorded.
         """
         readable = self.strict.readable(resource)
         if self.reads_all(resource):

@@ -60,9 +60,9 @@ class DenialReports:
         return self._reports.methods(missing_to_report)
 
     def reports(self) -> Mapping[str, Report]:
-        """Return the latest report of each agent, including this one, by node.
+        """Return the latest denial report of each agent, including this one, by node name.
 
-        Omit stale reports.
+        Agents that have not reported recently are omitted.
         """
         by_node = {**self._reports.others(), self._node_name: self._fields()}
         return {node: Report(*fields) for node, fields in by_node.items()}

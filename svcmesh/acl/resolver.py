@@ -208,7 +208,11 @@ class AclResolver:
 
     @property
     def asks_others(self) -> bool:
-        """Whether some permissions currently need a remote call to be decided."""
+        """Whether authorizers may need a remote call to decide on a permission.
+
+        This is the case in coexistence mode, while the Consul servers manage ACLs. Permission
+        checks should then run inside `deferred_authorizer.decided`.
+        """
         return self._needs_remote_decisions()
 
     @property
@@ -217,10 +221,10 @@ class AclResolver:
         return self.default.authorizer
 
     def known(self, secret: str, *, of_agent: bool = False) -> ResolvedToken | None:
-        """Resolve a secret ID from local state. Return None if `find` is needed.
+        """Resolve a secret ID from local state, or return None if the caller must use `find`.
 
-        `of_agent` means that the request targets this agent, so `acl.tokens.agent_master` is
-        accepted.
+        Set `of_agent` for requests about this agent itself, for which `acl.tokens.agent_master` is
+        also accepted.
         """
         token = self._source.known(secret or ANONYMOUS)
         if of_agent and self._is_recovery(secret):
@@ -232,6 +236,9 @@ class AclResolver:
 
     async def find(self, secret: str, *, of_agent: bool = False) -> ResolvedToken:
         """Resolve a secret ID, querying a server if needed. "" resolves to the anonymous token.
+
+        While ACLs are not enforced, this never raises: an unresolvable token gets a permissive
+        placeholder. For `of_agent`, see `known`.
 
         Raises:
             UnknownTokenError: No such token exists.
@@ -377,7 +384,11 @@ class AclResolver:
         await self.refresh()
 
     async def agent_token_ttls_s(self) -> dict[TokenKind, float]:
-        """Return the seconds left for each expiring agent token, and 0 for an unknown token."""
+        """Return the seconds until each of the agent's own tokens expires, by token kind.
+
+        A token that does not exist gets 0, except for the replication token. Tokens that never
+        expire or cannot be resolved now are omitted.
+        """
         found = dict[TokenKind, float]()
         for kind in (TokenKind.DEFAULT, TokenKind.AGENT, TokenKind.DNS, TokenKind.REPLICATION):
             if not (secret := self.tokens.get(kind)):
@@ -422,7 +433,10 @@ class AclResolver:
         await self.agent.refresh()
 
     def _with_recovery(self, token: ResolvedToken) -> ResolvedToken:
-        """Return `token` with the permissions of `agent_master`, whose secret it shares, added."""
+        """Return `token` with the permissions of `acl.tokens.agent_master` added.
+
+        Use this for a token that has the same secret ID as `agent_master`.
+        """
         known, found = self._both
         if known is not token:
             rules = self._recovery.authorizer.rules()

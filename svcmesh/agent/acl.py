@@ -149,7 +149,11 @@ class AccessControl:
         return {**reports, **({} if self._replicator is None else self._replicator.methods)}
 
     def act_as_agent(self) -> None:
-        """Make the current task's RPCs use the agent's identity, not the requester's token."""
+        """Make the current task's RPCs act as this agent, not as the requesting client.
+
+        A client agent presents its agent token. A server presents none, because other servers trust
+        it.
+        """
         is_server = self._store.server is not None
         TOKEN.set(None if is_server else self.tokens.agent or ANONYMOUS)
 

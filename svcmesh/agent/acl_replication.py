@@ -153,7 +153,7 @@ class AclReplicator:
     def __init__(
         self, store: ConsistentStore, remote: DatacenterRpc, resolver: AclResolver, *, primary: str
     ) -> None:
-        """`primary` is the name of the primary datacenter."""
+        """Create the replicator. `primary` is the name of the primary datacenter."""
         self._store, self._remote, self._resolver, self._primary = store, remote, resolver, primary
         self.status = AclReplicationStatus()
         self._failures = 0
@@ -276,10 +276,11 @@ class AclReplicator:
             await self._store.service.write(CommandKind.ACCESS_SET, [packed, seen])
 
     async def _free_name(self, part: AclComponent, record: Policy | Role) -> None:
-        """Rename any other local policy or role that has the name of `record`, to its ID.
+        """Resolve a name conflict before `record` is written.
 
-        That record has a different name in the primary datacenter, and replication restores it
-        soon.
+        If a different local policy or role has the same name, it is temporarily renamed to its own
+        ID. It has been renamed in the primary datacenter too, so replication soon gives it its real
+        name.
         """
         holder: Policy | Role | None
         if isinstance(record, Policy):
@@ -293,7 +294,10 @@ class AclReplicator:
 
 
 async def fetch_replication_failure(store: ConsistentStore) -> tuple[str, float]:
-    """Ask the leader why ACL replication fails. Return the error ("" if none) and its start time.
+    """Ask the leader why ACL replication from the primary datacenter is failing.
+
+    Return the error, which is empty if replication works, and the Unix time since which it has been
+    failing.
 
     Raises:
         SvcmeshError: The leader did not respond.

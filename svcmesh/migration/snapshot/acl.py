@@ -63,9 +63,9 @@ _TOKEN_NAMES: Final[Mapping[int, str]] = {
 
 
 class Reader:
-    """Converts ACL records.
+    """Converts the ACL records of a Consul snapshot.
 
-    Those that depend on unsupported auth methods are removed at the end.
+    `finish` removes unsupported auth methods, together with their binding rules and tokens.
     """
 
     def __init__(self, builder: StateBuilder) -> None:
@@ -201,7 +201,8 @@ class Reader:
             if (policy := policy_of(template, indexes)) is None:
                 name = template["TemplateName"]
                 description = (
-                    f"{holder} has the templated policy {name!r:.60}: give it a policy instead"
+                    f"{holder} has the templated policy {name!r:.60}, which svcmesh does not "
+                    "know: give it an ordinary policy instead"
                 )
                 raise UnsupportedRecordError(ACCESS, description)
             if policy.id not in self._template_policy_ids:

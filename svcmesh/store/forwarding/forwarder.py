@@ -107,9 +107,11 @@ class Forwarder:
     async def send(
         self, method: str, body: object, *, hops: int = 0, timeout_s: float, is_write: bool = False
     ) -> tuple[KnownServer, Any]:
-        """Try servers one at a time while retrying is safe. Return the server and its response.
+        """Send an RPC to the leader or another server. Return that server and its response.
 
-        `hops` is the number of agents that have already forwarded the request.
+        If a server is unreachable or knows no leader, the next one is tried, unless a write may
+        already have been applied. `hops` is the number of agents that have already forwarded the
+        request.
 
         Raises:
             NoLeaderError, StoreError: The request was not executed.

@@ -98,9 +98,11 @@ class TokenSyncEndpoint:
         await self._tasks.cancel_all()
 
     def begin(self, body: Body, reply: Reply) -> bool:
-        """Handle a request without a task: reply from the cache, or block for up to `WAIT_S`.
+        """Handle a token replication request without a task, if possible.
 
-        Return False if `_handle` must handle the request instead.
+        If no change since the agent's revision can have revoked a permission, the request blocks
+        for up to `WAIT_S`. Otherwise it is answered from the cache. Return False if `_handle` must
+        handle the request instead.
         """
         revision = _revision_untrusted(body)
         if revision is None or not self._server.consensus.has_caught_up:
@@ -157,7 +159,11 @@ class TokenSyncEndpoint:
             self._is_replying = False
 
     def _is_due(self, waiting: _Waiting, now: float) -> bool:
-        """Return whether a blocked request is due. If the oldest is not, none is."""
+        """Return whether a blocked request must be answered now.
+
+        That is so after a change that may revoke a permission, after `NON_URGENT_DELAY_S` if there
+        is any other change, and after `WAIT_S` regardless. No request is due before an older one.
+        """
         part, waited_s = self._part, now - waiting.since
         return (
             part.is_urgent_since(waiting.revision)
@@ -191,7 +197,11 @@ class TokenSyncEndpoint:
     def _pack(
         self, revision: StateRevision, changed: set[Changed] | None
     ) -> Generator[None, None, bytes]:
-        """Encode a token update incrementally. Changes after `revision` are resent in the next."""
+        """Encode, in short steps, the update that brings an agent's tokens up to `revision`.
+
+        The update has the tokens affected by the ACL records in `changed`, or all tokens if
+        `changed` is None. Changes made during the encoding are sent again in the next update.
+        """
         part = self._part
         ids: dict[type[Record], set[str]] = {Policy: set(), Role: set(), Token: set()}
         for kind, id_ in changed or ():

@@ -43,7 +43,7 @@ class StoredTokens:
     """A `TokenSource` that resolves ACL tokens from one server's state."""
 
     def __init__(self, server: "StoreServer", is_named: Callable[[str], bool]) -> None:
-        """`is_named` returns whether any prepared query refers to the given accessor ID."""
+        """Create the resolver. `is_named` tests whether a prepared query uses an accessor ID."""
         self._server, self._is_named = server, is_named
         self._part = server.state.part(AclComponent)
         self._version = 0
@@ -98,10 +98,11 @@ class StoredTokens:
         return resolved
 
     def recall(self, secret: str) -> ResolvedToken | None:
-        """While there is no leader, resolve a token from this server's whole log. Else None.
+        """Resolve a token during an outage, as if this server's whole Raft log were committed.
 
-        The result may be outdated: a token that was revoked elsewhere may still resolve. Use it
-        only for diagnostics, and for recovery, which is rejected while other servers are alive
+        Return None if the token is unknown, or if the server has not been without a leader for a
+        while. The result may be outdated: a token that was revoked elsewhere may still resolve. Use
+        it only for diagnostics, and for recovery, which is rejected while other servers are alive
         (`recovery.py`).
         """
         return self._logged(secret) if self._server.cluster.is_leaderless else None
@@ -145,7 +146,7 @@ class StoredTokens:
         return left_ms(expires_ns) / 1000 if expires_ns else None
 
     async def find_secrets(self, accessors: Collection[str]) -> Mapping[str, str]:
-        """Return the secrets of the tokens that exist, by accessor.
+        """Return {accessor ID: secret ID} for those of `accessors` that belong to a token.
 
         Raises:
             AclUnavailableError: The state is not loaded, and there is no leader.

@@ -486,7 +486,10 @@ class AclComponent:
 
 
 def acl_stats(head: Head) -> list[tuple[str, int, int]]:
-    """Return [(label, record count, size in bytes)] for a snapshot header's ACLs, or []."""
+    """Return the row that `snapshot inspect` shows for the ACL records in a snapshot header.
+
+    The result is [(label, record count, size in bytes)], or empty if the header has no ACL state.
+    """
     access = acls_from_header(head)
     if access is None:
         return []
