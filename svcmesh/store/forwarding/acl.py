@@ -73,7 +73,10 @@ class AclStore:
     async def forward(
         self, method: str, request: object, *, hops: int, is_write: bool, waits_s: float = 0.0
     ) -> object:
-        """Forward a request that has passed `hops` agents to the leader, and return the response.
+        """Forward an ACL request to the leader, and return the response.
+
+        `hops` is the number of agents that have already forwarded the request. `waits_s` is how
+        long it may block on the leader, and extends the timeout.
 
         Raises:
             NoLeaderError, StoreError: The request was not executed.
