@@ -245,7 +245,7 @@ def test_permission_lost_during_a_blocking_query_denies_the_response() -> None:
 
 def test_follower_catches_up_before_it_denies_a_write() -> None:
     server = Server({"t": ""})
-    granted = Tokens({"t": 'key "k" { policy = "write" }'})
+    granted = Tokens({"t": "key:w:k"})
 
     async def find(secret: str) -> object:
         server.tokens.by_secret = granted.by_secret
