@@ -3,7 +3,7 @@
 from collections.abc import Mapping
 from typing import Final
 
-from cli.client import READER, Client, Json, Parameters, failing
+from cli.client import READER, Client, Json, NotFoundError, Parameters, failing
 from cli.errors import CommandError
 from cli.flags import flag, key_value_pairs
 from cli.groups import LazyGroup
@@ -115,15 +115,30 @@ def _global_services(client: Client, *, as_json: bool) -> None:
     )
     if not isinstance(found, list):
         raise CommandError("Error listing services: Consul agents do not support -global")
-    show(found, _print_global, as_json=as_json)
+    unreachable = _unreachable_datacenters(client)
+    show(found, lambda _: _print_global(found, unreachable), as_json=as_json)
+    listed = {place["Datacenter"] for service in found for place in service["Datacenters"]}
+    for name in unreachable:
+        state = (
+            "its last known services are shown" if name in listed else "its services are unknown"
+        )
+        echo(f"Datacenter {name} is unreachable: {state}.", err=True)
 
 
-def _print_global(found: list[dict[str, Json]]) -> None:
+def _unreachable_datacenters(client: Client) -> list[str]:
+    try:
+        return [dc["Name"] for dc in client.get("/v1/agent/datacenters") if dc["Lost"]]
+    except NotFoundError:
+        return []  # Older agents lack this endpoint.
+
+
+def _print_global(found: list[dict[str, Json]], unreachable: list[str]) -> None:
     rows = [
         (
             service["Service"],
             ", ".join(
                 f"{place['Datacenter']} {place['Healthy']}/{place['Instances']}"
+                + (" (last known)" if place["Datacenter"] in unreachable else "")
                 for place in service["Datacenters"]
             ),
         )

@@ -60,7 +60,7 @@ def _entry_lines(entry: Entry) -> Iterator[Line]:
     yield Line(_headline(entry), margin, _COLORS.get(severity))
     details = [*_causes(entry)]
     if len(entry) > 1:
-        details.append(", ".join(problem["Name"] for problem in entry))
+        details.append(", ".join(sorted(problem["Name"] for problem in entry)))
     # Metadata is shown only if it applies to the whole entry.
     details += [
         f"{name}: {value}"

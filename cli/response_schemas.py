@@ -37,6 +37,7 @@ SHAPES: Final[dict[str, Shape]] = {
     "GET /v1/agent/checks": {str: {"ServiceID": str}},
     "GET /v1/agent/connect/ca/leaf/": {"CertPEM": str},
     "GET /v1/agent/consistency": {"Peers": list},
+    "GET /v1/agent/datacenters": [{"Name": str, "Lost": bool}],
     "GET /v1/agent/doctor": {"Members": list},
     "GET /v1/agent/find": {"Found": list},
     "GET /v1/agent/history": {"Changes": list},

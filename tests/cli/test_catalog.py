@@ -173,11 +173,20 @@ GLOBAL = [
 
 def test_global_lists_instance_counts_per_datacenter(run: Run, api: StubApi) -> None:
     api.answer("/v1/catalog/services", GLOBAL)
+    api.answer("/v1/agent/datacenters", [{"Name": "dc2", "Lost": False}])
     assert run("catalog", "services", "-global").out == (
         "Service  Healthy/Instances\nweb      dc1 2/3, dc2 1/1\ndb       dc2 0/1\n"
     )
-    assert "global=1" in api.requests[-1].path
+    assert "global=1" in api.requests[0].path
     assert json.loads(run("catalog", "services", "-global", "-format=json").out) == GLOBAL
+
+
+def test_global_marks_unreachable_datacenters(run: Run, api: StubApi) -> None:
+    api.answer("/v1/catalog/services", GLOBAL)
+    api.answer("/v1/agent/datacenters", [{"Name": dc, "Lost": True} for dc in ("dc2", "dc3")])
+    result = run("catalog", "services", "-global")
+    assert "dc1 2/3, dc2 1/1 (last known)" in result.out
+    assert "Datacenter dc3 is unreachable: its services are unknown." in result.err
 
 
 def test_global_fails_against_a_consul_agent(run: Run, api: StubApi) -> None:
