@@ -61,8 +61,7 @@ export function view(context, values) {
 }
 
 /** Return whether no service is registered, other than the servers' own. */
-const isEmpty = ({ Services: services, Each: each }) =>
-  services === each.length && each.every(([name]) => name === "consul");
+const isEmpty = ({ Services: services, Store: store }) => services <= (store ? 1 : 0);
 
 const totalOf = ({ Counts: counts }) => Object.values(counts).reduce((sum, one) => sum + one);
 
