@@ -228,7 +228,9 @@ class AgentConfig:
     check_update_interval_s: float = setting("check_update_interval", DUR, 300.0,
         within=NOT_NEGATIVE,
         doc="How often to publish new check output while the status is unchanged. 0, the default "
-            "with -dev, publishes immediately. Status changes are always published immediately.")
+            "with -dev, publishes immediately. Status changes are always published immediately, "
+            "and so is a failing check's output if more than numbers changed, up to three times a "
+            "minute.")
     check_output_max_size: int = setting("check_output_max_size", INT, OUTPUT_BYTES_MAX,
         flag="check_output_max_size", within=POSITIVE,
         doc="Maximum bytes of check output to store. A check can set a lower limit.")
