@@ -93,6 +93,8 @@ def debug_config(config: AgentConfig, *, node_id: str, version: str) -> dict[str
         "EncryptVerifyOutgoing": config.encrypt_verify_outgoing,
         "GRPCAddrs": _urls(config.grpc_addrs, ports.grpc),
         "GRPCPort": ports.grpc,
+        "GRPCTLSAddrs": _urls(config.grpc_tls_addrs, ports.grpc_tls),
+        "GRPCTLSPort": ports.grpc_tls,
         "GossipLANGossipInterval": duration_string(gossip.gossip_interval_s),
         "GossipLANGossipNodes": gossip.gossip_nodes,
         "GossipLANProbeInterval": duration_string(gossip.probe_interval_s),

@@ -2,7 +2,7 @@
 
 from typing import Final
 
-CONSUL_VERSION: Final = "1.8.7"
+CONSUL_VERSION: Final = "1.17.0"
 """The Consul release whose API svcmesh implements. Nomad and consul-esm select features by it."""
 
 ENVOY_VERSIONS: Final = ("1.40.2",)

@@ -28,7 +28,7 @@ async def test_self_describes_config_member_and_statistics() -> None:
             "NodeID": NODE_ID,
             "Revision": revision(),
             "Server": True,
-            "Version": "1.8.7+svcmesh.9.9.9",
+            "Version": "1.17.0+svcmesh.9.9.9",
         }
         assert answer["Coord"] is None
         assert answer["Meta"] == {"consul-network-segment": ""}
@@ -97,6 +97,7 @@ async def test_debug_config_uses_go_duration_format(client: Client) -> None:
     assert shown["DNSNodeTTL"] == "0s"
     assert (shown["DefaultQueryTime"], shown["MaxQueryTime"]) == ("5m0s", "10m0s")
     assert shown["SessionTTLMin"] == "10s"
+    assert shown["GRPCTLSPort"] == -1
     # Consul's CLI needs the first field, and Nomad needs the others.
     assert (shown["EnableDebug"], shown["GRPCPort"], shown["ConnectEnabled"]) == (
         False,
