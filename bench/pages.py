@@ -110,7 +110,7 @@ async def measure(process: psutil.Process, options: argparse.Namespace) -> Resul
         sizes: list[int] = []
         delays_s: list[float] = []
         tabs = [asyncio.create_task(watch_overview(session, sizes)) for _ in range(options.pages)]
-        # The probe costs CPU time too, so it runs only while the first responses are computed.
+        # The probe costs CPU time too, so it has a phase of its own.
         probing = asyncio.create_task(probe(session, delays_s))
         await cpu_percent()
         probing.cancel()

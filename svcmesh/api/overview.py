@@ -20,7 +20,7 @@ from svcmesh.api.problems import list_problems, optional_timestamp
 from svcmesh.catalog.view.change_log import Change, ChangeKind
 from svcmesh.cluster.lan.servers import ServerLiveness
 from svcmesh.cluster.wan.health import DcHealth
-from svcmesh.diagnostics.cluster_summary import count_services, last_backup_utc
+from svcmesh.diagnostics.cluster_summary import count_instances, last_backup_utc, with_failures
 from svcmesh.diagnostics.detectors.backups import SERVICE as BACKUPS
 from svcmesh.diagnostics.detectors.store import StoreFacts
 from svcmesh.diagnostics.findings import Facts
@@ -83,11 +83,9 @@ async def _overview(call: Call) -> Response:
     components, acl_filter = call.components, result_filter_of(call)
     problems, listed = await list_problems(call, await components.findings.problems(acl_filter))
     facts = await components.findings.recent_facts()
-    services = await run_sliced(count_services(components.view, acl_filter))
+    instances = await run_sliced(count_instances(components.view, acl_filter))
     single = [
-        service.name
-        for service in services
-        if service.instances == 1 and service.name not in BUILT_IN_SERVICES
+        name for name, count in instances.items() if count == 1 and name not in BUILT_IN_SERVICES
     ]
     # The per-service list is sent only while there are no problems other than maintenance.
     is_healthy = all(problem.severity is Severity.MAINTENANCE for problem in problems)
@@ -102,10 +100,12 @@ async def _overview(call: Call) -> Response:
         "SeesAll": acl_filter.checks is None,
         "Nodes": sum(1 for _ in filter(acl_filter.nodes, view.nodes())),
         "Services": len(acl_filter.by_service(view.service_tags())),
-        "Instances": sum(service.instances for service in services),
+        "Instances": sum(instances.values()),
         "Single": single[:SINGLE_SHOWN],
         "SingleCount": len(single),
-        "Each": services[:SERVICES_SHOWN] if is_healthy else [],
+        "Each": with_failures(view, islice(instances.items(), SERVICES_SHOWN))
+        if is_healthy
+        else [],
         "Store": _store_json(facts.store, acl_filter),
         "Datacenters": [_datacenter_json(dc) for dc in facts.datacenters],
         "BackupAt": optional_timestamp(last_backup_utc(view, acl_filter)),

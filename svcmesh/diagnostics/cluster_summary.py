@@ -2,7 +2,7 @@
 
 import re
 from collections import Counter
-from collections.abc import Generator
+from collections.abc import Generator, Iterable
 from datetime import UTC, datetime
 from typing import Final, NamedTuple
 
@@ -27,24 +27,24 @@ class ServiceCount(NamedTuple):
     """Number of instances with a critical service or node check."""
 
 
-def count_services(
+def count_instances(
     view: CatalogView, result_filter: ResultFilter
-) -> Generator[None, None, list[ServiceCount]]:
+) -> Generator[None, None, dict[str, int]]:
     """Count the instances of each visible service, in time slices (`lib/loop/time_slicing.py`)."""
-    out = Counter(row.record.name for row in _critical_instances(view))
-    found = []
+    found, is_visible = dict[str, int](), result_filter.instances
     for number, name in enumerate(result_filter.by_service(view.service_tags())):
         if number % STEP == 0:
             yield
         rows = view.service_rows(name)
-        visible = (
-            len(rows)
-            if result_filter.instances is None
-            else sum(map(result_filter.instances, rows))
-        )
-        if visible:
-            found.append(ServiceCount(name, visible, min(visible, out[name])))
+        if visible := len(rows) if is_visible is None else sum(map(is_visible, rows)):
+            found[name] = visible
     return found
+
+
+def with_failures(view: CatalogView, instances: Iterable[tuple[str, int]]) -> list[ServiceCount]:
+    """Add the number of critical instances to items of `count_instances`."""
+    out = Counter(row.record.name for row in _critical_instances(view))
+    return [ServiceCount(name, count, min(count, out[name])) for name, count in instances]
 
 
 def _critical_instances(view: CatalogView) -> set[ServiceRow]:

@@ -4,7 +4,7 @@ from datetime import UTC, datetime
 from svcmesh.acl.authorizer import EVERYTHING
 from svcmesh.acl.result_filter import ResultFilter
 from svcmesh.catalog.records import CheckRecord, ServiceRecord
-from svcmesh.diagnostics.cluster_summary import count_services, last_backup_utc
+from svcmesh.diagnostics.cluster_summary import count_instances, last_backup_utc, with_failures
 from svcmesh.lib.loop.time_slicing import run_sliced
 from tests.svcmesh.diagnostics.world import N1, N2, World
 
@@ -17,7 +17,8 @@ def test_counts_total_and_critical_instances_per_service() -> None:
         world.put(owner, ServiceRecord(service_id, service_id.partition("-")[0]))
     world.put(N2, CheckRecord("c", "c", "critical", service_id="web-2"))
     world.put(N2, CheckRecord("d", "d", "warning", service_id="db"))
-    found = asyncio.run(run_sliced(count_services(world.view, ALL)))
+    instances = asyncio.run(run_sliced(count_instances(world.view, ALL)))
+    found = with_failures(world.view, instances.items())
     assert found == [("db", 1, 0), ("web", 2, 1)]
 
 
