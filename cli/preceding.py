@@ -3,8 +3,11 @@
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Final
 
+from cli.changes import describe_change
 from cli.client import Client, Json
 from cli.edits import author_names, by_author, describe_edit, describe_edits
+from cli.errors import ApiError
+from cli.times import age
 from svcmesh.lib.phrases import format_count
 
 SHOWN: Final = 2
@@ -18,6 +21,20 @@ def authors_of(client: Client, problems: Iterable[dict[str, Json]]) -> dict[str,
     """Return the names of the tokens that made the problems' preceding changes."""
     changes = (change for problem in problems for change in problem.get("Before", ()))
     return author_names(client, (change["By"] for change in changes))
+
+
+def last_intention_change(client: Client, source: str, destination: str) -> str:
+    """Describe the last day's latest change to an intention that matches a call, or return ""."""
+    try:
+        history = client.get("/v1/agent/history", [("about", "intentions")])
+    except ApiError:
+        return ""  # Older agents do not record these changes.
+    sources, destinations = ({name.lower(), "*"} for name in (source, destination))
+    for change in history["Changes"]:
+        if change["Source"].lower() in sources and change["Destination"].lower() in destinations:
+            author = by_author(change["ChangedBy"], author_names(client, [change["ChangedBy"]]))
+            return f"changed {age(change['At'])} ago: {describe_change(change)}{author}"
+    return ""
 
 
 def preceding_changes(

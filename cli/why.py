@@ -8,6 +8,7 @@ from cli.client import CLIENT, Client, Json, NotFoundError, failing
 from cli.errors import CommandError
 from cli.flags import command, flag
 from cli.output import echo
+from cli.preceding import authors_of, last_intention_change
 from cli.problems import problem_lines
 from cli.tables import FORMAT, print_json, show
 from cli.terminal import Line, print_lines
@@ -65,7 +66,7 @@ def why(
         lines = node_report(found)
     show(found, lambda _: echo("\n".join(lines)), as_json=as_json)
     if not as_json and (problems := found.get("Problems")):
-        print_lines([Line(), *problem_lines(problems)])
+        print_lines([Line(), *problem_lines(problems, authors_of(client, problems))])
     return None
 
 
@@ -86,6 +87,8 @@ def _explain_connection(client: Client, source: str, destination: str, *, as_jso
         pair = f"{intention['SourceName']} => {intention['DestinationName']}, {intention['Action']}"
         reason = f"intention {intention['ID']} ({pair}), {since(intention['UpdatedAt'])}"
     echo(f"{source} {'may' if found['Allowed'] else 'may not'} call {destination}: {reason}")
+    if change := last_intention_change(client, source, destination):
+        echo(f"  {change}")
     # Older agents do not send this field.
     if nodes := found.get("UnreachableNodes"):
         echo(

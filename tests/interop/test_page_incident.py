@@ -81,6 +81,8 @@ class Incident:
             self.deploy(self.app2, name, "2.3.0")
         self.configure("products-11", "allow")
         wait_until(lambda: len(self.app2.http("/v1/catalog/services")) == 7, what="all services")
+        # The overview can still list the missing leader of the first seconds.
+        wait_until(lambda: not self.app2.http("/v1/agent/overview")["Problems"], what="no problems")
 
         self.deploy(self.app1, "postgres", "17.2")
         self.deploy(self.app1, "cart", "2.3.1", port=8011)
@@ -102,11 +104,16 @@ def incident(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Incident]:
 
 
 @pytest.fixture(scope="module")
-def page(incident: Incident, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Page]:
+def browser(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Browser]:
     with Browser(tmp_path_factory.mktemp("browser")) as browser:
-        page = browser.open(f"http://{incident.app2.address}:8500/ui/")
-        yield page
-        assert page.errors == []
+        yield browser
+
+
+@pytest.fixture(scope="module")
+def page(incident: Incident, browser: Browser) -> Iterator[Page]:
+    page = browser.open(f"http://{incident.app2.address}:8500/ui/")
+    yield page
+    assert page.errors == []
 
 
 def test_overview_shows_each_fault_with_its_change_without_a_click(page: Page) -> None:
@@ -122,7 +129,9 @@ def test_timeline_has_a_row_per_entry_with_changes_left_of_the_bar(page: Page) -
             [...lane.querySelectorAll(".diamond")].map((one) => one.getBoundingClientRect().right
                 <= lane.querySelector(".bar").getBoundingClientRect().left))"""
     )
-    assert len(rows) == page.run("document.querySelectorAll('.problems > li').length") == 5
+    assert len(rows) == page.run("document.querySelectorAll('.problems > li').length") == 5, (
+        page.text()
+    )
     assert all(row and all(row) for row in rows)
 
 
@@ -140,6 +149,7 @@ def test_doctor_and_why_print_the_same_changes(incident: Incident) -> None:
     report = incident.run("doctor")
     assert [change for change in CHANGES if change not in report] == []
     assert CHANGES[1] in incident.run("why", "cart")
+    assert CHANGES[3] in incident.run("why", "-from=checkout", "payments")
 
 
 def test_catalog_changes_are_shown_as_text_without_servers(incident: Incident, page: Page) -> None:
@@ -148,3 +158,13 @@ def test_catalog_changes_are_shown_as_text_without_servers(incident: Incident, p
     incident.fail(incident.app2, "mail", "exit status 1")
     page.wait_for(f"version 2.3.0 → {HOSTILE} on app-2", "exit status 1", *CHANGES)
     assert page.run("document.querySelectorAll('main img').length") == 0
+
+
+def test_healthy_overview_confirms_the_last_change(browser: Browser, tmp_path: Path) -> None:
+    agent = Svcmesh("n1", f"{ADDRESS}9", tmp_path, "-dev", program="tests.interop.patient")
+    with killed_on_exit(agent):
+        agent.wait_until_up()
+        wait_until(lambda: agent.http("/v1/agent/overview")["Ready"], what="readiness")
+        agent.register(Name="web", Port=80)
+        tab = browser.open(f"http://{agent.address}:8500/ui/")
+        tab.wait_for("All is well", "Nothing has broken since the last catalog change")

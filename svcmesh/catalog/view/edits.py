@@ -28,7 +28,9 @@ def service_values(service: ServiceRecord) -> dict[str, str]:
     version = version_of(service)
     return {
         "port": str(service.port or ""),
+        **{f"port {named.name}": str(named.port) for named in service.ports},
         "address": service.address,
+        "socket": service.socket_path,
         VERSION: version,
         TAGS: ", ".join(service.tags),
         **_prefixed("meta", service.meta),

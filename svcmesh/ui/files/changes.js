@@ -2,14 +2,38 @@
 
 import { h } from "./dom.js";
 import { summarizeOutput } from "./gist.js";
-import { at, count, isMaintenance, some } from "./parts.js";
+import { at, count, isMaintenance, since, some } from "./parts.js";
 import { to } from "./router.js";
+import { now } from "./times.js";
 
 const SHOWN = 30;
 const TOGETHER_MS = 2000;
 /** The checks of one service detect the same failure at slightly different times. */
 const FAILING_MS = 15000;
 const FLAPS_MIN = 4;
+/** A change counts as preceding a problem for this long. */
+export const WINDOW_MS = 300000;
+
+/** Return whether an entry is a deliberate change, as opposed to a change in health. */
+export const isDeliberate = ({ What: what }) => /registered|redefined|joined|left/.test(what);
+
+/** Confirm that no check or node failed after the last changes, or return null if one did. */
+export function aftermath(changes) {
+  const time = (entry) => Date.parse(entry.At);
+  const failures = changes.filter(
+    (one) => one.What === "node failed" || (["critical", "warning"].includes(one.To) && !isMaintenance(one)),
+  );
+  const isHarmless = (entry) =>
+    !failures.some((one) => time(one) >= time(entry) && time(one) - time(entry) < WINDOW_MS);
+  const last = mergeRelated(changes.filter(isDeliberate)).slice(0, 3);
+  if (!last.length || !isHarmless(last[0])) return null;
+  if (now() - time(last[0]) < WINDOW_MS) {
+    return h("span", "Nothing has broken since the last catalog change, ", since(last[0].At));
+  }
+  const what =
+    last.length > 1 && last.every(isHarmless) ? `${last.length} catalog changes` : "catalog change";
+  return h("span", `Nothing broke within 5 minutes after the last ${what}`);
+}
 
 export function latest(dc, changes) {
   return h(

@@ -1,6 +1,6 @@
 // The overview page: current problems with their effects nested under the root cause, or a summary.
 
-import { latest } from "./changes.js";
+import { aftermath, latest } from "./changes.js";
 import { sign } from "./chooser.js";
 import { h } from "./dom.js";
 import { memoize } from "./list.js";
@@ -94,6 +94,7 @@ function cluster({ isHere, about }, overview, isHealthy) {
         )
       : first?.Since && h("span", "since ", at(first.Since), ", ", firstChange(first) ?? since(first.Since)),
     store && h("span", "Store ", storeDots(store), " ", leaderStatus(store)),
+    isHealthy && aftermath(overview.Changes),
     isHealthy && backup && h("span", "Last backup ", since(backup)),
     isHealthy && end && h("span", "Certificates valid until ", date(end)),
     others.map((one) => h("span", { key: one.Name }, `${one.Name} `, sign(one), away(one))),

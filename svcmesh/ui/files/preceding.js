@@ -1,6 +1,6 @@
 // The changes that preceded a problem. They are never presented as its cause.
 
-import { edit, edits } from "./changes.js";
+import { edit, edits, WINDOW_MS } from "./changes.js";
 import { h } from "./dom.js";
 import { count, some } from "./parts.js";
 import { to } from "./router.js";
@@ -8,7 +8,6 @@ import { span } from "./times.js";
 
 const SHOWN = 2;
 const NAMES_MAX = 3;
-const WINDOW_MS = 300000;
 const EVENTS = ["registered", "deregistered", "redefined"];
 
 /**

@@ -1,5 +1,6 @@
 // The overview's timeline: when each problem began, and which changes preceded it.
 
+import { isDeliberate } from "./changes.js";
 import { h } from "./dom.js";
 import { count, mark } from "./parts.js";
 import { to } from "./router.js";
@@ -11,14 +12,6 @@ const RECENT_MS = 6 * 3600000;
 const AXIS_MS_MIN = 30000;
 const TICKS_MAX = 6;
 const TICK_STEPS_S = [15, 30, 60, 120, 300, 600, 900, 1800, 3600, 7200];
-const OTHER_CHANGES = [
-  "registered",
-  "deregistered",
-  "redefined",
-  "node redefined",
-  "node joined",
-  "node left",
-];
 
 let rendered = null;
 
@@ -61,7 +54,7 @@ function render(dc, rows, changes) {
   };
   const marked = new Set(times);
   const others = changes
-    .filter((one) => OTHER_CHANGES.includes(one.What))
+    .filter(isDeliberate)
     .map((one) => Date.parse(one.At))
     .filter((ms) => ms >= begin && !marked.has(ms));
   const history = `${to(dc, "now", ["changes"])}?since=${new Date(begin - (begin % 60000)).toISOString()}`;
