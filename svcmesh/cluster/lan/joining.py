@@ -155,8 +155,8 @@ class Joiner:
         tried_at = clock()
         while True:
             await next_tick(min(CHECK_INTERVAL_S, interval_s))
-            if who := self._missing_peers():
-                logger.warning("%s: joining %s again", who, self.what)
+            if reason := self._missing_peers():
+                logger.warning("rejoining %s because %s", self.what, reason)
                 await self._join_again(addresses, interval_s)
             elif self._has_unreached and clock() - tried_at >= interval_s:
                 tried_at = clock()

@@ -17,7 +17,7 @@ Schema = Mapping[str, "Parser | Schema"]
 
 def _text(value: object) -> str:
     if not isinstance(value, str):
-        raise ValueError("a string")
+        raise ValueError("expected a string")
     return value
 
 
@@ -28,7 +28,7 @@ def _number(least: int, most: int = UINT32_MAX) -> Parser:
         if isinstance(number, int | float) and not isinstance(number, bool):  # noqa: SIM102 -- type first
             if least <= number <= most:
                 return int(number)
-        raise ValueError(f"a number from {least} to {most}")
+        raise ValueError(f"expected a number from {least} to {most}")
 
     return parse
 
@@ -42,7 +42,7 @@ def _duration_s(value: object) -> float:
     if isinstance(value, int | float):
         seconds = value / NANOS
     if seconds is None or not 0.001 <= seconds <= UINT32_MAX / 1000:
-        raise ValueError('a duration such as "10s"')
+        raise ValueError('expected a duration such as "10s"')
     return seconds
 
 
@@ -102,8 +102,8 @@ def parse_settings(given: Json, schema: Schema) -> tuple[Json, list[str]]:
                 ignored += [f"{name}.{one}" for one in nested]
             else:
                 valid[name] = parser(value)
-        except ValueError as expected:
-            ignored.append(f"{name} (expected {expected})")
+        except ValueError as error:
+            ignored.append(f"{name} ({error})")
     return valid, ignored
 
 
@@ -113,4 +113,4 @@ def _block(value: object) -> Json:
         case dict(block) | [dict(block)]:
             return block
         case _:
-            raise ValueError("an object")
+            raise ValueError("expected an object")

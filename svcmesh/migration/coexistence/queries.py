@@ -52,7 +52,7 @@ def query_methods(reads: ConsulReads) -> Mapping[str, Method]:
         name, client, _ = read_call_untrusted(body, tuple[str, str, int], failover.NAMED)
         found = await execute_in_consul(reads, name, datacenter, client=client)
         if found is None:
-            raise RpcError(failover.NOT_FOUND, f"no query {name} in {datacenter}")
+            raise RpcError(failover.NOT_FOUND, f"no prepared query {name} in {datacenter}")
         query = QueryRecord(id="", name=name, claim=0, service=found.service, dns_ttl=found.ttl)
         rows = await collect(pack_rows(found.rows[:ROWS_MAX]))
         return [pack_query(query), found.datacenter, 0, rows]

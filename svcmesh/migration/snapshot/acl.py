@@ -216,7 +216,7 @@ class Reader:
         self._methods[name.lower()] = name
         try:
             if kind not in (JWT, OIDC):
-                raise LoginError(f"type {kind!r:.40} is not supported")
+                raise LoginError(f"auth method type {kind!r:.40} is not supported")
             if kind == OIDC:
                 config = jwt_config(config)
             read_config(config)

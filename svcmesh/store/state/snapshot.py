@@ -328,4 +328,4 @@ def _check_head(head: dict[str, Any]) -> None:
         case None | [str(), int()]:
             pass
         case _:
-            raise ValueError("restoring: expected a restore ID and a deadline")
+            raise ValueError('header field "restoring": expected a restore ID and a deadline')
