@@ -1,4 +1,7 @@
-"""Connects the store cutover from Consul to the agent's gossip, disk and RPC components."""
+"""Sets up the agent's part in the cutover, which moves the store from Consul to svcmesh servers.
+
+This module connects the cutover logic to the agent's gossip pool, data directory and RPC server.
+"""
 
 from collections.abc import Awaitable, Callable
 from functools import partial

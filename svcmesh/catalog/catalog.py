@@ -139,7 +139,8 @@ class Catalog:
         Args:
             node: The local node.
             send: Sends a direct gossip message to a member name or an address.
-            raise_epoch: Called with the new epoch when a conflict with an earlier run raises it.
+            raise_epoch: Called with the new epoch (the number of this agent run) when it is raised
+                because a peer has records from another run of this node.
         """
         self._loop = asyncio.get_running_loop()
         self._node, self._raise_epoch = node, raise_epoch
@@ -201,7 +202,8 @@ class Catalog:
 
         Call this when there is no other agent to sync from, for example because all join addresses
         point to this one. If the agent is in contact with a peer, this has no effect unless
-        `any_more` is set, which means that earlier peers will not return.
+        `any_more` is set, which means that earlier peers will not return. The catalog stays not
+        ready while another agent holds this node's name or ID.
         """
         self._apply_effects(self.replica.expect_no_peers(any_more=any_more, now=self._loop.time()))
 
@@ -215,9 +217,10 @@ class Catalog:
             raise NameReservedError(self._node.name, self.lost_identity.holder)
 
     async def saved(self) -> None:
-        """Wait until all external records written so far are on disk and on the live servers.
+        """Wait until the external records written so far are on disk and on the live servers.
 
-        Only servers persist them. `confirmation.py` describes the wait for other servers.
+        Only a server writes them to disk. The wait for other servers is limited, and ends without
+        an error if one does not confirm (see `confirmation.py`).
 
         Raises:
             StorageError: The disk write failed. The records are still in effect.

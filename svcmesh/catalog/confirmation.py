@@ -4,7 +4,7 @@ A client behind a load balancer reads its write back from a different server. Th
 in effect, so this needs no quorum and never fails it: a server that does not confirm in time gets
 the records through anti-entropy, and later writes do not wait for it until it has caught up.
 
-The RPC only reports a log's version. The records travel as gossip messages, which the gossip key
+The RPC only reports a sequence number. The records travel as gossip messages, which the gossip key
 authenticates, so the RPC needs no ACL permission.
 """
 
@@ -33,7 +33,7 @@ BROADCAST_S: Final = 0.05
 
 
 class _Server(Struct):
-    """What one server has confirmed of this agent's log."""
+    """How many of this agent's writes of external records one server has confirmed."""
 
     version: tuple[Origin, int] | None = None
     is_lagging: bool = False
@@ -60,7 +60,10 @@ class WriteConfirmation:
         await self._tasks.cancel_all()
 
     async def wait(self) -> None:
-        """Wait up to `CONFIRM_S` until the live servers have all writes made so far."""
+        """Wait up to `CONFIRM_S` until the live servers have this agent's external records.
+
+        Servers that failed to confirm earlier are not waited for. A timeout is not an error.
+        """
         version = self._catalog.replica.written_external
         if not version[1]:
             return
@@ -108,7 +111,10 @@ class WriteConfirmation:
             _notify(server)
 
     async def handle(self, body: Body, _: float) -> Body:
-        """Return the local version of a writer's log, waiting briefly for the requested one."""
+        """Return the sequence number up to which this server has the caller's external records.
+
+        Waits up to `BROADCAST_S` for the sequence number that the caller asks for.
+        """
         origin_id, epoch, wanted = read_call_untrusted(body, tuple[str, int, int], METHOD)
         catalog, origin = self._catalog, Origin(NodeId(origin_id), epoch)
 

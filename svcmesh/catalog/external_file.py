@@ -59,11 +59,11 @@ class ExternalFile:
         self._error_suppressor = RepeatSuppressor(REPEAT_LOG_S)
 
     def load(self) -> tuple[list[tuple[Origin, Entry]], list[SavedVersion]]:
-        """Read the journal, and return (records, versions).
+        """Read the journal of external records, and return (records, versions).
 
-        Each record comes with the agent run that wrote it. The versions say how far each writer's
-        log is complete. They are omitted if the journal is damaged, so that all records are fetched
-        from peers again.
+        Each record comes with the agent run that wrote it. The versions give, for each writer, the
+        sequence number up to which no record is missing. They are omitted if the journal is
+        damaged, so that all records are fetched from peers again.
 
         Raises:
             StorageError: The file cannot be read.

@@ -53,7 +53,7 @@ class Readiness:
             on_change()
 
     def silent_s(self, now: float) -> float:
-        """Return the seconds since the last contact with a peer, or 0 unless `is_alone`."""
+        """Return the seconds since the last contact with a peer if `is_alone`, otherwise 0."""
         return now - self._heard_at if self.is_alone else 0.0
 
     def when_ready(self, call: Callable[[], None]) -> Callable[[], None]:

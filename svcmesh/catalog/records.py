@@ -68,7 +68,7 @@ class Locality(Struct, frozen=True, gc=False, array_like=True):
 
 
 class NodeRecord(Struct, frozen=True, array_like=True):
-    """A node's catalog record. An agent publishes its node record first in every epoch."""
+    """A node's catalog record: its name, addresses and metadata."""
 
     name: str
     address: str

@@ -1,8 +1,12 @@
 """The replicated catalog: merge rules and anti-entropy. No I/O.
 
+Each run of an agent (an "origin": its node ID and a run number, the "epoch") numbers its writes 1,
+2, 3, and so on. A "log" in this package is the latest write to each key by one origin. It is
+unrelated to the Raft log. Agents find differing logs by comparing hashes of them (the "digest").
+
 Merging is commutative, associative and idempotent, so messages may be lost, duplicated and
-reordered. Broadcasts and anti-entropy both carry pages: all records of one origin (one run of one
-agent) with `after` < sequence <= `through`. A receiver that was complete up to `after` is then
-complete up to `through`; any other receiver applies the records and relies on anti-entropy to fill
-the gap. No message grows with the number of nodes.
+reordered. Broadcasts and anti-entropy both carry pages: all records of one origin with `after` <
+sequence <= `through`. A receiver that was complete up to `after` is then complete up to `through`;
+any other receiver applies the records and relies on anti-entropy to fill the gap. No message grows
+with the number of nodes.
 """

@@ -82,14 +82,14 @@ class _Pull(Struct):
 
     deadline_at: float
     summaries: dict[Item, Summary] = field(default_factory=dict)
-    """The peer's latest summary of each log that has records to fetch."""
+    """The peer's latest summary for each writer of which it has records to fetch."""
     requested: tuple[Want, ...] = ()
     """The last request. Repeating it would return the same records."""
     requested_at: float = -inf
     adopted: set[Origin] = field(default_factory=set)
     """Origins refetched in full because content differed at the same version; once per pull."""
     loose_after: dict[tuple[bool, Origin], int] = field(default_factory=dict)
-    """For each log, the highest sequence received, where out-of-order fetching resumes."""
+    """For each writer, the highest sequence received, where out-of-order fetching resumes."""
     phase: SyncPhase | None = None
     """The peer's sync phase, set only if `summaries` covers every difference.
 
@@ -131,7 +131,7 @@ class AntiEntropy:
         )
 
     def start_round(self, peer: str, *, now: float) -> None:
-        """Start an anti-entropy round by sending the local fingerprint to `peer`."""
+        """Start an anti-entropy round by sending the hash of the local catalog to `peer`."""
         fingerprint = self._state.digest.total
         deadline_at = now + self._config.reply_timeout_s
         self._round = _Round(
@@ -147,18 +147,21 @@ class AntiEntropy:
         )
 
     def forget_peer(self, peer: str) -> None:
-        """Discard the pending pull and the comparison results for `peer`."""
+        """Stop fetching records from `peer`, and discard the results of comparisons with it."""
         self._pulls.pop(peer, None)
         self.agreements.forget(peer)
 
     def expire_pulls(self, *, now: float) -> None:
-        """Discard pulls whose peer did not reply in time."""
+        """Stop fetching records from peers that did not reply in time."""
         self._pulls = {peer: pull for peer, pull in self._pulls.items() if now < pull.deadline_at}
 
     # -- comparing --------------------------------------------------------------------------
 
     def handle_compare(self, peer: str, message: Compare, *, now: float) -> None:
-        """Reply with `Same` if the fingerprints agree, and with the bucket hashes if not."""
+        """Reply to a peer's catalog hash: `Same` if it agrees, otherwise the per-bucket hashes.
+
+        A difference that the peer lists as having no records to exchange counts as agreement.
+        """
         digest, phase = self._state.digest, self._progress.phase
         self._progress.note_phase(message.phase)
         is_same = message.fingerprint == digest.total or digest.total in message.settled
@@ -167,12 +170,15 @@ class AntiEntropy:
         self._send(peer, Same(phase) if is_same else Buckets(tuple(digest.buckets), phase))
 
     def handle_same(self, peer: str, message: Same, *, now: float) -> None:
-        """Finish the round with a peer that reported a matching fingerprint."""
+        """Finish the anti-entropy round with a peer that reported a matching catalog hash."""
         if self._is_in_round_with(peer, now):
             self._end_round(peer, message.phase, now=now)
 
     def handle_buckets(self, peer: str, message: Buckets, *, now: float) -> None:
-        """Send the peer summaries of the buckets that differ, within the byte budget."""
+        """Send the peer summaries of the catalog's hash buckets that differ from the peer's.
+
+        If none differ, the anti-entropy round ends. A reply outside a round is ignored.
+        """
         if not self._is_in_round_with(peer, now):
             return
         local_hashes = self._state.digest.buckets
@@ -246,7 +252,7 @@ class AntiEntropy:
         return None if round_.phase is None else round_
 
     def _note_versions(self, peer: str, message: Summaries, *, now: float) -> frozenset[NodeId]:
-        """Record how the peer's log versions differ from the local ones, for status reports.
+        """Record how the peer's record versions differ from the local ones, for status reports.
 
         Return the IDs of the nodes that the peer has records of but that are not in the local
         member table.
@@ -297,7 +303,10 @@ class AntiEntropy:
     # -- pulling ----------------------------------------------------------------------------
 
     def handle_answer(self, peer: str, pages: Sequence[Page], *, now: float) -> list[Page]:
-        """Apply the pages that a peer sent, continue the pull, and return those with new data."""
+        """Apply the pages of records that a peer sent, and request any that are still missing.
+
+        Return the pages that contained new data.
+        """
         new_pages = self._state.apply(pages, now=now)
         if new_pages:
             self._progress.note_progress(now=now)
@@ -356,7 +365,7 @@ class AntiEntropy:
             self._compare_again(peer, now=now)
 
     def _requested_from_others(self, peer: str, *, now: float) -> set[tuple[bool, Origin]]:
-        """Return (is_external, origin) for each log being fetched from a different peer."""
+        """Return (is_external, origin) for each writer whose records another peer is sending."""
         return {
             (want.is_external, want.origin)
             for other, pull in self._pulls.items()

@@ -115,7 +115,10 @@ def replication_problem(body: Body) -> str | None:
 
 
 def body_key(body: Body, *, node: str = "") -> RecordKey:
-    """Return the catalog key for `body`. `node` is the name of an external node, or empty."""
+    """Return the catalog key for `body`. `node` is the name of an external node, or empty.
+
+    `node` is ignored for a prepared query, which belongs to no node.
+    """
     match body:
         case ServiceRecord():
             return RecordKey(node, Kind.SERVICE, body.id)
@@ -128,7 +131,11 @@ def body_key(body: Body, *, node: str = "") -> RecordKey:
 
 
 def decode_body_untrusted(kind: str, record_id: str, raw: bytes) -> Body | None:
-    """Decode a record body. Return None if it is malformed or of an unknown kind."""
+    """Decode a catalog record body.
+
+    Return None if it is malformed, is of an unknown kind, or has an ID other than `record_id`. The
+    ID of a node record is not checked.
+    """
     head, decode = _DECODERS.get(kind, (b"", None))
     if decode is None or raw < head:
         return None

@@ -14,7 +14,7 @@ ENVELOPE_BYTES = 160
 """Bytes reserved in each datagram for the names, IDs and numbers around the records."""
 
 RUMORS_MAX = 32
-"""Maximum number of datagrams built from one log in one flush."""
+"""Maximum number of datagrams built from one `Log` in one broadcast batch."""
 
 
 class PublishBudget(Struct):
@@ -42,27 +42,27 @@ class PublishBudget(Struct):
 
 
 class OutgoingLog:
-    """Tracks how much of one locally written log has been broadcast."""
+    """Tracks which of this agent's writes in one catalog `Log` have been broadcast."""
 
     def __init__(self, *, is_external: bool) -> None:
         self._is_external = is_external
         self._sent_through = 0
 
     def has_unsent(self, log: Log) -> bool:
-        """Return whether `log` has entries that have not been broadcast yet."""
+        """Return whether `log` has catalog writes that have not been broadcast yet."""
         return self._sent_through < log.through
 
     def skip(self, log: Log) -> None:
-        """Mark all of `log` as broadcast. Used when there are no peers."""
+        """Mark all catalog writes in `log` as broadcast. Used when there are no peers."""
         self._sent_through = log.through
 
     def take_rumors(
         self, log: Log, config: ReplicaConfig, *, pass_on: bool
     ) -> tuple[list[Pages | Summaries], int]:
-        """Build datagram-sized messages from unsent entries; return them and the record count.
+        """Pack unsent catalog writes into datagram-sized messages, and mark the writes as sent.
 
-        At most `RUMORS_MAX` messages are built. If records are too large for a datagram, one
-        summary announces the log's version and receivers pull them.
+        Return up to `RUMORS_MAX` messages and the number of records. Records that are too large for
+        a datagram are announced by one summary message, and receivers then request them.
         """
         room_bytes = config.datagram_bytes_max - ENVELOPE_BYTES
         messages: list[Pages | Summaries] = []

@@ -40,13 +40,13 @@ class RecordChanged(Struct, frozen=True, gc=False):
     owner: Owner
     kind: Kind
     id: str
-    """The service's or check's id; empty for a node record."""
+    """The ID of the service, check or prepared query; empty for a node record."""
     old: Body | None
     new: Body | None
 
 
 class NodeBound(Struct, frozen=True):
-    """A gossip member's name was bound to this node ID, making the node's rows visible."""
+    """A gossip member now holds this node name and ID, so the node can appear in the catalog."""
 
     node_id: NodeId
     name: str
@@ -74,7 +74,7 @@ class ReadinessChanged(Struct, frozen=True):
 
 
 class IdentityContested(Struct, frozen=True):
-    """Another agent holds this node's name or ID, so replication with peers stops."""
+    """Another agent holds this node's name or ID, so this agent stops publishing its records."""
 
     what: Literal["name", "id"]
     name: str
@@ -88,7 +88,11 @@ class IdentityRestored(Struct, frozen=True):
 
 
 class EpochRaised(Struct, frozen=True):
-    """The local epoch was raised above one that a peer reported. The agent must persist it."""
+    """This agent raised its epoch, because a peer has records from another run of this node.
+
+    The epoch numbers an agent's runs, and records of a higher epoch replace those of a lower one.
+    The agent must persist the new value, so that its next run starts above it.
+    """
 
     epoch: int
 

@@ -1,7 +1,8 @@
 """Hashes that agents compare to find catalog differences: one per bucket, and their total.
 
-An item is a node's own log, an external log, or the content of all external records. Its hash
-covers version and content. Hashes are summed modulo 2^64, so a change rehashes only one item.
+A hashed item is the records that an agent wrote about its own node, the external records that one
+agent run wrote, or the content of all external records. Hashes are summed modulo 2^64, so a change
+rehashes only the affected items.
 """
 
 from collections.abc import Iterable
@@ -14,7 +15,11 @@ BUCKETS: Final = 128
 
 
 class Item(NamedTuple):
-    """The key of one hash in the digest. A node's own log is a single item with `epoch` 0."""
+    """Identifies a set of catalog records that anti-entropy compares by one hash.
+
+    The set is either a node's own records (`epoch` is then 0) or the external records that one
+    agent run wrote. The node ID "*" stands for the content of all external records.
+    """
 
     is_external: bool
     node_id: str
@@ -27,12 +32,15 @@ def _hash(text: str) -> int:
 
 
 def item_value(origin: Origin, through: int, content: int) -> int:
-    """Return the 64-bit hash of an origin's version and content hash."""
+    """Return a 64-bit hash of a writer's identity, sequence number and content hash."""
     return _hash(f"{origin.node_id}\0{origin.epoch}\0{through}\0{content}")
 
 
 class Digest:
-    """Item hashes summed per bucket. Invariant: `total` is the sum of the buckets."""
+    """The hashes that anti-entropy compares to find catalog differences, summed per bucket.
+
+    Invariant: `total` is the sum of the buckets, modulo 2^64.
+    """
 
     def __init__(self) -> None:
         self.total = 0
@@ -46,7 +54,7 @@ class Digest:
         self._values[bucket][item] = value
 
     def drop(self, item: Item) -> None:
-        """Remove an item from the digest, if present."""
+        """Remove an item's hash from the sums, if present."""
         bucket = bucket_of(item)
         self._shift(bucket, -self._values[bucket].pop(item, 0))
 

@@ -16,14 +16,14 @@ HASH_MASK: Final = 2**64 - 1
 
 
 class Origin(NamedTuple):
-    """The writer of a log: one run of one agent. Sorts by node ID, then epoch."""
+    """A writer of catalog records: one run of one agent. `epoch` rises with each run."""
 
     node_id: Annotated[NodeId, Meta(min_length=1, max_length=64)]
     epoch: Epoch
 
 
 class RecordKey(NamedTuple):
-    """A record's key. `node` is empty for an agent's own records, whose origin names the node."""
+    """A catalog record's key. `node` is an external node's name, or empty for other records."""
 
     node: str
     kind: str
@@ -31,7 +31,7 @@ class RecordKey(NamedTuple):
 
 
 class Entry(Struct, frozen=True, gc=False):
-    """One version of one record. Logs store the fields (`table.py`) and build it on demand."""
+    """One version of one catalog record, or a tombstone, in the form that is replicated."""
 
     key: RecordKey
     seq: int

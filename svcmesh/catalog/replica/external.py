@@ -1,10 +1,11 @@
-"""Replication of external records, which any agent can write.
+"""Replication of external records: nodes without an agent, and prepared queries.
 
-Each writer has its own log, and `external_space.py` decides which entry wins a key. A tombstone can
-be in a different log than the record it deletes. An agent that missed tombstones that have since
-been purged therefore fetches all of a peer's external records (a "rebuild") and merges them as an
-OR-set without tombstones (Bieniusa et al., 2012). An entry that one side is missing survives if it
-is newer than that side's version of the entry's log; otherwise that side has deleted it.
+Any agent can write them. Each writer (one run of one agent) has its own `Log` of numbered writes,
+and `external_space.py` decides which entry wins a key. A tombstone can be in a different log than
+the record it deletes. An agent that missed tombstones that have since been purged therefore fetches
+all of a peer's external records (a "rebuild") and merges them as an OR-set without tombstones
+(Bieniusa et al., 2012). An entry that one side is missing survives if it is newer than that side's
+version of the entry's log; otherwise that side has deleted it.
 """
 
 from collections.abc import Callable, Iterable, Iterator, Sequence
@@ -56,10 +57,10 @@ class _Rebuild(Struct):
 
 
 class ExternalStore:
-    """The local replica of all external records.
+    """The local replica of all external records: nodes without an agent, and prepared queries.
 
-    `settle` calls `touch(origin, value)` with the digest value of each log whose version changed.
-    This batches the digest updates for all writes between two comparisons.
+    `settle` calls `touch(origin, value)` with the new anti-entropy hash of each writer whose
+    records changed. This batches the hashing for all writes between two comparisons with peers.
     """
 
     def __init__(
@@ -82,13 +83,16 @@ class ExternalStore:
         return self._space.content_hash
 
     def settle(self) -> None:
-        """Update the digest for every changed log. Call this before comparing with a peer."""
+        """Recompute the anti-entropy hash of each writer whose external records have changed.
+
+        Call this before comparing the catalog with a peer's.
+        """
         unsettled, self._space.unsettled = self._space.unsettled, {}
         for origin in unsettled:
             self._touch(origin, self._space.settle(self._space.logs[origin]))
 
     def log(self, origin: Origin) -> Log | None:
-        """Return the log of `origin`, or None if that writer is unknown."""
+        """Return the external records written by the agent run `origin`, or None if unknown."""
         return self._space.logs.get(origin)
 
     def winner(self, key: RecordKey) -> Entry | None:
@@ -107,7 +111,7 @@ class ExternalStore:
     def write(
         self, origin: Origin, records: Sequence[WrittenRecord], *, now: float, wall_ms: int
     ) -> None:
-        """Append local writes to the log of `origin`.
+        """Store this agent's writes of external records under its next sequence numbers.
 
         Raises:
             CatalogFullError: There would be too many records or writers. Nothing is changed.
@@ -149,10 +153,11 @@ class ExternalStore:
         *,
         now: float,
     ) -> None:
-        """Load persisted records and start tracking changes for persistence.
+        """Load persisted external records and start tracking changes for persistence.
 
-        Call this before any other method. Records newer than their log's saved version are treated
-        as out-of-order entries.
+        Call this before any other method. Records above their writer's saved sequence number are
+        treated as received out of order. Records beyond the limits on records and writers are
+        dropped.
         """
         self._unsaved = Unsaved.nothing()
         space = self._space
@@ -203,9 +208,10 @@ class ExternalStore:
     # -- repair -----------------------------------------------------------------------------
 
     def summary(self, origin: Origin) -> Summary | None:
-        """Return the summary of one writer's log, or of all content if `origin` is `CONTENT`.
+        """Return the version and hashes of one writer's external records, for anti-entropy.
 
-        Returns None for an unknown writer.
+        If `origin` is `CONTENT`, the summary covers all external records. Return None for an
+        unknown writer.
         """
         space = self._space
         if origin == CONTENT:
@@ -250,8 +256,8 @@ class ExternalStore:
     def pages(self, want: Want, budget_bytes: int) -> list[Page]:
         """Return the pages of records that answer a peer's request, up to about `budget_bytes`.
 
-        The result is empty if the writer is unknown, or if the peer needs tombstones that have been
-        purged.
+        The result is empty if the writer is unknown, if there is nothing newer to send, or if the
+        peer needs tombstones that have been purged.
         """
         log = self._space.logs.get(want.origin)
         if log is None or want.after < log.floor:
@@ -297,9 +303,9 @@ class ExternalStore:
     # -- rebuilding -------------------------------------------------------------------------
 
     def start_rebuild(self, peer: str, *, now: float) -> WantExternal | None:
-        """Start a full transfer from `peer` and return its first request.
+        """Start fetching all external records from `peer`, and return the first request.
 
-        Returns None if another transfer is in progress.
+        Return None if another such transfer is in progress.
         """
         if self._rebuild is not None and now < self._rebuild.deadline_at:
             return None
@@ -385,7 +391,7 @@ class ExternalStore:
             self._note_version(log)
 
     def _note_all(self, before: ExternalSpace, after: ExternalSpace) -> None:
-        """Mark everything that a rebuild changed as unsaved."""
+        """Mark everything that a full transfer of external records changed as unsaved."""
         if self._unsaved is None:
             return
         self._unsaved.origins |= dict.fromkeys(after.logs)

@@ -1,7 +1,7 @@
-"""Storage for external records: one log per writer, and the winning entry for each key.
+"""Storage for external records, grouped by writer, with one winning entry for each key.
 
 The entry with the highest (clock, origin, sequence) wins a key, even if it is a tombstone. A
-superseded entry is removed from its log, so logs contain only winners.
+superseded entry is removed from its writer's `Log`, so only winners are stored.
 """
 
 from bisect import bisect_left, insort
@@ -17,16 +17,16 @@ VERSION_MASK = 2**63 - 1
 
 
 class ExternalSpace:
-    """The external record logs of all writers, stored in one shared table."""
+    """The external records of all writers, stored in one shared table with a `Log` per writer."""
 
     def __init__(self) -> None:
         self.logs: dict[Origin, Log] = {}
         self.content_hash = 0
         """Sum of the hashes of all live records."""
         self.version_hash = 0
-        """A 63-bit hash of the versions of all logs, as of their last `settle`."""
+        """A 63-bit hash of the versions of all writers, as of their last `settle`."""
         self.unsettled: dict[Origin, None] = {}
-        """Writers whose digest value has changed since their last `settle`."""
+        """Writers whose anti-entropy hash has changed since their last `settle`."""
         self._table = Table()
         self._holders: list[Log | None] = [None]
         """The log that each record belongs to, indexed by table row number."""
@@ -42,7 +42,7 @@ class ExternalSpace:
         return self._table.find(key) is not None
 
     def log(self, origin: Origin, *, floor: int = 0) -> Log:
-        """Return the log of `origin`, creating it if necessary."""
+        """Return the external records of the writer `origin`, as a new empty `Log` if unknown."""
         log = self.logs.get(origin)
         if log is None:
             log = self.logs[origin] = Log(origin, floor=floor, table=self._table)
@@ -51,7 +51,7 @@ class ExternalSpace:
 
     @property
     def version(self) -> dict[Origin, int]:
-        """For each writer, the sequence up to which its log is complete, omitting zeros."""
+        """For each writer, the sequence number up to which no record is missing, omitting zeros."""
         return {origin: log.through for origin, log in self.logs.items() if log.through}
 
     def winner(self, key: RecordKey) -> tuple[Entry, Origin] | None:
@@ -74,10 +74,10 @@ class ExternalSpace:
         return self._order[0 if cursor is None else bisect_left(self._order, cursor) :]
 
     def put(self, log: Log, entry: Entry) -> Entry | None:
-        """Store `entry` in `log` if it is newer than the current entry for its key.
+        """Store `entry` in its writer's `log` if it is newer than the current entry for its key.
 
-        Return the entry that it replaced, or None if the key is new. If `entry` is not newer,
-        change nothing and return `entry` itself.
+        Return the entry that it replaced, or None if the key is new. If `entry` is not newer, or
+        its sequence number is in use, change nothing and return `entry` itself.
         """
         table, number = self._table, self._table.find(entry.key)
         if number is not None:
@@ -130,7 +130,7 @@ class ExternalSpace:
         return log
 
     def settle(self, log: Log) -> int:
-        """Update `version_hash` for a changed log, and return the log's digest value."""
+        """Return the anti-entropy hash of one writer's records, and update `version_hash`."""
         value = item_value(log.origin, log.through, log.loose_hash)
         shift = value - self._versions.get(log.origin, 0)
         self.version_hash = (self.version_hash + shift) & VERSION_MASK
@@ -138,9 +138,10 @@ class ExternalSpace:
         return value
 
     def forget_deletes(self, *, before: float, keep_max: int) -> list[tuple[Origin, RecordKey]]:
-        """Purge tombstones received before `before`, and those over `keep_max` per log.
+        """Purge tombstones received before `before`, and those over `keep_max` per writer.
 
-        Returns the writer and key of each purged tombstone.
+        Return the writer and key of each purged tombstone. The limits of `Log.forget_deletes`
+        apply.
         """
         return [
             (log.origin, entry.key)

@@ -15,7 +15,7 @@ NAME_LENGTH_MAX: Final = 1024
 NUMBER_MAX: Final = 2**63 - 1
 
 EPOCH_MAX: Final = 2**60
-"""The highest valid epoch, well below the integer limit so that epochs can be raised."""
+"""The highest valid epoch (agent run number), well below the integer limit."""
 Epoch = Annotated[int, Meta(ge=0, le=EPOCH_MAX)]
 
 KNOWN_IDS_MAX: Final = 4096

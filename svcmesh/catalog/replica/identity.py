@@ -115,9 +115,9 @@ class Bindings:
         return changes + self._assign_id(node_id)
 
     def failed(self, name: str) -> list[BindingChange]:
-        """Mark a member as dead and return the binding changes.
+        """Mark a member as dead and return the changes to node names, IDs and health.
 
-        It keeps its name and ID unless an alive member claims the same ID.
+        The member keeps its name and ID unless a running member claims the same ID.
         """
         claim = self._begin_change(name)
         if claim is None or not claim.is_alive:
@@ -165,7 +165,8 @@ class Bindings:
         """Decide which of the members that claim `node_id` holds it, and return the changes.
 
         The first claimant that is alive, not restarting and whose name is free gets the ID. If
-        there is none, the current holder keeps it, or else any claimant with a free name gets it.
+        there is none, the current holder keeps it. Without a holder, the first claimant whose name
+        is free gets it.
         """
         holder = self._by_id.get(node_id)
         claims = self._claims_of.get(node_id, ())

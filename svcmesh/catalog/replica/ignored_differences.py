@@ -25,19 +25,22 @@ class _Pair(Struct):
 
 
 class IgnoredDifferences:
-    """Recent (local, peer) fingerprint pairs that differed but had no records to fetch."""
+    """Recent (local, peer) pairs of catalog hashes that differed but had no records to fetch."""
 
     def __init__(self) -> None:
         self._pairs: BoundedDict[tuple[int, int], _Pair] = BoundedDict(PAIRS_MAX)
 
     def note(self, local: int, remote: int, *, now: float) -> None:
-        """Record that comparing these two fingerprints found nothing to fetch."""
+        """Record that comparing catalogs with these two hashes found nothing to fetch."""
         old = self._pairs.get((local, remote))
         times = 1 if old is None or now - old.noted_at >= SETTLED_S else old.times + 1
         self._pairs[local, remote] = _Pair(times, now)
 
     def ignored_for(self, local: int, *, now: float) -> tuple[int, ...]:
-        """Return the latest peer fingerprints to treat as equal to the given local one."""
+        """Return the peer catalog hashes that anti-entropy treats as equal to the hash `local`.
+
+        These are the latest few for which two recent comparisons found nothing to fetch.
+        """
         found = [
             remote
             for (recorded_local, remote), pair in self._pairs.items()

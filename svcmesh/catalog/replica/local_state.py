@@ -1,8 +1,8 @@
-"""An agent's replicated catalog state and its digest.
+"""An agent's copy of all catalog records, and the hashes of them that anti-entropy compares.
 
 `node_records.py` stores the records that agents write about their own nodes, and `external.py`
 stores external records. Peers see all external records, but only the nodes that are bound to a
-member.
+gossip member.
 """
 
 from collections.abc import Callable, Iterable
@@ -20,10 +20,10 @@ from svcmesh.catalog.replica.peer_consistency import Version, version
 
 
 class ReplicaState:
-    """The node record store and the external record store, with a digest that covers both.
+    """The node record store and the external record store, with anti-entropy hashes of both.
 
     The local node's own records are never accepted from peers. If a peer has a conflicting version
-    of them, its epoch is recorded in `claimed_epoch`.
+    of them, that version's epoch (agent run number) is recorded in `claimed_epoch`.
     """
 
     def __init__(
@@ -37,7 +37,7 @@ class ReplicaState:
     ) -> None:
         self._digest = Digest()
         self._touched: dict[NodeId, None] = {}
-        """Nodes whose digest value is out of date."""
+        """Nodes whose anti-entropy hash is out of date."""
         self.own = own_store(config, emit=emit, touch=self._own_touched, is_bound=is_bound)
         self.external = ExternalStore(config, emit=emit, touch=self._external_touched)
         self.claimed_epoch: int | None = None
@@ -48,9 +48,9 @@ class ReplicaState:
 
     @property
     def digest(self) -> Digest:
-        """The current digest of the records that peers can see, updated lazily.
+        """The anti-entropy hashes of the records that peers can see, updated lazily.
 
-        It is read about once a second, while records can change a thousand times as often.
+        They are read about once a second, while records can change a thousand times as often.
         """
         self.external.settle()
         if self._touched:
@@ -61,7 +61,7 @@ class ReplicaState:
 
     @property
     def own_log(self) -> Log:
-        """The log of the local node's records in the current epoch."""
+        """The records that this run of the agent has published about its own node."""
         log = self.own.log(self._id)
         assert log is not None
         return log
@@ -88,7 +88,7 @@ class ReplicaState:
     # -- comparing --------------------------------------------------------------------------
 
     def summaries(self, bucket: int) -> list[Summary]:
-        """Return the summaries of all items in one digest bucket."""
+        """Return the version and hashes of each writer's records in one anti-entropy bucket."""
         found: list[Summary] = []
         for item in self.digest.items(bucket):
             if item.is_external:
@@ -104,9 +104,9 @@ class ReplicaState:
         return summary.is_external or self._is_bound(summary.origin.node_id)
 
     def lacks(self, item: Item, wanted: Version) -> bool:
-        """Return whether the local copy of the log `item` is older than version `wanted`.
+        """Return whether the local copy of the records that `item` names is older than `wanted`.
 
-        False for the log of a node that is not a member, because such logs are not replicated.
+        Return False for a node that is not a gossip member, because its records are not replicated.
         """
         if item.is_external:
             return version(self.external.summary(Origin(NodeId(item.node_id), item.epoch))) < wanted
@@ -126,7 +126,10 @@ class ReplicaState:
         return self.own.want(summary, loose_after=loose_after, now=now)
 
     def check_epoch_conflict(self, summary: Summary) -> None:
-        """Set `claimed_epoch` if the summary shows conflicting writes under the local node ID."""
+        """Set `claimed_epoch` if a peer has records under this node ID from another agent run.
+
+        Records of earlier runs, which have a lower epoch, are not a conflict.
+        """
         if summary.origin.node_id != self._id:
             return
         own = self.own_log

@@ -1,9 +1,9 @@
-"""One origin's records in sequence order, with tracking of gaps and purged tombstones.
+"""The catalog records of one writer in sequence order, with tracking of gaps and tombstones.
 
-An origin is one run of one agent: (node ID, epoch). It numbers its writes 1, 2, 3, and so on. A
-later write to a key replaces the earlier entry, and a delete leaves a tombstone for a limited time.
-Conflicts are resolved by sequence for a node's own records (`node_records.py`), and by hybrid
-logical clock for external records (`external.py`).
+This is unrelated to the Raft log. A writer ("origin") is one run of one agent: (node ID, epoch). It
+numbers its writes 1, 2, 3, and so on. A later write to a key replaces the earlier entry, and a
+delete leaves a tombstone for a limited time. Conflicts are resolved by sequence for a node's own
+records (`node_records.py`), and by hybrid logical clock for external records (`external.py`).
 """
 
 from array import array
@@ -27,7 +27,7 @@ FORGET_MAX = 8192
 
 
 class Log:
-    """The entries written by one origin (one run of one agent), ordered by sequence number.
+    """The catalog records written by one run of one agent (an origin), by sequence number.
 
     Entries after the first gap are out of order ("loose"): they are applied, but earlier entries
     may be missing.
@@ -78,12 +78,12 @@ class Log:
 
     @property
     def is_empty(self) -> bool:
-        """Whether the log has no entries and is still at sequence 0."""
+        """Whether no catalog record is stored and the sequence number is still 0."""
         return not self.through and not self._order
 
     @property
     def is_new(self) -> bool:
-        """Whether the log is empty and has no out-of-order ranges or purged tombstones."""
+        """Whether nothing was received from this writer: no records, ranges or purged deletes."""
         return self.is_empty and not self._ranges and not self.floor
 
     @property
@@ -106,7 +106,7 @@ class Log:
         return None if number is None else self._table.entry(number)
 
     def has(self, seq: int) -> bool:
-        """Return whether the log has an entry with sequence number `seq`."""
+        """Return whether a record or tombstone with sequence number `seq` is stored."""
         if seq > self._last:
             return False
         place = self._position(seq)
@@ -221,7 +221,8 @@ class Log:
     def forget_deletes(self, *, before: float, keep_max: int) -> list[Entry]:
         """Purge and return tombstones received before `before` or in excess of `keep_max`.
 
-        This raises `floor`. At most `FORGET_MAX` are purged per call.
+        This raises `floor`. At most `FORGET_MAX` are purged per call, and tombstones after the
+        first gap in the sequence are kept.
         """
         excess = len(self._tombstones) - keep_max
         forgotten: dict[int, Entry] = {}

@@ -38,7 +38,7 @@ class SyncPhase(IntEnum):
 
 
 class Compare(Struct, frozen=True, array_like=True, tag=1):
-    """Starts an anti-entropy round with the sender's fingerprint. Reply: `Same` or `Buckets`."""
+    """Starts an anti-entropy round with the sender's catalog hash. Reply: `Same` or `Buckets`."""
 
     fingerprint: Hash
     settled: Annotated[tuple[Hash, ...], Meta(max_length=BUCKETS)] = ()
@@ -60,20 +60,20 @@ class Buckets(Struct, frozen=True, array_like=True, tag=3):
 
 
 class Summary(Struct, frozen=True, array_like=True):
-    """The version and hashes of the sender's copy of one origin's log."""
+    """The version and hashes of the sender's copy of the records that one agent run wrote."""
 
     is_external: bool
     origin: Origin
     through: Number
     floor: Number
     hash: Hash
-    """Hash of the live records. It is 0 for an external writer's log."""
+    """Hash of the live records. It is 0 for one writer's external records."""
     loose: Hash
     """Hash of the out-of-order entries; 0 if there are none."""
 
 
 class Summaries(Struct, frozen=True, array_like=True, tag=4):
-    """All of the sender's log summaries in `buckets`.
+    """An anti-entropy message with a `Summary` for each writer in the hash buckets `buckets`.
 
     If `buckets` is empty, the message announces records too large to broadcast. A reply covers as
     many of the requested buckets as fit in its byte budget.
@@ -85,7 +85,7 @@ class Summaries(Struct, frozen=True, array_like=True, tag=4):
 
 
 class Want(Struct, frozen=True, array_like=True):
-    """A request for one origin's records with a sequence above `after`."""
+    """A request for the catalog records of one agent run with a sequence number above `after`."""
 
     is_external: bool
     origin: Origin
@@ -99,7 +99,7 @@ class Wants(Struct, frozen=True, array_like=True, tag=5):
 
 
 class Page(Struct, frozen=True):
-    """All of the sender's records of an origin with `after` < sequence <= `through`."""
+    """The sender's catalog records of one agent run, with `after` < sequence <= `through`."""
 
     is_external: bool
     origin: Origin
@@ -108,7 +108,7 @@ class Page(Struct, frozen=True):
     after: int
     through: int
     is_full: bool
-    """Whether the page is part of a full transfer, which is assembled in a staging log."""
+    """Whether the page is part of a full transfer, which replaces the receiver's copy."""
     entries: tuple[Entry, ...]
 
 
@@ -121,7 +121,7 @@ class Pages(Struct, frozen=True, array_like=True, tag=6):
 
 
 class WantExternal(Struct, frozen=True, array_like=True, tag=7):
-    """A request for all external records, resuming at origin `cursor` (None to start)."""
+    """A request for all external records, resuming at the writer `cursor` (None to start)."""
 
     cursor: Origin | None
     after: Number

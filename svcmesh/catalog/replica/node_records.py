@@ -1,7 +1,8 @@
-"""Storage for the records that each agent writes about its own node, by epoch and sequence.
+"""Storage for the records that each agent writes about its own node.
 
-Each node has one current, visible log. A later epoch, or a log that must be refetched because
-tombstones were purged, is assembled in a staging log that replaces it atomically when complete.
+Each node has one current, visible set of records (a `Log`). The records of a later run of its agent
+(a later epoch), or records that must be refetched because tombstones were purged, are collected in
+a hidden staging log, which replaces the current one atomically when complete.
 
 | page from         | is applied to                                                         |
 |-------------------|-----------------------------------------------------------------------|
@@ -23,11 +24,11 @@ from svcmesh.catalog.replica.messages import FROM_THE_START, Page, Summary, Want
 from svcmesh.catalog.replica.paging import advance, loose_pages, next_page
 
 BUILDING_S = 10.0
-"""A staging log that makes no progress for this long can be replaced by an earlier epoch."""
+"""A transfer that makes no progress for this long can give way to an earlier agent run's."""
 
 
 class NodeLogs(Struct):
-    """One node's current log, and the staging log that may replace it."""
+    """One node's visible records, and the set still being received that may replace them."""
 
     current: Log
     building: Log | None = None
@@ -39,7 +40,7 @@ class NodeLogs(Struct):
     """Since when the node has been missing from the member table; None if it is a member."""
 
     def is_building_later(self, epoch: int, now: float) -> bool:
-        """Return whether an epoch after `epoch` is being staged and is making progress."""
+        """Return whether records of an agent run later than `epoch` are currently arriving."""
         building = self.building
         return (
             building is not None
@@ -48,17 +49,17 @@ class NodeLogs(Struct):
         )
 
     def is_complete(self, building: Log) -> bool:
-        """Return whether the staging log is ready to replace the current log."""
+        """Return whether enough records have arrived in `building` to replace the visible ones."""
         if building.through < max(building.base, building.floor):
             return False
         return not self.is_rebuild or building.through >= self.current.through
 
 
 class NodeRecordStore:
-    """The records that agents have published about their own nodes.
+    """The catalog records that agents have published about their own nodes.
 
-    `touch(node_id)` is called whenever a log's digest value may have changed. `is_bound(node_id)`
-    returns whether the node is in the member table.
+    `touch(node_id)` is called whenever a node's anti-entropy hash may have changed.
+    `is_bound(node_id)` returns whether the node is in the gossip member table.
     """
 
     def __init__(
@@ -75,14 +76,14 @@ class NodeRecordStore:
         self._unbound = 0
 
     def log(self, node_id: NodeId) -> Log | None:
-        """Return the node's current log, or None if there is none."""
+        """Return the node's current records, or None if none have been stored."""
         space = self._spaces.get(node_id)
         return None if space is None else space.current
 
     # -- the local node ---------------------------------------------------------------------
 
     def write(self, log: Log, entry: Entry) -> None:
-        """Append a write to the local node's log, which never has gaps."""
+        """Store a write to one of the local node's records in `log`, and emit the change."""
         old = log.put(entry)
         log.advance(log.through, entry.seq)
         before = None if old is None else old.body
@@ -90,7 +91,10 @@ class NodeRecordStore:
         self._touch(log.origin.node_id)
 
     def adopt(self, log: Log) -> None:
-        """Make `log` the current log of its node. Used when a local epoch starts."""
+        """Make `log` its node's current records, without emitting changes.
+
+        Used for the local node when the agent starts or raises its epoch (run number).
+        """
         self._spaces[log.origin.node_id] = NodeLogs(log)
         self._touch(log.origin.node_id)
 
@@ -135,7 +139,7 @@ class NodeRecordStore:
     # -- repair -----------------------------------------------------------------------------
 
     def summary(self, node_id: NodeId) -> Summary | None:
-        """Return the summary of the node's current log, or None if there is none."""
+        """Return the version and hashes of a node's records for anti-entropy; None if unknown."""
         log = self.log(node_id)
         if log is None:
             return None
@@ -178,9 +182,9 @@ class NodeRecordStore:
     def pages(self, want: Want, budget_bytes: int) -> list[Page]:
         """Return the pages of records that answer a peer's request, up to about `budget_bytes`.
 
-        This is normally one page. If the peer has everything before the log's first gap, it is one
-        page for each entry after the gap. The result is empty if this agent does not have the
-        requested log.
+        This is normally one page. If the peer has everything before the first gap in the sequence,
+        it is one page for each entry after the gap. The result is empty if this agent does not have
+        the records of the requested agent run.
         """
         log = self.log(want.origin.node_id)
         if log is None or log.origin != want.origin:
@@ -269,7 +273,7 @@ class NodeRecordStore:
         return is_full and log.get(entry.key) is None
 
     def _swap(self, node_id: NodeId, space: NodeLogs) -> None:
-        """Replace the current log with the staging log, and emit the differences."""
+        """Replace a node's visible records with the newly received set; emit the differences."""
         old, new = space.current, space.building
         assert new is not None
         space.current, space.building, space.is_rebuild = new, None, False
@@ -291,7 +295,7 @@ class NodeRecordStore:
 
 
 def _is_duplicate(log: Log, page: Page) -> bool:
-    """Return whether `log` already covers the page, as it does for most gossiped pages."""
+    """Return whether `log` already has the page's records, as it does for most broadcasts."""
     return (
         log.covers(page.after, page.through)
         and log.origin == page.origin
@@ -305,7 +309,10 @@ def _new_log(page: Page) -> Log:
 
 
 def _target(space: NodeLogs, page: Page, *, now: float) -> Log | None:
-    """Return the log to apply the page to, creating it if needed, or None to ignore it."""
+    """Return the record set to add a page to: the node's visible one, or its replacement.
+
+    The set is created if necessary. Return None if the page must be ignored.
+    """
     epoch = page.origin.epoch
     if epoch < space.current.origin.epoch or space.is_building_later(epoch, now):
         return None

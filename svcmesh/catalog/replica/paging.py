@@ -1,4 +1,4 @@
-"""Splitting a log into pages, and advancing a log's version when a page arrives."""
+"""Splitting one writer's catalog records into pages, and tracking which pages have arrived."""
 
 from svcmesh.catalog.replica.log import Log
 from svcmesh.catalog.replica.messages import Page
@@ -41,7 +41,7 @@ def loose_pages(log: Log, after: int, budget_bytes: int, *, is_external: bool) -
 
 
 def advance(log: Log, page: Page) -> None:
-    """Mark the sequence range that `page` fully covers as complete in `log`."""
+    """Record in `log` that no catalog record is missing in the range that `page` fully covers."""
     # A delta that starts below the sender's floor is missing the purged tombstones.
     after = page.after if page.is_full else max(page.after, page.floor)
     log.advance(after, page.through)

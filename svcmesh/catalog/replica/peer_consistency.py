@@ -20,7 +20,7 @@ DIFFERENCES_MAX: Final = 64
 
 
 class Version(NamedTuple):
-    """The version of an agent's copy of a log; (0, 0) if it has no copy."""
+    """The version of an agent's copy of one writer's records; (0, 0) if it has no copy."""
 
     epoch: int
     sequence: int
@@ -30,7 +30,7 @@ NOTHING: Final = Version(0, 0)
 
 
 class Difference(Struct, frozen=True):
-    """A digest item whose version or content differs between this agent and a peer."""
+    """A set of catalog records whose version or content differs between this agent and a peer."""
 
     item: Item
     ours: Version
@@ -132,7 +132,7 @@ def version(summary: Summary | None) -> Version:
 
 
 def item_of(summary: Summary) -> Item:
-    """Return the digest item that a summary describes."""
+    """Return the key of the set of catalog records that `summary` describes."""
     origin = summary.origin
     return Item(summary.is_external, origin.node_id, origin.epoch if summary.is_external else 0)
 

@@ -1,4 +1,4 @@
-"""The on-disk encoding of external records and log versions as named values.
+"""The on-disk encoding of external records and their writers' versions as named values.
 
 A value of None deletes its name. The disk always holds a valid state if changes are written in the
 order returned: first records; then versions, which therefore never cover a missing record; and last
@@ -34,7 +34,11 @@ _Version = tuple[NodeId, Epoch, Number, Number]
 
 
 class SavedVersion(Struct, frozen=True):
-    """The persisted version and tombstone floor of one writer's log."""
+    """The persisted replication state of one writer's external records.
+
+    No record is missing up to sequence number `through`. Tombstones up to `floor` may have been
+    purged.
+    """
 
     origin: Origin
     through: int
@@ -42,7 +46,7 @@ class SavedVersion(Struct, frozen=True):
 
 
 class Unsaved(Struct):
-    """The keys and logs that changed since they were last persisted, in order of change."""
+    """The external record keys and writers that changed since they were last persisted."""
 
     keys: dict[RecordKey, None]
     origins: dict[Origin, None]
@@ -63,7 +67,7 @@ def record_name(key: RecordKey) -> str:
 
 
 def version_name(origin: Origin) -> str:
-    """Return the journal key under which a writer's log version is stored."""
+    """Return the journal key under which a writer's `SavedVersion` is stored."""
     return _name(_VERSION, f"{origin.node_id}\0{origin.epoch}")
 
 
@@ -73,7 +77,7 @@ def pack_record(entry: Entry, origin: Origin) -> bytes:
 
 
 def pack_version(log: Log) -> bytes:
-    """Encode a log's version and floor as a journal value."""
+    """Encode a writer's replication state (the fields of `SavedVersion`) as a journal value."""
     return _pack([*log.origin, log.through, log.floor])
 
 

@@ -1,6 +1,6 @@
 """Local catalog writes: numbering, storing and rate-limited broadcasting.
 
-`broadcast.py` splits a log into messages and chooses their recipients.
+`broadcast.py` packs the writes into messages and chooses their recipients.
 """
 
 from collections.abc import Iterable, Sequence
@@ -18,9 +18,10 @@ from svcmesh.catalog.replica.messages import Pages, Summaries
 
 
 class Publisher:
-    """Writes this agent's records to its node log and external log, and broadcasts them.
+    """Numbers, stores and broadcasts this agent's writes of its own and of external records.
 
-    Invariant: `flush_at` is set whenever writes may be waiting to be sent.
+    Invariant: `flush_at` is set whenever writes may be waiting to be sent, except for the local
+    node's records while they are withheld.
     """
 
     def __init__(
@@ -43,11 +44,11 @@ class Publisher:
 
     @property
     def epoch(self) -> int:
-        """The epoch under which this run of the agent publishes its records."""
+        """The number of this agent run. Peers prefer a node's records with a higher epoch."""
         return self._log.origin.epoch
 
     def start_epoch(self, epoch: int) -> None:
-        """Start a new local epoch, carrying over the live records of the previous one."""
+        """Start publishing under a new agent run number, carrying over the local node's records."""
         log = Log(Origin(self._id, epoch))
         former = self._state.own.log(self._id)
         for entry in () if former is None else former.entries():
@@ -61,9 +62,9 @@ class Publisher:
         self._state.own.adopt(log)
 
     def seal_republication(self) -> None:
-        """Mark the records written so far as the epoch's initial set, if it has none yet.
+        """Mark the local node's records so far as this agent run's initial set, if it has none.
 
-        Peers switch to the new epoch only after receiving that whole set.
+        Peers replace the previous run's records only after receiving that whole set.
         """
         if not self._log.base:
             self._log.base = self._log.through

@@ -103,12 +103,12 @@ class Replica:
             config: Intervals, budgets and limits.
             name: The local node name.
             node_id: The local node ID.
-            epoch: Must be higher than that of any earlier run with this node ID.
+            epoch: This run's number, higher than that of any earlier run with this node ID.
             expects_peers: Whether there is a cluster to sync with. If not, it starts ready.
             known: Names of the peers known before the last restart.
             now: Monotonic seconds.
             rng: Chooses peers and timer jitter.
-            own_store: Creates the node record store. The simulator passes one that shares logs.
+            own_store: Creates the node record store. The simulator passes one that saves memory.
         """
         self._config, self._name, self._id, self._rng = config, name, node_id, rng
         self._effects: list[CatalogEffect] = []
@@ -165,12 +165,12 @@ class Replica:
 
     @property
     def is_partial(self) -> bool:
-        """Whether the agent is alone and has not synced with any peer since it restarted."""
+        """Whether no peer is reachable, and none known before the restart was synced with."""
         return self._sync.is_partial
 
     @property
     def written_external(self) -> tuple[Origin, int]:
-        """This agent's origin, and the sequence number of its last external record, or 0."""
+        """This agent run, and the sequence number of its last external record write, or 0."""
         origin = self._state.own_log.origin
         log = self.external.log(origin)
         return origin, 0 if log is None else log.through
@@ -187,12 +187,12 @@ class Replica:
 
     @property
     def epoch(self) -> int:
-        """The epoch under which this run of the agent publishes its records."""
+        """The number of this agent run. Peers prefer a node's records with a higher epoch."""
         return self._publisher.epoch
 
     @property
     def fingerprint(self) -> int:
-        """A 64-bit hash of the catalog, equal on agents that have the same records."""
+        """A 64-bit hash of the catalog, equal on agents that have the same record versions."""
         return self._state.digest.total
 
     @property
@@ -528,7 +528,10 @@ class Replica:
         self._sync.shut_out()
 
     def _follow_up(self, *, now: float) -> None:
-        """Emit readiness changes, schedule sync rounds, and resolve epoch conflicts."""
+        """Emit readiness changes, schedule sync rounds, and raise the epoch if necessary.
+
+        The epoch (agent run number) is raised if a peer has records from another run of this node.
+        """
         if self._announced != (self.is_ready, self.is_alone):
             self._announced = (self.is_ready, self.is_alone)
             self._emit(ReadinessChanged(*self._announced))
@@ -544,7 +547,11 @@ class Replica:
         self._repair_at = min(self._repair_at, soon)
 
     def _raise_epoch(self, claimed: int, *, now: float) -> None:
-        """Raise the local epoch above `claimed`, which another run of this node has used."""
+        """Republish the local node's records under a run number (epoch) above `claimed`.
+
+        Another run of this node has used `claimed`. Do nothing if the epoch was raised recently, if
+        another agent holds this node's name or ID, or if `claimed` is the maximum.
+        """
         is_soon = now - self._epoch_raised_at < self._config.epoch_raise_s
         if is_soon or self._conflict.is_lost or claimed >= EPOCH_MAX:
             return

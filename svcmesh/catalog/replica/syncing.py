@@ -68,7 +68,7 @@ class SyncState:
 
     @property
     def is_partial(self) -> bool:
-        """Whether the agent is alone and has not synced with any peer since it restarted."""
+        """Whether no peer is reachable, and none known before the restart was synced with."""
         return self.is_alone and self._awaits_former_peers
 
     @property
@@ -103,9 +103,10 @@ class SyncState:
         self._become_ready()
 
     def expect_no_peers(self, *, any_more: bool = False) -> None:
-        """Become ready without a sync, because no peers are expected.
+        """Mark the catalog as ready without a sync, because no peers are expected.
 
-        If a peer is in contact, this has no effect unless `any_more` is set.
+        If a peer is in contact, this has no effect unless `any_more` is set. The catalog stays not
+        ready while another agent holds the local node name or ID.
         """
         if any_more or not self._has_peers:
             self._has_peers = self._expects_peers = self.is_alone = False

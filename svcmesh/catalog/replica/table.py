@@ -26,7 +26,7 @@ KEY_HASH_MASK: Final = 2**32 - 1
 
 
 class Table:
-    """Stores the records of one log, or of all external logs, with at most one per key.
+    """Stores one node's catalog records, or all external records, with at most one per key.
 
     Row numbers start at 1 and are reused after a removal. Invariant: at least half of the slots in
     each shard of the hash index are vacant.
@@ -76,7 +76,7 @@ class Table:
         return len(self._bodies) - 1 - len(self._vacant)
 
     def __iter__(self) -> Iterator[int]:
-        """Yield the numbers of all records."""
+        """Yield the row numbers of all records and tombstones."""
         return (number for number, body in enumerate(self._bodies) if body is not None)
 
     def find(self, key: RecordKey) -> int | None:

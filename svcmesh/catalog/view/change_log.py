@@ -165,7 +165,7 @@ class ChangeLog:
 
     @property
     def whole_since_utc(self) -> float:
-        """The Unix time since which the log is complete, except for agent downtime."""
+        """The Unix time since which the change history is complete, except for agent downtime."""
         return max(self.began_utc, self._forgotten_utc)
 
     def latest(self) -> Iterator[Change]:
@@ -178,7 +178,10 @@ class ChangeLog:
         return (self._changes[number] for number in reversed(found))
 
     def of_service(self, name: str) -> Iterator[list[Change]]:
-        """Yield the registration history of each current or former instance, oldest first."""
+        """Yield, for each current or former instance of a service, its changes, oldest first.
+
+        These are registrations, redefinitions and deregistrations, but not health changes.
+        """
         name = name.lower()
         for subject in [*self._by_service.get(name, ())]:
             found = (self._changes[number] for number in self._by_subject.get(subject, ()))
@@ -213,7 +216,7 @@ class ChangeLog:
     # -- writing --------------------------------------------------------------------------------
 
     def add(self, change: Change) -> None:
-        """Append an entry, evicting the oldest entries if the log is full."""
+        """Append an entry to the change history, evicting the oldest entries if it is full."""
         self.last_number += 1
         self._changes[self.last_number] = change
         subject = _subject_of(change)
@@ -232,7 +235,7 @@ class ChangeLog:
             self._evict(list(islice(self._changes, SPARE)))
 
     def settle(self, *, through: int, now_utc: float, age_s_max: float) -> None:
-        """Compact the log, and evict entries older than `age_s_max`.
+        """Compact the change history, and evict entries older than `age_s_max`.
 
         For a check, node or instance that changes often, older entries numbered up to `through` are
         merged into one per hour. The latest entry of a check that is still failing is not evicted.
@@ -292,7 +295,7 @@ class ChangeLog:
         numbers[:-DETAILED] = retained
 
     def note(self, *changes: ViewChange, is_synced: bool, now_utc: float) -> None:
-        """Add log entries for changes to the catalog view.
+        """Record changes to the catalog view in the change history.
 
         If `is_synced` is false, the changes come from the initial sync, so they describe existing
         state rather than something that just happened.
@@ -371,7 +374,7 @@ class ChangeLog:
                 self.add(Change(at_utc, what, change.owner.name))
 
     def _note_edits(self, change: RecordChanged, edits: tuple[Edit, ...], at_utc: float) -> None:
-        """Log the redefinition of a node or check, if any of its values changed."""
+        """Record the redefinition of a node or check in the history, if any value changed."""
         if not edits or not (node := self._name(change.owner)):
             return
         entry = Change(at_utc, ChangeKind.NODE_REDEFINED, node, _node_id(change.owner), edits=edits)
@@ -468,13 +471,13 @@ class ChangeLog:
         )
 
     def _known_status(self, subject: Subject) -> str:
-        """Return a check's last logged status, including earlier runs, or "" if it has none."""
+        """Return a check's last recorded status, including earlier runs, or "" if it has none."""
         numbers = self._by_subject.get(subject)
         return "" if numbers is None else self._changes[numbers[-1]].new
 
     @property
     def is_continued(self) -> bool:
-        """Whether the log includes history from an earlier run of the agent."""
+        """Whether the change history includes an earlier run of the agent."""
         return self.began_utc < self.started_utc
 
     def _name(self, owner: Owner) -> str:

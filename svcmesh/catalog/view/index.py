@@ -90,7 +90,7 @@ class ShownRows:
             self.commit()
 
     def begin(self) -> None:
-        """Start a change: what it touches is stamped with the next index."""
+        """Start a batch of catalog changes, which all get the next blocking query index."""
         if self._is_joined:
             return
         self._is_changed = False

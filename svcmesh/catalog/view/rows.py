@@ -42,7 +42,11 @@ SERF_CRITICAL: Final = CheckRecord(
 
 
 def group_keys(record: ServiceRecord) -> tuple[str, ...]:
-    """Return an instance's lookup keys: its lowercase name, plus a Connect key in the mesh."""
+    """Return the keys under which a service instance is indexed.
+
+    The first is its lowercase name. A proxy or Connect-native instance also has a key for the
+    service whose mesh connections it accepts.
+    """
     name = record.name.lower()
     if isinstance(record, MeshServiceRecord) and record.stands_for:
         return name, CONNECT + record.stands_for.lower()

@@ -1,13 +1,18 @@
 """Invalidates sessions whose TTL has expired or whose node or health checks have failed.
 
-Only the leader does this, and it never forwards its decisions, because a newer leader may have
-better information. As in Consul, every session's TTL restarts when the leader changes.
+Only the Raft leader does this. A server that loses leadership does not forward its pending
+invalidations, because the new leader may have better information. As in Consul, every session's TTL
+restarts when the leader changes.
 
-Node and check health comes from the eventually consistent catalog. A missing record may not have
-arrived yet, for example just after this server started or the node was registered on another agent.
-A session is therefore invalidated immediately only if a check is critical or a record that was
-present has disappeared. An unresponsive agent may be restarting. Fast failure detection helps DNS
-but would cost a lock holder its lock, so such sessions get a grace period of `ABSENCE_S`.
+Node and check health comes from the eventually consistent catalog. A critical check, or the removal
+of a node or check, normally invalidates a session immediately. Two cases get a grace period:
+
+- The node's agent is unresponsive. It may only be restarting, which should not cost a lock holder
+  its lock, so the node's sessions survive for `ABSENCE_S`.
+- The node or check has not reached this server's catalog yet. The session survives for `UNSEEN_S`
+  or, if it has a TTL, until that expires.
+
+Sessions imported from another store get longer grace periods.
 """
 
 import asyncio
