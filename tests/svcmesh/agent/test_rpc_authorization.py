@@ -20,6 +20,7 @@ from svcmesh.cluster.wan.wan_client import SERVICES
 from svcmesh.config import load_config
 from svcmesh.lib.disk.data_dir import DataDir
 from svcmesh.lib.disk.group_commit import GroupCommitter
+from svcmesh.mesh.records import Intention, pack_records
 from svcmesh.net.rpc import RpcError
 from svcmesh.net.rpc.serving import Reply
 from svcmesh.net.rpc.token_context import TOKEN
@@ -35,6 +36,7 @@ from tests.svcmesh.api.test_permissions import CountingAuthorizer, Tokens
 
 UUID = "40e4a748-2192-161a-0510-9bf59fe950b5"
 SESSION = Session(UUID, "", "n1", (), (), 0, "release", "")
+INTENTION = Intention(UUID, "web", "db", "deny", "secret-value")
 
 
 class Server:
@@ -47,6 +49,7 @@ class Server:
             (CommandKind.SET, ["b/1", b"secret-value", 0]),
             (CommandKind.SESSION_CREATE, SESSION.pack()),
             (CommandKind.LOCK, ["b/1", b"secret-value", 0, UUID]),
+            (CommandKind.MESH_CHANGE, [pack_records([INTENTION]), [], []]),
         ):
             index = self.state.index + 1
             command = encode_command(kind, body, wall_ms=1, accessor="")
@@ -105,7 +108,7 @@ BODIES: dict[str, list[Any]] = {
         query("kv.get", "b/1"), query("kv.list", ""), query("kv.keys", "", ""),
         query("kv.locks", ""), query("kv.at", "", 9, False), query("kv.changes", "", 1, False),
         query("kv.listed", "", True), query("kv.listed", "", False), query("kv.revisions", "b/1"),
-        query("kv.news", 0),
+        query("kv.news", 0), query("kv.edits", 0, 1 << 53, "a\nb"), query("intention.edits", 0),
         query("txn.read", OPERATIONS), query("session.get", UUID), query("session.list"),
         query("session.node", "n1"), query("autopilot.get"),
     ],
