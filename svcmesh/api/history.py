@@ -358,6 +358,8 @@ def _key_line_json(group: KeyGroup, edit: KeyEdit | None) -> dict[str, object]:
         "Began": format_rfc3339(group.began_ms / 1000),
         "About": KEYS,
         **_keys_json(group),
+        # The group's kind covers the whole period, but this line is about the last change.
+        "What": group.kind if edit is None else edit.kind,
         "Edits": edits_json(edits),
     }
 

@@ -92,7 +92,14 @@ function cluster({ isHere, about }, overview, isHealthy) {
             count(overview.Nodes, "node"),
           ].join(", "),
         )
-      : first?.Since && h("span", "since ", at(first.Since), ", ", firstChange(first) ?? since(first.Since)),
+      : first?.Since &&
+          h(
+            "span",
+            "since ",
+            at(first.Since),
+            ", ",
+            (!problems[1]?.Repeats && firstChange(first)) || since(first.Since),
+          ),
     store && h("span", "Store ", storeDots(store), " ", leaderStatus(store)),
     isHealthy && aftermath(overview.Changes),
     isHealthy && backup && h("span", "Last backup ", since(backup)),

@@ -237,6 +237,15 @@ async def test_intention_changes_are_filtered_by_acls() -> None:
     assert [line["Source"] for line in lines] == ["web"]
 
 
+async def test_single_key_has_its_last_old_and_new_value(client: Client, agent: FakeAgent) -> None:
+    state, wall_ms = agent.store.state, int(time.time() * 1000) - 10
+    for index, value in enumerate((b"5s", b"8s"), 1):
+        body = ["config/timeout", value, 0]
+        state.apply(index, encode_command(CommandKind.SET, body, wall_ms=wall_ms, accessor=""))
+    (line,) = (await client.get(HISTORY)).json["Changes"]
+    assert describe_change(line) == "config/timeout changed (value 5s → 8s)"
+
+
 async def test_redefinitions_have_old_and_new_values(client: Client, agent: FakeAgent) -> None:
     owner = ExternalNode("n9")
     old = ServiceRecord("cart", "cart", port=8111, meta={"version": "2.3.0"})
