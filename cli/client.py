@@ -406,7 +406,7 @@ def client_from_flags(flags: Mapping[str, object]) -> Client:
     """Create a client from the values of `HTTP_FLAGS` or `READ_FLAGS`.
 
     Raises:
-        CommandError: The address is invalid, or a file cannot be read.
+        CommandError: The connection settings are invalid. See `access_from_flags`.
     """
     names = {"datacenter": "dc", "namespace": "ns"}
     query = [(short, str(flags[name])) for name, short in names.items() if flags.get(name)]
@@ -438,10 +438,11 @@ def require_local_datacenter(client: Client) -> None:
 
 
 def access_from_flags(flags: Mapping[str, object]) -> ApiConnection:
-    """Return the agent's address, token and TLS files from the values of `HTTP_FLAGS`.
+    """Return the agent's address, token and TLS files from `HTTP_FLAGS` and the environment.
 
     Raises:
-        CommandError: The address is invalid, a file cannot be read, or CONSUL_PARTITION is set.
+        CommandError: The address is invalid, a file cannot be read, or CONSUL_PARTITION names a
+            partition other than `default`.
     """
     if (partition := PrefixedEnvironment(os.environ).text("PARTITION")) not in ("", "default"):
         raise CommandError(f"CONSUL_PARTITION={partition} is not supported: {NO_PARTITIONS}")
@@ -465,7 +466,10 @@ def access_from_flags(flags: Mapping[str, object]) -> ApiConnection:
 
 
 def _access_without_namespace(flags: Mapping[str, object]) -> ApiConnection:
-    """Call `access_from_flags`, but reject CONSUL_NAMESPACE, which `svcmesh.client` ignores."""
+    """Like `access_from_flags`, but also raise `CommandError` if CONSUL_NAMESPACE is set.
+
+    This is for commands that receive an `ApiConnection`, which cannot carry a namespace.
+    """
     if namespace := PrefixedEnvironment(os.environ).text("NAMESPACE"):
         raise CommandError(f"CONSUL_NAMESPACE={namespace}: namespaces are not supported")
     return access_from_flags(flags)

@@ -42,9 +42,9 @@ def print_completions(root: LazyGroup, environment: Mapping[str, str]) -> None:
 
 
 def candidates(root: LazyGroup, words: Sequence[str], prefix: str) -> list[str]:
-    """Return the commands or flags that start with `prefix` and can follow `words`.
+    """Return the subcommands or flags that start with `prefix` and can follow `words`.
 
-    `words` does not include the program name.
+    `words` does not include the program name. Flags are offered only if `prefix` starts with `-`.
     """
     context = click.Context(root, info_name="svcmesh")
     command: click.Command = root

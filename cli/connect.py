@@ -220,7 +220,10 @@ def _find_proxy(client: Client, service_id: str, proxy_id: str) -> Json:
 
 
 def _proxy_defaults(client: Client) -> Json:
-    """Return `Config` of `proxy-defaults`. A sidecar must start even if no server responds."""
+    """Return the `Config` field of the `proxy-defaults` config entry, or {} if unavailable.
+
+    A failed request only prints a warning, because a sidecar must start even if no server responds.
+    """
     try:
         entry = client.read(
             "/v1/config/proxy-defaults/global", timeout_s=PROXY_DEFAULTS_TIMEOUT_S

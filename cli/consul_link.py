@@ -1,7 +1,7 @@
 """`svcmesh consul-link`: makes svcmesh available to programs that run `consul`.
 
-Neither package contains a file of that name, because installing it would overwrite a real Consul,
-which a host needs until its migration can no longer be rolled back.
+Installing svcmesh creates no file named `consul`, because that would overwrite a real Consul, which
+a host needs until its migration can no longer be rolled back.
 """
 
 import os

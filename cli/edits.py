@@ -23,7 +23,10 @@ def describe_edits(edits: Iterable[dict[str, Json]]) -> str:
 
 
 def author_names(client: Client, accessors: Iterable[str]) -> dict[str, str]:
-    """Return the descriptions of these tokens by accessor ID, if the caller can read them."""
+    """Return the descriptions of all ACL tokens by accessor ID, to name the authors of changes.
+
+    The result is empty if the caller cannot list tokens, or `accessors` has no token to look up.
+    """
     wanted = set(accessors) - {"", _ANONYMOUS}
     if wanted:
         with suppress(ApiError):

@@ -29,14 +29,14 @@ DEFAULT_ARGUMENTS: Final = (
     ),
     (("--log-level", "warning"), ("-l",)),
 )
-"""Each default, with the options other than its own that replace it."""
+"""Envoy's default arguments, each with the other options that also override it."""
 
 
 def check_version(version: str) -> None:
     """Print a warning if svcmesh has not been tested with this version of Envoy.
 
     Raises:
-        CommandError: `version` is not a version number.
+        CommandError: `version` does not have the form `1.MINOR` or `1.MINOR.PATCH`.
     """
     found = re.fullmatch(r"v?1\.(\d{1,4})(\..*)?", version)
     if found is None:
@@ -47,7 +47,10 @@ def check_version(version: str) -> None:
 
 
 def envoy_arguments(given: Sequence[str]) -> list[str]:
-    """Return the default arguments followed by `given`. Envoy rejects a repeated option."""
+    """Return Envoy's arguments: the defaults that `given` does not override, then `given`.
+
+    Overridden defaults are omitted because Envoy rejects a repeated option.
+    """
     options = {argument.partition(" ")[0] for argument in given}
     arguments = list[str]()
     for default, replacements in DEFAULT_ARGUMENTS:

@@ -19,7 +19,7 @@ _METRICS: Final = "type.googleapis.com/envoy.config.metrics.v3."
 
 
 class EnvoySettings:
-    """Reads the settings of one proxy.
+    """Turns one proxy's `envoy_*` settings into parts of Envoy's bootstrap configuration.
 
     Every method raises `CommandError`, with the name of the setting, if a value is invalid.
     """

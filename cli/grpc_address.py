@@ -26,7 +26,7 @@ def grpc_addresses(client: Client, service: str, *, guesses: bool = True) -> Grp
     neither and `guesses` is set, print a warning and assume the default port.
 
     Raises:
-        ApiError: The agent does not respond.
+        ApiError: A request failed, or the token lacks both permissions and `guesses` is false.
     """
     try:
         found = client.get(f"/v1/agent/connect/grpc/{path_segment(service)}", shape=SHAPE)

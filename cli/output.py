@@ -18,7 +18,7 @@ def echo(text: str = "", *, err: bool = False) -> None:
 
 
 def print_raw(content: bytes) -> None:
-    """Print `content` unchanged, or sanitized if standard output is a terminal."""
+    """Print `content` and a newline, sanitized only if standard output is a terminal."""
     if sys.stdout.isatty():
         echo(content.decode(errors="surrogateescape"))
     else:

@@ -16,7 +16,7 @@ MARGIN: Final = " " * 22
 """The width of the severity and time columns."""
 _COLORS: Final = {"outage": "red", "degraded": "yellow", "flapping": "yellow"}
 _NOUNS: Final = {"service": "service", "node": "node", "datacenter": "datacenter"}
-"""What the names of a subject's problems refer to. All other subjects are named after agents."""
+"""The noun for counting problems of each subject, as in `3 nodes`. The default is `agent`."""
 
 Entry = list[dict[str, Json]]
 """Problems with the same reason, which are printed together."""
@@ -72,7 +72,7 @@ def _entry_lines(entry: Entry) -> Iterator[Line]:
 
 
 def _change_lines(entry: Entry, printed: set[object], authors: Mapping[str, str]) -> Iterator[Line]:
-    """Yield the preceding changes, except those `printed` for the entry's root cause."""
+    """Yield lines for the changes that preceded `entry`, except those already in `printed`."""
     changes, count = preceding_changes(entry, printed)
     own = entry[0]["Name"] if len(entry) == 1 else ""
     for change in changes[:SHOWN]:
@@ -113,7 +113,7 @@ def _headline(entry: Entry) -> str:
 
 
 def _causes(entry: Entry) -> Iterator[str]:
-    """Yield the causes of the first problem, counted over the whole entry."""
+    """Yield a line for each cause of the entry's first problem, with its count in all problems."""
     shown_count = 0
     for position, cause in enumerate(entry[0]["Causes"]):
         same = [other for problem in entry for other in problem["Causes"][position : position + 1]]

@@ -88,7 +88,7 @@ def _describe(path: str, command: GoCommand, client_rows: list[str]) -> Iterator
 
 
 def reference() -> str:
-    """Return the page as Markdown."""
+    """Return the CLI reference, `docs/cli.md`, as Markdown."""
     index = [
         f"| [{name}](#{name}) | {ROOT.entries[name].summary} |" for name in sorted(ROOT.entries)
     ]

@@ -101,7 +101,10 @@ def _question(args: Sequence[str], domain: str) -> tuple[str, str]:
 
 
 def _dns_address(urls: Sequence[str], api_host: str) -> tuple[str, int]:
-    """Return a DNS address of the agent that is reachable like its API at `api_host`."""
+    """Pick the agent's DNS listener in `urls` that this host can reach, as host and port.
+
+    `api_host` is where the agent's HTTP API was reached. It replaces a wildcard address.
+    """
     for url in urls:
         parts = urlsplit(url)
         host, port = parts.hostname or "", parts.port or 0

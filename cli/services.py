@@ -133,7 +133,7 @@ def _deregister(client: Client, service_id: str) -> None:
 
 
 def _other_nodes_with(client: Client, escaped: str, service_id: str) -> list[str]:
-    """Return the nodes that have this service ID, or [] if the queried agent has it."""
+    """Return the nodes that have this service ID, or [] if the queried agent has it or fails."""
     try:
         found = client.get(f"/v1/agent/why/service/{escaped}")
     except ApiError:

@@ -19,7 +19,7 @@ TERMINATING_SIGNALS: Final = (
     signal.SIGALRM,
     signal.SIGTERM,
 )
-"""Signals to handle. By default they kill the command, leaving its child to `child_reaper.py`."""
+"""Signals that would kill a command by default. Commands handle them to stop their child."""
 
 
 def child_command(args: Sequence[str], *, by_shell: bool) -> list[str]:

@@ -18,7 +18,7 @@ if TYPE_CHECKING:
     from svcmesh.net.tls.certificates import CertificatePair, Purpose
 
 DOMAIN: Final = "consul"
-"""Consul's default. Agents accept names in `domain` and in `alt_domain`, which is `consul.`."""
+"""The default domain of certificates, as in Consul. Agents accept it through `alt_domain`."""
 CA, CA_KEY = "{}-agent-ca.pem", "{}-agent-ca-key.pem"
 KEY_MODE: Final = 0o600
 CERTIFICATE_MODE: Final = 0o644

@@ -16,13 +16,13 @@ _FLAGS: Final = {
     "ServiceIdentities": ("service_identities", "-service-identity"),
     "NodeIdentities": ("node_identities", "-node-identity"),
 }
-"""For each list of a token: the end of the name of its `-merge` flag, and the flags that set it."""
+"""By token field: the suffix of the field's `-merge` flag, and the flags that set the field."""
 
 
 def grants_from_flags(
     records: Records, flags: Mapping[str, object], prefix: str = ""
 ) -> dict[str, list[Json]]:
-    """Return the lists that the flags with `prefix` specify, by API field name. Omit empty ones.
+    """Return the nonempty `GRANT_FIELDS` lists that the flags starting with `prefix` specify.
 
     Raises:
         FlagError: An identity or variable is malformed.
@@ -59,7 +59,10 @@ def check_template_flags(flags: Mapping[str, object]) -> None:
 def updated_role_grants(
     records: Records, flags: Mapping[str, object], before: Json
 ) -> dict[str, list[Json]]:
-    """Return a role's lists after an update, which adds to those in `before`."""
+    """Return the `GRANT_FIELDS` lists that the flags of `acl role update` change.
+
+    The flags add to the lists of the role `before`, except for the `-replace` flags.
+    """
     added = grants_from_flags(records, flags) | grants_from_flags(records, flags, "append_")
     merged = {key: merge_grants(before.get(key), more) for key, more in added.items()}
     return merged | grants_from_flags(records, flags, "replace_")
@@ -68,10 +71,10 @@ def updated_role_grants(
 def updated_token_grants(
     records: Records, flags: Mapping[str, object], before: Json
 ) -> dict[str, list[Json]]:
-    """Return all lists of the token `before` after an update.
+    """Return the policy, role and identity lists of the token `before` after `acl token update`.
 
     Consul 1.8 clears each list that no flag specifies, and later releases keep it. A flag that
-    Consul 1.8 lacks selects the later behavior.
+    Consul 1.8 lacks selects the later behavior. Templated policies are always kept unless replaced.
 
     Raises:
         FlagError: One flag appends to a list that another replaces.

@@ -109,7 +109,7 @@ def _grant_flags(holder: str, *linked: str, prefix: str = "") -> Flags:
 
 
 def _template_flags(*prefixes: str) -> Flags:
-    """Return the flags that give templated policies, once for each prefix of their names."""
+    """Return `-var` and, for each prefix, the flags that attach templated policies."""
     flags = [VAR]
     for prefix in prefixes:
         text = "to replace the existing ones" if prefix == "replace-" else "to attach"

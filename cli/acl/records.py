@@ -57,10 +57,12 @@ class Records:
             return ""
 
     def find(self, kind: RecordKind, flags: Mapping[str, object]) -> str:
-        """Return the API key (ID or name) of the record that `-id` or `-name` selects.
+        """Return the ID of the record that `-id`, `-accessor-id` or `-name` selects.
+
+        For auth methods, which have no ID, return `-name` without checking it.
 
         Raises:
-            CommandError: Neither flag is set, or they do not match exactly one record.
+            CommandError: No flag is set, the flags conflict, or the lookup by `find_id` fails.
         """
         id_, name = (str(flags.get(key) or "") for key in ("id", "name"))
         if accessor := str(flags.get("accessor_id") or ""):
@@ -78,8 +80,10 @@ class Records:
     def find_id(self, kind: RecordKind, id_: str, name: str = "") -> str:
         """Return the full ID of the record with the ID prefix `id_`, or else with `name`.
 
+        A full-length ID is returned without a lookup. For a token, `id_` can be `anonymous`.
+
         Raises:
-            CommandError: No record matches, or several do.
+            CommandError: The lookup fails, or does not match exactly one record.
         """
         if kind is TOKEN and id_ == "anonymous":
             return ANONYMOUS

@@ -74,9 +74,10 @@ async def checks(call: Call) -> Response:
 
 
 async def check_results(call: Call) -> Response:
-    """Return the outcome of each check's latest probe, or null if no probe has finished yet.
+    """Return the outcome of each local check's latest probe, or null if none has finished yet.
 
-    A check's status can predate the agent's start, and lags behind its probes if it has thresholds.
+    Checks that run no probe, such as TTL checks, are omitted. The outcome can differ from the
+    check's status, which can predate the agent's start and lags behind if the check has thresholds.
     """
     table = call.components.local.running.table
     states = await collect(table[check_id] for check_id in [*table] if check_id in table)

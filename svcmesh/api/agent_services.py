@@ -87,7 +87,10 @@ class ServiceList:
 
 
 def _definition_filter(call: Call) -> RowTest | None:
-    """Return the test for `?filter=`, which also sees the locality that services inherit."""
+    """Compile `?filter=` into a predicate on local services, or return None without a filter.
+
+    A service without its own locality is matched with the agent's.
+    """
     matches, locality = row_filter(call, selectors.AGENT_SERVICE), call.components.config.locality
     if matches is None or locality is None:
         return matches

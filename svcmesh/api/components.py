@@ -92,7 +92,7 @@ class AgentComponents(Protocol):
     mesh: Mesh
     """The service mesh: leaf certificates and intentions."""
     upstream: Upstream | None
-    """An external system that handles some requests instead of this agent, if there is one."""
+    """In coexistence mode, the Consul cluster that handles some requests. Otherwise None."""
 
     @property
     def convert_snapshot(self) -> SnapshotConverter: ...

@@ -10,7 +10,7 @@ if TYPE_CHECKING:
 
 
 class Upstream(Protocol):
-    """An external system that handles some API requests instead of this agent."""
+    """The Consul cluster that handles some API requests for this agent in coexistence mode."""
 
     @property
     def is_authoritative(self) -> bool:
@@ -46,7 +46,7 @@ class Upstream(Protocol):
 
 
 class SnapshotConverter(Protocol):
-    """Converts a snapshot that another system wrote to svcmesh's format."""
+    """Converts a Consul snapshot to svcmesh's format, so that it can be restored."""
 
     def __call__(
         self, archive: "SnapshotArchive", skipped: Collection[str], note: Callable[[str], None]

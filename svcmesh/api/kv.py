@@ -184,7 +184,10 @@ def _missing(headers: dict[str, str]) -> Response:
 async def _shared(
     bodies: Bodies, call: Call, source: object, value: object, headers: dict[str, str]
 ) -> Response:
-    """Return a response whose body is shared between requests while `source` is unchanged."""
+    """Return `value` as JSON, encoding it only once for equal requests with the same `source`.
+
+    `source` is the store's query result from which `value` was derived.
+    """
     body, more = await bodies.get(
         query_key_of(call.request), source, partial(encode_json_body, call, value, {})
     )

@@ -214,7 +214,10 @@ def _manages_acls(call: Call) -> bool:
 
 
 def _require_access(call: Call, record: QueryRecord, access: AccessLevel) -> None:
-    """Require `access` to a prepared query. For an unnamed query, knowing its ID is enough."""
+    """Require `access` to a prepared query. For an unnamed query, knowing its ID is enough.
+
+    A token with `acl:write` may read every query.
+    """
     if _is_named(record) and not (access is AccessLevel.READ and _manages_acls(call)):
         require(call, Resource.QUERY, access, record.name)
 
@@ -239,8 +242,11 @@ async def _admit(call: Call, record: QueryRecord) -> QueryRecord:
 async def _with_named_token(call: Call, record: QueryRecord) -> QueryRecord:
     """Return the prepared query with its token's secret ID replaced by the accessor ID.
 
+    The query is returned unchanged if ACLs are disabled or it contains no secret ID.
+
     Raises:
-        ApiError: 403 if the token does not exist.
+        ApiError: The token does not exist or cannot be resolved, or it is already an accessor
+            ID and the caller lacks `acl:write`.
     """
     resolver, token = call.components.acl_resolver, record.token
     if resolver is None or not token or token == HIDDEN_TOKEN:
@@ -256,7 +262,10 @@ async def _with_named_token(call: Call, record: QueryRecord) -> QueryRecord:
 
 
 async def _secrets(call: Call) -> Mapping[str, str]:
-    """Fetch the uncached secret IDs of query tokens, by accessor. Empty without `acl:write`."""
+    """Return the secret IDs of prepared queries' tokens by accessor ID, omitting cached ones.
+
+    The result is empty if ACLs are disabled or the caller lacks `acl:write`.
+    """
     resolver = call.components.acl_resolver
     if resolver is None or not _manages_acls(call):
         return {}

@@ -192,8 +192,9 @@ def _new_id() -> str:
 def _node_checks(fields: JsonFields) -> tuple[tuple[str, ...], tuple[str, ...]]:
     """Return the check IDs in `NodeChecks` and those in the deprecated `Checks` field.
 
-    As in Consul, each defaults to `serfHealth`, and an empty list in either clears both. They are
-    stored separately because a client that sets `Checks` expects to read it back.
+    As in Consul, `NodeChecks` defaults to `serfHealth`, and an empty list in either field clears
+    both. `Checks` is returned separately, because a client that sets it expects to read it back,
+    and is empty if it is omitted or lists only `serfHealth`.
     """
     checks, older = (
         fields.strings(key) if fields.has(key) else (SERF_CHECK_ID,)

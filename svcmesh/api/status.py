@@ -41,9 +41,9 @@ async def peers(call: Call) -> Response:
 
 
 def leader_address(store: ConsistentStore) -> str:
-    """Return the leader's RPC address as known locally, or "".
+    """Return the Raft leader's RPC address, or "" if this agent knows of no live leader.
 
-    Client agents must query a server.
+    No server is queried, so the result is reliable only on a server.
     """
     return _alive_servers(store).get(store.leader_id or "", "")
 

@@ -134,7 +134,11 @@ async def run(call: Call) -> Response:
 def _draft(
     operations: Sequence[KeyOperation | Operation], view: CatalogView
 ) -> tuple[dict[int, CatalogStep], Problems]:
-    """Plan the catalog operations by position, and collect the errors detectable in advance."""
+    """Plan a transaction's catalog operations without applying them.
+
+    Return the planned steps by operation index, and the errors that are detectable before the
+    commit, including those of KV operations.
+    """
     draft = CatalogDraft(view)
     steps, problems = dict[int, CatalogStep](), Problems()
     for number, operation in enumerate(operations):

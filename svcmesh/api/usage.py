@@ -50,7 +50,10 @@ def local_usage(call: Call) -> Read:
 
 
 async def global_usage(call: Call) -> Response:
-    """Return the usage of all datacenters. The index is a hash, because each has its own."""
+    """Return the node, service and instance counts of all datacenters.
+
+    The response's index is a hash of the counts, because datacenters have unrelated indexes.
+    """
     await wait_for_catalog_sync(call)
     places = await all_places(call.components.wan.places, ())
     usage: dict[str, Any] = {}
@@ -61,7 +64,7 @@ async def global_usage(call: Call) -> Response:
 
 
 async def _usage_of(call: Call, datacenter: str) -> dict[str, Any]:
-    """Query one datacenter with the token of `call`, and return the field `Usage`."""
+    """Query one datacenter with the request's token, and return the response's `Usage` field."""
     secret = given_secret(call)
     request = Request("GET", PATH, {TOKEN_HEADER: secret} if secret else {})
     response = await await_result(

@@ -150,7 +150,7 @@ class AsyncClient:
         background once the agent is reachable.
 
         Raises:
-            ClientError: On entering, if registration fails. No background task is started.
+            ClientError: On entering, if `waits` is true and registration fails. It is not retried.
         """
         return ServiceRegistration(
             self._transport,
@@ -191,7 +191,7 @@ class AsyncClient:
 
         Args:
             service: A service name or a query.
-            policy: The load balancing policy, round-robin by default. Do not share it.
+            policy: The load balancing policy, round-robin by default. Each picker needs its own.
             waits: Whether entering waits for the agent's first response.
             timeout_s: How long to wait for that response.
 
@@ -241,7 +241,7 @@ class AsyncClient:
         Raises:
             DeadlineExceededError: On entering, if the lock was not acquired within `wait_s`.
             LockLostError: On exit, if the lock was lost while the block ran.
-            ClientError: On entering, if a request to the agent failed.
+            ClientError: On entering, if a request fails. See `Lock` for which are retried.
         """
         keys = MutexKey(self._kv(), key, value)
         return self._lock(keys, config, wait_s)
@@ -258,7 +258,10 @@ class AsyncClient:
         """Return a context manager that holds one of a semaphore's `limit` slots.
 
         All contenders must use the same KV `prefix` and `limit`. See `lock` for the other
-        parameters and the exceptions.
+        parameters and the exceptions on entering and exit.
+
+        Raises:
+            ValueError: `limit` is less than 1.
         """
         if limit < 1:
             raise ValueError("limit must be positive")

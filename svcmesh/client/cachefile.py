@@ -42,7 +42,7 @@ class CacheFile:
         self._query: Json = json.loads(fields)
 
     def load(self) -> CachedInstances | None:
-        """Return the saved instances, or None if the file is missing, invalid or mismatched."""
+        """Return the saved instances, or None if the file is missing or unusable."""
         try:
             content = json.loads(read_limited(self.path, STATE_FILE))
             if content["version"] != VERSION or content["query"] != self._query:

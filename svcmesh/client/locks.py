@@ -55,6 +55,9 @@ def clock_s() -> float:
 class Lock:
     """Single-use async context manager that acquires a lock on entry and releases it on exit.
 
+    Entering retries requests after transient errors, until `wait_s` has passed. If `wait_s` is
+    None, it retries only while it has a live session.
+
     If the lock was lost in the meantime, exiting raises `LockLostError`, unless another exception
     is already propagating. Work done after the loss was not protected by the lock.
     """
@@ -72,9 +75,9 @@ class Lock:
         clock: Callable[[], float] = clock_s,
     ) -> None:
         self.lost = asyncio.Event()
-        """Set when the lock is lost. Await this event instead of polling `is_held`."""
+        """Set when the lock is lost or released. Await it instead of polling `is_held`."""
         self.failure: ClientError | None = None
-        """The error from the most recent failed request, or None after a success."""
+        """The last request error. Reset to None by a successful lock attempt or renewal."""
         self.is_removed = False
         """Whether the key was deleted on exit. See `LockConfig.removes_key`."""
         self._transport, self._keys, self._config = transport, keys, config
@@ -137,7 +140,7 @@ class Lock:
             DeadlineExceededError: The lock was not acquired in time.
             LockConflictError: The key is in use for another purpose.
             LockLostError: This object has already been entered.
-            ClientError: The agent is unreachable or rejected a request.
+            ClientError: A request failed permanently, or `wait_s` is None and no session is live.
         """
         if self._was_used:
             raise LockLostError(f"{self.key}: a Lock can be entered only once; create a new one")

@@ -48,7 +48,10 @@ class Freshness:
     """Describes whether a picker's list of instances is up to date."""
 
     is_stale: bool
-    """True while the agent is not responding. The instances then date from `as_of_utc`."""
+    """True until the agent's first response, and while requests to the agent fail.
+
+    The instances then date from `as_of_utc`.
+    """
     as_of_utc: float | None
     """Unix time of the last response, or None if there is no response and no disk cache."""
     failure: ClientError | None
@@ -106,7 +109,7 @@ class Picker:
     # -- instances --------------------------------------------------------------------------
 
     def update(self, instances: Sequence[Instance]) -> None:
-        """Replace the instances, keeping the statistics of those that have not changed address."""
+        """Replace the instances. Each keeps its statistics unless its address or port changed."""
         with self._lock:
             records = {}
             for instance in instances:

@@ -142,5 +142,5 @@ class Nearest:
 
 
 def weighted(candidates: Sequence[Candidate]) -> Sequence[Candidate]:
-    """Return the candidates with a positive weight, or all of them if there are none."""
+    """Return the candidates with a positive weight, or all candidates if every weight is 0."""
     return [candidate for candidate in candidates if candidate.weight] or candidates

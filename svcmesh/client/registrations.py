@@ -186,8 +186,10 @@ class ServiceRegistration:
     async def __aenter__(self) -> "ServiceRegistration":
         """Register the service and start sending heartbeats.
 
+        If `waits` is false, return immediately and register in the background.
+
         Raises:
-            ClientError: Registration failed. No heartbeat task is started.
+            ClientError: `waits` is true and registration failed. No heartbeat task is started.
         """
         assert self._task is None, "a ServiceRegistration can be entered only once"
         now = asyncio.get_running_loop().time()

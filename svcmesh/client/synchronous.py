@@ -54,7 +54,7 @@ class HeldLock:
 
     @property
     def failure(self) -> Exception | None:
-        """The error from the most recent failed request to the agent, or None after a success."""
+        """The last request error. Reset to None by a successful lock attempt or renewal."""
         return self._lock.failure
 
     def remaining_s(self) -> float:
@@ -66,10 +66,10 @@ class HeldLock:
         self._lock.check()
 
     def wait_lost(self, timeout_s: float | None = None) -> bool:
-        """Block until the lock is lost and return True, or return False after `timeout_s`.
+        """Block until the lock is lost or released and return True, or False on timeout.
 
         Raises:
-            ClientClosedError: The client was closed while waiting.
+            ClientClosedError: The client was closed before or during the wait.
         """
         return self._loop_thread.run(self._wait_lost(timeout_s))
 
@@ -202,7 +202,10 @@ class LoopThread:
             self.run(_leave(context, None))
 
     def close(self, last: Coroutine[Any, Any, None]) -> None:
-        """Run the coroutine `last`, cancel all other tasks, and stop the thread."""
+        """Run the coroutine `last`, cancel all other tasks, and stop the thread.
+
+        If the thread is not running, `last` is discarded.
+        """
         with self._lock:
             was_closed, self._is_closed = self._is_closed, True
             loop, thread = self._loop, self._thread
@@ -245,7 +248,7 @@ def _blocking_context(
 ) -> Callable[Concatenate["Client", P], AbstractContextManager[M]]:
     """Wrap an `AsyncClient` method that returns an async context manager for use in `Client`.
 
-    The resulting context manager yields `wrap(loop_thread, value)`, of type `result_type`.
+    The resulting context manager yields `wrap(loop_thread, value)`, of type `kind`.
     """
 
     @wraps(method)

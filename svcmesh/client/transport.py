@@ -198,7 +198,7 @@ class Transport:
         return content, response.headers
 
     def _current_tls(self) -> ssl.SSLContext | None:
-        """Return the TLS context, reloading it if the certificate files have changed.
+        """Return the TLS context (None without HTTPS), reloading it if its files have changed.
 
         Raises:
             AccessError: The files are invalid, and no earlier context is available.

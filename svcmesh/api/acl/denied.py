@@ -24,7 +24,10 @@ ROWS_PER_STEP: Final = 20
 
 
 async def denied(call: Call) -> Response:
-    """List each token's missing permissions, and the agents that enforce or have not reported."""
+    """List the permissions that each token's requests lacked, according to the agents' reports.
+
+    The response also names the agents that enforce ACLs, and the live agents that sent no report.
+    """
     check_datacenter(call)
     components = call.components
     if components.denied is None:
@@ -81,7 +84,11 @@ def _tokens(
 
 
 def _current_token(records: AclComponent, accessor: str) -> tuple[Token | None, Authorizer | None]:
-    """Return a token and its current authorizer, which is None if it is deleted or expired."""
+    """Return the stored token with this accessor ID, and its current authorizer.
+
+    The authorizer is None if the token is deleted or expired. The placeholder accessor of unknown
+    tokens has an authorizer but no token.
+    """
     if accessor == UNKNOWN.accessor:
         return None, UNKNOWN.authorizer
     token = records.get(Token, accessor)

@@ -30,7 +30,11 @@ _NEW_FIELDS: Final = ("BootstrapSecret", "TemplatedPolicies", "BindVars")
 
 
 def at_acl_leader(handler: Handler, *, is_write: bool) -> Handler:
-    """Wrap `handler` to run on the leader. After a write, this agent enforces the change."""
+    """Wrap an ACL `handler` to run on the Raft leader.
+
+    With `is_write`, a successful response is delayed, by at most `CATCH_UP_S`, until the change is
+    in effect on this agent.
+    """
 
     async def run(call: Call) -> HandlerResult:
         if not call.components.store.access.is_leader:
@@ -66,7 +70,10 @@ async def _check_servers(call: Call) -> None:
 
 
 async def _catch_up(call: Call, response: Response) -> None:
-    """Make the write that `response` acknowledges apply on this agent, if it can in time."""
+    """Wait up to `CATCH_UP_S` for the ACL write in `response` to take effect on this agent.
+
+    The ACL index headers of `response` are removed, or updated if it goes to another agent.
+    """
     components, headers = call.components, dict(response.headers)
     urgent_index, global_index = (_pop_index(headers, key) for key in (URGENT_INDEX, GLOBAL_INDEX))
     # The write has succeeded, so a failure here must not change the response.

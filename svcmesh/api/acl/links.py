@@ -111,7 +111,7 @@ def grants_json(acls: AclComponent, holder: Role | Token) -> dict[str, object]:
 
 
 def read_variable(fields: JsonFields, key: str) -> str:
-    """Read the variables of a templated policy from the field `key`. Return `name`, or ""."""
+    """Return the `Name` variable of a templated policy from the object in field `key`, or ""."""
     variables = fields.nested(key)
     if variables is None:
         return ""
@@ -185,7 +185,10 @@ def _templates(fields: JsonFields, holder: str, *, is_local: bool) -> tuple[Temp
 
 
 def _merged(before: tuple[str, ...] | None, datacenters: tuple[str, ...]) -> tuple[str, ...]:
-    """Combine the datacenters of duplicate entries. An empty list already covers all of them."""
+    """Merge the datacenter lists of two entries for the same identity or templated policy.
+
+    `before` is None if there is no earlier entry. An empty list means all datacenters.
+    """
     if before is None or before == datacenters:
         return datacenters
     return tuple(sorted({*before, *datacenters})) if before and datacenters else ()

@@ -27,12 +27,12 @@ _SCHEMA: Final = json.dumps({
 
 
 async def list_templates(call: Call) -> Response:
-    """Return all templates by name."""
+    """Return all built-in templated policies, keyed by name."""
     return await json_response(call, {name: _json(TEMPLATES[name]) for name in sorted(TEMPLATES)})
 
 
 async def get_template(call: Call) -> Response:
-    """Return the template named in the path."""
+    """Return the templated policy named in the path."""
     return await json_response(call, _json(_template_in_path(call)))
 
 

@@ -288,7 +288,10 @@ def _get_unexpired(acls: AclComponent, accessor: str) -> Token:
 
 
 def _has_service(token: Token, service: str) -> bool:
-    """Return whether a token has the identity or templated policy of `service`, not via a role."""
+    """Return whether a token directly has the service identity of `service`.
+
+    The equivalent templated policy counts too. The token's roles are not considered.
+    """
     return any(identity.service == service for identity in token.services) or any(
         (use.template, use.variable) == (SERVICE_TEMPLATE.name, service) for use in token.templates
     )

@@ -18,6 +18,9 @@ def require_service_write(
 ) -> None:
     """Require write permission on the local service `service_id` and its replacement `new`.
 
+    A service that does not exist needs no permission. The checks of `new` also require write
+    permission on the current owners of their IDs, and read permission on their alias targets.
+
     Raises:
         ApiError: 403 if a permission is missing.
     """
@@ -32,7 +35,10 @@ def require_service_write(
 
 
 def require_check_write(call: Call, check_id: str, new: CheckDefinition | None = None) -> None:
-    """Require write permission on the service or node that owns `check_id`, and that of `new`.
+    """Require write permission on the owners of the local check `check_id` and its replacement.
+
+    An owner is a service or the node. A check that does not exist needs no permission. If the
+    replacement `new` is an alias check, its target must also be readable.
 
     Raises:
         ApiError: 403 if a permission is missing.
@@ -46,7 +52,11 @@ def require_check_write(call: Call, check_id: str, new: CheckDefinition | None =
 
 
 def with_token(call: Call, definition: D) -> D:
-    """Return `definition` with the registering token if the upstream needs it, else with none."""
+    """Return `definition` with the ACL token to store with it, which is usually none.
+
+    A token is stored only if the upstream (Consul, in coexistence mode) needs it. The request's
+    token then takes precedence over the one in `definition`.
+    """
     upstream = call.components.upstream
     keeps_token = upstream is not None and upstream.needs_registration_tokens
     token = (given_secret(call) or definition.token) if keeps_token else ""

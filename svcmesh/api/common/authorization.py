@@ -50,7 +50,10 @@ class Permission(Struct, frozen=True):
     check: Check | None = None
     """Runs before the handler, and raises `ApiError` to deny the request."""
     resources: tuple[Resource, ...] = ()
-    """Resource types that the handler checks. Tokens with equal read access share its cache."""
+    """The resource types that the handler checks.
+
+    Tokens with equal read access to these types share cached responses.
+    """
     hidden_target: HiddenTargetCheck | None = None
     """Detects a request for an unreadable object, which is then reported as not existing."""
     runs_without_servers: bool = False
@@ -89,7 +92,10 @@ class RequestAuth:
     ) -> None:
         self.resolver, self._permission = resolver, permission
         self.secret = secret
-        """The secret ID that the request presented, or else the agent's default token."""
+        """The secret ID that the request presented, or else the agent's default token.
+
+        The default token does not apply to forwarded requests, so this can be empty.
+        """
         self.gives_token = has_token
         """Whether the request presented a token instead of relying on the agent's default."""
         self.token = UNRESOLVED_TOKEN
@@ -162,7 +168,7 @@ class RequestAuth:
 
 
 def _is_diagnostic_or_recovery(call: Call) -> bool:
-    """Return True for agent and operator reads and Raft recovery, which outages require."""
+    """Return True for requests needed in an outage: agent and operator reads, Raft recovery."""
     path = call.route.path
     is_read = call.request.method == "GET" and path.startswith(DIAGNOSTIC_PATHS)
     return is_read or path == "/v1/operator/raft/recover"

@@ -23,7 +23,9 @@ NAMED_MAX: Final = 10
 
 
 def require_readable(call: Call, records: Iterable[Body]) -> None:
-    """Check that every live agent can read all the fields that `records` use.
+    """Reject catalog records with fields that a live agent is too old to understand.
+
+    In coexistence mode, the versions of the Consul servers are checked too.
 
     Raises:
         ApiError: 400, with the fields and the agents to upgrade.

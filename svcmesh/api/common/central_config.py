@@ -32,7 +32,7 @@ def add_instance_list(
     permission: Permission = ONE_SERVICE,
     argument: str = "service name",
 ) -> None:
-    """Register a read of service instances, as `Endpoints.add_read` does, with merging."""
+    """Register an endpoint that lists service instances and supports `?merge-central-config`."""
     reads = endpoints.reads
     merging = with_hash_blocking(reads, partial(_merged_list, reads, endpoint))
 

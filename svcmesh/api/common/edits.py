@@ -9,7 +9,7 @@ from svcmesh.diagnostics.history.store_edits import StoreEdits
 
 
 def store_edits(call: Call) -> StoreEdits:
-    """Return the changes to keys and intentions, as far as the request's token can read them."""
+    """Return a reader of the changes to keys and intentions that the request's token may read."""
     needs_key_list = call.components.config.acl.enable_key_list_policy
     return StoreEdits(call.components.store, authorizer_of(call), needs_key_list=needs_key_list)
 

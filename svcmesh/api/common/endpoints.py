@@ -37,7 +37,7 @@ class Endpoint(Struct, frozen=True):
 
 
 class Endpoints:
-    """The registry of all HTTP endpoints, filled once at startup."""
+    """The registry of HTTP endpoints. Rarely used ones are added on their first request."""
 
     def __init__(self, reads: ReadService, acl_resolver: AclResolver | None) -> None:
         self.router = Router[AgentComponents](UNKNOWN_PATH)

@@ -271,7 +271,9 @@ def unpack_request_untrusted(body: object) -> Forwarded:
 
 
 def response_untrusted(answer: object) -> tuple[Response, str]:
-    """Validate and unpack a forwarded response. Return it and the responding server's run ID.
+    """Validate and unpack another agent's response to a forwarded HTTP request.
+
+    Return the response, and the random ID of the server process that produced it.
 
     Raises:
         ApiError: 500 if the response is malformed.

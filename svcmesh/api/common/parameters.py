@@ -119,7 +119,9 @@ def _consistency(call: Call, *, is_cached: bool) -> str:
 
 
 def cache_control(call: Call) -> dict[str, float]:
-    """Parse `Cache-Control` into seconds by directive, with 0.0 for those without a duration.
+    """Return the request's `Cache-Control` directives, mapped to their values in seconds.
+
+    Only `max-age` and `stale-if-error` have their values parsed. All others map to 0.0.
 
     Raises:
         ApiError: 400 with Consul's message if a duration is invalid.

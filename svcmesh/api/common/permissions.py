@@ -61,7 +61,11 @@ def _catalog_lookup(resource: Resource, name: Callable[[Call], str]) -> Permissi
 
 
 def list_of(resource: Resource) -> Permission:
-    """Return the permission for a filtered list, empty if the token can read no `resource`."""
+    """Return the `Permission` of an endpoint that lists nodes or services, filtered by ACLs.
+
+    If the token may read no object of type `resource`, this is recorded as a denial, but the
+    request still succeeds.
+    """
 
     def unseen(_: Call, authorizer: Authorizer) -> RequiredAccess | None:
         return (

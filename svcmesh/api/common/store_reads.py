@@ -101,7 +101,10 @@ _DIGITS: Final = frozenset("0123456789abcdefABCDEF")
 
 
 def uuid_problem(text: str) -> str | None:
-    """Return Consul's error message if `text` is not a UUID, or None if it is valid."""
+    """Return Consul's error message if `text` is not a UUID, or else None.
+
+    The check is lenient: any 36 hex digits and hyphens pass, if at most four are hyphens.
+    """
     if len(text) != _LENGTH:
         return "UUID must be 36 characters"
     hyphens = text.count("-")

@@ -53,7 +53,10 @@ def add_routes(endpoints: Endpoints) -> None:
 
 
 def with_mesh_replica(handler: ByTable) -> Handler:
-    """Wrap `handler` to receive the local mesh replica, or forward to the leader without one."""
+    """Wrap `handler` to receive this agent's replica of the service mesh records.
+
+    If the replica is unavailable and a server is known, the request is forwarded to the leader.
+    """
 
     async def handle(call: Call) -> Response:
         try:
@@ -107,7 +110,7 @@ async def leaf(call: Call) -> Response:
 
 
 async def grpc(call: Call) -> Response:
-    """Return where this agent serves xDS, to any token that may run the service's sidecar."""
+    """Return the addresses and ports of this agent's gRPC (xDS) server, for a sidecar to use."""
     config = call.components.config
     body = {
         "Addresses": config.grpc_addrs,

@@ -47,10 +47,11 @@ async def get(call: Call) -> Response:
 
 
 async def put(call: Call) -> Response:
-    """Replace the CA configuration. A new `PrivateKey` or key type rotates the root.
+    """Replace the CA configuration, rotating the root certificate if necessary.
 
-    A request that only rotates the root keeps the other settings. `DistrustOld`, a svcmesh
-    extension, stops trusting all previous roots immediately.
+    A new `PrivateKey` rotates the root, as does a new key type if svcmesh generated the root. A
+    request that only rotates the root keeps the other settings. `DistrustOld`, a svcmesh extension,
+    also rotates it and stops trusting all previous roots immediately.
     """
     fields = await read_fields(call.request, failed=FAILED)
     provider, given = fields.string("Provider") or PROVIDER, fields.mapping("Config")
@@ -77,10 +78,10 @@ def _without_root(config: dict[str, Any]) -> dict[str, Any]:
 
 
 def _rotates(authority: CertificateAuthority, config: CaConfig, *, distrusts_old: bool) -> bool:
-    """Return whether `config` requires a new root.
+    """Return whether the new CA configuration, or `distrusts_old`, requires a new root.
 
     Raises:
-        ApiError: 500 if it does, but lacks the root's private key.
+        ApiError: 500 if a root supplied by an operator is needed, but its private key is missing.
     """
     if config.private_key:
         return True

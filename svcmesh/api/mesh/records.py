@@ -25,7 +25,10 @@ CHANGED: Final = "The record was modified concurrently: try again"
 def leader_routes(
     endpoints: Endpoints, permission: Permission
 ) -> Callable[[str, str, Handler], None]:
-    """Return a function that adds leader routes, with writes sent to the primary datacenter."""
+    """Return a function that registers a service mesh endpoint, given method, path and handler.
+
+    Reads run on the leader unless they are `?stale`. Writes run on the primary datacenter's leader.
+    """
 
     def add(method: str, path: str, handler: Handler) -> None:
         answer = (
@@ -37,9 +40,10 @@ def leader_routes(
 
 
 def with_stale_reads(handler: Handler) -> Handler:
-    """Wrap `handler` to run on the leader, except that `?stale` works without one.
+    """Wrap a service mesh read `handler` to run on the leader, unless the request is `?stale`.
 
-    A server then reads its own state. A client agent falls back to its replica.
+    For a stale read, a server uses its own state. A client agent tries the leader first, and falls
+    back to its replica.
     """
     on_leader = at_leader(handler)
 
@@ -64,7 +68,7 @@ def _is_stale(call: Call) -> bool:
 
 
 def headers(call: Call, table: MeshTable) -> dict[str, str]:
-    """Return the query headers of a response that is built from the result of `read`."""
+    """Return the index and consistency headers of a response that is built from `table`."""
     if not _is_stale(call):
         return leader_headers(table.index)
     has_leader, age_s = bool(call.components.store.leader_id), call.components.mesh.known.age_s
