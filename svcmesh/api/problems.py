@@ -86,6 +86,7 @@ def problem_json(problem: Problem, before: tuple[PrecedingChange, ...]) -> dict[
         "Changes": problem.changes,
         "Before": _before_json(before[:BEFORE_SHOWN], problem.since_utc) if before else (),
         "BeforeCount": len(before),
+        "Flapping": problem.flapping,
         "Repeats": problem.repeats,
         "Under": None
         if problem.under is None

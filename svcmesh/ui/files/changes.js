@@ -69,10 +69,13 @@ const valuesOf = (entry) => JSON.stringify([entry.VersionBefore, entry.Version, 
 const checkOf = (entry) => `${entry.Node}/${entry.ServiceID}/${entry.CheckID}`;
 const alike = (text) => summarizeOutput(text).replace(/[0-9a-f:.]*\d[0-9a-f:.]*/gi, "");
 
-/** Return the change counts of the flapping checks, each of which is shown as a single line. */
+const canFlap = (entry) =>
+  ["health", "node failed", "node returned"].includes(entry.What) && !isMaintenance(entry);
+
+/** Return the change counts of the flapping checks and nodes, each of which is shown as a single line. */
 function flapping(changes) {
   const byCheck = Map.groupBy(
-    changes.filter((entry) => entry.What === "health" && !isMaintenance(entry)),
+    changes.filter(canFlap),
     checkOf,
   );
   const times = (all) => all.reduce((sum, entry) => sum + (entry.Count ?? 1), 0);
@@ -90,7 +93,7 @@ function mergeRelated(changes) {
   const listed = new Set();
   const found = [];
   for (const entry of changes) {
-    const times = entry.What === "health" ? flaps.get(checkOf(entry)) : 0;
+    const times = canFlap(entry) ? flaps.get(checkOf(entry)) : 0;
     if (times) {
       if (!listed.has(checkOf(entry)))
         found.push({ ...entry, times, names: [entry.Service].filter(Boolean), nodes: [entry.Node] });
