@@ -18,13 +18,16 @@ Change = dict[str, Json]
 
 
 def authors_of(client: Client, problems: Iterable[dict[str, Json]]) -> dict[str, str]:
-    """Return the names of the tokens that made the problems' preceding changes."""
+    """Return token descriptions by accessor ID, to show who made the changes before `problems`."""
     changes = (change for problem in problems for change in problem.get("Before", ()))
     return author_names(client, (change["By"] for change in changes))
 
 
 def last_intention_change(client: Client, source: str, destination: str) -> str:
-    """Describe the last day's latest change to an intention that matches a call, or return ""."""
+    """Describe the latest change to an intention that matches `source` and `destination`.
+
+    Return "" if there was none in the last 24 hours, or the history cannot be read.
+    """
     try:
         history = client.get("/v1/agent/history", [("about", "intentions")])
     except ApiError:
@@ -40,10 +43,11 @@ def last_intention_change(client: Client, source: str, destination: str) -> str:
 def preceding_changes(
     problems: Sequence[dict[str, Json]], printed: set[object]
 ) -> tuple[list[Change], int]:
-    """Merge the changes of problems that form one entry. Return them and their total count.
+    """Merge the changes that preceded `problems`, which are printed together.
 
-    The same change to several services or nodes becomes one, with all of them in `Names`. Changes
-    in `printed` are omitted, and the others are added to it.
+    Return the merged changes, and their count including those that the agent did not list. The same
+    change to several services or nodes becomes one, with all of them in `Names`. Changes in
+    `printed` are omitted, and the others are added to it.
     """
     merged: dict[object, Change] = {}
     unlisted = 0

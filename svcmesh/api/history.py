@@ -130,7 +130,10 @@ async def history(reads: ReadService, call: Call) -> Response:
 
 
 def _last_readable_change(call: Call, until_utc: float) -> Generator[None, None, int]:
-    """Return the number of the last readable change up to `until_utc`, or 0 if there is none."""
+    """Return the sequence number of the last catalog change that the token may read, or 0.
+
+    Changes after `until_utc` are ignored.
+    """
     acl_filter = result_filter_of(call)
     for number, change in reversed(call.components.changes.after(0)):
         yield
@@ -146,9 +149,10 @@ def _last_readable_change(call: Call, until_utc: float) -> Generator[None, None,
 async def _has_changed(
     reads: ReadService, call: Call, number: int, indexes: Mapping[str, int], deadline_at: float
 ) -> bool:
-    """Wait for a new change, readable or not. Return False on timeout or shutdown.
+    """Wait for a change to the catalog, keys or intentions. Return False on timeout or shutdown.
 
-    `indexes` has the known index of each store query to watch.
+    Changes that the token may not read count too. `number` is the sequence number of the last known
+    catalog change, and `indexes` has the known index of each store query to watch.
     """
     loop, waiting = asyncio.get_running_loop(), reads.waiting
     next_poll_at = loop.time() + POLL_INTERVAL_S
@@ -258,7 +262,10 @@ async def _intention_changes(
 
 
 async def _key_values(call: Call, lines: Sequence[_Line]) -> dict[tuple[str, int], KeyEdit]:
-    """Return the values for the lines about a single key, by key and time, as far as known."""
+    """Fetch the old and new values for the `lines` that concern a single KV key.
+
+    The result is keyed by KV key and change time in milliseconds. It is empty if the query fails.
+    """
     single = [line for line in lines if isinstance(line, KeyGroup) and line.count == 1]
     if single:
         period = single[-1].changed_ms / 1000 - 1, single[0].changed_ms / 1000 + 1

@@ -42,7 +42,7 @@ def count_instances(
 
 
 def with_failures(view: CatalogView, instances: Iterable[tuple[str, int]]) -> list[ServiceCount]:
-    """Add the number of critical instances to items of `count_instances`."""
+    """Return a `ServiceCount` for each (service name, instance count) pair in `instances`."""
     out = Counter(row.record.name for row in _critical_instances(view))
     return [ServiceCount(name, count, min(count, out[name])) for name, count in instances]
 

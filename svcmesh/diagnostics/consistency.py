@@ -14,7 +14,10 @@ class NamedDifference(Struct, frozen=True):
     """A difference between this agent's and a peer's version of one node's records."""
 
     node: str
-    """The node that owns the records, or wrote them if external; its ID if the name is unknown."""
+    """The name of the node that owns the records, or its ID if the name is unknown.
+
+    For the records of external nodes, this is the agent that wrote them.
+    """
     is_external: bool
     local: Version
     remote: Version

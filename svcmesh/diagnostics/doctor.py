@@ -103,7 +103,10 @@ def network_problems(diagnosis: Diagnosis, *, datagram_bytes: int) -> list[str]:
 
 
 def failed_problems(diagnosis: Diagnosis, problems: list[str]) -> list[str]:
-    """Return the messages for a member that gossip has declared failed, given its `problems`."""
+    """Return the `doctor` messages for a member that gossip has declared failed.
+
+    The network `problems` that were found are included only if the member still responds.
+    """
     if diagnosis.udp_rtt_s is None and diagnosis.tcp_rtt_s is None:
         return [f"has failed, and does not answer at all ({diagnosis.tcp_error})"]
     return ["is listed as failed, but answers this agent", *problems]

@@ -46,7 +46,10 @@ STALE_S: Final = 10.0
 
 
 class Facts(Struct, frozen=True, kw_only=True):
-    """The detectors' input, apart from the catalog. A subject without facts has no problems."""
+    """The input of the problem detectors, apart from the catalog.
+
+    A detector whose field is None is skipped.
+    """
 
     node: str
     """The name of the agent's own node."""
@@ -75,9 +78,10 @@ class Facts(Struct, frozen=True, kw_only=True):
 def problems_of(
     facts: Facts, result_filter: ResultFilter, failures: Callable[[Iterable[str]], list[Cause]]
 ) -> Iterator[Problem]:
-    """Yield all problems except those of services and nodes, unordered.
+    """Yield the problems that the detectors find in `facts`, unordered.
 
-    `failures` returns the causes of the given nodes' failures that the caller is allowed to see.
+    Problems of services and nodes come from the catalog instead. `failures` returns the causes of
+    the given nodes' failures that the caller is allowed to see.
     """
     if facts.store is not None:
         for problem in store_problems(facts.store, result_filter, failures):
@@ -163,7 +167,11 @@ def is_visible(
 
 
 def _redact(problem: Problem, result_filter: ResultFilter, own_name: str) -> Problem:
-    """Return the problem with unreadable nodes removed from its `name` and `node` fields."""
+    """Return the problem with unreadable nodes removed from its `name` and `node` fields.
+
+    A datacenter problem instead loses its causes, unless the caller has operator:read, or
+    agent:read on this agent.
+    """
 
     def visible_name(name: str) -> str:
         return name if name and result_filter.node(name) else ""

@@ -9,10 +9,10 @@ from gossip.serf.events import Member, MemberStatus
 from svcmesh.cluster.lan.tags import BACKUPS_DENIED_TAG, CUT_OFF_TAG, ENFORCED_TAG, number_of
 
 DISK_TAG: Final = "disk"
-"""A code, set while the data directory is short of space or not writable (`DiskFacts.code`)."""
+"""The gossip tag that holds a `DiskCode` while the data directory is low on space or failing."""
 CERTIFICATE_TAG: Final = "cert"
 AUTHORITY_TAG: Final = "cert_ca"
-"""The Unix time at which the agent's certificate or its CA expires, set only when that is near."""
+"""Gossip tags with the Unix time at which the agent's certificate or its CA expires, if soon."""
 
 STEP: Final = 50
 """Number of members to scan before yielding to the event loop."""
@@ -34,7 +34,7 @@ class MemberSummary(Struct, frozen=True, kw_only=True):
     cut_off: Mapping[str, str] = {}
     """Agents that cannot reach any server, each with a reason code."""
     backups_denied: Sequence[str] = ()
-    """Agents that deny the requests of a snapshot agent."""
+    """Agents whose ACLs have denied requests of `svcmesh snapshot agent`."""
     disks: Mapping[str, str] = {}
     """Agents with a disk problem, each with its code."""
     expiries: Mapping[tuple[str, str], int] = {}

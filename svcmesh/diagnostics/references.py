@@ -52,7 +52,10 @@ class Address(NamedTuple):
 
 @lru_cache(1024)
 def addresses_in(text: str) -> tuple[Address, ...]:
-    """Return the addresses that `text` mentions, in text order."""
+    """Return the distinct network addresses in a check's output `text`, in order.
+
+    Addresses with port 53 and the local end of a connection are omitted.
+    """
     text = _PATH.sub(lambda path: f"{path[1] or ''} ", text)
     matches = [match for pattern in _ADDRESSES for match in pattern.finditer(text)]
     found = dict.fromkeys(

@@ -75,7 +75,10 @@ def arrange_problems(problems: Iterable[Problem]) -> Generator[None, None, list[
 
 
 def _group_repeats(groups: Iterable[list[Problem]]) -> Iterator[list[Problem]]:
-    """Reorder the groups so that problems with the same reason are adjacent, and mark repeats."""
+    """Reorder groups so that problems with the same reason are adjacent, and set `repeats`.
+
+    A group is a problem followed by the problems that it caused. Only groups of one are moved.
+    """
     by_reasons: dict[object, list[list[Problem]]] = {}
     for group in groups:
         problem, *effects = group
@@ -88,7 +91,7 @@ def _group_repeats(groups: Iterable[list[Problem]]) -> Iterator[list[Problem]]:
 
 
 def _reason(problem: Problem) -> object:
-    """Return a value that is equal for problems with the same reason, or None if it is unknown."""
+    """Return a key that is equal for problems that can be listed as one entry, else None."""
     texts = tuple(cause.text for cause in problem.causes)
     if not problem.name or NO_REASON in texts:
         return None
@@ -212,7 +215,12 @@ def headline(problems: Sequence[Problem]) -> str:
 
 
 def _describe_first(problems: Sequence[Problem], same: Sequence[Problem]) -> str:
-    """Describe the first problem with its effects, or with those that have the `same` cause."""
+    """Return the headline's main clause, which describes the first of `problems`.
+
+    `same` holds that problem and those listed with it for the same reason. If they are several
+    services, describe them together. Otherwise also name the services that the first problem
+    affects.
+    """
     first = problems[0]
     group = [first]
     for problem in problems[1:]:
@@ -241,7 +249,7 @@ def _describe_first(problems: Sequence[Problem], same: Sequence[Problem]) -> str
 
 
 def _shared_cause(same: Sequence[Problem]) -> str:
-    """Return a suffix with what the first causes of all the problems have in common."""
+    """Return a headline suffix that states the cause shared by the service problems in `same`."""
     cause = same[0].causes[0]
     texts = {problem.causes[0].text for problem in same}
     if len({(normalize_cause(text), addresses_in(text)) for text in texts}) == 1:

@@ -17,7 +17,7 @@ class _Proxy(Struct, frozen=True):
 
 
 def served_instances(row: ServiceRow) -> list[ServiceRow]:
-    """Return the instances on its node that the sidecar `row` serves; empty for other services."""
+    """Return the instances on the same node that `row` is the sidecar proxy of, if any."""
     record = row.record
     if not isinstance(record, MeshServiceRecord) or record.kind != PROXY_KIND:
         return []

@@ -36,7 +36,7 @@ class AclFacts(Struct, frozen=True, kw_only=True):
     guessable_tokens: Sequence[str] = ()
     """Accessor IDs of the tokens whose secret ID was chosen by a user."""
     has_gossip_key: bool = True
-    """Servers authenticate with the gossip key, except for `older_servers`."""
+    """Whether gossip is encrypted. Servers, except `older_servers`, authenticate by that key."""
     verifies_server_names: bool = False
     """True if servers authenticate with the names in their certificates."""
     token_expiry_utc: Mapping[TokenKind, float] = {}

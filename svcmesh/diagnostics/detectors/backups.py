@@ -21,7 +21,10 @@ ENABLED_UNIT: Final = f"/etc/systemd/system/multi-user.target.wants/{SERVICE}.se
 
 
 def is_unregistered(services: Iterable[ServiceRecord]) -> bool:
-    """Return whether the packaged snapshot agent is enabled but not among the local `services`."""
+    """Return whether the snapshot agent's systemd unit is enabled but its service is missing.
+
+    `services` are the services that are registered with this agent.
+    """
     return os.path.lexists(ENABLED_UNIT) and not any(
         SERVICE in (service.name, *service.tags) for service in services
     )
@@ -32,8 +35,8 @@ def backup_problems(
 ) -> Iterator[Problem]:
     """Yield problems with snapshot agents that cannot report their own health.
 
-    `denied_on` lists the agents that deny a snapshot agent's requests. `is_unregistered` is about
-    the local `node`.
+    `denied_on` lists the agents that deny a snapshot agent's requests. `is_unregistered` means that
+    the snapshot agent is enabled on the local `node`, but has not registered its service.
     """
     if denied_on:
         yield ProblemSource(Subject.BACKUPS).degraded(

@@ -33,7 +33,10 @@ class PortMismatch(NamedTuple):
 
 
 def find_port_mismatches(view: CatalogView) -> Generator[None, None, list[PortMismatch]]:
-    """Scan the whole catalog, in time slices (`lib/loop/time_slicing.py`)."""
+    """Find the instances that probably advertise the wrong port, judging by their checks.
+
+    This scans the whole catalog, in time slices (`lib/loop/time_slicing.py`).
+    """
     found: list[PortMismatch] = []
     for number, name in enumerate(dict.fromkeys(map(str.lower, view.service_tags())), 1):
         if number % STEP == 0:
@@ -72,7 +75,7 @@ def _checked_ports(row: ServiceRow) -> Iterator[int]:
 def port_problems(
     mismatches: Iterable[PortMismatch], result_filter: ResultFilter
 ) -> Iterator[Problem]:
-    """Yield one warning for each service that has a visible mismatch."""
+    """Yield a warning for each service with a port mismatch that the caller can read."""
     by_service: dict[str, list[Cause]] = {}
     is_visible = result_filter.instances
     for row, checked_port in mismatches:

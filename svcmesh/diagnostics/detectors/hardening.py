@@ -1,4 +1,4 @@
-"""Security settings that are missing, and a sandbox that is too strict for the agent's programs."""
+"""Detects missing security settings, and scripts that the systemd sandbox may break."""
 
 from collections.abc import Iterator, Sequence
 
@@ -19,7 +19,7 @@ class HardeningFacts(Struct, frozen=True, kw_only=True):
 
 
 def hardening_problems(facts: HardeningFacts, name: str) -> Iterator[Problem]:
-    """Yield the warnings for the agent on node `name`."""
+    """Yield the warnings about security settings and the systemd sandbox on node `name`."""
     agent = ProblemSource(Subject.AGENT, name)
     for gap in facts.gaps:
         text, _, advice = gap.rpartition(". ")

@@ -91,7 +91,10 @@ def measure(data_dir: Path | None, bind_addr: str) -> HostFacts:
 
 
 def estimate_disk(directory: Path) -> DiskCode:
-    """Predict the result of `measure` without writing. Blocks if the file system is stalled."""
+    """Return the state of the disk that holds `directory`, judged without a test write.
+
+    This blocks if the file system is stalled.
+    """
     try:
         usage = os.statvfs(directory)
     except OSError:

@@ -130,7 +130,7 @@ _JOIN_ADVICE: Final = {
 
 
 def _join_advice(joins: Sequence[JoinFacts]) -> str:
-    """Return advice for the first recognized join error, or an empty string."""
+    """Return advice for one of the join errors, or an empty string if none is recognized."""
     matches = (
         advice
         for fragment, advice in _JOIN_ADVICE.items()

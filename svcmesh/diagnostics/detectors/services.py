@@ -169,7 +169,10 @@ class CatalogProblems:
         ]
 
     def _is_folded(self, row: ServiceRow, warned: Container[ServiceRow] = ()) -> bool:
-        """Return whether `row` is a sidecar of an instance that is reported itself."""
+        """Return whether `row` is a sidecar whose problem is covered by its service instance's.
+
+        `warned` holds the instances that are reported for warnings.
+        """
         return any(
             each in self._instance_checks
             or each in self._flapping_rows
@@ -233,10 +236,10 @@ class CatalogProblems:
         )
 
     def _blamed(self, causes: Sequence[Cause], rows: Sequence[ServiceRow]) -> tuple[Ref, ...]:
-        """Return the likely root causes of a service's problem.
+        """Return the likely root causes of the problem of a service's unavailable instances `rows`.
 
-        That is the node, if all `rows` fail only because of the same node. Otherwise it is the
-        other services that the most frequent causes mention.
+        If they are all on one node and none of their own checks excludes them, return that node.
+        Otherwise return the other services that the most frequent causes mention.
         """
         nodes = {row.node for row in rows}
         if len(nodes) == 1 and not any(

@@ -114,7 +114,10 @@ def group_changes(changes: Sequence[Change]) -> Generator[None, None, list[Chang
 
 
 def _was_missed(change: Change) -> bool:
-    """Return whether this is a node or version change that happened while the agent was down."""
+    """Return whether `change` was found by comparing inventories after the agent was down.
+
+    Only added or removed nodes and services, and changed versions, count.
+    """
     if change.what is not ChangeKind.TALLY or not change.was_present:
         return False
     return not change.service or versions_in(change.old).keys() != versions_in(change.new).keys()

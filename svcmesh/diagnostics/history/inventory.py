@@ -76,7 +76,7 @@ def apply_changes(tallies: Tallies, changes: Iterable[Change]) -> Tallies:
 
 
 def versions_in(tally: str) -> dict[str, int]:
-    """Decode a service's tally into instance counts by version; empty if it is invalid.
+    """Decode a service's inventory value into instance counts by version; empty if invalid.
 
     Instances without a version are counted under the empty string.
     """

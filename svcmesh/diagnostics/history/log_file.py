@@ -140,7 +140,7 @@ class ChangeLogFile:
 
 
 def _line(value: Change | Tallies) -> bytes:
-    """Encode a checksummed line, or return no bytes if a node name from gossip is not UTF-8."""
+    """Encode `value` as a line with a checksum, or return b"" if it has text that is not UTF-8."""
     try:
         text = _write(value)
     except UnicodeEncodeError:

@@ -36,7 +36,7 @@ REPEAT_LOG_S: Final = 3600.0
 
 
 class HistoryRecorder:
-    """Periodically writes the change log to disk, between `start` and `close`."""
+    """Periodically writes the history of catalog changes to disk, between `start` and `close`."""
 
     def __init__(
         self,
@@ -123,7 +123,10 @@ class HistoryRecorder:
         log.settle(through=through, now_utc=now_utc, age_s_max=RETENTION_S)
 
     def _record_downtime(self) -> bool:
-        """Log the period when the agent was down or suspended. Return True if there was one."""
+        """Add any new period of agent downtime or suspension to the change history.
+
+        Return True if there was one.
+        """
         since_utc = self._away_since_utc
         if since_utc is not None:
             self._away_since_utc, until_utc = None, self._readiness.since_utc
@@ -138,7 +141,7 @@ class HistoryRecorder:
         return True
 
     def _record_recoveries(self, at_utc: float) -> None:
-        """Log the failing checks that changed status or were removed while the agent was down."""
+        """Add the failing checks that changed or were removed during downtime to the history."""
         for last in self._log.not_passing():
             node = self._view.node(last.node)
             check = None if node is None else node.checks.get(last.check_id)

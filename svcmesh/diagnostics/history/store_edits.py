@@ -28,7 +28,7 @@ class StoreEdits:
     def __init__(
         self, store: "ConsistentStore", authorizer: Authorizer, *, needs_key_list: bool
     ) -> None:
-        """`needs_key_list` is the setting `acl.enable_key_list_policy`."""
+        """Create the view. `needs_key_list` is the setting `acl.enable_key_list_policy`."""
         self._store, self._authorizer = store, authorizer
         self._key_access = AccessLevel.LIST if needs_key_list else AccessLevel.READ
 
@@ -40,7 +40,10 @@ class StoreEdits:
         return self._authorizer.readable_together(_RESOURCES)
 
     async def keys(self, since_utc: float, until_utc: float, terms: Iterable[str]) -> list[KeyEdit]:
-        """Return the changes to keys whose lowercase name or path segment is among `terms`."""
+        """Return the readable KV changes in the period whose key matches one of `terms`.
+
+        A term is lowercase, and matches a whole key or one of its path segments.
+        """
         period = int(since_utc * 1000), int(until_utc * 1000)
         result = await self._query("kv.edits", *period, "\n".join(terms))
         return await collect(

@@ -28,7 +28,7 @@ _Edits = tuple[Edit, ...]
 
 
 class _Step(NamedTuple):
-    """A log entry, with those of its values that are not volatile."""
+    """A catalog change, with its edits to fields that do not change constantly."""
 
     change: Change
     edits: _Edits
@@ -44,7 +44,7 @@ class CatalogChanges:
     def __init__(
         self, view: CatalogView, log: ChangeLog, result_filter: ResultFilter, problem: Problem
     ) -> None:
-        """The start of `problem` must be known."""
+        """Prepare the search. `problem.since_utc` must not be None."""
         assert problem.since_utc is not None
         self._view, self._log, self._filter, self._problem = view, log, result_filter, problem
         self._failing: dict[_Instance, ServiceRow] = {}
@@ -53,7 +53,10 @@ class CatalogChanges:
         """The period that `find` searched."""
 
     def find(self, dependencies: Collection[str]) -> Generator[None, None, list[PrecedingChange]]:
-        """Return the changes to the problem's subject and to the services in `dependencies`."""
+        """Return the changes to the problem's service or node, its hosts, and `dependencies`.
+
+        `dependencies` are the names of the services that the failing checks mention.
+        """
         name = self._problem.name
         if self._problem.subject is Subject.SERVICE:
             yield from self._classify_instances()
@@ -120,7 +123,10 @@ class CatalogChanges:
         return found
 
     def _relate(self, change: PrecedingChange, changed: set[_Instance]) -> list[PrecedingChange]:
-        """Rank a change by the health of the `changed` instances. Omit it if it is irrelevant."""
+        """Set the proximity of a service change, given the instances that it `changed`.
+
+        Return the change in a list, or an empty list if it is irrelevant.
+        """
         if change.edit.field == ChangeKind.DEREGISTERED:
             is_back = all(one in self._failing or one in self._healthy for one in changed)
             return [] if is_back else [replace(change, proximity=Proximity.SERVICE)]
@@ -136,7 +142,10 @@ class CatalogChanges:
         return [replace(change, proximity=proximity)]
 
     def _contrast(self, edit: Edit) -> str:
-        """Describe a healthy instance's value of the changed field, or return "" if it is equal."""
+        """Return a note such as `n2 has version 1.0 and is healthy`, to contrast with `edit`.
+
+        Return "" if the healthy instance that is compared has the new value too, or none.
+        """
         field = VERSION if edit.field == ChangeKind.REGISTERED else edit.field
         row = self._healthy[min(self._healthy)]
         value = shorten(service_values(row.record).get(field, ""))
@@ -156,7 +165,10 @@ class CatalogChanges:
         return [_combine(steps, Proximity.HOST) for steps in same.values()]
 
     def _steps(self, history: Sequence[Change]) -> Iterator[_Step]:
-        """Yield one subject's readable changes since the window began, without volatile values."""
+        """Yield the readable changes in one instance's or node's `history` since the window began.
+
+        Edits to fields that change constantly (`Window.is_volatile`) are omitted.
+        """
         if not history or history[-1].at_utc < self.window.since_utc:
             return
         times = defaultdict[object, list[float]](list)
@@ -198,7 +210,7 @@ class CatalogChanges:
 
 
 def _edits_of(change: Change) -> _Edits:
-    """Return a log entry's changed values. A registration or deregistration counts as one value."""
+    """Return the field edits of a catalog change. A registration or deregistration is one edit."""
     if change.edits:
         return change.edits
     match change.what:
@@ -213,7 +225,10 @@ def _edits_of(change: Change) -> _Edits:
 
 
 def _identity(edit: Edit) -> object:
-    """Identify a value over time. Each tag is its own value, regardless of the digits in it."""
+    """Return a key that is equal for edits of the same field, to count how often it changes.
+
+    Edits of tags are keyed by the tags that differ, ignoring digits.
+    """
     if edit.field != TAGS:
         return edit.field
     differing = set(edit.old.split(", ")).symmetric_difference(edit.new.split(", "))

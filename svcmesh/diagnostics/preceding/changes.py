@@ -1,4 +1,4 @@
-"""A change that preceded a problem, the period in which one counts, and their ranking."""
+"""Types for the changes that preceded a problem, and their ranking by relevance."""
 
 from collections.abc import Iterable
 from enum import IntEnum
@@ -70,7 +70,7 @@ class Window(NamedTuple):
 
     @property
     def history_since_utc(self) -> float:
-        """The start of the history that `includes` and `is_volatile` need."""
+        """The earliest time whose changes `includes` and `is_volatile` consider."""
         return min(self.since_utc, self.began_utc - VOLATILE_S)
 
     def includes(self, at_utc: float) -> bool:

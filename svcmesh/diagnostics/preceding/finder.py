@@ -41,7 +41,7 @@ Preceded = tuple[Problem, tuple[PrecedingChange, ...]]
 
 
 class _Entry(Struct):
-    """What is known about one problem, for callers with the same read access."""
+    """The cached preceding changes of one problem, for callers with the same read access."""
 
     problem: Problem
     watched: tuple[topics.Topic, ...]
@@ -108,7 +108,10 @@ class PrecedingChanges:
     def _compute(
         self, problem: Problem, result_filter: ResultFilter, previous: _Entry | None
     ) -> Generator[None, None, _Entry]:
-        """Search the catalog again, and keep the store's changes from the `previous` entry."""
+        """Find the catalog changes that preceded `problem`, and return a new cache entry.
+
+        The changes to keys and intentions are carried over from the `previous` entry.
+        """
         own, is_service = problem.name.lower(), problem.subject is Subject.SERVICE
         names = frozenset(name.lower() for cause in problem.causes for name in cause.names) - {own}
         watched = (
@@ -136,7 +139,10 @@ def _terms(entry: _Entry) -> frozenset[str]:
 
 
 async def _query(entries: Sequence[_Entry], store: StoreEdits) -> None:
-    """Fill in the changes to keys and intentions, with one query of each type for all entries."""
+    """Query the servers for the key and intention changes that preceded the entries' problems.
+
+    The results are stored in `entries`. One query of each type serves all of them.
+    """
     since_utc = min(entry.window.history_since_utc for entry in entries)
     until_utc = max(entry.window.until_utc for entry in entries)
     queried_utc = time.time()
@@ -157,7 +163,11 @@ async def _query(entries: Sequence[_Entry], store: StoreEdits) -> None:
 
 
 def changed_first(problems: Sequence[Preceded]) -> list[Preceded]:
-    """Among adjacent standalone problems of equal rank, put those with a preceding change first."""
+    """Move problems with a preceding change ahead of their neighbors that have none.
+
+    Only adjacent problems of equal severity and subject are reordered, and only if they are not
+    linked to other problems by `under` or `repeats`.
+    """
     is_attached = [problem.under is not None or problem.repeats for problem, _ in problems] + [
         False
     ]

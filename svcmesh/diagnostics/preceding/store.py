@@ -25,7 +25,7 @@ def keys_named_by(problem: Problem) -> frozenset[str]:
 
 
 class StoreChanges:
-    """The changes that one query returned, indexed by the names that make them relevant."""
+    """Changes to keys and intentions, indexed to find those that concern a given service."""
 
     def __init__(
         self, keys: Iterable[KeyEdit] = (), intentions: Iterable[IntentionEdit] = ()
