@@ -160,7 +160,7 @@ class ChangeLog:
 
     @property
     def since_utc(self) -> float:
-        """The Unix time since which the log has every change observed by this run."""
+        """The Unix time since which the history has every change that this run observed."""
         return max(self.started_utc, self._forgotten_utc)
 
     @property

@@ -24,7 +24,10 @@ class Edit(NamedTuple):
 
 
 def service_values(service: ServiceRecord) -> dict[str, str]:
-    """Return an instance's values by field, those most likely to break callers first."""
+    """Return a service instance's port, address, version, tags and other fields as text.
+
+    The keys are display labels. Fields whose change is most likely to break clients come first.
+    """
     version = version_of(service)
     return {
         "port": str(service.port or ""),
@@ -43,7 +46,11 @@ def service_values(service: ServiceRecord) -> dict[str, str]:
 
 
 def service_edits(old: ServiceRecord, new: ServiceRecord) -> tuple[Edit, ...]:
-    """Return what a registration changed. The tag or metadata key with the version is omitted."""
+    """Return the fields that differ between two registrations of a service instance.
+
+    At most `EDITS_MAX` are returned. A new version is not reported again as a changed metadata key,
+    or as changed tags if no other tag changed.
+    """
     before, after = service_values(old), service_values(new)
     versions = before[VERSION], after[VERSION]
     if versions[0] != versions[1]:
@@ -63,7 +70,7 @@ def service_edits(old: ServiceRecord, new: ServiceRecord) -> tuple[Edit, ...]:
 
 
 def node_edits(old: NodeRecord, new: NodeRecord) -> tuple[Edit, ...]:
-    """Return the changes to a node's address and metadata."""
+    """Return up to `EDITS_MAX` changes to a node's address and metadata."""
     before, after = (
         {"address": node.address, **_prefixed("meta", node.meta)} for node in (old, new)
     )
@@ -71,7 +78,7 @@ def node_edits(old: NodeRecord, new: NodeRecord) -> tuple[Edit, ...]:
 
 
 def check_edits(old: CheckRecord, new: CheckRecord) -> tuple[Edit, ...]:
-    """Return the changes to the parts of a check's definition that the catalog replicates."""
+    """Return the changes to a check's type, interval and timeout."""
     if old.type == new.type and old.interval == new.interval and old.timeout == new.timeout:
         return ()
     before, after = (
@@ -95,7 +102,10 @@ def shorten(text: str) -> str:
 
 
 def _is_only_version(tags: Iterable[str], version: str, other: str) -> bool:
-    """Return whether `tags` only spell out `version`, which differs from `other`."""
+    """Return whether every tag ends with `version`, which must be set and differ from `other`.
+
+    Return True if there are no tags.
+    """
     return all(version and version != other and tag.endswith(version) for tag in tags)
 
 
