@@ -86,7 +86,10 @@ class SwimConfig:
     udp_buffer_bytes: int = 1400
     """Maximum size of an outgoing datagram; 512 to 65507."""
     dead_node_reclaim_s: float = 0.0
-    """Time after which a different address may reclaim a dead member's name; 0 means never."""
+    """Time after which a different address may reclaim a dead member's name.
+
+    With 0, the name stays reserved until the member is reaped, except for the same host.
+    """
     members_max: int = 65536
     """Maximum size of the member table. Further members are ignored and counted as drops."""
     broadcast_queue_max: int = 8192
@@ -187,7 +190,7 @@ class SerfConfig:
     query_bytes_max: int = 1024
     """Size limit of an encoded outgoing query."""
     response_bytes_max: int = 1024
-    """Size limit of an encoded outgoing query response, including any relay header."""
+    """Size limit of an encoded outgoing query response. A relayed copy must fit with its header."""
     query_timeout_mult: int = 16
     """The default query timeout is this factor * gossip interval * ceil(log10(members + 1))."""
     resolve_name_conflicts: bool = True

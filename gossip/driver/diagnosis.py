@@ -64,7 +64,10 @@ class ReachabilityTester:
         self._last = 0
 
     def consume_ack(self, ack: Ack) -> bool:
-        """Return True if the ack belongs to a diagnostic ping, even one that has timed out."""
+        """Complete the diagnostic ping that `ack` answers, and return whether it is for one.
+
+        The result is True even if that ping has timed out. Other acks belong to failure detection.
+        """
         if ack.seq_no < _FIRST_SEQ_NO:
             return False
         waiting = self._waiting.pop(ack.seq_no, None)

@@ -57,10 +57,10 @@ class Joins:
         """Run a push/pull with every address of every target.
 
         Addresses are contacted in order, so that each receives the state learned from earlier ones.
-        If contacted concurrently, they would learn of each other only by gossip or a later sync.
+        If one takes longer than `STAGGER_S`, the next starts in parallel.
 
         Raises:
-            StateError: Raised by `open_stream`.
+            StateError: The local member is leaving or has left.
         """
         results = await _staggered([self._join_target(target, replay=replay) for target in targets])
         errors = tuple(failure for _, failures in results for failure in failures)
@@ -147,7 +147,7 @@ def split_target(target: str, *, default_port: int) -> tuple[str, int]:
     """Split a join target into host and port, ignoring any `name/` prefix.
 
     Raises:
-        TargetError: The host is missing, or the port is not a number from 1 to 65535.
+        TargetError: The host is missing, or a port is given that is not a number from 1 to 65535.
     """
     rest = target.rpartition("/")[2].strip()
     if rest.startswith("["):

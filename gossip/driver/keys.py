@@ -59,7 +59,7 @@ class KeyReport:
         return not self.failures and self.answers >= self.members
 
     def lacking(self, key: bytes) -> list[MemberName]:
-        """Return the members whose key list is complete and does not contain `key`."""
+        """Return the members that listed their keys, without truncation, and do not have `key`."""
         text = key_text(key)
         return [
             member

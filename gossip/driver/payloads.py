@@ -19,7 +19,7 @@ FIRST_BYTE_MIN: Final = 0x80
 
 
 class PayloadSender:
-    """Sends direct messages in the background, dropping them if too many are in flight."""
+    """Sends direct messages to members. TCP sends are dropped if too many are in flight."""
 
     def __init__(
         self,

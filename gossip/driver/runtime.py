@@ -286,7 +286,7 @@ class Gossip:
         return await self._reachability.diagnose(member.name, member.address)
 
     def seal_key(self, address: Address) -> bytes | None:
-        """Return the key that encrypted the last packet from `address`.
+        """Return the gossip key that encrypted the last packet from `address`.
 
         Return None if that packet was plaintext or no packet has arrived.
         """
@@ -384,12 +384,13 @@ class Gossip:
     def send_payload(self, to: MemberName | Address, payload: bytes) -> None:
         """Send a direct message, by UDP if it fits and otherwise by TCP in the background.
 
-        Delivery is not guaranteed. The message is counted as dropped if the member is unknown or
-        not alive, or too much data is in flight. An `Address` need not belong to a member.
+        Delivery is not guaranteed. The message is counted as dropped if the member is unknown, has
+        failed or has left, or if too much data is in flight. An `Address` need not belong to a
+        member. After `close`, this does nothing.
 
         Raises:
-            ValueError: The first byte is below 0x80 (reserved for Serf), or the size exceeds 20
-                MiB.
+            ValueError: The payload is empty, starts with a byte below 0x80 (reserved for Serf), or
+                exceeds 20 MiB. This is checked only if there is an address to send to.
         """
         if not self._is_open:
             return
@@ -405,7 +406,7 @@ class Gossip:
         """Replace the local tags and broadcast them if they changed.
 
         Raises:
-            ConfigError: The tags exceed 512 bytes encoded. Nothing was changed.
+            ConfigError: The tags are not strings or exceed 512 bytes encoded. Nothing changed.
             StateError: This member is leaving, has left or is closed.
         """
         self._require_open()

@@ -108,7 +108,9 @@ def enable_icmp_errors(sock: socket.socket) -> None:
 
 
 def next_refusal(sock: socket.socket, family: AddressFamily) -> Address | None:
-    """Read one queued socket error. Return its address if it is an ICMP port unreachable.
+    """Read one queued socket error, and return the address that refused a datagram, if any.
+
+    Return None if the error is not an ICMP port unreachable.
 
     Raises:
         BlockingIOError: The error queue is empty.

@@ -31,7 +31,7 @@ class SerfBroadcasts:
 
     @property
     def has_urgent(self) -> bool:
-        """Whether a queued intent must be sent before SWIM's own broadcasts."""
+        """Whether the local member's leave intent is queued, which precedes SWIM's broadcasts."""
         return self.intents.has_urgent
 
     def fits(self, payload: bytes) -> bool:

@@ -58,7 +58,10 @@ class EventBuffer:
         self._ltime_min = max(self._ltime_min, ltime)
 
     def record(self, event: UserEvent, *, clock: LamportTime) -> DedupResult:
-        """Store an event if it is new. `clock` must already have witnessed its time."""
+        """Store a user event for deduplication, and return whether it is new or was rejected.
+
+        `clock` is the event Lamport clock, which must already have witnessed the event's time.
+        """
         if event.ltime < self._ltime_min or _is_too_old(event.ltime, clock, self._slots):
             return DedupResult(False, drops.EVENT_TOO_OLD)
         entry = UserEventEntry(event.name, event.payload)
@@ -121,7 +124,10 @@ class QueryBuffer:
         self._ltime_min = max(self._ltime_min, ltime)
 
     def record(self, query: Query, *, clock: LamportTime) -> DedupResult:
-        """Store a query's ID if it is new. `clock` must already have witnessed its time."""
+        """Store a query's ID for deduplication, and return whether it is new or was rejected.
+
+        `clock` is the query Lamport clock, which must already have witnessed the query's time.
+        """
         if query.ltime < self._ltime_min or _is_too_old(query.ltime, clock, self._slots):
             return DedupResult(False, drops.QUERY_TOO_OLD)
         index = query.ltime % self._slots

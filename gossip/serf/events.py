@@ -46,7 +46,7 @@ class MemberJoined:
 
 @dataclass(frozen=True, slots=True)
 class MemberUpdated:
-    """Address, tags or versions changed."""
+    """A member's tags changed. `member` has the new ones."""
 
     member: Member
 

@@ -84,7 +84,7 @@ class FailedPeers:
             self.forget(next(iter(self._peers)))
 
     def mark_returned(self, name: MemberName, address: Address, *, now: float) -> bool:
-        """Remove the entries with this name or address, because a member is alive there.
+        """Stop reconnecting to peers with this name or address, where a member is now alive.
 
         Return True if `name` was a failed peer and other failed peers remain. Those that failed at
         about the same time have probably returned too, so each is tried once if gossip does not

@@ -355,7 +355,7 @@ class Serf:
         """Replace the local tags and broadcast them if they changed.
 
         Raises:
-            ConfigError: The tags are too large. Nothing was changed.
+            ConfigError: The tags are too large or are not strings. Nothing was changed.
             StateError: The local member is leaving or has left.
         """
         self._require_present("set tags")
@@ -366,7 +366,7 @@ class Serf:
         return self._drain_effects(now=now)
 
     def heed_refusals(self, *, is_heeded: bool) -> None:
-        """Enable or disable crash evidence. It stays off if the configuration disables it."""
+        """Set whether refused connections shorten suspicions, if `crash_evidence` allows it."""
         self._swim.heed_refusals(is_heeded=is_heeded)
 
     def user_event(
@@ -492,7 +492,7 @@ class Serf:
         return self._drain_effects(now=now)
 
     def handle_tcp_ping(self, ping: Ping, *, now: float) -> Ack | None:
-        """Return the ack for a TCP ping, or None if the ping is for a different name."""
+        """Return the ack for a TCP ping, or None if the ping names a different member."""
         return self._swim.handle_tcp_ping(ping)
 
     def handle_tcp_ack(self, stream_id: int, ack: Ack, *, now: float) -> list[Effect]:

@@ -139,8 +139,9 @@ class Members:
     def newer_ltimes(
         self, ltimes: Mapping[MemberName, LamportTime]
     ) -> list[tuple[MemberName, LamportTime]]:
-        """Return the entries of a peer's status times that are newer or for unknown members.
+        """Return the (name, Lamport time) pairs of a peer that are newer than the local ones.
 
+        The time is that of the member's last join or leave intent. Unknown members are included.
         Every push/pull lists all members, and in a large pool nearly all are already up to date.
         """
         lookup = self._records.get
@@ -151,7 +152,11 @@ class Members:
         ]
 
     def handle_joined(self, node: PushPullNode, *, now: float) -> bool:
-        """Mark a new or returning member alive. Return the result of `lost.mark_returned`."""
+        """Add a member that joined or returned, and emit `MemberJoined`.
+
+        Its status is alive, or leaving if it is new and its leave intent arrived first. Return True
+        if it was a failed peer and other failed peers remain, which may have returned too.
+        """
         record = self._records.get(node.name)
         status, ltime = MemberStatus.ALIVE, LamportTime(0)
         if record is not None:
@@ -171,7 +176,7 @@ class Members:
         return was_missed
 
     def adopt(self, members: Iterable[Member]) -> None:
-        """Add members with status time 0, without emitting events. Known names are skipped."""
+        """Add members without emitting events, skipping known names. Used by the simulator."""
         self.revision += 1
         no_intent = LamportTime(0)
         for member in members:
@@ -320,7 +325,8 @@ def as_member(node: PushPullNode) -> Member:
 def _member_untrusted(node: PushPullNode, status: MemberStatus) -> Member:
     """Convert a SWIM node to a Serf member, raising `DecodeError` if its tags are invalid.
 
-    Cached so that equal members share one object: a simulated pool of thousands has millions.
+    Cached so that equal members share one object. A simulated pool of thousands would otherwise
+    hold millions.
     """
     return _member(node, decode_tags_untrusted(node.meta), status)
 

@@ -86,7 +86,7 @@ class MessageHandler:
         return LamportTimes(self.member_clock.seen, self.event_clock.seen, self.query_clock.seen)
 
     def adopt(self) -> None:
-        """Act as an established member, so that the first push/pull is not treated as a join."""
+        """Act as an established member, with its first push/pull done. Used by the simulator."""
         self._has_synced = True
 
     def resume(self, clocks: LamportTimes) -> None:
@@ -247,7 +247,10 @@ class MessageHandler:
         self._broadcast(self._rumors.queries, encoded, name=encoded)
 
     def leave(self, *, spread: bool, now: float) -> RumorNo | None:
-        """Apply the local leave intent. If `spread`, broadcast it and return the rumor."""
+        """Mark the local member as leaving and, if `spread` is set, broadcast its leave intent.
+
+        Return the number of the queued broadcast, or None if there is none.
+        """
         self.is_leaving = True
         intent = LeaveIntent(self.member_clock.time, self._own_name)
         self.member_clock.increment()

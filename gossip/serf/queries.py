@@ -274,10 +274,12 @@ class QueryResponder:
         del self._unanswered[query.id]
 
     def answer(self, query: IncomingQuery, payload: bytes, *, now: float) -> None:
-        """Send a response, unless the query's deadline has passed.
+        """Send a response to a query, unless its deadline has passed.
+
+        Unlike `respond`, this does not check whether the query already has a response.
 
         Raises:
-            TooLargeError: The response is too large.
+            TooLargeError: The response is too large and the deadline has not passed.
         """
         if now <= query.deadline_at:
             self._send(query, 0, payload, now=now)
@@ -339,6 +341,8 @@ _MEMORY_BYTES_MAX: Final = 1024 * 1024
 
 def passes_untrusted(filters: Iterable[bytes], name: MemberName, tags: Mapping[str, str]) -> bool:
     """Return True if a member with this name and tags matches all query filters.
+
+    Filters after the first mismatch are not examined.
 
     Raises:
         DecodeError: A filter is malformed, or its regular expression is invalid or too large.

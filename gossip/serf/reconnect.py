@@ -68,7 +68,7 @@ class Reconnector:
         self._deadlines.arm(self._next, now + pause_s, self._dial_next)
 
     def _is_same_pool(self, nodes: Sequence[PushPullNode]) -> bool:
-        """Return True if any alive or suspect node has a name and address that we know.
+        """Return True if a peer's member list has a live member with a known name and address.
 
         IP addresses get reassigned, so the responding peer may belong to an unrelated pool.
         """

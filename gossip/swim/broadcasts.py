@@ -46,7 +46,7 @@ class _Rumor(Struct):
         return URGENT_TIER if self.is_urgent else self.transmits
 
     def is_wasted_on(self, to: Address | None, *, others_present: int) -> bool:
-        """Return True if `to` already knows the rumor and some other member may not."""
+        """Return True if the member at `to` already has this broadcast and another may not."""
         return to in self.known_by and others_present > len(self.known_by)
 
 
@@ -84,11 +84,11 @@ class BroadcastQueue:
         return len(self._rumors)
 
     def __contains__(self, no: RumorNo) -> bool:
-        """Return True if the rumor has transmissions left."""
+        """Return True if the broadcast with this number is still queued."""
         return no in self._rumors
 
     def is_about(self, name: str | bytes) -> bool:
-        """Return True if a rumor with this name is queued."""
+        """Return True if a broadcast is queued under this name, usually that of its subject."""
         return name in self._by_name
 
     @property

@@ -121,7 +121,10 @@ class LastContact:
         return now - self._last_contact_at > self._silence_s_min
 
     def record_message(self, now: float) -> float:
-        """Record a message's arrival. Return the preceding silence, or 0 if it was normal."""
+        """Record a message's arrival, and return how long this member was isolated before it.
+
+        Return 0 if the previous message arrived within `SILENCE_INTERVALS` probe intervals.
+        """
         silence_s = now - self._last_contact_at
         self._last_contact_at = now
         return silence_s if silence_s > self._silence_s_min else 0.0

@@ -29,7 +29,10 @@ class Corrections:
         )
 
     def contradict(self, entry: MemberEntry, source: Address | None, *, now: float) -> None:
-        """Reply to a stale message about `entry` with the member's current state."""
+        """Send a member's current state to correct a stale message about it from `source`.
+
+        If the member is dead, only the member itself is notified, so that it can refute.
+        """
         local = self._context.local
         if entry.name == local.node:
             self.send(source, local, now=now)

@@ -58,7 +58,7 @@ class CrashEvidence:
 
     @property
     def wants_own(self) -> bool:
-        """Whether a refused connection seen by this member would add to the evidence."""
+        """Whether a refused connection seen by the local member would add to the crash evidence."""
         return not self._is_void and self._own_name not in self._witnesses
 
     @property

@@ -81,7 +81,10 @@ class History:
         now: float,
         reason: Reason | None = None,
     ) -> None:
-        """Append a state change to the history of the member `about`."""
+        """Append a state change to the history of the member `about`.
+
+        A change that was learned indirectly is skipped if it repeats the member's last one.
+        """
         steps = self._steps.get(about)
         last = steps[-1] if steps else None
         is_known = last is not None and (last.step, last.incarnation) == (step, incarnation)
@@ -102,7 +105,7 @@ class History:
         self._steps[name] = deque((*steps, *known), maxlen=STEPS_MAX)
 
     def latest(self, members: int) -> list[MemberName]:
-        """Return up to `members` names, most recently updated first."""
+        """Return the names of up to `members` members, most recently changed first."""
         return list(islice(reversed(self._steps), members))
 
     def of(self, name: MemberName) -> tuple[StateChange, ...]:

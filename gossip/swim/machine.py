@@ -97,7 +97,7 @@ class Swim:
         return self._context.awareness.score
 
     def heed_refusals(self, *, is_heeded: bool) -> None:
-        """Enable or disable crash evidence. It stays off if the configuration disables it."""
+        """Set whether refused connections shorten suspicions, if `crash_evidence` allows it."""
         self._context.uses_crash_evidence = is_heeded and self._config.crash_evidence
 
     @property
@@ -141,7 +141,7 @@ class Swim:
         self._push_pull.start(now=now)
 
     def adopt(self, nodes: Iterable[PushPullNode], *, now: float) -> None:
-        """Add members as alive without broadcasting them. Known names are skipped."""
+        """Add members as alive without broadcasts, skipping known names. Used by the simulator."""
         self._table.adopt(nodes, now=now)
 
     def handle_timer(self, *, now: float) -> None:
@@ -176,7 +176,7 @@ class Swim:
             self._handle_rare(message, source=source, now=now)
 
     def handle_tcp_ping(self, ping: Ping) -> Ack | None:
-        """Return the ack for a TCP ping, or None if the ping is for a different name (6.2)."""
+        """Return the ack for a TCP ping, or None if the ping names a different member (6.2)."""
         return None if ping.node and ping.node != self._name else Ack(ping.seq_no)
 
     def handle_tcp_ack(self, stream_id: int, ack: Ack, *, now: float) -> None:
@@ -213,7 +213,8 @@ class Swim:
     ) -> int:
         """Start a push/pull to join (`own_join`) or reconnect, and return its stream ID.
 
-        If `expects` is given, the local state is sent only if it accepts the peer's member list.
+        If `expects` is given, it is called with the peer's member list, and the local state is sent
+        only if it returns True.
         """
         return self._push_pull.open(to, join=True, own_join=own_join, now=now, expects=expects)
 

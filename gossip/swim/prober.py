@@ -125,7 +125,10 @@ class Prober:
     def handle_indirect_ping(
         self, request: IndirectPing, *, target: Address, requester: Address, now: float
     ) -> None:
-        """Ping `target` for `requester` and report back."""
+        """Ping `target` on behalf of `requester`, and send it the ack or, if requested, a nack.
+
+        The request is dropped if `RELAYED_PINGS_MAX` such pings are pending.
+        """
         if len(self._relayed) >= RELAYED_PINGS_MAX:
             self._emit(MessageDropped(drops.INDIRECT_PINGS_MAX, str(requester)))
             return

@@ -86,7 +86,8 @@ class PushPullSync:
     ) -> int:
         """Request a push/pull from the driver and return its stream ID.
 
-        `own_join` is True for an explicit join, and False for periodic sync and reconnects.
+        `join` is the join flag sent to the peer. `own_join` is True if the local member is joining
+        a pool, and False for periodic sync and ordinary reconnects.
         """
         stream_id = next(self._context.stream_ids)
         # Differs from memberlist: with an admission hook or an expected peer, pull before pushing.

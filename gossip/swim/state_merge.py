@@ -104,7 +104,7 @@ class StateMerger:
         return self._accept_alive(known, self._context.local, now=now)
 
     def leave(self, *, now: float) -> RumorNo | None:
-        """Broadcast a graceful leave. Return the queued rumor, or None if already left."""
+        """Broadcast a graceful leave. Return the broadcast's number, or None if already left."""
         self.is_leaving = True
         me = self._context.local
         return self.handle_dead(Dead(me.incarnation, me.node, me.node), now=now)
@@ -120,7 +120,10 @@ class StateMerger:
         return [entry.as_node() for entry in present if entry is not None]
 
     def has_same(self, nodes: tuple[PushPullNode, ...]) -> bool:
-        """Return True if merging is unnecessary: identical states, all alive, no rumors queued."""
+        """Return True if a peer's member list `nodes` needs no merging.
+
+        That is so if it equals the local one, all members are alive, and no broadcast is queued.
+        """
         return (
             nodes == self._table.nodes()
             and not len(self._rumors)
@@ -306,7 +309,7 @@ class StateMerger:
     def handle_dead(
         self, dead: Dead, *, now: float, source: Address | None = None
     ) -> RumorNo | None:
-        """Apply a dead or leave message (8.6). Return the rumor if it is rebroadcast."""
+        """Apply a dead or leave message (8.6). Return the number of its rebroadcast, or None."""
         entry = self._lookup(dead.node)
         if entry is None:
             return None
@@ -488,7 +491,7 @@ class StateMerger:
         self._corrections.send(source, self._context.local, now=now)
 
     def _members_at(self, *addresses: Address | None) -> list[Address]:
-        """Return the `addresses` that belong to members, so that others cannot use up memory."""
+        """Return those of `addresses` that belong to members. Storing only these bounds memory."""
         return [at for at in addresses if at is not None and self._table.has_address(at)]
 
     def _mark_known(self, entry: MemberEntry, source: Address | None) -> None:

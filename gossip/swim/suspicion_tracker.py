@@ -119,9 +119,11 @@ class SuspicionTracker:
                     self._deadlines.cancel(deadline)
 
     def investigate(self, entry: MemberEntry, *, now: float) -> None:
-        """Send a TCP ping to a member whose UDP port was reported unreachable.
+        """Check by TCP whether a member has crashed, after its UDP port was reported unreachable.
 
-        A firewall may reject UDP to a healthy member, so the ICMP error alone proves nothing.
+        A firewall may reject UDP to a healthy member, so the ICMP error alone proves nothing. The
+        check is skipped if crash evidence is disabled, if the member announced a restart or was
+        just checked, or if another refusal would add no evidence.
         """
         case = self._active.get(entry.name)
         is_known = case is not None and not case.evidence.wants_own

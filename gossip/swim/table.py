@@ -45,7 +45,10 @@ class MemberEntry:
 
     @classmethod
     def adopted(cls, node: PushPullNode, *, now: float) -> "MemberEntry":
-        """Create the entry of an alive member that is assumed to be reachable by TCP."""
+        """Create the entry of a member that the simulator adds to an already formed pool.
+
+        The member starts as alive, and as if a TCP ping had already reached it.
+        """
         name, addr, port, meta, incarnation, _, vsn = node
         # Positional arguments are faster, and a large simulation creates millions of entries.
         return cls(name, addr, port, meta, vsn, incarnation, _ALIVE, now, True, node)
@@ -150,7 +153,7 @@ class MemberTable:
         self.present += not entry.is_gone
 
     def adopt(self, nodes: Iterable[PushPullNode], *, now: float) -> None:
-        """Add members as alive and shuffle the ring. Known names are skipped."""
+        """Add members as alive, skipping known names. Used by the simulator to form a pool."""
         by_name, addresses = self._by_name, self._addresses
         adopted = [MemberEntry.adopted(node, now=now) for node in nodes if node.name not in by_name]
         for entry in adopted:

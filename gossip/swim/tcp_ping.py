@@ -69,10 +69,11 @@ class TcpPinger:
             self.dial(entry, now=now, then=_ignore)
 
     def dial(self, entry: MemberEntry, *, now: float, then: PingCallback) -> None:
-        """Ping a member by TCP and call `then` once, immediately if the ping cannot be sent.
+        """Ping a member by TCP, and call `then(is_refused, now)` once with the result.
 
-        A refusal is reported only if the member still has the same address and incarnation, is not
-        dead or left, and was previously reachable by TCP at that address.
+        If the ping cannot be sent, `then` is called immediately with False. A refusal is reported
+        only if the member still has the same address and incarnation, is not dead or left, and was
+        previously reachable by TCP at that address.
         """
         if not self._config.tcp_pings or pmax(entry.vsn) < PMAX_TCP_PING:
             then(False, now)

@@ -58,7 +58,10 @@ def wire_meta(value: object) -> bytes:
 
 
 def full_vsn(value: object) -> bytes:
-    """Validate that a `Vsn` has all six versions. Fewer would break peers' merges (section 7)."""
+    """Validate that a member's protocol version list (`Vsn`) has exactly six entries.
+
+    Fewer would break peers' merges (gossip protocol, 7).
+    """
     vsn = blob(value)
     if len(vsn) != 6:
         raise DecodeError(reasons.BAD_VSN, f"{len(vsn)} versions")

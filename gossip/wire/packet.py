@@ -86,7 +86,10 @@ class PacketCodec:
         return decoded
 
     def _open_untrusted(self, datagram: bytes) -> tuple[bytes, bytes | None]:
-        """Remove the label and decrypt. Return the packet and its key, or None if plaintext."""
+        """Remove a datagram's label and decrypt it, and return the packet and the key used.
+
+        The key is None if the datagram was not decrypted.
+        """
         label, packet = split_label_untrusted(datagram)
         if label or self._label:
             check_label(label, expected=self._label, skip_check=self._pool.skip_inbound_label_check)

@@ -113,7 +113,9 @@ def encode_serf(message: SerfMessage) -> bytes:
 
 
 def decode_serf_untrusted(data: bytes) -> SerfMessage:
-    """Decode one Serf message, including its type byte. Trailing bytes are ignored.
+    """Decode one Serf message, including its type byte.
+
+    Trailing bytes are ignored, except in a relay message, where they are the message to forward.
 
     Raises:
         DecodeError: The message is empty, invalid or of an unknown type.
