@@ -30,7 +30,10 @@ async def with_changes(call: Call, problems: Sequence[Problem]) -> list[Preceded
 async def list_problems(
     call: Call, problems: Sequence[Problem]
 ) -> tuple[list[Problem], list[dict[str, object]]]:
-    """Return all problems in their final order, and the JSON of the first `PROBLEMS_SHOWN`."""
+    """Return all problems in display order, and the JSON of the first `PROBLEMS_SHOWN`.
+
+    Those first problems are paired with their preceding changes and sorted by `changed_first`.
+    """
     shown = changed_first(await with_changes(call, problems[:PROBLEMS_SHOWN]))
     ordered = [*(problem for problem, _ in shown), *problems[PROBLEMS_SHOWN:]]
     return ordered, [problem_json(*pair) for pair in shown]
