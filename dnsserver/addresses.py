@@ -42,7 +42,11 @@ def client_host(host: str) -> str:
 
 
 def preferred_address(default: str, ipv4: str, ipv6: str, type_: int) -> str:
-    """Return the tagged address (`ipv4` or `ipv6`) for this query type, or else `default`."""
+    """Return the address to use for a DNS query of type `type_`.
+
+    A queries prefer `ipv4`, AAAA queries `ipv6`, and other types `ipv6` and then `ipv4`. If those
+    are empty, return `default`.
+    """
     if type_ == A:
         return ipv4 or default
     if type_ == AAAA:
@@ -59,9 +63,8 @@ def hex_label(packed: bytes) -> bytes:
 def address_of_hex(label: str) -> bytes | None:
     """Decode the hex label of a `HEX.addr` name into a packed IP address.
 
-    Return None if the label is not valid hex, and empty bytes if it has the wrong length. As in
-    Consul, one extra digit counts as invalid hex, and any other wrong length gives a name without
-    records.
+    Return None if the label has 8 or 32 characters that are not valid hex or, as in Consul, one
+    character too many. For any other length, return empty bytes, which give a name without records.
     """
     if len(label) // 2 not in (4, 16):
         return b""

@@ -130,7 +130,7 @@ class DelegatingDirectory(Protocol):
     """Optional `Directory` methods for delegating lookups in the local datacenter.
 
     While `asks_others` is true, local nodes and services are also looked up through
-    `Directory.others`.
+    `Directory.others`, which otherwise serves only remote datacenters.
     """
 
     @property

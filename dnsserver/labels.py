@@ -15,8 +15,8 @@ ROOT = b"\0"
 def encode_name(text: str) -> bytes | None:
     """Encode a dotted name in wire format. Return None for an empty label or excess length.
 
-    The trailing dot is optional. Non-ASCII characters are encoded as UTF-8, without IDNA
-    conversion.
+    The trailing dot is optional, and "" and "." are the root. Non-ASCII characters are encoded as
+    UTF-8, without IDNA conversion.
     """
     # Reject overlong input first, to keep it out of the cache.
     return _encode_name(text) if len(text) <= NAME_BYTES_MAX else None

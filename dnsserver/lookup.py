@@ -83,7 +83,7 @@ class LookupRequest(Struct):
 
 
 class LookupResult(Struct):
-    """The result of a lookup: fixed records, or a row from which each response selects some."""
+    """The result of a DNS lookup: fixed records, or a set that each response selects from."""
 
     answer: DnsAnswer
     stamp: CacheValidity | None = None
@@ -215,7 +215,10 @@ class Lookup:
         return self._absent(request, zone, stamp, datacenter, uses_zone_soa=uses_zone_soa)
 
     def _is_empty_non_terminal(self, service: str, tag: str | None, datacenter: str) -> bool:
-        """Return True if this service name has no instances but longer names end in it."""
+        """Return True if longer names end in this service name, which has no instances itself.
+
+        Such a name gets an empty response instead of NXDOMAIN (RFC 8020).
+        """
         if tag is None:
             return service.startswith("_")  # as `_tcp.service`
         return (
@@ -490,7 +493,12 @@ class Lookup:
         key: Hashable,
         found: T | RemoteLookupFailure | PendingLookup[T],
     ) -> T | None:
-        """Return a directory result or its fetched value, or None for an unknown datacenter."""
+        """Return the value of a directory lookup, or None for an unknown datacenter.
+
+        Raises:
+            FetchRequiredError: The lookup is pending and has not been fetched yet.
+            _UnavailableError: The datacenter is unreachable.
+        """
         if isinstance(found, PendingLookup):
             if key not in request.fetched:
                 raise FetchRequiredError(key, found.fetch)
@@ -501,7 +509,12 @@ class Lookup:
         return None if found is RemoteLookupFailure.UNKNOWN else found
 
     def _require_ready(self, request: LookupRequest) -> None:
-        """Raise if the directory has not finished its first sync."""
+        """Raise if the directory is a `SyncingDirectory` that has not finished its first sync.
+
+        Raises:
+            FetchRequiredError: The request has not waited for the sync yet.
+            _UnavailableError: The request has already waited.
+        """
         if self._syncing is None or request.is_ready:
             return
         request.is_ready = self._directory.is_ready
@@ -520,9 +533,13 @@ class Lookup:
         *,
         uses_zone_soa: bool = False,
     ) -> LookupResult:
-        """Return NXDOMAIN for a name that is not in the directory, or raise if it may exist.
+        """Return NXDOMAIN for a name that is not in the directory.
 
         With `uses_zone_soa`, the SOA record's owner is the zone apex.
+
+        Raises:
+            _UnavailableError: The name may exist, because the local directory is still syncing or
+                is incomplete.
         """
         # A result from a remote datacenter does not depend on the local sync state.
         is_local_datacenter = datacenter is None or datacenter == self._directory.datacenter
@@ -538,7 +555,11 @@ class Lookup:
 
 
 def _row(pool: ServicePool, encoding: Encoding[T]) -> Row[T]:
-    """Return a pool's row of encoded records. Raise `FetchRequiredError` if slow to build."""
+    """Return the encoded DNS records of a service's instances.
+
+    Raises:
+        FetchRequiredError: The records are not cached, and too many to encode without yielding.
+    """
     if not pool.has_row(encoding):
         raise FetchRequiredError(encoding.key, partial(pool.make_row, encoding))
     return pool.row(encoding)

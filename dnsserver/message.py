@@ -130,7 +130,10 @@ class ResponseTemplate:
     def addresses(
         self, name: bytes, answer: DnsAnswer, row: Row[bytes], rng: Random
     ) -> Iterator[Response]:
-        """Yield A/AAAA responses from a row of encoded records. Valid until the row changes."""
+        """Yield A/AAAA responses endlessly, each with the next selection of records in `row`.
+
+        The iterator must not be used after the records in `row` change.
+        """
         config, opt, answers_max = self._config, self._opt_for(answer), self.size_limit.answers_max
         start_bytes = HEADER_BYTES + len(name) + QUESTION_END_BYTES
         bytes_max = self.size_limit.bytes_max - start_bytes - len(opt)
@@ -150,7 +153,11 @@ class ResponseTemplate:
     def targets(
         self, name: bytes, answer: DnsAnswer, row: Row[Target], rng: Random
     ) -> Iterator[Response]:
-        """Yield SRV responses from a row with no hostname targets. Valid until it changes."""
+        """Yield SRV responses endlessly, each with the next selection of records in `row`.
+
+        Every target must have an IP address. The iterator must not be used after the records in
+        `row` change.
+        """
         while True:
             yield self._encode_targets(name, answer, row, rng)
 

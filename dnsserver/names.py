@@ -102,7 +102,10 @@ def _parse_kind(kind: bytes, before: Sequence[bytes], after: Sequence[bytes]) ->
 
 
 def _parse_empty_non_terminal(after: Sequence[bytes]) -> EmptyNonTerminal | None:
-    """Parse a name suffix that is at most a datacenter. Return None if it has more labels."""
+    """Parse the labels of a name without records, which may only name a datacenter.
+
+    Return None if there are more labels than `DC` or `DC.dc`.
+    """
     if after and after[-1] == b"dc":
         after = after[:-1]
     if len(after) > 1:

@@ -43,7 +43,7 @@ class Row(Generic[T]):
     __slots__ = ("_at", "_is_ordered", "_items", "_uses")
 
     def __init__(self, items: Iterable[T], *, is_ordered: bool) -> None:
-        """Create a row. If `is_ordered` is true, `draw` keeps the items in their given order."""
+        """Store the distinct `items`. If `is_ordered` is true, `draw` keeps their given order."""
         self._is_ordered = is_ordered
         self._uses: dict[T, int] = {}
         """The number of instances that share each item."""
@@ -61,7 +61,10 @@ class Row(Generic[T]):
         return iter(self._items)
 
     def draw(self, count: int, rng: Random) -> list[T]:
-        """Return up to `count` items and, unless the row is ordered, advance the rotation."""
+        """Return up to `count` records for one response.
+
+        Unless the order is fixed, successive calls rotate through the records.
+        """
         items, at = self._items, self._at
         if self._is_ordered or not items:
             return items[:count]
@@ -104,7 +107,7 @@ class Location(NamedTuple):
 
 
 class _RowBuild(NamedTuple):
-    """The state of a row that is being built incrementally."""
+    """The state of a service's DNS records while they are being encoded in the background."""
 
     changes: list[tuple[ServiceAnswer, bool]]
     """Instances added (True) or removed (False) since the build started."""
@@ -136,7 +139,7 @@ class ServicePool:
 
     @classmethod
     def of(cls, instances: Iterable[ServiceAnswer], rng: Random | None) -> "ServicePool":
-        """Return a complete pool of `instances`. If `rng` is None, their order is preserved."""
+        """Return a pool of `instances`. If `rng` is None, responses preserve their order."""
         return cls(rng, dict(enumerate(instances)))
 
     def __len__(self) -> int:
@@ -152,9 +155,10 @@ class ServicePool:
         return tuple(self._instances.values())
 
     def has_row(self, encoding: Encoding[T]) -> bool:
-        """Return True if `row` can be called directly, without awaiting `make_row` first.
+        """Return True if `row` can return the DNS records without blocking the event loop.
 
-        That is the case if the records are cached, or if the pool is small or not reused.
+        That is assumed if the records are cached, or if the pool is small or not reused. Otherwise,
+        await `make_row` first.
         """
         return (
             not self.is_lasting or len(self._instances) <= DIRECT_MAX or encoding.key in self._rows

@@ -138,10 +138,10 @@ class Recursors:
             task.cancel()
 
     async def forward(self, pending: Forward) -> bytes | None:
-        """Forward a query and return the first usable response, or None if there is none.
+        """Forward a query to the recursors, and return the first usable response or None.
 
-        The response gets the client's query ID. If it exceeds the client's size limit, its records
-        are removed and TC is set.
+        Only NOERROR and NXDOMAIN responses are usable. The response gets the client's query ID. If
+        it exceeds the client's size limit, its records are removed and TC is set.
         """
         if (question := pending.query.question.lower()) in self._loop_probes:
             self._loop_probes[question] = True
@@ -392,10 +392,10 @@ def truncated(packet: bytes, question: bytes) -> bytes:
 
 
 def addresses_untrusted(packet: bytes, question: bytes) -> list[Record]:
-    """Return the A, AAAA and CNAME records of the answer section.
+    """Return the A, AAAA and CNAME records among a response's first `RECORDS_MAX` answers.
 
     Raises:
-        ReplyError: The response is malformed.
+        ReplyError: One of those answer records is malformed.
     """
     # Imported lazily because it is slow to load.
     from dnslib.buffer import BufferError as CutError

@@ -139,7 +139,10 @@ class Responder:
         return self._respond(packet, now_utc, client, self._by_tcp)
 
     def slip(self, packet: bytes) -> bytes | None:
-        """Return an empty TC response that prompts a retry over TCP, or None if invalid."""
+        """Return an empty truncated response, which makes a rate-limited client retry over TCP.
+
+        Return None if `packet` is not a valid query.
+        """
         self._counters.udp_queries += 1
         try:
             query = decode_query_untrusted(packet)

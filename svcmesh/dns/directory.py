@@ -49,7 +49,7 @@ _ToAnswer = Callable[[ServiceRow], ServiceAnswer | None]
 
 
 class _TrackedPool:
-    """A service pool that is kept in sync with the catalog, with the rows not yet loaded."""
+    """A service's DNS instances, loaded incrementally and kept in sync with the catalog."""
 
     def __init__(self, rows: Collection[ServiceRow], answer: _ToAnswer, rng: Random) -> None:
         self._answer = answer
@@ -214,7 +214,11 @@ class CatalogDirectory:
         return next(map(self._node_answer, nodes), None)
 
     def service(self, name: str, tag: str | None) -> ServicePool | PendingLookup[ServicePool]:
-        """Return the pool of a service's healthy instances, filtered by `tag` if given."""
+        """Return the instances of a service to serve by DNS, filtered by `tag` if given.
+
+        Critical instances and those denied by ACLs are excluded, as are all that are not passing if
+        `only_passing` is set. A large service returns a `PendingLookup` while it loads.
+        """
         key = name.lower()
         if not self._view.service_rows(key):
             return self._empty_pool
@@ -256,14 +260,14 @@ class CatalogDirectory:
         return self._queries.look_up(name, datacenter, client)
 
     def services_by_address(self, address: str) -> tuple[ServiceAnswer, ...]:
-        """Return the instances with this service address, regardless of their health."""
+        """Return the instances with this service address that ACLs allow, regardless of health."""
         return tuple(
             weighted_answer(row, self._node_answer(row.node), row.record.weight_passing)
             for row in filter(self._may_read, self._view.services_by_address(address))
         )
 
     def servers(self) -> tuple[ServerAnswer, ...]:
-        """Return the live server agents, which are the passing instances of `consul`."""
+        """Return the live server agents: the passing instances of `consul` that ACLs allow."""
         return tuple(
             ServerAnswer(row.node.name, row.node.body.address)
             for row in filter(self._may_read, self._view.service(SERVER_SERVICE))

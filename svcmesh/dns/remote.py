@@ -151,9 +151,10 @@ class RemoteNames:
     def service(
         self, datacenter: str, name: str, tag: str | None, token: str = ""
     ) -> ServicePool | RemoteLookupFailure | PendingLookup[ServicePool]:
-        """Return the healthy instances of a service in another datacenter.
+        """Return the healthy instances of a service in another datacenter, from the cache.
 
-        `token` overrides the agent's default ACL token, for callers other than the DNS server.
+        If the result is not cached, return a `PendingLookup` that fetches it. A recent failure is
+        returned as a `RemoteLookupFailure`. `token` overrides the ACL token that DNS lookups use.
         """
         tag = None if tag is None else tag.lower()
         key = _Name(datacenter.lower(), SERVICE, name.lower(), tag, token)

@@ -32,7 +32,7 @@ NAME_LENGTH_MAX: Final = 255
 
 
 class RemoteDnsEndpoint:
-    """Serves DNS lookups from other datacenters. `rng` samples services that are too large."""
+    """Serves DNS lookups from other datacenters. `rng` picks the instances of a large service."""
 
     def __init__(
         self,

@@ -30,7 +30,10 @@ class ExternalSource(Protocol):
         """Return the transport to use instead of `remote` for lookups in other datacenters."""
 
     def wrap_directory(self, local: CatalogDirectory, token: Callable[[], str]) -> Directory:
-        """Return the directory to use instead of `local`, which sends `token` with its requests."""
+        """Return the directory to use instead of `local`.
+
+        `token` returns the ACL token that the new directory sends with its requests.
+        """
 
     def listen(self, on_change: Callable[[], None]) -> None:
         """Call `on_change` whenever cached results must be discarded."""
