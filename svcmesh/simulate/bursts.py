@@ -21,7 +21,7 @@ BURST_MIN: Final = 4096
 
 
 def expect_bursts(network: SimulatedNetwork, kind: type[object]) -> None:
-    """Enable grouping by receiver for bursts of datagrams of type `kind`.
+    """Speed up the simulation of bursts of `kind` datagrams by delivering them per receiver.
 
     Handling such a datagram must affect only its receiver. Call this before scheduling anything.
     """
@@ -30,7 +30,7 @@ def expect_bursts(network: SimulatedNetwork, kind: type[object]) -> None:
 
 
 def _arrange(network: SimulatedNetwork, kind: type[object], due: list[Posting]) -> list[Posting]:
-    """Group each consecutive run of `kind` datagrams in a busy slot by receiver."""
+    """Reorder the callbacks of a busy time slot, grouping `kind` datagrams by receiver."""
     if len(due) < BURST_MIN or network.latency_s_min < SLOT_S:
         return due
     arranged: list[Posting] = []

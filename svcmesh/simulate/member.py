@@ -1,7 +1,7 @@
 """A simulated gossip member: a driver for `gossip.serf.Serf` that replaces the asyncio one.
 
 Datagrams carry the real encoded messages, along with the decoded form where that saves decoding.
-Stream messages and tenant messages are passed by reference.
+Stream messages and the messages of other components (`Tenant`) are passed by reference.
 """
 
 from collections.abc import Callable, Iterable, Mapping, Sequence
@@ -62,7 +62,7 @@ class Tenant(Protocol):
         """Stop the component when the member's process ends."""
 
     def receive(self, message: Any) -> None:  # noqa: ANN401  # as another tenant sent it
-        """Handle a direct message from another member's tenant."""
+        """Handle a direct message from the same component on another member."""
 
 
 class SimulatedMember:
@@ -237,10 +237,10 @@ class SimulatedMember:
             self._process.service_s = service_s
 
     def send_direct(self, to: Sequence[Address], message: object, *, size_bytes: int) -> None:
-        """Send a message of `size_bytes` to the tenants of the members at `to`.
+        """Send a message of `size_bytes` to the catalog replica or other `Tenant` at each address.
 
         Like `gossip.driver.payloads`, this uses a datagram if the message fits, and a stream
-        otherwise.
+        otherwise. While the member is blocked, datagrams are delayed and stream messages are lost.
         """
         if size_bytes > DATAGRAM_BYTES_MAX:
             for target in to if self._unsent is None else ():
@@ -258,7 +258,7 @@ class SimulatedMember:
             self._world.sent_bytes += len(to) * (1 + size_bytes)
 
     def take_turn(self, action: Callable[..., None], *arguments: object) -> None:
-        """Run a tenant's timer callback as soon as the process is free."""
+        """Run a `Tenant` component's timer callback as soon as the simulated process is free."""
         assert self._process is not None
         self._process.turn(action, *arguments)
 

@@ -88,7 +88,7 @@ class SimulatedNetwork:
         return process
 
     def detach(self, endpoint: Endpoint, *, host_too: bool = False) -> None:
-        """Stop the endpoint's process. Datagrams to it are lost and connections are refused.
+        """Stop the endpoint's process, so that its host refuses datagrams and connections.
 
         With `host_too`, the host is down as well and does not respond at all.
         """

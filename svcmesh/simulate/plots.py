@@ -21,7 +21,7 @@ def render_charts(runs: Sequence[Run]) -> dict[str, str]:
 
 
 def convergence(runs: Sequence[Run]) -> Chart:
-    """Return a chart of the percentage of correct membership views over time."""
+    """Return a chart of the share of correct membership views over time, for up to six runs."""
     lines = [
         Line(
             f"seed {run.seed}",
@@ -79,7 +79,7 @@ def false_positives(runs: Sequence[Run]) -> Chart:
 
 
 def traffic(runs: Sequence[Run]) -> Chart:
-    """Return a chart of the datagrams sent per member per second, over time."""
+    """Return a chart of the datagrams sent per member per second, for up to six runs."""
     return Chart(
         f"{runs[0].scenario.name}: datagrams sent per member",
         "seconds",
@@ -96,7 +96,7 @@ def traffic(runs: Sequence[Run]) -> Chart:
 
 
 def events(runs: Sequence[Run]) -> Chart:
-    """Return a chart of the percentage of members that user events have reached over time."""
+    """Return a chart of the percentage of members reached over time by up to five user events."""
     lines = [
         Line(
             f"seed {run.seed}, {rumor.name}" if len(runs) > 1 else rumor.name,

@@ -39,7 +39,7 @@ class SimulatedPool:
         self.observers: list[Observer] = []
         """Callbacks that receive every event as it occurs."""
         self.equip: Callable[[SimulatedMember], None] = lambda _member: None
-        """Called with each new member before it starts, to attach a tenant."""
+        """Called with each new member before it starts, for example to attach a catalog replica."""
         self._config = config or GossipConfig()
 
     def new_rng(self) -> Random:

@@ -106,7 +106,7 @@ class Process:
             self.queue = deque()
 
     def release(self) -> None:
-        """Resume a held or blocked process and start handling its queue."""
+        """Resume a paused or blocked process and start handling its queue."""
         self._is_held = self._is_blocked = False
         self._busy_until = self._clock.now
         self._drain()

@@ -211,7 +211,7 @@ class SimulatedCatalog:
         return [host for host in self.replicas.values() if host.member.is_running]
 
     def agree(self) -> bool:
-        """Return whether all running replicas have the same fingerprint."""
+        """Return whether the catalogs of all running replicas have the same hash."""
         return len({host.replica.fingerprint for host in self.running()}) <= 1
 
     def _equip(self, member: SimulatedMember) -> None:

@@ -70,9 +70,9 @@ class RunSummary:
     false_positives: int
     false_at_healthy: int
     first_detection: Latency
-    """Time from the start of an outage until the first member reported it."""
+    """Time from the start of an outage until the first healthy member reported it."""
     full_dissemination: Latency
-    """Time from the start of an outage until the last member reported it."""
+    """Time from the start of an outage until all healthy members had reported it."""
     converged_after_s: tuple[float | None, ...]
     """Per run, the time from the last fault until convergence; None if it never converged."""
     events: Latency

@@ -116,7 +116,10 @@ class Fault:
     """A number of random members (int), a fraction of them (float), or a list of names."""
     choose_again: bool = False
     within_s: float = 0.0
-    """The fault hits each member at a random time within this many seconds."""
+    """The fault hits each member at a random time within this many seconds.
+
+    A partition ignores this and starts at once.
+    """
     service_s: float = 0.0
     """Processing time per message, for `slow`."""
     link: Link | None = None

@@ -1,7 +1,7 @@
-"""Sharing of catalog logs between simulated replicas, to save memory and time.
+"""Sharing of stored catalog records between simulated replicas, to save memory and time.
 
-Thousands of replicas apply the same pages in a few different orders. The first replica to apply a
-page to a given log state does the real work, and the others reuse the resulting log.
+Thousands of replicas apply the same pages of records in a few different orders. The first replica
+to apply a page to a node's records (a `Log`) does the real work, and the others reuse the result.
 """
 
 from collections.abc import Callable
@@ -20,7 +20,10 @@ STEPS_MAX: Final = 8192
 
 
 class PageStep(NamedTuple):
-    """The cached result of applying a page to a log. It keeps both alive, so `id` is stable."""
+    """The cached result of applying a page of catalog records to one node's stored records.
+
+    It references both inputs, so that their `id` values stay valid as cache keys.
+    """
 
     before: Log
     page: Page
@@ -34,9 +37,9 @@ Steps = BoundedDict[tuple[int, int], PageStep]
 
 
 class SharedStore(NodeRecordStore):
-    """A node record store that shares its logs with other simulated replicas.
+    """A node record store that shares each node's records with other simulated replicas.
 
-    Invariant: a shared log is never modified, except that expired tombstones are purged for all
+    Invariant: a shared `Log` is never modified, except that expired tombstones are purged for all
     replicas at once.
     """
 

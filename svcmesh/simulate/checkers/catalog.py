@@ -32,7 +32,7 @@ def check(catalog: SimulatedCatalog, within_s: float | None) -> list[str]:
 def shows_what_was_written(catalog: SimulatedCatalog) -> bool:
     """Return whether the catalog has exactly the registered services of each running host.
 
-    Only one replica is checked; it represents all replicas with the same fingerprint.
+    Only one replica is checked; it represents all replicas with the same catalog hash.
     """
     running = catalog.running()
     return not running or all(

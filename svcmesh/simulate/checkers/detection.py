@@ -4,9 +4,9 @@ from svcmesh.simulate.recorder import Recorder
 
 
 def check(record: Recorder, within_s: float | None) -> list[str]:
-    """Return a violation for each crash that some healthy member missed for `within_s`.
+    """Return a violation for each crash that some healthy member did not detect in `within_s`.
 
-    Shorter outages are ignored. None disables the check.
+    Outages shorter than `within_s` are ignored. None disables the check.
     """
     if within_s is None:
         return []
