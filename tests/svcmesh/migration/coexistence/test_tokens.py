@@ -28,6 +28,8 @@ class ConsulAccess:
 
     def __init__(self) -> None:
         self.is_up = True
+        self.grants: dict[str, object] = {}
+        """Additional fields of the token."""
 
     async def answer(self, request: FakeRequest) -> FakeResponse:
         """Respond as in recordings of Consul."""
@@ -38,7 +40,7 @@ class ConsulAccess:
         if request.method == "GET":
             ends = datetime.fromtimestamp(time.time() + 3600, UTC).isoformat()
             token = {"AccessorID": "a1", "SecretID": "good", "Policies": [], "ExpirationTime": ends}
-            return FakeResponse(json.dumps(token).encode())
+            return FakeResponse(json.dumps(token | self.grants).encode())
         found = [
             {**one, "Allow": one["Segment"] == "n1" and one["Access"] == "read"}
             for one in json.loads(request.body)
@@ -97,6 +99,18 @@ def test_token_and_decisions_are_cached() -> None:
             "/v1/internal/acl/authorize",
         ]
         assert (await tokens.find("good")) is tokens.known("good")
+
+    run(test)
+
+
+def test_consul_decides_for_a_token_with_only_a_templated_policy() -> None:
+    async def test(
+        tokens: ConsulTokens, access: ConsulAccess, _: FakeConsul, __: FakeTracker
+    ) -> None:
+        use = {"TemplateName": "builtin/node", "TemplateVariables": {"Name": "n1"}}
+        access.grants = {"TemplatedPolicies": [use]}
+        authorizer = await authorizer_of(tokens)
+        assert [await reads(authorizer, name) for name in ("n1", "n2")] == [True, False]
 
     run(test)
 
