@@ -71,12 +71,16 @@ class ClientConnection(Protocol):
 
 @lru_cache(maxsize=256)
 def accepts_gzip(accept_encoding: str) -> bool:
-    """Return whether an Accept-Encoding header value allows gzip."""
-    for offer in accept_encoding.split(","):
+    """Return whether an Accept-Encoding header value allows gzip. `gzip` overrides `*`."""
+    accepts_any = False
+    for offer in accept_encoding.lower().split(","):
         coding, _, weight = offer.partition(";")
-        if coding.strip().lower() in ("gzip", "*"):
-            return weight.replace(" ", "") not in ("q=0", "q=0.0", "q=0.00", "q=0.000")
-    return False
+        is_accepted = weight.replace(" ", "") not in ("q=0", "q=0.0", "q=0.00", "q=0.000")
+        if coding.strip() == "gzip":
+            return is_accepted
+        if coding.strip() == "*":
+            accepts_any = is_accepted
+    return accepts_any
 
 
 class Request(Struct, eq=False):

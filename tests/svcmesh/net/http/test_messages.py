@@ -11,6 +11,7 @@ from svcmesh.net.http.messages import (
     DeferredResponse,
     HandlerResult,
     Response,
+    accepts_gzip,
     redact_target,
     without_token,
 )
@@ -86,3 +87,18 @@ def test_failed_deferred_response_leaves_no_reference_cycle(is_awaited: bool) ->
         assert gc.collect() == 0
 
     asyncio.run(main())
+
+
+@pytest.mark.parametrize(
+    ("header", "expected"),
+    [
+        ("*, gzip;q=0", False),
+        ("gzip;q=0, *", False),
+        ("*;q=0, GZIP", True),
+        ("br, *;q=0.5", True),
+        ("br, *;q=0", False),
+        ("", False),
+    ],
+)
+def test_explicit_gzip_entry_overrides_the_wildcard(header: str, expected: bool) -> None:
+    assert accepts_gzip(header) is expected
