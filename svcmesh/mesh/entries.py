@@ -2,7 +2,8 @@
 
 A `service-intentions` entry is stored as the individual intentions of its destination, which the
 intentions API can change too. A `ConfigEntry` beside them, the header, holds the rest of the entry:
-its `Meta` and the order of its sources. Intentions that were never written as an entry have none.
+its `Meta` and the order of its sources. Intentions that were never written as an entry have none
+until one of them is removed.
 """
 
 from typing import Any, Final
@@ -66,11 +67,19 @@ def entry_keys(table: MeshTable, kind: str, name: str) -> list[Key]:
     return [*map(key_of, intentions), *map(key_of, table.entry_spellings(kind, name))]
 
 
-def intention_keys(table: MeshTable, intention: Intention) -> list[Key]:
-    """Return the keys to delete in order to remove an intention. The last one takes the header."""
-    if len(intentions_to(table, intention.destination)) == 1:
-        return entry_keys(table, INTENTIONS, intention.destination)
-    return [key_of(intention)]
+def source_removal(table: MeshTable, intention: Intention) -> tuple[list[Record], list[Key]]:
+    """Return the records to write and the keys to delete to take `intention` out of its entry.
+
+    The header is written, which raises the entry's modify index, or deleted with the last source.
+    """
+    entry = entry_json(table, INTENTIONS, intention.destination)
+    if entry is None or len(entry["Sources"]) == 1:
+        return [], entry_keys(table, INTENTIONS, intention.destination)
+    order = [one["Name"].lower() for one in entry["Sources"] if one["Name"] != intention.source]
+    before = table.entry(INTENTIONS, intention.destination)
+    name = entry["Name"] if before is None else before.name
+    header = ConfigEntry(INTENTIONS, name, {ORDER: order, "Meta": entry.get("Meta", {})})
+    return [header], [key_of(intention)]
 
 
 def intentions_to(table: MeshTable, destination: str) -> list[Intention]:

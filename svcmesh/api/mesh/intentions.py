@@ -20,8 +20,8 @@ from svcmesh.lib.filters.schema import Number, Schema, Text, ValueMap
 from svcmesh.lib.golang.formats import format_rfc3339_ns
 from svcmesh.lib.golang.json_fields import JsonFields
 from svcmesh.lib.loop.time_slicing import collect
-from svcmesh.mesh.entries import intention_keys
-from svcmesh.mesh.records import Intention
+from svcmesh.mesh.entries import source_removal
+from svcmesh.mesh.records import Intention, key_of
 from svcmesh.mesh.table import MeshTable
 from svcmesh.net.http.bodies import read_fields
 from svcmesh.net.http.lists import Rows
@@ -31,6 +31,8 @@ from svcmesh.services.definitions.config_entries import ALL, check_intention, re
 
 PATH: Final = "/v1/connect/intentions"
 FAILED: Final = "Bad request: Failed to decode request body"
+REMOVAL_ATTEMPTS_MAX: Final = 100
+"""Concurrent removals from one destination conflict on its header, and one wins each round."""
 
 _FILTERED: Final[Schema] = {
     "ID": Text(lambda intention: intention.id),
@@ -102,7 +104,10 @@ async def update(call: Call) -> Response:
     _require_write(call, given)
     changed = replace(given, id=id_, created_ns_utc=before.created_ns_utc)
     _reject_duplicate(table, changed)
-    await records.put(call, table, changed)
+    if changed.destination.lower() == before.destination.lower():
+        await records.put(call, table, changed)
+    else:
+        await _remove_source(call, table, before, moved=changed)
     return await json_response(call, {"ID": id_})
 
 
@@ -234,10 +239,26 @@ async def _read(call: Call, *, source: str = "", destination: str = "") -> Inten
 
 async def _delete(call: Call, table: MeshTable, intention: Intention) -> Response:
     _require_write(call, intention)
-    keys = intention_keys(table, intention)
-    if not await records.write(call, [], keys, keys, table):
-        raise ApiError(500, records.CHANGED)
+    await _remove_source(call, table, intention)
     return await json_response(call, True)
+
+
+async def _remove_source(
+    call: Call, table: MeshTable, intention: Intention, *, moved: Intention | None = None
+) -> None:
+    """Delete `intention`, or replace it with `moved`, which has a different destination."""
+    for _ in range(REMOVAL_ATTEMPTS_MAX):
+        written, deleted = source_removal(table, intention)
+        guarded = [*deleted, *map(key_of, written)]
+        if moved is not None:
+            written.append(moved)
+            deleted.remove(key_of(moved))
+        if await records.write(call, written, deleted, guarded, table):
+            return
+        table = await records.read(call)
+        if table.intention(intention.id) != intention:
+            break
+    raise ApiError(500, records.CHANGED)
 
 
 def _reject_duplicate(table: MeshTable, intention: Intention) -> None:

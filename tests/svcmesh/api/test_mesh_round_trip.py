@@ -1,5 +1,6 @@
 """Config entries, intentions and CA configurations are read back as they were written."""
 
+import asyncio
 import string
 from random import Random
 from typing import Any
@@ -166,6 +167,43 @@ async def test_entry_meta_lasts_as_long_as_the_entry_has_intentions(client: Clie
     assert (await client.get(path)).json["Meta"] == {"a": "b"}
     for source in ("web", "api"):
         await client.call("DELETE", f"{EXACT}?source={source}&destination=db")
+    assert (await client.get("/v1/config/service-intentions")).json == []
+
+
+@pytest.mark.parametrize("is_moved", [False, True])
+@pytest.mark.parametrize("as_entry", [False, True])
+async def test_removing_a_source_fails_a_pending_cas(
+    client: Client, as_entry: bool, is_moved: bool
+) -> None:
+    path, names = "/v1/config/service-intentions/db", ["web", "api", "zeta"]
+    sources = [{"Name": name, "Action": "allow"} for name in names]
+    entry = {"Kind": "service-intentions", "Name": "db", "Sources": sources}
+    for name in names:
+        await client.put(f"{EXACT}?source={name}&destination=db", json={"Action": "allow"})
+    if as_entry:
+        await client.put("/v1/config", json=entry | {"Meta": {"a": "b"}})
+    before = (await client.get(path)).json
+    if is_moved:
+        listed = (await client.get("/v1/connect/intentions")).json
+        (id_,) = (one["ID"] for one in listed if one["SourceName"] == "api")
+        body = {"SourceName": "api", "DestinationName": "cache", "Action": "allow"}
+        assert (await client.put(f"/v1/connect/intentions/{id_}", json=body)).status == 200
+        assert (await client.get(f"{EXACT}?source=api&destination=cache")).status == 200
+    else:
+        await client.call("DELETE", f"{EXACT}?source=api&destination=db")
+    assert (await client.put(f"/v1/config?cas={before['ModifyIndex']}", json=entry)).json is False
+    after = (await client.get(path)).json
+    assert after["ModifyIndex"] > before["ModifyIndex"]
+    remaining = [one for one in before["Sources"] if one["Name"] != "api"]
+    assert significant(after) == significant(before) | {"Sources": remaining}
+
+
+async def test_sources_can_be_deleted_concurrently(client: Client) -> None:
+    paths = [f"{EXACT}?source={name}&destination=db" for name in NAMES]
+    for path in paths:
+        await client.put(path, json={"Action": "allow"})
+    answers = await asyncio.gather(*(client.call("DELETE", path) for path in paths))
+    assert {answer.status for answer in answers} == {200}
     assert (await client.get("/v1/config/service-intentions")).json == []
 
 
