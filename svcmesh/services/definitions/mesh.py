@@ -79,6 +79,13 @@ def with_role(record: ServiceRecord, fields: JsonFields, *, is_native: bool) -> 
     return record
 
 
+def exposes_checks(record: ServiceRecord) -> bool:
+    """Return whether `record` is a proxy that sets `Expose.Checks`."""
+    if not isinstance(record, MeshServiceRecord) or not record.proxy:
+        return False
+    return bool(orjson.loads(record.proxy)["Expose"].get("Checks"))
+
+
 def sidecar_body(record: ServiceRecord, given: Mapping[str, Any], *, port: int) -> dict[str, Any]:
     """Build the registration body for a service's sidecar proxy, filling in defaults.
 

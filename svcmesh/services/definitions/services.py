@@ -26,6 +26,7 @@ from svcmesh.services.definitions.check_parsing import (
 from svcmesh.services.definitions.checks import CheckDefinition
 from svcmesh.services.definitions.mesh import (
     SIDECAR_DECODE_OPTIONS,
+    exposes_checks,
     read_connect,
     sidecar_body,
     with_listening_defaults,
@@ -145,6 +146,8 @@ def parse_service_definition(
     # Persisted definitions were validated when they were registered.
     if strict and (problem := check_metadata(record.meta)):
         raise limit_exceeded("meta", fields.error(f"Invalid Service Meta: {problem}"))
+    if (strict or lossless) and exposes_checks(record):
+        raise fields.error("Proxy.Expose.Checks: not supported; list each path in Expose.Paths")
     if problem := _weights_problem(record) or service_problem(record):
         raise fields.error(problem)
     if len(given) > CHECKS_MAX:

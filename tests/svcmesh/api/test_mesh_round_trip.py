@@ -8,6 +8,7 @@ from urllib.parse import quote
 
 import pytest
 
+from svcmesh.services.definitions.services import parse_service_definition
 from tests.svcmesh.api.client import Client
 from tests.svcmesh.api.fakes import FakeAgent
 
@@ -142,6 +143,17 @@ async def test_unsupported_field_is_rejected_by_name(
     answer = await client.put("/v1/config", json=entry)
     assert (answer.status, answer.text.partition(":")[0]) == (400, name)
     assert "not supported" in answer.text
+
+
+async def test_expose_checks_is_rejected_unless_already_persisted(client: Client) -> None:
+    proxy = {"DestinationServiceName": "web", "Expose": {"Checks": True}}
+    alone = {"Kind": "connect-proxy", "Name": "side", "Port": 81, "Proxy": proxy}
+    nested = {"Name": "web", "Port": 80, "Connect": {"SidecarService": {"Proxy": proxy}}}
+    for body in (alone, nested):
+        answer = await client.put("/v1/agent/service/register", json=body)
+        assert (answer.status, "Proxy.Expose.Checks: not supported" in answer.text) == (400, True)
+    assert (await client.get("/v1/agent/services")).json == {}
+    assert parse_service_definition(alone, where="saved", strict=False).id == "side"
 
 
 async def test_delete_with_cas_requires_the_current_index(client: Client) -> None:

@@ -110,7 +110,7 @@ PROXY = {
         "DestinationServiceName": "web",
         "LocalServicePort": 80,
         "Upstreams": [{"DestinationName": "db", "LocalBindPort": 99}],
-        "Expose": {"Checks": True},
+        "Expose": {"Paths": [{"Path": "/up", "LocalPathPort": 80, "ListenerPort": 98}]},
     },
 }
 
@@ -121,7 +121,7 @@ PROXY = {
         ("side", '{}Kind == "connect-proxy"'),
         ("side", "{}Proxy.DestinationServiceName == web"),
         ("side", "{}Proxy.LocalServicePort == 80"),
-        ("side", "{0}Proxy.Upstreams.DestinationName == db and {0}Proxy.Expose.Checks == true"),
+        ("side", "{0}Proxy.Upstreams.DestinationName == db and {0}Proxy.Expose.Checks == false"),
         ("native", "{}Connect.Native == true"),
     ],
 )
