@@ -20,8 +20,10 @@ class Resource(StrEnum):
     """Set by the `intentions` field of a service rule."""
     KEY = "key"
     KEYRING = "keyring"
+    MESH = "mesh"
     NODE = "node"
     OPERATOR = "operator"
+    PEERING = "peering"
     QUERY = "query"
     SERVICE = "service"
     SESSION = "session"
@@ -30,7 +32,9 @@ class Resource(StrEnum):
     """Enum's default hash is implemented in Python, which is slow on this hot path."""
 
 
-UNNAMED_RESOURCES: Final = frozenset({Resource.ACL, Resource.KEYRING, Resource.OPERATOR})
+OPERATOR_SUBSETS: Final = frozenset({Resource.MESH, Resource.PEERING})
+"""Resources to which the `operator` rule applies if a token has no rule for them."""
+UNNAMED_RESOURCES: Final = OPERATOR_SUBSETS | {Resource.ACL, Resource.KEYRING, Resource.OPERATOR}
 """Resources whose rules have no name, such as `operator = "read"`."""
 
 
@@ -121,7 +125,7 @@ class Authorizer:
         if resource is Resource.INTENTION:
             rule = self.matching_rule(Resource.SERVICE, name)
             return None if rule is None else _implied_intention_rule(rule)
-        return None
+        return self.matching_rule(Resource.OPERATOR) if resource in OPERATOR_SUBSETS else None
 
     def allows_tree(self, resource: Resource, access: AccessLevel, prefix: str) -> bool:
         """Return whether `access` is granted on every name that starts with `prefix`."""
@@ -235,6 +239,21 @@ class _Table:
             if length <= len(name) and (rule := self.prefixes.get(name[:length])) is not None:
                 return rule
         return None
+
+
+def to_wire_name(resource: Resource, name: str) -> tuple[Resource, str]:
+    """Encode `mesh` and `peering` as names under `operator`, for other agents and for files.
+
+    Earlier releases cannot decode these resources, and never look up a name under `operator`.
+    """
+    return (Resource.OPERATOR, resource.value) if resource in OPERATOR_SUBSETS else (resource, name)
+
+
+def from_wire_name(resource: Resource, name: str) -> tuple[Resource, str]:
+    """Reverse `to_wire_name`."""
+    if resource is Resource.OPERATOR and name in (Resource.MESH.value, Resource.PEERING.value):
+        return Resource(name), ""
+    return resource, name
 
 
 def _implied_intention_rule(rule: Rule) -> Rule:

@@ -19,6 +19,8 @@ from svcmesh.acl.authorizer import (
     RequiredPrefixAccess,
     Resource,
     Rule,
+    from_wire_name,
+    to_wire_name,
 )
 from svcmesh.errors import DecodeError
 from svcmesh.lib.golang.strings import quote
@@ -135,10 +137,11 @@ class Denials:
     def pack(self) -> list[Any]:
         """Serialize all denials as plain lists, for a file or another agent."""
         return [
-            [accessor, resource.value, access.name, stats.since_utc, stats.last_utc, stats.count,
-             [[name, stats.is_prefix]]]
+            [accessor, sent.value, access.name, stats.since_utc, stats.last_utc, stats.count,
+             [[sent_name, stats.is_prefix]]]
             for (accessor, resource, access), denial in self._denials.items()
             for name, stats in denial.names.items()
+            for sent, sent_name in [to_wire_name(resource, name)]
         ]  # fmt: skip
 
     def merge_untrusted(self, packed: object) -> None:
@@ -148,12 +151,13 @@ class Denials:
             DecodeError: `packed` is malformed.
         """
         rows: list[_Packed] = read_untrusted(packed, list[_Packed], "denials")
-        for accessor, resource, access, since, last, count, names in rows:
+        for accessor, sent, access, since, last, count, names in rows:
             if not 0 <= since <= last < UTC_END:
                 raise DecodeError("denials", "timestamp out of range")
-            denial = self._touch((accessor, resource, AccessLevel[access]))
             # Earlier releases put all names for one permission in a single row.
-            for number, (name, is_prefix) in enumerate(names):
+            for number, (sent_name, is_prefix) in enumerate(names):
+                resource, name = from_wire_name(sent, sent_name)
+                denial = self._touch((accessor, resource, AccessLevel[access]))
                 denial.add(name, DenialStats(is_prefix, since, last, 0 if number else count))
 
     def by_token(self) -> Mapping[str, list[tuple[Resource, AccessLevel, Denial]]]:

@@ -7,7 +7,7 @@ from typing import Final
 
 from msgspec import Struct
 
-from svcmesh.acl.authorizer import UNNAMED_RESOURCES, AccessLevel, Resource, Rule
+from svcmesh.acl.authorizer import OPERATOR_SUBSETS, UNNAMED_RESOURCES, AccessLevel, Resource, Rule
 from svcmesh.errors import SvcmeshError
 from svcmesh.lib.golang.json_fields import replace_lone_surrogates
 from svcmesh.lib.json_text import common_mistake
@@ -68,6 +68,10 @@ def parse_policy(text: str, *, policy: str = "") -> PolicyText:
             unknown.append(given)
             continue
         resource, is_prefix = _HEADS[head]
+        if resource in OPERATOR_SUBSETS and str(value).lower() not in ("deny", "read", "write"):
+            # Earlier releases stored any value here. Failing would disable the policy's tokens.
+            unknown.append(given)
+            continue
         if resource in UNNAMED_RESOURCES:
             if value not in (None, ""):
                 rules.append(Rule(resource, "", False, _access(value, head), policy))

@@ -15,8 +15,6 @@ IDENTITY: Final = re.compile(r"[a-z0-9]([a-z0-9_-]{0,254}[a-z0-9])?")
 PLACEHOLDER: Final = "{{.Name}}"
 """Stands for the variable in a template's rules."""
 
-_RESOURCES: Final = {resource.value: resource for resource in Resource}
-
 
 class Template(NamedTuple):
     """A named set of rules with at most one variable, `name`."""
@@ -52,21 +50,20 @@ class Template(NamedTuple):
         )
 
     def rules(self, variable: str, *, origin: str = "") -> tuple[Rule, ...]:
-        """Return the rules for `variable`, without those for resources that svcmesh lacks.
+        """Return the rules for `variable`.
 
         `origin` names the source of the rules in diagnostics.
         """
         origin = origin or f"templated policy {self.name} {variable}".rstrip()
         return tuple(
             Rule(
-                resource,
+                Resource(keyword.removesuffix("_prefix")),
                 (name or "").replace(PLACEHOLDER, variable),
                 keyword.endswith("_prefix"),
                 AccessLevel[access.upper()],
                 origin,
             )
             for keyword, name, access in self.grants
-            if (resource := _RESOURCES.get(keyword.removesuffix("_prefix"))) is not None
         )
 
     def render(self, variable: str = PLACEHOLDER) -> str:

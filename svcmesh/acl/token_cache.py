@@ -13,7 +13,14 @@ from typing import Final
 
 from msgspec import Struct
 
-from svcmesh.acl.authorizer import AccessLevel, Authorizer, Resource, Rule
+from svcmesh.acl.authorizer import (
+    AccessLevel,
+    Authorizer,
+    Resource,
+    Rule,
+    from_wire_name,
+    to_wire_name,
+)
 from svcmesh.acl.resolver import AclUnavailableError, ResolvedToken
 from svcmesh.errors import DecodeError, SvcmeshError
 from svcmesh.lib.loop.bounded_dict import BoundedDict
@@ -238,16 +245,18 @@ def unpack_rules_untrusted(packed: bytes) -> list[Rule]:
 
 
 def _to_wire(rule: Rule) -> Rule:
-    """Encode an intention rule as a rule for a service name that cannot exist.
+    """Encode a rule so that earlier releases do not treat the whole token as unknown.
 
-    Earlier releases cannot decode intention rules, and would treat the whole token as unknown.
+    An intention rule becomes a rule for a service name that cannot exist.
     """
     if rule.resource is not Resource.INTENTION:
-        return rule
+        resource, name = to_wire_name(rule.resource, rule.name)
+        return Rule(resource, name, rule.is_prefix, rule.access, rule.policy)
     return rule._replace(resource=Resource.SERVICE, name=INTENTIONS + rule.name)
 
 
 def _from_wire(rule: Rule) -> Rule:
     if rule.resource is not Resource.SERVICE or not rule.name.startswith(INTENTIONS):
-        return rule
+        resource, name = from_wire_name(rule.resource, rule.name)
+        return Rule(resource, name, rule.is_prefix, rule.access, rule.policy)
     return rule._replace(resource=Resource.INTENTION, name=rule.name.removeprefix(INTENTIONS))

@@ -28,7 +28,7 @@ FAILED: Final = "Bad request: Request decoding failed"
 
 
 def add_routes(endpoints: Endpoints) -> None:
-    permission = checked_by_handler(Resource.SERVICE, Resource.INTENTION, Resource.OPERATOR)
+    permission = checked_by_handler(Resource.SERVICE, Resource.INTENTION, Resource.MESH)
     add_at_leader = records.leader_routes(endpoints, permission)
     add_at_leader("PUT", PATH, put)
     add_at_leader("GET", f"{PATH}/", get)
@@ -117,7 +117,7 @@ def _to_read(kind: str, name: str) -> RequiredAccess:
 
 def _to_write(kind: str, name: str) -> RequiredAccess:
     if kind == PROXY:
-        return RequiredAccess(Resource.OPERATOR, AccessLevel.WRITE)
+        return RequiredAccess(Resource.MESH, AccessLevel.WRITE)
     resource = Resource.INTENTION if kind == INTENTIONS else Resource.SERVICE
     return RequiredAccess(resource, AccessLevel.WRITE, name)
 

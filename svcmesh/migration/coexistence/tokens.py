@@ -17,6 +17,7 @@ from msgspec import Struct
 
 from svcmesh.acl.authorizer import (
     EVERYTHING,
+    OPERATOR_SUBSETS,
     AccessLevel,
     Authorizer,
     Readable,
@@ -309,6 +310,10 @@ class ConsulTokens:
         ]
         try:
             status, result = await self._request("POST", AUTHORIZE, token.secret, body)
+            if status == 400 and needs[0].resource in OPERATOR_SUBSETS:
+                # This Consul release is too old to know the resource, and uses `operator` instead.
+                body = [query | {"Resource": Resource.OPERATOR.value} for query in body]
+                status, result = await self._request("POST", AUTHORIZE, token.secret, body)
             if status != 200:
                 return dict.fromkeys(needs, False)
             return {

@@ -53,7 +53,7 @@ def test_duplicate_json_keys_are_merged() -> None:
 
 
 def test_unknown_resources_are_accepted_and_reported() -> None:
-    found = parse_policy('cheese "a" { policy = "read" }\nmesh = "write"')
+    found = parse_policy('cheese "a" { policy = "read" }\nmesh = "all"')
     assert found.rules == ()
     assert found.unknown == ("cheese", "mesh")
 

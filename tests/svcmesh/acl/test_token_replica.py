@@ -455,7 +455,7 @@ def test_malformed_update_changes_nothing(answer: object) -> None:
 def test_token_with_rules_from_a_newer_release_is_not_resolved_locally() -> None:
     async def scenario() -> None:
         known = new_replica(GroupCommitter(DataDir(None)))
-        rules = [msgpack.packb([["mesh", "", False, 3, ""]]), pack_rules(())]
+        rules = [msgpack.packb([["cheese", "", False, 3, ""]]), pack_rules(())]
         tokens = [(hash_of(SECRET), "a", 0, 0), (hash_of(OTHER), "b", 1, 0)]
         await known.apply_untrusted(TokenUpdate((1, 1), True, rules, tokens, []).pack())
         with pytest.raises(AclUnavailableError):

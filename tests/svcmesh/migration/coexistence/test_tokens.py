@@ -41,6 +41,8 @@ class ConsulAccess:
             ends = datetime.fromtimestamp(time.time() + 3600, UTC).isoformat()
             token = {"AccessorID": "a1", "SecretID": "good", "Policies": [], "ExpirationTime": ends}
             return FakeResponse(json.dumps(token | self.grants).encode())
+        if b'"mesh"' in request.body:
+            return FakeResponse(b'Bad request: Invalid ACL resource requested: "mesh"', 400)
         found = [
             {**one, "Allow": one["Segment"] == "n1" and one["Access"] == "read"}
             for one in json.loads(request.body)
@@ -111,6 +113,16 @@ def test_consul_decides_for_a_token_with_only_a_templated_policy() -> None:
         access.grants = {"TemplatedPolicies": [use]}
         authorizer = await authorizer_of(tokens)
         assert [await reads(authorizer, name) for name in ("n1", "n2")] == [True, False]
+
+    run(test)
+
+
+def test_operator_is_checked_if_consul_does_not_know_mesh() -> None:
+    async def test(tokens: ConsulTokens, _: ConsulAccess, one: FakeConsul, __: FakeTracker) -> None:
+        authorizer = await authorizer_of(tokens)
+        assert not await decided(lambda: authorizer.allows(Resource.MESH, AccessLevel.WRITE))
+        asked = [json.loads(request.body)[0]["Resource"] for request in one.requests[1:]]
+        assert asked == ["mesh", "operator"]
 
     run(test)
 
