@@ -231,7 +231,7 @@ def _is_up(address: InterfaceAddress) -> bool:
 
 
 def _ordered(addresses: Addresses) -> Addresses:
-    """Sort addresses: default route first, then IPv4 before IPv6, then smaller networks first."""
+    """Sort addresses by preference: default route interface, then IPv4, then smaller network."""
     return sorted(
         addresses,
         key=lambda address: (

@@ -58,11 +58,13 @@ class Document(Struct, frozen=True):
 def read_documents(paths: Sequence[Path], forced: Format | None) -> Iterator[Document]:
     """Read and decode configuration files and directories in the given order.
 
-    A directory's files are read in name order, without recursion. If `forced` is set, it overrides
-    the format implied by each file's extension.
+    A directory's files are read in name order, without recursion. Those with an unknown extension
+    are yielded without content. If `forced` is set, it is the format of every file, whatever its
+    extension.
 
     Raises:
-        ConfigError: A file cannot be read or decoded. The message names the file.
+        ConfigError: A file cannot be read or decoded, or a file in `paths` has an unknown
+            extension. The message names the file.
     """
     for path in paths:
         if os.path.isdir(path):
@@ -115,7 +117,7 @@ def decode_entry(text: str) -> dict[str, object]:
 
 
 def _is_json(text: str) -> bool:
-    """Return whether the text begins with a brace, after any comments. HCL never does."""
+    """Return whether the text begins with `{`, after any comments, and is thus JSON, not HCL."""
     return re.match(r"(?:\s|(?:#|//)[^\r\n]*|/\*.*?\*/)*+\{", text, re.DOTALL) is not None
 
 

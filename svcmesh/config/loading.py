@@ -120,7 +120,11 @@ def merge(
     *,
     dev: bool,
 ) -> dict[str, Value]:
-    """Merge all sources over the defaults. Later values win, and lists are concatenated."""
+    """Merge the sources over the defaults, and return the values by setting path.
+
+    For single values, `fragments` override `flags`, which override `files`. Lists are concatenated
+    and maps are merged, in the order `flags`, `files`, `fragments`.
+    """
     values: dict[str, Value] = {s.path: s.default for s in SETTINGS if s.default is not None}
     lists = {path: value for path, value in flags.values.items() if BY_PATH[path].is_list}
     scalars = {path: value for path, value in flags.values.items() if path not in lists}
@@ -150,7 +154,7 @@ def _definitions(
     """Collect service and check definitions, keeping the last definition of each ID.
 
     If different services share an ID, both are kept and the later one gets a new ID. The same
-    applies to checks of different services.
+    applies to checks of different services. Each such case is reported in `warnings`.
     """
     services: dict[str, ServiceDefinition] = {}
     for source in sources:

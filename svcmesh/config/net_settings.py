@@ -78,5 +78,8 @@ def _profile(files: TlsFiles) -> TlsProfile:
 
 
 def _domains(config: AgentConfig) -> tuple[str, ...]:
-    """Return both DNS domains, so that certificates for Consul's default domain stay valid."""
+    """Return `domain` and, if it is set, `alt_domain`.
+
+    Using both keeps certificates that were issued for Consul's default domain valid.
+    """
     return tuple(filter(None, (config.domain, config.alt_domain)))

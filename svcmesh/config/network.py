@@ -84,8 +84,9 @@ def choose_advertise_address(
 ) -> str:
     """Return the advertise address: `given`, else `bind_addr`, else one detected on the host.
 
-    Detection applies to a wildcard `bind_addr`. It looks for the only private IPv4 address, or for
-    `::` the only public IPv6 address.
+    Detection applies to a wildcard `bind_addr`. For `::`, it looks for the only public IPv6
+    address. Otherwise it looks for the only private IPv4 address, or uses loopback if the host has
+    no other IPv4 address.
 
     Raises:
         ConfigError: `given` is a wildcard, or detection finds no address or several.
@@ -125,7 +126,10 @@ def tagged_addresses(tag: str, address: str) -> dict[str, str]:
 def choose_wan_addresses(
     bind: str, advertise: str, *, bind_addr: str, advertise_addr: str
 ) -> tuple[str, str]:
-    """Return the bind and advertise addresses for WAN gossip, defaulting to the LAN ones.
+    """Return the bind and advertise addresses for WAN gossip.
+
+    `bind` defaults to the LAN's `bind_addr`. `advertise` defaults to `bind` if that is set and not
+    a wildcard, and otherwise to the LAN's `advertise_addr`.
 
     Raises:
         ConfigError: `advertise` is `0.0.0.0` or `::`.
@@ -160,9 +164,10 @@ def resolve_ports(given: Mapping[str, int]) -> Ports:
 
 
 def check_listeners(*listeners: tuple[str, Sequence[str], int]) -> None:
-    """Check that no two listeners use the same TCP address and port, or Unix socket.
+    """Check that no two listeners have an identical TCP address and port, or Unix socket.
 
-    Each listener is given as `(name, addresses, port)`.
+    Each listener is given as `(name, addresses, port)`, and is skipped if its port is negative. A
+    wildcard address collides only with itself.
 
     Raises:
         ConfigError: Two listeners collide. The message names both.

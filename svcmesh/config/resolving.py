@@ -435,10 +435,10 @@ class Resolver:
         return ports
 
     def _check_wan(self, *, server: bool) -> None:
-        """Validate the WAN join settings on an agent that may not be in the WAN pool.
+        """Reject or warn about WAN join settings if this agent does not join the WAN pool.
 
-        `start_join_wan` is then an error. `retry_join_wan` is only a warning, because client agents
-        may share a configuration file with servers.
+        `server` is whether it joins. If not, `start_join_wan` is an error. `retry_join_wan` is only
+        a warning, because client agents may share a configuration file with servers.
         """
         reason = "only a server with ports.serf_wan joins the WAN pool"
         if self._values.texts("start_join_wan") and not server:

@@ -6,7 +6,11 @@ from svcmesh.config.settings.agent import AgentConfig
 
 
 def server_tls_gaps(config: AgentConfig) -> Iterator[str]:
-    """Yield a warning for each way in which a server with certificates fails to enforce TLS."""
+    """Yield a warning for each weak or ineffective RPC TLS setting.
+
+    This covers `auto_encrypt.allow_tls`, and servers that have a certificate and a CA but do not
+    verify their peers.
+    """
     rpc = config.tls.internal_rpc
     if config.tls.issues_certificates:
         if not (config.server and rpc.cert_file):

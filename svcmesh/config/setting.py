@@ -140,8 +140,9 @@ def setting(
 def group(cls: type, *, place: str = "") -> Any:  # noqa: ANN401 -- like `setting`
     """Declare a field that holds a nested group of settings, an instance of `cls`.
 
-    With `place`, the group's settings are declared again under that path prefix, as overrides for
-    one purpose (such as `tls.https`). The caller of `build` must supply their values.
+    `place` is a path prefix for a group that overrides general settings. For example,
+    `place="tls.https"` turns the `cert_file` of `cls` into the setting `tls.https.cert_file`. Such
+    settings have no defaults, so pass their effective values to `build` in `known`.
     """
     return field(metadata={_GROUP: cls, _PLACE: place})
 

@@ -267,7 +267,10 @@ class _FileReader:
             self.source.warnings.append(f"{where} is ignored: {error}")
 
     def _warn_about_token(self, raw: object, *, where: str) -> None:
-        """Warn that a definition's token is ignored, because configuration files are trusted."""
+        """Add a warning to `unused_tokens` for each ACL token in a service or check definition.
+
+        Outside coexistence mode such tokens are ignored, because configuration files are trusted.
+        """
         assert isinstance(raw, dict)
         for name, value in raw.items():
             key = name.lower()

@@ -28,7 +28,10 @@ Stamps = Mapping[Path, frozenset[Stamp]]
 
 
 def take_stamps(paths: Iterable[Path]) -> Stamps:
-    """Return the current stamps of files and directories. Blocks on disk I/O."""
+    """Return the inode, times and size of each file, or of the files in each directory.
+
+    Comparing two results reveals changes. This blocks on disk I/O.
+    """
     return {path: frozenset(map(_stamp, _files(path))) for path in paths}
 
 

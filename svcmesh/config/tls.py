@@ -38,7 +38,8 @@ def resolve_tls(values: TypedValues) -> dict[str, object]:
     """Return the TLS settings for RPC, HTTPS and xDS by path, with the general ones as fallback.
 
     Raises:
-        ConfigError: A required CA, certificate or key is not set, or a cipher is unknown.
+        ConfigError: A required CA, certificate or key is not set, a cipher is unknown, or
+            `auto_encrypt.tls` is set on a server.
     """
     if values.boolean("auto_encrypt.tls") and values.boolean("server"):
         raise ConfigError("auto_encrypt.tls can only be used on a client")

@@ -34,9 +34,9 @@ def validate_files(
     addresses_of_host: Callable[[], list[InterfaceAddress]] = host_addresses,
     host_name: Callable[[], str] = platform.node,
 ) -> ValidationReport:
-    """Validate configuration files and directories, collecting errors instead of raising.
+    """Validate configuration files and directories, collecting invalid settings in a report.
 
-    `before` is HCL that provides defaults for settings that the files omit.
+    `before` is HCL that is loaded before the files, to provide settings that they omit.
 
     Raises:
         ConfigError: A file cannot be read, or is neither JSON nor HCL.

@@ -93,12 +93,14 @@ def read_stream(stream: BinaryIO, limit: FileLimit, *, expected_bytes: int = 0) 
 
 
 def check_size(path: str | os.PathLike[str], limit: FileLimit) -> None:
-    """Check a file that a library will open by its path.
+    """Check the size of a file that a library, such as `ssl`, will open by its path.
 
-    A pipe is not checked, because reading it would leave nothing for the library.
+    Only a device is read to find its size. Other files are not opened, so a pipe or a file without
+    read permission passes.
 
     Raises:
-        OSError: The file cannot be read, or exceeds `limit`.
+        OSError: The path is missing or inaccessible, a device cannot be read, or the size exceeds
+            `limit`.
     """
     status = os.stat(path)
     if status.st_size > limit.bytes_max:

@@ -43,7 +43,10 @@ def _explain(error: json.JSONDecodeError) -> str:
 
 
 def common_mistake(error: json.JSONDecodeError) -> str | None:
-    """Describe a comment, trailing comma or wrong quote with its position; None for the rest."""
+    """Explain a JSON error caused by a comment, a trailing comma or a wrong quote character.
+
+    The message includes the line and column. Return None if the error has a different cause.
+    """
     text, at = error.doc, error.pos
     before, rest = text[:at].rstrip(), text[at:].lstrip()
     if not rest or error.msg.startswith("Invalid"):  # "Invalid" errors are inside strings.

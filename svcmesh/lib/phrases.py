@@ -21,7 +21,10 @@ def format_count(count: int, noun: str) -> str:
 
 
 def replace_unprintable(text: str, *, keep: str = "\n\t") -> str:
-    """Replace unprintable characters, such as control codes, with `?`, except those in `keep`."""
+    """Replace unprintable characters, such as control codes, with `?`.
+
+    Unicode spaces and the characters in `keep` are not replaced.
+    """
     if text.isprintable():
         return text
     # Keep Unicode spaces, which occur in ordinary text, such as before a colon in French.
@@ -29,7 +32,7 @@ def replace_unprintable(text: str, *, keep: str = "\n\t") -> str:
 
 
 def format_span(seconds: float) -> str:
-    """Format a duration in the largest unit of which it has at least two: `90 s`, `14 min`."""
+    """Format a duration in the largest unit that fits twice, or in seconds: `90 s`, `14 min`."""
     for unit_s, unit in ((86400, "d"), (3600, "h"), (60, "min")):
         if seconds >= 2 * unit_s:
             return f"{seconds // unit_s:.0f} {unit}"

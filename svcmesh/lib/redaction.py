@@ -17,10 +17,10 @@ _SECRET_PARAMETER: Final = re.compile(
 
 
 def redact_url(url: str) -> str:
-    """Mask the user name, the password and query parameters with names such as `token`.
+    """Mask a URL's user name and password, and the values of query parameters such as `token`.
 
     The URL may be malformed, typically because its password contains an unescaped `/` or `#`. In
-    that case, everything before the last `@` is masked.
+    that case, everything between the scheme and the last `@` is masked.
     """
     scheme = _SCHEME.match(url)
     assert scheme is not None

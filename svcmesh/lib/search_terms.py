@@ -26,7 +26,7 @@ class SearchTerm(Struct, frozen=True):
     text: str
     """The term in lowercase."""
     port: str = ""
-    """The term if it could be a port number, otherwise empty."""
+    """The term itself if it consists of digits and could thus be a port, otherwise empty."""
     address: str = ""
     """The normalized IP address or address prefix if the term could be one, otherwise empty."""
 
@@ -37,7 +37,7 @@ class SearchQuery(Struct, frozen=True):
     words: tuple[SearchTerm, ...]
     """The terms, with URLs and DNS names split up: `http://10.0.0.5:80/x` is a host and a port."""
     texts: tuple[str, ...]
-    """The lowercase words before that splitting, because KV keys and IDs can have any form."""
+    """The lowercase words of the query, not split up, for matching KV keys and IDs."""
 
 
 def parse_search_query(text: str, domains: Iterable[str] = ()) -> SearchQuery:

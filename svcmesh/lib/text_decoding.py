@@ -10,7 +10,8 @@ def decode_text(content: bytes, errors: str = "strict") -> str:
     UTF-8. `errors` is passed to `bytes.decode`.
 
     Raises:
-        UnicodeDecodeError: The content is neither UTF-8 nor UTF-16 with a BOM.
+        UnicodeDecodeError: `errors` is "strict", and the content is neither UTF-8 nor UTF-16 with a
+            BOM.
     """
     is_utf16 = content.startswith((BOM_UTF16_LE, BOM_UTF16_BE))
     return content.decode("utf-16" if is_utf16 else "utf-8-sig", errors)
@@ -22,10 +23,11 @@ def with_line_feeds(text: str) -> str:
 
 
 def decode_strictly(content: bytes) -> str:
-    """Decode a file like `decode_text`, with an error message for the file's author.
+    """Decode file content like `decode_text`, with an error message for the file's author.
 
     Raises:
-        ValueError: The file is in another encoding. The message names the first such line.
+        ValueError: The content is neither UTF-8 nor UTF-16 with a BOM. The message gives the number
+            of the first invalid line.
     """
     try:
         return decode_text(content)

@@ -24,7 +24,10 @@ class AffectedServices:
         self._on_mesh_change()
 
     def watch(self, service: str, on_change: Callable[[], None]) -> Callable[[], object]:
-        """Call `on_change` once, at the next change that may concern calls to a service."""
+        """Call `on_change` once, at the next mesh change that may affect connections to `service`.
+
+        Return a function that cancels the watch.
+        """
         return self._watches.watch((service.lower(), _ALL_SERVICES), on_change)
 
     def _on_mesh_change(self) -> None:

@@ -77,20 +77,21 @@ def parse_config(given: Mapping[str, Any], options: DecodeOptions = DecodeOption
 
 
 def written_config(authority: CertificateAuthority) -> dict[str, Any]:
-    """Return the configuration as it was last written, or else the settings in effect."""
+    """Return the CA configuration as last written, or the settings in effect if none was."""
     written: dict[str, Any] = json.loads(authority.config or "null")
     return dict(sorted(authority.settings.items())) if written is None else written
 
 
 def root_spec(authority: CertificateAuthority) -> RootSpec:
-    """Return how to generate the next root of `authority`."""
+    """Return the key type, key size and lifetime for the next root that `authority` generates."""
     return parse_config(json.loads(authority.config)).root if authority.config else RootSpec()
 
 
 def has_root_settings(packed_records: bytes) -> bool:
-    """Return whether mesh records contain a CA that generates its roots in a non-default way.
+    """Return whether encoded mesh records have a CA with a custom root key type, size or TTL.
 
-    A secondary datacenter's CA generates no roots. Malformed records are rejected when applied.
+    The CA of a secondary datacenter does not count, because it generates no roots. Return False for
+    malformed records.
     """
     try:
         return any(

@@ -81,7 +81,9 @@ def with_root(
     leaf_life_s: float,
     now_utc: float,
 ) -> CertificateAuthority:
-    """Return the CA rotated to a new root. Previous roots remain trusted.
+    """Return the CA rotated to a new root. Previous roots that have not expired remain trusted.
+
+    The CA is returned unchanged if `certificate` is already its active root.
 
     Args:
         authority: The current CA.
@@ -230,7 +232,7 @@ def certify_authority(
 def _names_of(
     uri: str, service: str, datacenter: str, domains: Iterable[str]
 ) -> x509.SubjectAlternativeName:
-    """Return the SPIFFE URI and the DNS names by which clients can address the service."""
+    """Return a leaf's SANs: its SPIFFE URI and, if `service` is a DNS label, its DNS names."""
     names: list[x509.GeneralName] = [x509.UniformResourceIdentifier(uri)]
     service, datacenter = service.lower(), datacenter.lower()
     if _LABEL.fullmatch(service):

@@ -21,7 +21,10 @@ FILE: Final = "mesh-seen"
 
 
 class ConnectionReports:
-    """Persists and reports local connection statistics; on a server, also collects all agents'."""
+    """Persists the connection statistics of local sidecars and reports them to the servers.
+
+    On a server, it also collects the reports of all agents.
+    """
 
     def __init__(self, servers: ServerSync, disk: GroupCommitter) -> None:
         """Load the statistics persisted by earlier runs."""

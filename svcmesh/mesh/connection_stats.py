@@ -89,7 +89,11 @@ class ConnectionStatsTable:
         return sorted(found, key=lambda row: row[0])
 
     def between(self, source: str, destination: str, *, since_s_utc: float) -> ConnectionStats:
-        """Return the total of the calls between two services, ignoring the case of their names."""
+        """Return the connection statistics from `source` to `destination`, matched in any case.
+
+        A pair whose latest connection was not after `since_s_utc` is left out. The counts of other
+        pairs include their earlier connections.
+        """
         total, wanted = ConnectionStats(), (source.lower(), destination.lower())
         for (caller, callee), one in self._pairs.items():
             if (caller.lower(), callee.lower()) == wanted and one.latest_s_utc > since_s_utc:

@@ -41,7 +41,11 @@ class _Proxy:
 
 
 class Drains:
-    """The open connections and lane generations of this host's proxies, by proxy ID."""
+    """Decides which filter chains (lanes) of local sidecars to drain, to cut off denied callers.
+
+    For each proxy ID, it tracks the callers with open connections, and each lane's generation: the
+    time of its last drain. Changing that makes Envoy close the lane's connections.
+    """
 
     def __init__(self, disk: GroupCommitter) -> None:
         self._file = WriteBehindFile(disk, FILE)
@@ -55,11 +59,15 @@ class Drains:
             proxy.reported_at.update(dict.fromkeys(callers, time.monotonic()))
 
     def watch(self, proxy_id: str, on_change: Callable[[], None]) -> Callable[[], object]:
-        """Call `on_change` once, when a new caller is reported. Return a function that cancels."""
+        """Call `on_change` once, when the proxy reports a new caller. Return a cancel function."""
         return self._watches.watch((proxy_id,), on_change)
 
     def note_open(self, proxy_id: str, caller: str, lane: str, *, opened_s_utc: float) -> None:
-        """Record that `caller` has a connection or a request open in `lane`."""
+        """Record that the service `caller` has a connection or request open on a sidecar.
+
+        `lane` is the filter chain that it uses. The report is ignored if that chain was drained
+        after `opened_s_utc`.
+        """
         proxy = self._proxy(proxy_id)
         if opened_s_utc < proxy.generations.get(lane, 0.0) <= time.time():
             return  # Envoy is already draining this connection.
@@ -70,7 +78,10 @@ class Drains:
             self._watches.fire((proxy_id,))
 
     def drain_denied(self, proxy_id: str, allows: Callable[[str], bool]) -> Generations:
-        """Drain the lanes that denied callers have open, and return all generations."""
+        """Drain the proxy's filter chains (lanes) that are in use by callers `allows` rejects.
+
+        Return the time of the last drain of each lane that has been drained.
+        """
         proxy, expired_at = self._proxy(proxy_id), time.monotonic() - OPEN_S
         for (caller, lane), reported_at in [*proxy.reported_at.items()]:
             if reported_at < expired_at:
@@ -81,7 +92,10 @@ class Drains:
         return proxy.generations
 
     def drain(self, proxy_id: str, lane: str) -> Generations:
-        """Drain `lane`, and return all generations."""
+        """Mark a proxy's filter chain `lane` for draining, so that Envoy closes its connections.
+
+        Return the time of the last drain of each lane that has been drained.
+        """
         proxy = self._proxy(proxy_id)
         proxy.generations = {**proxy.generations, lane: time.time()}
         self._is_unsaved.set()

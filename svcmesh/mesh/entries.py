@@ -139,9 +139,9 @@ def _intentions_json(
 
 
 def _is_orphaned(header: ConfigEntry, intentions: list[Intention]) -> bool:
-    """Return whether all intentions that were written with `header` have been deleted.
+    """Return whether a stored `service-intentions` entry has lost all its original intentions.
 
-    Concurrent deletions leave such a header behind, as do servers of earlier releases.
+    Concurrent deletions leave such a `header` behind, as do servers of earlier releases.
     """
     return bool(header.fields[ORDER]) and all(
         intention.create_index > header.modify_index for intention in intentions

@@ -59,7 +59,7 @@ class ServiceLeaf(Struct, frozen=True, array_like=True):
     """The secret ID of the ACL token that renews the certificate."""
     used_s_utc: int
     received_s_utc: int = 0
-    """When it arrived, by this host's clock; 0 if an earlier release stored it."""
+    """When the certificate arrived, by this host's clock; 0 if an earlier release stored it."""
 
     def __repr__(self) -> str:
         """Omit the key and token, because this text may be logged."""
@@ -67,16 +67,23 @@ class ServiceLeaf(Struct, frozen=True, array_like=True):
 
     @property
     def renew_s_utc(self) -> float:
-        """When to renew it, by this host's clock, which may differ from the signer's."""
+        """When to renew the certificate, by this host's clock rather than the signer's."""
         return self._after(RENEWED_AT)
 
     @property
     def expires_s_utc(self) -> float:
-        """When to stop serving it. Even on a host whose clock is ahead, renewal comes first."""
+        """When to stop serving the certificate, in Unix time.
+
+        This is its expiry, or later if this host's clock is so far ahead that renewal would not
+        come first.
+        """
         return max(self.leaf.ends_s_utc, self._after(2 * RENEWED_AT))
 
     def is_due(self, now_utc: float) -> bool:
-        """Return whether to renew it. If the clock was set back, its age is unknown."""
+        """Return whether the certificate is due for renewal.
+
+        Also True if the clock was set back to well before the certificate arrived.
+        """
         return not self.received_s_utc - RETRY_S <= now_utc < self.renew_s_utc
 
     def _after(self, share_of_life: float) -> float:
@@ -137,7 +144,8 @@ class LeafCertManager:
     async def find(self, service: str, token: str) -> ServiceLeaf:
         """Return a service's leaf certificate, requesting one if none is cached and valid.
 
-        The caller must have checked that `token` is allowed to obtain it.
+        The caller must have checked that the ACL token `token` is allowed to obtain it. The token
+        is also stored for later renewals.
 
         Raises:
             SvcmeshError: No server signed the certificate.

@@ -38,9 +38,9 @@ class Root(Struct, frozen=True, array_like=True):
     begins_s_utc: int
     ends_s_utc: int
     bridge: str = ""
-    """This root cross-signed by the previous one.
+    """This root, cross-signed by the previous root, in PEM format. Empty if there is none.
 
-    Sent with leaves, for peers that trust only that.
+    It is sent with leaf certificates, for peers that trust only the previous root.
     """
     is_ours: bool = True
     """Whether svcmesh generated this root.
@@ -119,7 +119,10 @@ class Intention(Struct, frozen=True, array_like=True, tag="intention"):
 
     @property
     def precedence(self) -> int:
-        """The highest precedence applies. Exact names outrank `*`, the destination's first."""
+        """The rank among matching intentions, of which the highest applies.
+
+        An exact name outranks `*`, and the destination counts more than the source.
+        """
         if self.destination == ALL:
             return 5 if self.source == ALL else 6
         return 8 if self.source == ALL else 9

@@ -76,8 +76,11 @@ class MeshReplica:
     async def use(self, service: str = "", token: str = "") -> MeshTable:
         """Return the mesh records, starting replication and waiting for them on first use.
 
+        `service` and `token` are unused, because the replica holds all records.
+
         Raises:
-            MeshUnknownError: No server responded, or the servers denied the request.
+            MeshUnknownError: There are no records yet, and no server responded or the servers
+                denied the request.
         """
         self._used.set()
         if self.table.edition == NOTHING:

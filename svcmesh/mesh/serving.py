@@ -67,6 +67,8 @@ class MeshStore(MeshState, Protocol):
     ) -> bool:
         """Write and delete records if each key in `seen` still has the given modify index.
 
+        Index 0 means that the record must not exist. Return whether the change was applied.
+
         Raises:
             SvcmeshError: There is no leader, or the write was rejected.
         """
@@ -114,10 +116,10 @@ class MeshEndpoint:
         }
 
     async def authority(self) -> CertificateAuthority:
-        """Return the CA, creating it if there is none.
+        """Return the CA, creating it if there is none, or replacing its expired generated root.
 
         Raises:
-            SvcmeshError: The CA cannot be created now.
+            SvcmeshError: The mesh is disabled, or the CA cannot be created or updated now.
         """
         if (found := (await self._store.use()).authority) is not None:
             root = found.roots[0]
@@ -185,7 +187,7 @@ class MeshEndpoint:
                 logger.warning("cannot renew the service mesh CA roots: %s", error)
 
     async def _renew(self, authority: CertificateAuthority, now: float) -> None:
-        """Remove retired roots, and rotate a generated root before it expires."""
+        """Remove previous roots that no leaf needs, and rotate a generated root near its expiry."""
         active, *former = authority.roots
         still_needed = [root for root in former if root.last_leaf_ends_s_utc > now]
         changed = replace(authority, roots=(active, *still_needed))
@@ -217,7 +219,7 @@ class MeshEndpoint:
         await asyncio.sleep(at - now)
 
     async def _handle_replication(self, body: Body, _: float) -> Body:
-        """Return an update once the state differs from the caller's, or after `replica.WAIT_S`."""
+        """Handle a replica's long poll: return an update after a change or `replica.WAIT_S`."""
         _, index, changed_ms = read_call_untrusted(body, tuple[str, int, int], replica.METHOD)
         edition = index, changed_ms
         if self.is_enabled and self._store.table.authority is None:
@@ -242,10 +244,13 @@ def _is_other(revision: tuple[int, int]) -> Callable[[MeshTable], bool]:
 
 
 async def packed_update(store: MeshStore, revision: tuple[int, int]) -> bytes:
-    """Encode the update for a replica at `revision`, without taking it back to an older state.
+    """Encode the mesh update for a client agent whose replica is at `revision`.
+
+    If the replica is ahead of this server, the state is first confirmed with the leader, so that a
+    lagging server does not roll the replica back.
 
     Raises:
-        RpcError: This server may be behind, and cannot confirm its state with a leader.
+        RpcError: This server's state is unavailable, or cannot be confirmed with a leader.
     """
     try:
         table = await store.use()
@@ -257,7 +262,10 @@ async def packed_update(store: MeshStore, revision: tuple[int, int]) -> bytes:
 
 
 def update_since(table: MeshTable, edition: tuple[int, int]) -> replica.MeshUpdate:
-    """Return the update for a replica at `edition`, with the CA's private key removed."""
+    """Return the update for a replica at revision `edition`, without the CA's private key.
+
+    It has all records if the changes since that revision are no longer known.
+    """
     changed = table.changed_since(edition)
     if changed is None:
         records, gone = table.every(), list[Key]()

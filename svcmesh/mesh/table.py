@@ -97,7 +97,10 @@ class MeshTable:
         return _ordered(found for sources in self._by_pair.values() for found in sources.values())
 
     def about(self, *, source: str = "", destination: str = "") -> list[Intention]:
-        """Return the intentions matching `destination`, or else `source`, in precedence order."""
+        """Return the intentions that match `destination` or, if it is empty, `source`.
+
+        Wildcard intentions are included. The highest precedence comes first.
+        """
         if destination:
             both = (self._by_pair.get(name, {}) for name in {destination.lower(), ALL})
             return _ordered(found for sources in both for found in sources.values())
@@ -116,11 +119,11 @@ class MeshTable:
         return Decision(default, None)
 
     def entry(self, kind: str, name: str) -> ConfigEntry | None:
-        """Return the configuration entry that applies to `name`."""
+        """Return the configuration entry of `kind` for `name`, in any case, or None."""
         return next(iter(self.entry_spellings(kind, name)), None)
 
     def entry_spellings(self, kind: str, name: str) -> list[ConfigEntry]:
-        """Return the entries for every spelling of `name`, an exact match first."""
+        """Return the entries of `kind` whose name is `name` in any case, an exact match first."""
         found = self._entries.get(f"{kind}/{name}".lower(), ())
         return sorted(found, key=lambda one: one.name != name)
 
@@ -130,7 +133,7 @@ class MeshTable:
         return sorted((one for one in found if one.kind == kind), key=lambda one: one.name)
 
     def changed_since(self, edition: StateRevision) -> set[Key] | None:
-        """Return the keys changed since `edition`, or None if that revision is not retained."""
+        """Return the keys changed since revision `edition`, or None if it is not retained."""
         if edition not in self._changes:
             return None
         later = takewhile(lambda revision: revision != edition, reversed(self._changes))
@@ -141,7 +144,7 @@ class MeshTable:
     def change(
         self, edition: StateRevision, written: Iterable[Record], gone: Iterable[Key]
     ) -> None:
-        """Delete the keys in `gone`, store `written`, and advance the table to `edition`."""
+        """Delete the keys in `gone`, store `written`, and set the revision to `edition`."""
         changed = self._changes.setdefault(edition, [])
         for key in gone:
             self._drop(key)

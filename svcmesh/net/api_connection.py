@@ -46,6 +46,8 @@ class TlsFiles:
     def check(self) -> None:
         """Check that the configured files exist, without importing `ssl`.
 
+        `ca_path` is not checked if `ca_file` is set.
+
         Raises:
             AccessError: A file is missing or too large, or only one of `client_cert` and
                 `client_key` is set.
@@ -63,7 +65,10 @@ class TlsFiles:
             _check_readable(self.ca_path, "lstat")
 
     def stamp(self) -> tuple[object, ...]:
-        """Return a value that changes whenever one of the files is modified or replaced."""
+        """Return a value that changes when a configured TLS file is modified or replaced.
+
+        For `ca_path`, only changes of the directory itself are detected.
+        """
         found = []
         for path in (self.ca_file, self.ca_path, self.client_cert, self.client_key):
             with suppress(OSError):
@@ -124,7 +129,7 @@ class ApiConnection:
     host: str = ""
     port: int = 0
     netloc: str = ""
-    """The host and port, exactly as written in the address."""
+    """The host and port as written in the address, without any credentials."""
     path: str = ""
     """A path prefix such as `/consul`, if a reverse proxy serves the API under one."""
     socket_path: str = ""
@@ -168,11 +173,13 @@ def resolve_api_connection(
 ) -> ApiConnection:
     """Build API connection settings from the arguments, falling back to environment variables.
 
-    `address` is `host:port`, `http://host:port`, `https://host:port` or `unix:///path`. It may have
-    `user:password@` before the host, and a reverse proxy's path prefix after the port.
+    `address` is `host:port`, `http://host:port`, `https://host:port` or `unix:///path`. Except for
+    a Unix socket, it may have `user:password@` before the host, and a reverse proxy's path prefix
+    after the port. The `HTTP_AUTH` variable overrides those credentials.
 
     Raises:
-        AccessError: The address is invalid, or a configured file cannot be read.
+        AccessError: The address, the token or a boolean variable is invalid, the token file cannot
+            be read, or `TlsFiles.check` fails.
     """
     variables = PrefixedEnvironment(os.environ if environ is None else environ)
     connection = parse_address(

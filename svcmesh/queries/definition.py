@@ -67,7 +67,7 @@ def parse_query(body: object) -> tuple[QueryRecord, str]:
 def mesh_service(service: str) -> str:
     """Return the catalog name of a service's mesh endpoints. `service` may already be that name.
 
-    A query with `Connect` stores this name as its service.
+    A prepared query with `Connect` stores this name as its service.
     """
     return CONNECT + service.removeprefix(CONNECT)
 

@@ -55,7 +55,9 @@ class QueryEngine:
         self._coordinates, self._node_name, self._rng = coordinates, node_name, rng
 
     def resolve(self, name: str) -> tuple[QueryRecord, QueryRow]:
-        """Look up a query by ID or name. Return it, rendered if a template, and its row.
+        """Look up a prepared query by ID or name, and return it with its catalog row.
+
+        A template is returned rendered for `name`.
 
         Raises:
             QueryNotFoundError: No query or template matches.
@@ -93,7 +95,10 @@ class QueryEngine:
                     yield name, row, selection
 
     def near_node(self, query: QueryRecord, source: QuerySource) -> str:
-        """Return the node to sort results by distance from, or "" if unset or unknown."""
+        """Return the name of the node to sort results by distance from.
+
+        Return "" if no `near` is set, or if it is `_ip` and no node has the client's address.
+        """
         near = source.near or query.near
         if near == NEAR_AGENT:
             return self._node_name

@@ -93,7 +93,7 @@ def candidates(query: QueryRecord, others: Sequence[str]) -> list[str]:
 
 
 def local_part(query: QueryRecord) -> QueryRecord:
-    """Return the query without failover, `Near` and token, to run in another datacenter.
+    """Return a copy of the query to send to another datacenter: no failover, `Near` or token.
 
     The token is sent with the RPC instead.
     """
@@ -126,9 +126,10 @@ class QueryFailover:
     async def execute(
         self, query: QueryRecord, *, limit: int, token: str | None = None
     ) -> QueryResult | None:
-        """Run `query` in its failover datacenters. Return None if none exists or responds.
+        """Run `query` in its failover datacenters, and return the first result with instances.
 
-        The remote datacenter filters the result by `token`, or else by the current request's token.
+        Return an empty result if none has any, and None if no datacenter responds. The remote
+        datacenter filters the result by `token`, or else by the current request's token.
         """
         token = token or TOKEN.get()
         key = (query, limit, token)

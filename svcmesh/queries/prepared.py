@@ -156,7 +156,9 @@ class PreparedQueries:
             raise QueryError(f"Cannot modify non-existent prepared query: '{query_id}'")
 
     def resolve(self, name: str) -> tuple[QueryRecord, QueryRow]:
-        """Look up a query by ID or name. Return it, rendered if a template, and its row.
+        """Look up a prepared query by ID or name, and return it with its catalog row.
+
+        A template is returned rendered for `name`.
 
         Raises:
             QueryNotFoundError: No query or template matches.
@@ -175,7 +177,8 @@ class PreparedQueries:
 
         Raises:
             QueryNotFoundError: No query or template matches.
-            QueryError: The query cannot be executed under this name.
+            QueryError: The query cannot be executed under this name, or the ACL token cannot be
+                resolved right now.
         """
         query, _ = self.engine.resolve(name)
         if is_connect:
@@ -253,9 +256,9 @@ class PreparedQueries:
         return QueryResult(query, engine.view.datacenter, rows)
 
     async def _result_filter(self, query: QueryRecord, source: QuerySource) -> ResultFilter | None:
-        """Return the ACL filter for the query's token, or for the client's if it has none.
+        """Return the ACL filter for the query's token, or for the client's if the query has none.
 
-        Return None if ACLs are disabled.
+        Return None if ACLs are disabled. The filter for an unknown token hides everything.
 
         Raises:
             QueryError: The token cannot be resolved right now.
@@ -278,7 +281,7 @@ class PreparedQueries:
         return ResultFilter(authorizer)
 
     async def _record_filtered(self, query: QueryRecord, missing: RequiredAccess) -> None:
-        """Record the missing permission for the token that `_result_filter` used."""
+        """Record in the ACL denial log that lacking `missing` hid all instances of the query."""
         acl, what = self._acl, f"the prepared query {query.name or query.service}"
         assert acl is not None
         if query.token:

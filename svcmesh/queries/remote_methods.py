@@ -30,9 +30,10 @@ class QueryMethods:
         is_ready: Callable[[], bool],
         is_partial: Callable[[], bool] = lambda: False,
     ) -> None:
-        """Until `is_ready` reports a synced catalog, RPCs fail so callers try another server.
+        """Create the handlers for `queries`.
 
-        While `is_partial` returns True, only those with an empty result fail.
+        Until `is_ready` reports a synced catalog, all RPCs fail, so that callers try another
+        server. While `is_partial` reports an incomplete catalog, RPCs that find nothing fail.
         """
         self._queries, self._is_ready, self._is_partial = queries, is_ready, is_partial
 

@@ -33,7 +33,7 @@ class TemplateError(SvcmeshError):
 
 
 class Template:
-    """A compiled template."""
+    """A compiled prepared query template, which can be rendered for a requested name."""
 
     def __init__(self, record: QueryRecord) -> None:
         """Compile the template, and validate it by rendering it for its own name.

@@ -102,8 +102,8 @@ class ActiveServices:
     def check_record(self, check_id: str) -> CheckRecord:
         """Return a check's current record, including output that is not yet published.
 
-        As in Consul, the service name and tags are those from when the check was registered. The
-        catalog has those from when it was last published.
+        As in Consul, the record has the name and tags that the service had when the check was
+        registered. The catalog's copy has those from when the check was last published.
         """
         state = self.table[check_id]
         service = self._service_at_registration[check_id]
@@ -199,7 +199,7 @@ class ActiveServices:
         self._aliases.check_dropped(check_id, service_id)
 
     def run_soon(self, check_id: str) -> None:
-        """Run a newly added check early, because its restored state may be stale."""
+        """Run a newly added check early, because its state from before a restart may be stale."""
         self.table.run_soon(check_id)
         self._runner.apply_effects(())
 

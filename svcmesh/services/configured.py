@@ -100,7 +100,7 @@ class Configured:
             yield
 
     def delete_persisted(self, plan: FileChanges) -> None:
-        """Delete the files named in `plan` from the data directory, in the background."""
+        """Delete the persisted entries named in `plan`, if they exist, in the background."""
         if deletions := {name: None for name in plan if self._committer.data_dir.has_entry(name)}:
             self._committer.submit(deletions).add_done_callback(_log_failure)
 

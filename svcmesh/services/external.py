@@ -49,7 +49,10 @@ def plan_registration(registration: Registration, view: CatalogView) -> list[Bod
 
 
 def renamed_nodes(registration: Registration, view: CatalogView) -> list[str]:
-    """Return other names registered with this node ID. The caller must remove those nodes."""
+    """Return the other names under which external nodes have the registration's node ID.
+
+    The caller must remove those nodes. The list is empty if the node record is not written.
+    """
     node_id, name = registration.node_record.id, registration.node.lower()
     if not node_id or not _writes_node(registration, view):
         return []
@@ -57,7 +60,7 @@ def renamed_nodes(registration: Registration, view: CatalogView) -> list[str]:
 
 
 def _writes_node(registration: Registration, view: CatalogView) -> bool:
-    """Return whether to write the node record. `SkipNodeUpdate` applies only if it exists."""
+    """Return whether to write the node record: False for `SkipNodeUpdate` on an existing node."""
     node = view.external_node(registration.node)
     return not registration.keeps_node or node is None or node.record is None
 
@@ -65,7 +68,7 @@ def _writes_node(registration: Registration, view: CatalogView) -> bool:
 def plan_deregistration(deregistration: Deregistration, view: CatalogView) -> tuple[ItemKey, ...]:
     """Return the keys of the records to delete for a deregistration, in order.
 
-    The requested record is included even if this agent does not have it.
+    The requested record is included even if it is missing from this agent's copy of the catalog.
 
     Raises:
         RegistrationError: The node has an agent.

@@ -29,7 +29,10 @@ class NodeDraft:
         """Uncommitted records. None marks a deletion."""
 
     def find(self, key: ItemKey) -> tuple[WrittenRecord | None, int]:
-        """Return a record and its modify index, or `(None, 0)` if it does not exist."""
+        """Return a record and its modify index, or `(None, 0)` if it does not exist.
+
+        The index of an uncommitted record is -1.
+        """
         if key in self._drafted:
             record = self._drafted[key]
             return record, 0 if record is None else _TOUCHED
@@ -42,7 +45,10 @@ class NodeDraft:
         self._drafted[key] = record
 
     def withdraw(self, key: ItemKey) -> tuple[ItemKey, ...]:
-        """Delete a record and its dependents from the draft. Return the keys that existed."""
+        """Delete a record from the draft, with a service's checks or all records of a node.
+
+        Return the keys of the deleted records that existed.
+        """
         kind, id_ = key
         keys = [key]
         if kind is Kind.SERVICE:

@@ -52,7 +52,7 @@ class LastStatePersister:
         self._is_closed = False
 
     async def close(self) -> None:
-        """Save the final state of every check, and stop the save timer."""
+        """Save the final state of every check except maintenance checks, and stop the timer."""
         self._boot, self._is_closed = "", True
         self._renewed = dict.fromkeys(self._table)
         if self._timer is not None:

@@ -126,7 +126,8 @@ class LocalState:
         Configuration takes precedence if both define the same ID.
 
         Raises:
-            ConfigError: The configuration has a script check, but scripts are disabled.
+            ConfigError: A configured script check is not allowed, or a sidecar is invalid or gets
+                no port.
         """
         running, now_utc = self.running, time.time()
         # Add these first, so that sidecars keep their previous ports.
@@ -202,8 +203,8 @@ class LocalState:
         """Replace the configured services and checks. HTTP registrations of other IDs remain.
 
         Raises:
-            ConfigError: A check runs commands while scripts are disabled, or its service is
-                unknown. Nothing has changed.
+            ConfigError: A check runs commands while scripts are disabled, a check's service is
+                unknown, or a sidecar is invalid or gets no port. No service or check has changed.
         """
         await run_sliced(self._configured.replace(self._sidecars.add_to(services), checks))
 

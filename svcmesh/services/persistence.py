@@ -73,7 +73,7 @@ def load_persisted(data_dir: DataDir) -> PersistedState:
 
 
 def service_plan(service_id: str, definition: ServiceDefinition | None) -> FileChanges:
-    """Return the write plan that saves a service without its checks, or deletes it for None."""
+    """Return the file changes that save a service without its checks, or delete it for None."""
     content = None
     if definition is not None:
         content = definition_to_json(replace(definition, checks=()))
@@ -82,7 +82,7 @@ def service_plan(service_id: str, definition: ServiceDefinition | None) -> FileC
 
 
 def service_removal(service_id: str, check_ids: Iterable[str]) -> FileChanges:
-    """Return the write plan that deletes a service, its checks and their saved results."""
+    """Return the file changes that delete a service, its checks and their saved results."""
     plan = service_plan(service_id, None)
     for check_id in check_ids:
         plan |= check_removal(check_id)
@@ -90,7 +90,7 @@ def service_removal(service_id: str, check_ids: Iterable[str]) -> FileChanges:
 
 
 def check_plan(check_id: str, definition: CheckDefinition | None) -> FileChanges:
-    """Return the write plan that saves a check's definition, or deletes it for None."""
+    """Return the file changes that save a check's definition, or delete it for None."""
     match definition:
         case None:
             content = None
@@ -105,12 +105,12 @@ def check_plan(check_id: str, definition: CheckDefinition | None) -> FileChanges
 
 
 def check_removal(check_id: str) -> FileChanges:
-    """Return the write plan that deletes a check and its saved result."""
+    """Return the file changes that delete a check and its saved result."""
     return {**check_plan(check_id, None), **last_state_plan(check_id, None)}
 
 
 def last_state_plan(check_id: str, state: LastState | None) -> FileChanges:
-    """Return the write plan that saves a check's last result, or deletes it for None."""
+    """Return the file changes that save a check's last result, or delete it for None."""
     content = None if state is None else asdict(state)
     return {f"{CHECK_STATES}/{_digest(check_id)}": _encoded(content)}
 

@@ -47,7 +47,11 @@ class Sidecars:
         """Port by service ID. An entry outlives its service until the port is assigned again."""
 
     def restore(self, services: Iterable[ServiceDefinition]) -> list[ServiceDefinition]:
-        """Like `add_to`, for the configured services when the agent starts."""
+        """Return the configured services at agent startup, each followed by its sidecar, if any.
+
+        Unlike `add_to`, this may assign busy ports after an upgrade, because the services' running
+        proxies hold them.
+        """
         # Earlier releases stored no assignments. After an upgrade, the busy ports belong to the
         # Envoys of these very services, so assign them in the same order as before.
         is_upgrade = not (self._assigned or self._disk.data_dir.is_new)
@@ -82,7 +86,7 @@ class Sidecars:
     def _choose_ports(
         self, ids: list[str], services: list[ServiceDefinition], is_busy: Callable[[int], bool]
     ) -> dict[str, int]:
-        """Return a port for the sidecar of each of `ids`. Existing assignments come first."""
+        """Return a sidecar port for each service ID in `ids`, keeping existing ones if possible."""
         own = {service_id + SIDECAR for service_id in ids}
         others = (service for service in self._services.values() if service.id not in own)
         taken = self.promised | {port for one in (*others, *services) for port in _ports_of(one)}

@@ -16,7 +16,10 @@ from svcmesh.lib.golang.formats import os_reason
 WAITING_MAX: Final = 4 * 1024 * 1024
 """Maximum characters queued for one destination. Further lines are dropped."""
 FLUSH_S: Final = 5.0
-"""How long a flush waits for a stalled destination. After one timeout, flushes do not wait."""
+"""How long a flush waits for a stalled destination.
+
+After a timeout, flushes do not wait until one of them finds the queue empty.
+"""
 
 
 class Destination(Protocol):

@@ -96,7 +96,7 @@ class LogStreams:
         return stream
 
     def set_own_level(self, level: str) -> None:
-        """Set the agent's log level (a key of `LEVELS`), without affecting open streams."""
+        """Set the agent's log level (a key of `LEVELS`). Open streams keep their own levels."""
         set_log_level(level)
         self._own_level = logging.getLogger().level
         self._update_root_level()

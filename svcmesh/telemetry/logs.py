@@ -205,7 +205,10 @@ def set_up_logging(config: AgentConfig, console: AsyncLogSink) -> None:
 
 
 def log_failures() -> dict[str, str]:
-    """Return the log outputs that are failing, as error messages by setting name."""
+    """Return an error message by setting name (`log_file`) for each failing log output.
+
+    Failures of standard output and syslog are not included.
+    """
     return {
         handler.name: f"lines are lost: {handler.failure}"
         for handler in logging.getLogger().handlers

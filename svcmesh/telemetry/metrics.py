@@ -41,7 +41,7 @@ KNOWN_NAMES: Final = {
 """Maps internal metric names to Consul's, so that dashboards built for Consul work."""
 
 Counters = Callable[[], Mapping[str, Mapping[str, int]]]
-"""Returns running totals by group, as shown by `info`: `gossip` -> `packets_in`."""
+"""Returns running totals by group and counter name, such as `gossip` and `packets_in`."""
 
 
 class Series(NamedTuple):
@@ -54,7 +54,7 @@ class Series(NamedTuple):
 LONGEST_STALL: Final = Series("runtime.loop_longest_stall")
 """The longest event loop stall in the last 30 to 60 seconds, in milliseconds.
 
-A scrape every 30 seconds misses none.
+Scraping the metrics every 30 seconds therefore covers all stalls.
 """
 
 
@@ -125,7 +125,7 @@ class Metrics:
         self._sampled: dict[Series, Distribution] = {}
         """Samples from startup to the start of the current interval. Empty for a new series."""
         self.gauges: dict[Series, Callable[[], float]] = {}
-        """Gauge callbacks, in addition to the gauges that the API reads itself."""
+        """Callbacks that return gauge values. The metrics endpoint adds gauges of its own."""
         self.left_out = 0
         """Number of values dropped because `SERIES_MAX` was reached."""
         self._running = Interval(now_utc)

@@ -81,7 +81,10 @@ class _Pod(Struct):
         return self.status.phase == "Running" and states <= {"True"}
 
     def port(self, wanted: str, *, of_host: bool) -> int:
-        """Resolve a port name or number. Return 0 if there is no such port."""
+        """Resolve a port name or number of the pod. Return 0 if the name or number is invalid.
+
+        With `of_host`, a name resolves to the host port instead of the container port.
+        """
         for container in self.spec.containers or ():
             for one in container.ports or ():
                 if one.name == wanted:

@@ -20,10 +20,13 @@ class SelectedCluster:
         """The node IDs of the cluster's servers when it was last selected."""
 
     def choose(self, servers: Mapping[str, StoreTag], alive: Collection[str]) -> Collection[str]:
-        """Return the node IDs of the servers to send requests to.
+        """Select a Raft cluster, and return the node IDs of its live servers.
+
+        If no live server belongs to a cluster and none was ever selected, return all live servers.
+        The result is empty while the selected cluster is down.
 
         Args:
-            servers: Each server's store tag, by node ID.
+            servers: The gossip tag that names each server's Raft cluster, by node ID.
             alive: The node IDs of the live servers.
         """
         groups: defaultdict[str, set[str]] = defaultdict(set)
@@ -43,7 +46,10 @@ class SelectedCluster:
     def _next(
         self, servers: Mapping[str, StoreTag], groups: Mapping[str, Collection[str]]
     ) -> str | None:
-        """Return the cluster ID to use, or None if the selected cluster is only down."""
+        """Return the ID of the Raft cluster to use, or None to wait for the selected one.
+
+        `groups` holds the node IDs of the live servers, by cluster ID.
+        """
         own = self._group
         successors = {
             name: ids for name, ids in groups.items() if any(own in servers[i].former for i in ids)

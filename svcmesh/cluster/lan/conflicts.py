@@ -27,7 +27,7 @@ class NameClaim(Struct, frozen=True):
 
 
 class NameClaims:
-    """The latest conflicts of one pool."""
+    """The most recent node name conflicts in one gossip pool."""
 
     def __init__(self) -> None:
         self._claims: BoundedDict[str, NameClaim] = BoundedDict(NAMES_MAX)

@@ -50,7 +50,7 @@ class UserEvent(Struct, frozen=True):
 
     @property
     def index(self) -> int:
-        """The index of a list that ends with this event."""
+        """The blocking query index of an event list that ends with this event."""
         return event_index(self.id)
 
 
@@ -139,7 +139,8 @@ def check_user_event(event: UserEvent) -> None:
     """Validate a user event before it is sent.
 
     Raises:
-        UserEventError: The name is missing or a filter is invalid.
+        UserEventError: The name is missing, a filter is invalid, or there is a tag filter without a
+            service filter.
     """
     if not event.name:
         raise UserEventError("Event name missing")

@@ -25,7 +25,7 @@ CLUSTER: Final = "the cluster"
 CHECK_INTERVAL_S: Final = 5.0
 """The interval between checks for missing members."""
 SHARED_BY: Final = 16
-"""In larger pools, members slow their retries so that the total rate is that of this many."""
+"""In larger pools, members retry less often, so that the total rate equals that of this many."""
 
 Join = Callable[[Sequence[str]], Awaitable[object]]
 """Joins through any of the given addresses, or raises `JoinError`."""
@@ -88,10 +88,10 @@ class Joiner:
             addresses: All are tried. They may include this agent's own address.
             is_start: True for joins from the configuration. Only these expand auto-join entries,
                 because an API client must not be able to run programs.
-            seeks_others: Fail if only this agent responded and other addresses did not.
+            seeks_others: Fail if some address did not respond and this agent is still alone.
 
         Raises:
-            JoinError: No member was reached.
+            JoinError: No member was reached, or the condition of `seeks_others` applies.
         """
         if is_start:
             addresses = await find_addresses(addresses)
@@ -121,8 +121,9 @@ class Joiner:
     ) -> None:
         """Retry joining `addresses` in the background, replacing any earlier retry loop.
 
-        `on_exhausted` is called if no member responds in `attempts_max` attempts. Later rejoins,
-        after members go missing, have no attempt limit.
+        `on_exhausted` is called after `attempts_max` failed attempts (0 means unlimited), unless
+        one of the addresses is this agent's own. Later rejoins, after members go missing, have no
+        attempt limit.
         """
         if self._retrying is not None:
             self._retrying.cancel()
@@ -163,7 +164,10 @@ class Joiner:
                 await self._join_unreached(addresses)
 
     async def _join_unreached(self, addresses: Sequence[str]) -> None:
-        """Repeat a partly successful join. In a large pool, about `SHARED_BY` members do so."""
+        """Repeat a join in which some addresses did not respond, if the pool is incomplete.
+
+        In a large pool, this is skipped at random, so that only about `SHARED_BY` members retry.
+        """
         if self._is_complete() or self._rng.random() * self._pool.present_count() > SHARED_BY:
             return
         try:
@@ -210,9 +214,10 @@ async def retry_join(
     interval_s: float,
     attempts_max: int,
 ) -> bool:
-    """Retry `join`. Return False if it fails `attempts_max` times (0 means unlimited).
+    """Call `join` until it succeeds. Return False if it fails `attempts_max` times.
 
-    The extra attempts during the first interval (`first_pauses_s`) do not count toward the limit.
+    0 means unlimited attempts. The extra attempts during the first interval (`first_pauses_s`) do
+    not count toward the limit.
     """
     attempt, pauses_s = 1, first_pauses_s(interval_s)
     while True:

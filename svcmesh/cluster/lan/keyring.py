@@ -55,7 +55,11 @@ class PoolKeyring:
         self.keys = Keyring(keys) if keys else None
 
     async def save(self, keys: Sequence[bytes]) -> None:
-        """Persist `keys`, primary key first. Raise OSError if the write fails."""
+        """Persist `keys`, primary key first, unless the keyring file is disabled.
+
+        Raises:
+            OSError: The write failed.
+        """
         if not self._is_kept:
             return
         try:

@@ -149,7 +149,11 @@ class LanPool:
         members.readiness.listen(partial(asyncio.get_running_loop().call_soon, check))
 
     def _check_former_peers(self, catalog: Catalog) -> None:
-        """Stop waiting for former peers if each was removed, or was found and has no catalog."""
+        """Tell a partial catalog to stop waiting for peers once no former peer is missing.
+
+        Former peers are the members known before the restart. Each has then been removed, or has
+        been reached without supplying a catalog.
+        """
         if catalog.readiness.is_partial and not self.pool.missing_peers():
             catalog.expect_no_peers()
 
@@ -170,11 +174,11 @@ class LanPool:
         await self.pool.close()
 
     def listen(self, on_change: Callable[[], None]) -> None:
-        """Call `on_change` whenever a member has joined, changed, failed or gone."""
+        """Call `on_change` whenever a member joins, changes, fails, leaves or is reaped."""
         self._on_change.append(on_change)
 
     def listen_for_duplicate_ids(self, on_twin: Callable[[tuple[str, int]], None]) -> None:
-        """Call `on_twin` with the RPC address of any server that has this agent's node ID."""
+        """Call `on_twin` with the RPC address of any other server that uses this node's ID."""
         self._on_twin.append(on_twin)
 
     def _meet_twin(self, host: str, tags: Mapping[str, str]) -> None:
@@ -211,9 +215,11 @@ class LanPool:
         return next((str(one.claimant) for one in found), node_id)
 
     def moves(self) -> Iterator[tuple[str, Coordinate | None]]:
-        """Yield the name and coordinate of each member that may have moved since the last call.
+        """Yield the name and network coordinate of each member whose coordinate may have changed.
 
-        The coordinate is None if it is unknown. Yields nothing if coordinates are disabled.
+        Changes are counted from the previous call, and this agent is always included. The
+        coordinate is None if it is unknown or the member has left. Nothing is yielded if
+        coordinates are disabled.
         """
         changed, self._changed = self._changed, {}
         if self._config.disable_coordinates:
@@ -245,7 +251,7 @@ class LanPool:
         )
 
     def advertise_acl_enforcement(self, config: AgentConfig) -> None:
-        """Advertise in a gossip tag whether this agent enforces ACLs."""
+        """If ACLs are enabled, advertise in a gossip tag whether this agent enforces them."""
         if config.acl.enabled:
             self.pool.set_tag(ENFORCED_TAG, str(int(config.acl.enforce)))
 

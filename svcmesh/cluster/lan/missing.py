@@ -9,7 +9,7 @@ _PRESENT: Final = (MemberStatus.ALIVE, MemberStatus.LEAVING)
 
 
 class MissingMembers:
-    """Remembers which kinds of member have been seen, and reports those that disappear."""
+    """Detects when a gossip pool has lost all members of a required kind, such as its servers."""
 
     def __init__(
         self,
@@ -31,11 +31,14 @@ class MissingMembers:
         self._kinds_seen: set[str] = set()
 
     def present_kinds(self) -> set[str]:
-        """Return the kinds of which at least one member is present."""
+        """Return the kinds of required member, such as "server", that are alive or leaving."""
         return {self._kind(member) for member in self._needed() if member.status in _PRESENT}
 
     def describe_missing(self) -> str:
-        """Describe the previously seen members that are missing, or return "" if none are."""
+        """Describe the kinds of member that were present at an earlier call but are now gone.
+
+        An example is "no server is left". Return "" if none is gone.
+        """
         has_others, present = self._count() > 1, self.present_kinds()
         self._had_others |= has_others
         self._kinds_seen |= present

@@ -90,7 +90,11 @@ class PoolState:
         return None if self._gossip is None else (self._gossip.clocks, self._gossip.incarnation)
 
     def plan(self, *, has_left: bool) -> FileChanges:
-        """Return the current contents of the pool's state files, by path."""
+        """Return the contents to write to the pool's state files, by path.
+
+        The peers file is omitted until the peers change or this agent leaves. The result is empty
+        while this agent is not in the pool.
+        """
         if self._gossip is None:
             return {}
         gossip = self._gossip

@@ -123,7 +123,10 @@ class GossipPool:
             self.gossip.set_tags(tags)
 
     async def announce_restart(self, seconds: float) -> None:
-        """Announce a restart, so that members wait `seconds` before marking this agent failed."""
+        """Announce a restart, so that members wait `seconds` before marking this agent failed.
+
+        Do nothing if `seconds` is 0 or no other member is present.
+        """
         if seconds and self.present_count() > 1:
             self.set_tag(AWAY_TAG, str(ceil(seconds)))
             await asyncio.sleep(BROADCAST_WAIT_S)
@@ -157,7 +160,7 @@ class GossipPool:
         self.on_force_leave()
 
     def missing_peers(self) -> list[str]:
-        """Return the names of the former peers that this agent is trying to reconnect to."""
+        """Return the names of the known peers that are not alive, which this agent is redialing."""
         if self._gossip is None:
             return []
         alive = {one.name for one in self.members() if one.status is MemberStatus.ALIVE}

@@ -107,14 +107,14 @@ class Servers:
     def most_clients_alive(self) -> bool:
         """Return True if more of the other client agents are alive than have failed.
 
-        If so, unresponsive servers probably do not mean that this agent is partitioned.
+        If so, this agent is probably not partitioned, even if the servers do not respond.
         """
         found = [PRESENCE.get(one.status) for one in self._everybody() if not is_server(one.tags)]
         ourselves = 0 if self._followed is None else 1
         return found.count(ServerLiveness.ALIVE) - ourselves > found.count(ServerLiveness.FAILED)
 
     def addresses(self) -> list[Address]:
-        """Return the RPC addresses of the live servers."""
+        """Return the RPC addresses of the servers that `alive` returns."""
         return [known.address for known in self.alive()]
 
     def address_of(self, node_id: str) -> Address | None:

@@ -22,7 +22,7 @@ _SILENT: Final = frozenset({Step.SUSPECTED, Step.CONFIRMED, Step.ANSWERED, Step.
 
 
 def verdict(gossip: Gossip, name: MemberName) -> str:
-    """Describe which member declared `name` failed, and why."""
+    """Describe the latest state change of the failed member `name`: who declared it and why."""
     steps = gossip.accusations(name)
     return sentence(steps[-1][1]) if steps else "reason not retained: too many members failed"
 
@@ -38,7 +38,10 @@ def silent_s(gossip: Gossip, name: MemberName) -> float:
 
 
 def sentence(step: StateChange, call: Callable[[str], str] = str) -> str:
-    """Describe one state change. `call` maps a member's name to the name to display."""
+    """Describe one step of a member's suspicion history, such as "suspected by web1: no answer".
+
+    `call` maps a member's name to the name to display.
+    """
     because, by = _BECAUSE[step.reason], call(step.by)
     match step.step:
         case Step.SUSPECTED:

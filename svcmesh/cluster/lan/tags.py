@@ -112,22 +112,22 @@ def wan_tags(lan_tags: Mapping[str, str]) -> dict[str, str]:
 
 
 def wan_name(node_name: str, datacenter: str) -> str:
-    """A server's name in the WAN pool."""
+    """Return a server's name in the WAN pool: `NODE.DATACENTER`."""
     return f"{node_name}.{datacenter}"
 
 
 def is_server(tags: Mapping[str, str]) -> bool:
-    """Whether these are the tags of a server agent, Consul's included."""
+    """Return whether these gossip tags belong to a svcmesh or Consul server."""
     return tags.get("role") == SERVER_ROLE or COEXISTENCE_SERVER_TAG in tags
 
 
 def is_consul_server(tags: Mapping[str, str]) -> bool:
-    """Whether these are the tags of a server that is a real Consul."""
+    """Return whether these gossip tags belong to a server that runs Consul, not svcmesh."""
     return is_server(tags) and "svcmesh" not in tags
 
 
 def has_older_catalog(member: Member) -> bool:
-    """Whether `member` is a live svcmesh agent that cannot read all catalog fields."""
+    """Return whether `member` is a live svcmesh agent that cannot read all catalog fields."""
     return (
         member.status is MemberStatus.ALIVE
         and "svcmesh" in member.tags
@@ -215,10 +215,10 @@ class LanAdmission:
         is_coexisting: bool = False,
         on_twin: Callable[[Member], None] = lambda _: None,
     ) -> None:
-        """`name`, `node_id` and `address` identify this agent.
+        """Create the check for the agent that `name`, `node_id` and `address` identify.
 
-        `on_twin` is called with any other member that has this agent's node ID. `is_coexisting`
-        is True in coexistence mode.
+        `on_twin` is called with a member that is rejected for using this agent's node ID.
+        `is_coexisting` is True in coexistence mode.
         """
         self._name, self._node_id, self._address = name, node_id, address
         self._on_twin = on_twin

@@ -95,7 +95,10 @@ class Delivery:
             await self._forward(self._servers(), command, passed=0)
 
     async def _search(self, command: RemoteCommand) -> None:
-        """Dispatch the command from this server, or forward it to the one its target polls."""
+        """Deliver a command if its target agent polls this server, or else via another server.
+
+        While the target cannot be reached, retry for `SEARCH_S`.
+        """
         others = [one for one in self._servers() if one.name != self._node_name]
         there = [one for one in others if one.name == command.node]
         ends_at = asyncio.get_running_loop().time() + SEARCH_S

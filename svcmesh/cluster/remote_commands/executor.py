@@ -19,7 +19,7 @@ from svcmesh.services.local import LocalState
 
 
 class CommandExecutor:
-    """Carries out what other agents ask this one to do."""
+    """Authorizes and executes remote commands on this agent's node and services."""
 
     def __init__(self, local: LocalState, resolver: AclResolver | None, *, node_name: str) -> None:
         self._local, self._resolver, self._node_name = local, resolver, node_name

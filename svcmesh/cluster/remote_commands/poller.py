@@ -45,7 +45,11 @@ class CommandPoller:
         *,
         node_name: str,
     ) -> None:
-        """`act_as_agent` makes the current task's RPCs use the agent's own token."""
+        """Create the poller without starting it.
+
+        `servers` returns the live servers' RPC addresses. `act_as_agent` makes the current task's
+        RPCs use the agent's own ACL token.
+        """
         self._executor, self._calls, self._servers = executor, calls, servers
         self._act_as_agent, self._rng, self._node_name = act_as_agent, rng, node_name
 

@@ -44,7 +44,7 @@ class DcHealth(Struct, frozen=True, array_like=True):
     rtt_ms: float | None = None
     """The round-trip time to the nearest live server; None if it is not measured."""
     failed_utc: float | None = None
-    """When the last server was declared failed, if none is left."""
+    """When the last live server was declared failed; None if one is alive or that is unknown."""
     why: str = ""
     """Why the pinged servers do not accept RPCs; empty if one does or none is alive."""
 

@@ -47,12 +47,12 @@ class RequestMemory:
         """All requests that arrived after this time are still cached."""
 
     async def run(self, request_id: bytes, work: Callable[[], Awaitable[Body]]) -> Body:
-        """Run `work` at most once for `request_id`, and return its result.
+        """Run `work` and return its result, or return that of an earlier run for `request_id`.
 
         The work continues if the caller is canceled.
 
         Raises:
-            RpcError: The work failed, the request was voided, or too many are in progress.
+            RpcError: The work failed, `settle` has voided the request, or too many are in progress.
         """
         self._evict()
         request = self._requests.get(request_id)
@@ -67,11 +67,14 @@ class RequestMemory:
         return await asyncio.shield(request.work)
 
     async def settle(self, request_id: bytes, *, age_s: float) -> Body:
-        """Return the result of a write sent `age_s` ago, or void it if it never arrived.
+        """Return the result of a write whose sender lost its connection after sending it.
+
+        `age_s` is the time since it was sent. A write that has not arrived is voided, so that it is
+        rejected if it arrives later.
 
         Raises:
-            RpcError: The work failed, the write is now `VOID`, or its result may have been
-                evicted (`FORGOTTEN`).
+            RpcError: The write failed, was voided (`VOID`), or is so old that its result may have
+                been evicted (`FORGOTTEN`).
         """
         self._evict()
         now = self._loop.time()

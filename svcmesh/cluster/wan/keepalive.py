@@ -56,12 +56,16 @@ class KeepaliveMonitor:
         """Return `targets` with the recently unresponsive servers last.
 
         Raises:
-            UnreachableError: All targets have been unresponsive for at least `HOLD_S`.
+            UnreachableError: There are no targets, or all are known to be down (see
+                `ServerFailures.in_order`).
         """
         return self._losses.in_order(targets, now=self._loop.time())
 
     def may_return(self, targets: Sequence[ServerAddress]) -> bool:
-        """Return True if all targets are unresponsive, but one only for less than `HOLD_S`."""
+        """Return whether all targets are unresponsive, but one of them for less than `HOLD_S`.
+
+        Such a server may only be busy, so a retry is worthwhile.
+        """
         return self._losses.may_return(targets, now=self._loop.time())
 
     def note_down(self, to: ServerAddress) -> None:
@@ -70,7 +74,7 @@ class KeepaliveMonitor:
         self._note_loss(to)
 
     async def use(self, to: ServerAddress, method: str, body: Body, *, timeout_s: float) -> Body:
-        """Call a method, and watch the server from now on; see `RpcPool.call`."""
+        """Call an RPC method like `call`, and ping the server for the next `IN_USE_S`."""
         self._used_at[to] = self._loop.time()
         self._is_used.set()
         answer = await self.call(to, method, body, timeout_s=timeout_s)
@@ -78,7 +82,7 @@ class KeepaliveMonitor:
         return answer
 
     async def call(self, to: ServerAddress, method: str, body: Body, *, timeout_s: float) -> Body:
-        """Call a method; see `RpcPool.call`."""
+        """Call an RPC method on a server, without starting to ping it; see `RpcPool.call`."""
         return await self._pool.call(
             to.address, method, body, timeout_s=timeout_s, datacenter=to.datacenter
         )

@@ -55,7 +55,7 @@ WRITES_MAX: Final = 2
 SLOW_S: Final = 1.0
 """How long to wait for a remote server before also sending a read to another one."""
 SLOW_FORWARD_S: Final = 1.5
-"""The same for a local server, which may itself need to try a second remote server."""
+"""Like `SLOW_S`, for a local server, which may itself need to try a second remote server."""
 WARM_SERVERS: Final = 2
 """The number of servers per remote datacenter to connect to in advance."""
 RETRY_S: Final = 0.25
@@ -190,10 +190,14 @@ class DatacenterRpc:
     # -- sending --------------------------------------------------------------------------------
 
     async def send(self, request: Request, ends_at: float) -> Body:
-        """Send a request to its next hop and return the response.
+        """Send a request toward its datacenter, and return the response.
+
+        A client agent sends it to a local server, and a server to a remote one. `ends_at` is the
+        deadline in event loop time.
 
         Raises:
             NotDoneError: A write was sent but had no effect.
+            SvcmeshError: Any of the errors that `call` raises.
         """
         attempt = self._write if request.is_write else self._read
         hop = self._hop(request)
@@ -208,7 +212,7 @@ class DatacenterRpc:
             await asyncio.sleep(RETRY_S)
 
     def _hop(self, request: Request) -> _Hop:
-        """Return the next hop for `request`.
+        """Return the servers to send `request` to: local ones on a client agent, else remote ones.
 
         Raises:
             NoPathError, UnreachableError: The datacenter is unknown, or no local server is known.
@@ -222,7 +226,7 @@ class DatacenterRpc:
         return _Hop(CALL, self._servers(request.datacenter), SLOW_S)
 
     def _servers(self, datacenter: str) -> Sequence[ServerAddress]:
-        """Return a remote datacenter's servers. Raise NoPathError if it is unknown."""
+        """Return a remote datacenter's servers. Raise NoPathError if it is unknown or local."""
         wanted = datacenter.lower()
         known = () if self._topology is None else self._topology.datacenters()
         name = next((each for each in known if each.lower() == wanted), None)
@@ -274,7 +278,9 @@ class DatacenterRpc:
     def _classify_failure(
         self, to: ServerAddress, error: BaseException
     ) -> tuple[SvcmeshError, bool]:
-        """Return the error to raise if no other server responds, and whether the read was sent.
+        """Classify a failed read, and record that the server `to` is down if `error` shows that.
+
+        Return the error to raise if no other server responds, and whether the read was sent.
 
         Raises:
             SvcmeshError: `error` is a final response that must not be retried.
@@ -301,10 +307,11 @@ class DatacenterRpc:
                 raise error
 
     async def _write(self, request: Request, hop: _Hop, ends_at: float) -> Body:
-        """Return the response of the first server that accepts the write.
+        """Send a write to the first server that accepts it, and return the response.
 
         Raises:
             NotDoneError: The write was sent but had no effect.
+            SvcmeshError: Any of the errors that `call` raises.
         """
         failure: SvcmeshError = UnreachableError()
         for to in hop.targets:
@@ -329,11 +336,12 @@ class DatacenterRpc:
     async def _settle(
         self, request: Request, hop: _Hop, lost: ServerAddress, error: SvcmeshError, ends_at: float
     ) -> Body:
-        """Query and return the result of a write whose connection was lost.
+        """Query and return the result of a write that timed out or lost its connection.
 
         Raises:
             NotDoneError: The write had no effect.
             OutcomeUnknownError: The outcome cannot be determined.
+            RpcError: The write was executed and returned an error.
         """
         self.counters["settled"] += 1
         # The lost local server may have used any remote server, so another one queries them all.
@@ -365,10 +373,11 @@ class DatacenterRpc:
     async def settle(
         self, datacenter: str, request_id: bytes, age_s: float, timeout_s: float
     ) -> Body:
-        """Query every server of a datacenter for the result of a forwarded write.
+        """Query every server of a remote datacenter for the result of a forwarded write.
 
         Raises:
-            RpcError: The write failed, its outcome is unknown, or all servers voided it.
+            RpcError: The datacenter is unknown, the write failed, its outcome is unknown, or it
+                reached no server and will not be applied (`VOID`).
         """
         try:
             targets = self._servers(datacenter)

@@ -63,7 +63,8 @@ class ServerFailures:
         """Return `targets` with the recently unresponsive servers last.
 
         Raises:
-            UnreachableError: All targets have been unresponsive for at least `HOLD_S`.
+            UnreachableError: There are no targets, or each has been unresponsive for at least
+                `HOLD_S` and last failed within `FAIL_FAST_S`.
         """
         lost = self._among(targets, now)
         is_known = all(now - loss.seen_at < FAIL_FAST_S for loss in lost.values())
@@ -72,7 +73,10 @@ class ServerFailures:
         return sorted(targets, key=lambda to: to in lost)
 
     def may_return(self, targets: Sequence[ServerAddress], *, now: float) -> bool:
-        """Return True if all targets are unresponsive, but one only for less than `HOLD_S`."""
+        """Return whether all targets are unresponsive, but one of them for less than `HOLD_S`.
+
+        Such a server may only be busy, so a retry is worthwhile.
+        """
         lost = self._among(targets, now)
         is_recent = any(now - loss.began_at < HOLD_S for loss in lost.values())
         return is_recent and len(lost) == len(targets)

@@ -94,7 +94,7 @@ class RemoteServing:
         return await _for_rpc(self._cancellable(request, method(request.body, timeout_s)))
 
     async def _handle_settle(self, body: Body, timeout_s: float) -> Body:
-        """Handle `dc.settle`: return the result of a write executed or forwarded here."""
+        """Handle `dc.settle`: return the result of a write whose sender got no response."""
         datacenter, request_id, age_s = read_call_untrusted(body, _Settle, SETTLE)
         age_s = seconds_untrusted(age_s, max_s=SECONDS_MAX)
         if datacenter.lower() == self._datacenter:

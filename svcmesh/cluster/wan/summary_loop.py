@@ -55,7 +55,10 @@ class SummaryRuntime:
         self._send_all(self.summaries.handle_message_untrusted(payload, now=self._loop.time()))
 
     async def services(self, datacenters: Sequence[str]) -> list[GlobalService]:
-        """Return the services of `datacenters`, sorted by name, with counts in that order."""
+        """Return the services of `datacenters`, sorted by name, with their instance counts.
+
+        Each service lists its counts in the order of `datacenters`.
+        """
         summaries = [(name, dict(self.summaries.entries(name))) for name in datacenters]
         counts = dict(self._counts.all())
         # With tens of thousands of services, this would block the event loop for too long.

@@ -64,7 +64,10 @@ _Places = Annotated[list[DcPlace], Meta(max_length=DATACENTERS_MAX)]
 def dc_server(
     member: Member, datacenter: str, where: Coordinate | None, *, here: Coordinate
 ) -> DcServer | None:
-    """Convert a gossip member. Return None if it is not a valid server of `datacenter`."""
+    """Convert a gossip member to a `DcServer`. Return None if it is not a server of `datacenter`.
+
+    `where` is the member's network coordinate, and `here` is this agent's.
+    """
     tags = member.tags
     port = port_of(tags, "port")
     if port is None or not is_server(tags) or tags.get("dc") != datacenter:
@@ -163,7 +166,10 @@ def unpack_places_untrusted(value: object) -> list[DcPlace]:
 async def all_places(
     places: Callable[[], Awaitable[Sequence[DcPlace]]], of_consul: Iterable[str]
 ) -> list[DcPlace]:
-    """Return all datacenters by distance, then Consul's datacenters, which have no coordinates."""
+    """Return the result of `places`, followed by the datacenters in `of_consul` that it lacks.
+
+    `of_consul` names the datacenters that still run Consul. They have no coordinates.
+    """
     known = [*await places()]
     names = {one.name for one in known}
     return [*known, *(DcPlace(name, ()) for name in of_consul if name not in names)]

@@ -201,7 +201,8 @@ class WanPool:
     def servers(self, datacenter: str) -> list[DcServer]:
         """Return a datacenter's svcmesh servers, live ones first and then by distance.
 
-        Live servers outside the selected Raft cluster are omitted.
+        If the datacenter has several Raft clusters, live servers outside the one that this agent
+        has selected are omitted.
         """
         wanted = datacenter.lower()
         found = [one for one in self._servers() if one.datacenter == wanted and one.is_svcmesh]
@@ -218,7 +219,10 @@ class WanPool:
         return places(servers, datacenters_by_distance(servers, self._config.datacenter))
 
     async def services(self) -> list[GlobalService]:
-        """Return all datacenters' services by name, each with its nearest datacenter first."""
+        """Return all datacenters' services, sorted by name, with their instance counts.
+
+        Each service lists its counts in the order of `datacenters`.
+        """
         await self._wait_for_discovery()
         return await self._summaries.services(self.datacenters())
 

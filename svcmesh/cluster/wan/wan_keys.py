@@ -92,7 +92,7 @@ _Report = tuple[
 
 
 _UNANSWERED: Final = "no response"
-"""The note that stands for `KeyReport.unanswered`: older agents reject a longer message."""
+"""The note that marks a member in `KeyReport.unanswered`. Older agents reject an extra field."""
 
 
 def _pack(report: KeyReport) -> list[object]:

@@ -382,7 +382,7 @@ class Origin:
     files: tuple[Path, ...]
     """Files and directories in load order."""
     stamps: Stamps = field(default_factory=dict, compare=False, repr=False)
-    """The state of `files` and of the TLS files before they were read."""
+    """File metadata of `files` and of the TLS files, taken before reading, to detect changes."""
 
 
 SETTINGS: Final = tuple(settings_of(AgentConfig))

@@ -76,6 +76,9 @@ class TlsConfig:
 
     @property
     def verifies_outgoing(self) -> bool:
-        """Whether RPCs to servers use TLS. As in Consul, other settings imply it."""
+        """Whether RPCs to servers use TLS.
+
+        As in Consul, `verify_server_hostname` and `auto_encrypt.tls` imply `verify_outgoing`.
+        """
         is_implied = self.verify_server_hostname or self.requests_certificate
         return self.internal_rpc.verify_outgoing or is_implied

@@ -17,7 +17,7 @@ _LEFTOVER: Final = re.compile(
 def list_config_files(directory: Path) -> list[Path]:
     """Return the files in a directory, sorted by name, without backup and lock files.
 
-    Dangling symlinks are included, so that the caller reports them when it reads them.
+    Dangling symlinks are included, so that reading them fails with an error that names them.
 
     Raises:
         OSError: The directory cannot be read.

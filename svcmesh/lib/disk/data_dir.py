@@ -97,9 +97,9 @@ class DataDir:
             self._lock_fd = None
 
     def load(self, name: str, parse: Callable[[bytes], T]) -> T | None:
-        """Read and parse an entry. Return None if it is missing or corrupt.
+        """Read and parse a file or journal entry. Return None if it is missing or corrupt.
 
-        If `parse` raises ValueError, the entry is moved to `NAME.corrupt`.
+        If `parse` raises ValueError, the content is moved to the file `NAME.corrupt`.
 
         Raises:
             StorageError: A disk operation failed.
@@ -117,7 +117,7 @@ class DataDir:
         return value
 
     def load_all(self, directory: str, parse: Callable[[bytes, str], T]) -> list[T]:
-        """Parse all journal entries under a directory, in name order, skipping corrupt ones.
+        """Parse the journal entries named `directory/...`, in name order, skipping corrupt ones.
 
         `parse` receives each entry's content and name.
         """
@@ -238,7 +238,7 @@ def lock_holder(root: Path) -> int | None:
 
 
 def _describe_error(error: OSError, root: Path) -> str:
-    """Describe an error with the file that caused it, and that file's owner if access is denied."""
+    """Describe an error and its file. If access is denied, name the owner if it is another user."""
     path = error.filename or root
     text = f"{path}: {error.strerror}"
     if isinstance(error, PermissionError):

@@ -44,7 +44,11 @@ class Journal:
     """
 
     def __init__(self, path: Path, *, contents: str = "values") -> None:
-        """`contents` describes the values in warnings."""
+        """Create the journal without opening its file.
+
+        `contents` says what the journal stores, such as "services and checks", for warnings about
+        data loss.
+        """
         self._path = path
         self._all_lost = f"any {contents} that it held are lost"
         self.warnings: list[str] = []
@@ -123,7 +127,7 @@ class Journal:
         apply_value_changes(self.values, changes)
 
     def compact(self) -> None:
-        """Remove superseded and deleted values from the file.
+        """Rewrite the file without its superseded and deleted values, if it has any.
 
         Raises:
             OSError: The write failed. The current values are still stored.

@@ -14,7 +14,10 @@ RETRY_INTERVAL_S: Final = 60.0
 
 
 class WriteBehindFile:
-    """A file whose failed writes are retried until they succeed or newer content replaces them."""
+    """A data directory file whose failed writes are retried until new content replaces them.
+
+    Retries also stop after a successful write.
+    """
 
     def __init__(self, disk: GroupCommitter, name: str) -> None:
         """`name` is the file's path relative to the data directory."""

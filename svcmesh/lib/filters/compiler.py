@@ -84,7 +84,10 @@ def _compile(tree: Expression, schema: Schema) -> RowPredicate:
 
 
 def _match_test(match: Match, depth: int, schema: Schema) -> RowPredicate:
-    """Build the predicate for the value that the selector's first `depth` names select."""
+    """Build the predicate for `match`, looking up name number `depth` of its selector in `schema`.
+
+    The earlier names of the selector have led to `schema`.
+    """
     field = schema.get(match.selector[depth])
     if field is None:
         raise _invalid_selector(match, depth)

@@ -90,7 +90,7 @@ def parse_duration(text: str) -> float:
 
 
 def join_host_port(host: str, port: int) -> str:
-    """Write `host:port`, an IPv6 address in brackets, as Go's net.JoinHostPort does."""
+    """Format `host:port`, with an IPv6 address in brackets, like Go's `net.JoinHostPort`."""
     return f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
 
 
@@ -134,7 +134,7 @@ def format_duration(seconds: float) -> str:
 
 
 def duration_string(seconds: float) -> str:
-    """Write seconds as Go prints a duration: `1h0m0s`, `1m30s`, `1.5s`, `100ms`; zero is `0s`."""
+    """Format seconds like a Go duration: `1h0m0s`, `1m30s`, `1.5s`, `100ms` or `0s`."""
     if seconds < 0:
         return "-" + duration_string(-seconds)
     if 0 < seconds < 1:

@@ -226,7 +226,10 @@ class _Parser:
 
     @staticmethod
     def _add(items: dict[str, object], key: str, value: object) -> None:
-        """Add an item. Objects and lists under one key accumulate; otherwise the last one wins."""
+        """Store a parsed value in `items`. Objects and lists under one key accumulate.
+
+        Any other value replaces the previous one.
+        """
         more = [value] if isinstance(value, dict) else value
         before = items.get(key)
         if isinstance(before, list) and isinstance(more, list):

@@ -26,7 +26,7 @@ def format_hcl(text: str, names: Mapping[str, str]) -> str:
 
 
 class _Item(Struct):
-    """One or more keys with their value, or comments at the end of a block."""
+    """An HCL assignment or block with its comments, or only the comments that end a block."""
 
     line: int
     comments: str = ""
@@ -42,7 +42,7 @@ class _Item(Struct):
         return f"{self.comments}{self.keys.ljust(width)} {self.value}{self.remark}".strip()
 
     def is_line_after(self, other: "_Item") -> bool:
-        """Return whether this item and `other` are single-line assignments on adjacent lines."""
+        """Return whether this item directly follows `other` and both are one-line assignments."""
         is_field = all("\n" not in item.value and item.value[:1] == "=" for item in (self, other))
         return is_field and self.line == other.line + 1
 

@@ -72,9 +72,9 @@ class DecodeOptions(Struct, frozen=True):
     is_strict: bool = True
     """Whether to reject unknown fields. Files written by a newer version may contain some."""
     is_lossless: bool = False
-    """Whether, without `is_strict`, an unknown field must be empty.
+    """Whether to reject unknown fields that are not empty, even if `is_strict` is False.
 
-    This is for Consul's stored data, which has many fields even when they are not set.
+    This is for importing Consul's stored data, which includes many unset fields.
     """
 
 
@@ -99,7 +99,13 @@ class JsonFields:
         }
 
     def finish(self) -> None:
-        """Raise `FieldError` if any field is still unread, unless decoding is not strict."""
+        """Reject the fields that have not been read, as unknown.
+
+        If decoding is not strict, they are ignored, except for nonempty ones with `is_lossless`.
+
+        Raises:
+            FieldError: A field is rejected.
+        """
         for key, value in self._unread.values():
             if not self.options.is_strict:
                 if self.options.is_lossless and not is_empty(value):
@@ -129,7 +135,7 @@ class JsonFields:
         return next((key for key, value in found if not is_empty(value)), "")
 
     def error(self, problem: str) -> FieldError:
-        """Return a `FieldError` for `problem`, prefixed with the object's path in its file."""
+        """Return a `FieldError` for `problem`, prefixed with `options.where` if that is set."""
         return FieldError(f"{self.options.where}: {problem}" if self.options.where else problem)
 
     def skip(self, *keys: str) -> None:

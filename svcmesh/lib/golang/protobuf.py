@@ -38,7 +38,9 @@ def text(field: int, value: str) -> bytes:
 
 
 def fields_untrusted(data: bytes) -> Iterator[tuple[int, int | bytes]]:
-    """Yield the number and value of each field. Strings and nested messages are yielded as bytes.
+    """Yield the number and value of each field, skipping fields of fixed-width types.
+
+    Strings and nested messages are yielded as bytes.
 
     Raises:
         MessageError: The data is malformed. Fields before the error have already been yielded.

@@ -33,14 +33,17 @@ _GO_MESSAGES: Final = {
 
 
 class GoRegexError(SvcmeshError, ValueError):
-    """A regular expression is invalid or too large. The message matches Go's."""
+    """A regular expression is invalid or too large, or google-re2 is not installed.
+
+    Messages about invalid expressions follow Go's.
+    """
 
 
 def compile_go_regex(pattern: str) -> Callable[[str], bool]:
     """Return a function that tests whether `pattern` matches anywhere in a string.
 
     Raises:
-        GoRegexError: The pattern is invalid or too large.
+        GoRegexError: The pattern is invalid or too large, or google-re2 is not installed.
     """
     search = _compile(pattern).search
     return lambda text: search(_encode(text)) is not None
@@ -52,7 +55,7 @@ def compile_go_groups(pattern: str) -> Callable[[str], tuple[str, ...]]:
     That function returns the match followed by its groups, or an empty tuple if there is no match.
 
     Raises:
-        GoRegexError: The pattern is invalid or too large.
+        GoRegexError: The pattern is invalid or too large, or google-re2 is not installed.
     """
     search = _compile(pattern).search
 

@@ -12,10 +12,10 @@ _PRINTABLE: Final = "".join(map(chr, range(0x21, 0x7F)))
 
 
 def check_url(url: str) -> None:
-    """Check that a URL contains no control characters.
+    """Check that a URL contains no ASCII control characters.
 
     Raises:
-        ValueError: It contains one. The message matches Go's.
+        ValueError: The URL contains such a character. The message matches Go's.
     """
     if _CONTROL.search(url):
         raise ValueError("net/url: invalid control character in URL")

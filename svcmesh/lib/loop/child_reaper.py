@@ -36,7 +36,10 @@ _pipe: int | None = None
 
 
 def register_child(target: int) -> None:
-    """Terminate `target` when this process exits. As in kill(2), a negative ID is a group."""
+    """Arrange for process `target` to be terminated when this process exits.
+
+    As in kill(2), a negative ID is a process group. This has no effect on a host without a shell.
+    """
     global _pipe
     if _pipe is None:
         _pipe = _start()

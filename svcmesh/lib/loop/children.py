@@ -41,9 +41,10 @@ def raise_descriptor_limit() -> None:
 
 
 async def start_child(command: Sequence[str], **options: Any) -> Process:  # noqa: ANN401 -- passed on
-    """Start a child process with the agent's original file descriptor limit.
+    """Start a child process with the agent's original soft limit on file descriptors.
 
-    `options` are passed to `asyncio.create_subprocess_exec`.
+    On a host without a shell, the child inherits the raised limit instead. `options` are passed to
+    `asyncio.create_subprocess_exec`.
 
     Raises:
         OSError, ValueError: The process cannot be started.

@@ -37,9 +37,10 @@ _MIDDLE, _FULL = 1, 2
 
 @contextmanager
 def freezing_new_objects() -> Iterator[None]:
-    """Disable garbage collection while many long-lived objects are created, then freeze them.
+    """Disable garbage collection while many long-lived objects are created, then call `gc.freeze`.
 
-    The collector would otherwise traverse these objects repeatedly.
+    The collector would otherwise traverse these objects repeatedly. Nothing is frozen if garbage
+    collection was already disabled.
     """
     was_enabled = gc.isenabled()
     with GcDisabled():

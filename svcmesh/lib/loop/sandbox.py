@@ -4,19 +4,20 @@ import os
 from typing import Final
 
 SANDBOX_VARIABLE: Final = "SVCMESH_SANDBOX"
-"""Set by the systemd unit to the path of the drop-in that relaxes the sandbox."""
+"""An environment variable, set by the systemd unit: the drop-in file that relaxes the sandbox."""
 
 
 def sandbox_drop_in() -> str:
-    """Return the path of the drop-in that relaxes the sandbox, or "" outside the sandbox."""
+    """Return the path of the systemd drop-in that relaxes the sandbox, or "" if not sandboxed."""
     return os.environ.get(SANDBOX_VARIABLE, "")
 
 
 def with_sandbox_hint(failure: str) -> str:
-    """Append the sandbox as a possible cause to the failure message of a child process.
+    """Return a child process's failure message, with a hint added if the agent is sandboxed.
 
-    The message is not inspected: a program that cannot see a process or a file fails exactly as if
-    it did not exist, often without any output.
+    The hint names the systemd sandbox as a possible cause. It is added whatever the message says,
+    because a program that cannot see a process or a file fails exactly as if that did not exist,
+    often without any output.
     """
     if not (drop_in := sandbox_drop_in()):
         return failure

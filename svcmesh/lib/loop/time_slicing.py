@@ -21,7 +21,7 @@ SHORT_S: Final = 0.00025
 
 
 class _SliceScheduler:
-    """Grants one time slice per event loop iteration, in FIFO order."""
+    """Grants one time slice per event loop iteration to long computations, in FIFO order."""
 
     def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
         self._loop = loop
@@ -29,7 +29,7 @@ class _SliceScheduler:
         self._waiting: deque[asyncio.Future[None]] = deque()
 
     def try_acquire(self) -> bool:
-        """Claim this iteration's slice. Return False if it is taken or others are waiting."""
+        """Claim this iteration's time slice. Return False if it is taken or has waiters."""
         if self._is_taken or self._waiting:
             return False
         self._hold_for_iteration()
@@ -70,7 +70,10 @@ def _current_scheduler() -> _SliceScheduler:
 
 
 class TimeSlicer:
-    """Paces one long computation, which checks `should_pause` after each step and calls `pause`."""
+    """Divides one long computation into time slices, so that it does not stall the event loop.
+
+    After each step, the computation checks `should_pause` and, if that is true, awaits `pause`.
+    """
 
     def __init__(self) -> None:
         self._is_new = True

@@ -8,7 +8,7 @@ Topic = TypeVar("Topic", bound=Hashable)
 
 
 class Watch(Generic[Topic]):
-    """One waiter. `on_change` is called once, at the first change of one of the topics."""
+    """A registered callback, `on_change`, that is called once when any of `topics` changes."""
 
     __slots__ = ("on_change", "topics")
 
@@ -61,7 +61,7 @@ class WatchRegistry(Generic[Topic]):
         return list(self._by_topic)
 
     def fire(self, topics: Iterable[Topic]) -> None:
-        """Call the watches of `topics`, each once, in the order in which they were added."""
+        """Remove the watches of `topics` and call each once, by topic and then oldest first."""
         fired: dict[Watch[Topic], None] = {}
         for topic in topics:
             fired.update(self._by_topic.get(topic, {}))

@@ -51,7 +51,7 @@ class Waiter(DeferredResponse):
         self.timer: asyncio.TimerHandle
 
     def is_authorized(self) -> bool:
-        """Return whether the client is still allowed to read the group's shared response."""
+        """Return whether the client may still read the response shared by identical queries."""
         return True
 
     def resume(self) -> None:
@@ -64,7 +64,10 @@ class Waiter(DeferredResponse):
         self.leave()
 
     def leave(self) -> bool:
-        """Leave the group and cancel the timeout. Return False if the query was not waiting."""
+        """Leave the group of identical queries and cancel the timeout.
+
+        Return False if the query was not waiting.
+        """
         group, self.group = self.group, None
         if group is None:
             return False
@@ -123,9 +126,9 @@ class BlockingQueries:
         return self._is_closed
 
     def should_block(self, topics: Topics, index: int) -> bool:
-        """Return whether a query at `index` should block because `topics` are unchanged since.
+        """Return whether a query for `topics` should block: they are unchanged since `index`.
 
-        Always False if `index` is 0 or ahead of the source's index, or after `close`.
+        Always False if `index` is 0 or higher than the data source's index, or after `close`.
         """
         # A higher index than the source's comes from an earlier run or a different agent.
         source = self._source
@@ -160,9 +163,10 @@ class BlockingQueries:
     async def next_call(
         self, watch: Callable[[Callable[[], None]], Callable[[], object]], deadline_at: float
     ) -> bool:
-        """Wait for the callback passed to `watch`. Return False on timeout or shutdown.
+        """Wait until a callback fires. Return False on timeout or shutdown.
 
-        `watch` returns a cancel function, which is called when the wait ends.
+        `watch` receives the callback and registers it. It returns a function that cancels the
+        registration, which is called when the wait ends. `deadline_at` is in event loop time.
         """
         if self._is_closed:
             return False

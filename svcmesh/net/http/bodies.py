@@ -13,10 +13,12 @@ DECODE_FAILED: Final = "Request decode failed"
 
 
 async def read_json(request: Request, *, failed: str = DECODE_FAILED) -> object:
-    """Read the request body as JSON. `failed` is the prefix of decoding error messages.
+    """Read the request body as JSON, ignoring any data after the first value, as Consul does.
+
+    `failed` is the prefix of decoding error messages.
 
     Raises:
-        ApiError: The body is too large (413) or is not valid JSON (400).
+        ApiError: The body is too large (413) or does not start with valid JSON (400).
     """
     body = await request.read()
     if not body.strip():
@@ -32,8 +34,8 @@ async def read_fields(request: Request, *, failed: str = DECODE_FAILED) -> JsonF
     """Read the request body as a JSON object. `failed` is the prefix of error messages.
 
     Raises:
-        ApiError: The body is too large or is not valid JSON.
-        FieldError: The body is not an object.
+        ApiError: The body is too large or does not start with valid JSON.
+        FieldError: The body is neither an object nor `null`.
     """
     return JsonFields(await read_json(request, failed=failed), DecodeOptions(failed=failed))
 

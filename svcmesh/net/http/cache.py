@@ -65,7 +65,7 @@ class ResponseCache:
         self._size_bytes = 0
 
     def get(self, dependency: QueryKey) -> CachedResponse | None:
-        """Return the cached entry for `key`, or None if it is missing or out of date."""
+        """Return the cached response for a query, or None if it is missing or out of date."""
         entry = self._entries.get(dependency)
         if entry is None:
             return None

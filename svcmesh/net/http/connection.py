@@ -125,7 +125,7 @@ class Connection(asyncio.Protocol):
         self._client: str | None = None
         """The address counted by the connection limiter. None if rejected or already released."""
         self._last_active_at = shared.now
-        """When the client last sent or read data, or started the headers that it is sending."""
+        """When the client last sent or read data, or began a still incomplete request head."""
         self.receive_state = ReceiveState.READ
         self.response_state = ResponseState.READY
         self._queue: deque[Request] = deque()
@@ -285,7 +285,10 @@ class Connection(asyncio.Protocol):
     # -- responses --------------------------------------------------------------------------
 
     def _try_fast_path(self, key: FastPathKey) -> bool:
-        """Write a cached response to a GET if the connection is idle. Return True if written."""
+        """Write the cached response to a GET, if there is one. Return True if it was written.
+
+        Nothing is written while the connection is busy or every request is being logged.
+        """
         shared = self._shared
         if (
             self.response_state is not READY
@@ -471,7 +474,10 @@ class Connection(asyncio.Protocol):
             self._close(is_sending=request.is_receiving)
 
     def _reject(self, status: HTTPStatus, text: str = "") -> None:
-        """Send an error response that does not echo the input, and close the connection."""
+        """Send an error response that does not echo the input, and close the connection.
+
+        If an earlier request is still being handled, its response is sent instead of the error.
+        """
         if self._current is not None and self._current is not self._reader.incoming:
             # Let the response in progress finish, and then close without an error response.
             self._transition(Event.ENDED)
@@ -503,6 +509,10 @@ class Connection(asyncio.Protocol):
 
 
 def _can_drain_body(request: Request) -> bool:
-    """Return whether the rest of the body is small and sure to arrive, so it can be discarded."""
+    """Return whether the unread request body can be received and discarded.
+
+    This requires a Content-Length of at most `BODY_BYTES_MAX`, and a client that is not waiting for
+    `100 Continue`.
+    """
     size_bytes = int(request.headers.get("content-length", BODY_BYTES_MAX + 1))
     return size_bytes <= BODY_BYTES_MAX and not request.expects_continue

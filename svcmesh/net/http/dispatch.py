@@ -61,7 +61,7 @@ by calling the handler that it is passed.
 
 
 class Dispatcher(Generic[Parts]):
-    """Checks each HTTP request against the guard, runs its route's handler and records metrics."""
+    """Runs the route handler for each HTTP request that `guard` allows, and records metrics."""
 
     def __init__(
         self,

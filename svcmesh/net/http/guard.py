@@ -53,8 +53,10 @@ class RequestGuard:
     ) -> None:
         """Apply the endpoint, write network, Host and Origin checks to a request.
 
+        The Host check applies only to loopback clients, and the Origin check only to POST.
+
         Raises:
-            ApiError: 403 if any check fails.
+            ApiError: 403 if a check fails.
         """
         if not self.is_unrestricted:
             self.check(method, path, client)
@@ -104,7 +106,7 @@ class RequestGuard:
         so the browser treats the agent's API as the page's own origin.
 
         Raises:
-            ApiError: 403 if `host` is not an IP address, a local name or an allowed name.
+            ApiError: 403 unless `host` is empty, an IP address, a local name or an allowed name.
         """
         if not self._is_own_name(host):
             shown = "".join(char if char.isprintable() else "?" for char in host[:HOST_SHOWN_MAX])

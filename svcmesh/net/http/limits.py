@@ -50,7 +50,11 @@ class ConnectionLimiter:
         total_max: int | None = None,
         per_client_max: Callable[[], int] = lambda: CONNECTIONS_PER_CLIENT_MAX,
     ) -> None:
-        """`per_client_max` is called for each new connection. 0 means no per-client limit."""
+        """Create the limiter. `total_max` defaults to a value derived from the descriptor limit.
+
+        `per_client_max` is called for each new connection, and returns 0 for no limit. It does not
+        apply to loopback and Unix socket clients.
+        """
         if total_max is None:
             descriptors, _ = resource.getrlimit(resource.RLIMIT_NOFILE)
             total_max = min(CONNECTIONS_MAX, max(descriptors // 2, 1))

@@ -36,7 +36,10 @@ class Rows(Struct, frozen=True):
     rows: Sequence[Any]
     render: Render
     is_cacheable: bool = False
-    """Whether a row's JSON depends only on the row, and `RowJsonCache` sees its changes."""
+    """Whether each row's JSON may be cached in a `RowJsonCache`.
+
+    The JSON must depend only on the row, and changed rows must be passed to `invalidate`.
+    """
     expand: Callable[[Any], Iterable[Any]] | None = None
     """If set, expands each of `rows` into the rows to which all other options apply."""
     keep: RowTest | None = None

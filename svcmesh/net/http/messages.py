@@ -167,10 +167,10 @@ class Request(Struct, eq=False):
             await self._body_waiter
 
     def try_respond(self, response: Response) -> bool:
-        """Write a response from outside the handler, which must then return None.
+        """Write a response directly to the connection. Return True if it was written.
 
-        Return False, without writing, if the client is gone, has unread data, or the response is
-        too large to write at once.
+        After True, the request's handler must return None. Nothing is written if the client is
+        gone, earlier output is still unsent, or the response is too large to write at once.
         """
         return self.connection is not None and self.connection.try_respond(self, response)
 

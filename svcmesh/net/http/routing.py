@@ -138,7 +138,7 @@ class Router(Generic[Parts]):
             del self._lazy[prefixes]
 
     async def find(self, method: str, path: str, query: str = "") -> tuple[Route[Parts], str]:
-        """Resolve a route like `resolve`, loading lazily registered routes if necessary.
+        """Return the route and the rest of the path, like `resolve`, loading lazy routes first.
 
         Raises:
             ApiError: No route matches, or a required argument is missing.

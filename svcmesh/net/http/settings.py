@@ -17,7 +17,7 @@ class GuardSettings(Struct, frozen=True, kw_only=True):
     allowed_hosts: tuple[str, ...] = ()
     """Additional `Host` values that are accepted over loopback. `*` accepts any."""
     allowed_domains: tuple[str, ...] = ()
-    """Names under these domains are accepted as well."""
+    """`Host` values under these domains are also accepted over loopback."""
 
 
 class UnixSocketSettings(Struct, frozen=True, kw_only=True):

@@ -18,7 +18,11 @@ T = TypeVar("T")
 
 
 class SingleFlight(Generic[T]):
-    """Shares one computation among callers with the same key and an equal source value."""
+    """Shares one asynchronous computation, and briefly its result, among callers.
+
+    Callers share it if they pass the same `key` and an equal `source`, which identifies the input
+    data.
+    """
 
     def __init__(self) -> None:
         self._tasks: dict[Hashable, tuple[object, asyncio.Task[T]]] = {}

@@ -25,7 +25,7 @@ def read_untrusted(body: object, form: Any, reason: str) -> Any:  # noqa: ANN401
     Lists are accepted for named tuples, and integers for floats.
 
     Raises:
-        DecodeError: The value does not match `form`. `reason` is the error's metric name.
+        DecodeError: The value does not match `form`. The error carries `reason` as its reason code.
     """
     try:
         # `builtin_types` prevents a string from being accepted for bytes.
@@ -37,10 +37,10 @@ def read_untrusted(body: object, form: Any, reason: str) -> Any:  # noqa: ANN401
 
 
 def decode_untrusted(decode: Callable[[Any], T], data: object, reason: str) -> T:
-    """Decode `data` with the `decode` method of a msgspec decoder.
+    """Return `decode(data)`, where `decode` is the method of a msgspec decoder.
 
     Raises:
-        DecodeError: The data is malformed. `reason` is the error's metric name.
+        DecodeError: The data is malformed. The error carries `reason` as its reason code.
     """
     try:
         return decode(data)

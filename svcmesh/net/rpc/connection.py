@@ -57,7 +57,7 @@ from svcmesh.net.rpc.token_context import TOKEN
 LEAVING_S: Final = 15.0
 """How long to keep reading calls after telling the peer to use a different connection."""
 LEAVING_S_MAX: Final = DEADLINE_S_MAX
-"""How long calls in progress may take to finish after that."""
+"""How long calls in progress may take to finish once `LEAVING_S` has elapsed."""
 LARGE_BYTES: Final = 256 * 1024
 """The buffer size above which a connection is checked against the server's memory limit."""
 REASON_SHOWN_MAX: Final = 200
@@ -94,7 +94,7 @@ class RpcLimits(Struct, frozen=True, kw_only=True):
     call_bytes_max: int = 4 * 1024 * 1024
     """Maximum size of a frame from the dialer. Far below 22 * 2^24, which would look like TLS."""
     call_containers_max: int = 20_000
-    """Maximum lists and maps in such a frame. Each takes one byte packed, but 100 unpacked."""
+    """Maximum lists and maps in a frame from the dialer. Each takes 1 byte packed, 100 unpacked."""
     calls_max: int = 4096
     """Maximum concurrent incoming calls. Further calls are rejected."""
     waiting_max: int = 16_384
@@ -229,7 +229,10 @@ class Connection(asyncio.Protocol):
         self._sends_tokens = False
 
     def prove(self, respond: Callable[[str], str]) -> None:
-        """Send the response to the peer's challenge, if it sent one. Call this after `ready`."""
+        """Prove to the peer that this agent is a server, by sending `respond(challenge)`.
+
+        Call this after `ready`. Nothing is sent if the peer sent no challenge.
+        """
         if self._challenge:
             self._send_control(ControlMessage.SERVER, respond(self._challenge))
 
@@ -297,6 +300,7 @@ class Connection(asyncio.Protocol):
 
         Raises:
             RpcRefusedError: The peer rejected or closed the connection.
+            OSError: The connection failed, for example with a reset or a TLS error.
         """
         await asyncio.shield(self._greeted)
 
@@ -388,7 +392,10 @@ class Connection(asyncio.Protocol):
         self._write(packed)
 
     def _respond(self, frame: list[Body], *, flush: bool = False) -> None:
-        """Send a response. Drop the connection if the buffer is full, so the caller fails fast."""
+        """Send a response frame.
+
+        If the send buffer is full, drop the connection, so that the peer's call fails quickly.
+        """
         if self._is_closing:
             return
         if has_long_list(frame):
@@ -567,7 +574,7 @@ class Connection(asyncio.Protocol):
                 return
 
     def _fail_greeting(self, cause: Exception | None) -> None:
-        """Make `ready` raise, unless the peer has already accepted the connection."""
+        """Make `ready` raise, unless the peer has already accepted or rejected the connection."""
         if not self._greeted.done():
             error = cause or RpcRefusedError(HUNG_UP)
             self._greeted.set_exception(error)

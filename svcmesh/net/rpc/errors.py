@@ -4,10 +4,11 @@ from svcmesh.errors import SvcmeshError
 
 
 class RpcError(SvcmeshError):
-    """The remote method returned an error. The code determines whether it had any effect.
+    """The peer responded to an RPC call with an error.
 
     `code` is a stable identifier that the method defines, or a generic one such as
-    `unknown-method`, `overloaded` or `internal`.
+    `unknown-method`, `overloaded` or `internal`. Whether the call had any effect depends on the
+    code.
     """
 
     def __init__(self, code: str, text: str) -> None:

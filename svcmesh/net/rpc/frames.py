@@ -56,7 +56,10 @@ _RESPONSE_PREFIX: Final = bytes((_FIXARRAY + 3, FrameType.RESPONSE))
 
 
 class FrameError(SvcmeshError):
-    """The peer sent an invalid frame, so the stream is unusable. `reason` is a metric name."""
+    """The peer sent an invalid frame, so the stream is unusable.
+
+    `reason` is a code for the `dropped.REASON` counter.
+    """
 
     def __init__(self, reason: str) -> None:
         super().__init__(reason)
@@ -64,7 +67,10 @@ class FrameError(SvcmeshError):
 
 
 def has_long_list(value: Body) -> bool:
-    """Return whether `value` is a long list, or has one nested inside short lists."""
+    """Return whether `value` is a list of more than `LONG_ITEMS` items, or contains one.
+
+    Only lists of fewer than 16 items are searched for nested lists. Tuples count as lists.
+    """
     if not isinstance(value, list | tuple):
         return False
     return len(value) > LONG_ITEMS or (

@@ -66,7 +66,10 @@ class PendingCalls:
             self._on_ended()
 
     def resolve(self, call_id: int, outcome: Body) -> None:
-        """Pass a response or error to a call's callback, or count it as a late response."""
+        """Pass a response or error to a call's callback.
+
+        If the call is no longer pending, increment the `late_answers` counter instead.
+        """
         waiting = self._waiting.pop(call_id, None)
         if waiting is None:
             self._counters["late_answers"] += 1

@@ -134,7 +134,10 @@ class RpcPool:
             self.counters["dropped.notes"] += 1
 
     def is_unacknowledged(self, to: Address) -> bool:
-        """Return whether a connected host in this datacenter has stopped acknowledging TCP data."""
+        """Return whether the local server at `to` has stopped acknowledging TCP data.
+
+        "Local" means in this datacenter. Return False if there is no connection to the server.
+        """
         connection = self._open.get(self._peer(to, ""))
         return connection is not None and connection.is_unacknowledged
 
@@ -158,7 +161,7 @@ class RpcPool:
             connection.leave()
 
     def peer_certificate_expiries(self) -> dict[Address, float]:
-        """Return the expiry of each connected peer's certificate as Unix time, by address."""
+        """Return the certificate expiry of each peer connected over TLS, in Unix time."""
         certificates = {
             peer[:2]: connection.peer_certificate for connection, peer in self._connections.items()
         }
@@ -283,7 +286,7 @@ class RpcPool:
 
 
 async def _begin_enrollment(to: Address) -> socket.socket:
-    """Connect to a server, and send the byte that precedes an enrollment's TLS handshake."""
+    """Connect to a server, and send the byte that announces an `auto_encrypt` enrollment."""
     loop = asyncio.get_running_loop()
     sock = socket.socket(socket.AF_INET6 if ":" in to[0] else socket.AF_INET)
     try:

@@ -30,7 +30,7 @@ class IncomingTlsPolicy(Struct, frozen=True, kw_only=True):
     tls: ssl.SSLContext | None = None
     """None if this agent has no certificate and therefore cannot accept TLS."""
     enrollment_tls: ssl.SSLContext | None = None
-    """The context for enrollment connections. None rejects them."""
+    """The context for `auto_encrypt` enrollment connections. None rejects them."""
     requires_tls: bool = False
     server_names: tuple[str, ...] = ()
     """A peer's certificate must have one of these names for it to call server-only methods.
@@ -38,9 +38,9 @@ class IncomingTlsPolicy(Struct, frozen=True, kw_only=True):
     If empty, certificate names are not checked.
     """
     proofs: Callable[[str], Collection[str]] | None = None
-    """Returns the valid responses to a challenge. Used only without `server_names`.
+    """Returns the valid responses to a challenge, with which a peer proves that it is a server.
 
-    None disables the challenge.
+    Used only without `server_names`. None disables the challenge.
     """
     handshake_timeout_s: float = 5.0
     """Time allowed for the TLS handshake, or for the first bytes of a plaintext connection."""
@@ -48,7 +48,10 @@ class IncomingTlsPolicy(Struct, frozen=True, kw_only=True):
     """Maximum connections from one IP address."""
 
     def has_same_tls(self, other: "IncomingTlsPolicy") -> bool:
-        """Return whether `other` has the same TLS settings, so its connections can stay open."""
+        """Return whether `other` has the same `tls`, `requires_tls` and `server_names`.
+
+        If so, existing connections can stay open when one policy replaces the other.
+        """
         return (self.tls, self.requires_tls, self.server_names) == (
             other.tls,
             other.requires_tls,
@@ -64,7 +67,7 @@ class OutgoingTlsPolicy(Struct, frozen=True, kw_only=True):
     shared_tls: ssl.SSLContext | None = None
     """Like `tls`, but for multiplexed HTTP/2 connections."""
     is_enrollment: bool = False
-    """Whether to open enrollment connections. Requires `tls`."""
+    """Whether connections are for `auto_encrypt` enrollment. Requires `tls`."""
     datacenter: str = ""
     """The local datacenter, assumed for any address whose datacenter is not given."""
     domains: tuple[str, ...] = ()
@@ -164,7 +167,7 @@ _REASONS: Final = {
 
 
 def explain_handshake_error(error: Exception) -> ConnectionRejection:
-    """Convert a TLS handshake error to a reason code and a message. "It" there is the peer."""
+    """Convert a TLS handshake error to a reason code and a message about the peer."""
     match error:
         case ssl.SSLCertVerificationError():
             reason, text = _VERIFY_REASONS.get(

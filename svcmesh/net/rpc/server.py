@@ -249,7 +249,11 @@ class RpcServer:
     async def _first_byte(
         self, sock: socket.socket, host: str, policy: IncomingTlsPolicy
     ) -> int | None:
-        """Peek at the peer's first byte. Return None if the peer left or was rejected."""
+        """Return a new connection's first byte, which identifies its protocol.
+
+        The byte stays in the socket unless it is `ENROLLMENT`. Return None if the peer
+        disconnected, or was rejected for a timeout or by `policy`.
+        """
         try:
             async with asyncio.timeout(policy.handshake_timeout_s):
                 first = await _peek(sock)

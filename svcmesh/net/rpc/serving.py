@@ -24,7 +24,10 @@ Reply = Callable[[Body], None]
 
 
 def seconds_untrusted(seconds: float, *, max_s: float) -> float:
-    """Clamp a duration from a peer to between 0 and `max_s`. NaN, which breaks timers, is 0."""
+    """Clamp a duration from a peer to between 0 and `max_s`.
+
+    NaN, which breaks timers, becomes 0.
+    """
     return min(float(seconds), max_s) if seconds > 0 else 0.0
 
 
@@ -75,11 +78,11 @@ class ServedCalls:
         self.is_server = True
         """Whether the peer may call server-only methods."""
         self.is_proof_waived: Callable[[], bool] = lambda: False
-        """Returns whether the peer may call them without proving that it is a server."""
+        """Returns whether the peer may call server-only methods without proving it is a server."""
         self.caller = ""
         """The peer's address."""
         self.token = ""
-        """The ACL token that the peer's calls are made for. Empty means the peer's own behalf."""
+        """The ACL token for the peer's calls. Empty if the peer has sent none."""
         self._working: set[asyncio.Task[None]] = set()
         self._replying: set[object] = set()
         """Markers for the calls in progress on a fast path.

@@ -30,7 +30,11 @@ class ThrottledLog:
         """The numbers of lines logged and suppressed in the current window."""
 
     def warn(self, source: str, reason: str, text: str) -> None:
-        """Log `text`, unless this `source` and `reason` were logged recently or too much was."""
+        """Log `text` as a warning, unless it is rate limited.
+
+        Each pair of `source` and `reason` is logged once per `REPEAT_S`, and at most `LINES_MAX`
+        warnings are logged in that time.
+        """
         now, key = self._clock(), (source, reason)
         if now - self._logged_at.get(key, -REPEAT_S) < REPEAT_S:
             self._repeats[key] = self._repeats.get(key, 0) + 1

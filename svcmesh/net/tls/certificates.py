@@ -98,8 +98,8 @@ def issue_certificate(
     """Generate a key and issue a certificate for `subject`, signed by the given CA.
 
     Raises:
-        CertificateError: The CA is invalid, expired or not permitted to sign for these names, or a
-            name is invalid.
+        CertificateError: The CA is invalid, expired or not permitted to sign for these names, a
+            name is invalid, or `days` is not positive.
     """
     now = now_utc or datetime.now(UTC)
     try:
@@ -158,7 +158,11 @@ def _check_may_sign(
     now: datetime,
     not_after: datetime,
 ) -> None:
-    """Check the CA's key, expiry and name constraints. Errors use Go's wording if it has one."""
+    """Check that the CA matches `key`, has not expired and may sign for the subject's names.
+
+    Raises:
+        CertificateError: A check fails, or `not_after` is not in the future. Messages follow Go's.
+    """
     if key.public_key() != issuer.public_key():
         raise CertificateError(
             "x509: certificate signed by unknown authority (the key is not the CA certificate's)"

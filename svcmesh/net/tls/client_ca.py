@@ -34,7 +34,10 @@ _SCALAR_BYTES: Final = 31
 
 
 class ClientCa:
-    """Signs client certificates. Instances with the same secret accept each other's."""
+    """The CA that signs `auto_encrypt` certificates for client agents.
+
+    Its key is derived from `secret`, so instances with the same secret are the same CA.
+    """
 
     def __init__(self, secret: str) -> None:
         scalar = digest(secret.encode(), _PURPOSE, "sha256")[:_SCALAR_BYTES]

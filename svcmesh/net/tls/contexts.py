@@ -128,7 +128,10 @@ class TlsMaterial:
     def rpc_context(
         self, protocol: int, *, verifies: bool, has_certificate: bool = True
     ) -> ssl.SSLContext:
-        """Build a new context from the RPC settings, for the caller to extend. Reads the files.
+        """Build a new SSL context from the RPC settings, for the caller to extend. Blocks on I/O.
+
+        With `verifies`, the peer needs a valid certificate. Without `has_certificate`, this agent's
+        certificate and key are not loaded.
 
         Raises:
             ConfigError: A file is missing or invalid.
@@ -157,7 +160,10 @@ class TlsMaterial:
 
     @property
     def _server_name_error(self) -> str:
-        """An error message if this server's certificate lacks the server name, otherwise empty."""
+        """An error message if this server's certificate is not for `server.DATACENTER.DOMAIN`.
+
+        Empty on client agents, without a certificate, or if `verify_server_hostname` is off.
+        """
         settings, file = self._settings, self._settings.internal_rpc.cert_file
         own_certificates = (
             cert for cert in self.certificates if cert.path == file and not cert.is_authority

@@ -76,7 +76,10 @@ def _shorten(text: str, chars_max: int) -> str:
 
 
 def _fit(parts: list[str], chars_max: int) -> str:
-    """Join the first parts, shortening the longest so that none hides those after it."""
+    """Join up to `_PARTS_MAX` distinct `parts` into at most `chars_max` characters.
+
+    The longest are shortened, so that each part remains visible.
+    """
     parts = list(dict.fromkeys(filter(None, map(_clean, parts))))
     shown = parts[:_PARTS_MAX]
     blank = join_truncated([""] * len(parts), _PARTS_MAX, separator="; ")
@@ -89,7 +92,10 @@ def _fit(parts: list[str], chars_max: int) -> str:
 
 @lru_cache(2048)
 def normalize_cause(text: str) -> str:
-    """Lowercase the text and mask numbers and addresses, so that equivalent causes are equal."""
+    """Lowercase a failure message and mask its numbers, addresses and hexadecimal IDs.
+
+    Messages that differ only in such details then compare equal.
+    """
     return _VARYING.sub("#", text.lower())
 
 

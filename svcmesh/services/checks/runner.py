@@ -84,7 +84,7 @@ class CheckRunner:
             self.table.handle_pause(late_s - LATE_S, now=self._loop.time())
 
     async def _probe(self, start: StartProbe) -> ProbeResult:
-        """Run a probe, and repeat it once if it timed out because this process was paused."""
+        """Run a probe, and repeat it once if it timed out and this process stalled meanwhile."""
         definition, bytes_max = start.definition, start.output_bytes_max
         pause_count, timeout_at = self._pause_count, self._loop.time() + definition.timeout_s
         result = await run_probe(definition, self._dialer, output_bytes_max=bytes_max)

@@ -155,7 +155,7 @@ class _Check(Struct, eq=False):
     next_at: float = inf
     """When the next fixed-rate run is due. The first run may be earlier."""
     is_untried: bool = False
-    """Whether there has been no result since it was scheduled."""
+    """Whether the check has had no result since it was scheduled."""
     was_postponed: bool = False
     """Whether the pending run was already postponed because this process was paused."""
     was_extended: bool = False
@@ -252,9 +252,9 @@ class CheckTable:
         now: float,
         state: ProbeResult | None = None,
     ) -> list[CheckEffect]:
-        """Add or replace a check.
+        """Add or replace a check, and return the effects to apply.
 
-        An existing check keeps its state, and also its schedule unless the source, interval or
+        An existing check keeps its state, and also its schedule unless its probe, interval or
         timeout changed. A new check starts with `state`, or else with the status in its definition.
         A TTL always restarts.
         """
@@ -472,7 +472,11 @@ class CheckTable:
         check.is_new = check.is_output_obsolete = False
 
     def _schedule_output(self, check: _Check, now: float) -> None:
-        """Publish changed output now if operators need it, and otherwise defer it."""
+        """Publish a check's changed output, now or after about `update_interval_s`.
+
+        It is published now for a first failure or a new probe target, and for a new failure reason
+        within the `REASONS_MAX` rate limit.
+        """
         wait_s = self._config.update_interval_s
         is_first_failure = check.is_new and check.status is not HealthStatus.PASSING
         if wait_s <= 0 or is_first_failure or check.is_output_obsolete:
@@ -570,7 +574,10 @@ class CheckTable:
 
 
 def _has_new_reason(check: _Check) -> bool:
-    """Return whether a failing check's output differs from the published one, numbers aside."""
+    """Return whether a failing check's reason differs from the one that was last published.
+
+    The reason is the output's one-line summary, ignoring case and numbers.
+    """
     if check.status is HealthStatus.PASSING:
         return False
     old, new = (summarize_output(text) for text in (check.published_output, check.output))

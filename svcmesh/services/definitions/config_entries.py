@@ -29,7 +29,7 @@ DENY: Final = "deny"
 
 
 class EntryDefinition(Struct, frozen=True):
-    """A config entry."""
+    """A validated configuration entry, such as `service-defaults`."""
 
     kind: str
     name: str
@@ -85,7 +85,7 @@ def parse_entry(fields: JsonFields) -> EntryDefinition:
 
 
 def _modes(fields: JsonFields) -> dict[str, Any]:
-    """Read the mode fields that are set."""
+    """Read those of `Mode`, `MutualTLSMode` and `MeshGateway` that are set."""
     gateway = read_mesh_gateway(fields)
     return {
         **read_proxy_mode(fields),

@@ -193,9 +193,10 @@ def parse_check(fields: JsonFields, node: str, *, infers_type: bool = True) -> C
 
 
 def read_empty_maps(fields: JsonFields, **keys: str) -> tuple[str, ...] | None:
-    """Return the names in `keys` whose JSON field is an empty object, or None if none is.
+    """Return the names of the `keys` arguments whose JSON field is `{}`, or None if none is.
 
-    Call this before the fields are consumed.
+    For example, `meta="NodeMeta"` gives `("meta",)` if `NodeMeta` is `{}`. This distinguishes an
+    empty map from an absent one. Call this before the fields are consumed.
     """
     return tuple(name for name, key in keys.items() if fields.has_empty_object(key)) or None
 

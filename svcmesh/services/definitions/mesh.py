@@ -148,7 +148,11 @@ def _listening_host(sidecar: Mapping[str, Any], address: str) -> str:
 
 
 def with_listening_defaults(check: CheckDefinition) -> CheckDefinition:
-    """Return `check` with the behavior of a sidecar's default check, if it has that name."""
+    """Adapt a sidecar's default check, named `LISTENING`. Return other checks unchanged.
+
+    The check is retried every `LISTENING_RETRY_S` while critical, and a TCP probe becomes a
+    `SidecarProbe`.
+    """
     if check.name != LISTENING:
         return check
     if isinstance(check.source, TcpProbe):

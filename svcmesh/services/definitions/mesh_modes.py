@@ -20,7 +20,7 @@ def read_mode(fields: JsonFields, name: str, supported: str, feature: str) -> di
 
 
 def read_proxy_mode(fields: JsonFields) -> dict[str, str]:
-    """Read the field `Mode` of a proxy or config entry, as `read_mode` does."""
+    """Read the `Mode` field of a proxy or config entry, which must be empty or `direct`."""
     return read_mode(fields, "Mode", "direct", "transparent proxies")
 
 

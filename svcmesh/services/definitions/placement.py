@@ -46,7 +46,10 @@ def read_ports(fields: JsonFields) -> tuple[int, tuple[NamedPort, ...]]:
 
 
 def default_port(service: Mapping[str, Any]) -> int:
-    """Return the port of a service in API format, where Consul can leave `Port` at 0."""
+    """Return the `Port` of a service in API format or, if it is 0, its default named port.
+
+    Return 0 if the service has neither.
+    """
     defaults = (port["Port"] for port in service.get("Ports") or () if port.get("Default"))
     return int(service.get("Port") or next(defaults, 0))
 
@@ -72,7 +75,10 @@ def locality_json(locality: Locality) -> dict[str, str]:
 
 
 def placement_json(record: ServiceRecord, prefix: str = "") -> dict[str, object]:
-    """Render those of `Ports`, `SocketPath` and `Locality` that are set, with `prefix` on each."""
+    """Return a service's `Ports`, `SocketPath` and `Locality` as JSON fields, if they are set.
+
+    `prefix` is prepended to each field name.
+    """
     value: dict[str, object] = {}
     if record.ports:
         value[f"{prefix}Ports"] = [

@@ -81,9 +81,9 @@ class ServiceDefinition(Struct, frozen=True):
 
 
 def are_different_services(first: ServiceDefinition, second: ServiceDefinition) -> bool:
-    """Return whether two definitions with the same ID differ in both name and nonzero port.
+    """Return whether two definitions have different names and different nonzero ports.
 
-    Such a pair is an ID collision rather than an update of one service.
+    If they have the same ID, they are then colliding services, not versions of one service.
     """
     ports = first.record.port, second.record.port
     return first.name != second.name and all(ports) and ports[0] != ports[1]
@@ -191,10 +191,12 @@ def read_service(
 ) -> ServiceRecord:
     """Read the service fields common to agent and catalog registrations into a record.
 
-    The caller validates the name, address, port, weights and metadata.
+    `name_as` is the JSON field with the service name, and `weight_absent` is the value of a weight
+    that `Weights` omits. The caller validates the name, address, port, weights and metadata.
 
     Raises:
-        FieldError: A field is unknown, unsupported or mistyped, or the proxy is invalid.
+        FieldError: A field is unknown, unsupported or mistyped, or the named ports, socket path,
+            locality or proxy are invalid.
     """
     name = fields.string(name_as)
     passing = warning = 1
@@ -248,7 +250,10 @@ def service_problem(record: ServiceRecord) -> str | None:
 
 
 def definition_to_json(definition: ServiceDefinition) -> dict[str, object]:
-    """Serialize a service definition as JSON that `parse_service_definition` accepts."""
+    """Serialize a service definition as JSON that `parse_service_definition` accepts.
+
+    `Connect.SidecarService` is omitted, because a sidecar is a separate service.
+    """
     record = definition.record
     value: dict[str, object] = {
         "ID": record.id,

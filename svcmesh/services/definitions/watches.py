@@ -135,7 +135,7 @@ def watch_request(kind: str, parameters: Parameters) -> WatchRequest:
     """Return the API request for a watch of type `kind`.
 
     Raises:
-        ConfigError: The type is unknown or its parameters are invalid.
+        ConfigError: The type is unknown or unsupported, or its parameters are invalid.
     """
     if kind in CONNECT_TYPES:
         raise ConfigError(f"Type {kind} is not supported in the CLI tool")
@@ -244,7 +244,7 @@ def event_index(event_id: str) -> int:
 
 
 def events_after(events: list[dict[str, Json]], index: int) -> list[dict[str, Json]]:
-    """Return the events after the one with this `index`, or all if none has it."""
+    """Return the user events after the one whose `event_index` is `index`, or all if none is."""
     for position, event in enumerate(events):
         if event_index(event["ID"]) == index:
             return events[position + 1 :]

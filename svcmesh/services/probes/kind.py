@@ -51,4 +51,4 @@ class Probe(Protocol):
         """
 
     def timed_out(self, timeout_s: float) -> str:
-        """Return the check output for a timeout, matching Consul's where it has this type."""
+        """Return the check's output for a timeout, in Consul's wording where possible."""

@@ -11,7 +11,7 @@ def is_port_in_use(host: str, port: int) -> bool:
 
 
 def is_local_address(host: str) -> bool:
-    """Return whether `host` is one specific IP address of this host. Host names are not."""
+    """Return whether `host` is an IP address of this machine. False for wildcards and names."""
     try:
         return not ip_address(host).is_unspecified and not _bind_error(host, 0)
     except ValueError:

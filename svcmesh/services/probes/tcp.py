@@ -36,10 +36,10 @@ class TcpProbe(Struct, frozen=True):
 
 
 class SidecarProbe(TcpProbe, frozen=True):
-    """Passing when a sidecar proxy accepts a connection.
+    """A TCP check of a sidecar proxy, which tries loopback first if its address is not local.
 
-    An address that this host does not have belongs either to a container that runs the proxy, or to
-    a NAT gateway or remote service. In the latter cases the proxy is reachable only on loopback.
+    Such an address belongs either to a container that runs the proxy, or to a NAT gateway or remote
+    service. In the latter two cases, the proxy is reachable only on loopback.
     """
 
     async def probe(self, context: ProbeContext) -> ProbeResult:

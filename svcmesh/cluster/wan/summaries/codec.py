@@ -35,7 +35,10 @@ Number = Annotated[int, Meta(ge=0)]
 
 
 class Position(NamedTuple):
-    """How much of one datacenter's summary a server has received."""
+    """How much of one datacenter's service summary a server has received.
+
+    The server has all changes of `generation` up to sequence number `through`.
+    """
 
     datacenter: Name
     generation: Number
@@ -46,25 +49,28 @@ _Positions = Annotated[tuple[Position, ...], Meta(max_length=POSITIONS_MAX)]
 
 
 class Hello(Struct, frozen=True, array_like=True):
-    """The hash of the sender's positions, for the receiver to compare with its own."""
+    """A hash of how much of each service summary the sender has, which starts a comparison."""
 
     hash: Number
 
 
 class Positions(Struct, frozen=True, array_like=True):
-    """The sender's positions, sent in reply to a `Hello` whose hash differs."""
+    """How much of each service summary the sender has. Answers a `Hello` whose hash differs."""
 
     positions: _Positions
 
 
 class Want(Struct, frozen=True, array_like=True):
-    """A request for the changes after these positions."""
+    """A request for the service summary changes that follow `positions`."""
 
     positions: _Positions
 
 
 class Changes(Struct, frozen=True, array_like=True):
-    """All changes of a generation with sequence numbers above `after`, up to `through`."""
+    """A page of changes to one datacenter's service summary.
+
+    It has all changes of `generation` with sequence numbers above `after`, up to `through`.
+    """
 
     datacenter: Name
     generation: Number

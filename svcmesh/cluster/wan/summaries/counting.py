@@ -42,7 +42,7 @@ class ServiceCounts:
 
     @property
     def has_changed(self) -> bool:
-        """Whether `take_changed` would give anything."""
+        """Whether any service's counts may have changed since the last `take_changed`."""
         return bool(self._changed)
 
     def take_changed(self) -> list[str]:

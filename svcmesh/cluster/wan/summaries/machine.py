@@ -98,7 +98,7 @@ class Counts(Protocol):
 
     @property
     def has_changed(self) -> bool:
-        """Whether `take_changed` would give anything."""
+        """Whether any service's counts may have changed since the last `take_changed`."""
 
     def take_changed(self) -> list[str]:
         """Return the services whose counts may have changed since the last call."""
@@ -144,7 +144,7 @@ class Summaries:
         self._config, self._rng = config or SummariesConfig(), rng
         self._others: list[Peer] = []
         self._relays: dict[str, Peer] = {}
-        """The publisher of each other data center."""
+        """The publisher of each remote datacenter, which relays changes to its other servers."""
         self._local_peers: list[Peer] = []
         self._known: dict[str, _Replica] = {}
         self._is_elected = False
@@ -207,7 +207,10 @@ class Summaries:
         return effects
 
     def handle_message_untrusted(self, payload: bytes, *, now: float) -> list[Send]:
-        """Process a summary message and return the replies. Malformed ones are only counted."""
+        """Process a service summary message, and return the messages to send.
+
+        A malformed message is counted and dropped.
+        """
         try:
             sender, message = decode_untrusted(payload)
         except DecodeError as error:
@@ -263,7 +266,11 @@ class Summaries:
         return self._push(message, now=now)
 
     def _put(self, names: Iterable[str], before: Table, table: Table, *, wall_ms: int) -> None:
-        """Add entries for these services to `table`. Unchanged counts keep their version."""
+        """Write the current instance counts of these services to the summary `table`.
+
+        A count that equals its entry in `before` keeps that entry's version. New services that
+        exceed a limit are left out.
+        """
         for name in names:
             count = self._counts.of(name)
             old = before.entries.get(name)
@@ -291,7 +298,10 @@ class Summaries:
         ]
 
     def _note_rival(self, generation: int, through: int, *, now: float) -> None:
-        """Schedule a new generation if another server has published for this datacenter."""
+        """Schedule a new generation if a competing publisher is ahead of this one.
+
+        `generation` and `through` describe the local datacenter's summary as a peer reported it.
+        """
         shown = self._known[self._me.datacenter].shown
         is_ours = generation == shown.generation and through <= shown.through
         if self._publishes and not is_ours and generation >= shown.generation:
@@ -334,7 +344,10 @@ class Summaries:
         return effects
 
     def _show(self, known: _Replica, table: Table, latest: int) -> None:
-        """Make `table` visible if it is complete; otherwise keep it as the pending generation."""
+        """Serve the summary `table` once it has reached the sender's `latest` sequence number.
+
+        Until then, keep it in `known.built` and go on serving the previous summary.
+        """
         if table is known.shown:
             return
         is_new = table is not known.built
@@ -405,7 +418,10 @@ class Summaries:
         return [self._send(sender, Want((position,)))]
 
     def _pages(self, to: str, wanted: Iterable[Position]) -> list[Send]:
-        """Return a page of changes for each lagging position, up to about `reply_bytes`."""
+        """Return messages with the summary changes that server `to` lacks, given its positions.
+
+        Each datacenter gets at most one page, and the total is limited to about `reply_bytes`.
+        """
         effects: list[Send] = []
         left_bytes = self._config.reply_bytes
         for position in wanted:

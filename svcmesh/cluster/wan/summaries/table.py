@@ -32,9 +32,10 @@ Change = tuple[str, Entry]
 
 
 class Table:
-    """The entries of one generation, complete up to `through`.
+    """One datacenter's service summary: instance counts by service name, from one publisher.
 
-    Invariant: `entries` is ordered by sequence number, and none exceeds `through`.
+    The table has all changes of `generation` up to sequence number `through`. Invariant: `entries`
+    is ordered by sequence number, and none exceeds `through`.
     """
 
     def __init__(self, generation: int = 0) -> None:
@@ -45,7 +46,7 @@ class Table:
         """The number of tombstones."""
 
     def put(self, name: str, entry: Entry) -> None:
-        """Apply the next change and advance `through` to its sequence number."""
+        """Store a service's entry, and advance `through` to the entry's sequence number."""
         old = self.entries.pop(name, None)
         self.gone += (entry.instances == 0) - (old is not None and old.instances == 0)
         self.entries[name] = entry
@@ -60,9 +61,9 @@ class Table:
         self.through = through
 
     def page(self, after: int, bytes_max: int) -> tuple[list[Change], int]:
-        """Return about `bytes_max` of the changes after `after`, and the sequence number reached.
+        """Return the next changes after sequence number `after`, and the number that they reach.
 
-        At least one change is returned if there is any. Entries up to `after` are not scanned.
+        The changes take up about `bytes_max`. At least one is returned if there is any.
         """
         newest = []
         for name in reversed(self.entries):
@@ -84,7 +85,10 @@ class Table:
 
 
 def new_generation(before: int, node_id: str, *, wall_ms: int) -> int:
-    """Return a generation number greater than `before`, based on the wall clock and node ID."""
+    """Return a generation number for a new service summary, greater than `before`.
+
+    It combines the wall clock with a hash of the publisher's node ID.
+    """
     clock = max(wall_ms, (before >> GENERATION_BITS) + 1)
     return clock << GENERATION_BITS | _fold(node_id)
 
