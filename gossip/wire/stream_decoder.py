@@ -182,7 +182,10 @@ class StreamDecoder:
             source.buffer[:0] = first
             return source
         if self._keyring is None:
-            raise StreamLayerError(reasons.UNEXPECTEDLY_ENCRYPTED, "the receiver has no gossip key")
+            raise StreamLayerError(
+                reasons.UNEXPECTEDLY_ENCRYPTED,
+                "the stream is encrypted, but the receiver has no gossip key",
+            )
         size = int.from_bytes((yield from source.read(_FRAME_HEADER_BYTES - 1)), "big")
         if size > limits.FRAME_BYTES_MAX:
             raise StreamLayerError(reasons.FRAME_TOO_LONG, f"{size} bytes")

@@ -136,7 +136,7 @@ UNSUPPORTED: Final = (
     *_ignored("the client selects the cipher suite", "tls_prefer_server_cipher_suites"),
     *_ignored("responses are always cached while they are up to date", "http_config.use_cache"),
     *_ignored("the limit is not configurable", "http_config.max_header_bytes"),
-    *_ignored("paths with unprintable characters are always rejected",
+    *_ignored("paths with unprintable characters are always accepted",
               "disable_http_unprintable_char_filter"),
     *_ignored("KV keys may contain any characters", "disable_kv_key_validation"),
     *_ignored("the gated features are not supported", "feature_gates"),

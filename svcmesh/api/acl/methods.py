@@ -178,7 +178,7 @@ def _check(method: AuthMethod) -> None:
     if method.kind == "kubernetes":
         raise ApiError(501, NO_KUBERNETES)
     if method.kind in ("oidc", "aws-iam"):
-        text = f"auth methods of type {method.kind} are not supported. {KINDS}"
+        text = f"auth methods of type {method.kind} are not supported: use jwt"
         raise ApiError(500, f"Invalid Auth Method: {text}")
     if method.kind != "jwt":
         raise ApiError(500, f"Invalid Auth Method: {KINDS}")

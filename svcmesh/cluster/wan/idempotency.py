@@ -80,7 +80,9 @@ class RequestMemory:
         now = self._loop.time()
         if request_id not in self._requests:
             if now - age_s - TRANSIT_S < self._complete_since:
-                raise RpcError(FORGOTTEN, "the write is older than this server's request history")
+                raise RpcError(
+                    FORGOTTEN, "outcome unknown: the write predates this server's request history"
+                )
             self._requests[request_id] = _Request(now, None)
         request = self._requests[request_id]
         if request.work is None:

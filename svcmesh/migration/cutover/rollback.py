@@ -170,8 +170,8 @@ class StoreRollback:
         try:
             if await consul.has_leader():
                 raise SvcmeshError(
-                    "the Consul servers have a leader, so writes made since the rollback would be "
-                    "lost: run the cutover without -force"
+                    "cannot undo the rollback: the Consul servers have a leader, and -force would "
+                    "discard their writes. Run `svcmesh migrate store` without -force"
                 )
         except ConsulError as error:
             if not self._request.is_sure:
