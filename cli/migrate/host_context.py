@@ -82,7 +82,9 @@ class HostContext:
             raise storage_failure(error) from None
 
     def check_operator(self) -> None:
-        """Check that the agent accepts the operator's token, before any agent is stopped.
+        """Check that the agent does not deny the operator's token, before any agent is stopped.
+
+        Other errors, such as an unreachable agent, are ignored.
 
         Raises:
             CommandError: The agent denies the token.

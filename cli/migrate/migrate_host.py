@@ -106,8 +106,9 @@ def switch_agents(context: HostContext, consul: ConsulProgram) -> NodeState:
     """Stop the Consul agent and wait for svcmesh to take over. Return Consul's last state.
 
     Raises:
-        CommandError: Consul could not be stopped, or svcmesh did not take over and the host was
-            rolled back.
+        CommandError: Consul could not be queried or stopped, or svcmesh did not take over and the
+            host was rolled back.
+        StorageError: A handover file cannot be written.
     """
     running = context.running_consul()
     check_states = {

@@ -38,11 +38,12 @@ OUTCOME_S: Final = 120.0
 def migrate_with_cutover(context: HostContext, consul: ConsulProgram) -> bool:
     """On a Consul server's host, wait for the store cutover and migrate the host during it.
 
-    Return True on success, or False if the host was migrated but a check is now less healthy.
+    Return True on success, or False if the host was migrated but a service's address changed or a
+    check is now less healthy.
 
     Raises:
-        CommandError: The cutover failed and this host was rolled back, or a service or check is
-            missing afterwards.
+        CommandError: The agents could not be switched, the cutover failed and this host was rolled
+            back, its outcome is unknown, or a service or check is missing afterwards.
     """
     node = context.config.node_name
     echo(f"{node} is a Consul server: waiting for `svcmesh migrate store` to migrate it")

@@ -138,7 +138,7 @@ class SystemdUnit:
         _systemctl("disable", self._name)
 
     def block_start(self, over: Path) -> None:
-        """Mask the unit, and add a condition that stops it from starting while `over` exists.
+        """Keep the unit from starting while the marker file `over` exists, and try to mask it.
 
         Masking makes a manual start fail visibly. It is not enough alone: Puppet unmasks units, and
         a unit whose file is in /etc cannot be masked.

@@ -27,8 +27,11 @@ SERVERS_S: Final = 15.0
 def check_rollback(context: HostContext) -> None:
     """Check that Consul supports the registrations made since the migration. Changes nothing.
 
+    The check is skipped if svcmesh's registrations cannot be read.
+
     Raises:
-        CommandError: A service or check uses a field that the Consul version lacks.
+        CommandError: A service or check uses a field that the Consul version lacks, or Consul's
+            data directory cannot be read.
     """
     try:
         # The running agent holds the lock on its directory, so read a copy.
@@ -50,7 +53,9 @@ def roll_back_host(context: HostContext, consul: ConsulProgram) -> None:
     """Replace the svcmesh agent with the Consul agent, and replay registration changes.
 
     Raises:
-        CommandError: Consul does not start, or some changes could not be replayed.
+        CommandError: svcmesh cannot be stopped, Consul does not start, or some changes could not
+            be read or replayed.
+        StorageError: The handover files cannot be updated.
     """
     consul.allow_start()
     persisted, read_error = None, ""
@@ -109,7 +114,8 @@ def _replay_changes(context: HostContext, persisted: PersistedState) -> None:
 def _replay(agent: Client, request: ReplayRequest, *, ends_at: float) -> ApiError | None:
     """Send a request to Consul, retrying until `ends_at`. Return the error, or None on success.
 
-    Until the Consul agent has found a server, it cannot resolve tokens and denies every request.
+    Until the Consul agent has found a server, it cannot resolve tokens and denies every request. An
+    optional request is not retried after any other error response.
     """
     while True:
         try:

@@ -110,7 +110,7 @@ class AgentTokenStore:
 
     @property
     def has_shared_recovery(self) -> bool:
-        """Whether `agent_master` has the same secret as the master, default or agent token."""
+        """Whether `agent_master` is set and equals the master, default or agent token."""
         own = self.get(TokenKind.AGENT_MASTER)
         return bool(own) and own in (self._master, self.default, self.agent)
 
@@ -144,7 +144,9 @@ class AgentTokenStore:
         self._cancel_active_uses()
 
     async def put(self, kind: TokenKind, secret: str) -> None:
-        """Override an agent token until its configured value changes. "" means no token.
+        """Override an agent token until the configuration has a new, nonempty value for it.
+
+        An empty `secret` means no token.
 
         Raises:
             StorageError: The token could not be saved. It takes effect anyway.

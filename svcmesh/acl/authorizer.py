@@ -128,7 +128,11 @@ class Authorizer:
         return self.matching_rule(Resource.OPERATOR) if resource in OPERATOR_SUBSETS else None
 
     def allows_tree(self, resource: Resource, access: AccessLevel, prefix: str) -> bool:
-        """Return whether `access` is granted on every name that starts with `prefix`."""
+        """Return whether `access` is granted on every name that starts with `prefix`.
+
+        If a token has no rule for intentions, mesh or peering, this uses the default policy for
+        them, whereas `allows` falls back to the `service` or `operator` rules.
+        """
         return all(allowed >= access for allowed in self._in_tree(resource, prefix))
 
     def allows_some(self, resource: Resource, access: AccessLevel, prefix: str) -> bool:

@@ -71,7 +71,7 @@ def deregistration_permission(
 
 
 def operation_permissions(operation: Operation, view: CatalogView) -> Iterator[RequiredAccess]:
-    """Yield the permissions that a transaction operation requires if it is a write."""
+    """Yield the permissions needed to write the node, service or check of a transaction step."""
     name = node_name(operation, view)
     node = _node(name, view)
     match operation.kind:

@@ -35,6 +35,7 @@ async def decided(begin: Callable[[], Awaitable[T] | T]) -> T:
 
     Raises:
         AclUnavailableError: No server is reachable to decide on a permission.
+        SvcmeshError: A permission is still undecided after `ATTEMPTS_MAX` attempts.
     """
     token = IS_DECIDING.set(True)
     try:

@@ -58,7 +58,7 @@ class DenialLog:
         self._log_limited(source, operation, reason, dedup_key=operation)
 
     def log_summary(self) -> None:
-        """If the period has elapsed, log the count of suppressed denials and reset it."""
+        """If the rate-limiting period is over, log its suppressed denials and start a new one."""
         if self._clock() < self._ends_at:
             return
         if self._suppressed:

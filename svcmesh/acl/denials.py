@@ -171,7 +171,7 @@ class Denials:
 def missing_rules(
     denials: Iterable[tuple[Resource, AccessLevel, Denial]], authorizer: Authorizer | None = None
 ) -> list[tuple[str, DenialStats]]:
-    """Return the narrowest ACL rules that would have allowed the denied requests.
+    """Return the ACL rules to add so that the denied requests would be allowed.
 
     Each rule is in policy syntax, and paired with the count and times of the denials that it
     covers. Permissions that `authorizer` already grants are omitted.

@@ -213,7 +213,7 @@ def is_global(record: Record) -> bool:
 def newer_field(record: Record) -> str | None:
     """Return the API field in which a record uses a feature of Consul 1.17, or None.
 
-    Neither earlier svcmesh releases nor Consul 1.8 can read such a record.
+    Neither earlier svcmesh releases nor Consul 1.8 support such a record.
     """
     if isinstance(record, Token | Role):
         return "TemplatedPolicies" if record.templates else None
@@ -223,7 +223,10 @@ def newer_field(record: Record) -> str | None:
 
 
 def digest_of(record: Record) -> bytes:
-    """Return a hash of the record's content that ignores its create and modify indexes."""
+    """Return a hash of the record's content, which ACL replication uses to detect changes.
+
+    The create and modify indexes are ignored, and so are later fields other than `templates`.
+    """
     content = msgspec.structs.replace(record, create_index=0, modify_index=0)
     # Omit the fields that were added later, so that the digests of earlier releases match.
     fields = msgspec.structs.astuple(content)[: record.__struct_fields__.index("modify_index") + 1]

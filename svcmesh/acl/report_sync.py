@@ -1,7 +1,8 @@
-"""Sends each agent's report to all servers, so that any server can answer for the cluster.
+"""Sends a per-agent report, such as its ACL denials, to all servers.
 
-A report contains all of the agent's data, including data from before a restart. It is sent soon
-after a change and at least every `ALIVE_S`. Nothing is known about an agent without a report.
+Any server can then answer for the whole cluster. A report contains all of the agent's data,
+including data from before a restart. It is sent soon after a change and at least every `ALIVE_S`.
+Nothing is known about an agent without a report.
 """
 
 import asyncio
@@ -22,7 +23,7 @@ from svcmesh.net.rpc.packing import pack
 POLL_S: Final = 1.0
 ALIVE_S: Final = 30.0
 SAVE_S: Final = 5.0
-"""Minimum interval between disk writes, and so the most data that a crash can lose."""
+"""Minimum interval between two writes of this agent's report to disk."""
 REPORTS_MAX: Final = 20_000
 REPORTS_BYTES_MAX: Final = 64 * 1024 * 1024
 """Limit for all agents together. Reports that would exceed it are rejected."""
@@ -36,7 +37,10 @@ class _Report(Struct, frozen=True):
 
 
 class AgentReports:
-    """Persists and sends this agent's report. On a server, also collects other agents' reports."""
+    """Saves one kind of report, such as this agent's ACL denials, and sends it to all servers.
+
+    On a server, it also collects the reports of other agents.
+    """
 
     def __init__(
         self,

@@ -2,7 +2,7 @@
 
 Tokens come from a `TokenSource`: the state store on a server (`store/forwarding/tokens.py`), and
 data fetched from servers on a client agent (`token_cache.py`). While ACLs are enforced, a token
-that cannot be resolved is never granted access.
+that its source cannot resolve is denied, except for the agent's own `acl.tokens.agent_master`.
 """
 
 import asyncio
@@ -237,8 +237,8 @@ class AclResolver:
     async def find(self, secret: str, *, of_agent: bool = False) -> ResolvedToken:
         """Resolve a secret ID, querying a server if needed. "" resolves to the anonymous token.
 
-        While ACLs are not enforced, this never raises: an unresolvable token gets a permissive
-        placeholder. For `of_agent`, see `known`.
+        While ACLs are not enforced, an unresolvable token gets a permissive placeholder instead of
+        an error. With `of_agent`, `acl.tokens.agent_master` is accepted too.
 
         Raises:
             UnknownTokenError: No such token exists.
@@ -256,7 +256,7 @@ class AclResolver:
         return await self._found(self._source.find(secret), is_anonymous=secret == ANONYMOUS)
 
     async def catch_up(self, secret: str) -> None:
-        """On a server, apply the leader's ACL changes to a token, if that is quickly possible."""
+        """On a server, wait up to `CATCH_UP_S` for the leader's latest changes to a token."""
         with suppress(AclUnavailableError, TimeoutError):
             async with asyncio.timeout(CATCH_UP_S):
                 await self._source.find(secret or ANONYMOUS)
@@ -275,6 +275,9 @@ class AclResolver:
 
     async def find_accessor(self, accessor: str) -> ResolvedToken:
         """Resolve a token by its accessor ID.
+
+        While ACLs are not enforced, an unresolvable token gets a permissive placeholder instead of
+        an error.
 
         Raises:
             UnknownTokenError: No such token exists.
@@ -310,7 +313,10 @@ class AclResolver:
         return reason
 
     def hide(self, token: ResolvedToken, need: RequiredAccess, operation: str) -> None:
-        """Record and log that ACL filtering left the query `operation` with no results."""
+        """Record and log that ACL filtering left the query `operation` with no results.
+
+        Does nothing while ACLs are not enforced.
+        """
         if not isinstance(token.authorizer, PermissiveAuthorizer):
             reason = denial_message(token.accessor, need)
             self.denial_log.record(token.accessor, need, f"found nothing for {operation}", reason)
@@ -344,8 +350,8 @@ class AclResolver:
     async def caller_filter(self) -> ResultFilter:
         """Return the result filter for the token of the current RPC.
 
-        An unresolvable token gets a filter that hides everything. Servers of other datacenters are
-        filtered by their token too.
+        While ACLs are enforced, an unresolvable token gets a filter that hides everything. Servers
+        of other datacenters are filtered by their token too.
         """
         try:
             return ResultFilter((await self.find(TOKEN.get() or "")).authorizer)
@@ -384,10 +390,10 @@ class AclResolver:
         await self.refresh()
 
     async def agent_token_ttls_s(self) -> dict[TokenKind, float]:
-        """Return the seconds until each of the agent's own tokens expires, by token kind.
+        """Return the seconds until the default, agent, DNS and replication tokens expire.
 
-        A token that does not exist gets 0, except for the replication token. Tokens that never
-        expire or cannot be resolved now are omitted.
+        A token that does not exist gets 0, except for the replication token. Tokens that are not
+        set, never expire or cannot be resolved now are omitted.
         """
         found = dict[TokenKind, float]()
         for kind in (TokenKind.DEFAULT, TokenKind.AGENT, TokenKind.DNS, TokenKind.REPLICATION):

@@ -50,7 +50,7 @@ class ResultFilter:
 
     @property
     def queries(self) -> Callable[[QueryRow], bool] | None:
-        """A predicate for readable prepared queries, or None if all are readable.
+        """A predicate for readable prepared queries, or None if the token has `acl:write`.
 
         Unnamed queries require `acl:write`, because their IDs are secrets.
         """
@@ -95,7 +95,7 @@ class ResultFilter:
     def missing_for_all(self, rows: Iterable[ServiceRow]) -> RequiredAccess | None:
         """Return a missing permission if ACLs hide all of these instances, else None.
 
-        The result is only used for diagnostics, so a sample of the rows is enough.
+        The result is for diagnostics, so at most `_SAMPLE_ROWS` instances are examined.
         """
         if (sees := self.instances) is None:
             return None

@@ -38,7 +38,7 @@ class Caller(Protocol):
         """Return the authorizer for the caller's token.
 
         Raises:
-            RpcError: The token is unknown.
+            RpcError: The token is unknown or cannot be resolved now.
         """
 
     async def current_authorizer(self) -> Authorizer:

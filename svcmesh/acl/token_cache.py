@@ -105,7 +105,10 @@ class TokenCache:
         self._write_count, self._written_index, self._written_at = 0, 0, -inf
 
     def observe_write(self, index: int) -> None:
-        """Look tokens up again after an ACL write, in a state that has reached `index`."""
+        """Mark all cached tokens as stale, because an ACL write went through this agent.
+
+        For `AFTER_WRITE_S`, lookups ask the server to apply the write's Raft `index` first.
+        """
         self._write_count += 1
         self._written_index, self._written_at = max(index, self.index_min), self._loop.time()
 

@@ -139,7 +139,10 @@ class TokenReplica:
     # -- looking up -----------------------------------------------------------------------------
 
     def known(self, secret: str) -> ResolvedToken | None:
-        """Return the token if it is in the replica or freshly cached, else None."""
+        """Return the token if it can be resolved without querying a server, else None.
+
+        The replica is bypassed while it lacks an ACL write that was made through this agent.
+        """
         return self._cache.known(secret) if self._is_behind else self._replicated(secret)
 
     @property
@@ -287,7 +290,7 @@ class TokenReplica:
                 await self.save()
 
     async def save(self) -> None:
-        """Write the replica and the current time to disk."""
+        """Write the replica and the current time to disk. An empty replica deletes the file."""
         self._is_saved, self._saved_at = True, self._loop.time()
         now, revision = self._clock(), self.revision
         rules: dict[bytes, int] = {}

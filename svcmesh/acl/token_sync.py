@@ -92,7 +92,7 @@ def hash_of(secret: str) -> bytes:
 
 
 def is_random(secret: str) -> bool:
-    """Return whether a secret ID looks like a random UUID, and so cannot be guessed."""
+    """Return whether a secret ID looks like a random UUID, and so is safe to replicate hashed."""
     return (
         _RANDOM.fullmatch(secret) is not None
         and len(set(secret)) > DIGITS_MIN

@@ -110,7 +110,7 @@ class AccessControl:
 
     @property
     def replication_status(self) -> AclReplicationStatus | None:
-        """ACL replication status, or None unless this is a server in a secondary datacenter."""
+        """ACL replication status, or None unless this server replicates from the primary."""
         return None if self._replicator is None else self._replicator.status
 
     @property
@@ -158,15 +158,19 @@ class AccessControl:
         TOKEN.set(None if is_server else self.tokens.agent or ANONYMOUS)
 
     def lenient(self) -> list[str]:
-        """Return the agents that have reported `acl.enforce = false` to this server."""
+        """Return the agents, including this one, known here to have `acl.enforce = false`."""
         if self.denied is None:
             return []
         return [name for name, report in self.denied.reports().items() if report.is_lenient]
 
     async def replication_failure(self) -> AclReplicationFailure | None:
-        """Return why ACL replication from the primary datacenter fails, or None if it works.
+        """Return why ACL replication from the primary datacenter fails, or None.
 
-        On a follower, this also reports that the server would be unable to replicate as leader.
+        None means that it works or is not configured. On a follower, this also reports that the
+        server would be unable to replicate as leader.
+
+        Raises:
+            SvcmeshError: The leader had to be queried, and did not respond.
         """
         config = self._config()
         if self.resolver is None or not config.replicates_acls:

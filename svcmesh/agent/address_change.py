@@ -45,8 +45,9 @@ def new_address(
 ) -> str:
     """Return the address that a restart would advertise, if the host has lost the current one.
 
-    Return "" if the host still has the current address, or if a restart is not safe because the
-    configuration files were edited or are invalid. This rereads them, so it blocks on I/O.
+    Return "" if the host still has the current address or lacks the new one, or if a restart is not
+    safe because the configuration files were edited or are invalid. This rereads them, so it blocks
+    on I/O.
     """
     current = {str(address.ip) for address in addresses_of_host() if address.is_forwardable}
     if config.advertise_addr in current:

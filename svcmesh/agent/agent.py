@@ -1,7 +1,7 @@
-"""The `Agent`, which creates all components, starts them in order and stops them in reverse.
+"""The `Agent`, which creates all components, starts them and stops them.
 
-Each component receives only components that were created before it. This is the only module that
-knows all of them. The banner, signal handling and exit code are in `process.py`.
+This is the only module that knows all of them. The banner, signal handling and exit code are in
+`process.py`.
 """
 
 import asyncio
@@ -667,7 +667,11 @@ def _wan(
     catalog: Catalog,
     calls: RpcPool,
 ) -> WanPool | WanDisabled | WanViaServers:
-    """Create the agent's view of the WAN. Servers join the WAN pool; clients query a server."""
+    """Create the agent's view of the WAN.
+
+    A server is in the WAN pool unless `ports.serf_wan` is disabled. A client agent queries a
+    server.
+    """
     if not config.server:
         return WanViaServers(config.datacenter, lan, calls)
     if config.ports.serf_wan < 0:

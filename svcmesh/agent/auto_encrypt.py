@@ -74,7 +74,7 @@ class CertificateIssuer:
 
     @property
     def methods(self) -> RpcMethods:
-        """The methods of enrollment connections."""
+        """The RPC methods for client agents that connect to request a certificate."""
         return {METHOD: RpcMethod(self._sign, requires_node_write)}
 
     async def run(self) -> None:
@@ -142,7 +142,7 @@ class CertificateRenewer:
         is_enabled: Callable[[], bool],
         rng: Random,
     ) -> None:
-        """`is_enabled` returns False while the Consul servers are authoritative."""
+        """Create the renewer. `is_enabled` returns False while Consul servers are authoritative."""
         self._rpc, self._servers, self._token = rpc, servers, token
         self._node_name, self._is_enabled, self._rng = node_name, is_enabled, rng
         self._ca_id = ""

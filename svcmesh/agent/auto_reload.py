@@ -64,5 +64,5 @@ async def reload_on_change(
 
 
 def stamps(config: AgentConfig) -> Stamps:
-    """Return the current stamps of the configuration files and TLS files. Blocks on disk I/O."""
+    """Return the stamps that reveal changes to the configuration and TLS files. Blocks on I/O."""
     return take_stamps([*config.origin.files, *tls_paths(config.tls)])

@@ -77,7 +77,7 @@ HEALTH_S: Final = 2.0
 """Timeout for fetching server health from the leader."""
 MINUTE_S: Final = 60.0
 HOST_S: Final = 60.0
-"""Minimum interval between host checks, because each check writes to disk."""
+"""How long the result of a host check is normally reused, because each check writes to disk."""
 ANNOUNCE_S: Final = 5.0
 """How often the disk and certificates are inspected. Normally, nothing is sent or written."""
 DISK_S_MAX: Final = 5.0

@@ -160,7 +160,10 @@ class MeshReplicator:
     async def _intermediate_ca(
         self, local: CertificateAuthority | None, primary: CertificateAuthority
     ) -> CertificateAuthority:
-        """Return the local CA record, with a new intermediate if the primary's root changed."""
+        """Return the CA record for this secondary datacenter, based on the primary's.
+
+        The primary signs a new intermediate CA if there is none yet or its active root has changed.
+        """
         from svcmesh.mesh.certificates import make_key, public_key
 
         changed = replace(primary, create_index=0, modify_index=0)

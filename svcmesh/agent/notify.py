@@ -32,7 +32,10 @@ def is_managed() -> bool:
 
 
 async def notify_service_manager(is_ready: Callable[[], bool]) -> None:
-    """Send READY=1 once `is_ready` returns True, then send watchdog pings if they are enabled."""
+    """Send READY=1 once `is_ready` returns True, then send watchdog pings if they are enabled.
+
+    Return immediately if no service manager expects notifications.
+    """
     if not is_managed():
         return
     while not is_ready():  # noqa: ASYNC110  # time alone may change the answer
@@ -45,7 +48,7 @@ async def notify_service_manager(is_ready: Callable[[], bool]) -> None:
 
 
 async def is_host_shutting_down() -> bool:
-    """Return whether systemd reports that the host is shutting down."""
+    """Return whether systemd manages this agent and reports that the host is shutting down."""
     if not is_managed():
         return False
     with suppress(OSError, TimeoutError):

@@ -126,7 +126,10 @@ class OwnState:
         """The result of `_counters` at the last successful save. None if the last save failed."""
 
     def raise_epoch(self, epoch: int) -> None:
-        """Move to a later epoch because a peer has already seen the reserved one."""
+        """Adopt a later catalog epoch, which identifies this run of the agent, and save it.
+
+        Call this when a peer has already seen the epoch that was reserved at startup.
+        """
         self.epoch = epoch
         self._changed.set()
 
@@ -214,7 +217,7 @@ def load_node_id(data_dir: DataDir) -> str | None:
 def reserve_epoch(data_dir: DataDir, *, wall_ms: int) -> int:
     """Choose, persist and return the catalog epoch that identifies this run of the agent.
 
-    It is above all earlier epochs, and at least `wall_ms`.
+    It is above the saved epoch, and at least `wall_ms`. If the disk is full, it is saved later.
     """
     epoch = max(wall_ms, _number(data_dir, "epoch") + 1)
     _reserve(data_dir, "epoch", epoch)
@@ -222,7 +225,10 @@ def reserve_epoch(data_dir: DataDir, *, wall_ms: int) -> int:
 
 
 def reserve_incarnation(data_dir: DataDir, *, wall_s: int) -> int:
-    """Reserve and return this run's first incarnation, above those of earlier runs."""
+    """Reserve and return this run's first gossip incarnation number.
+
+    It is above the saved one and at least `wall_s`, but is capped at `INCARNATION_MAX`.
+    """
     incarnation = min(max(wall_s, _number(data_dir, "incarnation") + 1, 1), INCARNATION_MAX)
     _reserve(data_dir, "incarnation", incarnation)
     return incarnation

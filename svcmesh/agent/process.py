@@ -43,8 +43,8 @@ def run(config: AgentConfig) -> int:
     """Run an agent until it stops, and return the process exit code.
 
     As in Consul, the code is 0 after a graceful leave, and 1 after a failure or a stop without
-    leaving. Under a service manager, a stop by signal returns 0, and a configuration error returns
-    78 (see `startup_exit_code`).
+    leaving. Under a service manager, a signal that is configured not to leave gives 0, and a
+    configuration error gives 78 (see `startup_exit_code`). Stopping a standby agent gives 0.
     """
     console = AsyncLogSink(StandardOutput())
     console.write_text("==> Starting svcmesh agent...")

@@ -22,9 +22,9 @@ def startup_error_text(reason: str) -> str:
 def startup_exit_code(error: Exception) -> int:
     """Return the exit code for a startup error: 1, as in Consul, or `CONFIG_STATUS`.
 
-    `CONFIG_STATUS` tells a service manager not to restart after a configuration error. Errors
-    caused by an `OSError` are excluded, because the network, a mount or syslog may not be up yet
-    during boot.
+    Under a service manager, a `ConfigError` gives `CONFIG_STATUS`, which prevents a restart. Errors
+    caused by an `OSError` other than `SSLError` still give 1, because the network, a mount or
+    syslog may not be up yet during boot.
     """
     # Imported lazily, so that importing this module stays cheap.
     from ssl import SSLError

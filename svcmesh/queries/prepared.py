@@ -123,7 +123,11 @@ class PreparedQueries:
         await self._records.saved()
 
     def _claim(self, record: QueryRecord) -> int:
-        """Return the catalog clock value at which the query acquired its current name."""
+        """Return the timestamp at which the query acquired its name, for resolving name conflicts.
+
+        The stored timestamp is kept if the name is unchanged. A new query or name gets the current
+        time of the catalog's hybrid logical clock.
+        """
         old = self.engine.view.queries.get(record.id)
         if old is not None and old.record.name.lower() == record.name.lower():
             return old.record.claim

@@ -39,7 +39,10 @@ class _Issuer:
         """The fetch that has not sent its request yet, which all new callers share."""
 
     async def fetch(self, config: LoginConfig) -> list[Any]:
-        """Return keys that were requested from the issuer after this call began.
+        """Download the JWT issuer's public keys, cache them and return them.
+
+        The download starts after this call, so that it finds a key that was just rotated in.
+        Callers that are waiting for the same download share it.
 
         Raises:
             LoginError: The keys cannot be fetched. The cached keys are unchanged.

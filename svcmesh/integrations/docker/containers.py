@@ -92,7 +92,7 @@ class Container(Struct, rename="pascal"):
 
     @property
     def condition(self) -> str:
-        """Docker's health status, or "paused". Empty if the container has no health check."""
+        """Docker's health status, "paused" if paused, or else empty if there is no health check."""
         if self.state.paused:
             return "paused"
         status = "" if self.state.health is None else self.state.health.status
@@ -160,7 +160,7 @@ def state_check_id(service_id: str) -> str:
 
 
 def _ports(container: Container, place: Placement) -> Iterator[_Port]:
-    """Yield the container's reachable ports in ascending order."""
+    """Yield the container's ports that can be registered as services."""
     exposed = container.config.exposed_ports or {}
     bound = container.network_settings.ports or {}
     own = ""
@@ -232,7 +232,10 @@ _OF_CHECK: Final = {
 def _checks(
     settings: Mapping[str, str], container: Container, port: _Port, service_id: str
 ) -> Iterator[dict[str, Any]]:
-    """Yield the configured health check, and a check that mirrors Docker's health status."""
+    """Yield the configured health check, if any, and a check that mirrors Docker's health status.
+
+    The second is omitted unless the container is paused or has a Docker health check.
+    """
     if probe := _probe(settings, container, port):
         options = {name: settings[key] for key, name in _OF_CHECK.items() if key in settings}
         yield {"Interval": "10s"} | options | probe

@@ -276,9 +276,13 @@ class ContainerFollower:
     def _authorize(self, service: ServiceDefinition) -> None:
         """Check that the agent token or the default token is allowed to register `service`.
 
+        A service that is already registered also passes while the agent token is unresolved or
+        unknown.
+
         Raises:
-            NotAllowedError: Neither token has the permission.
-            AclUnavailableError: The service is new and the agent token is unresolved or unknown.
+            NotAllowedError: The agent token is valid, but neither token has the permission.
+            AclUnavailableError: The service is new, the agent token is unresolved or unknown, and
+                the default token lacks the permission.
         """
         if self._resolver is None:
             return

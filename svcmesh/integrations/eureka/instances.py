@@ -247,7 +247,10 @@ def stored_instance(record: ServiceRecord) -> Instance | None:
 
 
 def identity_of(row: ServiceRow, instance: Instance | None) -> Identity:
-    """Return a row's Eureka identity. `instance` is its Eureka registration, if any."""
+    """Return the Eureka application name and instance ID of a catalog service instance.
+
+    `instance` is its Eureka registration, or None for an ordinary service.
+    """
     node, record = row.node, row.record
     return record.name.upper(), f"{node.name}:{record.id}" if instance is None else instance.id
 
@@ -268,7 +271,10 @@ def _catalog_status(row: ServiceRow) -> str:
 
 
 def instance_json(row: ServiceRow, instance: Instance | None) -> dict[str, Any]:
-    """Return a row in Eureka's JSON form. `instance` is its Eureka registration, if any."""
+    """Return a catalog service instance in Eureka's JSON form.
+
+    `instance` is its Eureka registration, or None for an ordinary service.
+    """
     record = row.record
     if instance is None:
         # Clients connect to `hostName` and may be unable to resolve node names, so use the address.

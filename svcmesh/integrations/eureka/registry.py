@@ -92,7 +92,8 @@ class InstanceRegistry:
         request only counts as a heartbeat.
 
         Raises:
-            ConfigError, NameReservedError, StorageError: Registration failed; nothing changed.
+            ConfigError, NameReservedError: The instance is not valid as a service.
+            StorageError: The registration cannot be saved.
         """
         identity = app, instance.id
         async with self._lock(identity):

@@ -173,7 +173,7 @@ class EurekaServer:
             raise ApiError(503, "The agent does not know the whole catalog yet")
 
     async def _registered(self, call: ServerCall) -> Registered:
-        """Return the registry as the client may read it, at most `CACHE_S` out of date."""
+        """Return the registry as the client may read it, reusing a snapshot for `CACHE_S`."""
         authorizer = (await self._resolve_token(call)).authorizer
         if not await self._readiness.wait(READY_S):
             # An empty list would make clients drop the instances that they know.

@@ -85,8 +85,9 @@ class RunningHaproxy:
         """Apply the differences between the configurations `old` and `new` to HAProxy.
 
         Raises:
-            HaproxyError: A reload is required: the socket is unreachable, a command was rejected,
-                or more than servers changed. Some changes may already have been applied.
+            HaproxyError: A reload is required, for example because the socket is unreachable, a
+                command was rejected, or server options or other lines changed. Some changes may
+                already have been applied.
         """
         before, rest_before = read_servers(old)
         after, rest_after = read_servers(new)
@@ -197,6 +198,8 @@ class RunningHaproxy:
 
 def read_servers(text: str) -> tuple[Servers, list[str]]:
     """Split an HAProxy configuration into its servers and its other lines.
+
+    Blank lines and comment lines are dropped.
 
     Raises:
         HaproxyError: A server line cannot be expressed safely as a command.

@@ -159,7 +159,7 @@ class Template:
     def _log_skipped(
         self, what: str, why: str, found: list[ServiceEntry], usable: list[ServiceEntry]
     ) -> None:
-        """Log the instances that are skipped for the first time."""
+        """Log the instances in `found` that are not `usable`, unless the last call logged them."""
         left_out = {f"{one.id} on {one.node}" for one in found}
         left_out -= {f"{one.id} on {one.node}" for one in usable}
         if newly_skipped := sorted(left_out - self._left_out.get(what, set())):

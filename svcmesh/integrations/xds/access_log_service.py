@@ -122,7 +122,10 @@ class AccessLogStream:
         self._held: list[bytes] = []
 
     def receive(self, message: bytes) -> None:
-        """Record the entries of a log message, or buffer it until the proxy is authorized."""
+        """Record the entries of a log message, or buffer it until the proxy is authorized.
+
+        Messages beyond `HELD_MAX` are dropped instead of buffered.
+        """
         if not self._proxy:
             # Only the first message identifies the proxy.
             self._proxy = text_untrusted(message, *_NODE_ID)

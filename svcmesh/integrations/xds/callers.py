@@ -88,7 +88,8 @@ def rbac_rules(callers: Callers, trust_domain: str) -> Json:
 def certificate_matchers(callers: Callers, trust_domain: str) -> list[Json]:
     """Build Envoy matchers for the SPIFFE URI in a client certificate.
 
-    A certificate matches at least one of them exactly if its service is an allowed caller.
+    A certificate matches one of them only if its service is an allowed caller. A denied name of
+    `DENIED_NAME_MAX` characters or more denies all names that share that many leading characters.
     """
     names = sorted(callers.exceptions)
     if not names:

@@ -151,7 +151,8 @@ class Call:
         """Buffer `data` and pass each complete message to the listener.
 
         Raises:
-            CallError: A message is too large, compressed or rejected.
+            CallError: A message is too large, compressed, malformed or rejected by the listener, or
+                the client has too many unread responses.
         """
         received = self._received
         received += data

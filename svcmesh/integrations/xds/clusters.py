@@ -94,7 +94,7 @@ def _upstream(sidecar: Sidecar, upstream: Upstream) -> Json:
 
 
 def _connections(protocol: str, connect_timeout_ms: int | None, limits: Json) -> Json:
-    """Build the fields that all clusters have. A limit of 0 means no limit."""
+    """Build a cluster's timeout, limit and protocol fields. A limit of 0 means no limit."""
     is_http = protocol in HTTP_PROTOCOLS
     # For TCP, Envoy counts connections that are being opened as pending requests.
     request_limits = limits if is_http else {}

@@ -116,7 +116,7 @@ class ServiceEndpoints:
         empty means the agent's default token.
 
         Raises:
-            CallError: The subscription limit has been reached.
+            CallError: A new subscription is needed, but `FOLLOWED_MAX` already exist.
         """
         followed = self._followed.get((name, token))
         if followed is None:

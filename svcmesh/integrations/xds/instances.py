@@ -184,7 +184,7 @@ class Instances:
         self._resolver.denial_log.record_unknown_token("xDS", what, str(error))
 
     async def find(self, name: ServiceName | QueryName, token: str, index: int) -> Found:
-        """Return the instances of `name` that `token` is allowed to read.
+        """Return the instances of `name` that `token` may read, omitting unhealthy ones.
 
         If `index` is that of the previous result, an external catalog may block until a change.
 

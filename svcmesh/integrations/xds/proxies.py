@@ -177,9 +177,12 @@ class Proxies:
     async def check(self, service: str, token: str) -> None:
         """Check that `token` has service:write on `service`, as its certificate requires.
 
+        While tokens cannot be resolved, the token that obtained the service's current certificate
+        is accepted.
+
         Raises:
             CallError: The token is unknown or lacks the permission.
-            AclUnavailableError: The token cannot be resolved now.
+            AclUnavailableError: Any other token cannot be resolved now.
         """
         if self._resolver is None:
             return
@@ -318,7 +321,8 @@ class SidecarBuilder:
 
         Raises:
             CallError: The token is denied, or the sidecar is no longer registered.
-            SvcmeshError: The sidecar's certificate or the mesh state is not available yet.
+            SvcmeshError: The token cannot be resolved now, or the sidecar's certificate, the mesh
+                state or a prepared query is not available.
         """
         record = self._proxies.find(self._proxy_id)
         if record is None:

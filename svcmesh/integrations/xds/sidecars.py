@@ -149,7 +149,7 @@ class Sidecar(Struct, frozen=True):
 
 
 def bind_ip(address: str) -> str | None:
-    """Return `address` in a form that Envoy can bind, or None for a host name."""
+    """Return `address` in a form that Envoy can bind, or None unless it is an IP or localhost."""
     return LOOPBACK if address.lower() == "localhost" else normalize_address(address)
 
 

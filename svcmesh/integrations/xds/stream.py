@@ -147,7 +147,10 @@ class DiscoveryStream:
             self._proxies.failures.note_reply(self, self._node, type_url, error)
 
     def _answer(self, request: Request, make: Callable[[str], bytes]) -> None:
-        """Send all requested listeners or clusters. The client removes any that are omitted."""
+        """Send the requested listeners or clusters, except those with an invalid service name.
+
+        The client removes any that are omitted.
+        """
         known = [name for name in sorted(request.names) if self._endpoints.service(name)]
         if unknown := sorted(request.names.difference(known)):
             logger.warning(

@@ -130,10 +130,10 @@ class ActiveStoreState:
 
     @property
     def advertised(self) -> CutoverState:
-        """The state to advertise in gossip.
+        """The cutover state to advertise in gossip.
 
-        A saved state in which Consul's store is active may be outdated, so it is withheld until the
-        servers confirm it.
+        A saved `CONSUL` or `ROLLED_BACK` state may be outdated, so `INITIAL_STATE` replaces it
+        until the svcmesh servers confirm it.
         """
         is_old = (
             self.confirmed.phase in (CutoverPhase.CONSUL, CutoverPhase.ROLLED_BACK)

@@ -53,6 +53,7 @@ class ConsulBlockingQueries:
 
         Raises:
             ConsulUnreachableError: No Consul server is reachable.
+            ConsulOutcomeUnknownError: A write was sent and may or may not have been applied.
         """
         if not index:
             return await self._servers.send(request)

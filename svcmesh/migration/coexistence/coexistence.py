@@ -183,7 +183,7 @@ class Coexistence:
 
     @property
     def is_stranded(self) -> bool:
-        """Whether the active store is unknown because svcmesh servers were lost in a cutover."""
+        """Whether a cutover may be in progress, but the svcmesh servers do not report its state."""
         return self.active_store.current is ActiveStore.UNKNOWN
 
     async def consul_outage(self) -> ConsulOutage | None:

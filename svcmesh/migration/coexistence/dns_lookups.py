@@ -1,7 +1,7 @@
 """DNS lookups in datacenters that Consul manages, using Consul's HTTP API.
 
 `RemoteNames` calls these methods in place of the RPCs of svcmesh servers, and keeps the results up
-to date. Like Consul's DNS interface, they use the agent's default token.
+to date. They use the calling task's ACL token, or else the agent's default token.
 """
 
 from collections.abc import Mapping

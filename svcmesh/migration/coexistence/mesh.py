@@ -50,7 +50,7 @@ class _SwitchingState:
 
     @property
     def _current(self) -> MeshState:
-        """The state to read. After the cutover, this is Consul's until svcmesh's has a CA."""
+        """The mesh state to read. After the cutover, it stays Consul's while only that has a CA."""
         is_svcmesh = self._active_store.is_svcmesh
         only_consul_has_ca = (
             self._own.table.authority is None and self._replica.table.authority is not None

@@ -93,6 +93,8 @@ def authority_untrusted(body: bytes) -> CertificateAuthority | None:
 def intentions_untrusted(body: bytes) -> dict[str, list[Intention]]:
     """Parse a `/v1/connect/intentions/match?by=destination` response, keyed by service.
 
+    Intentions for sources in other namespaces, partitions or clusters are dropped.
+
     Raises:
         DecodeError: The response is malformed.
     """

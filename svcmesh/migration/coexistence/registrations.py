@@ -183,7 +183,11 @@ class Registrations:
 
 
 def _comparable(value: Json, fields: Json) -> Json:
-    """Return the given `fields` of `value`, with defaults in place of null or empty values."""
+    """Return the `fields` of a catalog entry, normalized for comparison and registration.
+
+    Null or empty values get the defaults in `fields`. The fields in `_ONLY_IF_SET` are added if
+    they are set.
+    """
     found = {name: value.get(name) or absent for name, absent in fields.items()}
     if not all(isinstance(found[name], str) for name, absent in fields.items() if absent == ""):
         raise TypeError("expected a string field in the catalog entry")

@@ -119,7 +119,8 @@ class ConsulServer:
 
         Raises:
             ConsulUnreachableError: The request was not sent.
-            IncompleteResponseError: The request was sent, but no complete response arrived.
+            IncompleteResponseError: The request may have been sent, but no complete response
+                arrived.
         """
         if not request.waits_s:
             async with self._slots:

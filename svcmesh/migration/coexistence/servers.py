@@ -96,7 +96,7 @@ class ConsulServers:
         """Send a request to the first server that accepts it, and return the response.
 
         Raises:
-            ConsulUnreachableError: No server could be reached.
+            ConsulUnreachableError: No server could be reached, or none accepted the request.
             ConsulOutcomeUnknownError: A write was sent and may or may not have been applied.
         """
         self.counters["asked"] += 1
@@ -149,7 +149,7 @@ class ConsulServers:
         """Return the servers in the order in which to try them, with failed servers last.
 
         Blocking queries go to the least loaded server. Other requests use a fixed order, so that
-        successive stale reads do not go back in time.
+        successive stale reads normally reach the same server and do not go back in time.
         """
         if request.waits_s:
             return sorted(self._servers, key=lambda server: (server.is_backing_off, server.waiting))

@@ -108,7 +108,7 @@ class ConsulAuthorizer(Authorizer):
         return self.allows(resource, access, prefix)
 
     def allows_some(self, resource: Resource, access: AccessLevel, prefix: str) -> bool:
-        """Always return True, because Consul's API cannot answer this for a whole prefix."""
+        """Always return True, because Consul's API cannot check permissions for a whole prefix."""
         return True
 
     def with_rules(self, rules: Iterable[Rule]) -> Authorizer:
@@ -257,7 +257,7 @@ class ConsulTokens:
         """Fetch and cache Consul's decision on `need`, prefetching related read permissions.
 
         Raises:
-            AclUnavailableError: No Consul server is reachable.
+            AclUnavailableError: The request failed, and `acl.down_policy` is not `allow`.
         """
         names = dict.fromkeys([need.name])
         if need.access is AccessLevel.READ:
@@ -331,7 +331,8 @@ class ConsulTokens:
         """Send a request with the token `secret`. Return the status and the JSON or error text.
 
         Raises:
-            SvcmeshError: No server is reachable, or Consul returned a server error.
+            SvcmeshError: No server is reachable, or Consul returned a server error other than
+                "ACL not found".
             ValueError: A successful response is not valid JSON.
         """
         content = b"" if body is None else json.dumps(body).encode()

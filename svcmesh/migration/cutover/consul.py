@@ -135,7 +135,8 @@ class ConsulCluster:
         """Find each server's node name and the Raft peers, and verify the token's permissions.
 
         Raises:
-            ConsulError: No server responded, or the token cannot read everything.
+            ConsulError: No server responded, a request failed, or the token cannot read all keys,
+                nodes, services and sessions.
         """
         found = await asyncio.gather(
             *(self._name(server) for server in self._addresses), return_exceptions=True

@@ -88,7 +88,8 @@ class StoreCopy:
         `at` is the node name of the Consul server to read from.
 
         Raises:
-            ConsulError, SvcmeshError: As for `begin`.
+            ConsulError: A request to Consul failed.
+            SvcmeshError: The svcmesh servers rejected the data.
         """
         changes = await find_changes(self._consul, self.keys, self._index, at=at)
         if changes:
@@ -105,7 +106,9 @@ class StoreCopy:
         Consul's Raft `term` and `voters` are stored too, because a rollback needs them.
 
         Raises:
-            ConsulError, SvcmeshError: As for `begin`.
+            ConsulError: A request to Consul failed.
+            ArchiveError: A record is malformed or unsupported.
+            SvcmeshError: The svcmesh servers rejected the data.
         """
         records = await read_non_kv_records(
             self._consul, self._known, datacenter=self._datacenter, at=at

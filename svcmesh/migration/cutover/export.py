@@ -136,7 +136,7 @@ async def export_rest(
 
     Raises:
         SvcmeshError: A read failed, `token` lacks permissions, tokens exist but ACLs are off,
-            or the catalog uses a field that the Consul servers are too old for.
+            or an ACL or catalog record uses a field that cannot be rolled back to Consul.
     """
     server, config = agent.server, agent.config()
     state, access = server.state, server.state.part(AclComponent)

@@ -31,7 +31,7 @@ class ConsulHosts:
         self._events, self._consul = events, consul
 
     async def waiting_nodes(self, nodes: Collection[str]) -> set[str]:
-        """Return those of `nodes` on which `svcmesh migrate host` reports that it is waiting."""
+        """Return the names in `nodes` whose `svcmesh migrate host` reports that it is waiting."""
         before = {event.id for event in self._events.recent(HOST_EVENT)}
 
         async def waits(node: str) -> bool:

@@ -84,9 +84,11 @@ def missing_servers(
 
 
 def missing_store(members: Sequence[Member]) -> str | None:
-    """Return why the svcmesh servers cannot take over the store, judging by gossip, or None.
+    """Return a message if the svcmesh servers are not ready for the store cutover.
 
-    Either there is no svcmesh server, or the servers cannot bootstrap a Raft cluster.
+    The message says that there is no svcmesh server, or why the servers cannot bootstrap a Raft
+    cluster. Only the gossip tags and statuses of `members` are examined. Return None if they show
+    neither problem.
     """
     servers = [*filter(None, map(known_server, members))]
     if not servers:

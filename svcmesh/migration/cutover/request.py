@@ -97,7 +97,7 @@ class CutoverContext(Struct, frozen=True):
     call_rules: Callable[[], OutgoingTlsPolicy]
     """Returns the TLS policy for RPC connections to Consul servers."""
     read: Callable[[str, str], Awaitable[Response]]
-    """Serves a GET request from this agent's own state, given the path and query and a token."""
+    """Serves a GET request from this agent's own state, given the target and an ACL token."""
     survey: Callable[[Collection[str]], Awaitable[Mapping[str, AgentReport]]]
     """Collects the reports of the given nodes; see `survey.py`."""
 

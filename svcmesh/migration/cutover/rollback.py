@@ -134,6 +134,8 @@ class StoreRollback:
     def transfer_leadership(self) -> None:
         """Transfer leadership away if this server's own host will be rolled back to Consul.
 
+        Nothing happens if no remaining voter can take over.
+
         Raises:
             NoLeaderError: A transfer has started, so the request must be retried on the new leader.
         """
@@ -151,7 +153,10 @@ class StoreRollback:
         return leaving, [voter for voter in voters if voter in alive and voter not in leaving]
 
     async def _demote_leaving_servers(self) -> None:
-        """Remove the votes of the servers being rolled back, so that the rest keep a quorum."""
+        """Demote the svcmesh servers being rolled back, so that the rest keep a quorum.
+
+        Nothing happens if no alive voter would remain.
+        """
         leaving, staying = self._split_servers()
         if staying:
             try:

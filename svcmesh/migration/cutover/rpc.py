@@ -89,7 +89,11 @@ class CutoverRpc:
         return await self._call_leader(METHOD, "follow", (cutover_id, seen), Progress)
 
     async def begin_rollback(self, request: CutoverRequest) -> Progress:
-        """Start a rollback on the leader; raises like `begin`."""
+        """Start a rollback on the leader.
+
+        Raises:
+            SvcmeshError: There is no leader, or it rejected the request.
+        """
         return await self._call_leader(ROLLBACK_METHOD, "begin", request, Progress)
 
     async def poll_state(self, host: Host) -> RollbackState:

@@ -71,7 +71,9 @@ class SurveyResponder:
 
 
 async def survey(gossip: Gossip, nodes: Collection[str]) -> dict[str, AgentReport]:
-    """Return the reports of those `nodes` that respond in time.
+    """Ask the agents on `nodes` whether they are ready for the store cutover.
+
+    Return the reports by node name, omitting agents that do not respond in time.
 
     Raises:
         SvcmeshError: This agent cannot send queries, for example because it is leaving.

@@ -182,7 +182,10 @@ class StoreCutover:
     # -- `driver.Stores` methods ----------------------------------------------------------------
 
     async def take_over(self, *, seen: CutoverState) -> None:
-        """Make svcmesh's store authoritative, unless a newly joined agent has yet to pause."""
+        """Make svcmesh's store authoritative.
+
+        With a single Consul server, do nothing if a newly joined agent has yet to pause requests.
+        """
         if self._is_single:
             # A single Consul server keeps accepting writes, so agents that have just joined must
             # pause too.
@@ -199,7 +202,10 @@ class StoreCutover:
         return sum(peer.is_voter for peer in self._consul.peers) == 1
 
     async def close(self) -> None:
-        """Stop the Consul followers, so that the leader loses quorum and cannot commit writes."""
+        """Stop the Consul followers, so that the leader loses quorum and cannot commit writes.
+
+        A single Consul server has no followers, so it keeps accepting writes.
+        """
         assert self._attempt is not None
         await self._consul.refresh_peers()
         self._leader = leader = self._consul.leader

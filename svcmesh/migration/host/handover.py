@@ -108,7 +108,7 @@ class Handover:
         self._write(_WAITING, waiting)
 
     def mark_migrated(self) -> None:
-        """Durably record that this host is migrated, and remove the other handover files.
+        """Durably record that this host is migrated, and remove the temporary handover files.
 
         Raises:
             StorageError: A write failed.
@@ -119,7 +119,7 @@ class Handover:
         self.begin()
 
     def want_copy(self) -> None:
-        """Ask the command for a copy of Consul's files.
+        """Ask `svcmesh migrate host` for a copy of the Consul agent's files.
 
         Raises:
             StorageError: The write failed.
@@ -129,7 +129,7 @@ class Handover:
 
     @property
     def go(self) -> Go | None:
-        """The contents of `go.json`, or None if it is missing or older than `GO_S`."""
+        """The signal that Consul is being stopped, or None if missing or older than `GO_S`."""
         found: Go | None = self._read(_GO, Go)
         return found if found is not None and abs(time.time() - found.at_utc) < GO_S else None
 
@@ -143,7 +143,7 @@ class Handover:
 
     @property
     def wants_copy(self) -> bool:
-        """Whether the agent is waiting for `put_copy`."""
+        """Whether the standby agent has asked for a copy of the Consul agent's files."""
         return (self._directory / _COPY_WANTED).exists()
 
     def set_go(self, go: Go | None) -> None:

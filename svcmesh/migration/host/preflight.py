@@ -41,10 +41,11 @@ _FLAG_SETTINGS: Final[Mapping[str, tuple[str, object]]] = {
 def from_command_line(
     debug: Mapping[str, object], given: Collection[str], *, host_name: str
 ) -> Iterator[str]:
-    """Yield HCL lines for the Consul agent's non-default settings that are in no config file.
+    """Yield HCL lines for the Consul agent's settings that probably came from command-line flags.
 
-    `debug` is the agent's `DebugConfig`, and `given` lists the settings in its files. `data_dir` is
-    not included.
+    These are the node name and the settings in `_FLAG_SETTINGS`, if they are not at their default
+    and are in no configuration file. `debug` is the agent's `DebugConfig`, and `given` lists the
+    settings in its files.
     """
     for path, (key, default) in (*_FLAG_SETTINGS.items(), ("node_name", ("NodeName", host_name))):
         value = debug.get(key)

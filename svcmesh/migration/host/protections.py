@@ -37,7 +37,7 @@ ON_SERVERS: Final = frozenset(Protection) - {Protection.VERIFY_INCOMING_HTTPS}
 
 
 def consul_protections(debug: Mapping[str, object]) -> frozenset[Protection]:
-    """Return the protections in effect on a Consul agent, given its `DebugConfig`."""
+    """Return the security settings in effect on a Consul agent, given its `DebugConfig`."""
     # Consul 1.12 moved the TLS settings into groups, and 1.11 some of the ACL settings.
     tls = _group(debug, "TLS")
     rpc, https = _group(tls, "InternalRPC"), _group(tls, "HTTPS")
@@ -64,7 +64,7 @@ def consul_protections(debug: Mapping[str, object]) -> frozenset[Protection]:
 
 
 def protections(config: AgentConfig) -> frozenset[Protection]:
-    """Return the protections of a svcmesh agent. A port that is closed counts as protected."""
+    """Return the security settings of a svcmesh agent. A closed port counts as protected."""
     tls, acl = config.tls, config.acl
     return _enabled({
         Protection.VERIFY_INCOMING_RPC: tls.internal_rpc.verify_incoming or not config.server,

@@ -84,7 +84,10 @@ class RaftDir:
         return None
 
     def rollback_warnings(self) -> list[str]:
-        """Return a warning if a store cutover could not be rolled back on this server."""
+        """Return a warning if a store cutover could not be rolled back on this server.
+
+        The list is empty if it could, or if this user may not read the Raft directory.
+        """
         try:
             reason = self.incompatibility
         except PermissionError:

@@ -22,7 +22,7 @@ UNPRIVILEGED_PORT_MIN: Final = 1024
 
 
 def sandbox_risks(config: AgentConfig, registered: Iterable[CheckDefinition]) -> Iterator[str]:
-    """Yield a warning for everything that may stop working in the sandbox.
+    """Yield warnings about programs, paths and ports that may fail in the systemd sandbox.
 
     `registered` are the checks that were registered through the HTTP API.
     """

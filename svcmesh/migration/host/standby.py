@@ -79,6 +79,7 @@ class StandbyAgent:
         """Report ready, then wait until the Consul agent has stopped and released its ports.
 
         Raises:
+            PortError: A port cannot be bound for a reason other than being in use.
             StorageError: A handover file cannot be accessed, or Consul's files were not copied.
         """
         handover = self._handover

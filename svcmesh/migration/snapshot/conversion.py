@@ -64,7 +64,8 @@ def convert_untrusted(
         note: Called with each warning about data that will behave differently.
 
     Raises:
-        ArchiveError: The snapshot is unreadable or contains unsupported records.
+        ArchiveError: The snapshot is unreadable or contains unsupported records that are not
+            skipped, or `skipped` has an unknown category.
         OSError: The temporary file cannot be written.
     """
     if unknown := sorted(set(skipped).difference(SKIPPABLE)):
@@ -87,10 +88,10 @@ def convert_untrusted(
 
 
 def collect_untrusted(records: Iterable[RawRecord], builder: StateBuilder) -> int:
-    """Pass each record to its reader. Return the header's index, or 0 if there is no header.
+    """Convert Consul snapshot records into `builder`. Return the header's index, or 0 if none.
 
     Raises:
-        ArchiveError: A record is malformed or unsupported.
+        ArchiveError: A record is malformed, or is unsupported and its category is not skipped.
     """
     try:
         index = _collect(records, builder)

@@ -85,7 +85,7 @@ def name_of(record: RawRecord) -> str | None:
 
 
 def is_omitted(record: RawRecord) -> bool:
-    """Return whether a record is omitted because svcmesh has no equivalent of it."""
+    """Return whether a record is of a known type that a restore drops and reports as lost."""
     if record.type == RecordType.CONFIG_ENTRY:
         return config_kind(record.value) not in KINDS
     return record.type in OMITTED

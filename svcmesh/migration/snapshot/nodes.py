@@ -50,7 +50,11 @@ class Reader:
         self._members: set[str] = set()
 
     def add(self, record: RawRecord) -> None:
-        """Collect a node, service or check record, unless it belongs to an agent."""
+        """Collect a node, service or check record for `finish`.
+
+        Records of nodes in `builder.agents`, `serfHealth` checks and the `consul` service are
+        dropped.
+        """
         fields: Raw = record.value
         service, check = fields.get(b"Service"), fields.get(b"Check")
         name = _name(fields).lower()

@@ -78,7 +78,7 @@ def without_nil(value: Any) -> Any:  # noqa: ANN401 -- whatever was decoded
 
 
 def go_time_ns(raw: bytes | None) -> int:
-    """Decode Go's binary time format to nanoseconds since 1970. Return 0 for an unset time."""
+    """Decode Go's binary time format to nanoseconds since 1970, or 0 if unset or earlier."""
     if not raw:
         return 0
     seconds = int.from_bytes(raw[1:9], "big", signed=True) - YEAR_1_S
