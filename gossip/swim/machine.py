@@ -112,7 +112,11 @@ class Swim:
 
     @property
     def is_leave_spread(self) -> bool:
-        """Whether the leave broadcast has finished, or no other member is left to notify."""
+        """Whether no broadcast of this member's leave is waiting to be sent.
+
+        This is True before `leave` is called, after the broadcast has finished, and whenever no
+        other member is left to notify.
+        """
         rumor = self._leave_rumor
         return self.others_present <= 0 or rumor is None or rumor not in self._rumors
 

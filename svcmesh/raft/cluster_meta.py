@@ -108,9 +108,10 @@ class ClusterHeader(NamedTuple):
 
 
 def accepts_header(own: ClusterMeta, header: ClusterHeader | None) -> bool:
-    """Return True if a server with the metadata `own` accepts a message with this header.
+    """Return True if a server with the cluster metadata `own` accepts a Raft message's header.
 
-    The module docstring lists the rules.
+    A header with the same cluster ID is always accepted. While `own` is at version 0, a missing
+    header or one at version 0 is accepted too.
     """
     if own.version:
         return header is not None and header.cluster_id == own.cluster_id

@@ -46,7 +46,7 @@ class Durability:
         return self._last_token
 
     def when_saved(self, action: Callable[[float], None], *, now: float) -> None:
-        """Run `action` once all pending saves are on disk, or immediately if there are none."""
+        """Run `action` once the saves now pending are on disk, or immediately if there are none."""
         if self._pending:
             self._pending[-1].actions.append(action)
         else:

@@ -116,7 +116,10 @@ class LeaderState:
         return all(progress.match >= index for progress in self._progress.values())
 
     def last_contact_at(self, server: ServerId) -> float | None:
-        """Return when a follower last responded, or None if `server` is not another member."""
+        """Return when a follower last responded, or None if `server` is not another member.
+
+        Before its first response, this is the time at which the leader started tracking it.
+        """
         progress = self._progress.get(server)
         return None if progress is None else progress.last_contact_at
 
@@ -188,7 +191,10 @@ class LeaderState:
     def handle_heartbeat_reply(
         self, sender: ServerId, reply: HeartbeatReply, *, now: float
     ) -> list[ConfirmedRead]:
-        """Renew the lease and return the reads that a quorum has now confirmed."""
+        """Record a follower's heartbeat reply, and return the reads that are now confirmed.
+
+        Replies from a quorum also extend the leader's lease.
+        """
         progress = self._progress.get(sender)
         if progress is None or reply.round > self._round:
             return []

@@ -144,7 +144,11 @@ class RaftLog:
         return SnapshotMeta(index, term, self._members.at(index), self._cluster_metas.at(index))
 
     def term(self, index: LogIndex) -> Term | None:
-        """Return the term of the entry at `index`, or None if it is compacted or past the end."""
+        """Return the term of the entry at `index`, or None if it is past the end or unknown.
+
+        Of the compacted entries, the term is known only for the snapshot's last entry and usually
+        for the entry just before `first_index`.
+        """
         if index == self.snapshot.index:
             return self.snapshot.term
         if index == self._base_index and self._base_term:

@@ -180,7 +180,7 @@ class Raft:
 
     @property
     def leader_contact_at(self) -> float:
-        """The monotonic time of the last contact from a leader."""
+        """The monotonic time of the last contact from a leader, or about the start time if none."""
         return self._last_contact_at
 
     def has_lease(self, applied: LogIndex, *, now: float) -> bool:
@@ -206,16 +206,16 @@ class Raft:
         return None if self._leader_state is None else self._leader_state.match_of(server)
 
     def last_contact_at(self, server: ServerId) -> float | None:
-        """Return when a follower last responded, or None if this server is not its leader."""
+        """Return when a follower last responded, or None if this server is not its leader.
+
+        Before its first response, this is the time at which the leader started tracking it.
+        """
         return None if self._leader_state is None else self._leader_state.last_contact_at(server)
 
     # -- inputs ---------------------------------------------------------------------------------
 
     def handle_timer(self, *, now: float) -> list[Effect]:
-        """Run the election, heartbeat and quorum timers that are due.
-
-        Early calls have no effect.
-        """
+        """Run the election, heartbeat and quorum timers that are due. It is safe to call early."""
         leadership = self._leader_state
         if leadership is not None:
             if leadership.has_lost_quorum(now):
@@ -300,8 +300,9 @@ class Raft:
     ) -> tuple[LogIndex | NotLeader | Busy, list[Effect]]:
         """Propose new cluster metadata, to assign the cluster ID or raise the cluster version.
 
-        Every member must have persisted the previous metadata. Otherwise a lagging member could
-        fail to recognize its own cluster.
+        Return (result, effects). The result is the new entry's index, or `NotLeader` or `Busy` if
+        nothing was appended. It is `Busy` until every member has persisted the previous metadata,
+        because a lagging member could otherwise fail to recognize its own cluster.
         """
         rejection = self._check_can_propose()
         if rejection is not None:
@@ -361,7 +362,7 @@ class Raft:
     def accepts_snapshot(
         self, sender: ServerId, header: ClusterHeader | None
     ) -> tuple[bool, list[Effect]]:
-        """Return (whether a snapshot's sender is in this Raft cluster, effects).
+        """Return (whether this server accepts a snapshot sender's cluster header, effects).
 
         Call this before writing any of the snapshot to disk.
         """
@@ -407,7 +408,7 @@ class Raft:
     # -- messages -------------------------------------------------------------------------------
 
     def _accepts_header(self, sender: ServerId, header: ClusterHeader | None) -> bool:
-        """Return True if a message with this cluster header should be processed.
+        """Return True if a Raft message with this cluster header should be processed.
 
         A server with an empty log adopts the cluster of the first leader that invites it.
         """

@@ -63,7 +63,11 @@ class Progress:
         return has_advanced
 
     def record_rejected(self, prev_index: LogIndex, next_index: LogIndex) -> bool:
-        """Go back to probing after a rejected append. Return False if the rejection is stale."""
+        """Go back to probing a follower after it rejected the append that followed `prev_index`.
+
+        Return False, changing nothing, if a snapshot is being sent or the rejection is for an
+        earlier probe.
+        """
         if self.flow is Flow.SNAPSHOT:
             return False
         if prev_index <= self.match:

@@ -38,7 +38,7 @@ class NoLeaderError(SvcmeshError):
 
 
 class StoreError(SvcmeshError):
-    """The store rejected a request, with Consul's error text. Nothing was changed."""
+    """The store rejected a request, and nothing was changed. Uses Consul's text if any."""
 
     def __init__(self, text: str) -> None:
         super().__init__(text)

@@ -54,7 +54,7 @@ class ConnectivityMonitor:
         Args:
             calls: The RPC connection pool.
             others: Returns the other live servers, or an empty list if this agent needs none.
-            announce: Receives the reason code after a probe, even if it is unchanged.
+            announce: Receives the reason code, or "" on success, even if it is unchanged.
             agents: Returns the number of agents in the pool.
             rng: Randomizes the timing and the order of servers.
         """
@@ -83,10 +83,10 @@ class ConnectivityMonitor:
             await self.probe()
 
     async def probe(self) -> None:
-        """Try the servers one at a time until one responds.
+        """Try the servers one at a time until one responds, and announce the result.
 
-        Success is announced immediately. A failure is announced only after `REJECTED_AFTER` or
-        `SILENT_AFTER` failed probes in a row.
+        Success, which includes having no server to try, is announced immediately. A failure is
+        announced only after `REJECTED_AFTER` or `SILENT_AFTER` failed probes in a row.
         """
         servers = self._others()
         self._rng.shuffle(servers)

@@ -142,7 +142,7 @@ class ConsistentStore:
         ]
 
     def _membership_problems(self) -> Sequence[str]:
-        """Return messages about servers that belong to no Raft cluster or to a different one."""
+        """Return messages on why servers are not taking part in this agent's Raft cluster."""
         if self.server is None:
             return problems_of(self._servers.alive(), self._servers.known())
         twin = self.server.duplicate_ids.problem
@@ -151,7 +151,8 @@ class ConsistentStore:
     def _diagnose_failed_servers(self) -> NoLeaderDiagnosis | None:
         """Explain a missing leader on a client agent that may be partitioned from the servers.
 
-        Return None unless gossip reports all servers, and many of the client agents, as failed.
+        Return None on a server. Also return None unless gossip reports all known servers as failed
+        and too few client agents are alive to confirm that.
         """
         known = self._servers.known()
         failed = [server.name for server in known if server.presence is ServerLiveness.FAILED]
@@ -296,7 +297,10 @@ class ConsistentStore:
         return None if self.server is None else self.server.consensus.leader
 
     async def find_leader(self) -> ServerId | None:
-        """Return the leader's ID from local Raft state or by querying servers. None if unknown."""
+        """Return the leader's ID, or None if it is unknown.
+
+        A server that participates in Raft uses its own state. Other agents ask the live servers.
+        """
         if self.server is not None and self.server.consensus.is_active:
             return self.leader_id
         for server in self._servers.alive():

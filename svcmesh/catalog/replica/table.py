@@ -228,6 +228,10 @@ def _record(held: Body | Entry, node: str) -> tuple[RecordKey, Body | None]:
 
 
 def _stored_form(entry: Entry) -> Body | Entry:
-    """Return the entry's body if it re-encodes to the same bytes, otherwise the entry."""
+    """Return the smallest form in which the table can hold a catalog record, to save memory.
+
+    That is the decoded body alone if encoding it gives `entry.raw` again. Otherwise, as for a
+    tombstone or a record that this release cannot fully decode, it is the whole `entry`.
+    """
     body = entry.body
     return body if body is not None and encode_body(body) == entry.raw else entry

@@ -133,7 +133,11 @@ class DataDir:
         return [name for name in self._memory if name.startswith(tuple(prefixes))]
 
     def has_entry(self, name: str) -> bool:
-        """Return whether the journal has an entry with this name."""
+        """Return whether data such as a service or check registration is stored as `name`.
+
+        This does no disk I/O, so it finds only journal entries, not separate files. Without a
+        directory (`-dev`), it finds everything that was stored.
+        """
         return name in self._memory
 
     def restrict_permissions(self, name: str) -> None:

@@ -112,7 +112,7 @@ class Attempt:
             seen: The cutover state in the Raft log before the attempt.
             now: Monotonic seconds.
             way: Whether this is a cutover or a rollback.
-            timeout_s: The timeout for each step.
+            timeout_s: The timeout for each step. Pausing is also limited to `PAUSE_TIMEOUT_S`.
         """
         self.timeout_s = timeout_s
         self._agents, self._seen, self.direction = frozenset(agents), seen, way

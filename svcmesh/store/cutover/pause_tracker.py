@@ -54,7 +54,7 @@ class PauseTracker:
 
         Raises:
             NoLeaderError: No leader is reachable.
-            SvcmeshError: The server's response is invalid.
+            SvcmeshError: The call failed for another reason, or the response is invalid.
         """
         server = self._server
         if server is not None and server.consensus.is_leader:
@@ -85,10 +85,11 @@ class PauseTracker:
     async def _record_forced_rollback(server: "StoreServer", cutover: CutoverComponent) -> None:
         """Record in the Raft log that an operator forced a rollback to Consul's store.
 
-        The rollback could not be logged when it happened, so an agent reports it afterward.
+        The rollback could not be logged when it happened, so an agent reports it afterward. This
+        does nothing if the log already makes Consul's store authoritative.
 
         Raises:
-            NoLeaderError, OutcomeUnknownError: The agent retries with the current leader.
+            NoLeaderError, OutcomeUnknownError: The proposal failed. The agent reports it again.
         """
         if CutoverPhase.FORCED in NEXT[cutover.phase]:
             body = [cutover.version, CutoverPhase.FORCED.value]

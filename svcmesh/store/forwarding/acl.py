@@ -40,7 +40,7 @@ class AclStore:
         return self._server is not None
 
     def upgrade_needed(self) -> str | None:
-        """Return a message that names the servers with an older ACL API, or None."""
+        """Return a message that names the servers too old for templated policies, or None."""
         return self._forwarder.upgrade_needed(ACL_TEMPLATES)
 
     async def read(self, *, index: int = 0, wait_s: float = 0.0) -> AclComponent:
@@ -79,7 +79,8 @@ class AclStore:
         long it may block on the leader, and extends the timeout.
 
         Raises:
-            NoLeaderError, StoreError: The request was not executed.
+            NoLeaderError, StoreError: The request was rejected or got no result. Nothing was
+            changed.
             OutcomeUnknownError: The write may or may not have been applied.
         """
         call = partial(

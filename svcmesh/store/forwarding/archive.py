@@ -53,7 +53,7 @@ _DAMAGE: Final = (EOFError, zlib.error)
 
 
 class ArchiveError(SvcmeshError):
-    """A file is not a snapshot archive, or is corrupt. The message is Consul's."""
+    """A snapshot archive is invalid, corrupt or cannot be converted. Uses Consul's text if any."""
 
     http_status = 500
 
@@ -377,6 +377,7 @@ def _files_untrusted(zipped: _GzipReader) -> Iterator[tuple[str, int, Iterator[b
 
     Raises:
         ArchiveError: The stream is not a tar file.
+        zlib.error: The compressed data is corrupt.
         EOFError: The stream is truncated.
     """
     import tarfile

@@ -34,7 +34,10 @@ def authorize_renewals(handler: Handler, state: StoreState) -> SelfAuthorizing:
 
 
 async def _check(caller: Caller, missing: Callable[[Authorizer], RequiredAccess | None]) -> None:
-    """Deny the call if it lacks a permission even after this server has caught up."""
+    """Deny an RPC if the caller's token lacks the permission that `missing` returns.
+
+    Before denying, the token is resolved again from current ACL data, which may grant more.
+    """
     if missing(await caller.authorizer()) is not None:
         caller.check(missing(await caller.current_authorizer()))
 

@@ -58,7 +58,10 @@ def malformed_response_error() -> OutcomeUnknownError:
 
 
 def verdict_of(outcome: object) -> CommandAnswer:
-    """Convert a write's outcome (a response or a store error) into its wire format."""
+    """Convert a write's response, `NoLeaderError` or `OutcomeUnknownError` to its wire format.
+
+    Any other exception is raised.
+    """
     match outcome:
         case list():
             return outcome
@@ -93,7 +96,7 @@ class WriteBatches:
     def add(self, kind: CommandKind, body: Sequence[object]) -> "asyncio.Future[CommandAnswer]":
         """Queue a write, and return a future for its result.
 
-        The future may fail with `NoLeaderError` or `OutcomeUnknownError`.
+        The future may fail with `NoLeaderError`, `StoreError` or `OutcomeUnknownError`.
         """
         return callback_to_future(partial(self.begin, kind, body))
 

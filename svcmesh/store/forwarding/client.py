@@ -120,8 +120,9 @@ class StoreClient:
     ) -> ReadResult | None:
         """Try to run a query synchronously on this server's own state.
 
-        Return None if the query is slow, the state is not current enough for `mode`, or this agent
-        is not a server. The caller must then use `serve_query`.
+        Return None if the query is slow, a command is partially applied, the state is not known to
+        be current enough for `mode`, or this agent is not a server. The caller must then use
+        `serve_query`.
         """
         if self._reads is None or mode is ConsistencyMode.CONSISTENT:
             return None
@@ -134,10 +135,13 @@ class StoreClient:
         return self._reads.try_answer(QUERIES[name], arguments, mode)
 
     async def renew(self, session_id: str) -> list[Any] | None:
-        """Reset a session's TTL. Return the packed session, or None if it does not exist.
+        """Reset a session's TTL, and return the packed session.
+
+        Return None if the session does not exist or is being invalidated.
 
         Raises:
-            NoLeaderError: There is no leader.
+            NoLeaderError: No leader is reachable.
+            StoreError: The renewal was rejected, for example by ACLs or the RPC rate limit.
         """
         return await self._leader_wait.retry(partial(self.serve_renew, session_id, hops=0))
 
@@ -160,7 +164,7 @@ class StoreClient:
         Return one [outcome, value] pair per write, in the wire format of `batches.py`.
 
         Raises:
-            NoLeaderError, OutcomeUnknownError: See `write`.
+            NoLeaderError, StoreError, OutcomeUnknownError: See `write`.
             DecodeError: A write is malformed. None was applied.
         """
         if self._is_leader:
@@ -194,8 +198,11 @@ class StoreClient:
         """Return a future that completes when this follower has caught up with the leader.
 
         Reads in the `default` consistency mode that arrived before the call can then be served
-        locally. Return None on a client agent, on the leader, and on a follower that is lagging or
-        has no leader. The future is shared, so do not cancel it.
+        locally. The future fails with `NoLeaderError` if catching up fails or times out. It is
+        shared, so do not cancel it.
+
+        Return None on a client agent, on the leader, and on a follower that is lagging or has no
+        leader.
         """
         server = self._server
         if (
@@ -310,7 +317,7 @@ class StoreClient:
         """Renew a session if this agent is the leader, and otherwise forward the renewal.
 
         Raises:
-            NoLeaderError: There is no leader.
+            NoLeaderError, StoreError: See `renew`.
         """
         server = self._server
         if server is not None and server.consensus.is_leader:

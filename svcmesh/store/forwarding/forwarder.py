@@ -114,7 +114,8 @@ class Forwarder:
         request.
 
         Raises:
-            NoLeaderError, StoreError: The request was not executed.
+            NoLeaderError, StoreError: The request was rejected or got no result. With `is_write`,
+                nothing was changed.
             OutcomeUnknownError: The write may or may not have been applied.
         """
         self.counters["rpc"] += 1
@@ -166,7 +167,7 @@ class Forwarder:
         )
 
     def upgrade_needed(self, version: int) -> str | None:
-        """Return a message that names the servers without the cluster version, or None."""
+        """Return a message that names the live servers too old for cluster `version`, or None."""
         self._refresh_servers()
         return upgrade_needed(version, levels_read(self._known))
 

@@ -67,7 +67,7 @@ class LocalReads:
         """Run a query. With `index`, block up to `wait_s` for a change after that index.
 
         Raises:
-            NoLeaderError: The local state may be too stale for `mode`.
+            NoLeaderError: The local state may be too stale for `mode`, or this server has stopped.
             StoreError: The query was rejected.
         """
         key = pack([name, list(arguments), mode.value])

@@ -36,7 +36,9 @@ Facts = dict[str, Any]
 def missing_to_operate(authorizer: Authorizer, body: Body) -> RequiredAccess | None:
     """Return the permission that a `raft.operate` call lacks, or None.
 
-    Any agent may query server health. Other operations need `operator` permissions.
+    Operations need `operator:read` or `operator:write`. Server health may also be queried with an
+    agent's token, meaning one with `node:write` on some node, and by any caller while ACLs are not
+    enforced.
     """
     verb = body[0] if isinstance(body, list) and body else None
     # Many agents have no token before ACLs are enforced.
@@ -69,16 +71,19 @@ class RaftOperator:
 
         Raises:
             NoLeaderError: No server can respond in the requested consistency mode.
+            StoreError: The request was rejected, or the response was malformed.
         """
         return await self._execute("configuration", mode.value)
 
     async def health(self) -> Facts:
         """Return the health of each server as the leader sees it.
 
-        A server that has no leader returns its own view.
+        A server that has had no leader for a few seconds, or is excluded from the Raft cluster,
+        returns its own view.
 
         Raises:
-            NoLeaderError: There is no leader.
+            NoLeaderError: No leader is reachable.
+            StoreError: The request was rejected, or the response was malformed.
         """
         return await self._execute("health")
 
@@ -113,8 +118,9 @@ class RaftOperator:
         """Recover this server as a single-server Raft cluster, and return the new cluster ID.
 
         Raises:
-            StoreError: This agent is not a server, recovery is not needed, or disk I/O failed.
-                Nothing was changed.
+            StoreError: Recovery is impossible (this agent is not a server, has no Raft data, or
+                cannot write to disk), unnecessary, already done by another server, or unsafe (the
+                other servers may be alive or have a newer log). Nothing was changed.
         """
         cluster = self._cluster
         if cluster is None:

@@ -1,6 +1,6 @@
 """Searches KV entries, sessions and ACL records on a server, on behalf of any agent.
 
-Searches are stale reads, so they work while there is no leader.
+Searches are stale reads, so they need no leader once the server has loaded its state.
 """
 
 from collections.abc import Callable, Generator, Iterable

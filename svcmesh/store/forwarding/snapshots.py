@@ -109,7 +109,7 @@ class SnapshotService:
 
         Raises:
             NoLeaderError: No server can create one in the requested consistency mode.
-            StoreError: The server failed to create the snapshot.
+            StoreError: The server refused or failed to create it, or sent malformed metadata.
         """
         own = self._server
         if own is not None and (
@@ -308,6 +308,7 @@ class SnapshotService:
 
         Raises:
             NoLeaderError: No suitable server responded.
+            StoreError: A server refused or failed to create the snapshot.
         """
         servers = self._servers()
         if mode is not ConsistencyMode.STALE:

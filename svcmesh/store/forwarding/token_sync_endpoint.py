@@ -98,11 +98,14 @@ class TokenSyncEndpoint:
         await self._tasks.cancel_all()
 
     def begin(self, body: Body, reply: Reply) -> bool:
-        """Handle a token replication request without a task, if possible.
+        """Try to handle an agent's long poll for ACL token changes without a task of its own.
 
-        If no change since the agent's revision can have revoked a permission, the request blocks
-        for up to `WAIT_S`. Otherwise it is answered from the cache. Return False if `_handle` must
-        handle the request instead.
+        Return True if `reply` has been or will be called. An agent that has missed no possible
+        revocation waits up to about `WAIT_S` for changes. Any other agent gets an immediate reply,
+        provided that a small response for its revision is cached.
+
+        Return False, without calling `reply`, if no such response is cached, the request is
+        malformed, or this server has not caught up since it started. `_handle` then takes over.
         """
         revision = _revision_untrusted(body)
         if revision is None or not self._server.consensus.has_caught_up:
@@ -172,7 +175,10 @@ class TokenSyncEndpoint:
         )
 
     async def _answer(self, revision: StateRevision) -> bytes:
-        """Return the encoded token changes since `revision`."""
+        """Return the encoded update for an agent whose ACL tokens are at `revision`.
+
+        Responses are cached briefly, and large ones are delayed to keep to `BYTES_PER_S`.
+        """
         task = self._answers.get(revision)
         if task is None:
             task = self._answers[revision] = self._loop.create_task(self._encode(revision))
@@ -199,8 +205,10 @@ class TokenSyncEndpoint:
     ) -> Generator[None, None, bytes]:
         """Encode, in short steps, the update that brings an agent's tokens up to `revision`.
 
-        The update has the tokens affected by the ACL records in `changed`, or all tokens if
-        `changed` is None. Changes made during the encoding are sent again in the next update.
+        The update has the tokens affected by the ACL records in `changed`. If `changed` is None or
+        those tokens exceed `BYTES_MAX`, it is a full set of as many tokens as fit. Tokens with
+        guessable secret IDs are left out, except the anonymous token. Changes made during the
+        encoding are sent again in the next update.
         """
         part = self._part
         ids: dict[type[Record], set[str]] = {Policy: set(), Role: set(), Token: set()}

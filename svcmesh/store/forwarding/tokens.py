@@ -100,15 +100,18 @@ class StoredTokens:
     def recall(self, secret: str) -> ResolvedToken | None:
         """Resolve a token during an outage, as if this server's whole Raft log were committed.
 
-        Return None if the token is unknown, or if the server has not been without a leader for a
-        while. The result may be outdated: a token that was revoked elsewhere may still resolve. Use
-        it only for diagnostics, and for recovery, which is rejected while other servers are alive
-        (`recovery.py`).
+        Return None if the token is unknown, the unapplied log has a snapshot restore, or the server
+        has not been without a leader for a while. The result may be outdated: a token that was
+        revoked elsewhere may still resolve. Use it only for diagnostics, and for recovery, which is
+        rejected while a quorum may be alive (`recovery.py`).
         """
         return self._logged(secret) if self._server.cluster.is_leaderless else None
 
     def _logged(self, secret: str) -> ResolvedToken | None:
-        """Resolve a token as if the whole log on disk were applied."""
+        """Resolve an ACL token as if this server's whole Raft log were applied.
+
+        Return None if the token is unknown or expired, or an unapplied entry restores a snapshot.
+        """
         consensus = self._server.consensus
         log = consensus.raft.log
         key = self._part.version, log.last_term, log.last_index
@@ -159,7 +162,7 @@ class StoredTokens:
         }
 
     def guessable(self) -> list[str]:
-        """Return the accessor IDs of tokens whose secret IDs do not look random."""
+        """Return the accessor IDs of non-anonymous tokens whose secret IDs do not look random."""
         return [
             token.id
             for token in self._part.all(Token)
@@ -223,7 +226,10 @@ class StoredTokens:
         return [token.id, pack_rules(rules), left_ms(token.expires_ns_utc)]
 
     async def _handle_at_index(self, body: Body, timeout_s: float) -> Body:
-        """Handle a lookup from an agent that has seen a write, catching up with it first."""
+        """Handle a token lookup that names the index of an ACL write that the agent has seen.
+
+        If this server has not applied that write, it first catches up with the leader.
+        """
         lookup, index = read_call_untrusted(body, tuple[_Lookup, int], METHOD_AT_INDEX)
         if self._part.index < index:
             try:

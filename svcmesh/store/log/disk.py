@@ -164,7 +164,7 @@ class RaftDisk:
         return LoadedState(hard_state, snapshot, tuple(entries), tuple(warnings))
 
     def _has_files(self) -> bool:
-        """Return whether an earlier run left any file in the directory, ignoring `.tmp` files."""
+        """Return whether the Raft directory directly contains a file other than a `.tmp` file."""
         return any(path.is_file() and path.suffix != ".tmp" for path in self._directory.iterdir())
 
     def close(self) -> None:
@@ -230,13 +230,14 @@ class RaftDisk:
             raise StorageError(f"cannot write {self._log}: {error.strerror}") from error
 
     def rewrite(self, hard_state: HardState, entries: Sequence[LogEntry]) -> None:
-        """Atomically replace the log file with one that contains `entries`.
+        """Atomically replace the Raft log file with one that contains `entries`.
 
         If the disk is full, entries that the snapshot covers are omitted, because they only serve
-        lagging followers.
+        lagging followers. A move requested by `set_aside` is carried out first.
 
         Raises:
-            StorageError: The write failed. The old log file is intact.
+            StorageError: A disk operation failed. The log is not partially written, but it is
+                closed: retry this call before the next `append`.
         """
         try:
             self.close()
@@ -308,7 +309,7 @@ class RaftDisk:
         This may be called from a different thread than the other methods.
 
         Raises:
-            StorageError: The write failed. The previous snapshot is intact.
+            StorageError: The write failed. The stored snapshot is the complete old or new one.
         """
         temp_path = self._directory / "snapshot.tmp"
         try:

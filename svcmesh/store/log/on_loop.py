@@ -55,7 +55,7 @@ class OnLoop:
         """Iterate over `chunks` from a worker thread, producing each item on the event loop.
 
         Raises:
-            StorageError: The server is shutting down.
+            StorageError: The server is shutting down, or the event loop did not respond in time.
         """
         while (part := self.call(lambda: next(chunks, None))) is not None:
             yield part

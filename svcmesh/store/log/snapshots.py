@@ -96,7 +96,11 @@ class SnapshotMaker:
 
     @property
     def is_due(self) -> bool:
-        """Whether a snapshot is needed because the log is large or a Raft file was deleted."""
+        """Whether a snapshot is needed because the Raft log is large or a Raft file was deleted.
+
+        This is False if no entry has been applied since the last snapshot. During a restore, the
+        log must be much larger.
+        """
         raft, log_bytes = self._replica.raft, self._disk.log_bytes
         applied_since = self._replica.applied - raft.log.snapshot.index
         worth_bytes = self.size_bytes // 2
@@ -122,7 +126,7 @@ class SnapshotMaker:
         return True
 
     async def make(self) -> None:
-        """Create snapshots until none is due.
+        """Create Raft snapshots until none is due, one fails, or the server becomes inactive.
 
         Entries applied during one snapshot can make another due. Waiting for the next entry to
         trigger it could take indefinitely.
@@ -199,10 +203,10 @@ class SnapshotMaker:
         return index, True
 
     def _open(self) -> SnapshotFile:
-        """Open the snapshot to send. This runs in a worker thread.
+        """Open the snapshot to send to a follower. This runs in a worker thread.
 
-        If no stored snapshot has the current cluster ID, create a temporary one, so that a follower
-        with an empty log learns the ID.
+        If the stored snapshot is missing, covers no entries, or lacks the current cluster ID,
+        create a temporary one, so that a follower with an empty log learns the ID.
         """
         replica = self._replica
         log = replica.raft.log

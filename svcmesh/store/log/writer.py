@@ -97,9 +97,10 @@ class RaftWriter:
         self._thread.start()
 
     def save(self, save: Save, *, at_once: bool = False) -> None:
-        """Queue a save, and call `on_saved` when it is durable.
+        """Queue a write of Raft state. `on_saved` reports when it is durable.
 
         Unless `at_once` is set, it is batched with other saves from this event loop iteration.
+        `on_saved` receives only the last token of a batch.
         """
         self._batch.append(save)
         if at_once:
@@ -145,9 +146,10 @@ class RaftWriter:
             self._lengthy -= 1
 
     async def close(self) -> bool:
-        """Finish the queued writes, without retrying failed ones, and stop the writer thread.
+        """Finish the queued writes and stop the writer thread.
 
-        Return False if the thread is still running after `CLOSE_S`.
+        If a write fails, it is not retried and the remaining writes are dropped. Return False if
+        the thread is still running after `CLOSE_S`.
         """
         self._is_closing.set()
         self._submit(None)

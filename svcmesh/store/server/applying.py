@@ -15,7 +15,7 @@ from svcmesh.raft.machine import Raft
 from svcmesh.raft.types import EntryKind, LogEntry, LogIndex
 
 APPLY_S_MAX: Final = 0.004
-"""Maximum time spent applying entries before yielding to the event loop."""
+"""Time after which applying entries yields to the event loop, at the end of a step."""
 APPLY_ENTRIES: Final = 1024
 """Maximum number of entries applied before yielding to the event loop."""
 
@@ -34,7 +34,7 @@ class StateMachine(Protocol):
         """Whether the last command has no deferred cleanup left."""
 
     def clean_up(self, should_pause: Callable[[], bool]) -> None:
-        """Run deferred cleanup until `should_pause` returns True. Reads are not affected."""
+        """Run deferred cleanup until done or `should_pause` returns True. Reads are unaffected."""
 
     @property
     def is_restoring(self) -> bool:
@@ -86,7 +86,10 @@ class Applier:
         """Futures to resolve when no entry is partially applied."""
 
     def apply_committed(self, *, is_urgent: bool) -> None:
-        """Apply committed entries now if `is_urgent`, otherwise after `resume` is called."""
+        """Start applying committed entries: now if `is_urgent`, otherwise after `resume`.
+
+        This does nothing if applying is already scheduled or deferred.
+        """
         if self._is_scheduled:
             return
         if is_urgent:
@@ -110,7 +113,11 @@ class Applier:
         return self._steps is None
 
     def wait_until_readable(self, reader: "asyncio.Future[None]") -> None:
-        """Resolve `reader` as soon as no entry is partially applied."""
+        """Resolve `reader` once the partially applied Raft entry has been fully applied.
+
+        Call this only while `is_readable` is False. Otherwise `reader` stays pending until more
+        entries are applied.
+        """
         self._readers.append(reader)
 
     def finish(self) -> None:

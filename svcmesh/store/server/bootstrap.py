@@ -23,7 +23,8 @@ def bootstrap_state(
 ) -> tuple[HardState, SnapshotMeta, list[LogEntry]]:
     """Return the (hard state, snapshot metadata, log) of a new single-server Raft cluster.
 
-    The cluster ID is in the first entry, so every server that replicates the log learns it first.
+    If `cluster_meta` has a cluster ID, it is the first log entry, so every server that replicates
+    the log learns it first. Otherwise the log is empty.
     """
     meta = SnapshotMeta(LogIndex(0), Term(0), Membership((own_id,)))
     if not cluster_meta.cluster_id:

@@ -129,7 +129,11 @@ class RaftCluster:
         return self.consensus.is_leader
 
     def change_members(self, members: Membership) -> str | None:
-        """Propose a new membership. Return the reason if it is rejected, otherwise None."""
+        """Propose a new Raft membership. Return the reason if it is rejected, otherwise None.
+
+        Raises:
+            NoLeaderError: This server is not the leader.
+        """
         return self.consensus.change_members(members)
 
     async def demote(self, servers: Collection[ServerId]) -> None:
@@ -151,7 +155,10 @@ class RaftCluster:
         return self._reconciler.stable_s(server, now=self._loop.time())
 
     def contact_s(self, server: ServerId) -> float:
-        """Return the seconds since a follower last replied to this leader, or infinity."""
+        """Return the seconds since the follower `server` last replied to this leader.
+
+        Return infinity if this server is not the leader, or `server` is not another Raft member.
+        """
         last_contact_at = self.consensus.raft.last_contact_at(server)
         return inf if last_contact_at is None else max(0.0, self._loop.time() - last_contact_at)
 
@@ -228,7 +235,13 @@ class RaftCluster:
         )
 
     async def reconcile(self) -> bool:
-        """Run one reconciliation round. Return True if a change was attempted."""
+        """Check the Raft cluster, and take the next bootstrap, membership or recovery step.
+
+        Return True if a change was attempted or a `peers.json` recovery file was pending.
+
+        Raises:
+            StorageError: A disk operation failed during bootstrap or recovery.
+        """
         if not self.consensus.is_active:
             self._led_at = self._loop.time()  # a suspended server cannot tell
             return False

@@ -7,7 +7,7 @@ problems (`mismatch_monitor.py`).
 | --- | --- | --- |
 | none, or the same cluster ID | any | can join if it supports the cluster version |
 | predates cluster IDs | predates cluster IDs | can join, because no mismatch is detectable |
-| predates cluster IDs | cluster version 1 or later | `NO_CLUSTER_META` |
+| predates cluster IDs | cluster version 1 or later | `PEER_HAS_NO_ID` |
 | has a cluster ID | no cluster ID | `LOCAL_HAS_NO_ID` |
 | has a cluster ID | a different ID | `PREDECESSOR`, `SUCCESSOR` or `UNRELATED` |
 """

@@ -58,10 +58,11 @@ class Commands:
         """Returns the accessor ID of the current request's token, or an empty string."""
 
     async def propose(self, kind: CommandKind, body: Sequence[object]) -> CommandAnswer:
-        """Replicate and apply a command, and return its result.
+        """Replicate and apply a command, and return ["ok", value] or ["error", text].
 
         Raises:
-            NoLeaderError: This server is not the leader. The command was not applied.
+            NoLeaderError: This server is not the leader, or is transferring leadership. The command
+                was not applied.
             OutcomeUnknownError: The command may or may not have been applied.
         """
         answer = await callback_to_future(partial(self.begin, kind, body))
@@ -90,8 +91,9 @@ class Commands:
     def _wall_ms(self) -> int:
         """Return the timestamp for the next command, in Unix milliseconds.
 
-        If the wall clock was set back or lags a previous leader's, timestamps advance at half speed
-        until it catches up. If they stood still, no lock delay would expire in the meantime.
+        If the wall clock was set back or lags a previous leader's by less than `AHEAD_MS_MAX`,
+        timestamps advance at half speed until it catches up. If they stood still, no lock delay
+        would expire in the meantime.
         """
         now, wall_ms = time.monotonic(), 1000 * time.time()
         advanced_ms = self._last_wall_ms + 500 * (now - self._last_stamped_at)

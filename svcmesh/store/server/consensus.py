@@ -290,7 +290,7 @@ class Consensus:
         self._handle_effects(self.raft.handle_timer(now=self._loop.time()))
 
     async def close(self) -> None:
-        """Stop Raft, wait for pending writes, and close the log."""
+        """Stop Raft, wait a limited time for pending writes, and close the log if they finish."""
         self.stop()
         await self._tasks.cancel_all()
         self._receiver.close()
@@ -367,9 +367,10 @@ class Consensus:
         """Replicate a command, wait until it is applied locally, and return its result.
 
         Raises:
-            NoLeaderError: This server is not the leader. The command was not applied.
-            OutcomeUnknownError: Leadership was lost or the proposal timed out. The command may
-                still be applied.
+            NoLeaderError: This server is not the leader, or is transferring leadership. The command
+                was not applied.
+            OutcomeUnknownError: Leadership was lost, this server stopped, or the proposal timed
+                out. The command may still be applied.
         """
         return await callback_to_future(partial(self.begin, command))
 
@@ -395,12 +396,13 @@ class Consensus:
         lease instead of a heartbeat round.
 
         Raises:
-            NoLeaderError: There is no leader, or its leadership could not be confirmed.
+            NoLeaderError: There is no leader, its leadership could not be confirmed, or this server
+                is inactive or did not catch up in time.
         """
         await asyncio.shield(self.barrier_soon(by_lease=by_lease))
 
     def barrier_soon(self, *, by_lease: bool) -> "asyncio.Future[None]":
-        """Return a future for a read barrier. It is shared, so callers must not cancel it."""
+        """Return a future that completes like `barrier`. It is shared, so do not cancel it."""
         return self._rounds[by_lease].join()
 
     def _begin_read(self, *, by_lease: bool) -> "asyncio.Future[None]":
@@ -473,7 +475,10 @@ class Consensus:
     def handle_message(
         self, sender: ServerId, message: Message, header: ClusterHeader | None = None
     ) -> None:
-        """Process a Raft message from another server."""
+        """Process a Raft message from another server.
+
+        It is dropped while this server is stopped, suspended or replacing its Raft log.
+        """
         if isinstance(message, ReadRequest) and self.is_leader and not self._readiness.is_settled:
             self._tasks.spawn(self._settle_first(sender, message, header))
         else:

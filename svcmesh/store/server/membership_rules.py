@@ -19,6 +19,9 @@ def next_cluster_meta(
 ) -> ClusterMeta | None:
     """Return the cluster metadata that the leader should propose next, or None.
 
+    Nothing changes unless all members support a version above the current one. Then a cluster
+    without an ID first gets one, and a later call raises the version.
+
     Args:
         own: The current metadata.
         reads: The highest cluster version supported by each current or prospective member.
@@ -54,9 +57,10 @@ class AutopilotSettings(Struct, frozen=True):
 def should_bootstrap(own_id: ServerId, expects: int, alive: Sequence[Candidate]) -> bool:
     """Return True if this server should bootstrap the cluster.
 
-    At least `expects` live servers must share that `bootstrap_expect` value. The first of them by
-    name bootstraps, so operators can predict the first leader. `alive` includes this server. The
-    caller must also check that none of the servers has Raft state.
+    `expects` is its `bootstrap_expect` value. It must be positive, and at least that many live
+    servers must share it. The first of them by name bootstraps, so operators can predict the first
+    leader. `alive` includes this server. The caller must also check that none of the servers has
+    Raft state.
     """
     if expects <= 0:
         return False

@@ -132,7 +132,8 @@ class MismatchMonitor:
 def bootstrap_problem(servers: Iterable[KnownServer]) -> str | None:
     """Return why the Raft cluster cannot bootstrap, judging by the servers' gossip tags.
 
-    Return None if it is already bootstrapped or about to be, or if no server is alive.
+    Return None if it is already bootstrapped or about to be, if no server is alive, or if a server
+    is too old to advertise its Raft state.
     """
     expecting: dict[int, list[str]] = {}
     for server in servers:

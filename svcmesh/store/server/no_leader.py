@@ -172,9 +172,9 @@ def _leader(
 
 
 def newer_log_problem(own_end: LogEnd, rest: Iterable[PeerObservation]) -> str | None:
-    """Return why this server must not run outage recovery, or None if its log is the newest.
+    """Return why this server must not run outage recovery, or None if no live voter is ahead.
 
-    Recovery would lose writes if a live voter in `rest` has a newer log, or cannot be asked.
+    Recovery could lose writes if a live voter in `rest` has a newer Raft log, or cannot be asked.
     `own_end` is the term and index of this server's last log entry.
     """
     for peer in rest:

@@ -107,7 +107,11 @@ class PeerDiscovery:
         )
 
     def _former_id(self) -> ServerId | None:
-        """Return this server's ID in the Raft membership, if it differs from its current ID."""
+        """Return the node ID under which this server was a Raft voter before its ID changed.
+
+        The voter is recognized by its node name. Return None if there is none, or if the current ID
+        is a Raft member.
+        """
         raft = self._consensus.raft
         own = next((peer for peer in self._servers() if peer.id == raft.own_id), None)
         if own is None or raft.own_id in raft.members.servers:

@@ -93,7 +93,7 @@ class Proposals:
         self.fail_logged(reason)
 
     def _expire(self) -> None:
-        """Fail the proposals that are older than `PROPOSAL_TIMEOUT_S`."""
+        """Fail the proposals in the Raft log that have waited for `PROPOSAL_TIMEOUT_S`."""
         self._expiry = None
         now = self._loop.time()
         for index, proposal in list(self._logged.items()):

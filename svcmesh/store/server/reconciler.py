@@ -132,9 +132,9 @@ class MembershipReconciler:
     def outsiders(self, raft: Raft) -> set[ServerId]:
         """Return the live servers that the leader must not add to the Raft cluster for now.
 
-        These belong to a different cluster, run too old a release, or have not reported their Raft
-        status yet. While an unrelated cluster is present, new servers without state are included
-        too.
+        These belong to a different cluster, run too old a release, or are non-members that have not
+        reported their Raft status yet. While an unrelated cluster is present, non-members without
+        Raft state are included too.
         """
         excluded, is_divided = set[ServerId](), self._is_divided(raft)
         for server in self._alive_since:

@@ -34,7 +34,8 @@ class Recovery:
     """Outage recovery through `operator raft recover` or the `raft/peers.json` file.
 
     Recovery discards writes that only the other servers have, and could leave clients split between
-    two clusters. It is therefore rejected while the original cluster may still be working.
+    two clusters. The command is therefore rejected while the original cluster may still be working.
+    The file also applies if the other servers are merely unreachable.
     """
 
     def __init__(
@@ -113,11 +114,15 @@ class Recovery:
         )
 
     async def recover_from_file(self, servers: Sequence[KnownServer]) -> None:
-        """Take the next step of the recovery that `raft/peers.json` requests. Call repeatedly.
+        """Take the next step of the recovery that `raft/peers.json` requests.
 
-        Once all listed servers have reported their logs, the one with the newest log starts a new
-        cluster and the others rejoin it. The file is then removed. Until then, or if recovery would
-        be unsafe, this only logs the reason.
+        Call this repeatedly while `has_peers_file` is True. Once all listed servers have reported
+        their Raft logs, the one with the newest log starts a new cluster and the others rejoin it.
+        The file is then removed. Until then, or if recovery would be unsafe, this only logs the
+        reason.
+
+        The file is removed without recovery if it lists every voter or this server has no Raft
+        state.
 
         Raises:
             StorageError: A disk operation failed.

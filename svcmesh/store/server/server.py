@@ -165,6 +165,7 @@ class StoreServer:
         """Close the RPC connection to a former leader, failing requests forwarded to it.
 
         The server may be paused or partitioned, in which case it would respond late or never.
+        Nothing is closed if it has become the leader again.
         """
         address = self._servers.address_of(former_id)
         if address is not None and former_id != self._last_leader:

@@ -115,7 +115,7 @@ class SessionHealthChecker:
     def prune(self, nodes: Collection[str]) -> None:
         """Forget the nodes that are not in `nodes`, the lowercase names of nodes with sessions.
 
-        This does nothing until more than twice as many nodes are remembered.
+        This does nothing unless the number of remembered nodes exceeds `2 * len(nodes)`.
         """
         if len({node for node, _ in self._seen}) > 2 * len(nodes):
             self._seen = {seen for seen in self._seen if seen[0] in nodes}
@@ -157,7 +157,8 @@ def _lifetime_s(session: Session) -> float:
 class SessionInvalidator:
     """Leader task that invalidates expired and unhealthy sessions.
 
-    Session health is reevaluated only when `catalog_index` changes.
+    Session health is evaluated when a session is created, and again when `catalog_index` or the
+    Raft term changes or a snapshot is restored.
     """
 
     def __init__(
@@ -271,7 +272,7 @@ class SessionInvalidator:
                 self._health_checker.prune(stamps)
 
     def _reset_if_stale(self) -> None:
-        """Reset all deadlines after a term change or a snapshot restore.
+        """Reset all session deadlines if the Raft term changed or a snapshot was restored.
 
         Sessions may have been renewed with another leader in the meantime.
         """
@@ -298,10 +299,11 @@ class SessionInvalidator:
         return health
 
     def _begin_scan(self) -> float:
-        """Extend all deadlines by any pause since the last scan, and return the current time.
+        """Extend session deadlines if this process was paused, and return the monotonic time.
 
-        No client can renew while this process is not running, as during a VM snapshot. A deadline
-        that was set after the pause is not extended beyond its full duration.
+        Time since the last expiry scan beyond `PAUSE_S` counts as a pause. No client can renew
+        while this process is not running, as during a VM snapshot. No deadline is extended beyond
+        its full duration from now.
         """
         self._reset_if_stale()
         now = self._loop.time()
@@ -354,7 +356,10 @@ class SessionInvalidator:
         ]
 
     def _has_moved(self, session: Session) -> bool:
-        """Return True if the session was imported from a snapshot of another store."""
+        """Return True if the session predates the last snapshot restore (`moved_index`).
+
+        Such a session may have been imported from another cluster.
+        """
         return session.create_index < self._store.moved_index
 
     def _unseen_s(self, session: Session) -> float:

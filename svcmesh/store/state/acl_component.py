@@ -244,7 +244,10 @@ class AclComponent:
         return None if token is None or token.is_expired(wall_ms=wall_ms) else token
 
     def rules_of(self, token: Token) -> tuple[Rule, ...]:
-        """Return the rules of a token's policies, roles and identities in this datacenter."""
+        """Return the rules of a token's policies, roles and identities in this datacenter.
+
+        If one of those policies cannot be parsed, return rules that deny everything instead.
+        """
         holders: list[Token | Role] = [token, *self.known(Role, token.roles)]
         rules: list[Rule] = []
         for holder in holders:
@@ -302,9 +305,10 @@ class AclComponent:
         return next((record for record in table if record.name.lower() == wanted), None)
 
     def is_urgent_since(self, revision: StateRevision) -> bool:
-        """Return whether a change since `revision` may have revoked a permission.
+        """Return whether an ACL change since `revision` may have revoked a permission.
 
-        Creating tokens and deleting expired tokens do not. An unknown `revision` gives True.
+        Every change counts, except creating a token and deleting an expired one. An unknown
+        `revision` gives True.
         """
         return revision not in self._changes or revision[0] < self.urgent_index
 
@@ -382,7 +386,7 @@ class AclComponent:
         return index
 
     def _delete(self, body: Decoded, index: int, wall_ms: int) -> bool:
-        """Delete records by ID. Return True if any existed."""
+        """Delete ACL records by ID, except `builtin/global-read-only`. Return True if any was."""
         kind_name, ids = body
         kind = KINDS.get(kind_name)
         if kind is None:
@@ -504,7 +508,10 @@ def pack_acls(records: Iterable[Record], *, index: int, bootstrap_index: int) ->
 
 
 def acl_version_markers(records: Iterable[Record]) -> dict[str, bool]:
-    """Return the snapshot header fields that keep older servers from restoring `records`."""
+    """Return the snapshot header fields that keep older servers from restoring `records`.
+
+    The result is empty unless one of the ACL records has a field that older servers cannot read.
+    """
     return {ACL_TEMPLATES_KEY: True} if any(map(newer_field, records)) else {}
 
 

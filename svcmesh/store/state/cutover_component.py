@@ -1,10 +1,10 @@
 """Records whether this store or Consul's is authoritative during a migration from Consul.
 
 This is the source of truth. `svcmesh/migration/coexistence/` holds each agent's view of it. Every
-change increments a version (`version`), so that agents can ignore outdated information. Restoring a
-snapshot does not change the cutover state.
+phase change increments `version`, so that agents can ignore outdated information. An operator's
+snapshot restore does not change the cutover state.
 
-Before a rollback to Consul's store, this store is closed. From that log entry on, all writes are
+Before a rollback to Consul's store, this store is closed. From that log entry on, `WRITES` are
 rejected, even from agents with an outdated view.
 """
 

@@ -44,9 +44,11 @@ class KeyEdit(NamedTuple):
 def find_key_edits(
     keys: KeySpace, key_audit: KeyAudit, since_ms: int, until_ms: int, terms: frozenset[str]
 ) -> Steps[list[KeyEdit]]:
-    """Return the changes in a period to the keys that match `terms`, except keys used as locks.
+    """Return the changes to matching KV keys between the Unix times `since_ms` and `until_ms`.
 
-    A key matches if its name or one of its path segments, in lowercase, is in `terms`.
+    A key matches if its name or one of its path segments, in lowercase, is in `terms`. Only the
+    `KEYS_MAX` most recently changed matches are examined. Keys used as locks and keys with more
+    than `EDITS_PER_KEY_MAX` changes in the period are omitted.
     """
     latest: dict[str, int] = {}
     for count, (key, index, _, _) in enumerate(key_audit.since(since_ms), 1):

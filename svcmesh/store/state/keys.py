@@ -409,11 +409,18 @@ class KeySpace:
 
     @property
     def is_cleaned_up(self) -> bool:
-        """Whether no hidden keys are waiting for `clean_up` to remove them."""
+        """Whether the keys of the last large recursive delete have all been removed.
+
+        Such a delete only hides its keys from readers, and `clean_up` removes them gradually. This
+        is also True if there has been no such delete.
+        """
         return self._dropped is None
 
     def clean_up(self, should_pause: Callable[[], bool] = lambda: False) -> None:
-        """Remove hidden keys until `should_pause` returns True. Call again to resume."""
+        """Remove the keys that a large recursive delete has only hidden from readers.
+
+        Stop early if `should_pause` returns True. Call again to resume.
+        """
         while (dropped := self._dropped) is not None:
             keys = list(islice(self._entries.keys(dropped.span, with_hidden=True), KEYS_PER_STEP))
             walks = tuple(self._iterators)
@@ -438,7 +445,8 @@ class KeySpace:
     def has_dropped(self, name: str, *, is_exact: bool) -> bool:
         """Return whether a large recursive delete that still awaits `clean_up` affected `name`.
 
-        `name` is a key if `is_exact` is set, and otherwise a prefix.
+        `name` is a key if `is_exact` is set, and otherwise a prefix. Keys that `clean_up` has
+        already removed may be missed.
         """
         if is_exact:
             return self._entries.get(name) is None and self._entries.peek(name) is not None
@@ -470,7 +478,7 @@ class KeySpace:
         return list(self._history)
 
     def deletions(self) -> list[tuple[str, int]]:
-        """Return the tombstones as (key, index of deletion), in order of deletion."""
+        """Return the newest `TOMBSTONES_MAX` tombstones as (key, index of deletion)."""
         return self._all_deletions()[-TOMBSTONES_MAX:]
 
     def _all_deletions(self) -> list[tuple[str, int]]:

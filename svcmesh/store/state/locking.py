@@ -32,10 +32,13 @@ class KeyWriter:
         return self.put(key, value, flags)
 
     def lock(self, key: str, value: bytes, flags: int, session: str) -> KvEntry | None:
-        """Write and lock a key. Return None if another session holds it or a lock delay applies.
+        """Write and lock a key, and return its entry.
+
+        Return None if another session holds the lock or a lock delay applies.
 
         Raises:
-            CommandError: The session does not exist. Not raised during a lock delay.
+            CommandError: The session does not exist, or the value is too large. Neither is checked
+                during a lock delay.
         """
         old = self._keys.get(key)
         holder = "" if old is None else old.session
@@ -54,7 +57,7 @@ class KeyWriter:
         """Write a key and release its lock. Return None if the session does not hold the lock.
 
         Raises:
-            CommandError: `session` is empty, which would match every unlocked key.
+            CommandError: `session` is empty, or the value to be written is too large.
         """
         if not session:
             raise CommandError("missing session")

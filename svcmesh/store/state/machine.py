@@ -134,7 +134,10 @@ class StoreState:
     # -- Raft's state machine ---------------------------------------------------------------------
 
     def apply(self, index: int, command: bytes) -> CommandAnswer:
-        """Apply a command and return its response. A rejected command changes nothing."""
+        """Apply a command to completion, and return ["ok", value] or ["error", text].
+
+        A rejected command changes no stored data, but still advances `index`.
+        """
         begun = self.begin(index, command)
         return begun if isinstance(begun, list) else run_to_completion(begun)
 
@@ -198,7 +201,7 @@ class StoreState:
         return self._shared.keys.is_cleaned_up and not self._replaced
 
     def clean_up(self, should_pause: Callable[[], bool]) -> None:
-        """Run deferred cleanup from earlier commands until `should_pause` returns True."""
+        """Run cleanup deferred by earlier commands until done or `should_pause` returns True."""
         self.keys.clean_up(should_pause)
         while self._replaced:
             self._replaced.pop()
@@ -213,7 +216,7 @@ class StoreState:
     def freeze(self, more: Mapping[str, object] = NOTHING_MORE) -> Iterator[bytes]:
         """Serialize the current state in chunks. Commands may be applied between chunks.
 
-        `more` is added to the snapshot header, and is ignored when the state is restored.
+        `more` holds extra fields for the snapshot header.
         """
         restoring = self._restoring
         head: dict[str, Any] = {"index": self.index}

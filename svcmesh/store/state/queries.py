@@ -145,7 +145,8 @@ def _intention_edits(store: StoreState, since_ms: int) -> StateQueryResult:
 def _revisions(store: StoreState, key: str) -> StateQueryResult:
     """List a key's retained revisions, newest first, up to `REVISIONS_BYTES_MAX` in total.
 
-    Each is [index, entry or None if deleted, wall-clock time (ms), accessor ID of the writer].
+    The newest is included whatever its size. Each is [index, entry or None if deleted, wall-clock
+    time (ms), accessor ID of the writer].
     """
     found, size_bytes = list[Any](), 0
     for index, row in store.keys.revisions(key):

@@ -53,7 +53,10 @@ class SessionTable:
         return session
 
     def delay(self, keys: Sequence[str], *, until_ms: int, wall_ms: int) -> None:
-        """Prevent `keys` from being locked until `until_ms`, and discard expired delays."""
+        """Prevent `keys` from being locked until `until_ms`, and discard expired lock delays.
+
+        `keys` must not be empty. `wall_ms` is the current time.
+        """
         delayed = self._delayed | dict.fromkeys(keys, until_ms)
         self._delayed = {k: until for k, until in delayed.items() if until > wall_ms}
         # Keep the last key even if its delay has expired, so that all releases have the same state.

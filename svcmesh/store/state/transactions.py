@@ -25,10 +25,10 @@ Problems = list[tuple[int, str]]
 def run_transaction(
     operations: list[Any], keys: KeySpace, sessions: SessionTable, *, index: int, wall_ms: int
 ) -> Steps[tuple[list[Result], Problems]]:
-    """Run a transaction's operations, and return the results and errors.
+    """Run a KV transaction's operations, and return the results and errors.
 
-    If there are errors, the caller must undo the changes. A read-only transaction ignores `index`,
-    and the state may change after its first step.
+    If there are errors, the caller must undo the changes. A read-only transaction ignores `index`.
+    Its results reflect the state at its first step, even if the state changes afterward.
     """
     run = _Run(keys, sessions, KeyWriter(keys, sessions, index=index, wall_ms=wall_ms), index)
     found: list[Result | SnapshotIterator] = []

@@ -18,9 +18,10 @@ _KIND_BYTES: Final = 32
 
 
 def access_ahead(part: AclComponent, commands: Iterable[tuple[int, bytes]]) -> AclComponent | None:
-    """Return a copy of `part` with `commands`, given as (index, command), applied.
+    """Return a copy of the ACL state `part` with the ACL commands in `commands` applied.
 
-    Return None if one of them restores a snapshot, which may replace everything.
+    `commands` are (index, encoded command) pairs from the Raft log. Return None if one of them
+    restores a snapshot, which may replace everything.
     """
     ahead = part.copy()
     for index, command in commands:
