@@ -21,7 +21,7 @@ PROXY_DEFAULTS_TIMEOUT_S: Final = 2.0
 """How long a starting sidecar waits for the `proxy-defaults` config entry."""
 
 GATEWAY_FLAGS: Final = (
-    "gateway", "mesh-gateway", "register", "service", "wan-address", "bind-address",
+    "mesh-gateway", "register", "service", "wan-address", "bind-address",
     "expose-servers", "deregister-after-critical",
 )  # fmt: skip
 UNSUPPORTED_ENVOY_FLAGS: Final = {
@@ -100,6 +100,7 @@ def envoy(
     envoy_version: str | None = flag("Warn if this version of Envoy is untested.", "version"),
     ignore_envoy_compatibility: bool = flag("Do not warn about -envoy-version."),
     enable_config_gen_logging: bool = flag("Ignored. Use -bootstrap to see the configuration."),
+    gateway: str | None = flag("Not supported: svcmesh has no gateways."),
 ) -> None:
     """Run Envoy as the sidecar proxy of a service, configured by the agent.
 
@@ -113,6 +114,8 @@ def envoy(
     from cli.envoy_settings import EnvoySettings
     from cli.grpc_tls import agent_endpoint, transport_socket
 
+    if gateway:
+        raise CommandError("-gateway is not supported: svcmesh has no gateways")
     if enable_config_gen_logging:
         echo("Note: -enable-config-gen-logging is ignored: there are no steps to log", err=True)
     if envoy_version and not ignore_envoy_compatibility:
@@ -238,9 +241,21 @@ def _proxy_defaults(client: Client) -> Json:
 
 @ca.subcommand("Show the CA configuration")
 def get_config(client: Client = READER) -> None:
-    """Show the CA configuration. The private key is never included."""
+    """Show the CA configuration, with the defaults of omitted lifetimes.
+
+    The private key is never included.
+    """
+    from svcmesh.mesh.records import SETTINGS
+
     with failing("Error querying CA configuration"):
-        print_json(client.get(PATH))
+        ca_config = client.get(PATH)
+    # The API returns the configuration as it was written, because Terraform compares the two.
+    written = ca_config.get("Config") or {}
+    if ca_config.get("Provider") == "consul":
+        names = {name.lower() for name in written}
+        defaults = {name: value for name, value in SETTINGS.items() if name.lower() not in names}
+        ca_config["Config"] = dict(sorted((written | defaults).items()))
+    print_json(ca_config)
 
 
 @ca.subcommand("Update the CA configuration or rotate the root")

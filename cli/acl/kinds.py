@@ -307,7 +307,7 @@ BIND_VARS: Final = Flag(
 )
 RULE_FLAGS: Final = _text_flags(
     ("bind-name", "name", "Name of the object to grant. `${value.NAME}` inserts a claim."),
-    ("bind-type", "type", "service (the default), node, role, policy or templated-policy."),
+    ("bind-type", "type", "service, node, role, policy or templated-policy. Default: service."),
     ("description", "value", "Human-readable description."),
     ("selector", "expression", "Logins to match, such as 'value.team == ops'. Default: all."),
 )

@@ -202,3 +202,15 @@ def test_service_token_is_sufficient_for_its_sidecar(run: Run, api: StubApi) -> 
     api.answer("/v1/agent/self", "Permission denied", status=403)
     result = run("connect", "envoy", "-proxy-id=p", "-bootstrap")
     assert '"port_value": 8502' in result.out
+
+
+def test_ca_configuration_is_shown_with_the_defaults_of_omitted_lifetimes(
+    run: Run, api: StubApi
+) -> None:
+    written = {"Provider": "consul", "Config": {"LeafCertTTL": "96h"}}
+    api.answer("/v1/connect/ca/configuration", written)
+    assert json.loads(run("connect", "ca", "get-config").out)["Config"] == {
+        "IntermediateCertTTL": "8760h",
+        "LeafCertTTL": "96h",
+        "RotationPeriod": "2160h",
+    }
