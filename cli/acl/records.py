@@ -14,6 +14,7 @@ from cli.output import echo
 from cli.tables import FORMAT, print_json
 
 ANONYMOUS: Final = "00000000-0000-0000-0000-000000000002"
+GLOBAL_READ_ONLY: Final = "00000000-0000-0000-0000-000000000002"
 UUID_LENGTH: Final = 36
 
 
@@ -87,6 +88,8 @@ class Records:
         """
         if kind is TOKEN and id_ == "anonymous":
             return ANONYMOUS
+        if kind is POLICY and not id_ and name == "builtin/global-read-only":
+            return GLOBAL_READ_ONLY  # It is not listed while it is unused.
         if len(id_) == UUID_LENGTH:
             return id_
         with failing(f"Error determining {kind.name} ID"):

@@ -525,7 +525,7 @@ def test_acl_objects_can_be_created_and_token_limits_what_is_visible(
         page.click("Access")
         page.wait_for("Bootstrap Token")
         page.click("Policies")
-        page.wait_for("2 policies")
+        page.wait_for("1 policy")
         page.click("New policy")
         page.wait_for("Rules")
         fill(page, "main input", "see")

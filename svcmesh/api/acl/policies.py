@@ -3,12 +3,14 @@
 import asyncio
 import logging
 from functools import partial
+from itertools import chain
+from operator import attrgetter
 from typing import Final
 from uuid import uuid4
 
 from msgspec.structs import replace
 
-from svcmesh.acl.records import GLOBAL_MANAGEMENT, GLOBAL_READ_ONLY, Policy
+from svcmesh.acl.records import GLOBAL_MANAGEMENT, GLOBAL_READ_ONLY, Policy, Role, Token
 from svcmesh.acl.rules import RulesError, parse_policy, translate_rules
 from svcmesh.api.acl import records
 from svcmesh.api.common.store_reads import uuid_problem
@@ -27,9 +29,18 @@ _BUILT_IN: Final = {GLOBAL_MANAGEMENT: "global-management", GLOBAL_READ_ONLY: "g
 
 
 async def list_policies(call: Call) -> Response:
-    """List all ACL policies, without their rules."""
+    """List the ACL policies, without their rules.
+
+    Differs from Consul: `builtin/global-read-only` is listed only while a token or role uses it.
+    A program written for an earlier release may delete every listed policy that it does not know,
+    and would fail on this one.
+    """
     acls = await records.read(call)
-    rows = Rows(acls.all(Policy), partial(policy_json, is_listed=True))
+    policies = acls.all(Policy)
+    links = map(attrgetter("policies"), chain(acls.all(Role), acls.all(Token)))
+    if GLOBAL_READ_ONLY not in chain.from_iterable(links):
+        policies = [policy for policy in policies if policy.id != GLOBAL_READ_ONLY]
+    rows = Rows(policies, partial(policy_json, is_listed=True))
     return await records.read_response(call, acls, rows)
 
 

@@ -96,6 +96,18 @@ def test_login_gets_policies_and_templated_policies() -> None:
     run_as_root(scenario)
 
 
+def test_read_only_policy_is_listed_only_while_it_is_used() -> None:
+    async def scenario(call: Caller) -> None:
+        async def is_listed() -> bool:
+            return GLOBAL_READ_ONLY in [row["ID"] for row in (await call("GET", "policies")).json]
+
+        assert not await is_listed()
+        await call("PUT", "role", {"Name": "r", "Policies": [{"Name": "builtin/global-read-only"}]})
+        assert await is_listed()
+
+    run_as_root(scenario)
+
+
 def test_read_only_policy_grants_reads_and_cannot_be_changed() -> None:
     async def scenario(call: Caller) -> None:
         policy = (await call("GET", "policy/name/builtin/global-read-only")).json
