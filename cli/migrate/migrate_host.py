@@ -54,8 +54,8 @@ def await_svcmesh_agent(context: HostContext, consul: ConsulProgram) -> None:
         waited_s = time.monotonic() - began_at
         if waited_s > START_TIMEOUT_S and not (had_agent or context.has_agent()):
             raise CommandError(
-                "No svcmesh agent is running on this host. Start one with this configuration: it "
-                "waits on standby next to the Consul agent"
+                "No svcmesh agent is running on this host. Start one with the same "
+                "configuration as this command. It will wait on standby next to the Consul agent"
             )
         if waited_s > READY_TIMEOUT_S:
             raise CommandError("The svcmesh agent did not become ready: see its log")

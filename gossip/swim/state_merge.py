@@ -239,7 +239,8 @@ class StateMerger:
     ) -> bool:
         """Return True if `alive` may have come directly from a member that was declared dead.
 
-        Differs from memberlist, where a member that can send but not receive keeps flapping.
+        Such a member must ack a ping before it is marked alive. memberlist has no such check, so
+        there a member that can send but not receive keeps flapping.
         """
         return (
             entry is not None

@@ -74,8 +74,8 @@ class ServiceLeaf(Struct, frozen=True, array_like=True):
     def expires_s_utc(self) -> float:
         """When to stop serving the certificate, in Unix time.
 
-        This is its expiry, or later if this host's clock is so far ahead that renewal would not
-        come first.
+        This is the later of its expiry and two thirds of its lifetime after it was received. That
+        leaves time to renew it even if this host's clock is far ahead of the signer's.
         """
         return max(self.leaf.ends_s_utc, self._after(2 * RENEWED_AT))
 

@@ -123,7 +123,10 @@ def _to_write(kind: str, name: str) -> RequiredAccess:
 
 
 def _require_stored_write(call: Call, table: MeshTable, kind: str, name: str) -> None:
-    """Require write permission for the stored spellings of `name`: ACL rules are case-sensitive."""
+    """Require write permission for each stored name that differs from `name` only in case.
+
+    Config entry names are case-insensitive, but ACL rules are case-sensitive.
+    """
     stored = {entry.name for entry in table.entry_spellings(kind, name)}
     if kind == INTENTIONS:
         stored |= {intention.destination for intention in intentions_to(table, name)}

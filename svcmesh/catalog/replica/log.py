@@ -60,7 +60,10 @@ class Log:
         self._ranges: list[tuple[int, int]] = []
 
     def copy(self) -> "Log":
-        """Return an independent copy. Do not use this on a log that shares its table."""
+        """Return an independent copy of the log and its record table.
+
+        Do not use this if the table is shared with other logs: their records would be copied too.
+        """
         other = copy(self)
         other._table, other._order = self._table.copy(), self._order[:]
         other._tombstones, other._ranges = self._tombstones.copy(), self._ranges[:]

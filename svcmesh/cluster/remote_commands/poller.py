@@ -88,7 +88,8 @@ class CommandPoller:
         try:
             if command.node != self._node_name:
                 raise RemoteCommandError(
-                    FAILED, f"a command for {command.node} was sent to {self._node_name}"
+                    FAILED,
+                    f"command for {command.node} not run: it was delivered to {self._node_name}",
                 )
             await self._executor.execute(command, dispatched.accessor)
         except SvcmeshError as error:

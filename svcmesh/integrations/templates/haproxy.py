@@ -99,7 +99,7 @@ class RunningHaproxy:
             # A draining server that returns is re-enabled immediately.
             current = {name: one.server for name, one in self._leaving.items()} | dict(before)
             if any(after[name].options != current[name].options for name in after.keys() & current):
-                raise HaproxyError("options of a server have changed")
+                raise HaproxyError("the options on an HAProxy server line have changed")
             errors = []
             # Add servers before removing any, so that a backend is never empty in between.
             for name in (*after, *(name for name in before if name not in after)):

@@ -42,7 +42,10 @@ connection would otherwise go unreported until that connection closes."""
 
 
 def closed_connections(token: str) -> list[Json]:
-    """Build the access log of the inbound listener."""
+    """Return the inbound listener's Envoy access log, which reports closed connections.
+
+    Envoy sends the reports to the local agent, with the ACL token `token`.
+    """
     return [_log("Tcp", token)]
 
 

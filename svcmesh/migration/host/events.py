@@ -8,8 +8,8 @@ token). The svcmesh servers use `cluster/lan/events.py`.
 | Event | Type | Sent | The receiver |
 | --- | --- | --- | --- |
 | `svcmesh-store` | `who` | before a cutover, and by `migrate status` | responds with `waits` |
-| | `end` | while requests are paused | stops its server, unless it is `leader` |
-| | `moved` | after the cutover | stops its server, even if it is `leader` |
+| | `end` | while requests are paused | stops its server, unless it is the Consul leader |
+| | `moved` | after the cutover | stops its server, even the Consul leader |
 | `svcmesh-host` | `waits` | in response to `who` | records that the host is ready |
 
 The sender repeats `who` until all hosts have responded, and `end` and `moved` until the affected

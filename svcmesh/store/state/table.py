@@ -108,7 +108,7 @@ class RowTable:
         self._hidden = span
 
     def show(self) -> None:
-        """Make the hidden range visible again."""
+        """Stop hiding the key range that was passed to `hide`."""
         self._hidden = None
 
     def _range(self, start: str, end: str | None) -> Iterator[str]:
