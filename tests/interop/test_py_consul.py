@@ -165,9 +165,11 @@ def test_blocking_query_returns_unchanged_on_timeout(client: Any) -> None:
     assert 0.25 < next(quiet) < PATIENCE_S
 
 
+def test_updating_an_unknown_ttl_check_returns_false(client: Any) -> None:
+    assert client.agent.check.ttl_pass("no-such-check") is False
+
+
 def test_errors_raise_consul_exception(client: Any) -> None:
-    with pytest.raises(consul.ConsulException):
-        client.agent.check.ttl_pass("no-such-check")
     with pytest.raises(consul.ConsulException, match="No path to datacenter"):
         client.catalog.nodes(dc="elsewhere")
     with pytest.raises(consul.ConsulException):

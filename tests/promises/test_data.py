@@ -58,6 +58,10 @@ def has_leader(agent: Svcmesh) -> bool:
 
 def test_data_directories_of_earlier_release_load_completely(stored: Path) -> None:
     promised = json.loads((stored / "answers.json").read_text())
+    # Responses have gained this field since the recording.
+    for part in ("services of the client", "services of a server"):
+        for service in promised[part].values():
+            service["Datacenter"] = "dc1"
     servers = [
         Svcmesh(name, address, stored, "-server", "-bootstrap-expect", "3", *JOINING)
         for name, address in SERVERS.items()
