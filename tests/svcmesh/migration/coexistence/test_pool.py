@@ -11,6 +11,7 @@ from gossip.types import Address, Incarnation, MemberName
 from svcmesh.migration.coexistence import pool as module
 from svcmesh.migration.coexistence.active_store import ActiveStore
 from svcmesh.migration.coexistence.pool import CoexistencePool
+from tests import virtual
 from tests.patience import until
 from tests.svcmesh.migration.coexistence.test_proxy import FakeTracker
 
@@ -110,3 +111,27 @@ def test_only_alive_svcmesh_agent_is_reported_as_alone(
         await pool.close()
 
     asyncio.run(main())
+
+
+def test_wan_pool_start_is_retried_until_it_succeeds(caplog: pytest.LogCaptureFixture) -> None:
+    attempts: list[bool] = []
+
+    async def set_wan_membership(is_in: bool) -> None:
+        attempts.append(is_in)
+        if len(attempts) < 3:
+            raise OSError("address already in use")
+
+    async def main() -> None:
+        lan, active_store = Lan(), FakeTracker()
+        pool = CoexistencePool(
+            lan, active_store, on_found=lambda: None, on_lost=lambda _: None, on_alone=lambda: None
+        )
+        pool.start(set_wan_membership)
+        lan.change()
+        active_store.become(ActiveStore.SVCMESH)
+        await asyncio.sleep(600)
+        await pool.close()
+
+    virtual.run(main())
+    assert attempts == [True, True, True]
+    assert "cannot join the WAN pool: address already in use" in caplog.messages
