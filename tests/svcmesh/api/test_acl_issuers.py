@@ -1,11 +1,13 @@
-"""Fetching a JWT issuer's keys: rotation and outages."""
+"""Fetching a JWT issuer's keys: rotation, outages and error messages."""
 
+import io
 from typing import Any
+from urllib.error import URLError
 
 import pytest
 from cryptography.hazmat.primitives.asymmetric import ec
 
-from svcmesh.acl.logins import LoginError
+from svcmesh.acl.logins import LoginError, read_config
 from svcmesh.api.acl import issuers
 from tests.svcmesh.api.test_acl import KEY, Caller, run_as_root, signed
 
@@ -39,3 +41,28 @@ def test_login_survives_key_rotations_and_an_unreachable_issuer(
         assert await login(KEY) == 403
 
     run_as_root(scenario)
+
+
+@pytest.mark.parametrize(
+    ("url", "body", "problem"),
+    [
+        ("ftp://ann:hunter2@issuer.invalid/", None, 'got "ftp://***@issuer.invalid/"'),
+        ("https://ann:hunter2@issuer.invalid/", None, "***@issuer.invalid/: a user name or"),
+        ("https://issuer.invalid/?token=hunter2", None, "?token=***: connection refused"),
+        ("https://issuer.invalid/?token=hunter2", b"[]", "?token=***: expected a JSON object"),
+        ("https://issuer.invalid/?token=hunter2", b'{"keys": []}', "?token=***: The JWK Set"),
+    ],
+)
+async def test_fetch_errors_mask_credentials_in_the_jwks_url(
+    url: str, body: bytes | None, problem: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def urlopen(*_: object, **__: object) -> io.BytesIO:
+        if body is None:
+            raise URLError("connection refused")
+        return io.BytesIO(body)
+
+    monkeypatch.setattr("urllib.request.urlopen", urlopen)
+    with pytest.raises(LoginError) as raised:
+        await issuers.IssuerKeys().of(read_config({"JWKSURL": url}))
+    assert problem in str(raised.value)
+    assert "hunter2" not in str(raised.value)

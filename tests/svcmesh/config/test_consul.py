@@ -77,6 +77,20 @@ def test_invalid_block_error_names_the_setting(block: str, problem: str) -> None
         configured(block)
 
 
+@pytest.mark.parametrize(
+    ("address", "shown"),
+    [
+        ("https://ann:hunter2@a:8501", "https://***@a:8501"),
+        ("ann:hunter2@a:8500", "***@a:8500"),
+        ("http://a:8500?token=hunter2", "http://a:8500?token=***"),
+    ],
+)
+def test_invalid_server_address_is_quoted_without_its_credentials(address: str, shown: str) -> None:
+    with pytest.raises(ConfigError, match=re.escape(f'got "{shown}"')) as raised:
+        configured(f'servers = ["{address}"]')
+    assert "hunter2" not in str(raised.value)
+
+
 def test_consul_data_dir_is_rejected_in_dev_mode() -> None:
     given = {"hcl": ['consul { servers = ["a"] data_dir = "/opt/consul" }'], "dev": True}
     with pytest.raises(ConfigError, match=r"consul\.data_dir: cannot be used with -dev"):
