@@ -39,6 +39,19 @@ def test_failing_program_raises_unless_other_addresses_remain() -> None:
     assert found("exec=/nowhere", "10.0.0.1") == ["10.0.0.1"]
 
 
+@pytest.mark.parametrize("program", ["/nowhere", "false"])
+def test_failing_program_mentions_the_systemd_sandbox_only_inside_it(
+    program: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.delenv("SVCMESH_SANDBOX", raising=False)
+    with pytest.raises(JoinError) as outside:
+        found(f"exec={program}")
+    assert "sandbox" not in str(outside.value)
+    monkeypatch.setenv("SVCMESH_SANDBOX", "/relax.conf")
+    with pytest.raises(JoinError, match=r"systemd sandbox .* see /relax\.conf"):
+        found(f"exec={program}")
+
+
 def pod(ip: str, phase: str = "Running", ready: str = "True", port: str = "") -> dict[str, Any]:
     return {
         "metadata": {"annotations": {auto_join.PORT_ANNOTATION: port} if port else None},
