@@ -1,0 +1,89 @@
+"""The faults that an agent reports in the survey before the store cutover."""
+
+from collections.abc import Mapping, Sequence
+from dataclasses import replace
+from datetime import UTC, datetime
+from pathlib import Path
+from types import SimpleNamespace
+from unittest.mock import AsyncMock, MagicMock
+
+import msgspec
+import pytest
+
+from svcmesh.agent.cutover import Cutover
+from svcmesh.cluster.lan.tags import CUT_OFF_TAG
+from svcmesh.config import load_config
+from svcmesh.lib.disk.data_dir import DataDir
+from svcmesh.migration.cutover.survey import QUERY, AgentReport
+from svcmesh.net.tls.certificate import Certificate
+from tests.patience import until
+
+
+async def reported_faults(
+    data_dir: Path | None = None,
+    *,
+    is_server: bool = True,
+    certificates: Sequence[Certificate] = (),
+    tags: Mapping[str, str] | None = None,
+) -> tuple[str, ...]:
+    """Send the survey query to an agent, and return the faults in its response."""
+    config = replace(load_config({"dev": True}, []), data_dir=data_dir, server=is_server)
+    lan = MagicMock()
+    gossip = lan.pool.gossip
+    gossip.local.tags = tags or {}
+    cutover = Cutover(
+        lambda: config,
+        active_store=MagicMock(run=AsyncMock()),
+        data_dir=DataDir(None),
+        disk=MagicMock(),
+        lan=lan,
+        catalog=MagicMock(),
+        events=MagicMock(),
+        store=MagicMock(server=None),
+        tls=MagicMock(certificates=certificates),
+        read=AsyncMock(),
+    )
+    cutover.start()
+    lan.on_query(SimpleNamespace(name=QUERY))
+    await until(lambda: gossip.respond.called)
+    await cutover.close()
+    _, payload = gossip.respond.call_args.args
+    return msgspec.json.decode(payload, type=AgentReport).faults
+
+
+@pytest.mark.parametrize(
+    ("is_server", "free_mb", "faults"),
+    [(True, 255, ("only 255 MB are free in data_dir",)), (True, 256, ()), (False, 255, ())],
+)
+async def test_low_disk_space_is_a_fault_only_on_servers(
+    is_server: bool,
+    free_mb: int,
+    faults: tuple[str, ...],
+    tmp_path: Path,
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    usage = SimpleNamespace(f_frsize=2**20, f_bavail=free_mb, f_blocks=1000)
+    monkeypatch.setattr("os.statvfs", lambda _: usage)
+    assert await reported_faults(tmp_path, is_server=is_server) == faults
+
+
+async def test_unwritable_data_dir_is_a_fault(tmp_path: Path) -> None:
+    assert await reported_faults(tmp_path / "deleted", is_server=False) == (
+        "cannot write to data_dir: No such file or directory",
+    )
+
+
+async def test_expired_certificate_is_a_fault() -> None:
+    certificates = [
+        Certificate("old.pem", datetime(2020, 1, 2, tzinfo=UTC)),
+        Certificate("new.pem", datetime(9999, 1, 1, tzinfo=UTC)),
+    ]
+    assert await reported_faults(certificates=certificates) == (
+        "certificate old.pem expired on 2020-01-02: renew it",
+    )
+
+
+async def test_unreachable_servers_are_a_fault() -> None:
+    assert await reported_faults(tags={CUT_OFF_TAG: "tls"}) == (
+        "cannot reach svcmesh servers (tls): run `svcmesh doctor` on the node",
+    )
