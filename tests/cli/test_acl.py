@@ -6,6 +6,7 @@ from pathlib import Path
 import pytest
 
 from tests.cli.conftest import Run, StubApi
+from tests.permissions import create_shared_file, permissions_of
 
 POLICY_ID = "6ffa94e7-ab6a-458d-1b88-014b64f50ead"
 ROLE_ID = "a183ecac-6250-5ba5-2ba8-710bac0bf4d4"
@@ -153,6 +154,20 @@ def test_login_writes_the_secret_to_a_private_file(run: Run, api: StubApi, tmp_p
     api.answer("/v1/acl/logout", True)
     assert run("logout", f"-token-file={sink}").status == 0
     assert api.requests[-1].headers["X-Consul-Token"] == TOKEN["SecretID"]
+
+
+@pytest.mark.parametrize("has_acl", [False, True])
+def test_login_keeps_the_permissions_of_an_existing_sink_file(
+    run: Run, api: StubApi, tmp_path: Path, has_acl: bool
+) -> None:
+    api.answer("/v1/acl/login", TOKEN)
+    jwt, sink = tmp_path / "jwt", tmp_path / "sink"
+    jwt.write_text("a.b.c")
+    create_shared_file(sink, has_acl=has_acl)
+    before = permissions_of(sink)
+    run("login", "-method=people", f"-bearer-token-file={jwt}", f"-token-sink-file={sink}")
+    assert sink.read_text() == TOKEN["SecretID"]
+    assert permissions_of(sink) == before
 
 
 def test_legacy_rules_are_translated_without_an_agent(run: Run) -> None:

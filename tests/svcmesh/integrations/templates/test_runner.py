@@ -19,6 +19,7 @@ from svcmesh.lib.loop import backoff
 from svcmesh.net.api_connection import ApiConnection
 from tests.interop.processes import wait_until
 from tests.patience import until
+from tests.permissions import create_shared_file, permissions_of
 
 
 class Agent(Transport):
@@ -103,6 +104,18 @@ def test_file_is_updated_and_kept_while_the_agent_is_unreachable(tmp_path: Path)
         assert content(file) == "10.0.0.3:80\n"
         agent.is_away = False
         await wait_for_content(file, "")
+
+    play(tmp_path, WEB, story)
+
+
+@pytest.mark.parametrize("has_acl", [False, True])
+def test_rendered_file_keeps_its_permissions(tmp_path: Path, has_acl: bool) -> None:
+    create_shared_file(tmp_path / "out", has_acl=has_acl)
+    before = permissions_of(tmp_path / "out")
+
+    async def story(_: Agent, file: Path) -> None:
+        await wait_for_content(file, "10.0.0.2:80\n")
+        assert permissions_of(file) == before
 
     play(tmp_path, WEB, story)
 
