@@ -10,6 +10,7 @@ from dnsserver.directory import Directory, ServerAnswer
 from dnsserver.instances import NodeAnswer, ServiceAnswer
 from svcmesh.acl.agent_tokens import AgentTokenStore
 from svcmesh.acl.authorizer import AccessLevel, Authorizer, RequiredAccess, Resource, Rule
+from svcmesh.acl.denials import missing_rules
 from svcmesh.acl.resolver import AclResolver
 from svcmesh.catalog.records import (
     Body,
@@ -248,6 +249,28 @@ def test_remote_lookup_is_filtered_by_the_callers_token() -> None:
     assert asyncio.run(ask("see")) == (1, True)
     assert asyncio.run(ask(None)) == (0, False)
     assert asyncio.run(ask("unknown")) == (0, False)
+
+
+@pytest.mark.parametrize(
+    ("permissions", "rules"),
+    [
+        ("node:r:*", ['service "web" { policy = "read" }']),
+        ("service:r:*", ['node "a" { policy = "read" }']),
+        ("service:r:* node:r:*", []),
+    ],
+)
+async def test_remote_lookup_records_the_permission_that_hides_all_instances(
+    permissions: str, rules: list[str]
+) -> None:
+    own = AgentTokenStore(load_config({"dev": True}, []).acl, GroupCommitter(DataDir(None)))
+    resolver = AclResolver(own, Tokens({"caller": permissions}), node_name="n1")
+    names = RemoteDnsEndpoint(
+        view_with_web(), is_ready=lambda: True, rng=Random(1), resolver=resolver
+    )
+    TOKEN.set("caller")
+    await names.methods["names.service"](["web", None, "", 0.0], 1.0)
+    denials = resolver.denials.by_token().get("of-caller", [])
+    assert [rule for rule, _ in missing_rules(denials)] == rules
 
 
 def test_unknown_names_do_not_evict_cached_responses(
