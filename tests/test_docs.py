@@ -6,6 +6,8 @@ from pathlib import Path
 
 import pytest
 
+from svcmesh import __version__
+
 ROOT = Path(__file__).parents[1]
 PAGES = [*ROOT.glob("*.md"), *ROOT.glob("docs/*.md"), *ROOT.glob("bench/*.md")]
 
@@ -57,8 +59,9 @@ def test_modules_mentioned_in_docstrings_exist() -> None:
             assert is_found, f"{module} names {name}"
 
 
-def test_changelog_has_no_duplicates_and_starts_with_unreleased() -> None:
+def test_changelog_has_no_duplicates_and_its_latest_release_is_this_version() -> None:
     lines = [line for line in (ROOT / "CHANGELOG.md").read_text().splitlines() if line[:1] == "-"]
     assert len(lines) == len(set(lines))
-    headings = re.findall(r"^## (.+)$", (ROOT / "CHANGELOG.md").read_text(), re.MULTILINE)
-    assert headings[0] == "Unreleased"
+    headings = re.findall(r"^## (\S+)", (ROOT / "CHANGELOG.md").read_text(), re.MULTILINE)
+    assert __version__ in headings
+    assert headings[: headings.index(__version__)] in ([], ["Unreleased"])

@@ -17,7 +17,11 @@ mkdir "$work/source"
 git archive HEAD | tar -x -C "$work/source"
 git rev-parse --short HEAD >"$work/source/svcmesh/REVISION"
 cd "$work/source"
-version=$(sed -n 's/^__version__.*"\(.*\)"/\1/p' svcmesh/__init__.py)+git$count.$(cat svcmesh/REVISION)
+version=$(sed -n 's/^__version__.*"\(.*\)"/\1/p' svcmesh/__init__.py)
+# A build with unreleased changes sorts after the last release and before the next one.
+if grep -qx '## Unreleased' CHANGELOG.md; then
+    version+=+git$count.$(cat svcmesh/REVISION)
+fi
 install -d "$root"/{DEBIAN,etc/svcmesh.d/examples} "$root"/usr/{bin,lib/systemd/system} \
     "$root"/usr/share/{svcmesh,doc,man,bash-completion/completions,zsh/vendor-completions}
 

@@ -17,6 +17,7 @@ import pytest
 from cli.flags import HTTP_OPTIONS, Flag
 from cli.groups import LazyGroup
 from cli.main import ROOT
+from svcmesh import __version__
 from svcmesh.revision import revision as found_revision
 from tests.cli.conftest import Run, StubApi
 
@@ -144,7 +145,7 @@ def test_flags_are_parsed_like_go(run: Run, api: StubApi, args: tuple[str, ...],
 def test_the_version_and_the_protocol_are_printed(run: Run, args: tuple[str, ...]) -> None:
     result = run(*args)
     first, *revision, last = result.out.splitlines()
-    assert (result.status, first) == (0, "svcmesh v0.1.0")
+    assert (result.status, first) == (0, f"svcmesh v{__version__}")
     assert revision in ([], [f"Revision {found_revision()}"])
     assert last.startswith("Protocol 2 spoken by default, understands 2 to 3")
 
@@ -237,7 +238,7 @@ def test_help_refers_to_existing_manual_pages(run: Run) -> None:
 
 def test_version_json_format(run: Run) -> None:
     assert json.loads(run("version", "-format=json").out) == {
-        "Version": "0.1.0",
+        "Version": __version__,
         "Revision": found_revision(),
         "Prerelease": "",
         "RPC": {"Default": 2, "Min": 2, "Max": 3},
