@@ -10,6 +10,7 @@ from array import array
 from bisect import bisect_left
 from collections.abc import Iterator, Sequence
 from copy import copy
+from math import inf
 from operator import ge
 
 from svcmesh.catalog.records import Body
@@ -53,10 +54,12 @@ class Log:
         self._table = Table() if table is None else table
         self._order = array("I")
         """Table row numbers of this log's entries, in sequence order."""
+        self._tombstones = array("I")
+        """The rows of `_order` that hold a tombstone, also in sequence order."""
+        self._purge_after = -inf
+        """When the tombstone that ended the last purge was received. Saves unpacking it again."""
         self._last = 0
         """The highest sequence stored so far."""
-        self._tombstones: dict[int, Entry] = {}
-        """Keyed by row number, in order of receipt."""
         self._ranges: list[tuple[int, int]] = []
 
     def copy(self) -> "Log":
@@ -66,7 +69,7 @@ class Log:
         """
         other = copy(self)
         other._table, other._order = self._table.copy(), self._order[:]
-        other._tombstones, other._ranges = self._tombstones.copy(), self._ranges[:]
+        other._tombstones, other._ranges = self._tombstones[:], self._ranges[:]
         return other
 
     @property
@@ -112,7 +115,7 @@ class Log:
         """Return whether a record or tombstone with sequence number `seq` is stored."""
         if seq > self._last:
             return False
-        place = self._position(seq)
+        place = self._position(self._order, seq)
         return place < len(self._order) and self._table.seqs[self._order[place]] == seq
 
     def entries(self) -> Iterator[Entry]:
@@ -144,15 +147,12 @@ class Log:
         """Store an entry with an unused key and sequence, and return its table row number."""
         (hash_,) = entry_hashes(self.origin, (entry,))
         number = self._table.add(entry, hash_)
-        if entry.seq > self._last:
-            self._last = entry.seq
-            self._order.append(number)
-        else:
-            self._order.insert(self._position(entry.seq), number)
+        self._insert(self._order, number)
         if entry.raw is None:
-            self._tombstones[number] = entry
+            self._insert(self._tombstones, number)
         else:
             self.hash = (self.hash + hash_) & HASH_MASK
+        self._last = max(self._last, entry.seq)
         return number
 
     def extend(self, entries: Sequence[Entry]) -> range | None:
@@ -170,8 +170,8 @@ class Log:
             return None
         self._last = seqs[-1]
         self._order.extend(numbers)
-        deletes = {n: entry for n, entry in zip(numbers, entries, strict=True) if entry.raw is None}
-        self._tombstones |= deletes
+        deletes = [n for n, entry in zip(numbers, entries, strict=True) if entry.raw is None]
+        self._tombstones.extend(deletes)
         live = sum(hashes) - sum([self._table.hashes[number] for number in deletes])
         self.hash = (self.hash + live) & HASH_MASK
         return numbers
@@ -179,9 +179,11 @@ class Log:
     def remove(self, number: int) -> Entry:
         """Remove and return the entry in table row `number`, without leaving a tombstone."""
         table, entry = self._table, self._table.entry(number)
-        if self._tombstones.pop(number, None) is None:
+        if entry.raw is None:
+            del self._tombstones[self._position(self._tombstones, entry.seq)]
+        else:
             self.hash = (self.hash - table.hashes[number]) & HASH_MASK
-        del self._order[self._position(entry.seq)]
+        del self._order[self._position(self._order, entry.seq)]
         table.remove(number)
         return entry
 
@@ -211,7 +213,7 @@ class Log:
         """
         found: list[Entry] = []
         size = 0
-        for place in range(self._position(after + 1), len(self._order)):
+        for place in range(self._position(self._order, after + 1), len(self._order)):
             entry = self._table.entry(self._order[place])
             if entry.seq > self.through:
                 break
@@ -224,31 +226,38 @@ class Log:
     def forget_deletes(self, *, before: float, keep_max: int) -> list[Entry]:
         """Purge and return tombstones received before `before` or in excess of `keep_max`.
 
-        This raises `floor`. At most `FORGET_MAX` are purged per call, and tombstones after the
+        Tombstones are purged in sequence order, which raises `floor`, so one that arrived late also
+        delays those after it. At most `FORGET_MAX` are purged per call, and tombstones after the
         first gap in the sequence are kept.
         """
-        excess = len(self._tombstones) - keep_max
-        forgotten: dict[int, Entry] = {}
-        for number, entry in self._tombstones.items():
-            is_old = entry.received_at < before or len(forgotten) < excess
-            if not is_old or len(forgotten) == FORGET_MAX:
-                break
+        if before <= self._purge_after and len(self._tombstones) <= keep_max:
+            return []
+        forgotten: list[Entry] = []
+        while self._tombstones and len(forgotten) < FORGET_MAX:
+            number = self._tombstones[0]
+            entry = self._table.entry(number)
+            is_due = entry.received_at < before or len(self._tombstones) > keep_max
             # Keep out-of-order tombstones, so that the floor stays below the first gap.
-            if entry.seq <= self.through:
-                forgotten[number] = entry
-        for number, entry in forgotten.items():
-            self.remove(number)
+            if not is_due or entry.seq > self.through:
+                self._purge_after = entry.received_at
+                break
+            forgotten.append(self.remove(number))
             self.floor = max(self.floor, entry.seq)
-        return list(forgotten.values())
+        return forgotten
 
-    def _position(self, seq: int) -> int:
-        """Return the position in `_order` of the first entry with a sequence >= `seq`."""
-        return bisect_left(self._order, seq, key=self._table.seqs.__getitem__)
+    def _position(self, rows: "array[int]", seq: int) -> int:
+        """Return the position in `rows` of the first entry with a sequence >= `seq`."""
+        return bisect_left(rows, seq, key=self._table.seqs.__getitem__)
+
+    def _insert(self, rows: "array[int]", number: int) -> None:
+        """Add table row `number` to `rows`, keeping them in sequence order."""
+        seq = self._table.seqs[number]
+        rows.insert(len(rows) if seq > self._last else self._position(rows, seq), number)
 
     def _loose_numbers(self, after: int = 0) -> Sequence[int]:
         if self._last <= self.through:
             return ()
-        return self._order[self._position(max(self.through, after) + 1) :]
+        return self._order[self._position(self._order, max(self.through, after) + 1) :]
 
 
 def _merged(ranges: list[tuple[int, int]], new: tuple[int, int]) -> list[tuple[int, int]]:

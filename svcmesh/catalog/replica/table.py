@@ -2,12 +2,15 @@
 
 Each agent holds the whole catalog, and separate objects for versions and keys would use several
 times as much memory as the records. Only the body is stored as an object, shared with the view; the
-other fields are integers in arrays. `Entry` objects and encoded bodies are built on demand.
+other fields are integers in arrays. A tombstone has no body, and is stored as one short byte string
+instead. `Entry` objects and encoded bodies are built on demand.
 """
 
 from array import array
 from collections.abc import Iterator, Sequence
-from typing import Final
+from typing import Final, NewType
+
+import msgpack
 
 from svcmesh.catalog.records import Body
 from svcmesh.catalog.replica.bodies import body_key, encode_body
@@ -23,6 +26,17 @@ Resizing all of it at once would block the event loop for a tenth of a second.
 """
 
 KEY_HASH_MASK: Final = 2**32 - 1
+
+_Tombstone = NewType("_Tombstone", bytes)
+"""A deleted record's kind and ID and the time of receipt, as a msgpack array.
+
+Tombstones are retained for a day, so they outnumber the records if services are short-lived.
+"""
+
+_Stored = Body | _Tombstone | Entry
+"""The forms in which a row holds its record. `_stored_form` chooses one."""
+
+_pack: Final = msgpack.Packer(unicode_errors="surrogatepass").pack
 
 
 class Table:
@@ -53,10 +67,8 @@ class Table:
         self._filled = [0]
         """The number of occupied slots in each shard."""
         self._key_hashes = array("I", [0])
-        self._bodies: list[Body | Entry | None] = [None]
-        """Tombstones, and bodies that would not re-encode to the same bytes (for example, with
-        fields from a newer version), are stored as whole entries. They are rare.
-        """
+        self._bodies: list[_Stored | None] = [None]
+        """None marks a vacant row."""
         self._nodes = [""]
         self._vacant: list[int] = []
         self.seqs = array("Q", [0])
@@ -86,7 +98,7 @@ class Table:
         mask = len(slots) - 1
         slot = hash_ // PARTS & mask
         while number := slots[slot]:
-            if hashes[number] == hash_ and self._key(number) == key:
+            if hashes[number] == hash_ and self.record(number)[0] == key:
                 return number
             slot = (slot + 1) & mask
         return None
@@ -97,8 +109,11 @@ class Table:
         assert body is not None
         if isinstance(body, Entry):
             return body
-        key = body_key(body, node=self._nodes[number])
-        return Entry(key, self.seqs[number], encode_body(body), body, self.clocks[number])
+        node, seq, clock = self._nodes[number], self.seqs[number], self.clocks[number]
+        if isinstance(body, bytes):
+            key, received_at = _unpack_tombstone(body, node)
+            return Entry(key, seq, None, None, clock, received_at)
+        return Entry(body_key(body, node=node), seq, encode_body(body), body, clock)
 
     def record(self, number: int) -> tuple[RecordKey, Body | None]:
         """Return the key and body in row `number`. This is faster than `entry`."""
@@ -174,11 +189,6 @@ class Table:
         self._bodies[number] = None
         self._vacant.append(number)
 
-    def _key(self, number: int) -> RecordKey:
-        body = self._bodies[number]
-        assert body is not None
-        return body.key if isinstance(body, Entry) else body_key(body, node=self._nodes[number])
-
     def _take_slot(self, number: int) -> None:
         hash_ = self._key_hashes[number]
         part = hash_ % len(self._parts)
@@ -221,17 +231,32 @@ class Table:
         self._filled[part] -= 1
 
 
-def _record(held: Body | Entry, node: str) -> tuple[RecordKey, Body | None]:
+def _record(held: _Stored, node: str) -> tuple[RecordKey, Body | None]:
     if isinstance(held, Entry):
         return held.key, held.body
+    if isinstance(held, bytes):
+        return _unpack_tombstone(held, node)[0], None
     return body_key(held, node=node), held
 
 
-def _stored_form(entry: Entry) -> Body | Entry:
+def _stored_form(entry: Entry) -> _Stored:
     """Return the smallest form in which the table can hold a catalog record, to save memory.
 
-    That is the decoded body alone if encoding it gives `entry.raw` again. Otherwise, as for a
-    tombstone or a record that this release cannot fully decode, it is the whole `entry`.
+    A tombstone is packed. A record is reduced to its decoded body if encoding that gives
+    `entry.raw` again. Otherwise, as for a record with fields from a newer release, the whole
+    `entry` is stored.
     """
+    if entry.raw is None:
+        return _pack_tombstone(entry)
     body = entry.body
     return body if body is not None and encode_body(body) == entry.raw else entry
+
+
+def _pack_tombstone(entry: Entry) -> _Tombstone:
+    return _Tombstone(_pack((entry.key.kind, entry.key.id, entry.received_at)))
+
+
+def _unpack_tombstone(packed: _Tombstone, node: str) -> tuple[RecordKey, float]:
+    """Return a tombstone's key and its time of receipt."""
+    kind, record_id, received_at = msgpack.unpackb(packed, unicode_errors="surrogatepass")
+    return RecordKey(node, kind, record_id), received_at

@@ -167,3 +167,13 @@ def test_tombstones_after_a_gap_are_not_purged() -> None:
     assert log.forget_deletes(before=100.0, keep_max=0) == []
     assert log.floor == 0
     assert log.tombstones == 1
+
+
+def test_late_tombstone_is_retained_for_its_full_time_and_delays_those_after_it() -> None:
+    log = Log(ORIGIN)
+    log.put(entry(2, "b", None, received_at=10.0))
+    log.put(entry(1, "a", None, received_at=20.0))
+    log.advance(0, 2)
+    assert log.forget_deletes(before=15.0, keep_max=10) == []
+    assert [e.seq for e in log.forget_deletes(before=25.0, keep_max=10)] == [1, 2]
+    assert log.floor == 2

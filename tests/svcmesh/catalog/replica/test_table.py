@@ -88,6 +88,18 @@ def test_unknown_body_fields_are_preserved() -> None:
     assert table.entry(table.add(newer, 0)) == newer
 
 
+@given(st.text(), st.text(), st.text(st.characters()), st.floats(allow_nan=False))
+def test_tombstone_is_found_and_returned_unchanged(
+    node: str, kind: str, record_id: str, received_at: float
+) -> None:
+    table = Table()
+    tombstone = Entry(RecordKey(node, kind, record_id), 7, None, None, 9, received_at)
+    number = table.add(tombstone, 0)
+    assert table.find(tombstone.key) == number
+    assert table.entry(number) == tombstone
+    assert not [*table.live()]
+
+
 def test_body_with_missing_fields_decodes_to_none() -> None:
     raw = encode_body(ServiceRecord("a", "web"))
     # An array of eleven fields, without its last, nil.

@@ -1,0 +1,31 @@
+"""The memory that the catalog retains for deleted services."""
+
+import pytest
+
+from svcmesh.catalog.catalog import Catalog, LocalNode
+from svcmesh.catalog.records import CheckRecord, Kind, NodeRecord, ServiceRecord
+from svcmesh.catalog.view import change_log
+from tests.memory import retained_bytes
+
+NODE = LocalNode("n1", "a" * 8, "dc1", epoch=1, index_start=1, expects_peers=False)
+
+
+async def test_deleted_service_with_a_check_retains_under_300_bytes(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    # A short change history, so that the warm-up fills it.
+    monkeypatch.setattr(change_log, "CHANGES_MAX", 20)
+    monkeypatch.setattr(change_log, "SPARE", 2)
+    catalog = Catalog(NODE, send=lambda *_: None, raise_epoch=lambda _: None)
+    catalog.put_own(NodeRecord("n1", "10.0.0.1", "dc1"))
+    await catalog.close()
+
+    def run_job(number: int) -> None:
+        name, check_id = f"job-{number}", f"service:job-{number}"
+        catalog.put_own(ServiceRecord(name, name))
+        catalog.put_own(CheckRecord(id=check_id, name="ttl", status="passing", service_id=name))
+        assert catalog.view.service(name)
+        catalog.delete_own(Kind.SERVICE, name)
+        catalog.delete_own(Kind.CHECK, check_id)
+
+    assert retained_bytes(run_job, warm_up=600, count=1400) < 300
