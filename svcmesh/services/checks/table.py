@@ -46,6 +46,9 @@ a new service.
 BATCH: Final = 8
 """Limit on probes started and deadlines handled per call. Connecting takes about 0.2 ms."""
 
+HEAP_SLACK: Final = 64
+"""The deadline heap is compacted when it exceeds two entries per check by this many."""
+
 SLOW_S: Final = 1.0
 """A check whose last probe took longer than this waits in a separate queue."""
 
@@ -174,13 +177,17 @@ class _Check(Struct, eq=False):
         return min(self.run_at, self.expire_at, self.publish_at, self.deregister_at)
 
 
+_HeapEntry = tuple[float, int, str]
+"""A deadline, a serial number that breaks ties, and a check ID."""
+
+
 class CheckTable:
     """The state and schedule of an agent's checks, by ID. `rng` is used only for jitter."""
 
     def __init__(self, config: CheckConfig, *, rng: Random) -> None:
         self._config, self._rng = config, rng
         self._checks: dict[str, _Check] = {}
-        self._heap: list[tuple[float, int, str]] = []
+        self._heap: list[_HeapEntry] = []
         self._entries = 0
         self._runs = 0
         self._running: dict[int, bool] = {}
@@ -315,9 +322,8 @@ class CheckTable:
         for _ in range(BATCH):
             if not self._heap or self._heap[0][0] > now:
                 break
-            at, _, check_id = heapq.heappop(self._heap)
-            check = self._checks.get(check_id)
-            if check is None or check.heap_at != at:
+            check = self._check_of(heapq.heappop(self._heap))
+            if check is None:
                 continue
             check.heap_at = inf
             self._advance(check, now)
@@ -564,6 +570,20 @@ class CheckTable:
             check.heap_at = at
             self._entries += 1
             heapq.heappush(self._heap, (at, self._entries, check.definition.id))
+            if len(self._heap) > 2 * len(self._checks) + HEAP_SLACK:
+                self._compact_heap()
+
+    def _check_of(self, entry: _HeapEntry) -> _Check | None:
+        """Return a heap entry's check, or None if that was removed or has a different entry."""
+        at, _, check_id = entry
+        check = self._checks.get(check_id)
+        return check if check is not None and check.heap_at == at else None
+
+    def _compact_heap(self) -> None:
+        """Drop the entries of removed and replaced checks, which a long TTL keeps for hours."""
+        # Keyed by ID, because a check replaced with the same deadline has two valid entries.
+        current = {entry[2]: entry for entry in self._heap if self._check_of(entry) is not None}
+        self._heap = sorted(current.values())
 
     def _output_max(self, definition: CheckDefinition) -> int:
         check_limit, agent_limit = definition.output_bytes_max, self._config.output_bytes_max

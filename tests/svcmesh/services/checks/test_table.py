@@ -1,9 +1,11 @@
 from itertools import groupby
 from math import inf
+from random import Random
 
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
+from msgspec.structs import replace
 
 from svcmesh.catalog.records import HealthStatus
 from svcmesh.services.checks.table import (
@@ -11,10 +13,12 @@ from svcmesh.services.checks.table import (
     FIRST_RUN_SLOTS,
     FIRST_S_MAX,
     CheckConfig,
+    CheckTable,
     shorten,
 )
 from svcmesh.services.probes.kind import ProbeResult
 from svcmesh.services.probes.tcp import TcpProbe
+from tests.memory import retained_bytes
 from tests.svcmesh.services.checks.tables import (
     CRITICAL,
     PASSING,
@@ -415,3 +419,15 @@ def test_time_critical_before_a_redefinition_counts_toward_expiry() -> None:
     bench.put(ttl_check(3000.0, service_id="web", deregister_after_s=60.0))
     bench.run(0.1)
     assert [service_id for _, service_id in bench.expired] == ["web"]
+
+
+def test_removed_checks_retain_no_memory_and_other_checks_keep_their_deadlines() -> None:
+    table = CheckTable(CheckConfig(), rng=Random(1))
+    table.put(ttl_check(60.0), now=0.0)
+
+    def add_and_remove(number: int) -> None:
+        table.put(replace(ttl_check(3600.0), id=f"job-{number}"), now=0.0)
+        table.remove(f"job-{number}")
+
+    assert retained_bytes(add_and_remove, warm_up=100, count=2000) < 20
+    assert table.next_deadline_at == 60.0
