@@ -28,7 +28,11 @@ class ServiceCounts:
         self._health: dict[ServiceRow, tuple[str, bool]] = {}
         """Each counted instance's service name, and whether the instance is healthy."""
         self._counts: dict[str, ServiceCount] = {}
-        self._changed: dict[str, None] = {}
+        self._changed: dict[str, ServiceCount] = {}
+        """The services whose counts differ from those at the last `take_changed`, with the latter.
+
+        Most servers never call that method, so a service that came and went must leave no entry.
+        """
         self._on_change((row for node in view.nodes() for row in node.services.values()), ())
         view.listen(self._on_change)
 
@@ -42,11 +46,11 @@ class ServiceCounts:
 
     @property
     def has_changed(self) -> bool:
-        """Whether any service's counts may have changed since the last `take_changed`."""
+        """Whether any service's counts have changed since the last `take_changed`."""
         return bool(self._changed)
 
     def take_changed(self) -> list[str]:
-        """Return the services whose counts may have changed since the last call."""
+        """Return the services whose counts have changed since the last call."""
         changed, self._changed = list(self._changed), {}
         return changed
 
@@ -72,4 +76,5 @@ class ServiceCounts:
             self._counts[name] = new
         else:
             del self._counts[name]
-        self._changed[name] = None
+        if self._changed.setdefault(name, old) == new:
+            del self._changed[name]

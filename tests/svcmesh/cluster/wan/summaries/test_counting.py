@@ -83,3 +83,12 @@ def test_service_without_instances_is_removed() -> None:
     catalog.view.apply(RecordChanged(OwnNode(NODES[0]), Kind.SERVICE, "web", None, None))
     assert catalog.counts.all() == {}
     assert catalog.counts.of("web") == ServiceCount(0, 0)
+
+
+def test_only_services_whose_counts_differ_from_the_last_call_are_reported() -> None:
+    catalog = Catalog()
+    catalog.web(NODES[0], "first")
+    catalog.counts.take_changed()
+    for name in "second", "third", "last":
+        catalog.web(NODES[0], name)
+    assert catalog.counts.take_changed() == ["first", "last"]
