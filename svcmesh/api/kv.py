@@ -99,7 +99,7 @@ async def _get_when(
     cache: KvResponseCache, bodies: Bodies, fresh: "asyncio.Future[None]", call: Call
 ) -> HandlerResult:
     try:
-        await asyncio.shield(fresh)
+        await fresh
     except NoLeaderError:
         return await _get(bodies, call)
     return _entry(cache, call) or await _get(bodies, call)

@@ -399,10 +399,10 @@ class Consensus:
             NoLeaderError: There is no leader, its leadership could not be confirmed, or this server
                 is inactive or did not catch up in time.
         """
-        await asyncio.shield(self.barrier_soon(by_lease=by_lease))
+        await self.barrier_soon(by_lease=by_lease)
 
     def barrier_soon(self, *, by_lease: bool) -> "asyncio.Future[None]":
-        """Return a future that completes like `barrier`. It is shared, so do not cancel it."""
+        """Return a future that completes like `barrier`."""
         return self._rounds[by_lease].join()
 
     def _begin_read(self, *, by_lease: bool) -> "asyncio.Future[None]":

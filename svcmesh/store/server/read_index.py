@@ -27,26 +27,26 @@ class ReadRounds:
     ) -> None:
         self._begin, self._is_leader = begin, is_leader
         self._loop = asyncio.get_running_loop()
-        self._running: asyncio.Future[None] | None = None
-        self._next: asyncio.Future[None] | None = None
+        self._is_running = False
+        """Whether a round is in progress or scheduled to start."""
+        self._waiting: list[asyncio.Future[None]] = []
+        """The reads that wait for the next round."""
 
     def join(self) -> "asyncio.Future[None]":
         """Return a future that resolves once all previously acknowledged writes are applied.
 
-        The future is shared, so a caller that can be cancelled must shield it. It fails with
-        `NoLeaderError` if the round fails or times out.
+        It fails with `NoLeaderError` if the round fails or times out. Canceling it does not affect
+        other reads.
         """
-        if self._next is None:
-            self._next = self._loop.create_future()
-            if self._running is None:
-                self._loop.call_soon(self._start)
-        return self._next
+        read: asyncio.Future[None] = self._loop.create_future()
+        self._waiting.append(read)
+        if not self._is_running:
+            self._is_running = True
+            self._loop.call_soon(self._start)
+        return read
 
     def _start(self) -> None:
-        joined, self._next = self._next, None
-        if joined is None:
-            return
-        self._running = joined
+        joined, self._waiting = self._waiting, []
         try:
             confirmed = self._begin()
         except NoLeaderError as error:
@@ -61,9 +61,10 @@ class ReadRounds:
 
         confirmed.add_done_callback(finish)
 
-    def _finish(self, joined: "asyncio.Future[None]", error: BaseException | None) -> None:
-        self._running = None
-        resolve_future(joined, error)
-        retrieve_exception(joined)
-        if self._next is not None:
+    def _finish(self, joined: "list[asyncio.Future[None]]", error: BaseException | None) -> None:
+        for read in joined:
+            resolve_future(read, error)
+            retrieve_exception(read)
+        self._is_running = bool(self._waiting)
+        if self._is_running:
             self._start()

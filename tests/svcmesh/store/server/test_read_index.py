@@ -45,6 +45,22 @@ def test_reads_in_one_loop_iteration_share_a_round() -> None:
     run(scenario)
 
 
+def test_canceled_read_does_not_affect_the_others_in_its_round() -> None:
+    async def scenario() -> None:
+        rounds = Rounds()
+        canceled, other = rounds.reads.join(), rounds.reads.join()
+        await turns()
+        canceled.cancel()
+        await turns()
+        assert not other.done()
+        rounds.begun[0].set_result(None)
+        await turns()
+        assert other.done()
+        assert other.exception() is None
+
+    run(scenario)
+
+
 def test_read_during_a_round_waits_for_the_next_round() -> None:
     async def scenario() -> None:
         rounds = Rounds()
