@@ -119,7 +119,7 @@ def main() -> None:
     for request in requests:
         costs = [statistics.median(found[request, command]) for command in options.bin]
         shown = "  ".join(f"{cost:7.0f} us ({cost / costs[0]:.2f})" for cost in costs)
-        print(f"{shown}  {request[0]} {request[1]}", flush=True)
+        print(f"{shown}  {' '.join(request)}", flush=True)
 
 
 if __name__ == "__main__":
