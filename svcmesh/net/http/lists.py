@@ -138,7 +138,7 @@ def _encode_rows(
     value: Rows, to_json: ToJson, *, pretty: bool, fragments: RowJsonCache | None
 ) -> Steps:
     keep, expand, distance = value.keep, value.expand, value.distance
-    to_item = _item_encoder(value, to_json, pretty=pretty, fragments=fragments)
+    to_items = _items_encoder(value, to_json, pretty=pretty, fragments=fragments)
     items, distances = list[bytes](), list[float]()
     for start in range(0, len(value.rows), ROWS_PER_STEP):
         rows = value.rows[start : start + ROWS_PER_STEP]
@@ -146,7 +146,7 @@ def _encode_rows(
             rows = list(chain.from_iterable(map(expand, rows)))
         if keep is not None:
             rows = list(filter(keep, rows))
-        items += map(to_item, rows)
+        items += to_items(rows)
         if distance is not None:
             distances += map(distance, rows)
         yield
@@ -173,12 +173,26 @@ def _encode_rows(
     return buffer.getvalue()
 
 
-def _item_encoder(
+def _items_encoder(
+    value: Rows, to_json: ToJson, *, pretty: bool, fragments: RowJsonCache | None
+) -> Callable[[Sequence[Any]], Iterable[bytes]]:
+    """Return a function that encodes some rows as items, which are to be joined with commas.
+
+    Each row is one item if it is cached, sorted, keyed or indented. Otherwise the rows are encoded
+    together, because most of the cost of encoding a small row is the call itself.
+    """
+    cache = fragments if value.is_cacheable else None
+    if cache is None and value.distance is None and value.key is None and not pretty:
+        return lambda rows: [to_json([*map(value.render, rows)])[1:-1]] if rows else ()
+    return partial(map, _row_encoder(value, to_json, pretty=pretty, fragments=cache))
+
+
+def _row_encoder(
     value: Rows, to_json: ToJson, *, pretty: bool, fragments: RowJsonCache | None
 ) -> ToJson:
     render, key = value.render, value.key
     rendered: ToJson
-    if fragments is None or not value.is_cacheable:
+    if fragments is None:
         rendered = lambda row: to_json(render(row))  # noqa: E731 -- shorter than a def
     else:
         rendered = fragments.encoder_for(render)

@@ -68,6 +68,10 @@ def test_rows_are_filtered_then_sorted_stably(values: list[int], least: int) -> 
     assert json.loads(encoded(subject)) == [list(row) for row in expected]
 
 
+def test_rows_that_are_filtered_out_leave_no_stray_commas() -> None:
+    assert encoded(Rows(range(30), same, keep=lambda row: row in (9, 21))) == "[9,21]"
+
+
 def test_entries_are_expanded_into_rows() -> None:
     subject = Rows([2, 0, 3], same, expand=range, keep=lambda row: row != 1)
     assert encoded(subject) == "[0,0,2]"
