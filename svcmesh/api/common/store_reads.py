@@ -25,6 +25,8 @@ SERVER_HEADER: Final = "X-Svcmesh-Server"
 FROM_LEADER: Final = {"X-Consul-Effective-Consistency": "leader", **contact_headers(True, 0)}
 """Headers of a response served by the leader, apart from the index."""
 
+_MODES: Final = {"stale": ConsistencyMode.STALE, "consistent": ConsistencyMode.CONSISTENT}
+
 
 async def read_records(call: Call, read: Callable[..., Awaitable[T]]) -> T:
     """Call `read` with the request's blocking parameters, and reauthorize after blocking.
@@ -62,13 +64,14 @@ async def query_store(
     if options.index:
         await reauthorize(call)
     headers = {
+        **JSON_HEADERS,
         "X-Consul-Effective-Consistency": options.consistency,
         "X-Consul-Index": str(result.index),
         **contact_headers(result.has_leader, result.last_contact_ms),
     }
     if mode is ConsistencyMode.STALE:
         headers[SERVER_HEADER] = quote(result.server or call.components.config.node_name)
-    return result, {**JSON_HEADERS, **headers}
+    return result, headers
 
 
 def uint_param(call: Call, name: str) -> int | None:
@@ -87,10 +90,7 @@ def uint_param(call: Call, name: str) -> int | None:
 
 
 def read_mode(options: ReadOptions) -> ConsistencyMode:
-    return {
-        "stale": ConsistencyMode.STALE,
-        "consistent": ConsistencyMode.CONSISTENT,
-    }.get(options.consistency, ConsistencyMode.DEFAULT)
+    return _MODES.get(options.consistency, ConsistencyMode.DEFAULT)
 
 
 NO_SESSION: Final = "missing session"
