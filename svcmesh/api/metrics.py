@@ -3,7 +3,9 @@
 import asyncio
 import gc
 from collections import Counter
+from collections.abc import Mapping
 from datetime import UTC, datetime
+from operator import itemgetter
 from resource import getpagesize
 from typing import Final
 
@@ -25,6 +27,16 @@ Json = dict[str, object]
 FACTS_S: Final = 120.0
 """The maximum age of cached diagnostics, so that a scrape need not wait for failed servers."""
 _MEMORY: Final = "/proc/self/statm"
+_MEMBER_COUNTS: Final = ("members", "failed", "left")
+"""Gossip statistics that are omitted, because `serf.members` reports them by status."""
+_GOSSIP_NAMES: Final = {
+    "health_score": "memberlist.health.score",
+    "event_queue": "serf.queue.Event",
+    "intent_queue": "serf.queue.Intent",
+    "query_queue": "serf.queue.Query",
+}
+"""Consul's metric names for gossip statistics."""
+_BY_SERIES: Final = itemgetter(0)
 
 
 def add_routes(endpoints: Endpoints) -> None:
@@ -48,12 +60,12 @@ async def metrics(call: Call) -> Response:
         {
             "Timestamp": f"{began_at:%Y-%m-%d %H:%M:%S} +0000 UTC",
             "Gauges": [
-                {**_named(series), "Value": value, "Labels": dict(series.labels)}
-                for series, value in sorted(values.items())
+                {"Name": f"{PREFIX}.{name}", "Value": value, "Labels": dict(labels)}
+                for (name, labels), value in sorted(values.items(), key=_BY_SERIES)
             ],
             "Points": [],
-            "Counters": [_summary(*entry) for entry in sorted(interval.counters.items(), key=_key)],
-            "Samples": [_summary(*entry) for entry in sorted(interval.samples.items(), key=_key)],
+            "Counters": _summaries(interval.counters),
+            "Samples": _summaries(interval.samples),
         },
     )
 
@@ -89,11 +101,9 @@ def gauges(components: AgentComponents) -> dict[Series, float]:
         "state.services": len(view.service_tags()),
         "state.service_instances": sum(len(node.services) for node in nodes),
     }
-    # Member counts are reported below, labeled by status.
-    gossip = {name: gossip[name] for name in gossip if name not in ("members", "failed", "left")}
-    consul_names = {"health_score": "memberlist.health.score", "event_queue": "serf.queue.Event",
-             "intent_queue": "serf.queue.Intent", "query_queue": "serf.queue.Query"}  # fmt: skip
-    values |= {consul_names.get(name, f"serf.{name}"): value for name, value in gossip.items()}
+    for name, value in gossip.items():
+        if name not in _MEMBER_COUNTS:
+            values[_GOSSIP_NAMES.get(name) or f"serf.{name}"] = value
     # While an upstream is authoritative the local store is unused, and must not trigger alerts.
     if components.upstream is None or not components.upstream.is_authoritative:
         values |= components.store.gauges()
@@ -113,31 +123,26 @@ def gauges(components: AgentComponents) -> dict[Series, float]:
         if status is not MemberStatus.NONE:
             by_series[Series("serf.members", (("status", status.value),))] = count
     for state in (HealthStatus.WARNING, HealthStatus.CRITICAL):
-        count = sum(1 for _ in view.checks_in_state(state))
+        count = view.count_not_passing(state)
         by_series[Series("state.checks", (("status", state.value),))] = count
     return by_series
 
 
-def _key(entry: tuple[Series, Distribution]) -> Series:
-    return entry[0]
-
-
-def _named(series: Series) -> Json:
-    return {"Name": f"{PREFIX}.{series.name}"}
-
-
-def _summary(series: Series, summary: Distribution) -> Json:
-    return {
-        **_named(series),
-        "Count": summary.count,
-        "Rate": summary.total / INTERVAL_S,
-        "Sum": summary.total,
-        "Min": summary.least,
-        "Max": summary.most,
-        "Mean": summary.mean,
-        "Stddev": summary.deviation,
-        "Labels": dict(series.labels),
-    }
+def _summaries(distributions: Mapping[Series, Distribution]) -> list[Json]:
+    return [
+        {
+            "Name": f"{PREFIX}.{name}",
+            "Count": summary.count,
+            "Rate": summary.total / INTERVAL_S,
+            "Sum": summary.total,
+            "Min": summary.least,
+            "Max": summary.most,
+            "Mean": summary.mean,
+            "Stddev": summary.deviation,
+            "Labels": dict(labels),
+        }
+        for (name, labels), summary in sorted(distributions.items(), key=_BY_SERIES)
+    ]
 
 
 def _resident_bytes() -> int:

@@ -183,6 +183,10 @@ class ShownRows:
                 if state in ("any", row.record.status):
                     yield row
 
+    def count_not_passing(self, state: HealthStatus) -> int:
+        """Return the number of visible checks in `state`, which must not be the passing state."""
+        return len(self._not_passing.get(state, ()))
+
     # -- blocking queries -------------------------------------------------------------------
 
     def topic_index(self, topics: Iterable[Topic]) -> int:

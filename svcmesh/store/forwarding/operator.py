@@ -4,7 +4,7 @@ Results consist of msgpack types. `api/operator.py` converts them to Consul's fo
 """
 
 import asyncio
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from datetime import UTC, datetime, timedelta
 from functools import partial
@@ -88,9 +88,11 @@ class RaftOperator:
         return await self._execute("health")
 
     def local_health(self) -> Facts | None:
-        """Return the health of each server if this agent is the leader, else None."""
+        """Return the cluster's `is_healthy` and `tolerance` on the leader, and otherwise None."""
         cluster = self._cluster
-        return self._health(cluster) if cluster is not None and cluster.is_leader else None
+        if cluster is None or not cluster.is_leader:
+            return None
+        return _overall_health(cluster, _healthy_servers(cluster, self._known()))
 
     async def remove(self, kind: str, value: str) -> None:
         """Remove the server whose ID or address is `value` from the Raft configuration.
@@ -197,28 +199,22 @@ class RaftOperator:
         return {"servers": servers, "index": raft.log.members_index}
 
     def _health(self, cluster: "RaftCluster") -> Facts:
-        raft, known, problems = cluster.raft, self._known(), cluster.problems
-        servers = [
-            self._server_health(cluster, server, known.get(server))
-            for server in raft.members.servers
-        ]
-        healthy_voters = sum(bool(s["is_healthy"]) for s in servers if s["is_voter"])
+        known = self._known()
+        healthy = _healthy_servers(cluster, known)
         return {
-            "is_healthy": all(server["is_healthy"] for server in servers) and not problems,
-            "tolerance": max(0, healthy_voters - raft.members.quorum),
+            **_overall_health(cluster, healthy),
             "leader": cluster.id if cluster.is_leader else "",
-            "servers": servers,
-            "problems": problems,
+            "servers": [
+                self._server_health(cluster, server, known.get(server), server in healthy)
+                for server in cluster.raft.members.servers
+            ],
+            "problems": cluster.problems,
         }
 
     def _server_health(
-        self, cluster: "RaftCluster", server: ServerId, known: KnownServer | None
+        self, cluster: "RaftCluster", server: ServerId, known: KnownServer | None, is_healthy: bool
     ) -> Facts:
-        raft, settings = cluster.raft, cluster.settings
-        is_own = server == cluster.id
-        contact_s = 0.0 if is_own else min(cluster.contact_s(server), 1e9)
-        match = raft.match_of(server) or 0
-        threshold_s = max(settings.last_contact_threshold_s, 3 * raft.config.heartbeat_s)
+        raft = cluster.raft
         stable_since = datetime.now(UTC) - timedelta(seconds=cluster.stable_s(server))
         return {
             "id": server,
@@ -226,17 +222,12 @@ class RaftOperator:
             "address": shown_address(known),
             "presence": "none" if known is None else known.presence.value,
             "version": known.version if known else "",
-            "is_leader": is_own and cluster.is_leader,
+            "is_leader": server == cluster.id and cluster.is_leader,
             "is_voter": server in raft.members.voters,
-            "last_contact_s": contact_s,
+            "last_contact_s": _contact_s(cluster, server),
             "last_term": raft.term,
-            "last_index": match,
-            "is_healthy": (
-                known is not None
-                and known.presence is ServerLiveness.ALIVE
-                and contact_s <= threshold_s
-                and raft.log.last_index - match <= settings.max_trailing_logs
-            ),
+            "last_index": raft.match_of(server) or 0,
+            "is_healthy": is_healthy,
             "stable_since": stable_since.strftime("%Y-%m-%dT%H:%M:%SZ"),
         }
 
@@ -289,6 +280,35 @@ class RaftOperator:
 
     def _known(self) -> dict[ServerId, KnownServer]:
         return {ServerId(server.id): server for server in self._known_servers()}
+
+
+def _healthy_servers(
+    cluster: "RaftCluster", known: Mapping[ServerId, KnownServer]
+) -> set[ServerId]:
+    """Return the servers that are alive, were contacted recently and are not lagging."""
+    raft, settings = cluster.raft, cluster.settings
+    threshold_s = max(settings.last_contact_threshold_s, 3 * raft.config.heartbeat_s)
+    return {
+        server
+        for server in raft.members.servers
+        if server in known
+        and known[server].presence is ServerLiveness.ALIVE
+        and _contact_s(cluster, server) <= threshold_s
+        and raft.log.last_index - (raft.match_of(server) or 0) <= settings.max_trailing_logs
+    }
+
+
+def _overall_health(cluster: "RaftCluster", healthy: set[ServerId]) -> Facts:
+    members = cluster.raft.members
+    return {
+        "is_healthy": healthy.issuperset(members.servers) and not cluster.problems,
+        "tolerance": max(0, len(healthy.intersection(members.voters)) - members.quorum),
+    }
+
+
+def _contact_s(cluster: "RaftCluster", server: ServerId) -> float:
+    """Return the seconds since the leader's last contact with `server`, as a finite number."""
+    return 0.0 if server == cluster.id else min(cluster.contact_s(server), 1e9)
 
 
 def shown_address(known: KnownServer | None) -> str:

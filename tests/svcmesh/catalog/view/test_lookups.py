@@ -183,7 +183,9 @@ def test_check_is_hidden_until_its_service_exists() -> None:
     check = CheckRecord(id="c", name="c", status=HealthStatus.CRITICAL, service_id="db-1")
     view = view_of([*web_on_a(), changed(OwnNode(A), check)])
     assert list(view.checks_in_state("critical")) == []
+    assert view.count_not_passing(HealthStatus.CRITICAL) == 0
     view.apply(changed(OwnNode(A), ServiceRecord(id="db-1", name="db")))
+    assert view.count_not_passing(HealthStatus.CRITICAL) == 1
     assert [row.record.id for row in view.checks_in_state("critical")] == ["c"]
     assert [row.record.id for row in view.service_checks("db")] == ["c"]
 
