@@ -2,7 +2,6 @@
 
 from functools import lru_cache
 from typing import Annotated, Any, Final
-from uuid import UUID
 
 import msgpack
 from msgspec import Meta
@@ -24,17 +23,19 @@ KNOWN_IDS_MAX: Final = 4096
 
 @lru_cache(maxsize=KNOWN_IDS_MAX)
 def _uuid_text(raw: bytes) -> NodeId:
-    return NodeId(str(UUID(bytes=raw)))
+    # `UUID` takes several times as long, and a large pool has more IDs than the cache holds.
+    text = raw.hex()
+    return NodeId(f"{text[:8]}-{text[8:12]}-{text[12:16]}-{text[16:20]}-{text[20:]}")
 
 
 @lru_cache(maxsize=KNOWN_IDS_MAX)
 def pack_id(node_id: NodeId) -> bytes | str:
     """Return the 16 bytes of a canonical UUID, or any other node ID unchanged."""
     try:
-        parsed = UUID(node_id)
+        raw = bytes.fromhex(node_id.replace("-", ""))
     except ValueError:
         return node_id
-    return parsed.bytes if str(parsed) == node_id else node_id
+    return raw if len(raw) == 16 and _uuid_text(raw) == node_id else node_id
 
 
 def unpack_id_untrusted(packed: object) -> object:

@@ -15,7 +15,7 @@ from collections.abc import Callable
 
 from msgspec import Struct
 
-from svcmesh.catalog.records import Body, Kind, NodeId
+from svcmesh.catalog.records import KINDS, Body, NodeId
 from svcmesh.catalog.replica.changes import CatalogDropped, CatalogEffect, OwnNode, RecordChanged
 from svcmesh.catalog.replica.config import ReplicaConfig
 from svcmesh.catalog.replica.entries import Entry, RecordKey
@@ -25,6 +25,9 @@ from svcmesh.catalog.replica.paging import advance, loose_pages, next_page
 
 BUILDING_S = 10.0
 """A transfer that makes no progress for this long can give way to an earlier agent run's."""
+
+BULK_ENTRIES_MIN = 3
+"""Smaller pages are stored one entry at a time, because they often replace existing records."""
 
 
 class NodeLogs(Struct):
@@ -240,7 +243,8 @@ class NodeRecordStore:
         has_new_data = False
         # Older entries are either stored or deleted, and their tombstones may be purged.
         entries = [entry.received(now) for entry in page.entries if entry.seq > through]
-        if self._has_room(log, len(entries)) and log.extend(entries):
+        is_bulk = len(entries) >= BULK_ENTRIES_MIN and self._has_room(log, len(entries))
+        if is_bulk and log.extend(entries):
             has_new_data = True
             for entry in entries if log is space.current else ():
                 self._report(page.origin.node_id, entry.key, None, entry.body)
@@ -291,7 +295,7 @@ class NodeRecordStore:
         self, node_id: NodeId, key: RecordKey, before: Body | None, after: Body | None
     ) -> None:
         if before != after:
-            self._emit(RecordChanged(OwnNode(node_id), Kind(key.kind), key.id, before, after))
+            self._emit(RecordChanged(OwnNode(node_id), KINDS[key.kind], key.id, before, after))
 
 
 def _is_duplicate(log: Log, page: Page) -> bool:
