@@ -10,6 +10,7 @@ from typing import Final
 import msgspec
 
 from svcmesh.catalog.view.change_log import Change, ChangeKind
+from svcmesh.catalog.view.topics import service_topic
 from svcmesh.catalog.view.versions import version_of
 from svcmesh.catalog.view.view import CatalogView
 
@@ -23,21 +24,34 @@ Tallies = Mapping[str, str]
 """An inventory. Keys are `n NODE` or `s SERVICE`; a service's value is JSON counts by version."""
 
 
-def count(view: CatalogView) -> Generator[None, None, Tallies]:
-    """Take an inventory of the current catalog, yielding to the event loop after each node."""
-    versions: dict[str, dict[str, int]] = {}
-    found: dict[str, str] = {}
-    for node in view.nodes():
-        if node.is_shown:
-            found[_NODE + node.name] = _PRESENT
-            for row in node.services.values():
-                of_service = versions.setdefault(row.record.name, {})
-                version = version_of(row.record)
-                of_service[version] = of_service.get(version, 0) + 1
+def count(
+    view: CatalogView, previous: Tallies, *, previous_index: int
+) -> Generator[None, None, Tallies]:
+    """Take an inventory of the current catalog, yielding often to the event loop.
+
+    `previous` is the inventory at catalog index `previous_index`. Services that have not changed
+    since then are not counted again.
+    """
+    found = {_NODE + node.name: _PRESENT for node in view.nodes()}
+    for name in view.service_tags():
+        key = _SERVICE + name
+        if key in previous and view.topic_index([service_topic(name)]) <= previous_index:
+            found[key] = previous[key]
+        elif versions := (yield from _count_versions(view, name)):
+            found[key] = _write(versions).decode()
         yield
-    for name, counted in versions.items():
-        found[_SERVICE + name] = _write(counted).decode()
     return found
+
+
+def _count_versions(view: CatalogView, name: str) -> Generator[None, None, dict[str, int]]:
+    """Count the instances of a service by version. `name` is case-sensitive."""
+    versions: dict[str, int] = {}
+    for row in [*view.service_rows(name)]:
+        if row.record.name == name:
+            version = version_of(row.record)
+            versions[version] = versions.get(version, 0) + 1
+        yield
+    return versions
 
 
 def changes_between(
@@ -58,8 +72,7 @@ def changes_between(
             is_new=False,
             was_present=was_created,
         )
-        for key in sorted({*old, *new})
-        if old.get(key) != new.get(key)
+        for key in sorted({key for key, _ in old.items() ^ new.items()})
     ]
 
 

@@ -170,7 +170,8 @@ class HistoryRecorder:
         index = self._view.topic_index((NODES, INSTANCES))
         if index == self._counted_at:
             return
-        old, new = self._tallies, await run_sliced(count(self._view))
+        old = self._tallies
+        new = await run_sliced(count(self._view, old or {}, previous_index=self._counted_at))
         if old is not None:
             for change in changes_between(old, new, at_utc=time.time(), was_created=was_away):
                 self._log.add(change)
