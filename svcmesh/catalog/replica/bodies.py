@@ -4,9 +4,9 @@ Fields have fixed positions and unknown trailing elements are ignored, so newer 
 fields. A body that this agent cannot decode is still stored and replicated.
 """
 
+import sys
 from collections.abc import Callable, Mapping
 from functools import lru_cache
-from sys import intern
 from typing import Final, TypeVar
 
 import msgpack
@@ -150,7 +150,7 @@ def _decode_node(raw: bytes) -> NodeRecord:
     read = _read_node(raw)
     if read.coordinate is not None and not is_believable(read.coordinate):
         raise DecodeError("catalog-malformed", "a coordinate out of range")
-    return replace(read, datacenter=intern(read.datacenter))
+    return replace(read, datacenter=shared_text(read.datacenter))
 
 
 def _decode_service(raw: bytes) -> ServiceRecord:
@@ -160,11 +160,11 @@ def _decode_service(raw: bytes) -> ServiceRecord:
     if len(raw) > SHARED_BYTES_MAX:
         return read
     return ServiceRecord(
-        intern(read.id),
-        intern(read.name),
+        shared_text(read.id),
+        shared_text(read.name),
         shared_texts(read.tags),
         read.port,
-        intern(read.address),
+        shared_text(read.address),
         read.tagged_addresses or NO_ADDRESSES,
         shared_map(tuple(read.meta.items())),
         read.weight_passing,
@@ -183,17 +183,17 @@ def _decode_check(raw: bytes) -> CheckRecord:
         return read
     return CheckRecord(
         read.id,
-        intern(read.name),
-        intern(read.status),
-        intern(read.output),
-        intern(read.notes),
-        intern(read.service_id),
-        intern(read.service_name),
+        shared_text(read.name),
+        shared_text(read.status),
+        shared_text(read.output),
+        shared_text(read.notes),
+        shared_text(read.service_id),
+        shared_text(read.service_name),
         shared_texts(read.service_tags),
-        intern(read.type),
-        intern(read.definition),
-        intern(read.interval),
-        intern(read.timeout),
+        shared_text(read.type),
+        shared_text(read.definition),
+        shared_text(read.interval),
+        shared_text(read.timeout),
     )
 
 
@@ -228,6 +228,13 @@ CACHE_SIZE: Final = 2048
 
 SHARED_BYTES_MAX: Final = 512
 """Values of larger records are not shared, because caching them would use too much memory."""
+
+shared_text: Final[Callable[[str], str]] = (
+    # Python 3.12 never frees an interned string (python/cpython#113993), so every service ID and
+    # check output would stay in memory.
+    lru_cache(4 * CACHE_SIZE)(str) if sys.version_info[:2] == (3, 12) else sys.intern
+)
+"""Returns a shared string equal to its argument, to save memory."""
 
 
 @lru_cache(CACHE_SIZE)

@@ -4,6 +4,8 @@ import pytest
 
 from svcmesh.catalog.catalog import Catalog, LocalNode
 from svcmesh.catalog.records import CheckRecord, Kind, NodeRecord, ServiceRecord
+from svcmesh.catalog.replica import bodies
+from svcmesh.catalog.replica.bodies import decode_body_untrusted, encode_body
 from svcmesh.catalog.view import change_log
 from tests.memory import retained_bytes
 
@@ -16,6 +18,8 @@ async def test_deleted_service_with_a_check_retains_under_300_bytes(
     # A short change history, so that the warm-up fills it.
     monkeypatch.setattr(change_log, "CHANGES_MAX", 20)
     monkeypatch.setattr(change_log, "SPARE", 2)
+    # On Python 3.12, sharing strings uses a cache that the warm-up is too short to fill.
+    monkeypatch.setattr(bodies, "shared_text", str)
     catalog = Catalog(NODE, send=lambda *_: None, raise_epoch=lambda _: None)
     catalog.put_own(NodeRecord("n1", "10.0.0.1", "dc1"))
     await catalog.close()
@@ -29,3 +33,11 @@ async def test_deleted_service_with_a_check_retains_under_300_bytes(
         catalog.delete_own(Kind.CHECK, check_id)
 
     assert retained_bytes(run_job, warm_up=600, count=1400) < 300
+
+
+def test_strings_of_discarded_records_are_freed() -> None:
+    def decode(number: int) -> None:
+        name = f"job-{number:0200}"
+        assert decode_body_untrusted(Kind.SERVICE, name, encode_body(ServiceRecord(name, name)))
+
+    assert retained_bytes(decode, warm_up=10_000, count=20_000) < 150
