@@ -9,7 +9,7 @@ import logging
 import time
 from collections.abc import Iterator, Mapping
 from contextlib import AsyncExitStack
-from functools import cached_property
+from functools import cached_property, partial
 from itertools import chain
 from random import Random
 from typing import TYPE_CHECKING, Final, Protocol
@@ -62,6 +62,7 @@ from svcmesh.cluster.wan.wan import WanPool
 from svcmesh.cluster.wan.wan_client import WanDisabled, WanViaServers
 from svcmesh.config import AgentConfig
 from svcmesh.config.net_settings import http_listeners, tls_settings
+from svcmesh.config.reloading import reload_config
 from svcmesh.diagnostics.consistency import CatalogConsistency
 from svcmesh.diagnostics.history.recorder import HistoryRecorder
 from svcmesh.dns.remote_methods import RemoteDnsEndpoint
@@ -371,8 +372,17 @@ class Agent:
             self._integrations,
         )
         self.reloading: Reloading = Reloading(
-            self._current, appliers=appliers.by_setting(), apply_files=appliers.apply_files
+            self._current,
+            appliers=appliers.by_setting(),
+            apply_files=appliers.apply_files,
+            read=partial(reload_config, installed_keys=self._installed_keys),
         )
+
+    def _installed_keys(self, setting: str) -> tuple[bytes, ...]:
+        """Return the installed LAN gossip keys for `encrypt`, or the WAN keys for `encrypt_wan`."""
+        owner = self.lan if setting == "encrypt" else self._wan_pool
+        keyring = None if owner is None else owner.pool.keys
+        return () if keyring is None else keyring.keys
 
     def _create_auto_encrypt(self, servers: Servers, tokens: AgentTokenStore) -> RpcMethods:
         """Create this agent's side of `auto_encrypt`, if any. Return the enrollment methods."""

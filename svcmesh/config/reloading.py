@@ -1,6 +1,6 @@
 """Rereads the configuration and works out which changes a running agent can apply."""
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Collection, Mapping
 from dataclasses import dataclass, field, replace
 
 from msgspec import Struct
@@ -68,8 +68,11 @@ def reload_config(
     running: AgentConfig,
     *,
     addresses_of_host: Callable[[], list[InterfaceAddress]] = host_addresses,
+    installed_keys: Callable[[str], Collection[bytes]] = lambda _: (),
 ) -> Reload:
     """Reread the files and flags of `running` and return the differences, without applying them.
+
+    `installed_keys` returns the keys in the keyring that belongs to `encrypt` or `encrypt_wan`.
 
     Raises:
         ConfigError: The new configuration is invalid.
@@ -81,6 +84,7 @@ def reload_config(
         addresses_of_host=addresses_of_host,
         host_name=lambda: running.node_name,
     )
+    running = _with_rotated_keys(running, reloaded, installed_keys)
     changes = [
         SettingChange(setting, setting.show(before), setting.show(after))
         for setting in SETTINGS
@@ -107,6 +111,21 @@ def reload_config(
         ),
         watches_changed=running.watches != reloaded.watches,
     )
+
+
+def _with_rotated_keys(
+    running: AgentConfig, reloaded: AgentConfig, installed_keys: Callable[[str], Collection[bytes]]
+) -> AgentConfig:
+    """Return `running` with each gossip key of `reloaded` that is already in its keyring.
+
+    The settings only initialize the keyrings, so a new value needs no restart after a key rotation.
+    """
+    for path in ("encrypt", "encrypt_wan"):
+        key = getattr(reloaded, path)
+        if getattr(running, path) is not None and key in installed_keys(path):
+            values = {**running.values, path: reloaded.values[path]}
+            running = replace(running, values=values, **{path: key})
+    return running
 
 
 def _definition_changes(

@@ -1,3 +1,7 @@
+import base64
+import json
+from pathlib import Path
+
 from svcmesh.agent.agent import Agent
 from svcmesh.config import load_config
 from svcmesh.lib.disk.data_dir import DataDir
@@ -6,3 +10,31 @@ from svcmesh.lib.disk.data_dir import DataDir
 async def test_every_reloadable_setting_has_a_handler() -> None:
     agent = Agent(load_config({"dev": True}, []), DataDir(None))
     await agent.close()
+
+
+async def test_changed_gossip_key_needs_a_restart_only_if_it_is_not_installed(
+    tmp_path: Path,
+) -> None:
+    old_key, new_key, path = b"o" * 32, b"n" * 32, tmp_path / "agent.json"
+
+    def configure(key: bytes) -> None:
+        path.write_text(json.dumps({"encrypt": base64.b64encode(key).decode()}))
+
+    async def needs_restart() -> list[str]:
+        await agent.reloading.reload()
+        return [*agent.reloading.facts.needs_restart]
+
+    configure(old_key)
+    agent = Agent(load_config({"dev": True}, [path]), DataDir(None))
+    keyring = agent.lan.pool.keys
+    assert keyring is not None
+    try:
+        configure(new_key)
+        assert await needs_restart() == ["encrypt"]
+        keyring.restore([new_key])
+        assert await needs_restart() == []
+        # The next rotation has finished, but the setting has not been updated yet.
+        keyring.restore([b"x" * 32])
+        assert await needs_restart() == []
+    finally:
+        await agent.close()
