@@ -17,6 +17,7 @@ from typing import TYPE_CHECKING, Any, Final, TypeVar
 from msgspec.structs import replace
 
 from gossip.errors import ConfigError
+from gossip.serf.events import MemberStatus
 from svcmesh.agent.acl import AccessControl
 from svcmesh.agent.rpc import older_servers
 from svcmesh.catalog.catalog import Catalog
@@ -128,13 +129,19 @@ def pool_facts(lan: LanPool, wan: WanPool | None, catalog: Catalog) -> PoolFacts
     readiness, lost = catalog.readiness, catalog.lost_identity
     holder = "" if lost is None else lost.holder
     joiners = [lan.joiner] if wan is None else [lan.joiner, wan.joiner]
+    has_server = any(server.status is MemberStatus.ALIVE for server in lan.servers)
     return PoolFacts(
         is_ready=readiness.is_ready,
         is_alone=readiness.is_alone,
         awaited_peers=lan.pool.missing_peers() if readiness.is_partial else (),
         since_utc=readiness.since_utc,
         joins=[
-            JoinFacts(joiner.what, joiner.failure.why, joiner.failure.since_utc)
+            JoinFacts(
+                joiner.what,
+                joiner.failure.why,
+                joiner.failure.since_utc,
+                is_member=has_server and joiner is lan.joiner,
+            )
             for joiner in joiners
             if joiner.failure is not None
         ],

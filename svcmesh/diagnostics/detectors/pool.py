@@ -29,6 +29,8 @@ class JoinFacts(Struct, frozen=True):
     """How messages refer to the pool, such as `the cluster`."""
     reason: str
     since_utc: float
+    is_member: bool = False
+    """True for the LAN pool if it has a live server anyway, which may be this agent."""
 
 
 class PoolFacts(Struct, frozen=True, kw_only=True):
@@ -87,12 +89,11 @@ def pool_problems(facts: PoolFacts, name: str, result_filter: ResultFilter) -> I
         )
     else:
         for join, cause in zip(facts.joins, failures, strict=True):
-            yield agent.warning(
-                f"cannot join {join.pool}",
-                _join_advice([join]),
-                since_utc=join.since_utc,
-                causes=(cause,),
-            )
+            summary, advice = f"cannot join {join.pool}", _join_advice([join])
+            if join.is_member and not advice:
+                summary = "cannot reach the agents listed in retry_join"
+                advice = "If they were replaced, update retry_join and run `svcmesh reload`."
+            yield agent.warning(summary, advice, since_utc=join.since_utc, causes=(cause,))
     hidden = "so its catalog is not replicated in either direction"
     if facts.name_holder_address:
         yield agent.degraded(

@@ -1,5 +1,12 @@
+from unittest.mock import MagicMock
+
+import pytest
+
+from gossip.serf.events import MemberStatus
 from svcmesh.acl.authorizer import EVERYTHING
 from svcmesh.acl.result_filter import ResultFilter
+from svcmesh.agent.diagnostics import pool_facts
+from svcmesh.cluster.lan.joining import JoinFailure
 from svcmesh.diagnostics.detectors.pool import DuplicateName, JoinFacts, PoolFacts, pool_problems
 from svcmesh.diagnostics.problems import format_problem
 
@@ -34,6 +41,25 @@ def test_failed_join_is_reported_whether_or_not_agent_is_ready() -> None:
     for facts in (PoolFacts(joins=[REFUSED]), PoolFacts(joins=[REFUSED], is_ready=False)):
         (text,) = messages(facts)
         assert "joining the cluster fails: 10.0.0.1: refused" in text
+
+
+@pytest.mark.parametrize(
+    ("server_status", "reason", "summary"),
+    [
+        (MemberStatus.ALIVE, "refused", "n1: cannot reach the agents listed in retry_join"),
+        (MemberStatus.ALIVE, "decrypt-failed", "n1: cannot join the cluster"),
+        (MemberStatus.FAILED, "refused", "n1: cannot join the cluster"),
+    ],
+)
+def test_member_of_a_running_cluster_is_told_that_retry_join_is_outdated(
+    server_status: MemberStatus, reason: str, summary: str
+) -> None:
+    lan = MagicMock(servers=[MagicMock(status=server_status)])
+    lan.joiner = MagicMock(what="the cluster", failure=JoinFailure(reason, 100.0))
+    readiness = MagicMock(is_ready=True, is_alone=False, is_partial=False)
+    (text,) = messages(pool_facts(lan, None, MagicMock(readiness=readiness, lost_identity=None)))
+    assert text.startswith(summary)
+    assert ("update retry_join" in text) is ("retry_join" in summary)
 
 
 def test_conflicting_node_id_suggests_a_copied_data_dir() -> None:
