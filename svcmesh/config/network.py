@@ -2,6 +2,7 @@
 
 import ipaddress
 from collections.abc import Callable, Mapping, Sequence
+from itertools import combinations
 from typing import Final
 
 from svcmesh.config.interfaces import InterfaceAddress
@@ -163,15 +164,28 @@ def resolve_ports(given: Mapping[str, int]) -> Ports:
     return ports
 
 
-def check_listeners(*listeners: tuple[str, Sequence[str], int]) -> None:
-    """Check that no two listeners have an identical TCP address and port, or Unix socket.
+Listener = tuple[str, Sequence[str], int]
+"""A listener's name, addresses and port. The port is negative if the listener is disabled."""
 
-    Each listener is given as `(name, addresses, port)`, and is skipped if its port is negative. A
-    wildcard address collides only with itself.
+
+def check_listeners(
+    client: Sequence[Listener], *, advertised: Sequence[Listener], bound: Sequence[Listener]
+) -> None:
+    """Check that no two listeners share a TCP address and port, or a Unix socket.
+
+    Args:
+        client: The listeners for clients, such as DNS and HTTP.
+        advertised: The RPC and gossip addresses that this agent advertises.
+        bound: The RPC and gossip addresses that this agent listens on.
 
     Raises:
         ConfigError: Two listeners collide. The message names both.
     """
+    _check_distinct([*client, *advertised])
+    _check_wildcards([*client, *bound])
+
+
+def _check_distinct(listeners: Sequence[Listener]) -> None:
     taken: dict[tuple[str, int], str] = {}
     for name, addresses, port in listeners:
         for address in addresses if port >= 0 else ():
@@ -181,3 +195,38 @@ def check_listeners(*listeners: tuple[str, Sequence[str], int]) -> None:
                 where = address if is_unix else join_host_port(address, port)
                 raise ConfigError(f"{name} address {where} already configured for {other}")
             taken[place] = name
+
+
+def _check_wildcards(listeners: Sequence[Listener]) -> None:
+    """Reject a wildcard address that covers another address with the same port."""
+    sockets = [
+        (name, address, port, _wildcard_versions(address, addresses))
+        for name, addresses, port in listeners
+        for address in addresses
+        if port > 0 and not address.startswith(UNIX)
+    ]
+    for first, second in combinations(sockets, 2):
+        name, address, port, covered = second
+        other_name, other_address, other_port, other_covered = first
+        if port == other_port and (
+            _ip_version(address) in other_covered or _ip_version(other_address) in covered
+        ):
+            raise ConfigError(
+                f"{name} address {join_host_port(address, port)} overlaps {other_name} address "
+                f"{join_host_port(other_address, port)}: use different ports or specific addresses"
+            )
+
+
+def _wildcard_versions(address: str, listener_addresses: Sequence[str]) -> set[int]:
+    """Return the IP versions for which listening on `address` occupies the port on all addresses.
+
+    `::` also covers IPv4, unless the same listener has an IPv4 address.
+    """
+    if address not in _ANY:
+        return set()
+    has_ipv4 = any(":" not in other for other in listener_addresses)
+    return {_ip_version(address)} if has_ipv4 else {4, 6}
+
+
+def _ip_version(address: str) -> int:
+    return 6 if ":" in address else 4

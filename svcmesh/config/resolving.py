@@ -115,7 +115,8 @@ class Resolver:
         dns_addrs = self._ip_addresses("addresses.dns") or client_ips
         grpc_addrs = self._ip_addresses("addresses.grpc") or client_ips
         grpc_tls_addrs = self._ip_addresses("addresses.grpc_tls") or client_ips
-        check_listeners(
+        serf_lan_addr = self._ip_address("serf_lan") or bind_addr
+        client_listeners = [
             ("DNS", dns_addrs, ports.dns),
             ("HTTP", http_addrs, ports.http),
             ("HTTPS", https_addrs, ports.https),
@@ -126,9 +127,19 @@ class Resolver:
                 [address for address in http_addrs if not address.startswith(UNIX)],
                 ports.eureka,
             ),
-            ("RPC Advertise", [advertise_addr], ports.server),
-            ("Serf Advertise LAN", [advertise_addr], ports.serf_lan),
-            ("Serf Advertise WAN", [advertise_addr_wan], ports.serf_wan),
+        ]
+        check_listeners(
+            client_listeners,
+            advertised=[
+                ("RPC Advertise", [advertise_addr], ports.server),
+                ("Serf Advertise LAN", [advertise_addr], ports.serf_lan),
+                ("Serf Advertise WAN", [advertise_addr_wan], ports.serf_wan),
+            ],
+            bound=[
+                ("RPC", [bind_addr] if server else [], ports.server),
+                ("Serf LAN", [serf_lan_addr], ports.serf_lan),
+                ("Serf WAN", [serf_wan_addr] if server else [], ports.serf_wan),
+            ],
         )
         domain, alt_domain = self._domain("domain"), self._domain("alt_domain")
         if not domain:
@@ -152,7 +163,7 @@ class Resolver:
             "data_dir": data_dir,
             "bind_addr": bind_addr,
             "advertise_addr": advertise_addr,
-            "serf_lan": self._ip_address("serf_lan") or bind_addr,
+            "serf_lan": serf_lan_addr,
             "serf_wan": serf_wan_addr,
             "advertise_addr_wan": advertise_addr_wan,
             "tagged_addresses": {

@@ -135,3 +135,40 @@ def test_only_a_server_joins_over_the_wan(tmp_path: Path) -> None:
     config = load_config({"dev": True, "retry-join-wan": ["x"], "join-wan": ["y"]}, [])
     assert (config.retry_join_wan, config.start_join_wan) == (("x",), ("y",))
     assert not config.warnings
+
+
+@pytest.mark.parametrize(
+    ("hcl", "error"),
+    [
+        ('addresses { http = "0.0.0.0" } ports { http = 8600 }',
+         "HTTP address 0.0.0.0:8600 overlaps DNS address 127.0.0.1:8600"),
+        ('addresses { dns = "::" } ports { http = 8600 }',
+         "HTTP address 127.0.0.1:8600 overlaps DNS address [::]:8600"),
+        ('addresses { http = "0.0.0.0 127.0.0.1" }',
+         "HTTP address 127.0.0.1:8500 overlaps HTTP address 0.0.0.0:8500"),
+        ("ports { http = 8301 }",
+         "Serf LAN address 0.0.0.0:8301 overlaps HTTP address 127.0.0.1:8301"),
+        ("server = true ports { http = 8300 }",
+         "RPC address 0.0.0.0:8300 overlaps HTTP address 127.0.0.1:8300"),
+        ("server = true ports { http = 8302 }",
+         "Serf WAN address 0.0.0.0:8302 overlaps HTTP address 127.0.0.1:8302"),
+    ],
+)  # fmt: skip
+def test_wildcard_address_collides_with_addresses_that_it_covers(hcl: str, error: str) -> None:
+    assert error in load_error(hcl=(hcl,))
+
+
+@pytest.mark.parametrize(
+    "hcl",
+    [
+        'addresses { http = "0.0.0.0 ::" }',
+        'addresses { http = "0.0.0.0", dns = "::1" } ports { http = 8600 }',
+        # With an IPv4 address next to it, `::` serves only IPv6.
+        'addresses { dns = ":: 127.0.0.2" } ports { http = 8600 }',
+        'bind_addr = "10.0.0.5" ports { http = 8301 }',
+        # Only servers listen on the RPC and WAN ports.
+        "ports { http = 8300, dns = 8302 }",
+    ],
+)
+def test_listeners_that_do_not_overlap_can_share_a_port(hcl: str) -> None:
+    assert load(hcl=(hcl,)).ports.http > 0
