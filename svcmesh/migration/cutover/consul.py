@@ -1,7 +1,7 @@
 """The cutover's client, which queries Consul servers by name with the operator's token."""
 
 import asyncio
-from collections.abc import Callable, Collection, Mapping
+from collections.abc import Callable, Collection, Iterator, Mapping
 from random import Random
 from typing import Any, Final
 
@@ -10,6 +10,7 @@ from msgspec import Struct
 
 from svcmesh.acl.authorizer import EVERYTHING, AccessLevel, Authorizer, Resource, Rule
 from svcmesh.acl.rules import parse_policy
+from svcmesh.acl.templates import NODE_TEMPLATE, SERVICE_TEMPLATE, TEMPLATES
 from svcmesh.config.settings.consul import ConsulAddress
 from svcmesh.errors import SvcmeshError
 from svcmesh.migration.coexistence.blocking import index_of
@@ -17,6 +18,7 @@ from svcmesh.migration.coexistence.request import ConsulRequest
 from svcmesh.migration.coexistence.server import CONNECT_S
 from svcmesh.migration.coexistence.servers import ConsulReplacedError, ConsulServers
 from svcmesh.migration.host.protections import Protection, consul_protections
+from svcmesh.migration.snapshot.templates import policy_of, variable_of
 from svcmesh.net.http.messages import Response
 from svcmesh.net.rpc import OutgoingTlsPolicy
 
@@ -152,7 +154,7 @@ class ConsulCluster:
         check_reads_all(await self._token_authorizer())
 
     async def _token_authorizer(self) -> Authorizer:
-        """Build an authorizer from the policies of the operator's token and of its roles."""
+        """Build an authorizer from the policies and identities of the token and of its roles."""
         try:
             holders = [(await self.get("/v1/acl/token/self")).value]
         except AclsDisabledError:
@@ -160,10 +162,10 @@ class ConsulCluster:
         roles = [link["ID"] for link in holders[0].get("Roles") or ()]
         holders += [(await self.get(f"/v1/acl/role/{id_}")).value for id_ in roles]
         ids = {link["ID"] for holder in holders for link in holder.get("Policies") or ()}
-        rules = list[Rule]()
+        rules = [rule for holder in holders for rule in _template_rules(holder, self._datacenter)]
         for id_ in sorted(ids):
             policy = (await self.get(f"/v1/acl/policy/{id_}")).value
-            if self._datacenter in (policy.get("Datacenters") or [self._datacenter]):
+            if _applies_in(self._datacenter, policy):
                 rules += parse_policy(policy["Rules"]).rules
         return Authorizer(rules)
 
@@ -277,6 +279,31 @@ class ConsulCluster:
             if response.status == 401:
                 raise AclsDisabledError(text)
             raise ConsulError(f"Consul returned HTTP {response.status}: {text:.200}")
+
+
+def _template_rules(holder: Mapping[str, Any], datacenter: str) -> Iterator[Rule]:
+    """Yield the rules that a token's or role's identities and templated policies grant.
+
+    `holder` is in Consul's API format. Templates that svcmesh does not know grant nothing.
+    """
+    for service in holder.get("ServiceIdentities") or ():
+        if _applies_in(datacenter, service):
+            yield from SERVICE_TEMPLATE.rules(service["ServiceName"])
+    for node in holder.get("NodeIdentities") or ():
+        if node["Datacenter"] == datacenter:
+            yield from NODE_TEMPLATE.rules(node["NodeName"])
+    for templated in holder.get("TemplatedPolicies") or ():
+        if not _applies_in(datacenter, templated):
+            continue
+        if (template := TEMPLATES.get(templated["TemplateName"])) is not None:
+            yield from template.rules(variable_of(templated.get("TemplateVariables")))
+        elif (policy := policy_of(templated, indexes=(0, 0))) is not None:
+            yield from parse_policy(policy.text).rules
+
+
+def _applies_in(datacenter: str, grant: Mapping[str, Any]) -> bool:
+    """Return whether a policy, service identity or templated policy is valid in `datacenter`."""
+    return datacenter in (grant.get("Datacenters") or [datacenter])
 
 
 def check_reads_all(authorizer: Authorizer) -> None:

@@ -1,6 +1,7 @@
 """The cutover's client for the Consul servers."""
 
 import json
+from collections.abc import Mapping
 from contextlib import AsyncExitStack, closing
 
 import pytest
@@ -72,10 +73,60 @@ async def test_token_that_cannot_read_everything_is_rejected(
 ) -> None:
     """Consul would filter keys out of its listings, as if they had been deleted."""
     policy = {"Rules": rules} | ({"Datacenters": datacenters} if datacenters else {})
+    await check_token({}, policy, hidden=hidden)
+
+
+def templated(name: str, **fields: object) -> dict[str, object]:
+    return {"TemplatedPolicies": [{"TemplateName": name, **fields}]}
+
+
+@pytest.mark.parametrize(
+    ("grants", "hidden"),
+    [
+        ({}, "node"),
+        ({"ServiceIdentities": [{"ServiceName": "web"}]}, ""),
+        ({"ServiceIdentities": [{"ServiceName": "web", "Datacenters": ["dc2"]}]}, "node"),
+        ({"NodeIdentities": [{"NodeName": "n1", "Datacenter": "dc1"}]}, "node"),
+        (templated("builtin/dns"), ""),
+        (templated("builtin/dns", Datacenters=["dc2"]), "node"),
+        (templated("builtin/service", TemplateVariables={"name": "web"}), ""),
+        (templated("builtin/unknown"), "node"),
+    ],
+)
+async def test_identities_and_templated_policies_count_toward_the_tokens_permissions(
+    grants: dict[str, object], hidden: str
+) -> None:
+    await check_token(grants, reads_all("key", "session"), hidden=hidden)
+
+
+@pytest.mark.parametrize(("datacenter", "hidden"), [("dc1", ""), ("dc2", "service")])
+async def test_node_identity_allows_reading_services_in_its_datacenter(
+    datacenter: str, hidden: str
+) -> None:
+    grants = {"NodeIdentities": [{"NodeName": "n1", "Datacenter": datacenter}]}
+    await check_token(grants, reads_all("key", "node", "session"), hidden=hidden)
+
+
+async def test_single_rule_template_counts_toward_the_tokens_permissions() -> None:
+    read_key_prefix = templated("k", TemplateID="00000000-0000-0000-0000-000000000014")
+    await check_token(read_key_prefix, reads_all("node", "service", "session"), hidden="")
+
+
+def reads_all(*resources: str) -> dict[str, object]:
+    return {"Rules": " ".join(f'{one}_prefix "" {{ policy = "read" }}' for one in resources)}
+
+
+async def check_token(
+    grants: Mapping[str, object], policy: Mapping[str, object], *, hidden: str
+) -> None:
+    """Assert that a token is rejected because of the resource `hidden`, or accepted if it is empty.
+
+    The token has `grants`, and a role with `policy`.
+    """
     answers: dict[str, object] = {
         "/v1/agent/self": {"Config": {"NodeName": "s1"}},
         "/v1/operator/raft/configuration": {"Servers": []},
-        "/v1/acl/token/self": {"Roles": [{"ID": "r"}]},
+        "/v1/acl/token/self": {"Roles": [{"ID": "r"}], **grants},
         "/v1/acl/role/r": {"Policies": [{"ID": "p"}]},
         "/v1/acl/policy/p": policy,
     }
