@@ -118,6 +118,7 @@ def check(
         )
         _print_section("Security settings to carry over", security_advice(config))
     _print_section("Prevents a rollback", RaftDir(consul_dir).rollback_warnings())
+    _print_section("Corrupt files", persisted.skipped)
     _print_section("Has no effect in svcmesh", notes)
     _print_section("Required after migrating", restart_advice(services.values()))
     _print_section(

@@ -17,6 +17,7 @@ from cli.migrate.migrate_server import migrate_with_cutover
 from cli.migrate.process_control import ConsulProgram, SystemdUnit, consul_program
 from cli.migrate.rollback_host import check_rollback, roll_back_host
 from cli.migrate.rollback_server import roll_back_with_store
+from cli.output import echo
 from svcmesh.errors import StorageError
 from svcmesh.migration.host.ports import PortError
 from svcmesh.migration.host.raft_dir import RaftDir
@@ -72,7 +73,9 @@ def host(
 
 def _migrate(context: HostContext, consul: ConsulProgram) -> int:
     if not context.handover.is_migrated:
-        context.consul_on_disk()  # Fail early: the svcmesh agent would only log this error.
+        # Read the files now, because the svcmesh agent would only log errors and warnings.
+        for problem in context.consul_on_disk().skipped:
+            echo(f"Warning: {problem}", err=True)
         if isinstance(consul, SystemdUnit):
             warn_of_sandbox(context)
     await_svcmesh_agent(context, consul)

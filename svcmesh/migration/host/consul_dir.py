@@ -10,13 +10,13 @@
 | `serf/local.keyring`, `serf/remote.keyring` | LAN and WAN gossip keys, primary key first |
 
 Definitions from Consul's configuration files are not stored there. Like Consul, this module skips
-corrupt files, which a crash can leave behind. A field that svcmesh does not know must be empty,
-or its service or check is reported as unsupported. All functions block.
+corrupt files, which a crash can leave behind, and reports those of services and checks. A field
+that svcmesh does not know must be empty, or its service or check is reported as unsupported. All
+functions block.
 """
 
 import json
 from collections.abc import Collection, Iterator, Mapping
-from contextlib import suppress
 from pathlib import Path
 from typing import Any, Final
 from uuid import UUID
@@ -35,6 +35,8 @@ from svcmesh.services.definitions.services import ServiceDefinition, parse_servi
 from svcmesh.services.persistence import IS_SIDECAR, LastState
 
 JsonObject = dict[str, Any]
+_Objects = Mapping[str, JsonObject | None]
+"""The contents of a directory's files, by file name. None stands for a corrupt file."""
 
 NODE_ID: Final = "node-id"
 TOKENS: Final = "acl-tokens.json"
@@ -76,6 +78,8 @@ class ConsulState(Struct, frozen=True):
 
     Any entry blocks the migration.
     """
+    skipped: tuple[str, ...] = ()
+    """A message for each corrupt service or check file. These do not block the migration."""
 
 
 def read_consul_dir(directory: Path) -> ConsulState:
@@ -97,13 +101,14 @@ def read_consul_dir(directory: Path) -> ConsulState:
     services: list[ServiceDefinition] = []
     checks: list[CheckDefinition] = []
     unsupported: list[str] = []
-    for content in _objects(directory / SERVICES):
+    service_files, check_files = _objects(directory / SERVICES), _objects(directory / CHECKS)
+    for content in _valid(service_files):
         service = _object(content, "Service")
         try:
             services.append(read_service(service, content))
         except ConfigError as error:
             unsupported.append(f'service "{service.get("ID")}": {error}')
-    for content in _objects(directory / CHECKS):
+    for content in _valid(check_files):
         check = _object(content, "Check")
         try:
             checks.append(_check(check, content))
@@ -114,9 +119,10 @@ def read_consul_dir(directory: Path) -> ConsulState:
         node_id=node_id,
         services=tuple(services),
         checks=tuple(checks),
-        last_states=tuple(filter(None, map(_last_state, _objects(directory / STATES)))),
+        last_states=tuple(filter(None, map(_last_state, _valid(_objects(directory / STATES))))),
         files={name: content for name, content in files.items() if content is not None},
         unsupported=tuple(unsupported),
+        skipped=(*_corrupt(SERVICES, service_files), *_corrupt(CHECKS, check_files)),
     )
 
 
@@ -146,20 +152,41 @@ def _read(path: Path) -> bytes | None:
         raise StorageError(f"cannot read {path}: {error.strerror}") from error
 
 
-def _objects(directory: Path) -> Iterator[JsonObject]:
-    """Yield the JSON object in each file of `directory`, in name order, skipping invalid files."""
+def _objects(directory: Path) -> _Objects:
+    """Read the JSON object in each file of `directory`, in name order."""
     try:
         paths = sorted(path for path in directory.iterdir() if path.suffix != _UNFINISHED)
     except FileNotFoundError:
-        return
+        return {}
     except OSError as error:
         raise StorageError(f"cannot read {directory}: {error.strerror}") from error
-    for path in paths:
-        if path.is_dir() or (raw := _read(path)) is None:
-            continue
-        with suppress(ValueError):
-            if isinstance(content := json.loads(raw), dict):
-                yield content
+    return {
+        path.name: _parse_object(raw)
+        for path in paths
+        if not path.is_dir() and (raw := _read(path)) is not None
+    }
+
+
+def _parse_object(raw: bytes) -> JsonObject | None:
+    try:
+        content = json.loads(raw)
+    except ValueError:
+        return None
+    return content if isinstance(content, dict) else None
+
+
+def _valid(objects: _Objects) -> Iterator[JsonObject]:
+    return (content for content in objects.values() if content is not None)
+
+
+def _corrupt(subdirectory: str, objects: _Objects) -> Iterator[str]:
+    """Yield a message for each corrupt file among the `objects` from `subdirectory`."""
+    for name, content in objects.items():
+        if content is None:
+            yield (
+                f"{subdirectory}/{name} in Consul's data directory is corrupt and is not migrated: "
+                "if a service or check is missing, register it again"
+            )
 
 
 def _object(content: JsonObject, name: str) -> JsonObject:

@@ -115,6 +115,8 @@ class StandbyAgent:
         state = read_consul_dir(self._source)
         for problem in state.unsupported:
             logger.error("%s: this registration was not migrated from the Consul agent", problem)
+        for problem in state.skipped:
+            logger.warning("%s", problem)
         self._import_state(state, self._handover.go)
         self._handover.mark_migrated()
         logger.info(

@@ -42,6 +42,17 @@ def test_migratable_host_passes_and_nothing_is_changed(
     assert {path: path.read_bytes() for path in tmp_path.rglob("*") if path.is_file()} == before
 
 
+def test_corrupt_file_is_reported_but_does_not_block_the_migration(
+    run: Run, api: StubApi, files: Path, tmp_path: Path
+) -> None:
+    (write_consul_dir(tmp_path / "consul") / "checks/ffff").write_text("")
+    api.answer("/v1/agent/self", {})
+    api.answer("/v1/catalog/service/consul", [])
+    result = run("migrate", "check", f"-http-addr={api.address}", f"-config-dir={files}")
+    assert result.status == 0
+    assert "checks/ffff in Consul's data directory is corrupt" in result.out
+
+
 def test_reachable_servers_are_suggested_and_probed_without_a_token(
     run: Run, api: StubApi, files: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -363,3 +363,13 @@ def test_expired_certificate_stops_the_migration_before_consul_is_stopped(
     assert result.status == 1
     assert "certificate agent.pem expired on 2020-01-02" in result.err
     assert not (tmp_path / "ended").exists()
+
+
+@pytest.mark.usefixtures("waiting")
+def test_corrupt_file_is_reported_before_the_preconditions_are_checked(
+    run: Run, api: StubApi, config: Path, tmp_path: Path
+) -> None:
+    (tmp_path / "consul/services/ffff").write_text("{")
+    answer(api, Datacenter="dc9")
+    result = run("migrate", "host", *flags(tmp_path, config))
+    assert result.err.startswith("Warning: services/ffff in Consul's data directory is corrupt")

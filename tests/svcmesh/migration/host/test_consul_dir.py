@@ -60,11 +60,14 @@ def test_unsupported_services_and_checks_are_reported_by_id(tmp_path: Path) -> N
 
 
 @pytest.mark.parametrize("left", ["", "[]", '{"Service": {"ID": "a'])
-def test_corrupt_files_are_skipped(tmp_path: Path, left: str) -> None:
+def test_corrupt_files_are_skipped_and_reported(tmp_path: Path, left: str) -> None:
     write_consul_dir(tmp_path)
     (tmp_path / "checks/state/1bd6").write_text(left)
     (tmp_path / "services/0001").write_text(left)
+    (tmp_path / "services/0002.tmp").write_text(left)
+    (tmp_path / "checks/ffff").write_text(left)
     state = read_consul_dir(tmp_path)
+    assert [one.split()[0] for one in state.skipped] == ["services/0001", "checks/ffff"]
     assert (state.last_states, state.unsupported) == ((), ())
     assert [one.id for one in state.services] == ["worker-7"]
 

@@ -89,6 +89,15 @@ async def test_checks_start_with_their_last_consul_results(
     assert states["service:worker-7"].expires_utc == 4_000_000_000
 
 
+async def test_corrupt_file_is_logged_during_the_takeover(
+    tmp_path: Path, gossip_port: socket.socket, caplog: pytest.LogCaptureFixture
+) -> None:
+    (write_consul_dir(tmp_path / "consul") / "services/ffff").write_text("{")
+    config = configured(tmp_path, port_of(gossip_port))
+    StandbyAgent(config, opened(config)).take_over()
+    assert "services/ffff in Consul's data directory is corrupt" in caplog.text
+
+
 async def test_free_ports_are_not_taken_without_the_signal(
     tmp_path: Path, gossip_port: socket.socket
 ) -> None:
