@@ -11,11 +11,12 @@ from itertools import islice, takewhile
 from typing import Final
 
 from msgspec import Struct
-from msgspec.structs import replace
+from msgspec.structs import asdict, replace
 
 from svcmesh.catalog.records import (
     CheckRecord,
     HealthStatus,
+    MeshServiceRecord,
     NodeId,
     NodeRecord,
     ServiceRecord,
@@ -521,7 +522,14 @@ def _has_not_run(check: CheckRecord) -> bool:
     return not check.output and not is_maintenance(check.id)
 
 
+_SERVICE_DEFAULTS: Final = asdict(MeshServiceRecord(id="", name=""))
+_FIELD_LABELS: Final = {"stands_for": "mesh identity", "is_native": "connect native"}
+
+
 def _differing(old: ServiceRecord, new: ServiceRecord) -> str:
-    names = ServiceRecord.__struct_fields__
-    differing = [name for name in names if getattr(old, name) != getattr(new, name)]
-    return ", ".join(name.replace("_", " ") for name in differing)
+    """List the fields that differ. A service outside the mesh has the default mesh fields."""
+    return ", ".join(
+        _FIELD_LABELS.get(name) or name.replace("_", " ")
+        for name, default in _SERVICE_DEFAULTS.items()
+        if getattr(old, name, default) != getattr(new, name, default)
+    )

@@ -2,7 +2,14 @@ from collections.abc import Iterable
 
 from msgspec.structs import replace
 
-from svcmesh.catalog.records import CheckRecord, Kind, NodeId, NodeRecord, ServiceRecord
+from svcmesh.catalog.records import (
+    CheckRecord,
+    Kind,
+    MeshServiceRecord,
+    NodeId,
+    NodeRecord,
+    ServiceRecord,
+)
 from svcmesh.catalog.replica.changes import (
     ExternalNode,
     NodeBound,
@@ -65,6 +72,18 @@ def test_service_registration_update_and_deregistration_are_reported() -> None:
         "registered n1 web",
         "redefined n1 web tags, port",
         "deregistered n1 web",
+    ]
+
+
+def test_changed_mesh_fields_are_named() -> None:
+    native = MeshServiceRecord("web-1", "web", port=80, stands_for="web", is_native=True)
+    proxy = MeshServiceRecord("web-1", "web", kind="connect-proxy", stands_for="db", proxy="{}")
+    updates = [(WEB, native), (native, WEB), (proxy, replace(proxy, proxy='{"Mode": "direct"}'))]
+    logs = [log_of(RecordChanged(N1, Kind.SERVICE, "web-1", old, new)) for old, new in updates]
+    assert [reported(log) for log in logs] == [
+        ["redefined n1 web mesh identity, connect native"],
+        ["redefined n1 web mesh identity, connect native"],
+        ["redefined n1 web proxy"],
     ]
 
 
