@@ -161,8 +161,7 @@ class ConsulServers:
         slow_s = SLOW_S if request.may_repeat and not request.waits_s else None
         tasks: dict[asyncio.Task[Response], ConsulServer] = {}
         in_flight: list[Connection] = []
-        rejection: Response | None = None
-        reason = ""
+        reasons: list[str] = []
         try:
             while remaining or tasks:
                 # A server that has started to send a long response is not considered slow.
@@ -182,24 +181,24 @@ class ConsulServers:
                         if isinstance(error, IncompleteResponseError) and not request.may_repeat:
                             text = f"write to {server.address} has an unknown outcome: {error}"
                             raise ConsulOutcomeUnknownError(text) from error
-                        reason = str(error)
+                        reasons.append(str(error))
                         continue
                     if response.status not in NOT_DONE:
                         return response
-                    rejection = response
+                    if response.status == TOO_MANY:
+                        body = response.body.decode("utf-8", "replace")
+                        reasons.append(f"connection limit reached: {body:.200}")
         finally:
             for task in tasks:
                 task.cancel()
-        raise _failure(rejection, reason)
+        raise _failure(reasons)
 
 
-def _failure(rejection: Response | None, reason: str) -> ConsulUnreachableError:
+def _failure(reasons: Sequence[str]) -> ConsulUnreachableError:
     """Build the error for a request that no server accepted.
 
-    `rejection` is the last 421 or 429 response, and `reason` is the last connection error.
+    `reasons` has an entry for each server, except those whose host now runs svcmesh.
     """
-    if rejection is not None and rejection.status == MISDIRECTED and not reason:
+    if not reasons:
         return ConsulReplacedError("all hosts in consul.servers now run svcmesh")
-    if rejection is not None and rejection.status == TOO_MANY:
-        reason = f"connection limit reached: {rejection.body.decode('utf-8', 'replace'):.200}"
-    return ConsulUnreachableError(reason)
+    return ConsulUnreachableError("; ".join(dict.fromkeys(reasons)))

@@ -132,6 +132,17 @@ def test_request_fails_if_all_servers_are_migrated() -> None:
     asyncio.run(main())
 
 
+@pytest.mark.parametrize("answers", [(refuse, misdirected), (misdirected, refuse)])
+async def test_overloaded_server_is_not_reported_as_migrated(
+    answers: tuple[Callable[[FakeRequest], Awaitable[FakeResponse]], ...],
+) -> None:
+    async with consul(answers[0]) as first, consul(answers[1]) as second:
+        servers = client_for(first, second)
+        with pytest.raises(ConsulUnreachableError, match=r"^connection limit reached: too many$"):
+            await servers.send(WRITE)
+        servers.close()
+
+
 def test_request_fails_if_no_server_is_reachable() -> None:
     async def main() -> None:
         servers = ConsulServers([await closed_address()], Random())
