@@ -57,7 +57,7 @@ class DnsServer:
 
     def reconfigure(self, config: DnsConfig, limits: ServerLimits) -> None:
         """Apply new settings to subsequent queries, and clear the response cache."""
-        self._limits = limits
+        self._config, self._limits = config, limits
         self._responder = Responder(self._directory, config, self.counters, self._rng)
         if self._recursors is None or self._recursors.config != config.recursors:
             if self._recursors is not None:
@@ -82,6 +82,8 @@ class DnsServer:
             DnsBindError: An address cannot be bound. No socket is left open.
         """
         assert not self._udp, "already started"
+        if self._recursors is None:  # `close` discarded them.
+            self.reconfigure(self._config, self._limits)
         try:
             has_ipv4 = any(":" not in host for host, _ in addresses)
             for address in addresses:
@@ -102,6 +104,7 @@ class DnsServer:
         await self._deferred.close()
         if self._recursors is not None:
             self._recursors.close()
+            self._recursors = None
         self._udp, self._tcp = [], []
 
     async def _listen(self, address: Address, *, is_dual: bool) -> None:

@@ -202,6 +202,20 @@ def test_dead_recursor_is_logged_and_skipped_until_it_recovers(
     run(scenario, dead, Recursor(EXAMPLE), timeout_s=0.05)
 
 
+def test_restarted_server_detects_a_dead_recursor(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(recursion, "PROBE_TIMEOUT_S", 0.05)
+
+    async def scenario(server: DnsServer, _: tuple[str, int]) -> None:
+        for _run in range(2):
+            assert not server.recursor_failures
+            await ask_udp(server.addresses[0], query("www.example.com"))
+            await until(lambda: server.recursor_failures)
+            await server.close()
+            await server.start([("127.0.0.1", 0)])
+
+    run(scenario, Recursor(silent), timeout_s=0.05)
+
+
 def test_slow_name_does_not_mark_recursor_down() -> None:
     def only_the_root(packet: bytes) -> list[bytes]:
         return rcode(0)(packet) if packet[12] == 0 else []
