@@ -33,7 +33,7 @@ class DeferredResolver:
                 case Forward():
                     reply = await self._recursors.forward(outcome)
                     if reply is None:
-                        return self._responder.fail(outcome.query, outcome.room)
+                        return self._responder.fail(outcome.query)
                     return reply
                 case Resolve():
                     resolved = await self._recursors.resolve(outcome)

@@ -174,8 +174,12 @@ class Responder:
             answer.answers = [*answer.answers, *records]
         return self._finish(pending.query, pending.form, pending.found)
 
-    def fail(self, query: Query, room: SizeLimit) -> bytes:
-        """Return the SERVFAIL response for a query that no recursor answered."""
+    def fail(self, query: Query, room: SizeLimit | None = None) -> bytes:
+        """Return the SERVFAIL response for a query that no recursor answered.
+
+        `room` is accepted for compatibility and can be omitted. The response has no answers, so it
+        fits in 512 bytes, the smallest size limit.
+        """
         answer = DnsAnswer(SERVFAIL, is_authoritative=False)
         return self._finish(
             query, ResponseTemplate(query, self._config, is_tcp=False), LookupResult(answer)

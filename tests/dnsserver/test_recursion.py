@@ -11,7 +11,8 @@ from dnslib import QTYPE, RR, DNSHeader, DNSRecord
 
 from dnsserver import DnsConfig, DnsServer, RecursorConfig, recursion
 from dnsserver.recursion import REPLIES_MAX
-from tests.dnsserver.fakes import FakeDirectory, decode, opt_record, query
+from dnsserver.responder import Forward
+from tests.dnsserver.fakes import Client, FakeDirectory, decode, opt_record, query
 from tests.dnsserver.test_server import ask_udp, framed, read_framed
 from tests.networks import OWN_ADDRESS
 from tests.patience import until
@@ -214,6 +215,18 @@ def test_restarted_server_detects_a_dead_recursor(monkeypatch: pytest.MonkeyPatc
             await server.start([("127.0.0.1", 0)])
 
     run(scenario, Recursor(silent), timeout_s=0.05)
+
+
+def test_servfail_response_does_not_need_a_size_limit() -> None:
+    config = DnsConfig(recursors=RecursorConfig(addresses=(("127.0.0.1", 53),)))
+    responder = Client(FakeDirectory(), config).responder
+    longest_name = ".".join(["a" * 63] * 3 + ["b" * 61])
+    pending = responder.respond_udp(query(longest_name, opt=opt_record(512)), 0.0)
+    assert isinstance(pending, Forward)
+    response = responder.fail(pending.query)
+    assert decode(response).rcode == "SERVFAIL"
+    assert len(response) <= 512
+    assert responder.fail(pending.query, room=pending.room) == response
 
 
 def test_slow_name_does_not_mark_recursor_down() -> None:
