@@ -146,7 +146,7 @@ class RaftOperator:
 
     async def _execute(self, verb: str, *arguments: str, hops: int = 0) -> Facts:
         cluster = self._cluster
-        is_stale = arguments == (ConsistencyMode.STALE.value,)
+        is_stale = verb == "configuration" and arguments == (ConsistencyMode.STALE.value,)
         if (
             cluster is not None
             and verb == "health"

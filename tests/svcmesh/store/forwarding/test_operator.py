@@ -5,6 +5,7 @@ from collections.abc import AsyncIterator, Callable, Coroutine
 from contextlib import asynccontextmanager
 from random import Random
 from typing import Any
+from unittest.mock import AsyncMock, MagicMock
 
 import pytest
 
@@ -106,6 +107,15 @@ def test_leadership_is_transferred_to_a_live_voter_by_default() -> None:
         await until(lambda: servers.network.servers[IDS[1]].is_leader)
 
     run(scenario)
+
+
+async def test_follower_forwards_a_transfer_to_a_server_named_stale() -> None:
+    forwarder = MagicMock(call=AsyncMock(return_value={"is_done": True}))
+    operator = RaftOperator(forwarder, MagicMock(is_leader=False), known_servers)
+    await operator.configuration(ConsistencyMode.STALE)
+    forwarder.call.assert_not_called()
+    assert await operator.transfer("stale")
+    assert forwarder.call.call_args.args[1:] == ("transfer", ["stale"])
 
 
 def test_malformed_request_is_rejected() -> None:
