@@ -17,6 +17,7 @@ from msgspec import Struct, field
 
 from svcmesh.catalog.catalog import Catalog
 from svcmesh.catalog.records import NodeId
+from svcmesh.catalog.replica.broadcast import BroadcastMode
 from svcmesh.catalog.replica.entries import Origin
 from svcmesh.errors import SvcmeshError
 from svcmesh.lib.loop.tasks import BackgroundTasks
@@ -94,6 +95,7 @@ class WriteConfirmation:
                     origin, wanted = self._catalog.replica.written_external
                     if server.has((origin, wanted)):
                         return
+                    self._overtake_broadcast(name, server, origin)
                     request = [*origin, wanted]
                     answer = await self._calls.call(address, METHOD, request, timeout_s=CONFIRM_S)
                     through: int = read_untrusted(answer, int, METHOD)
@@ -109,6 +111,12 @@ class WriteConfirmation:
         finally:
             server.is_polled = False
             _notify(server)
+
+    def _overtake_broadcast(self, name: str, server: _Server, origin: Origin) -> None:
+        """Send new records directly if the broadcast tree may hold them back for a batch."""
+        is_batched = self._catalog.replica.broadcast_mode is BroadcastMode.TREE
+        if is_batched and server.version is not None and server.version[0] == origin:
+            self._catalog.resend_external(name, after=max(0, server.version[1]))
 
     async def handle(self, body: Body, _: float) -> Body:
         """Return the sequence number up to which this server has the caller's external records.

@@ -1,6 +1,7 @@
-"""Broadcast of local catalog writes: batching, splitting into datagrams, and rate limiting."""
+"""The first step of a broadcast: packing local catalog writes into rate-limited messages."""
 
 from collections.abc import Sequence
+from enum import Enum, auto
 from random import Random
 
 from msgspec import Struct
@@ -16,19 +17,37 @@ ENVELOPE_BYTES = 160
 RUMORS_MAX = 32
 """Maximum number of datagrams built from one `Log` in one broadcast batch."""
 
+RELAYED_BYTES_MAX = 16_384
+"""The largest record that travels along the tree. One larger than a datagram is sent by TCP."""
 
-class PublishBudget(Struct):
-    """A token bucket that limits records sent. An overdraft delays the next batch."""
+
+class BroadcastMode(Enum):
+    """How an agent's writes reach the other agents."""
+
+    DIRECT = auto()
+    """In a small pool, the agent sends them to every peer."""
+    TREE = auto()
+    """In a large pool, they travel along the broadcast tree (`relay.py`)."""
+    FLOOD = auto()
+    """In a large pool with agents older than 1.0, each receiver forwards them to random peers."""
+
+
+class SendBudget(Struct):
+    """A token bucket. An overdraft delays the next batch."""
 
     rate_per_s: float
     burst: float
     tokens: float
     updated_at: float
 
-    def spend(self, records: int, *, now: float) -> None:
-        """Deduct one token for each record sent."""
+    @classmethod
+    def full(cls, rate_per_s: float, burst: float, *, now: float) -> "SendBudget":
+        """Return a bucket that starts with `burst` tokens."""
+        return cls(rate_per_s, burst, burst, now)
+
+    def spend(self, tokens: int, *, now: float) -> None:
         self._refill(now)
-        self.tokens -= records
+        self.tokens -= tokens
 
     def free_at(self, *, now: float) -> float:
         """Return the earliest monotonic time at which the next batch can be sent."""
@@ -57,14 +76,15 @@ class OutgoingLog:
         self._sent_through = log.through
 
     def take_rumors(
-        self, log: Log, config: ReplicaConfig, *, pass_on: bool
+        self, log: Log, config: ReplicaConfig, mode: BroadcastMode
     ) -> tuple[list[Pages | Summaries], int]:
         """Pack unsent catalog writes into datagram-sized messages, and mark the writes as sent.
 
-        Return up to `RUMORS_MAX` messages and the number of records. Records that are too large for
-        a datagram are announced by one summary message, and receivers then request them.
+        Return up to `RUMORS_MAX` messages and the number of records. Records that are too large to
+        broadcast are announced by one summary message, and receivers then request them.
         """
         room_bytes = config.datagram_bytes_max - ENVELOPE_BYTES
+        record_bytes_max = RELAYED_BYTES_MAX if mode is BroadcastMode.TREE else room_bytes
         messages: list[Pages | Summaries] = []
         records = 0
         has_large = False
@@ -74,10 +94,12 @@ class OutgoingLog:
             page = next_page(log, self._sent_through, room_bytes, is_external=self._is_external)
             records += len(page.entries)
             self._sent_through = page.through
-            if len(page.entries) == 1 and page.entries[0].size_bytes > room_bytes:
+            if len(page.entries) == 1 and page.entries[0].size_bytes > record_bytes_max:
                 has_large = True
             else:
-                messages.append(Pages((page,), is_answer=False, pass_on=pass_on))
+                messages.append(
+                    Pages((page,), is_answer=False, pass_on=mode is BroadcastMode.FLOOD)
+                )
         if has_large:
             content = 0 if self._is_external else log.hash
             summary = Summary(
@@ -88,7 +110,7 @@ class OutgoingLog:
 
 
 def rumor_targets(peers: Sequence[str], config: ReplicaConfig, *, rng: Random) -> Sequence[str]:
-    """Return a broadcast's recipients: all peers, or a random sample in a large cluster."""
+    """Return the recipients of a direct or flooded message: all peers, or a random sample."""
     if len(peers) <= config.broadcast_peers_max:
         return peers
     return rng.sample(peers, min(len(peers), config.fanout))

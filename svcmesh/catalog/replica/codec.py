@@ -23,18 +23,23 @@ from msgspec.structs import astuple
 
 from svcmesh.catalog.records import RECORD_BYTES_MAX, NodeId, Number
 from svcmesh.catalog.replica.bodies import decode_body_untrusted
+from svcmesh.catalog.replica.broadcast import RELAYED_BYTES_MAX
 from svcmesh.catalog.replica.entries import Entry, Origin, RecordKey
 from svcmesh.catalog.replica.fields import pack_id, unpack_id_untrusted, unpack_untrusted
 from svcmesh.catalog.replica.messages import (
+    Ack,
     Buckets,
     CatalogMessage,
     Compare,
     Contested,
+    Depth,
+    Detour,
     Envelope,
     ExternalPage,
     Name,
     Page,
     Pages,
+    Relay,
     Same,
     Summaries,
     Summary,
@@ -42,6 +47,7 @@ from svcmesh.catalog.replica.messages import (
     WantExternal,
     Wants,
 )
+from svcmesh.catalog.replica.paging import PAGE_BYTES, size_bytes
 from svcmesh.errors import DecodeError
 from svcmesh.net.rpc.bodies import read_untrusted
 
@@ -101,6 +107,18 @@ class _PackedExternalPage(Struct, array_like=True, tag=8):
     next_after: Number
 
 
+class _PackedRelay(Struct, array_like=True, tag=10):
+    number: Number
+    attempt: Number
+    depth: Depth | None
+    pages: list[_PackedPage]
+
+
+class _PackedDetour(Struct, array_like=True, tag=12):
+    to: Name
+    pages: list[_PackedPage]
+
+
 _Message = (
     Compare
     | Same
@@ -111,6 +129,9 @@ _Message = (
     | WantExternal
     | _PackedExternalPage
     | Contested
+    | _PackedRelay
+    | Ack
+    | _PackedDetour
 )
 
 
@@ -181,6 +202,10 @@ def _message(read: _Message) -> CatalogMessage:
     match read:
         case _PackedPages():
             return Pages(tuple(map(_page, read.pages)), read.is_answer, read.pass_on)
+        case _PackedRelay():
+            return Relay(read.number, read.attempt, read.depth, _relayed_pages(read.pages))
+        case _PackedDetour():
+            return Detour(read.to, _relayed_pages(read.pages))
         case _PackedExternalPage():
             if not all(page.is_external for page in read.pages):
                 raise DecodeError(REASON, "non-external page in a transfer of external records")
@@ -189,6 +214,14 @@ def _message(read: _Message) -> CatalogMessage:
             raise DecodeError(REASON, "duplicate bucket")
         case _:
             return read
+
+
+def _relayed_pages(packed: list[_PackedPage]) -> tuple[Page, ...]:
+    """Decode pages that will be queued or forwarded, which requires a limit on their size."""
+    pages = tuple(map(_page, packed))
+    if sum(map(size_bytes, pages)) > RELAYED_BYTES_MAX + PAGE_BYTES:
+        raise DecodeError("catalog-too-large", "relayed pages")
+    return pages
 
 
 def _page(read: _PackedPage) -> Page:
@@ -314,6 +347,9 @@ _OTHER_FORMS: Final[dict[int, dict[int, tuple[Callable[[Any], Any], Callable[[An
     7: {0: _CURSOR},
     8: {0: _PAGES, 1: _CURSOR},
     9: {},
+    10: {3: _PAGES},
+    11: {},
+    12: {1: _PAGES},
 }
 """For each message tag, the positions of the fields whose wire form differs from `messages.py`,
 with their pack and unpack functions. Unpacking does not validate the contents.

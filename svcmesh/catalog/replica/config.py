@@ -33,13 +33,20 @@ class ReplicaConfig(Struct, frozen=True, kw_only=True):
     """Sustained rate of records sent. Excess writes are delayed and coalesced by key."""
     publish_burst: int = 4000
     datagram_bytes_max: int = 1200
-    """Maximum payload of a broadcast. Larger records are announced, then pulled over a stream."""
+    """Maximum payload of a broadcast datagram. Larger records travel over TCP."""
     page_bytes: int = 49_152
     """Byte budget for the records or summaries in one anti-entropy reply."""
     broadcast_peers_max: int = 64
     """With up to this many peers, a broadcast is sent directly to all of them."""
+    batch_rate_per_s: float = 10.0
+    """With more peers, it uses the tree. An agent sends this many batches a second toward the root.
+    """
+    batch_burst: int = 4
+    """The number of batches that an idle agent sends without delay."""
+    ack_timeout_s: float = 0.1
+    """How long to wait for an acknowledgment in the tree, in addition to two round trips."""
     fanout: int = 7
-    """With more peers, a broadcast goes to this many, and each receiver forwards it once.
+    """A flooded broadcast goes to this many peers, and each receiver forwards it once.
 
     In a pool of any size, one peer in a thousand (e^-7) misses it and relies on anti-entropy.
     """

@@ -12,10 +12,12 @@ from svcmesh.catalog.records import NodeId, Number
 from svcmesh.catalog.replica.digest import BUCKETS
 from svcmesh.catalog.replica.entries import Entry, Origin
 from svcmesh.catalog.replica.fields import NAME_LENGTH_MAX, NUMBER_MAX
+from svcmesh.catalog.replica.tree import DEPTH_MAX
 
 Hash = Annotated[int, Meta(ge=0)]
 """64 bits."""
 Name = Annotated[str, Meta(max_length=NAME_LENGTH_MAX)]
+Depth = Annotated[int, Meta(ge=0, le=DEPTH_MAX)]
 
 FROM_THE_START: Final = NUMBER_MAX
 """A value for `Want.full_floor` that starts a full transfer, whatever the responder's floor."""
@@ -113,11 +115,12 @@ class Page(Struct, frozen=True):
 
 
 class Pages(Struct, frozen=True, array_like=True, tag=6):
-    """Pages of records, sent as a broadcast or as the reply to `Wants`."""
+    """Pages of records, sent as a direct or flooded broadcast, or as the reply to `Wants`."""
 
     pages: tuple[Page, ...]
     is_answer: bool
     pass_on: bool
+    """Whether the message is flooded, so that the receiver forwards what is new to it."""
 
 
 class WantExternal(Struct, frozen=True, array_like=True, tag=7):
@@ -143,8 +146,47 @@ class Contested(Struct, frozen=True, array_like=True, tag=9):
     """The holder's node ID if `what` is "name", or its node name if `what` is "id"."""
 
 
+class Relay(Struct, frozen=True, array_like=True, tag=10):
+    """Pages of records on one hop of the broadcast tree. Reply: `Ack`."""
+
+    number: Number
+    """Identifies the packet among those of its sender."""
+    attempt: Number
+    """0 for the first transmission."""
+    depth: Depth | None
+    """The receiver's depth if the pages travel down the tree, or None if they travel up."""
+    pages: tuple[Page, ...]
+
+
+class Ack(Struct, frozen=True, array_like=True, tag=11):
+    """Acknowledges the `Relay` with this `number` and `attempt`."""
+
+    number: Number
+    attempt: Number
+    checksum: Hash
+    """The checksum of the sender's subtree at the `Relay`'s depth; 0 for pages that travel up."""
+
+
+class Detour(Struct, frozen=True, array_like=True, tag=12):
+    """Asks the receiver to send pages to the member `to`, which the sender cannot reach."""
+
+    to: Name
+    pages: tuple[Page, ...]
+
+
 CatalogMessage = (
-    Compare | Same | Buckets | Summaries | Wants | Pages | WantExternal | ExternalPage | Contested
+    Compare
+    | Same
+    | Buckets
+    | Summaries
+    | Wants
+    | Pages
+    | WantExternal
+    | ExternalPage
+    | Contested
+    | Relay
+    | Ack
+    | Detour
 )
 
 

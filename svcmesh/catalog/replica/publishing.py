@@ -1,13 +1,13 @@
 """Local catalog writes: numbering, storing and rate-limited broadcasting.
 
-`broadcast.py` packs the writes into messages and chooses their recipients.
+`broadcast.py` packs the writes into messages.
 """
 
 from collections.abc import Iterable, Sequence
 
 from svcmesh.catalog.records import Body, Kind, NodeId
 from svcmesh.catalog.replica.bodies import body_key, decode_body_untrusted, encode_body
-from svcmesh.catalog.replica.broadcast import OutgoingLog, PublishBudget
+from svcmesh.catalog.replica.broadcast import BroadcastMode, OutgoingLog, SendBudget
 from svcmesh.catalog.replica.config import ReplicaConfig
 from svcmesh.catalog.replica.entries import Entry, Origin, RecordKey
 from svcmesh.catalog.replica.errors import CatalogFullError, RecordTooLargeError
@@ -37,9 +37,8 @@ class Publisher:
         self.flush_at: float | None = None
         self._flushed_at = now - config.flush_delay_s
         self._config, self._state, self._id = config, state, node_id
-        self._budget = PublishBudget(
-            config.publish_rate_per_s, config.publish_burst, config.publish_burst, now
-        )
+        self._budget = SendBudget.full(config.publish_rate_per_s, config.publish_burst, now=now)
+        """One token for each record."""
         self.start_epoch(epoch)
 
     @property
@@ -154,11 +153,14 @@ class Publisher:
             rested_at = self._flushed_at + self._config.flush_delay_s
             self.flush_at = max(now, rested_at, self._budget.free_at(now=now))
 
-    def flush(self, *, peers: int, hides_own: bool, now: float) -> list[Pages | Summaries]:
+    def flush(
+        self, mode: BroadcastMode | None, *, hides_own: bool, now: float
+    ) -> list[Pages | Summaries]:
         """Return a bounded batch of broadcast messages, and schedule a flush for the rest.
 
         Args:
-            peers: The number of peers. If 0, pending writes are marked as sent.
+            mode: How the messages will travel. None if there are no peers, in which case pending
+                writes are marked as sent.
             hides_own: Whether to withhold the local node's records.
             now: Monotonic seconds.
         """
@@ -170,11 +172,10 @@ class Publisher:
         for out, log in logs:
             if log is None:
                 continue
-            if not peers:
+            if mode is None:
                 out.skip(log)
                 continue
-            pass_on = peers > self._config.broadcast_peers_max
-            messages, records = out.take_rumors(log, self._config, pass_on=pass_on)
+            messages, records = out.take_rumors(log, self._config, mode)
             rumors += messages
             self._budget.spend(records, now=now)
             self.records_published += records

@@ -1,18 +1,18 @@
 """The catalog replica: broadcasts writes immediately and repairs differences in the background.
 
 It receives local writes, membership changes, messages and time, and returns effects (`changes.py`).
-It coordinates `publishing.py` (local writes), `anti_entropy.py` (repair), `local_state.py`
-(storage), and `identity.py` and `name_conflict.py` (node names and IDs).
+It coordinates `publishing.py` (local writes), `relay.py` (the broadcast tree), `anti_entropy.py`
+(repair), `local_state.py` (storage), and `identity.py` and `name_conflict.py` (node names and IDs).
 """
 
 from collections import Counter, deque
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from random import Random
 from typing import Any, Final, assert_never
 
 from svcmesh.catalog.records import Body, Kind, NodeId
 from svcmesh.catalog.replica.anti_entropy import AntiEntropy
-from svcmesh.catalog.replica.broadcast import rumor_targets
+from svcmesh.catalog.replica.broadcast import BroadcastMode, rumor_targets
 from svcmesh.catalog.replica.changes import (
     AnswerSource,
     CatalogDropped,
@@ -39,14 +39,17 @@ from svcmesh.catalog.replica.hlc import PeerClocks
 from svcmesh.catalog.replica.identity import BindingChange, Bindings
 from svcmesh.catalog.replica.local_state import ReplicaState
 from svcmesh.catalog.replica.messages import (
+    Ack,
     Buckets,
     CatalogMessage,
     Compare,
     Contested,
+    Detour,
     Envelope,
     ExternalPage,
     Page,
     Pages,
+    Relay,
     Same,
     Summaries,
     Want,
@@ -58,6 +61,7 @@ from svcmesh.catalog.replica.node_records import NodeRecordStore
 from svcmesh.catalog.replica.peer_consistency import PeerAgreement
 from svcmesh.catalog.replica.persistence import SavedVersion
 from svcmesh.catalog.replica.publishing import Publisher
+from svcmesh.catalog.replica.relay import TreeRelay
 from svcmesh.catalog.replica.syncing import SyncState
 from svcmesh.errors import DecodeError
 from svcmesh.lib.loop.bounded_dict import RepeatSuppressor
@@ -73,7 +77,7 @@ NEW_PEER_REPAIR_S = 0.05
 
 RUMORS_RETAINED: Final = 32
 RUMOR_BYTES_MAX: Final = 2048
-"""Maximum size of a broadcast cached for deduplication; larger than a datagram."""
+"""Maximum size of a flooded broadcast cached for deduplication; larger than a datagram."""
 
 
 class Replica:
@@ -115,7 +119,7 @@ class Replica:
         self._counts: Counter[str] = Counter()
         self._wall_ms = 0
         self._rumors: deque[list[Any]] = deque(maxlen=RUMORS_RETAINED)
-        """Recent undecoded broadcasts, used to skip the copies that other peers forward."""
+        """Recent flooded broadcasts, undecoded, for skipping the copies that follow."""
         self._bindings = Bindings(name)
         self._conflict = NameConflictTracker(config, name=name, node_id=node_id)
         self._state = ReplicaState(
@@ -128,6 +132,17 @@ class Replica:
         self.external = self._state.external
         """The external records, for reading and persistence. Write them through the replica."""
         self._publisher = Publisher(config, self._state, node_id=node_id, epoch=epoch, now=now)
+        self._relay = TreeRelay(
+            config,
+            name=name,
+            peers=lambda: self._bindings.peers,
+            send=self._send_all,
+            deliver=self._apply_relayed,
+            now=now,
+            rng=rng,
+        )
+        self._older_peers: set[str] = set()
+        """Peers that do not support the broadcast tree."""
         self._sync = SyncState(
             config,
             peers=lambda: self._bindings.peers,
@@ -167,6 +182,14 @@ class Replica:
     def is_partial(self) -> bool:
         """Whether no peer is reachable, and none known before the restart was synced with."""
         return self._sync.is_partial
+
+    @property
+    def broadcast_mode(self) -> BroadcastMode | None:
+        """How this agent's writes currently reach its peers; None if it has no peers."""
+        peers = len(self._bindings.peers)
+        if peers <= self._config.broadcast_peers_max:
+            return BroadcastMode.DIRECT if peers else None
+        return BroadcastMode.FLOOD if self._older_peers else BroadcastMode.TREE
 
     @property
     def written_external(self) -> tuple[Origin, int]:
@@ -219,6 +242,7 @@ class Replica:
     def metrics(self) -> dict[str, int]:
         """Counters since the start."""
         return {
+            "broadcast_timeouts": self._relay.timeouts,
             "comparisons": self._anti_entropy.comparisons,
             "external_rebuilds": self._anti_entropy.rebuilds,
             "records_published": self._publisher.records_published,
@@ -234,7 +258,9 @@ class Replica:
     @property
     def next_deadline_at(self) -> float:
         """When `handle_timer` is due."""
-        at = min(self._repair_at, self._housekeeping_at, self._sync.deadline_at)
+        at = min(
+            self._repair_at, self._housekeeping_at, self._sync.deadline_at, self._relay.deadline_at
+        )
         for other in (self._publisher.flush_at, self._conflict.deadline_at):
             if other is not None and other < at:
                 at = other
@@ -300,11 +326,23 @@ class Replica:
     # -- the member table -------------------------------------------------------------------
 
     def member_alive(
-        self, name: str, node_id: NodeId, *, is_peer: bool, is_away: bool = False, now: float
+        self,
+        name: str,
+        node_id: NodeId,
+        *,
+        is_peer: bool,
+        is_away: bool = False,
+        is_older: bool = False,
+        now: float,
     ) -> list[CatalogEffect]:
-        """Handle a member of the local datacenter that joined, recovered or changed tags."""
+        """Handle a member of the local datacenter that joined, recovered or changed tags.
+
+        `is_peer` means that it replicates the catalog, `is_away` that it is restarting, and
+        `is_older` that it does not support the broadcast tree.
+        """
         was_peer = self._bindings.is_peer(name)
         self._rebind(self._bindings.alive(name, node_id, is_peer=is_peer, is_away=is_away))
+        self._update_tree(name, is_older=is_older)
         if not was_peer and self._bindings.is_peer(name):
             self._sync.meet(name, now=now)
             self._note_change(now)
@@ -329,12 +367,14 @@ class Replica:
         records yet.
         """
         self._bindings.adopt(other._bindings)
+        self._relay.tree = other._relay.tree
         self._sync.adopt()
         other._sync.adopt()
 
     def member_failed(self, name: str, *, now: float) -> list[CatalogEffect]:
         """Handle a member that was declared dead. Its records are retained."""
         self._rebind(self._bindings.failed(name))
+        self._update_tree(name)
         self._conflict.handle_death(name, now=now)
         self._anti_entropy.agreements.forget(name)
         return self._take_effects()
@@ -342,9 +382,19 @@ class Replica:
     def member_gone(self, name: str, *, now: float) -> list[CatalogEffect]:
         """Handle a member that left or was reaped, and drop its node's records."""
         self._rebind(self._bindings.gone(name))
+        self._update_tree(name)
         self._conflict.handle_death(name, now=now)
         self._anti_entropy.forget_peer(name)
         return self._take_effects()
+
+    def _update_tree(self, name: str, *, is_older: bool = False) -> None:
+        self._older_peers.discard(name)
+        if self._bindings.is_peer(name):
+            self._relay.tree = self._relay.tree.with_member(name)
+            if is_older:
+                self._older_peers.add(name)
+        elif name != self._name:
+            self._relay.tree = self._relay.tree.without_member(name)
 
     def _rebind(self, changes: Iterable[BindingChange]) -> None:
         for change in changes:
@@ -372,6 +422,7 @@ class Replica:
             self._publisher.schedule_flush(now)
         if self._publisher.flush_at is not None and now >= self._publisher.flush_at:
             self._flush(now=now)
+        self._relay.handle_timer(now=now)
         if now >= self._repair_at:
             self._repair_at = now + self._repair_pause_s(now)
             self._start_round(now=now)
@@ -382,12 +433,15 @@ class Replica:
         return self._take_effects()
 
     def _flush(self, *, now: float) -> None:
-        peers = self._bindings.peers
-        rumors = self._publisher.flush(peers=len(peers), hides_own=self._conflict.is_lost, now=now)
+        mode = self.broadcast_mode
+        rumors = self._publisher.flush(mode, hides_own=self._conflict.is_lost, now=now)
         if rumors:
             self._note_change(now)
         for rumor in rumors:
-            self._broadcast(rumor)
+            if mode is BroadcastMode.TREE and isinstance(rumor, Pages):
+                self._relay.submit(rumor.pages, now=now)
+            else:
+                self._broadcast(rumor)
 
     def _repair_pause_s(self, now: float) -> float:
         interval_s = self._config.repair_interval_s
@@ -489,6 +543,12 @@ class Replica:
         if isinstance(message, Same | Buckets):
             self._conflict.handle_answer(peer, now=now)
         match message:
+            case Ack():
+                self._relay.handle_ack(peer, message, now=now)
+            case Relay():
+                self._relay.handle_relay(peer, message, now=now)
+            case Detour():
+                self._relay.handle_detour(message)
             case Pages() if message.is_answer:
                 self._count(exchange.handle_answer(peer, message.pages, now=now))
             case Pages():
@@ -511,6 +571,9 @@ class Replica:
                 self._handle_contested(peer, message, now=now)
             case _:
                 assert_never(message)
+
+    def _apply_relayed(self, pages: Sequence[Page], now: float) -> None:
+        self._count(self._state.apply(pages, now=now))
 
     def _handle_rumor(self, peer: str, rumor: Pages, *, now: float) -> None:
         new_pages = self._state.apply(rumor.pages, now=now)

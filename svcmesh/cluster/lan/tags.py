@@ -45,6 +45,8 @@ CATALOG_TAG: Final = "catalog"
 """The highest catalog version that the agent can read. Without the tag, it is 1."""
 CATALOG_VERSION: Final = 2
 """Version 2 adds named ports, socket paths and localities (`catalog/records.py`)."""
+BROADCAST_TREE_VERSION: Final = 2
+"""The first catalog version whose agents take part in the broadcast tree."""
 
 
 def local_tags(
@@ -126,12 +128,17 @@ def is_consul_server(tags: Mapping[str, str]) -> bool:
     return is_server(tags) and "svcmesh" not in tags
 
 
+def catalog_version(tags: Mapping[str, str]) -> int:
+    """Return the highest catalog version that the agent with these gossip tags supports."""
+    return number_of(tags, CATALOG_TAG) or 1
+
+
 def has_older_catalog(member: Member) -> bool:
     """Return whether `member` is a live svcmesh agent that cannot read all catalog fields."""
     return (
         member.status is MemberStatus.ALIVE
         and "svcmesh" in member.tags
-        and (number_of(member.tags, CATALOG_TAG) or 1) < CATALOG_VERSION
+        and catalog_version(member.tags) < CATALOG_VERSION
     )
 
 

@@ -10,6 +10,7 @@ from svcmesh.catalog import confirmation
 from svcmesh.catalog.catalog import Catalog, LocalNode
 from svcmesh.catalog.confirmation import WriteConfirmation
 from svcmesh.catalog.records import NodeRecord
+from svcmesh.catalog.replica.relay import TreeRelay
 from svcmesh.net.rpc import Address, Body, RpcError, RpcPool
 
 
@@ -58,6 +59,21 @@ async def test_write_reaches_the_server_although_the_broadcast_is_lost() -> None
     pair.is_responsive.set()
     await pair.write("db")
     assert pair.server.view.node("db") is not None
+    await pair.close()
+
+
+async def test_write_in_a_large_pool_does_not_wait_for_the_batched_broadcast(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    pair = Pair()
+    pair.is_responsive.set()
+    for number in range(100):
+        pair.writer.member_alive(f"n{number}", f"n{number}", is_peer=True)
+    monkeypatch.setattr(TreeRelay, "submit", lambda *_, now: None)
+    await pair.write("first")
+    monkeypatch.setattr(confirmation, "BROADCAST_S", 3600.0)
+    await pair.write("second")
+    assert pair.server.view.node("second") is not None
     await pair.close()
 
 

@@ -26,14 +26,17 @@ from svcmesh.catalog.replica.entries import Entry, Origin, RecordKey
 from svcmesh.catalog.replica.fields import EPOCH_MAX, NUMBER_MAX
 from svcmesh.catalog.replica.messages import (
     FROM_THE_START,
+    Ack,
     Buckets,
     CatalogMessage,
     Compare,
     Contested,
+    Detour,
     Envelope,
     ExternalPage,
     Page,
     Pages,
+    Relay,
     Same,
     Summaries,
     Summary,
@@ -184,6 +187,11 @@ messages: st.SearchStrategy[CatalogMessage] = st.one_of(
         numbers,
     ),
     st.builds(Contested, st.sampled_from(["name", "id"]), texts),
+    st.builds(
+        Relay, numbers, numbers, st.none() | st.integers(0, 21), st.tuples(any_page, any_page)
+    ),
+    st.builds(Ack, numbers, numbers, hashes),
+    st.builds(Detour, texts, st.tuples(any_page)),
 )
 envelopes = st.builds(Envelope, texts, node_ids, numbers, messages)
 

@@ -3,8 +3,10 @@
 from random import Random
 
 import pytest
+from msgspec.structs import replace
 
 from svcmesh.catalog.records import HealthStatus, Kind, NodeId
+from svcmesh.catalog.replica.broadcast import BroadcastMode
 from svcmesh.catalog.replica.changes import SendCatalog
 from svcmesh.catalog.replica.config import ReplicaConfig
 from svcmesh.catalog.replica.replica import Replica
@@ -112,10 +114,13 @@ def test_partitions_converge_separately_and_together_after_healing(seed: int) ->
 
 
 @pytest.mark.parametrize("seed", SEEDS)
-def test_receivers_forward_broadcasts_in_a_large_cluster(seed: int) -> None:
+def test_broadcasts_are_flooded_while_a_large_cluster_has_an_older_agent(seed: int) -> None:
     with scenario(seed):
         config = ReplicaConfig(broadcast_peers_max=4)
-        cluster = converged_cluster(seed, 14, config=config)
+        cluster = converged_cluster(seed, 13, config=config)
+        cluster.start("older", is_older=True)
+        converge(cluster, limit_s=8.0)
+        assert cluster.agents[0].replica.broadcast_mode is BroadcastMode.FLOOD
         messages = sum(agent.messages_sent for agent in cluster.agents)
         cluster.put(cluster.agents[0], service("web", 2))
         cluster.run(0.05)
@@ -123,6 +128,22 @@ def test_receivers_forward_broadcasts_in_a_large_cluster(seed: int) -> None:
         assert len(informed) >= 12
         # Each agent sends it at most once, to ln(14) + 3 peers, plus a few anti-entropy messages.
         assert sum(agent.messages_sent for agent in cluster.agents) - messages <= 14 * 6 + 20
+
+
+@pytest.mark.parametrize("meta_bytes", [10, 5000])
+def test_large_cluster_uses_the_tree_once_the_last_older_agent_is_gone(meta_bytes: int) -> None:
+    cluster = converged_cluster(1, 13, config=ReplicaConfig(broadcast_peers_max=4))
+    older = cluster.start("older", is_older=True)
+    converge(cluster, limit_s=8.0)
+    cluster.leave(older)
+    cluster.run(5.0)
+    assert cluster.agents[0].replica.broadcast_mode is BroadcastMode.TREE
+    messages = sum(agent.messages_sent for agent in cluster.running)
+    cluster.put(cluster.agents[0], replace(service("web", 2), meta={"a": "x" * meta_bytes}))
+    cluster.run(0.05)
+    assert all(agent.shown.services("n0") == {"web": 2} for agent in cluster.running)
+    # One packet and one acknowledgment for each hop, plus a few anti-entropy messages.
+    assert sum(agent.messages_sent for agent in cluster.running) - messages <= 2 * (12 + 3) + 6
 
 
 def test_members_without_a_catalog_receive_no_messages() -> None:

@@ -15,14 +15,17 @@ from svcmesh.catalog.replica.entries import Entry, Origin, RecordKey
 from svcmesh.catalog.replica.fields import NUMBER_MAX
 from svcmesh.catalog.replica.messages import (
     FROM_THE_START,
+    Ack,
     Buckets,
     CatalogMessage,
     Compare,
     Contested,
+    Detour,
     Envelope,
     ExternalPage,
     Page,
     Pages,
+    Relay,
     Same,
     Summaries,
     Summary,
@@ -104,6 +107,9 @@ messages: st.SearchStrategy[CatalogMessage] = st.one_of(
         numbers,
     ),
     st.builds(Contested, st.sampled_from(["name", "id"]), st.sampled_from([PEER, LOCAL, "n0"])),
+    st.builds(Relay, numbers, numbers, st.sampled_from([None, 0, 1, 21]), st.tuples(pages())),
+    st.builds(Ack, small, numbers, hashes),
+    st.builds(Detour, st.sampled_from(["n0", "other", "stranger"]), st.tuples(pages())),
 )
 
 

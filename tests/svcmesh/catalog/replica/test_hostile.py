@@ -18,7 +18,7 @@ from svcmesh.catalog.replica.changes import CatalogDropped, CatalogEffect, SendC
 from svcmesh.catalog.replica.codec import encode_envelope
 from svcmesh.catalog.replica.config import ReplicaConfig
 from svcmesh.catalog.replica.entries import Entry, Origin, RecordKey
-from svcmesh.catalog.replica.messages import Envelope, Page, Pages, Summaries, Summary
+from svcmesh.catalog.replica.messages import Envelope, Page, Pages, Relay, Summaries, Summary
 from svcmesh.catalog.replica.replica import Replica
 from svcmesh.simulate.network import Link
 from tests.svcmesh.catalog.replica.convergence_checker import assert_converged, converge
@@ -270,6 +270,15 @@ def test_broadcast_dropped_from_a_non_member_is_accepted_from_a_member(
         assert not victim.replica.records(PEER[1])
         victim.receive(encode_envelope(Envelope(*sender, WALL_START_MS, rumor)))
     assert victim.replica.records(PEER[1])
+
+
+def test_oversized_relay_is_neither_queued_nor_applied() -> None:
+    victim = Victim()
+    entries = [entry(f"x{n}", n + 1) for n in range(1000)]
+    relay = Relay(1, 0, 0, (page(Origin(PEER[1], 1), entries),))
+    effects = victim.receive(encode_envelope(Envelope(*PEER, WALL_START_MS, relay)))
+    assert drops(effects) == ["catalog-too-large"]
+    assert not victim.replica.records(PEER[1])
 
 
 def test_records_of_unknown_nodes_are_bounded_and_expire() -> None:

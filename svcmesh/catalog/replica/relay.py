@@ -1,0 +1,268 @@
+"""Broadcast along the tree (`tree.py`), so that each agent receives a change about once.
+
+A change first travels up to the root, and then down to every agent. On the way up, each agent
+limits how often it sends, so under load the changes of many origins share packets. On the way down,
+packets are forwarded immediately.
+
+Every hop is acknowledged. If a peer does not acknowledge in time, the sender bypasses it, by
+sending to the peer's parent or children itself. It also retransmits to a child, at first directly
+and then through another agent as well. A child whose acknowledgment shows that it has a different
+member list is bypassed too, so a member is reached if any of its nearest ancestors knows it.
+
+All of this is best effort, with bounded queues. Anti-entropy repairs whatever is still missing.
+"""
+
+from collections import deque
+from collections.abc import Callable, Sequence
+from heapq import heappop, heappush
+from itertools import count
+from math import inf
+from random import Random
+from typing import Final
+
+from msgspec import Struct, field
+from msgspec.structs import replace
+
+from svcmesh.catalog.replica.broadcast import ENVELOPE_BYTES, SendBudget
+from svcmesh.catalog.replica.config import ReplicaConfig
+from svcmesh.catalog.replica.messages import Ack, CatalogMessage, Detour, Page, Pages, Relay
+from svcmesh.catalog.replica.paging import size_bytes
+from svcmesh.catalog.replica.tree import BroadcastTree
+from svcmesh.lib.loop.bounded_dict import BoundedDict
+
+ATTEMPTS_MAX: Final = 4
+"""Transmissions to a child that does not acknowledge. The timeout doubles with each."""
+DIRECT_ATTEMPTS: Final = 2
+"""Later transmissions are also sent through a random peer."""
+BYPASSES_MAX: Final = 3
+"""Levels of descendants that one agent covers for. It limits the work of an isolated agent."""
+
+ACK_TIMEOUT_MAX_S: Final = 1.0
+ROUND_TRIP_WEIGHT: Final = 1 / 8
+"""The weight of a new sample in the smoothed round-trip time, as in RFC 6298."""
+
+PACKETS_PER_BATCH_MAX: Final = 128
+QUEUED_BYTES_MAX: Final = 4 * 1024 * 1024
+"""Limit on the changes that wait to travel up. Further changes are left to anti-entropy."""
+UNACKNOWLEDGED_MAX: Final = 1024
+"""Limit on the packets that wait for acknowledgments. Further packets are sent only once."""
+FORWARDED_MAX: Final = 512
+"""The number of forwarded packets that are remembered, so that duplicates are not forwarded."""
+
+
+class _Transfer(Struct):
+    """One packet that was sent to a parent or to a set of siblings."""
+
+    message: Relay
+    waiting: list[str]
+    """The recipients that have not acknowledged it."""
+    bypasses: int
+    """How many levels of descendants were bypassed to reach these recipients."""
+    sent_at: list[float] = field(default_factory=list)
+    """The time of each attempt."""
+
+
+class TreeRelay:
+    """One agent's part in the tree broadcast.
+
+    Messages go out through `send(peers, message)`. Pages that travel down are passed to
+    `deliver(pages, now)`, possibly more than once.
+    """
+
+    def __init__(
+        self,
+        config: ReplicaConfig,
+        *,
+        name: str,
+        peers: Callable[[], Sequence[str]],
+        send: Callable[[Sequence[str], CatalogMessage], None],
+        deliver: Callable[[Sequence[Page], float], None],
+        now: float,
+        rng: Random,
+    ) -> None:
+        self.tree = BroadcastTree().with_member(name)
+        """This agent and its peers. The caller replaces it when the member list changes."""
+        self.timeouts = 0
+        """The number of transmissions that were not acknowledged in time."""
+        self._config, self._name, self._rng = config, name, rng
+        self._peers, self._send, self._deliver = peers, send, deliver
+        self._queue: deque[Page] = deque()
+        self._queued_bytes = 0
+        self._flush_at = inf
+        self._budget = SendBudget.full(config.batch_rate_per_s, config.batch_burst, now=now)
+        self._numbers = count()
+        self._transfers: dict[int, _Transfer] = {}
+        self._deadlines: list[tuple[float, int]] = []
+        """A heap of (deadline, transfer number). The first is never that of a finished transfer."""
+        self._round_trip_s = 0.0
+        self._forwarded: BoundedDict[int, None] = BoundedDict(FORWARDED_MAX)
+
+    @property
+    def deadline_at(self) -> float:
+        """When `handle_timer` is due; infinity if nothing is queued or unacknowledged."""
+        return min(self._flush_at, self._deadlines[0][0]) if self._deadlines else self._flush_at
+
+    def submit(self, pages: Sequence[Page], *, now: float) -> None:
+        """Queue pages for the next batch toward the root. An idle agent sends it immediately."""
+        for page in pages:
+            if self._queued_bytes < QUEUED_BYTES_MAX:
+                self._queue.append(page)
+                self._queued_bytes += size_bytes(page)
+        self._schedule_flush(now)
+
+    def handle_timer(self, *, now: float) -> None:
+        """Send the next batch if it is due, and handle overdue acknowledgments."""
+        if now >= self._flush_at:
+            self._flush(now)
+        while self._deadlines and self._deadlines[0][0] <= now:
+            self._handle_timeout(self._transfers[heappop(self._deadlines)[1]], now)
+            self._drop_finished_deadlines()
+
+    def handle_relay(self, peer: str, message: Relay, *, now: float) -> None:
+        """Acknowledge a packet and pass it on, up or down the tree."""
+        depth = message.depth
+        checksum = 0 if depth is None else self.tree.subtree(self._name, depth).checksum
+        self._send((peer,), Ack(message.number, message.attempt, checksum))
+        if depth is None:
+            self.submit(message.pages, now=now)
+            return
+        # This agent is deeper than the sender thinks if the sender does not know these members.
+        if skipped := self.tree.ancestors(self._name)[depth:]:
+            self._send(skipped, Pages(message.pages, is_answer=False, pass_on=False))
+        self._accept(message.pages, depth, now)
+
+    def handle_ack(self, peer: str, ack: Ack, *, now: float) -> None:
+        """Stop waiting for `peer`, and bypass it if it knows different descendants."""
+        transfer = self._transfers.get(ack.number)
+        if transfer is None or peer not in transfer.waiting or ack.attempt >= len(transfer.sent_at):
+            return
+        sample_s = now - transfer.sent_at[ack.attempt]
+        self._round_trip_s += ROUND_TRIP_WEIGHT * (sample_s - self._round_trip_s)
+        transfer.waiting.remove(peer)
+        if not transfer.waiting:
+            del self._transfers[ack.number]
+            self._drop_finished_deadlines()
+        depth = transfer.message.depth
+        if depth is not None and ack.checksum != self.tree.subtree(peer, depth).checksum:
+            self._bypass_child(peer, transfer, now)
+
+    def handle_detour(self, detour: Detour) -> None:
+        """Send pages to a member that its parent cannot reach."""
+        if detour.to != self._name and detour.to in self.tree:
+            self._send((detour.to,), Pages(detour.pages, is_answer=False, pass_on=False))
+
+    # -- up ---------------------------------------------------------------------------------
+
+    def _schedule_flush(self, now: float) -> None:
+        if self._queue:
+            self._flush_at = min(self._flush_at, self._budget.free_at(now=now))
+
+    def _flush(self, now: float) -> None:
+        self._flush_at = inf
+        self._budget.spend(1, now=now)
+        parent = self.tree.parent(self._name)
+        for _ in range(PACKETS_PER_BATCH_MAX):
+            if not self._queue:
+                break
+            if parent is None:
+                self._accept(self._take_packet(), 0, now)
+            else:
+                self._start_transfer([parent], self._take_packet(), None, now)
+        self._schedule_flush(now)
+
+    def _take_packet(self) -> tuple[Page, ...]:
+        """Remove and return the queued pages that fit in one datagram, but at least one."""
+        room_bytes = self._config.datagram_bytes_max - ENVELOPE_BYTES
+        pages: list[Page] = []
+        while self._queue:
+            size = size_bytes(self._queue[0])
+            if pages and size > room_bytes:
+                break
+            pages.append(self._queue.popleft())
+            room_bytes -= size
+            self._queued_bytes -= size
+        return tuple(pages)
+
+    def _bypass_parent(self, parent: str, pages: tuple[Page, ...], now: float) -> None:
+        grandparent = self.tree.parent(parent)
+        if grandparent is not None:
+            self._start_transfer([grandparent], pages, None, now)
+            return
+        # Act as the root. The real one may only have lost a packet, so it gets a copy too.
+        if parent in self.tree:
+            self._start_transfer([parent], pages, 0, now)
+        self._forward(parent, 0, pages, now, bypasses=0)
+
+    # -- down -------------------------------------------------------------------------------
+
+    def _accept(self, pages: tuple[Page, ...], depth: int, now: float) -> None:
+        self._forward(self._name, depth, pages, now, bypasses=0)
+        self._deliver(pages, now)
+
+    def _forward(
+        self, member: str, depth: int, pages: tuple[Page, ...], now: float, *, bypasses: int
+    ) -> None:
+        """Send pages to the children of `member`, unless this agent has already done so."""
+        children = list(self.tree.subtree(member, depth).children)
+        if not children:
+            return
+        key = hash((member, depth, *[(p.is_external, p.origin, p.after, p.through) for p in pages]))
+        if key in self._forwarded:
+            return
+        self._forwarded[key] = None
+        if self._name in children:
+            children.remove(self._name)
+            self._accept(pages, depth + 1, now)
+        self._start_transfer(children, pages, depth + 1, now, bypasses=bypasses)
+
+    def _bypass_child(self, child: str, transfer: _Transfer, now: float) -> None:
+        message = transfer.message
+        assert message.depth is not None
+        if transfer.bypasses < BYPASSES_MAX:
+            self._forward(child, message.depth, message.pages, now, bypasses=transfer.bypasses + 1)
+
+    # -- transmission -----------------------------------------------------------------------
+
+    def _start_transfer(
+        self,
+        peers: list[str],
+        pages: tuple[Page, ...],
+        depth: int | None,
+        now: float,
+        *,
+        bypasses: int = 0,
+    ) -> None:
+        message = Relay(next(self._numbers), 0, depth, pages)
+        if len(self._transfers) >= UNACKNOWLEDGED_MAX:
+            self._send(peers, message)
+        elif peers:
+            transfer = self._transfers[message.number] = _Transfer(message, peers, bypasses)
+            self._transmit(transfer, now)
+
+    def _transmit(self, transfer: _Transfer, now: float) -> None:
+        attempt = len(transfer.sent_at)
+        transfer.sent_at.append(now)
+        self._send(transfer.waiting, replace(transfer.message, attempt=attempt))
+        timeout_s = min(self._config.ack_timeout_s + 2 * self._round_trip_s, ACK_TIMEOUT_MAX_S)
+        heappush(self._deadlines, (now + timeout_s * 2**attempt, transfer.message.number))
+
+    def _handle_timeout(self, transfer: _Transfer, now: float) -> None:
+        message, attempts = transfer.message, len(transfer.sent_at)
+        self.timeouts += len(transfer.waiting)
+        if message.depth is None:
+            del self._transfers[message.number]
+            self._bypass_parent(transfer.waiting[0], message.pages, now)
+            return
+        for child in transfer.waiting:
+            self._bypass_child(child, transfer, now)
+        transfer.waiting = [child for child in transfer.waiting if child in self.tree]
+        if not transfer.waiting or attempts == ATTEMPTS_MAX:
+            del self._transfers[message.number]
+            return
+        self._transmit(transfer, now)
+        for child in transfer.waiting if attempts >= DIRECT_ATTEMPTS else ():
+            self._send((self._rng.choice(self._peers()),), Detour(child, message.pages))
+
+    def _drop_finished_deadlines(self) -> None:
+        while self._deadlines and self._deadlines[0][1] not in self._transfers:
+            heappop(self._deadlines)

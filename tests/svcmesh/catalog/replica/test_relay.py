@@ -1,0 +1,232 @@
+"""The tree broadcast on its own, without anti-entropy to hide what it misses."""
+
+from collections import Counter
+from functools import cache, reduce
+from math import inf
+from random import Random
+
+import pytest
+
+from svcmesh.catalog.records import NodeId
+from svcmesh.catalog.replica import relay
+from svcmesh.catalog.replica.config import ReplicaConfig
+from svcmesh.catalog.replica.entries import Origin
+from svcmesh.catalog.replica.messages import Ack, Detour, Page, Pages, Relay
+from svcmesh.catalog.replica.relay import TreeRelay
+from svcmesh.catalog.replica.tree import BroadcastTree
+from svcmesh.simulate.clock import VirtualClock
+
+NAMES = [f"n{n}" for n in range(150)]
+LATENCY_S = 0.001
+
+
+@cache
+def full_tree():
+    return reduce(BroadcastTree.with_member, NAMES, BroadcastTree())
+
+
+def ancestors(name):
+    """Return the ancestors, starting with the parent."""
+    return full_tree().ancestors(name)[::-1]
+
+
+LEAF = max(NAMES, key=lambda name: len(ancestors(name)))
+ROOT = ancestors(LEAF)[-1]
+OUTSIDER = next(name for name in NAMES if ancestors(name) == [ROOT] and name not in ancestors(LEAF))
+"""A child of the root that is not above `LEAF`."""
+
+
+class Pool:
+    """Relays on a network that drops the packets for which `drops(sender, receiver)` is true."""
+
+    def __init__(self, drops=lambda _sender, _receiver: False, latency_s=LATENCY_S):
+        self.clock, self.drops, self.latency_s = VirtualClock(), drops, latency_s
+        self.arrived_at = {name: {} for name in NAMES}
+        self.copies, self.sent = Counter(), Counter()
+        self.relays = {name: self._relay(name) for name in NAMES}
+        self._changes = 0
+
+    def _relay(self, name):
+        one = TreeRelay(
+            ReplicaConfig(),
+            name=name,
+            peers=lambda: [peer for peer in NAMES if peer != name],
+            send=lambda peers, message: self._send(name, peers, message),
+            deliver=lambda pages, _now: self._deliver(name, pages),
+            now=0.0,
+            rng=Random(name),
+        )
+        one.tree = full_tree()
+        return one
+
+    def publish(self, name):
+        self._changes += 1
+        number = self._changes
+        page = Page(False, Origin(NodeId(name), 1), 0, 0, number - 1, number, False, ())
+        self.relays[name].submit([page], now=self.clock.now)
+        self._arm(name)
+        return number
+
+    def missing(self, number):
+        return {name for name in NAMES if number not in self.arrived_at[name]}
+
+    def _deliver(self, name, pages):
+        for page in pages:
+            self.copies[name] += 1
+            self.arrived_at[name].setdefault(page.through, self.clock.now)
+
+    def _send(self, sender, peers, message):
+        for peer in peers:
+            assert peer != sender
+            self.sent[sender] += 1
+            if not self.drops(sender, peer):
+                self.clock.post(self.latency_s, self._receive, sender, peer, message)
+
+    def _receive(self, sender, name, message):
+        one, now = self.relays[name], self.clock.now
+        if sender not in one.tree:
+            return
+        match message:
+            case Relay():
+                one.handle_relay(sender, message, now=now)
+            case Ack():
+                one.handle_ack(sender, message, now=now)
+            case Detour():
+                one.handle_detour(message)
+            case Pages():
+                self._deliver(name, message.pages)
+        self._arm(name)
+
+    def _arm(self, name):
+        if (at := self.relays[name].deadline_at) < inf:
+            self.clock.post_at(max(at, self.clock.now), self._wake, name)
+
+    def _wake(self, name):
+        if self.relays[name].deadline_at <= self.clock.now:
+            self.relays[name].handle_timer(now=self.clock.now)
+            self._arm(name)
+
+
+@pytest.mark.parametrize("origin", [LEAF, ROOT])
+def test_idle_pool_delivers_a_change_once_and_without_delay(origin):
+    pool = Pool()
+    number = pool.publish(origin)
+    pool.clock.run_for(2 * len(ancestors(LEAF)) * LATENCY_S + 1e-6)
+    assert not pool.missing(number)
+    pool.clock.run_for(10)
+    assert set(pool.copies.values()) == {1}
+    assert all(one.deadline_at == inf and not one.timeouts for one in pool.relays.values())
+
+
+def test_changes_of_many_origins_share_packets():
+    pool, rng = Pool(), Random(1)
+    for _ in range(100):
+        pool.publish(rng.choice(NAMES))
+        pool.clock.run_for(0.01)
+    pool.clock.run_for(0.5)
+    assert set(pool.copies.values()) == {100}
+    # A leaf sends one acknowledgment for each packet.
+    assert pool.sent[LEAF] <= 20
+
+
+@pytest.mark.parametrize("origin", [LEAF, OUTSIDER])
+@pytest.mark.parametrize("crashed", [[ROOT], ancestors(LEAF)[:1], ancestors(LEAF)[-3:]])
+def test_crashed_ancestors_are_bypassed(origin, crashed):
+    pool = Pool(lambda _, receiver: receiver in crashed)
+    number = pool.publish(origin)
+    pool.clock.run_for(0.11 * 2 * len(crashed))
+    assert pool.missing(number) == set(crashed)
+    pool.clock.run_for(10)
+    assert all(one.deadline_at == inf for one in pool.relays.values())
+
+
+def test_root_that_fails_during_the_wait_is_bypassed():
+    pool = Pool(lambda _, receiver: receiver == ROOT)
+    number = pool.publish(OUTSIDER)
+    pool.clock.run_for(0.05)
+    pool.relays[OUTSIDER].tree = full_tree().without_member(ROOT)
+    pool.clock.run_for(0.1)
+    assert pool.missing(number) == {ROOT}
+
+
+@pytest.mark.parametrize("seed", range(5))
+def test_lost_packets_are_retransmitted(seed):
+    rng = Random(seed)
+    pool = Pool(lambda *_: rng.random() < 0.1)
+    number = pool.publish(rng.choice(NAMES))
+    pool.clock.run_for(2)
+    assert not pool.missing(number)
+    assert pool.copies.total() < 2 * len(NAMES)
+
+
+def test_member_that_its_parent_cannot_reach_gets_a_detour():
+    pool = Pool(lambda sender, receiver: receiver == LEAF and sender in ancestors(LEAF))
+    number = pool.publish(OUTSIDER)
+    pool.clock.run_for(1)
+    assert not pool.missing(number)
+
+
+def test_member_that_its_parent_does_not_know_is_reached_by_another_ancestor():
+    pool = Pool()
+    for name in ancestors(LEAF)[:2]:
+        pool.relays[name].tree = full_tree().without_member(LEAF)
+    number = pool.publish(OUTSIDER)
+    pool.clock.run_for(0.05)
+    assert not pool.missing(number)
+
+
+def test_member_that_the_root_does_not_know_is_reached_by_its_child():
+    pool = Pool()
+    pool.relays[ROOT].tree = full_tree().without_member(ancestors(LEAF)[-2])
+    number = pool.publish(OUTSIDER)
+    pool.clock.run_for(0.05)
+    assert not pool.missing(number)
+
+
+def test_member_lists_that_lack_5_percent_miss_fewer_than_1_percent():
+    missing = 0
+    for seed in range(5):
+        pool, rng = Pool(), Random(seed)
+        for name, one in pool.relays.items():
+            unknown = [other for other in rng.sample(NAMES, len(NAMES) // 20) if other != name]
+            one.tree = reduce(BroadcastTree.without_member, unknown, one.tree)
+        number = pool.publish(rng.choice(NAMES))
+        pool.clock.run_for(2)
+        missing += len(pool.missing(number))
+    assert missing < 0.01 * 5 * len(NAMES)
+
+
+def test_timeout_adapts_to_a_slow_network():
+    pool = Pool(latency_s=0.1)
+    for _ in range(8):
+        pool.copies.clear()
+        pool.publish(LEAF)
+        pool.clock.run_for(5)
+    assert set(pool.copies.values()) == {1}
+
+
+def test_isolated_agent_gives_up():
+    pool = Pool(lambda sender, _: sender == LEAF)
+    pool.publish(LEAF)
+    pool.clock.run_for(10)
+    assert pool.relays[LEAF].deadline_at == inf
+    assert pool.sent[LEAF] < 10 * len(NAMES)
+
+
+def test_queue_is_bounded(monkeypatch):
+    monkeypatch.setattr(relay, "QUEUED_BYTES_MAX", 640)
+    pool = Pool()
+    for _ in range(50):
+        pool.publish(LEAF)
+    pool.clock.run_for(1)
+    assert pool.copies[ROOT] == 10
+
+
+def test_packets_beyond_the_limit_are_sent_without_waiting(monkeypatch):
+    monkeypatch.setattr(relay, "UNACKNOWLEDGED_MAX", 0)
+    pool = Pool()
+    number = pool.publish(LEAF)
+    pool.clock.run_for(0.0001)
+    assert pool.relays[LEAF].deadline_at == inf
+    pool.clock.run_for(1)
+    assert not pool.missing(number)
