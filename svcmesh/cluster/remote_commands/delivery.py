@@ -23,9 +23,15 @@ from svcmesh.cluster.remote_commands.command import (
     RemoteCommandError,
 )
 from svcmesh.cluster.remote_commands.executor import CommandExecutor, resolved_token
-from svcmesh.errors import SvcmeshError
 from svcmesh.lib.loop.callbacks import resolve_future
-from svcmesh.net.rpc import Body, RpcError, RpcPool, RpcTimeoutError
+from svcmesh.net.rpc import (
+    Body,
+    RpcClosedError,
+    RpcError,
+    RpcPool,
+    RpcRefusedError,
+    RpcTimeoutError,
+)
 from svcmesh.net.rpc.bodies import read_call_untrusted
 from svcmesh.net.rpc.token_context import TOKEN
 
@@ -118,7 +124,7 @@ class Delivery:
     async def _forward(
         self, servers: Sequence[KnownServer], command: RemoteCommand, *, passed: int
     ) -> None:
-        """Send the command to each server in order, until one reaches the target agent."""
+        """Send the command to each server in order, until one may have delivered it."""
         for server in servers:
             try:
                 body = [msgspec.to_builtins(command), passed]
@@ -127,10 +133,10 @@ class Delivery:
             except RpcError as error:
                 if error.code not in (UNREACHED, "unknown-method"):
                     raise RemoteCommandError(error.code, error.text) from error
-            except RpcTimeoutError as error:
+            except (RpcClosedError, RpcTimeoutError) as error:
                 raise _unconfirmed(command) from error
-            except SvcmeshError:
-                continue  # Another server may reach the target.
+            except RpcRefusedError:
+                continue  # The command was not sent, and another server may reach the target.
         why = (
             "it is partitioned, runs an older version, or has no token with node:write"
             if servers or self._is_server

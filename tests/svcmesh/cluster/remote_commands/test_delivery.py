@@ -14,6 +14,8 @@ from svcmesh.acl.resolver import ResolvedToken
 from svcmesh.cluster.remote_commands import delivery
 from svcmesh.cluster.remote_commands.command import (
     DENIED,
+    SEND,
+    UNCONFIRMED,
     UNKNOWN_SERVICE,
     UNREACHED,
     Action,
@@ -24,6 +26,7 @@ from svcmesh.cluster.remote_commands.delivery import Delivery
 from svcmesh.cluster.remote_commands.executor import CommandExecutor
 from svcmesh.cluster.remote_commands.poller import CommandPoller
 from svcmesh.errors import UnknownServiceError
+from svcmesh.net.rpc import RpcClosedError, RpcRefusedError
 from svcmesh.net.rpc.token_context import TOKEN
 from tests.patience import until
 
@@ -74,6 +77,9 @@ class Cluster:
     def __init__(self) -> None:
         self.carried: list[Any] = []
         """The bodies of all RPCs."""
+        self.refusing: set[str] = set()
+        self.closing: set[str] = set()
+        """The servers whose connection closes after they have handled a command."""
         names = ("s1", "s2")
         servers = [SimpleNamespace(name=name, address=(name, 1)) for name in names]
         resolver: Any = FakeResolver()
@@ -89,9 +95,14 @@ class Cluster:
             )
 
     async def call(self, to: tuple[str, int], method: str, body: Any, *, timeout_s: float) -> Any:
+        if to[0] in self.refusing:
+            raise RpcRefusedError("nothing listens there")
         carried = msgpack.unpackb(msgpack.packb(body))
         self.carried.append(carried)
-        return await self.agents[to[0]].methods[method].handler(carried, timeout_s)
+        response = await self.agents[to[0]].methods[method].handler(carried, timeout_s)
+        if method == SEND and to[0] in self.closing:
+            raise RpcClosedError("connection closed before the response")
+        return response
 
     async def wait_at(self, server: str, name: str) -> asyncio.Task[None]:
         """Start a client's command poller, and wait until it is polling `server`."""
@@ -138,6 +149,27 @@ def test_server_executes_commands_addressed_to_itself() -> None:
         with pytest.raises(RemoteCommandError) as caught:
             await cluster.agents["c1"].send(RemoteCommand("s2", Action.DEREGISTER, "web-1"))
         assert caught.value.code in (UNKNOWN_SERVICE, DENIED)
+
+    play(story)
+
+
+@pytest.mark.parametrize("asked", ["c1", "s2"])
+def test_command_is_not_resent_after_its_connection_closes(asked: str) -> None:
+    async def story(cluster: Cluster) -> None:
+        cluster.closing.add("s1")
+        with pytest.raises(RemoteCommandError) as caught:
+            await cluster.agents[asked].send(RemoteCommand("s1", Action.END_MAINTENANCE, "web-1"))
+        assert caught.value.code == UNCONFIRMED
+        assert len(cluster.local["s1"].done) == 1
+
+    play(story)
+
+
+def test_command_goes_to_the_next_server_if_it_was_not_sent() -> None:
+    async def story(cluster: Cluster) -> None:
+        cluster.refusing.add("s1")
+        await cluster.agents["c1"].send(RemoteCommand("s2", Action.END_MAINTENANCE, "web-1"))
+        assert len(cluster.local["s2"].done) == 1
 
     play(story)
 
