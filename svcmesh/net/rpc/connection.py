@@ -147,6 +147,8 @@ class Connection(asyncio.Protocol):
         self._incoming = FrameBuffer(bytes_in_max)
         # The dialer does not limit the containers in responses, which can be large.
         self._containers_max = None if is_dialer else limits.call_containers_max
+        self.received_bytes = 0
+        """The total received from the peer. Read-only outside this class."""
         self._unwritten: list[bytes] = []
         self._unwritten_bytes = self._written_bytes = 0
         self._waiting = PendingCalls(
@@ -507,6 +509,7 @@ class Connection(asyncio.Protocol):
 
     def data_received(self, data: bytes) -> None:
         """Buffer received bytes and handle every complete frame."""
+        self.received_bytes += len(data)
         if self._incoming.unfinished:
             self._cancel_timeout("frame-unfinished")
         try:

@@ -15,6 +15,7 @@ from svcmesh.net.rpc.frames import Body
 from svcmesh.net.rpc.security import ENROLLMENT, ConnectionRejection, OutgoingTlsPolicy, dns_names
 from svcmesh.net.rpc.sockets import keep_alive
 from svcmesh.net.rpc.throttled_log import ThrottledLog
+from svcmesh.net.rpc.watchdog import Watchdog
 
 DIAL_TIMEOUT_S: Final = 1.0
 REDIAL_S: Final = 0.25
@@ -41,6 +42,7 @@ class RpcPool:
         self, *, limits: RpcLimits | None = None, policy: OutgoingTlsPolicy | None = None
     ) -> None:
         self.counters: Counter[str] = Counter()
+        self.watchdog = Watchdog(self)
         self._limits = limits
         self._policy = policy or OutgoingTlsPolicy()
         self._warnings = ThrottledLog(asyncio.get_running_loop().time)
@@ -141,6 +143,14 @@ class RpcPool:
         connection = self._open.get(self._peer(to, ""))
         return connection is not None and connection.is_unacknowledged
 
+    def received_bytes(self, to: Address) -> int:
+        """Return the bytes received on the current connection to a server in this datacenter.
+
+        Return 0 if there is no connection.
+        """
+        connection = self._open.get(self._peer(to, ""))
+        return 0 if connection is None else connection.received_bytes
+
     def drop(self, to: Address) -> None:
         """Abort all connections to an address. Their pending calls fail."""
         for connection in [
@@ -173,6 +183,7 @@ class RpcPool:
 
     async def close(self) -> None:
         """Cancel dials in progress and close all connections."""
+        await self.watchdog.close()
         for task in self._dialing.values():
             task.cancel()
         for connection in list(self._connections):

@@ -1,0 +1,156 @@
+"""Detects servers that have stopped responding although their host still accepts connections.
+
+Gossip takes several seconds to declare such a server failed. The watchdog takes about half a
+second, and sends nothing unless a call is waiting or a caller asks about an unresponsive server.
+
+| state | trigger | next state |
+| --- | --- | --- |
+| responsive | a watched call waits, and no data arrives for `CHECK_S` | pinged |
+| pinged | no data arrives for another `CHECK_S` | unresponsive |
+| pinged, unresponsive | the server responds | responsive |
+
+A slow call does not make a server unresponsive, because the server still responds to the ping. A
+server whose event loop stalls cannot be told from a hung one, so callers must use the result only
+to prefer other servers, never as the sole reason to fail a request.
+"""
+
+import asyncio
+from collections.abc import Awaitable, Callable, Iterator, Sequence
+from contextlib import suppress
+from functools import partial
+from typing import TYPE_CHECKING, Final, TypeVar
+
+from svcmesh.errors import SvcmeshError
+from svcmesh.lib.golang.formats import join_host_port
+from svcmesh.lib.loop.tasks import SharedTasks, cancel_and_wait
+from svcmesh.net.rpc.errors import RpcError, RpcTimeoutError
+from svcmesh.net.rpc.token_context import TOKEN
+
+if TYPE_CHECKING:
+    from svcmesh.net.rpc.pool import Address, RpcPool
+
+T = TypeVar("T")
+
+CHECK_S: Final = 0.2
+PING: Final = "rpc.ping"
+"""No agent implements this method. Every release responds immediately with `unknown-method`."""
+PING_TIMEOUT_S: Final = 2.0
+
+OnSilence = Callable[[float], None]
+"""Called every `CHECK_S` while a server is unresponsive, with the seconds of silence so far."""
+
+
+class Watchdog:
+    """Tracks which servers in the local datacenter are unresponsive."""
+
+    def __init__(self, pool: "RpcPool") -> None:
+        self._pool = pool
+        self._loop = asyncio.get_running_loop()
+        self._watches: dict[Address, dict[object, OnSilence | None]] = {}
+        """The watched calls to each server that has a timer in `_timers`."""
+        self._timers: dict[Address, asyncio.TimerHandle] = {}
+        self._pings: SharedTasks[Address, None] = SharedTasks()
+        self._unresponsive: set[Address] = set()
+
+    def is_unresponsive(self, server: "Address") -> bool:
+        """Return whether a server is unresponsive. If so, ping it to find out if it is back."""
+        if server not in self._unresponsive:
+            return False
+        self._start_ping(server)
+        return True
+
+    def attempts(self, servers: Sequence["Address"]) -> Iterator[tuple["Address", bool]]:
+        """Yield the servers to try for a request, each with whether it is a last resort.
+
+        The responsive servers come first, in the given order. The last resorts are the servers that
+        were unresponsive at their turn or became so during it. They may only be slow, so do not
+        use `wait_if_responsive` for them. A sole server is always a last resort.
+        """
+        last_resorts = []
+        for server in servers:
+            if len(servers) > 1 and not self.is_unresponsive(server):
+                yield server, False
+                if server not in self._unresponsive:
+                    continue
+            last_resorts.append(server)
+        for server in last_resorts:
+            yield server, True
+
+    def watch(self, server: "Address", on_silence: OnSilence | None = None) -> Callable[[], object]:
+        """Record that a call expects a prompt response. Return a function that ends the watch."""
+        watches = self._watches.get(server)
+        if watches is None:
+            watches = self._watches[server] = {}
+            self._schedule_check(server, silent_checks=0)
+        key = object()
+        watches[key] = on_silence
+        return partial(watches.pop, key)
+
+    async def wait(
+        self, server: "Address", call: Awaitable[T], on_silence: OnSilence | None = None
+    ) -> T:
+        """Await a call to `server`, and watch the server in the meantime."""
+        end_watch = self.watch(server, on_silence)
+        try:
+            return await call
+        finally:
+            end_watch()
+
+    async def wait_if_responsive(self, server: "Address", call: Awaitable[T]) -> T:
+        """Like `wait`, but cancel the call if the server becomes unresponsive.
+
+        Raises:
+            RpcTimeoutError: The server is unresponsive. The call may still be executed.
+        """
+
+        def give_up(_: float) -> None:
+            if not timeout.expired():
+                timeout.reschedule(0.0)
+
+        try:
+            async with asyncio.timeout(None) as timeout:
+                return await self.wait(server, call, give_up)
+        except TimeoutError as error:
+            raise RpcTimeoutError(f"{join_host_port(*server)} is not responding") from error
+
+    async def close(self) -> None:
+        """Cancel the timers and pings."""
+        for timer in self._timers.values():
+            timer.cancel()
+        await cancel_and_wait(self._pings.values())
+
+    def _schedule_check(self, server: "Address", *, silent_checks: int) -> None:
+        self._timers[server] = self._loop.call_later(
+            CHECK_S, self._check, server, self._pool.received_bytes(server), silent_checks
+        )
+
+    def _check(self, server: "Address", bytes_before: int, silent_checks: int) -> None:
+        watches = self._watches[server]
+        if not watches:
+            del self._watches[server], self._timers[server]
+            return
+        # Any data counts, because the response to a ping may be queued behind a large response.
+        if self._pool.received_bytes(server) != bytes_before:
+            self._schedule_check(server, silent_checks=0)
+            return
+        # Count checks instead of time, so that a stall of this agent is not blamed on the server.
+        self._schedule_check(server, silent_checks=silent_checks + 1)
+        self._start_ping(server)
+        if silent_checks:
+            self._unresponsive.add(server)
+            for on_silence in filter(None, list(watches.values())):
+                on_silence((silent_checks + 1) * CHECK_S)
+
+    def _start_ping(self, server: "Address") -> None:
+        self._pings.get_or_start(server, partial(self._ping, server))
+
+    async def _ping(self, server: "Address") -> None:
+        TOKEN.set(None)
+        try:
+            with suppress(RpcError):
+                await self._pool.call(server, PING, None, timeout_s=PING_TIMEOUT_S)
+        except SvcmeshError:
+            # Delay the next ping, because a refused connection fails immediately.
+            await asyncio.sleep(CHECK_S)
+        else:
+            self._unresponsive.discard(server)
