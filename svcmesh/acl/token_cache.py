@@ -181,9 +181,12 @@ class TokenCache:
     async def _query(self, key: _Key, write_count: int) -> ResolvedToken | None:
         if not self._servers():
             await self._joined()
-        for server in self._servers()[:SERVERS_TRIED_MAX]:
+        watchdog = self._calls.watchdog
+        for server, is_last_resort in watchdog.attempts(self._servers()[:SERVERS_TRIED_MAX]):
+            wait = watchdog.wait if is_last_resort else watchdog.wait_if_responsive
             try:
-                return self._store_untrusted(key, await self._call(server, key), write_count)
+                answer = await wait(server, self._call(server, key))
+                return self._store_untrusted(key, answer, write_count)
             except SvcmeshError:
                 # This server is unreachable or cannot resolve tokens now. Try the next.
                 continue

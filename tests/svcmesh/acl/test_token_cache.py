@@ -1,5 +1,6 @@
 """Caching and expiry of tokens resolved by servers."""
 
+import asyncio
 from typing import Any
 
 import pytest
@@ -11,15 +12,18 @@ from svcmesh.acl.resolver import AclUnavailableError
 from svcmesh.acl.rules import parse_policy
 from svcmesh.acl.token_cache import TokenCache, pack_rules, unpack_rules_untrusted
 from svcmesh.errors import SvcmeshError
+from tests import virtual
+from tests.svcmesh.net.rpc.simulated_pool import SimulatedPool
 
 
-class Servers:
+class Servers(SimulatedPool):
     """Fake servers that return `answer`, or are unreachable if it is None."""
 
     def __init__(self, answer: object) -> None:
+        super().__init__(self._respond)
         self.answer = answer
 
-    async def call(self, *_: object, **__: object) -> Any:
+    async def _respond(self, *_: object) -> Any:
         if self.answer is None:
             raise SvcmeshError
         return self.answer
@@ -61,6 +65,26 @@ async def test_lookup_waits_for_a_new_agent_to_find_servers() -> None:
     token = await subject.find("secret")
     assert token is not None
     assert token.accessor == "a"
+
+
+@pytest.mark.parametrize(("other", "first_lookup_s"), [("alive", 0.4), ("down", 1.5)])
+def test_lookup_skips_a_stalled_server_unless_no_other_responds(
+    other: str, first_lookup_s: float
+) -> None:
+    async def main() -> None:
+        loop, servers = asyncio.get_running_loop(), Servers(["a", pack_rules(()), 0])
+        servers.hung.add("stalled")
+        servers.refusing.add("down")
+        loop.call_later(1.5, servers.hung.clear)
+        alive = [("stalled", 1), (other, 1)]
+        subject = TokenCache(
+            servers, lambda: alive, default=AccessLevel.DENY, joined=already_joined
+        )
+        assert await subject.find("first") is not None
+        assert await subject.find("second") is not None
+        assert loop.time() == pytest.approx(first_lookup_s, abs=0.05)
+
+    virtual.run(main())
 
 
 def test_rules_support_names_that_are_not_utf_8() -> None:

@@ -25,13 +25,14 @@ from svcmesh.acl.token_sync import TokenUpdate, hash_of, is_random
 from svcmesh.config import load_config
 from svcmesh.lib.disk.data_dir import DataDir
 from svcmesh.lib.disk.group_commit import GroupCommitter
-from svcmesh.net.rpc import RpcError
+from svcmesh.net.rpc import RpcError, RpcPool
 from svcmesh.net.rpc.token_context import TOKEN
 from svcmesh.store.forwarding.token_sync_endpoint import TokenSyncEndpoint
 from svcmesh.store.state import AclComponent, CommandKind, StoreState, encode_command
 from tests import virtual
 from tests.patience import until
 from tests.svcmesh.lib.disk.faults import FullDisk
+from tests.svcmesh.net.rpc.simulated_pool import SimulatedPool
 
 SECRET = "7f3c9a52-1b0e-4d68-a4f7-c2e95b8d1036"
 OTHER = "0b9d4e71-63fa-4c25-8e1b-5a7cf2d3e964"
@@ -85,6 +86,7 @@ def new_replica(
     servers: Sequence[tuple[str, int]] = (),
     tokens: AgentTokenStore | None = None,
 ) -> TokenReplica:
+    calls = calls or RpcPool()
     cache = TokenCache(
         calls, lambda: servers, default=AccessLevel.DENY, joined=partial(asyncio.sleep, 0)
     )
@@ -489,11 +491,11 @@ def test_cleared_replica_is_deleted_from_disk_after_a_full_disk_recovers() -> No
 async def test_replica_is_bypassed_until_it_has_a_write_made_through_this_agent() -> None:
     server, lookups = Server(), list[object]()
 
-    async def call(_: object, method: str, body: object, **__: object) -> object:
+    async def call(_: object, method: str, body: object) -> object:
         lookups.append(body)
         return None
 
-    calls: Any = SimpleNamespace(call=call)
+    calls: Any = SimulatedPool(call)
     cache = TokenCache(
         calls, lambda: [("s1", 1)], default=AccessLevel.DENY, joined=partial(asyncio.sleep, 0)
     )
