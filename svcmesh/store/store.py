@@ -303,8 +303,9 @@ class ConsistentStore:
         """
         if self.server is not None and self.server.consensus.is_active:
             return self.leader_id
-        for server in self._servers.alive():
-            answer = await fetch_status(self._calls, server.address)
+        watchdog = self._calls.watchdog
+        for address in sorted(self._servers.addresses(), key=watchdog.is_unresponsive):
+            answer = await watchdog.wait(address, fetch_status(self._calls, address))
             if isinstance(answer, ServerStatus) and answer.leader:
                 return ServerId(answer.leader)
         return None

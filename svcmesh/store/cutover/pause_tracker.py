@@ -60,7 +60,7 @@ class PauseTracker:
         if server is not None and server.consensus.is_leader:
             return await self._respond(server, agent, known, is_held=is_held)
         response = await self._forwarder.call(
-            METHOD, agent, known.pack(), is_held, hops=hops, timeout_s=TIMEOUT_S
+            METHOD, agent, known.pack(), is_held, hops=hops, timeout_s=TIMEOUT_S, is_blocking=True
         )
         try:
             return CutoverState.unpack(str(response))

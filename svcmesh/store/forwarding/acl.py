@@ -90,5 +90,6 @@ class AclStore:
             hops=hops,
             timeout_s=TIMEOUT_S + waits_s,
             is_write=is_write,
+            is_blocking=waits_s > 0,
         )
         return await self._leader_wait.retry(call)

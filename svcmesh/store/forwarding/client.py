@@ -297,6 +297,7 @@ class StoreClient:
             [name, list(arguments), mode.value, index, wait_s, hops + 1],
             hops=hops,
             timeout_s=READ_TIMEOUT_S + wait_s,
+            is_blocking=index > 0 and wait_s > 0,
         )
         match packed:
             case [int() as at, value, bool() as has_leader, int() as contact_ms]:

@@ -1,10 +1,13 @@
 """Forwards RPCs: from a server to the leader, and from a client agent to any server.
 
-A write that may have been applied is never retried.
+A write that may have been applied is never retried, so writes are kept away from servers that may
+be hung: a client agent sends them directly to the leader (`leader_tracker.py`), and a follower
+holds them while its leader is silent. A read moves to another server if its server stops responding
+(`net/rpc/watchdog.py`).
 """
 
 import asyncio
-from collections.abc import Callable, Sequence
+from collections.abc import Awaitable, Callable, Sequence
 from random import Random
 from typing import TYPE_CHECKING, Any, Final
 
@@ -22,6 +25,8 @@ from svcmesh.net.rpc import (
     RpcTimeoutError,
 )
 from svcmesh.store.forwarding.batches import NO_LEADER, UNKNOWN, malformed_response_error
+from svcmesh.store.forwarding.leader_tracker import LeaderTracker
+from svcmesh.store.forwarding.leader_wait import RETRY_S
 from svcmesh.store.forwarding.rate import CallRate
 from svcmesh.store.results import NoLeaderError, RateLimitedError, StoreError
 from svcmesh.store.state import CommandKind
@@ -40,6 +45,13 @@ REFRESH_S: Final = 0.25
 """Minimum interval between refreshes of the server list, which scan all gossip members."""
 HOPS_MAX: Final = 2
 """From a client agent to a server, and from there to the leader."""
+HOLD_FROM_MS: Final = 300
+HOLD_UNTIL_MS: Final = 2000
+"""A follower holds requests while its last contact with the leader is between these two ages.
+
+The leader has then missed several heartbeats, and an election is likely. A server that still has a
+leader after that is not a voter, and may receive no heartbeats at all.
+"""
 
 REFUSED: Final = "refused"
 
@@ -52,8 +64,8 @@ RENEW: Final = "session.renew"
 class Forwarder:
     """Chooses a server for each store RPC and calls it.
 
-    A server that participates in Raft calls its leader. Any other agent tries the live servers in
-    random order.
+    A server that participates in Raft calls its leader. Any other agent sends writes to the leader
+    if it can, and otherwise tries the live servers in random order, the unresponsive ones last.
     """
 
     def __init__(
@@ -83,17 +95,25 @@ class Forwarder:
         """Calls to servers: all, those that `rate` rejected, and those that failed."""
         self._pool, self._servers, self._consensus, self._rng = pool, servers, consensus, rng
         self._loop = asyncio.get_running_loop()
+        self._watchdog = pool.watchdog
+        self._tracker = LeaderTracker(pool, self._shuffled_servers)
         self._known: Sequence[KnownServer] = ()
         self._others: Sequence[KnownServer] = ()
         """The live servers other than this agent."""
-        self._unresponsive: set[Address] = set()
-        """The addresses of those servers that appear to be unreachable."""
+        self._unacknowledged: set[Address] = set()
+        """The addresses of those servers whose hosts have stopped acknowledging TCP data."""
         self._has_older_servers = False
         """Whether any server supports only an older cluster version."""
         self._refresh_at = 0.0
 
     async def call(
-        self, method: str, *arguments: object, hops: int, timeout_s: float, is_write: bool = False
+        self,
+        method: str,
+        *arguments: object,
+        hops: int,
+        timeout_s: float,
+        is_write: bool = False,
+        is_blocking: bool = False,
     ) -> Any:  # noqa: ANN401 -- the method's answer
         """Forward an RPC with the body [*arguments, hops + 1], and return the response.
 
@@ -101,17 +121,26 @@ class Forwarder:
             NoLeaderError, StoreError, OutcomeUnknownError: See `send`.
         """
         body = [*arguments, hops + 1]
-        _, answer = await self.send(method, body, hops=hops, timeout_s=timeout_s, is_write=is_write)
+        _, answer = await self.send(
+            method, body, hops=hops, timeout_s=timeout_s, is_write=is_write, is_blocking=is_blocking
+        )
         return answer
 
     async def send(
-        self, method: str, body: object, *, hops: int = 0, timeout_s: float, is_write: bool = False
+        self,
+        method: str,
+        body: object,
+        *,
+        hops: int = 0,
+        timeout_s: float,
+        is_write: bool = False,
+        is_blocking: bool = False,
     ) -> tuple[KnownServer, Any]:
         """Send an RPC to the leader or another server. Return that server and its response.
 
         If a server is unreachable or knows no leader, the next one is tried, unless a write may
         already have been applied. `hops` is the number of agents that have already forwarded the
-        request.
+        request. `is_blocking` marks a blocking query, for which silence is normal.
 
         Raises:
             NoLeaderError, StoreError: The request was rejected or got no result. With `is_write`,
@@ -124,33 +153,55 @@ class Forwarder:
             self.counters["rpc_exceeded"] += 1
             raise RateLimitedError
         try:
-            return await self._try_servers(method, body, hops, now + timeout_s, is_write=is_write)
+            return await self._try_servers(
+                method, body, hops, now + timeout_s, is_write=is_write, is_blocking=is_blocking
+            )
         except SvcmeshError:
             self.counters["rpc_failed"] += 1
             raise
 
     async def _try_servers(
-        self, method: str, body: object, hops: int, ends_at: float, *, is_write: bool
+        self,
+        method: str,
+        body: object,
+        hops: int,
+        ends_at: float,
+        *,
+        is_write: bool,
+        is_blocking: bool,
     ) -> tuple[KnownServer, Any]:
-        causes = list[str]()
-        for server in self._targets(hops):
+        while self._is_leader_silent():  # noqa: ASYNC110 -- no event signals a heartbeat
+            await asyncio.sleep(RETRY_S)
+        targets = self._targets(hops)
+        if is_write and len(targets) > 1 and (first := await self._tracker.find_target()):
+            targets.sort(key=lambda server: server.id != first.id)
+        servers = {server.address: server for server in targets}
+        causes, has_response = list[str](), False
+        for address, is_last_resort in self._watchdog.attempts(list(servers)):
             left_s = ends_at - self._loop.time()
-            if left_s <= 0:
+            # If a responsive server knows no leader, waiting for the election is the better choice.
+            if left_s <= 0 or (is_last_resort and has_response):
                 break
+            server = servers[address]
+            call: Awaitable[Body] = self._pool.call(address, method, body, timeout_s=left_s)
+            if is_write:
+                call = self._watchdog.wait(address, call, self._tracker.silence_handler(server))
+            elif not (is_blocking or is_last_resort):
+                call = self._watchdog.wait_if_responsive(address, call)
             try:
-                answer = await self._pool.call(server.address, method, body, timeout_s=left_s)
-                return server, answer
+                return server, await call
             except RpcRefusedError as error:
                 # The request was not sent, so it is safe to try another server.
                 causes.append(str(error))
-                continue
             except (RpcClosedError, RpcTimeoutError, RpcError) as error:
                 failure = _failure(error, server)
                 if isinstance(failure, NoLeaderError):
                     causes += filter(None, [failure.cause])
-                    continue
-                if is_write or isinstance(error, RpcError):
+                    has_response = True
+                elif is_write or isinstance(error, RpcError):
                     raise failure from error
+            if is_write:
+                self._tracker.forget_target()
         raise NoLeaderError(cause=next(iter(causes), ""))
 
     def rejection_reason(self, kind: CommandKind | None, body: object) -> str | None:
@@ -176,15 +227,16 @@ class Forwarder:
 
         `done` receives the results or an error. If this returns False, `done` is not called.
         """
-        try:
-            server = self._targets(0)[0]
-        except NoLeaderError:
+        server = self._write_target()
+        if server is None:
             return False
         if self._rate is not None and not self._rate.try_acquire(self._loop.time()):
             return False
 
         def on_response(verdicts: Body) -> None:
+            end_watch()
             if isinstance(verdicts, SvcmeshError):
+                self._tracker.forget_target()
                 self.counters["rpc_failed"] += 1
                 verdicts = _failure(verdicts, server)
             done(
@@ -193,14 +245,36 @@ class Forwarder:
                 else malformed_response_error()
             )
 
+        end_watch = self._watchdog.watch(server.address, self._tracker.silence_handler(server))
         is_sent = self._pool.start_call(
             server.address, WRITES, [writes, 1], on_response, timeout_s=WRITE_TIMEOUT_S
         )
         if is_sent:
             self.counters["rpc"] += 1
-        elif self._rate is not None:
+            return True
+        end_watch()
+        if self._rate is not None:
             self._rate.refund()
-        return is_sent
+        return False
+
+    def _write_target(self) -> KnownServer | None:
+        """Return the server for a write, or None if there is none or choosing it needs a wait."""
+        if (cached := self._tracker.cached_target()) is not None and self._consensus is None:
+            return cached
+        try:
+            targets = self._targets(0)
+        except NoLeaderError:
+            return None
+        return targets[0] if len(targets) == 1 and not self._is_leader_silent() else None
+
+    def _is_leader_silent(self) -> bool:
+        """Return whether this agent is a follower whose leader has just stopped its heartbeats."""
+        consensus = self._consensus
+        return (
+            consensus is not None
+            and consensus.leader not in (None, consensus.id)
+            and HOLD_FROM_MS <= consensus.last_contact_ms < HOLD_UNTIL_MS
+        )
 
     def _targets(self, hops: int) -> list[KnownServer]:
         """Return the servers to try, in order, for a request that has passed `hops` agents.
@@ -213,13 +287,18 @@ class Forwarder:
         if consensus is not None and consensus.is_active:
             found = [server for server in self._others if server.id == consensus.leader]
         else:
-            found = self._rng.sample(self._others, len(self._others))
-            if self._unresponsive:
-                # Gossip takes seconds to declare them failed, and calls would hang until then.
-                found.sort(key=lambda server: server.address in self._unresponsive)
+            found = self._shuffled_servers()
         if not found or hops >= HOPS_MAX:
             self._refresh_at = 0.0
             raise NoLeaderError(cause=self._isolation_reason())
+        return found
+
+    def _shuffled_servers(self) -> list[KnownServer]:
+        """Return the other live servers in random order, those on unreachable hosts last."""
+        found = self._rng.sample(self._others, len(self._others))
+        if self._unacknowledged:
+            # Gossip takes seconds to declare them failed, and calls would hang until then.
+            found.sort(key=lambda server: server.address in self._unacknowledged)
         return found
 
     def _refresh_servers(self) -> None:
@@ -230,7 +309,7 @@ class Forwarder:
             self._known = self._servers()
             self._others = [server for server in self._known if server.id != own_id]
             addresses = {server.address for server in self._others}
-            self._unresponsive = set(filter(self._pool.is_unacknowledged, addresses))
+            self._unacknowledged = set(filter(self._pool.is_unacknowledged, addresses))
             self._has_older_servers = any(server.store.reads < LATEST for server in self._known)
             self._refresh_at = now + REFRESH_S
 

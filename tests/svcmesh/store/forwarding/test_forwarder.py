@@ -3,6 +3,7 @@
 import asyncio
 from collections.abc import Callable, Collection
 from dataclasses import replace
+from functools import cached_property
 from random import Random
 from types import SimpleNamespace
 from typing import Any, cast
@@ -21,11 +22,13 @@ from svcmesh.net.rpc import (
     RpcRefusedError,
     RpcTimeoutError,
 )
+from svcmesh.net.rpc.watchdog import Watchdog
 from svcmesh.store.forwarding.batches import NO_LEADER, UNKNOWN
 from svcmesh.store.forwarding.forwarder import Forwarder
 from svcmesh.store.forwarding.rate import CallRate
 from svcmesh.store.results import NoLeaderError, RateLimitedError, StoreError
 from svcmesh.store.server.consensus import Consensus
+from svcmesh.store.server.status import STATUS
 
 SERVERS = [
     KnownServer(f"s{n}", f"n{n}", (f"127.0.0.{n}", 8300), 0, ServerLiveness.ALIVE) for n in range(3)
@@ -43,6 +46,13 @@ class Pool:
         self._unheard = unheard
         self._outcomes = list(outcomes)
 
+    @cached_property
+    def watchdog(self) -> Watchdog:
+        return Watchdog(cast("RpcPool", self))
+
+    def received_bytes(self, _: tuple[str, int]) -> int:
+        return 0
+
     def is_unacknowledged(self, address: tuple[str, int]) -> bool:
         return WHERE[address] in self._unheard
 
@@ -50,7 +60,11 @@ class Pool:
         self.called.append(WHERE[address])
         return self._outcomes.pop(0)
 
-    async def call(self, address: tuple[str, int], *_: object, timeout_s: float) -> object:
+    async def call(
+        self, address: tuple[str, int], method: str, _: object, *, timeout_s: float
+    ) -> object:
+        if method == STATUS:
+            return {"has_state": True, "leader": "s1"}
         assert 0 < timeout_s <= 10
         outcome = self._next(address)
         if isinstance(outcome, SvcmeshError):
@@ -75,7 +89,9 @@ class Pool:
 
 def follower(leader: str | None) -> Consensus:
     """Return a minimal fake Raft node for server s0."""
-    found = SimpleNamespace(id="s0", is_leader=leader == "s0", leader=leader, is_active=True)
+    found = SimpleNamespace(
+        id="s0", is_leader=leader == "s0", leader=leader, is_active=True, last_contact_ms=0
+    )
     return cast("Consensus", found)
 
 
@@ -182,7 +198,7 @@ def test_client_agent_fast_path_obeys_the_rate_limit() -> None:
     async def main() -> None:
         pool, limits = Pool([], []), limited(rpc_rate=1, rpc_max_burst=1)
         rate = CallRate(lambda: limits, now=asyncio.get_running_loop().time())
-        on = Forwarder(cast("RpcPool", pool), lambda: SERVERS, None, Random(1), rate=rate)
+        on = Forwarder(cast("RpcPool", pool), lambda: SERVERS[:1], None, Random(1), rate=rate)
         assert [on.begin_writes([b"w"], lambda _: None) for _ in range(2)] == [True, False]
         assert len(pool.called) == 1
 
@@ -193,7 +209,7 @@ def test_unsent_write_does_not_count_against_the_rate_limit() -> None:
     async def main() -> None:
         limits = limited(rpc_rate=1, rpc_max_burst=1)
         rate = CallRate(lambda: limits, now=asyncio.get_running_loop().time())
-        on = Forwarder(cast("RpcPool", Pool()), lambda: SERVERS, None, Random(1), rate=rate)
+        on = Forwarder(cast("RpcPool", Pool()), lambda: SERVERS[:1], None, Random(1), rate=rate)
         assert not on.begin_writes([b"w"], lambda _: None)
         assert rate.try_acquire(asyncio.get_running_loop().time())
 
