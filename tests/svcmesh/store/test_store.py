@@ -4,7 +4,7 @@ import asyncio
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from functools import partial
-from typing import Any, cast
+from typing import Any
 
 import pytest
 from hypothesis import example, given, settings
@@ -153,7 +153,7 @@ def test_live_server_that_does_not_respond_to_the_leader_is_reported() -> None:
     assert problem.startswith("b has not answered the leader for 7 s")
 
 
-class Closed:
+class Closed(RpcPool):
     """An RPC pool whose connections are all rejected."""
 
     async def call(self, *_: object, **__: object) -> object:
@@ -172,7 +172,7 @@ def test_agent_that_reaches_no_server_reports_the_cause(status: MemberStatus, ca
         node = LocalNode("n1", OUR_ID, "dc1", epoch=1, index_start=1, expects_peers=False)
         catalog = Catalog(node, send=lambda *_: None, raise_epoch=lambda _: None)
         server = member("s1", status, role="consul", svcmesh="0.1.0", id="s1", store="3:g")
-        calls = cast("RpcPool", Closed())
+        calls = Closed()
         store = ConsistentStore(OUR_ID, catalog, Servers(lambda: [server]), calls, None)
         found = await store.diagnose_no_leader()
         assert found is not None
