@@ -8,11 +8,12 @@ the first agent over the catalog protocol, and leaves. A second agent then joins
 script reports the first agent's memory, the time from the second agent's start until it has every
 instance, and its ping latency during that time.
 
-    bench/scale.py --origins 5000 --instances 1 --changes 500
+    bench/scale.py --origins 5000 --instances 1 --changes 3000 --rate 300
 
-With `--changes`, no second agent runs. The script instead measures the cost of a catalog change: it
-sends that many changes to the first agent, each as many times as an agent in a pool of that size
-would receive it.
+With `--changes`, no second agent runs. The script instead measures the cost of a catalog change to
+the busiest agent in the pool, the root of the broadcast tree. The root receives every change from
+its eight children, applies it, and forwards it to them. The origins do not answer anti-entropy.
+With `--flood`, the origins pose as agents older than 1.0, and send each change seven times.
 """
 
 import argparse
@@ -28,8 +29,10 @@ import tempfile
 import time
 import urllib.request
 import uuid
+from collections.abc import Callable
+from functools import cache, reduce
+from itertools import count
 from pathlib import Path
-from random import Random
 from typing import Any
 
 from gossip import Address, Gossip, GossipConfig, Incarnation, MemberName, PoolConfig
@@ -39,15 +42,22 @@ from gossip.wire import PacketCodec, encode_message, encode_tags
 from gossip.wire.messages import Ack, Alive, Ping, UserMessage
 from svcmesh.catalog.records import Body, CheckRecord, NodeId, NodeRecord, ServiceRecord
 from svcmesh.catalog.replica.bodies import body_key, encode_body
-from svcmesh.catalog.replica.broadcast import rumor_targets
-from svcmesh.catalog.replica.codec import CATALOG_BYTE, encode_envelope
+from svcmesh.catalog.replica.broadcast import ENVELOPE_BYTES
+from svcmesh.catalog.replica.codec import (
+    CATALOG_BYTE,
+    encode_envelope,
+    read_envelope_untrusted,
+    unpack_envelope_untrusted,
+)
 from svcmesh.catalog.replica.config import ReplicaConfig
 from svcmesh.catalog.replica.entries import Entry, Origin
 from svcmesh.catalog.replica.log import Log
-from svcmesh.catalog.replica.messages import Envelope, Page, Pages
+from svcmesh.catalog.replica.messages import Ack as RelayAck
+from svcmesh.catalog.replica.messages import CatalogMessage, Envelope, Page, Pages, Relay
 from svcmesh.catalog.replica.paging import next_page, size_bytes
-from svcmesh.cluster.lan.tags import local_tags
-from svcmesh.simulate.traffic import UDP_HEADERS_BYTES
+from svcmesh.catalog.replica.tree import BroadcastTree
+from svcmesh.cluster.lan.tags import CATALOG_TAG, local_tags
+from svcmesh.simulate.traffic import Traffic
 
 FIRST, SECOND, LOADER = "127.0.0.2", "127.0.0.3", "127.0.0.4"
 ORIGIN_PORT = 8401
@@ -57,12 +67,19 @@ PAGE_BYTES = 32_768
 MEMBERS_PER_PACKET = 20
 IP_PKTINFO = 8
 PROBE_INTERVAL_S = 0.02
-CHANGE_INTERVAL_S = 0.05
 SETTLE_S = 10.0
 
 
 def origin_id(number: int) -> NodeId:
     return NodeId(str(uuid.UUID(int=number + 1)))
+
+
+def origin_name(number: int) -> str:
+    return f"node-{number}"
+
+
+def origin_number(name: str) -> int:
+    return int(name.removeprefix("node-"))
 
 
 def origin_host(number: int) -> str:
@@ -84,13 +101,15 @@ def origin_tags(number: int, options: argparse.Namespace) -> dict[str, str]:
     if not options.changes:
         # Without this tag the member is still in the catalog, but agents do not sync with it.
         del tags["svcmesh"]
+    if options.flood:
+        del tags[CATALOG_TAG]
     return tags
 
 
 def origin_alive(number: int, options: argparse.Namespace) -> Alive:
     host = socket.inet_aton(origin_host(number))
     meta = encode_tags(origin_tags(number, options))
-    name = MemberName(f"node-{number}")
+    name = MemberName(origin_name(number))
     return Alive(Incarnation(1), name, host, ORIGIN_PORT, meta, own_vsn(4))
 
 
@@ -98,7 +117,7 @@ def origin_log(number: int, options: argparse.Namespace) -> Log:
     host = f"10.0.{number >> 8}.{number & 255}"
     bodies: list[Body] = [
         NodeRecord(
-            name=f"node-{number}",
+            name=origin_name(number),
             address=host,
             datacenter="dc1",
             tagged_addresses={"lan": host},
@@ -152,8 +171,10 @@ class Origins:
         """Makes the origins reachable over TCP. Connections are never served."""
         self.codec = PacketCodec(PoolConfig(), None, new_nonce=lambda: bytes(12))
         self.latencies_s: list[float] = []
-        self.received = self.received_bytes = 0
-        """The number and total size of the catalog messages received."""
+        self.sent, self.received = Traffic(), Traffic()
+        """The catalog messages exchanged with the first agent."""
+        self.on_catalog: Callable[[int, bytes], None] = lambda _number, _payload: None
+        """Called with the origin that a catalog message is addressed to, and its payload."""
         self._sent_at: dict[int, float] = {}
         self._number = 0
         asyncio.get_running_loop().add_reader(self.sock, self._answer)
@@ -163,6 +184,16 @@ class Origins:
         self._sent_at[self._number] = time.monotonic()
         message = Ping(SeqNo(self._number), MemberName(node))
         self.sock.sendto(self.codec.encode((encode_message(message),), crc=False), (host, 8301))
+
+    def send_catalog(self, number: int, message: CatalogMessage) -> None:
+        """Send the first agent a catalog message from an origin."""
+        wall_ms = time.time_ns() // 1_000_000
+        payload = encode_envelope(
+            Envelope(origin_name(number), origin_id(number), wall_ms, message)
+        )
+        data = self.codec.encode((encode_message(UserMessage(payload)),), crc=False)
+        self.sock.sendto(data, (FIRST, 8301))
+        self.sent.count(len(data))
 
     def unanswered_s(self) -> float:
         """Return the age in seconds of the oldest unanswered ping, or 0 if there is none."""
@@ -174,15 +205,15 @@ class Origins:
                 data, ancillary, _, source = self.sock.recvmsg(65536, 64)
             except BlockingIOError:
                 return
+            _, local, _ = struct.unpack("=i4s4s", ancillary[0][2])
             for message in self.codec.decode_untrusted(data).messages:
                 if isinstance(message, Ping):
-                    _, local, _ = struct.unpack("=i4s4s", ancillary[0][2])
                     reply = self.codec.encode((encode_message(Ack(message.seq_no)),), crc=False)
                     info = struct.pack("=i4s4s", 0, local, b"\0\0\0\0")
                     self.sock.sendmsg([reply], [(socket.IPPROTO_IP, IP_PKTINFO, info)], 0, source)
                 elif isinstance(message, UserMessage) and message.payload[0] == CATALOG_BYTE:
-                    self.received += 1
-                    self.received_bytes += len(data) + UDP_HEADERS_BYTES
+                    self.received.count(len(data))
+                    self.on_catalog(int.from_bytes(local[2:]), message.payload)
                 elif isinstance(message, Ack) and message.seq_no in self._sent_at:
                     asked_at = self._sent_at.pop(message.seq_no)
                     self.latencies_s.append(time.monotonic() - asked_at)
@@ -265,7 +296,7 @@ async def load(options: argparse.Namespace) -> None:
                 message = Pages(tuple(pages), is_answer=False, pass_on=False)
                 wall_ms = time.time_ns() // 1_000_000
                 envelope = Envelope("loader", NodeId(tags["id"]), wall_ms, message)
-                gossip.send_payload(MemberName("first"), encode_envelope(envelope))
+                gossip.send_payload(MemberName(options.name), encode_envelope(envelope))
                 pages.clear()
                 await asyncio.sleep(0.01)
     await until("records", 300, lambda: is_complete(FIRST, options))
@@ -304,51 +335,103 @@ def cpu_s(pid: int) -> float:
     return (int(fields[11]) + int(fields[12])) / os.sysconf("SC_CLK_TCK")
 
 
+def root_name(options: argparse.Namespace) -> str:
+    """Return a node name that makes the first agent the root of the broadcast tree."""
+    tree = origin_tree(options.origins)
+    return next(name for n in count() if tree.parent(name := f"first-{n}") is None)
+
+
+@cache
+def origin_tree(origins: int) -> BroadcastTree:
+    return reduce(BroadcastTree.with_member, map(origin_name, range(origins)), BroadcastTree())
+
+
+class Neighbors:
+    """The root's children in the broadcast tree. They batch changes and acknowledge packets."""
+
+    def __init__(self, origins: Origins, options: argparse.Namespace) -> None:
+        self._origins = origins
+        self._tree = origin_tree(options.origins).with_member(options.name)
+        self._batches: dict[str, list[Page]] = {}
+        self._numbers = count()
+        self.forwarded = 0
+        """The number of changes that the root has sent down, summed over its children."""
+        origins.on_catalog = self._receive
+
+    def submit(self, number: int, page: Page) -> None:
+        """Add an origin's change to the next batch of the root's child above that origin."""
+        name = origin_name(number)
+        child = [*self._tree.ancestors(name), name][1]
+        if child not in self._batches:
+            delay_s = 1 / ReplicaConfig().batch_rate_per_s
+            asyncio.get_running_loop().call_later(delay_s, self._send_batch, child)
+        self._batches.setdefault(child, []).append(page)
+
+    def _send_batch(self, child: str) -> None:
+        pages = self._batches.pop(child)
+        per_packet = (ReplicaConfig().datagram_bytes_max - ENVELOPE_BYTES) // size_bytes(pages[0])
+        for first in range(0, len(pages), per_packet):
+            packet = Relay(next(self._numbers), 0, None, tuple(pages[first : first + per_packet]))
+            self._origins.send_catalog(origin_number(child), packet)
+
+    def _receive(self, number: int, payload: bytes) -> None:
+        envelope = read_envelope_untrusted(*unpack_envelope_untrusted(payload, bytes_max=1 << 20))
+        if isinstance(relay := envelope.message, Relay) and relay.depth is not None:
+            self.forwarded += len(relay.pages)
+            checksum = self._tree.subtree(origin_name(number), relay.depth).checksum
+            self._origins.send_catalog(number, RelayAck(relay.number, relay.attempt, checksum))
+
+
+def flood(origins: Origins, page: Page) -> None:
+    """Send a change as many times as an agent in a flooding pool receives it."""
+    for sender in range(ReplicaConfig().fanout):
+        origins.send_catalog(sender, Pages((page,), is_answer=False, pass_on=True))
+
+
+def change_page(number: int, options: argparse.Namespace) -> Page:
+    """Return the registration of a service on an origin that has only its initial records."""
+    log = origin_log(number, options)
+    service = ServiceRecord(id="new", name="new", port=number, tags=("primary",))
+    entry = Entry(body_key(service), log.through + 1, encode_body(service), service)
+    return Page(False, log.origin, 0, 0, log.through, entry.seq, False, (entry,))
+
+
 async def measure_changes(
     origins: Origins, pid: int, options: argparse.Namespace
 ) -> dict[str, object]:
-    """Measure the first agent's cost to receive each change from several peers and forward it."""
-    names = [f"node-{number}" for number in range(options.origins)]
-    times = len(rumor_targets(names, ReplicaConfig(), rng=Random(1)))
+    """Measure the first agent's cost to receive, apply and forward one change of each origin."""
+    changes = options.changes
+    pages = [change_page(number, options) for number in range(changes)]
+    neighbors = Neighbors(origins, options)
     await asyncio.sleep(SETTLE_S)
-    before_s, heard, heard_bytes = cpu_s(pid), origins.received, origins.received_bytes
+    before_s = cpu_s(pid)
     await asyncio.sleep(SETTLE_S)
     idle = (cpu_s(pid) - before_s) / SETTLE_S
-    idle_packets = (origins.received - heard) / SETTLE_S
-    before_s, heard, heard_bytes = cpu_s(pid), origins.received, origins.received_bytes
-    began_at, sent_bytes = time.monotonic(), 0
-    for change in range(options.changes):
-        log = origin_log(change % options.origins, options)
-        after = log.through + change // options.origins
-        service = ServiceRecord(id="new", name="new", port=change % 65536, tags=("primary",))
-        entry = Entry(body_key(service), after + 1, encode_body(service), service)
-        page = Page(False, log.origin, 0, 0, after, after + 1, False, (entry,))
-        for sender in range(times):
-            pages = Pages((page,), is_answer=False, pass_on=True)
-            wall_ms = time.time_ns() // 1_000_000
-            envelope = Envelope(names[sender], origin_id(sender), wall_ms, pages)
-            message = encode_message(UserMessage(encode_envelope(envelope)))
-            data = origins.codec.encode((message,), crc=False)
-            origins.sock.sendto(data, (FIRST, 8301))
-            sent_bytes += len(data) + UDP_HEADERS_BYTES
-        await asyncio.sleep(CHANGE_INTERVAL_S)
+    origins.sent, origins.received = Traffic(), Traffic()
+    before_s, began_at = cpu_s(pid), time.monotonic()
+    for number, page in enumerate(pages):
+        await asyncio.sleep(began_at + number / options.rate - time.monotonic())
+        if options.flood:
+            flood(origins, page)
+        else:
+            neighbors.submit(number, page)
     await asyncio.sleep(1.0)
-    took_s = time.monotonic() - began_at
-    changes = options.changes
+    busy_s = cpu_s(pid) - before_s - idle * (time.monotonic() - began_at)
     return {
         "idle_cpu_percent": round(100 * idle, 2),
-        "idle_packets_s": round(idle_packets, 1),
-        "cpu_ms_a_change": round(1000 * (cpu_s(pid) - before_s - idle * took_s) / changes, 2),
-        "packets_in_a_change": times,
-        "bytes_in_a_change": round(sent_bytes / changes),
-        "packets_out_a_change": round((origins.received - heard) / changes, 1),
-        "bytes_out_a_change": round((origins.received_bytes - heard_bytes) / changes),
+        "cpu_ms_per_change": round(1000 * busy_s / changes, 3),
+        "packets_in_per_change": round(origins.sent.packets / changes, 2),
+        "bytes_in_per_change": round(origins.sent.bytes / changes),
+        "packets_out_per_change": round(origins.received.packets / changes, 2),
+        "bytes_out_per_change": round(origins.received.bytes / changes),
+        "tree_copies_out_per_change": round(neighbors.forwarded / changes, 2),
+        "changes_applied": len(await get_async(FIRST, "/v1/catalog/service/new")),
     }
 
 
 async def measure(options: argparse.Namespace, folder: Path) -> dict[str, object]:
     origins = Origins()
-    processes = [start("first", FIRST, folder, options, "-server", "-bootstrap-expect=1")]
+    processes = [start(options.name, FIRST, folder, options, "-server", "-bootstrap-expect=1")]
     try:
         await until("the first agent answers", 20, lambda: get_async(FIRST, "/v1/agent/self"))
         empty_mb = rss_mb(processes[0].pid)
@@ -392,8 +475,13 @@ def main() -> None:
     parser.add_argument("--origins", type=int, default=1000)
     parser.add_argument("--instances", type=int, default=100, help="instances per origin")
     parser.add_argument("--checks", type=int, default=0, help="checks per instance")
-    parser.add_argument("--changes", type=int, default=0, help="catalog changes to send")
+    parser.add_argument("--changes", type=int, default=0, help="origins that send one change")
+    parser.add_argument("--rate", type=float, default=300, help="changes per second")
+    parser.add_argument("--flood", action="store_true", help="use the protocol before 1.0")
     options = parser.parse_args()
+    if options.changes > options.origins:
+        parser.error("--changes must not exceed --origins")
+    options.name = root_name(options)
     with tempfile.TemporaryDirectory(prefix="scale-") as folder:
         print(json.dumps(asyncio.run(measure(options, Path(folder))), indent=1))
 
