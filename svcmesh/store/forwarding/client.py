@@ -103,8 +103,13 @@ class StoreClient:
             NoLeaderError: No server can respond in the requested consistency mode.
             StoreError: The query was rejected.
         """
-        if not index and (answer := self._try_local_read(name, arguments, mode)) is not None:
-            return answer
+        if not index and self._reads is not None and self._is_current(mode):
+            if mode is ConsistencyMode.DEFAULT:
+                self._leader_wait.record_leader()
+            try:
+                return await self._reads.answer_now(name, QUERIES[name], arguments, mode)
+            except NoLeaderError:
+                pass  # This server has stopped, but another one may respond.
         ends_at = self._loop.time() + wait_s
 
         def attempt() -> Awaitable[ReadResult]:
@@ -115,24 +120,11 @@ class StoreClient:
             attempt, shows_leader=mode is not ConsistencyMode.STALE
         )
 
-    def _try_local_read(
-        self, name: str, arguments: Sequence[Any], mode: ConsistencyMode
-    ) -> ReadResult | None:
-        """Try to run a query synchronously on this server's own state.
-
-        Return None if the query is slow, a command is partially applied, the state is not known to
-        be current enough for `mode`, or this agent is not a server. The caller must then use
-        `serve_query`.
-        """
-        if self._reads is None or mode is ConsistencyMode.CONSISTENT:
-            return None
-        if mode is ConsistencyMode.STALE and not self._is_loaded:
-            return None
-        if mode is ConsistencyMode.DEFAULT:
-            if not self.is_fresh:
-                return None
-            self._leader_wait.record_leader()
-        return self._reads.try_answer(QUERIES[name], arguments, mode)
+    def _is_current(self, mode: ConsistencyMode) -> bool:
+        """Return whether the local state is known to be current enough for a read in `mode`."""
+        if mode is ConsistencyMode.STALE:
+            return self._is_loaded
+        return mode is ConsistencyMode.DEFAULT and self.is_fresh
 
     async def renew(self, session_id: str) -> list[Any] | None:
         """Reset a session's TTL, and return the packed session.
@@ -198,8 +190,7 @@ class StoreClient:
         """Return a future that completes when this follower has caught up with the leader.
 
         Reads in the `default` consistency mode that arrived before the call can then be served
-        locally. The future fails with `NoLeaderError` if catching up fails or times out. It is
-        shared, so do not cancel it.
+        locally. The future fails with `NoLeaderError` if catching up fails or times out.
 
         Return None on a client agent, on the leader, and on a follower that is lagging or has no
         leader.

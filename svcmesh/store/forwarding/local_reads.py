@@ -35,17 +35,21 @@ WAKEUPS_PER_PASS: Final = 20
 
 
 class _Read(Struct, frozen=True):
+    name: str
     query: StoreQuery
     arguments: Sequence[Any]
     mode: ConsistencyMode
-    key: bytes
-    """Equal for reads with the same query, arguments and consistency mode."""
+
+    def key(self) -> bytes:
+        """Return a value that is equal for reads with the same query, arguments and mode."""
+        return pack([self.name, list(self.arguments), self.mode.value])
 
 
 class _WaiterGroup(Struct, eq=False):
     """The identical blocking queries that are waiting for the next change."""
 
     read: _Read
+    key: bytes
     waiting: dict["asyncio.Future[StateQueryResult]", None] = field(default_factory=dict)
     watch: Watch[Topic] | None = None
 
@@ -70,8 +74,7 @@ class LocalReads:
             NoLeaderError: The local state may be too stale for `mode`, or this server has stopped.
             StoreError: The query was rejected.
         """
-        key = pack([name, list(arguments), mode.value])
-        read = _Read(query, arguments, mode, key)
+        read = _Read(name, query, arguments, mode)
         await wait_until_current(self._server, mode)
         if index > self._server.state.index:
             # The client has seen a later index on another server. Catch up, so that it never goes
@@ -84,21 +87,16 @@ class LocalReads:
             found = await self._find(read)
         return self._to_read_result(found, mode)
 
-    def try_answer(
-        self, query: StoreQuery, arguments: Sequence[Any], mode: ConsistencyMode
-    ) -> ReadResult | None:
-        """Run a query synchronously on the local state, without checking that it is current.
-
-        Return None if the query needs more than `SHORT_STEPS` steps, or if a command is only
-        partially applied.
+    async def answer_now(
+        self, name: str, query: StoreQuery, arguments: Sequence[Any], mode: ConsistencyMode
+    ) -> ReadResult:
+        """Run a query on the local state, which the caller knows to be current enough for `mode`.
 
         Raises:
+            NoLeaderError: This server has stopped.
             StoreError: The query was rejected.
         """
-        if not self._server.consensus.is_readable:
-            return None
-        found = self._begin(query, arguments)
-        return self._to_read_result(found, mode) if isinstance(found, StateQueryResult) else None
+        return self._to_read_result(await self._find(_Read(name, query, arguments, mode)), mode)
 
     def _to_read_result(self, found: StateQueryResult, mode: ConsistencyMode) -> ReadResult:
         index, value, consensus = max(1, found.index), found.value, self._server.consensus
@@ -111,7 +109,7 @@ class LocalReads:
 
     async def _find(self, read: _Read) -> StateQueryResult:
         await self._server.consensus.wait_until_readable()
-        task = self._in_progress.get(read.key)
+        task = self._in_progress.get(read.key()) if self._in_progress else None
         if task is None:
             found = self._begin(read.query, read.arguments)
             if isinstance(found, StateQueryResult):
@@ -139,7 +137,7 @@ class LocalReads:
     def _start_shared(
         self, read: _Read, steps: Steps[StateQueryResult]
     ) -> "asyncio.Task[StateQueryResult]":
-        key, store = read.key, self._server.state
+        key, store = read.key(), self._server.state
         task = self._in_progress[key] = asyncio.create_task(
             run_sliced(steps, before=self._server.consensus.wait_until_readable)
         )
@@ -193,9 +191,10 @@ class LocalReads:
 
         The caller must not yield to the event loop between reading the state and calling this.
         """
-        group = self._groups.get(read.key)
+        key = read.key()
+        group = self._groups.get(key)
         if group is None:
-            group = self._groups[read.key] = _WaiterGroup(read)
+            group = self._groups[key] = _WaiterGroup(read, key)
             topics = read.query.topics(*read.arguments)
             group.watch = self._server.state.watch(topics, partial(self._on_change, group))
         waiting: asyncio.Future[StateQueryResult] = asyncio.get_running_loop().create_future()
@@ -204,12 +203,12 @@ class LocalReads:
             return await waiting
         finally:
             group.waiting.pop(waiting, None)
-            if not group.waiting and self._groups.get(read.key) is group:
+            if not group.waiting and self._groups.get(key) is group:
                 self._close(group)
 
     def _close(self, group: _WaiterGroup) -> None:
         """Unregister a waiter group, so that later queries wait for the following change."""
-        del self._groups[group.read.key]
+        del self._groups[group.key]
         watch = group.watch
         assert watch is not None
         # Break the reference cycle between the watch and the group.

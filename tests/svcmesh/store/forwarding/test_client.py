@@ -14,10 +14,13 @@ from svcmesh.cluster.lan.tags import StoreTag
 from svcmesh.net.rpc import RpcError, RpcPool
 from svcmesh.store.forwarding.client import StoreClient
 from svcmesh.store.forwarding.forwarder import Forwarder
+from svcmesh.store.forwarding.local_reads import SHORT_STEPS
 from svcmesh.store.results import NoLeaderError, ReadResult, StoreError
 from svcmesh.store.server.server import StoreServer
-from svcmesh.store.state import CommandKind
+from svcmesh.store.state import CommandKind, StoreState
 from svcmesh.store.state.cluster_version import ACCESS, MESH, SMALL_BYTES_MAX
+from svcmesh.store.state.queries import QUERIES, StateQueryResult, StoreQuery
+from svcmesh.store.state.steps import Steps
 
 
 def forwarder_without_servers() -> Forwarder:
@@ -53,6 +56,34 @@ def test_query_waits_for_the_next_leader() -> None:
         assert 60.0 >= waits[0] > waits[1] > waits[2]
 
     run(scenario)
+
+
+def test_large_query_on_the_leader_starts_only_once(monkeypatch: pytest.MonkeyPatch) -> None:
+    starts: list[str] = []
+
+    def begin(_: StoreState, prefix: str) -> Steps[StateQueryResult]:
+        starts.append(prefix)
+        yield from [None] * (SHORT_STEPS + 1)
+        return StateQueryResult(7, ["a"])
+
+    async def succeed() -> None:
+        pass
+
+    monkeypatch.setitem(QUERIES, "kv.list", StoreQuery((str,), lambda _: (), begin))
+    leader = SimpleNamespace(
+        state=StoreState(),
+        consensus=SimpleNamespace(
+            is_leader=True, has_lease=True, is_readable=True, wait_until_readable=succeed
+        ),
+        session_invalidator=SimpleNamespace(is_settled=True, settle=succeed),
+    )
+
+    async def main() -> ReadResult:
+        service = StoreClient(forwarder_without_servers(), cast("StoreServer", leader))
+        return await service.query("kv.list", "t/")
+
+    assert asyncio.run(main()) == ReadResult(7, ["a"])
+    assert starts == ["t/"]
 
 
 def test_batch_with_a_malformed_write_is_rejected_entirely() -> None:
