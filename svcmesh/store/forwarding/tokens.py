@@ -2,6 +2,7 @@
 
 import time
 from collections.abc import Callable, Collection, Mapping
+from functools import cached_property, partial
 from typing import TYPE_CHECKING, Annotated, Final, Literal
 
 from msgspec import Meta
@@ -16,6 +17,7 @@ from svcmesh.net.rpc import Body, RpcError
 from svcmesh.net.rpc.bodies import read_call_untrusted
 from svcmesh.net.rpc.token_context import TOKEN
 from svcmesh.raft.types import EntryKind
+from svcmesh.store.forwarding.leader_wait import LeaderWaitPolicy
 from svcmesh.store.forwarding.local_reads import wait_for_change, wait_until_current
 from svcmesh.store.results import ConsistencyMode, NoLeaderError
 from svcmesh.store.state import ACCESS, AclComponent
@@ -54,6 +56,10 @@ class StoredTokens:
         """The ACL state with the whole log applied, which `_logged` uses."""
         self._recalled_by: object = None
         """The state version and log position from which `_recalled` was built."""
+
+    @cached_property
+    def _leader_wait(self) -> LeaderWaitPolicy:
+        return LeaderWaitPolicy()
 
     @property
     def methods(self) -> RpcMethods:
@@ -169,17 +175,32 @@ class StoredTokens:
             if token.id != ANONYMOUS and not is_random(token.secret)
         ]
 
-    async def find(self, secret: str) -> ResolvedToken | None:
+    async def find(self, secret: str, *, waits_for_leader: bool = True) -> ResolvedToken | None:
         """Resolve a secret ID after catching up with the leader. Return None if it is unknown.
+
+        A server that has just restarted first waits briefly to hear from the leader, unless
+        `waits_for_leader` is false.
 
         Raises:
             AclUnavailableError: There is no leader, or the cluster is about to create this token.
         """
-        token_manager = self._server.tokens
+        server, token_manager = self._server, self._server.tokens
+        catch_up = partial(
+            wait_for_change,
+            server,
+            ACCESS,
+            lambda: not token_manager.will_create(secret),
+            CREATION_WAIT_S,
+        )
         try:
-            await wait_for_change(
-                self._server, ACCESS, lambda: not token_manager.will_create(secret), CREATION_WAIT_S
-            )
+            if (
+                waits_for_leader
+                and not server.consensus.has_caught_up
+                and server.consensus.has_state
+            ):
+                await self._leader_wait.retry(catch_up)
+            else:
+                await catch_up()
         except NoLeaderError as error:
             raise AclUnavailableError from error
         if token_manager.will_create(secret):
@@ -216,7 +237,8 @@ class StoredTokens:
             if kind == ACCESSOR:
                 resolved = await self.find_accessor(token_id)
             else:
-                resolved = self.known(token_id) or await self.find(token_id)
+                # Fail fast, so that the calling agent tries the next server.
+                resolved = self.known(token_id) or await self.find(token_id, waits_for_leader=False)
         except AclUnavailableError as error:
             raise RpcError(NOT_KNOWN, str(error)) from error
         token = None if resolved is None else self._part.get(Token, resolved.accessor)

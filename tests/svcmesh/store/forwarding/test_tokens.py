@@ -13,6 +13,7 @@ from svcmesh.net.rpc import RpcError
 from svcmesh.raft.cluster_meta import ClusterId, ClusterMeta
 from svcmesh.raft.types import EntryKind, LogEntry, LogIndex, Term
 from svcmesh.store.forwarding.tokens import StoredTokens
+from svcmesh.store.results import NoLeaderError
 from svcmesh.store.server.consensus import Consensus
 from svcmesh.store.server.server import StoreServer
 from svcmesh.store.server.token_manager import TokenManager
@@ -117,3 +118,25 @@ def test_lookup_of_the_configured_token_waits_until_a_new_cluster_creates_it() -
         assert token.authorizer.allows(Resource.ACL, AccessLevel.WRITE)
 
     asyncio.run(main())
+
+
+async def test_restarted_server_waits_for_the_leader_to_resolve_its_own_requests_tokens() -> None:
+    server: Any = Restarted(create_token("root"))
+    attempt_count = 0
+
+    async def barrier(*, by_lease: bool) -> None:
+        nonlocal attempt_count
+        attempt_count += 1
+        if attempt_count < 4:
+            raise NoLeaderError
+        server.state.apply(2, create_token("root"))
+
+    server.consensus.barrier = barrier
+    server.consensus.is_leader = server.consensus.has_lease = False
+    tokens = server.tokens()
+    server.tokens = SimpleNamespace(will_create=lambda _: False)
+
+    # Another agent can ask a different server instead of waiting.
+    with pytest.raises(RpcError, match="No server is reachable"):
+        await tokens.methods[METHOD].handler(["secret", "root"], 1.0)
+    assert (await tokens.find("root")).accessor == "of-root"
