@@ -14,6 +14,8 @@ from itertools import chain
 from random import Random
 from typing import TYPE_CHECKING, Final, Protocol
 
+from msgspec.structs import replace
+
 from svcmesh import __version__
 from svcmesh.acl.agent_tokens import AgentTokenStore
 from svcmesh.acl.authorizer import EVERYTHING
@@ -451,6 +453,8 @@ class Agent:
             from svcmesh.diagnostics.detectors.acl import access_problems
             from svcmesh.diagnostics.problems import format_problem
 
+            # The agent has not joined yet, so it is normal that no server can resolve tokens.
+            acl_facts = replace(acl_facts, token_errors=())
             for problem in access_problems(acl_facts, ResultFilter(EVERYTHING), config.node_name):
                 logger.warning("%s", format_problem(problem))
         self._tasks.spawn(self.remote.run())
