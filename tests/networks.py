@@ -1,10 +1,12 @@
 """Loopback addresses and network namespaces that isolate parallel test processes."""
 
+import contextlib
 import ctypes
 import fcntl
 import os
 import socket
 import struct
+from collections.abc import Iterator
 from ipaddress import IPv4Address
 
 import pytest
@@ -42,3 +44,15 @@ def enter_own_network() -> None:
         raise OSError(error, f"cannot create a network namespace: {os.strerror(error)}")
     with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as sock:
         fcntl.ioctl(sock, SIOCSIFFLAGS, struct.pack("16sh14x", b"lo", IFF_UP))
+
+
+@contextlib.contextmanager
+def temporary_network() -> Iterator[None]:
+    """Run the block, and the threads and processes that it starts, in a new network namespace."""
+    with open("/proc/thread-self/ns/net") as original:
+        enter_own_network()
+        try:
+            yield
+        finally:
+            if ctypes.CDLL(None, use_errno=True).setns(original.fileno(), CLONE_NEWNET):
+                raise OSError(ctypes.get_errno(), "cannot return to the original network namespace")

@@ -1,13 +1,20 @@
 """Extract earlier svcmesh releases from Git history, to run them alongside this one."""
 
+import shutil
 import subprocess
+import sys
+import tempfile
 from pathlib import Path
 
 import pytest
 
+from tests.interop.processes import require_program
+
 ROOT = Path(__file__).parents[2]
 RELEASE_0_1_0 = "32795ef"
 """The commit of release 0.1.0, whose servers have no cluster ID or cluster version."""
+PREVIOUS_RELEASE = "764f5b0f"
+"""The commit of the last build that was distributed before the current version."""
 
 
 def earlier_release(commit: str, folder: Path) -> Path:
@@ -25,3 +32,26 @@ def earlier_release(commit: str, folder: Path) -> Path:
     tree.mkdir()
     subprocess.run(["tar", "-x", "-C", str(tree)], input=done.stdout, check=True)
     return tree
+
+
+def debian_package(commit: str, cache: Path) -> Path:
+    """Return the Debian package of `commit`. If `cache` lacks it, build it there with pip."""
+    require_program("dpkg-deb")
+    found = subprocess.run(
+        ["git", "-C", ROOT, "rev-parse", "--verify", f"{commit}^{{commit}}"],
+        capture_output=True,
+        text=True,
+    )
+    if found.returncode:
+        pytest.skip(f"commit {commit} is not in this clone; git fetch --unshallow fetches it")
+    full_hash = found.stdout.strip()
+    built = cache / full_hash
+    if not built.exists():
+        with tempfile.TemporaryDirectory() as clone:
+            subprocess.run(["git", "clone", "-q", "--shared", "-n", ROOT, clone], check=True)
+            subprocess.run(["git", "-C", clone, "checkout", "-q", full_hash], check=True)
+            build = [f"{clone}/packaging/debian/build.sh", sys.executable, f"{clone}/dist"]
+            subprocess.run(build, check=True)
+            shutil.move(f"{clone}/dist", built)
+    (package,) = built.glob("*.deb")
+    return package
