@@ -4,7 +4,6 @@ Fields have fixed positions and unknown trailing elements are ignored, so newer 
 fields. A body that this agent cannot decode is still stored and replicated.
 """
 
-import sys
 from collections.abc import Callable, Mapping
 from functools import lru_cache
 from typing import Final, TypeVar
@@ -220,8 +219,8 @@ decoder.
 
 
 # Many records contain equal values, and a name, tag or check output costs more in object overhead
-# than in characters. Strings are therefore interned, and collections are shared through an LRU
-# cache. An eviction only results in a duplicate object.
+# than in characters. Strings and collections are therefore shared through LRU caches. An eviction
+# only results in a duplicate object.
 
 CACHE_SIZE: Final = 2048
 """Number of cached collections of each type."""
@@ -229,12 +228,14 @@ CACHE_SIZE: Final = 2048
 SHARED_BYTES_MAX: Final = 512
 """Values of larger records are not shared, because caching them would use too much memory."""
 
-shared_text: Final[Callable[[str], str]] = (
-    # Python 3.12 never frees an interned string (python/cpython#113993), so every service ID and
-    # check output would stay in memory.
-    lru_cache(4 * CACHE_SIZE)(str) if sys.version_info[:2] == (3, 12) else sys.intern
-)
-"""Returns a shared string equal to its argument, to save memory."""
+
+@lru_cache(4 * CACHE_SIZE)
+def shared_text(text: str) -> str:
+    """Return a shared string equal to `text`, to save memory.
+
+    `sys.intern` is not used, because Python 3.12 never frees an interned string.
+    """
+    return text
 
 
 @lru_cache(CACHE_SIZE)

@@ -18,7 +18,7 @@ async def test_deleted_service_with_a_check_retains_under_300_bytes(
     # A short change history, so that the warm-up fills it.
     monkeypatch.setattr(change_log, "CHANGES_MAX", 20)
     monkeypatch.setattr(change_log, "SPARE", 2)
-    # On Python 3.12, sharing strings uses a cache that the warm-up is too short to fill.
+    # Sharing strings uses a cache that the warm-up is too short to fill.
     monkeypatch.setattr(bodies, "shared_text", str)
     catalog = Catalog(NODE, send=lambda *_: None, raise_epoch=lambda _: None)
     catalog.put_own(NodeRecord("n1", "10.0.0.1", "dc1"))
