@@ -2,19 +2,18 @@
 
 Each agent holds the whole catalog, and separate objects for versions and keys would use several
 times as much memory as the records. Only the body is stored as an object, shared with the view; the
-other fields are integers in arrays. A tombstone has no body, and is stored as one short byte string
-instead. `Entry` objects and encoded bodies are built on demand.
+other fields are integers in arrays. A tombstone has no body, and is packed into a block of bytes with
+others. `Entry` objects and encoded bodies are built on demand.
 """
 
 from array import array
 from collections.abc import Iterator, Sequence
-from typing import Final, NewType
-
-import msgpack
+from typing import Final
 
 from svcmesh.catalog.records import Body
 from svcmesh.catalog.replica.bodies import body_key, encode_body
 from svcmesh.catalog.replica.entries import Entry, RecordKey
+from svcmesh.catalog.replica.tombstones import TombstoneBlock
 
 SLOTS_MIN: Final = 8
 
@@ -27,16 +26,8 @@ Resizing all of it at once would block the event loop for a tenth of a second.
 
 KEY_HASH_MASK: Final = 2**32 - 1
 
-_Tombstone = NewType("_Tombstone", bytes)
-"""A deleted record's kind and ID and the time of receipt, as a msgpack array.
-
-Tombstones are retained for a day, so they outnumber the records if services are short-lived.
-"""
-
-_Stored = Body | _Tombstone | Entry
-"""The forms in which a row holds its record. `_stored_form` chooses one."""
-
-_pack: Final = msgpack.Packer(unicode_errors="surrogatepass").pack
+_Stored = Body | TombstoneBlock | Entry
+"""The forms in which a row holds its record. `Table._stored_form` chooses one."""
 
 
 class Table:
@@ -47,10 +38,12 @@ class Table:
     """
 
     __slots__ = (
+        "_block",
         "_bodies",
         "_filled",
         "_key_hashes",
         "_nodes",
+        "_offsets",
         "_parts",
         "_vacant",
         "clocks",
@@ -69,6 +62,10 @@ class Table:
         self._key_hashes = array("I", [0])
         self._bodies: list[_Stored | None] = [None]
         """None marks a vacant row."""
+        self._offsets = array("H", [0])
+        """For a tombstone, its position in the block that `_bodies` refers to."""
+        self._block: TombstoneBlock | None = None
+        """The block that receives the next tombstone."""
         self._nodes = [""]
         self._vacant: list[int] = []
         self.seqs = array("Q", [0])
@@ -79,7 +76,9 @@ class Table:
         """Return an independent copy with the same row numbers."""
         other = Table()
         for name in self.__slots__:
-            setattr(other, name, getattr(self, name)[:])
+            # Blocks are append-only, so the rows of both tables can refer to the same ones.
+            if name != "_block":
+                setattr(other, name, getattr(self, name)[:])
         other._parts = [slots[:] for slots in self._parts]
         return other
 
@@ -110,8 +109,8 @@ class Table:
         if isinstance(body, Entry):
             return body
         node, seq, clock = self._nodes[number], self.seqs[number], self.clocks[number]
-        if isinstance(body, bytes):
-            key, received_at = _unpack_tombstone(body, node)
+        if isinstance(body, TombstoneBlock):
+            key, received_at = body.read(self._offsets[number], node=node)
             return Entry(key, seq, None, None, clock, received_at)
         return Entry(body_key(body, node=node), seq, encode_body(body), body, clock)
 
@@ -119,27 +118,34 @@ class Table:
         """Return the key and body in row `number`. This is faster than `entry`."""
         body = self._bodies[number]
         assert body is not None
+        if isinstance(body, TombstoneBlock):
+            return self.entry(number).key, None
         return _record(body, self._nodes[number])
 
     def live(self) -> Iterator[tuple[RecordKey, Body]]:
         """Iterate over a point-in-time view of the records, excluding tombstones."""
         held = zip(self._bodies[:], self._nodes[:], strict=True)
-        records = (_record(body, node) for body, node in held if body is not None)
+        records = (
+            _record(body, node)
+            for body, node in held
+            if body is not None and not isinstance(body, TombstoneBlock)
+        )
         return ((key, body) for key, body in records if body is not None)
 
     def add(self, entry: Entry, hash_: int) -> int:
         """Add an entry whose key is not in the table, and return its row number."""
-        key, stored = entry.key, _stored_form(entry)
+        key, (stored, offset) = entry.key, self._stored_form(entry)
         key_hash = hash(key) & KEY_HASH_MASK
         if self._vacant:
             number = self._vacant.pop()
             self._bodies[number], self._nodes[number] = stored, key.node
-            self._key_hashes[number] = key_hash
+            self._key_hashes[number], self._offsets[number] = key_hash, offset
             self.seqs[number], self.clocks[number] = entry.seq, entry.clock
             self.hashes[number] = hash_
         else:
             number = len(self._bodies)
             self._bodies.append(stored)
+            self._offsets.append(offset)
             self._nodes.append(key.node)
             self._key_hashes.append(key_hash)
             self.seqs.append(entry.seq)
@@ -176,7 +182,9 @@ class Table:
             self._filled[part] += 1
             if 2 * self._filled[part] > mask:
                 self._grow(part)
-        self._bodies += map(_stored_form, entries)
+        for stored, offset in map(self._stored_form, entries):
+            self._bodies.append(stored)
+            self._offsets.append(offset)
         self._nodes += [entry.key.node for entry in entries]
         self.seqs.extend([entry.seq for entry in entries])
         self.clocks.extend([entry.clock for entry in entries])
@@ -188,6 +196,20 @@ class Table:
         self._leave_slot(number)
         self._bodies[number] = None
         self._vacant.append(number)
+
+    def _stored_form(self, entry: Entry) -> tuple[_Stored, int]:
+        """Return the values of `_bodies` and `_offsets` that hold `entry` in the least memory.
+
+        A tombstone is appended to a block. A record is reduced to its decoded body if encoding that
+        gives `entry.raw` again. Otherwise, as for a record with fields from a newer release, the
+        whole `entry` is stored.
+        """
+        if entry.raw is None:
+            if self._block is None or self._block.is_full:
+                self._block = TombstoneBlock()
+            return self._block, self._block.append(entry)
+        body = entry.body
+        return body if body is not None and encode_body(body) == entry.raw else entry, 0
 
     def _take_slot(self, number: int) -> None:
         hash_ = self._key_hashes[number]
@@ -231,32 +253,7 @@ class Table:
         self._filled[part] -= 1
 
 
-def _record(held: _Stored, node: str) -> tuple[RecordKey, Body | None]:
+def _record(held: Body | Entry, node: str) -> tuple[RecordKey, Body | None]:
     if isinstance(held, Entry):
         return held.key, held.body
-    if isinstance(held, bytes):
-        return _unpack_tombstone(held, node)[0], None
     return body_key(held, node=node), held
-
-
-def _stored_form(entry: Entry) -> _Stored:
-    """Return the smallest form in which the table can hold a catalog record, to save memory.
-
-    A tombstone is packed. A record is reduced to its decoded body if encoding that gives
-    `entry.raw` again. Otherwise, as for a record with fields from a newer release, the whole
-    `entry` is stored.
-    """
-    if entry.raw is None:
-        return _pack_tombstone(entry)
-    body = entry.body
-    return body if body is not None and encode_body(body) == entry.raw else entry
-
-
-def _pack_tombstone(entry: Entry) -> _Tombstone:
-    return _Tombstone(_pack((entry.key.kind, entry.key.id, entry.received_at)))
-
-
-def _unpack_tombstone(packed: _Tombstone, node: str) -> tuple[RecordKey, float]:
-    """Return a tombstone's key and its time of receipt."""
-    kind, record_id, received_at = msgpack.unpackb(packed, unicode_errors="surrogatepass")
-    return RecordKey(node, kind, record_id), received_at

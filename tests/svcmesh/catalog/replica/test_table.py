@@ -106,3 +106,17 @@ def test_body_with_missing_fields_decodes_to_none() -> None:
     shorter = bytes((raw[0] - 1,)) + raw[1:-1]
     assert decode_body_untrusted(Kind.SERVICE, "a", shorter) is None
     assert decode_body_untrusted(Kind.CHECK, "a", b"\x90") is None
+
+
+def test_copies_of_a_table_keep_separate_tombstones() -> None:
+    def tombstone(record_id: str) -> Entry:
+        return Entry(RecordKey("", Kind.SERVICE, record_id), 1, None, None)
+
+    shared = [tombstone(str(n) * n) for n in range(200)]
+    table = Table()
+    table.extend(shared, array("Q", [0] * len(shared)))
+    copied = table.copy()
+    table.add(tombstone("only in the original"), 0)
+    copied.add(tombstone("only in the copy"), 0)
+    assert [*map(table.entry, table)] == [*shared, tombstone("only in the original")]
+    assert [*map(copied.entry, copied)] == [*shared, tombstone("only in the copy")]

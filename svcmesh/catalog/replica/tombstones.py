@@ -1,0 +1,55 @@
+"""Compact storage for tombstones, the markers of deleted catalog records.
+
+Tombstones are retained for a day, so they far outnumber the records if services are short-lived. An
+object for each would be several times the size of its contents. `table.py` indexes them.
+"""
+
+from struct import Struct
+from typing import Final
+
+from svcmesh.catalog.replica.entries import Entry, RecordKey
+
+BLOCK_BYTES: Final = 400
+"""A block of this size is full. It is small, because one remaining tombstone keeps all of it."""
+
+_HEADER: Final = Struct("=dHI")
+"""The time of receipt, and the lengths of the record kind and ID that follow."""
+
+
+class TombstoneBlock:
+    """An append-only sequence of packed tombstones, freed when no table row refers to it."""
+
+    __slots__ = ("_packed",)
+
+    def __init__(self) -> None:
+        self._packed = b""
+
+    @property
+    def is_full(self) -> bool:
+        return len(self._packed) >= BLOCK_BYTES
+
+    def append(self, entry: Entry) -> int:
+        """Store a tombstone's record kind, ID and time of receipt, and return its offset."""
+        kind, record_id = _encode(entry.key.kind), _encode(entry.key.id)
+        offset = len(self._packed)
+        header = _HEADER.pack(entry.received_at, len(kind), len(record_id))
+        # A bytearray would avoid the copy, but allocates spare capacity.
+        self._packed += header + kind + record_id
+        return offset
+
+    def read(self, offset: int, *, node: str) -> tuple[RecordKey, float]:
+        """Return the key and time of receipt of the tombstone at `offset`, given its key's node."""
+        received_at, kind_bytes, id_bytes = _HEADER.unpack_from(self._packed, offset)
+        kind_start = offset + _HEADER.size
+        id_start = kind_start + kind_bytes
+        kind = _decode(self._packed[kind_start:id_start])
+        record_id = _decode(self._packed[id_start : id_start + id_bytes])
+        return RecordKey(node, kind, record_id), received_at
+
+
+def _encode(text: str) -> bytes:
+    return text.encode("utf-8", "surrogatepass")
+
+
+def _decode(raw: bytes) -> str:
+    return raw.decode("utf-8", "surrogatepass")
