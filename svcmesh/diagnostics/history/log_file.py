@@ -8,7 +8,8 @@ methods block.
 
 import logging
 import os
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator, Sequence
+from itertools import chain
 from pathlib import Path
 from typing import Final
 from zlib import crc32
@@ -27,6 +28,11 @@ FILE_BYTES_MAX: Final = 8 * 1024 * 1024
 """The file is compacted before it exceeds this size. Both copies briefly exist on disk."""
 RETAINED_BYTES_MAX: Final = FILE_BYTES_MAX * 3 // 4
 """How much of the newest history compaction retains."""
+CHUNK_LINES: Final = 256
+"""Lines written at a time during compaction.
+
+Building the whole file in memory would leave megabytes with the thread's allocator permanently.
+"""
 
 _HEADER: Final = b"svcmesh changes 1 since %010d until %010d\n"
 _SIZE: Final = len(_HEADER % (0, 0))
@@ -126,17 +132,27 @@ class ChangeLogFile:
             OSError: The write failed. The file is never left partially written.
         """
         last = _line({key: tally for key, tally in tallies.items() if _is_utf8(key)})
-        size_bytes = 0
-        lines: list[bytes] = []
-        for line in reversed([_line(change) for change in changes]):
-            size_bytes += len(line)
-            if size_bytes > RETAINED_BYTES_MAX:
-                break
-            lines.append(line)
-        content = b"".join([_HEADER % (since_utc, until_utc), *reversed(lines), last])
-        replace_file(self._path, content)
+        head = _HEADER % (since_utc, until_utc)
+        retained, size_bytes = _newest([*changes])
+        replace_file(self._path, chain([head], _chunks(retained), [last]))
         fsync_directory(self._path.parent)
-        self._size_bytes = len(content)
+        self._size_bytes = len(head) + size_bytes + len(last)
+
+
+def _newest(changes: Sequence[Change]) -> tuple[Sequence[Change], int]:
+    """Return the newest changes that fit in `RETAINED_BYTES_MAX`, and their encoded size."""
+    size_bytes = 0
+    for place in reversed(range(len(changes))):
+        line_bytes = len(_line(changes[place]))
+        if size_bytes + line_bytes > RETAINED_BYTES_MAX:
+            return changes[place + 1 :], size_bytes
+        size_bytes += line_bytes
+    return changes, size_bytes
+
+
+def _chunks(changes: Sequence[Change]) -> Iterator[bytes]:
+    for start in range(0, len(changes), CHUNK_LINES):
+        yield b"".join(map(_line, changes[start : start + CHUNK_LINES]))
 
 
 def _line(value: Change | Tallies) -> bytes:

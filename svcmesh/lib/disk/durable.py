@@ -3,15 +3,17 @@
 import os
 import stat
 import sys
+from collections.abc import Iterable
 from contextlib import suppress
 from errno import EDQUOT, ENOSPC
 from pathlib import Path
 
 
-def replace_file(path: Path, content: bytes) -> None:
+def replace_file(path: Path, content: bytes | Iterable[bytes]) -> None:
     """Atomically replace a file's content, by writing and renaming a temporary file.
 
-    The file gets mode 0600. Call `fsync_directory` afterwards to make the rename durable.
+    Large content can be passed in chunks. The file gets mode 0600. Call `fsync_directory`
+    afterwards to make the rename durable.
 
     Raises:
         OSError: The write failed. The file is unchanged.
@@ -19,7 +21,8 @@ def replace_file(path: Path, content: bytes) -> None:
     temporary = path.with_name(path.name + ".tmp")
     fd = os.open(temporary, os.O_WRONLY | os.O_CREAT | os.O_TRUNC | os.O_CLOEXEC, 0o600)
     try:
-        write_all(fd, content)
+        for chunk in [content] if isinstance(content, bytes) else content:
+            write_all(fd, chunk)
         os.fsync(fd)
     except OSError:
         # Free the space, in case the disk is full.
