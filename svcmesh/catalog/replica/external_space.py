@@ -27,7 +27,7 @@ class ExternalSpace:
         """A 63-bit hash of the versions of all writers, as of their last `settle`."""
         self.unsettled: dict[Origin, None] = {}
         """Writers whose anti-entropy hash has changed since their last `settle`."""
-        self._table = Table()
+        self._table = Table(is_external=True)
         self._holders: list[Log | None] = [None]
         """The log that each record belongs to, indexed by table row number."""
         self._versions: dict[Origin, int] = {}

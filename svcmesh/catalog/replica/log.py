@@ -40,7 +40,7 @@ class Log:
     def __init__(
         self, origin: Origin, *, base: int = 0, floor: int = 0, table: Table | None = None
     ) -> None:
-        """Create an empty log. `table` stores the records and can be shared between logs."""
+        """Create an empty log. Logs of external records pass the `table` that they share."""
         self.origin = origin
         self.base = base
         """The last sequence of the records republished at the start of the epoch."""
@@ -51,7 +51,7 @@ class Log:
 
         Tombstones are excluded, because agents purge them at different times and must still agree.
         """
-        self._table = Table() if table is None else table
+        self._table = Table(is_external=False) if table is None else table
         self._order = array("I")
         """Table row numbers of this log's entries, in sequence order."""
         self._tombstones = array("I")

@@ -2,12 +2,13 @@
 
 Each agent holds the whole catalog, and separate objects for versions and keys would use several
 times as much memory as the records. Only the body is stored as an object, shared with the view; the
-other fields are integers in arrays. A tombstone has no body, and is packed into a block of bytes with
-others. `Entry` objects and encoded bodies are built on demand.
+other fields are integers in arrays. A tombstone has no body, and is packed into a block of bytes
+with others. `Entry` objects and encoded bodies are built on demand.
 """
 
 from array import array
 from collections.abc import Iterator, Sequence
+from itertools import repeat
 from typing import Final
 
 from svcmesh.catalog.records import Body
@@ -41,6 +42,7 @@ class Table:
         "_block",
         "_bodies",
         "_filled",
+        "_is_external",
         "_key_hashes",
         "_nodes",
         "_offsets",
@@ -51,7 +53,9 @@ class Table:
         "seqs",
     )
 
-    def __init__(self) -> None:
+    def __init__(self, *, is_external: bool) -> None:
+        self._is_external = is_external
+        """Whether to fill `_nodes` and `clocks`. Only external records have these fields."""
         self._parts = [array("I", bytes(4 * SLOTS_MIN))]
         """A hash index of row numbers with linear probing; 0 marks a vacant slot.
 
@@ -74,10 +78,10 @@ class Table:
 
     def copy(self) -> "Table":
         """Return an independent copy with the same row numbers."""
-        other = Table()
+        other = Table(is_external=self._is_external)
         for name in self.__slots__:
             # Blocks are append-only, so the rows of both tables can refer to the same ones.
-            if name != "_block":
+            if name not in ("_block", "_is_external"):
                 setattr(other, name, getattr(self, name)[:])
         other._parts = [slots[:] for slots in self._parts]
         return other
@@ -108,7 +112,8 @@ class Table:
         assert body is not None
         if isinstance(body, Entry):
             return body
-        node, seq, clock = self._nodes[number], self.seqs[number], self.clocks[number]
+        seq = self.seqs[number]
+        node, clock = (self._nodes[number], self.clocks[number]) if self._is_external else ("", 0)
         if isinstance(body, TombstoneBlock):
             key, received_at = body.read(self._offsets[number], node=node)
             return Entry(key, seq, None, None, clock, received_at)
@@ -120,11 +125,12 @@ class Table:
         assert body is not None
         if isinstance(body, TombstoneBlock):
             return self.entry(number).key, None
-        return _record(body, self._nodes[number])
+        return _record(body, self._nodes[number] if self._is_external else "")
 
     def live(self) -> Iterator[tuple[RecordKey, Body]]:
         """Iterate over a point-in-time view of the records, excluding tombstones."""
-        held = zip(self._bodies[:], self._nodes[:], strict=True)
+        nodes = self._nodes[:] if self._is_external else repeat("", len(self._bodies))
+        held = zip(self._bodies[:], nodes, strict=True)
         records = (
             _record(body, node)
             for body, node in held
@@ -138,19 +144,21 @@ class Table:
         key_hash = hash(key) & KEY_HASH_MASK
         if self._vacant:
             number = self._vacant.pop()
-            self._bodies[number], self._nodes[number] = stored, key.node
-            self._key_hashes[number], self._offsets[number] = key_hash, offset
-            self.seqs[number], self.clocks[number] = entry.seq, entry.clock
-            self.hashes[number] = hash_
+            self._bodies[number], self._offsets[number] = stored, offset
+            self._key_hashes[number] = key_hash
+            self.seqs[number], self.hashes[number] = entry.seq, hash_
+            if self._is_external:
+                self._nodes[number], self.clocks[number] = key.node, entry.clock
         else:
             number = len(self._bodies)
             self._bodies.append(stored)
             self._offsets.append(offset)
-            self._nodes.append(key.node)
             self._key_hashes.append(key_hash)
             self.seqs.append(entry.seq)
-            self.clocks.append(entry.clock)
             self.hashes.append(hash_)
+            if self._is_external:
+                self._nodes.append(key.node)
+                self.clocks.append(entry.clock)
         self._take_slot(number)
         return number
 
@@ -185,10 +193,11 @@ class Table:
         for stored, offset in map(self._stored_form, entries):
             self._bodies.append(stored)
             self._offsets.append(offset)
-        self._nodes += [entry.key.node for entry in entries]
         self.seqs.extend([entry.seq for entry in entries])
-        self.clocks.extend([entry.clock for entry in entries])
         self.hashes += hashes
+        if self._is_external:
+            self._nodes += [entry.key.node for entry in entries]
+            self.clocks.extend([entry.clock for entry in entries])
         return range(first, len(self._bodies))
 
     def remove(self, number: int) -> None:

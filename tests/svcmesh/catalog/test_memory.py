@@ -12,7 +12,7 @@ from tests.memory import retained_bytes
 NODE = LocalNode("n1", "a" * 8, "dc1", epoch=1, index_start=1, expects_peers=False)
 
 
-async def test_deleted_service_with_a_check_retains_under_300_bytes(
+async def test_deleted_service_with_a_check_retains_under_200_bytes(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     # A short change history, so that the warm-up fills it.
@@ -32,7 +32,7 @@ async def test_deleted_service_with_a_check_retains_under_300_bytes(
         catalog.delete_own(Kind.SERVICE, name)
         catalog.delete_own(Kind.CHECK, check_id)
 
-    assert retained_bytes(run_job, warm_up=600, count=1400) < 300
+    assert retained_bytes(run_job, warm_up=600, count=1400) < 200
 
 
 def test_strings_of_discarded_records_are_freed() -> None:

@@ -22,7 +22,7 @@ def entry(key: RecordKey, seq: int) -> Entry:
 
 @given(st.lists(keys, max_size=60))
 def test_adds_and_removes_match_a_dict(toggled: list[RecordKey]) -> None:
-    table = Table()
+    table = Table(is_external=True)
     expected: dict[RecordKey, Entry] = {}
     for seq, key in enumerate(toggled, start=1):
         number = table.find(key)
@@ -41,7 +41,7 @@ def test_adds_and_removes_match_a_dict(toggled: list[RecordKey]) -> None:
 
 
 def test_a_large_table_finds_its_records_and_no_others() -> None:
-    table = Table()
+    table = Table(is_external=True)
     all_keys = [RecordKey("x", Kind.SERVICE, str(n)) for n in range(5000)]
     for seq, key in enumerate(all_keys, start=1):
         table.add(entry(key, seq), seq)
@@ -55,7 +55,7 @@ def test_a_large_table_finds_its_records_and_no_others() -> None:
 
 @given(st.lists(st.lists(keys, min_size=1, max_size=12), max_size=8))
 def test_extend_adds_all_entries_or_none(batches: list[list[RecordKey]]) -> None:
-    table = Table()
+    table = Table(is_external=True)
     expected: dict[RecordKey, Entry] = {}
     for seq, batch in enumerate(batches, start=1):
         entries = [entry(key, seq) for key in batch]
@@ -70,7 +70,7 @@ def test_extend_adds_all_entries_or_none(batches: list[list[RecordKey]]) -> None
 
 
 def test_removed_rows_are_reused() -> None:
-    table = Table()
+    table = Table(is_external=True)
     for seq in range(1, 100):
         added = entry(RecordKey("x", Kind.SERVICE, str(seq)), seq)
         (number,) = table.extend([added], array("Q", [seq])) or [table.add(added, seq)]
@@ -79,7 +79,7 @@ def test_removed_rows_are_reused() -> None:
 
 
 def test_unknown_body_fields_are_preserved() -> None:
-    table = Table()
+    table = Table(is_external=True)
     key = RecordKey("", Kind.SERVICE, "a")
     raw = encode_body(ServiceRecord("a", "web"))
     # An array of eleven fields, and one more.
@@ -92,7 +92,7 @@ def test_unknown_body_fields_are_preserved() -> None:
 def test_tombstone_is_found_and_returned_unchanged(
     node: str, kind: str, record_id: str, received_at: float
 ) -> None:
-    table = Table()
+    table = Table(is_external=True)
     tombstone = Entry(RecordKey(node, kind, record_id), 7, None, None, 9, received_at)
     number = table.add(tombstone, 0)
     assert table.find(tombstone.key) == number
@@ -113,7 +113,7 @@ def test_copies_of_a_table_keep_separate_tombstones() -> None:
         return Entry(RecordKey("", Kind.SERVICE, record_id), 1, None, None)
 
     shared = [tombstone(str(n) * n) for n in range(200)]
-    table = Table()
+    table = Table(is_external=True)
     table.extend(shared, array("Q", [0] * len(shared)))
     copied = table.copy()
     table.add(tombstone("only in the original"), 0)
