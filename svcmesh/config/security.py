@@ -1,4 +1,7 @@
-"""Finds security settings that are missing although the rest of the configuration implies them."""
+"""Finds security settings that are missing although the rest of the configuration implies them.
+
+Each warning must end with a sentence of advice, which `svcmesh doctor` shows on its own line.
+"""
 
 from collections.abc import Iterator
 
@@ -14,11 +17,15 @@ def server_tls_gaps(config: AgentConfig) -> Iterator[str]:
     rpc = config.tls.internal_rpc
     if config.tls.issues_certificates:
         if not (config.server and rpc.cert_file):
-            yield "auto_encrypt.allow_tls has no effect except on a server with cert_file"
+            yield (
+                "auto_encrypt.allow_tls has no effect except on a server with cert_file. "
+                "Remove it from this agent"
+            )
         elif not (config.acl.enabled and config.acl.default_policy == "deny"):
             yield (
                 'auto_encrypt.allow_tls is set without ACLs and default_policy = "deny": any host '
-                "that can join the gossip pool can obtain a client certificate"
+                "that can join the gossip pool can obtain a client certificate. "
+                "Enable ACLs with that default policy"
             )
     if not (config.server and rpc.cert_file and (rpc.ca_file or rpc.ca_path)):
         return

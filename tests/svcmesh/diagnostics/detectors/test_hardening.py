@@ -1,3 +1,7 @@
+import pytest
+
+from svcmesh.config import load_config
+from svcmesh.config.security import server_tls_gaps
 from svcmesh.diagnostics.detectors.hardening import HardeningFacts, hardening_problems
 
 
@@ -12,3 +16,17 @@ def test_sandbox_is_reported_only_if_programs_run_in_it() -> None:
 def test_last_sentence_of_a_security_gap_becomes_the_advice() -> None:
     (problem,) = hardening_problems(HardeningFacts(gaps=["encrypt is not set. Set it"]), "n1")
     assert (problem.text, problem.advice) == ("encrypt is not set", "Set it.")
+
+
+@pytest.mark.parametrize("role", ["client", "server"])
+def test_auto_encrypt_warnings_have_a_summary_and_advice(role: str) -> None:
+    settings = f"""
+        data_dir = "/x" bind_addr = "10.0.0.1" server = {str(role == "server").lower()}
+        ca_file = "ca" cert_file = "cert" key_file = "key"
+        verify_incoming = true verify_server_hostname = true
+        auto_encrypt {{ allow_tls = true }}
+    """
+    gaps = [*server_tls_gaps(load_config({"hcl": [settings]}, []))]
+    (problem,) = hardening_problems(HardeningFacts(gaps=gaps), "n1")
+    assert problem.text.startswith("auto_encrypt.allow_tls ")
+    assert problem.advice.startswith("Remove it" if role == "client" else "Enable ACLs")
