@@ -4,8 +4,8 @@ import os
 import signal
 import subprocess
 import time
-from collections.abc import Callable, Sequence
-from contextlib import suppress
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import contextmanager, suppress
 from datetime import UTC, datetime
 from types import FrameType
 from typing import Final, NoReturn
@@ -171,13 +171,15 @@ class _Child:
 
     def __call__(self, result: Json, index: int) -> bool:
         environment = {**os.environ, "CONSUL_INDEX": str(index)}
-        try:
-            child = subprocess.Popen(  # noqa: S603 -- the user chose the command
-                self._command, stdin=subprocess.PIPE, env=environment, start_new_session=True
-            )
-        except OSError as error:
-            raise CommandError(start_failure(self._command, error)) from None
-        self._group = child.pid
+        # The child runs before Popen returns, but `terminate` cannot stop it without its group.
+        with _deferring_signals():
+            try:
+                child = subprocess.Popen(  # noqa: S603 -- the user chose the command
+                    self._command, stdin=subprocess.PIPE, env=environment, start_new_session=True
+                )
+            except OSError as error:
+                raise CommandError(start_failure(self._command, error)) from None
+            self._group = child.pid
         register_child(-child.pid)
         child.communicate(f"{compact_json(result)}\n".encode())
         self._group = 0
@@ -198,6 +200,26 @@ class _Child:
                 time.sleep(POLL_S / 50)
         with suppress(OSError):
             os.killpg(self._group, signal.SIGKILL)
+
+
+@contextmanager
+def _deferring_signals() -> Iterator[None]:
+    """Handle terminating signals only after the block.
+
+    Blocking the signals instead would not work, because a child inherits the signal mask.
+    """
+    received: list[int] = []
+    handlers = {
+        number: signal.signal(number, lambda number, _: received.append(number))
+        for number in TERMINATING_SIGNALS
+    }
+    try:
+        yield
+    finally:
+        for number, handler in handlers.items():
+            signal.signal(number, handler)
+        if received:
+            signal.raise_signal(received[0])
 
 
 def _print(result: Json, index: int) -> bool:

@@ -212,6 +212,33 @@ def test_signal_terminates_the_child_and_exits_with_0(
         wait_until(lambda: not pipe.is_held, what="the child is gone")
 
 
+SIGNALED_DURING_START = """
+import signal, subprocess, sys
+from cli.main import main
+
+def start_and_signal(*args, start=subprocess.Popen, **options):
+    child = start(*args, **options)
+    signal.raise_signal(signal.SIGTERM)
+    return child
+
+subprocess.Popen = start_and_signal
+main(sys.argv[1:])
+"""
+
+
+def test_signal_while_the_child_is_starting_terminates_the_child(api: StubApi) -> None:
+    api.answer(NODES, [], index=5)
+    args = ["watch", f"-http-addr={api.address}", "-type=nodes", "sleep 30; echo survived"]
+    # The child shares the output pipe, so this also waits for the child.
+    done = subprocess.run(
+        [sys.executable, "-c", SIGNALED_DURING_START, *args],
+        cwd=Path(__file__).parents[2],
+        capture_output=True,
+        text=True,
+    )
+    assert (done.returncode, done.stdout, done.stderr) == (0, "", "")
+
+
 def test_key_fields_are_in_consul_cli_order(run: Run, api: StubApi) -> None:
     entry = {
         "LockIndex": 0, "Key": "w/k", "Flags": 0, "Value": "dg==", "CreateIndex": 24,
