@@ -34,7 +34,6 @@ def test_address_precedence_is_flag_then_svcmesh_then_consul_variable(
         (("-http-addr=http://",), "missing host in agent address: http://"),
         (("-http-addr=[::1",), "Invalid IPv6 URL: http://[::1"),
         (("-http-addr= 127.0.0.1:1",), "invalid agent address: 'http:// 127.0.0.1:1'"),
-        (("-http-addr=a..b:1",), "encoding with 'idna' codec failed"),
         (
             ("-token=line1\nline2",),
             "an ACL token must not contain line breaks or other control characters",
@@ -52,6 +51,15 @@ def test_invalid_connection_flag_is_reported_before_any_request(
     assert (result.status, result.out) == (1, "")
     assert result.err.startswith(f"Error connecting to Consul agent: {text}")
     assert api.requests == []
+
+
+def test_host_name_with_an_empty_label_is_reported(run: Run) -> None:
+    result = run("info", "-http-addr=a..b:1")
+    assert (result.status, result.out) == (1, "")
+    # The rest of the message depends on the Python version.
+    assert result.err.startswith("Error connecting to Consul agent: ")
+    assert "label empty" in result.err
+    assert result.err.endswith(": http://a..b:1\n")
 
 
 @pytest.mark.parametrize(
