@@ -8,6 +8,7 @@ from contextlib import AbstractAsyncContextManager, AsyncExitStack
 import pytest
 from hypothesis import HealthCheck, settings
 
+from tests import missing_programs
 from tests.networks import enter_own_network
 from tests.patience import DEADLINE_S, install_patient_loop
 
@@ -31,7 +32,9 @@ SEED_VARIABLE = "SVCMESH_SEED"
 
 
 def pytest_configure(config: pytest.Config) -> None:
-    """Give each parallel interop worker its own network namespace, since addresses are fixed."""
+    if os.environ.get(missing_programs.VARIABLE):
+        config.pluginmanager.register(missing_programs)
+    # Interop tests use fixed addresses, so each parallel worker needs its own network namespace.
     if hasattr(config, "workerinput") and config.option.markexpr == "interop":
         enter_own_network()
 

@@ -55,7 +55,7 @@ class Consul(Child):
 @pytest.fixture(scope="module")
 def agents(tmp_path_factory: pytest.TempPathFactory) -> Iterator[tuple[Consul, Svcmesh]]:
     if CONSUL is None:
-        pytest.skip("no Consul binary: put one into PATH, or its path into CONSUL_BINARY")
+        pytest.skip("consul is not installed")
     folder = tmp_path_factory.mktemp("consul")
     consul = Consul(folder)
     svcmesh = Svcmesh(

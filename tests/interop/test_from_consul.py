@@ -76,7 +76,7 @@ class Host:
 @pytest.fixture
 def host(tmp_path: Path) -> Iterator[Host]:
     if CONSUL is None:
-        pytest.skip("no Consul binary: put one into PATH, or its path into CONSUL_BINARY")
+        pytest.skip("consul is not installed")
     dev = [CONSUL, "agent", "-dev", "-node=server", f"-bind={SERVER}", f"-client={SERVER}"]
     host = Host(tmp_path)
     with killed_on_exit(Child(dev, tmp_path / "server.log")):

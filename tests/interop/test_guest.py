@@ -22,7 +22,7 @@ CONSUL_ADDRESS, SVCMESH_ADDRESS = "127.0.59.1", "127.0.59.3"
 @pytest.fixture(scope="module")
 def agents(tmp_path_factory: pytest.TempPathFactory) -> Iterator[tuple[Consul, Svcmesh]]:
     if CONSUL is None:
-        pytest.skip("no Consul binary: put one into PATH, or its path into CONSUL_BINARY")
+        pytest.skip("consul is not installed")
     folder = tmp_path_factory.mktemp("guest")
     consul = Consul(folder)
     svcmesh = Svcmesh(

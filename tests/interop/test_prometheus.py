@@ -1,6 +1,6 @@
 """Prometheus, configured as in the manual, discovers targets through the HTTP API and DNS.
 
-Debian's build omits `consul_sd_configs`, so one test sends Prometheus's API requests itself.
+Debian's build omits `consul_sd_configs`, so `make programs` installs conda-forge's.
 """
 
 import json
@@ -76,7 +76,7 @@ def prometheus(configuration: str, folder: Path, *wrapper: str) -> Child:
         [promtool, "check", "config", str(file)], capture_output=True, text=True
     )
     if "consul_sd_configs not found" in checked.stdout + checked.stderr:
-        pytest.skip("this build of prometheus has no consul_sd_configs")
+        pytest.skip("a Prometheus build with consul_sd_configs is not installed")
     assert checked.returncode == 0, checked.stdout + checked.stderr
     command = [
         program, f"--config.file={file}", f"--storage.tsdb.path={folder / 'tsdb'}",

@@ -41,7 +41,7 @@ def move(target: Svcmesh) -> subprocess.CompletedProcess[str]:
 
 def test_no_write_is_lost_when_servers_are_killed_during_the_cutover(tmp_path: Path) -> None:
     if CONSUL is None:
-        pytest.skip("no Consul binary: put one into PATH, or its path into CONSUL_BINARY")
+        pytest.skip("consul is not installed")
     rng = Random(3)
     command = [
         CONSUL,
@@ -91,7 +91,7 @@ def test_dry_run_reports_missing_verify_incoming_and_an_unwritable_disk(
     tmp_path: Path,
 ) -> None:
     if CONSUL is None:
-        pytest.skip("no Consul binary: put one into PATH, or its path into CONSUL_BINARY")
+        pytest.skip("consul is not installed")
     cli = [sys.executable, "-m", "cli"]
     for words in ("ca", "create"), ("cert", "create", "-server"):
         subprocess.run([*cli, "tls", *words], cwd=tmp_path, check=True, capture_output=True)

@@ -46,7 +46,7 @@ def move(*flags: str) -> None:
 
 def test_rollback_preserves_writes_made_after_the_cutover(tmp_path: Path) -> None:
     if CONSUL is None:
-        pytest.skip("no Consul binary: put one into PATH, or its path into CONSUL_BINARY")
+        pytest.skip("consul is not installed")
     host = Host(
         tmp_path, "theirs", CONSUL_ADDRESS, joins=CONSUL_ADDRESS, server=True, bootstrap_expect=1
     )

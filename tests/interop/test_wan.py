@@ -284,7 +284,7 @@ class ConsulServer(Child):
 
 def test_consul_and_svcmesh_servers_share_a_wan_pool(tmp_path: Path) -> None:
     if CONSUL is None:
-        pytest.skip("no Consul binary: put one into PATH, or its path into CONSUL_BINARY")
+        pytest.skip("consul is not installed")
     consul = ConsulServer("127.0.64.1", tmp_path)
     svcmesh = server(
         "ours",

@@ -1,0 +1,46 @@
+"""The plugin that keeps CI from skipping tests whose programs are missing."""
+
+import os
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+from tests.missing_programs import VARIABLE
+
+ROOT = Path(__file__).parents[1]
+TESTS = """
+import pytest
+from tests.interop.processes import require_program
+
+def test_program():
+    require_program("no-such-program")
+
+def test_machine():
+    pytest.skip("this host has no IPv6")
+"""
+MODULE = "import pytest; pytest.importorskip('no_such_module', reason='it is not installed')"
+
+
+@pytest.mark.parametrize(
+    ("value", "summary"), [("", "3 skipped in"), ("1", "1 failed, 1 skipped, 1 error in")]
+)
+def test_missing_programs_fail_only_if_required(tmp_path: Path, value: str, summary: str) -> None:
+    (tmp_path / "test_functions.py").write_text(TESTS)
+    (tmp_path / "test_module.py").write_text(MODULE)
+    done = subprocess.run(
+        [
+            sys.executable,
+            "-m",
+            "pytest",
+            "-q",
+            "-ptests.conftest",
+            "--continue-on-collection-errors",
+        ],
+        cwd=tmp_path,
+        env=os.environ | {VARIABLE: value, "PYTHONPATH": str(ROOT), "PYTEST_ADDOPTS": ""},
+        capture_output=True,
+        text=True,
+    )
+    assert done.stdout.splitlines()[-1].startswith(summary), done.stdout + done.stderr
