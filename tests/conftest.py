@@ -1,13 +1,16 @@
 """Shared test setup: tolerance for busy machines, async tests, and the simulation seed."""
 
 import asyncio
+import gc
 import inspect
 import os
+from collections.abc import Generator
 from contextlib import AbstractAsyncContextManager, AsyncExitStack
 
 import pytest
 from hypothesis import HealthCheck, settings
 
+from svcmesh.lib.loop.gc_tuning import freezing_new_objects
 from tests import missing_programs
 from tests.networks import enter_own_network
 from tests.patience import DEADLINE_S, install_patient_loop
@@ -37,6 +40,23 @@ def pytest_configure(config: pytest.Config) -> None:
     # Interop tests use fixed addresses, so each parallel worker needs its own network namespace.
     if hasattr(config, "workerinput") and config.option.markexpr == "interop":
         enter_own_network()
+
+
+@pytest.hookimpl(wrapper=True)
+def pytest_collection() -> Generator[None, object, object]:
+    with freezing_new_objects():
+        return (yield)
+
+
+@pytest.hookimpl(tryfirst=True)
+def pytest_runtest_setup() -> None:
+    """Collect the previous test's garbage, and hide the surviving objects from the collector.
+
+    Otherwise, every full collection would visit all modules and tests, and garbage collection
+    would take a fifth of the suite's CPU time.
+    """
+    gc.collect()
+    gc.freeze()
 
 
 @pytest.hookimpl(tryfirst=True)

@@ -15,12 +15,18 @@ from svcmesh.net.rpc.frames import (
 )
 from svcmesh.store.state.steps import run_to_completion
 
+
+def repeat_if_small(value: object) -> object:
+    """Return a list of `value` that takes two steps to unpack, unless the list would be huge."""
+    return [value] * (ITEMS_PER_STEP + 1) if len(msgpack.packb(value)) < 500 else value
+
+
 VALUES = st.recursive(
     st.none() | st.booleans() | st.integers(-(2**63), 2**64 - 1) | st.text() | st.binary(),
     lambda inner: (
         st.lists(inner, max_size=20)
         | st.dictionaries(st.text(), inner, max_size=3)
-        | inner.map(lambda value: [value] * (ITEMS_PER_STEP + 1))
+        | inner.map(repeat_if_small)
     ),
     max_leaves=6,
 )

@@ -263,7 +263,7 @@ def test_files_deleted_at_runtime_are_rewritten(
     monkeypatch.setattr(log_disk, "FILE_CHECK_INTERVAL_S", 0.0)
 
     async def main() -> None:
-        async with group(tmp_path) as servers:
+        async with group(tmp_path, QUICK) as servers:
             first = servers.start(IDS[0])
             await first.bootstrap()
             await (await servers.leader()).propose(put("before", 1))
