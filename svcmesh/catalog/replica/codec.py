@@ -14,7 +14,6 @@ Each message has the fields of its class in `messages.py`, with three exceptions
 
 from collections.abc import Callable, Iterable
 from functools import partial
-from sys import intern
 from typing import Annotated, Any, ClassVar, Final
 
 import msgpack
@@ -22,7 +21,7 @@ from msgspec import Meta, Struct
 from msgspec.structs import astuple
 
 from svcmesh.catalog.records import RECORD_BYTES_MAX, NodeId, Number
-from svcmesh.catalog.replica.bodies import decode_body_untrusted
+from svcmesh.catalog.replica.bodies import decode_body_untrusted, shared_text
 from svcmesh.catalog.replica.broadcast import RELAYED_BYTES_MAX
 from svcmesh.catalog.replica.entries import Entry, Origin, RecordKey
 from svcmesh.catalog.replica.fields import pack_id, unpack_id_untrusted, unpack_untrusted
@@ -246,7 +245,7 @@ def _decode_entries(packed: list[Any], is_external: bool) -> tuple[Entry, ...]:
         [
             Entry(
                 # Many records are of one node.
-                _new_key((intern(row.node), row.kind, row.id)),
+                _new_key((shared_text(row.node), row.kind, row.id)),
                 row.seq,
                 row.raw,
                 None if row.raw is None else read(row.kind, row.id, row.raw),
