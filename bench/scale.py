@@ -391,7 +391,9 @@ def flood(origins: Origins, page: Page) -> None:
 def change_page(number: int, options: argparse.Namespace) -> Page:
     """Return the registration of a service on an origin that has only its initial records."""
     log = origin_log(number, options)
-    service = ServiceRecord(id="new", name="new", port=number, tags=("primary",))
+    # As large as the simulator's services, so that the packet rates match those of broadcast.py.
+    service_id, meta = f"{origin_name(number)}-service-1", {"version": str(number)}
+    service = ServiceRecord(id=service_id, name="new", port=8080, tags=("primary",), meta=meta)
     entry = Entry(body_key(service), log.through + 1, encode_body(service), service)
     return Page(False, log.origin, 0, 0, log.through, entry.seq, False, (entry,))
 
