@@ -136,7 +136,10 @@ class Attempt:
         """Return the next step, given the current cutover state in the Raft log."""
         if state.version > self.version:
             if state.phase is not self.direction.new:
-                self.fail("another server became the leader and aborted the attempt")
+                self.fail(
+                    "the attempt was aborted by a new leader, or by an earlier "
+                    "`svcmesh migrate store -back -force`: try again"
+                )
             return Step.DONE
         if state.version == self.version and not self._is_pausing:
             self._is_pausing = True

@@ -34,6 +34,14 @@ def test_timeout_names_agents_that_did_not_pause() -> None:
     )
 
 
+def test_attempt_aborted_from_outside_names_both_causes() -> None:
+    """Agents report a forced rollback to new servers only once those start their first attempt."""
+    attempt = holding("a")
+    assert attempt.next_step(CutoverState(2, CutoverPhase.CONSUL), now=0.1) is Step.DONE
+    assert "new leader" in attempt.failure
+    assert "-back -force`: try again" in attempt.failure
+
+
 def test_step_without_progress_aborts_attempt() -> None:
     attempt = holding()
     attempt.record_closed(now=9.0)
