@@ -1,7 +1,7 @@
 """Terminates child processes when this process exits, even if it is killed.
 
-A killed process cannot stop its children. A helper shell in its own session therefore receives
-their PIDs through a pipe, and terminates them when the kernel closes that pipe.
+A killed process cannot stop its children. A helper shell in its own process group therefore
+receives their PIDs through a pipe, and terminates them when the kernel closes that pipe.
 """
 
 import os
@@ -66,7 +66,8 @@ def _start() -> int:
     nowhere = [(os.POSIX_SPAWN_OPEN, fd, os.devnull, os.O_WRONLY, 0) for fd in (1, 2)]
     files = [(os.POSIX_SPAWN_DUP2, reading, 0), *nowhere]
     try:
-        os.posix_spawn(SHELL, command, environment, file_actions=files, setsid=True)
+        # Not `setsid`, which Python builds for old C libraries, such as conda-forge's, lack.
+        os.posix_spawn(SHELL, command, environment, file_actions=files, setpgroup=0)
     except OSError:
         os.close(writing)
         return -1
