@@ -35,6 +35,8 @@ SEED_VARIABLE = "SVCMESH_SEED"
 
 
 def pytest_configure(config: pytest.Config) -> None:
+    # Hypothesis looks for references to its generator, and cannot see them in frozen objects.
+    config.addinivalue_line("filterwarnings", "ignore:It looks like `register_random` was passed")
     if os.environ.get(missing_programs.VARIABLE):
         config.pluginmanager.register(missing_programs)
     # Interop tests use fixed addresses, so each parallel worker needs its own network namespace.
