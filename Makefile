@@ -124,7 +124,7 @@ programs: $(INSTALLED)
 # Each entry is a program and the packages to install if it is missing.
 DEBIAN_PROGRAMS := chromium:chromium,chromium-sandbox,fonts-liberation curl:curl dig:bind9-dnsutils dnsmasq:dnsmasq-base \
 	haproxy:haproxy host:bind9-host ip:iproute2 iptables:iptables kdig:knot-dnsutils named:bind9 nginx:nginx-light npm:npm \
-	openssl:openssl serf:serf systemd-analyze:systemd unbound:unbound
+	openssl:openssl promtool:prometheus serf:serf systemd-analyze:systemd unbound:unbound
 
 debian-programs:
 	@packages=$$(for entry in $(DEBIAN_PROGRAMS); do \
@@ -134,7 +134,7 @@ debian-programs:
 # These take over 1 GB. The tests find the plugins next to the programs. Debian's Prometheus lacks Consul discovery.
 CONDA_PACKAGES := nomad=1.11.3 cni-plugins vault=2.0.1 opentofu=1.11.5 terraform-provider-consul=2.23.0 \
 	prometheus=2.34.0 traefik=3.7.1
-CONDA_PROGRAMS := nomad vault tofu prometheus promtool traefik
+CONDA_PROGRAMS := nomad vault tofu prometheus traefik
 CONDA := $(abspath $(VENV))/conda-programs
 
 conda-programs:

@@ -6,7 +6,6 @@ Debian's build omits `consul_sd_configs`, so `make programs` installs conda-forg
 import json
 import os
 import shutil
-import subprocess
 from collections.abc import Iterator
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
@@ -71,13 +70,6 @@ def prometheus(configuration: str, folder: Path, *wrapper: str) -> Child:
     program = require_program("prometheus")
     file = folder / "prometheus.yml"
     file.write_text(configuration)
-    promtool = require_program("promtool")
-    checked = subprocess.run(
-        [promtool, "check", "config", str(file)], capture_output=True, text=True
-    )
-    if "consul_sd_configs not found" in checked.stdout + checked.stderr:
-        pytest.skip("a Prometheus build with consul_sd_configs is not installed")
-    assert checked.returncode == 0, checked.stdout + checked.stderr
     command = [
         program, f"--config.file={file}", f"--storage.tsdb.path={folder / 'tsdb'}",
         f"--web.listen-address={PROMETHEUS}",
@@ -101,6 +93,8 @@ def up() -> set[str]:
 def test_targets_are_discovered_through_the_http_api(
     agent: Svcmesh, target: int, tmp_path: Path
 ) -> None:
+    if b"__meta_consul_" not in Path(require_program("prometheus")).read_bytes():
+        pytest.skip("a Prometheus build with consul_sd_configs is not installed")
     running = prometheus(BY_API, tmp_path)
     with killed_on_exit(running):
         follow_targets(agent, running, target)
