@@ -10,6 +10,7 @@ import click
 import pytest
 
 from cli.groups import LazyGroup
+from cli.main import AUTOCOMPLETE_FLAGS
 from cli.main import ROOT as COMMANDS
 from svcmesh.acl.rules import parse_policy
 from svcmesh.config.sources import read_fragments
@@ -41,6 +42,8 @@ def commands(page: Path) -> Iterator[list[str]]:
 @every_page
 def test_commands_and_their_flags_exist(page: Path) -> None:
     for words in commands(page):
+        if len(words) == 1 and words[0] in AUTOCOMPLETE_FLAGS:
+            continue
         command: click.Command = COMMANDS
         rest = words
         while isinstance(command, LazyGroup) and rest:
