@@ -87,7 +87,7 @@ def write_files(folder: Path) -> None:
 @pytest.fixture
 def machine(tmp_path: Path) -> Iterator[Machine]:
     if CONSUL is None:
-        pytest.skip("no Consul binary: put one into PATH, or its path into CONSUL_BINARY")
+        pytest.skip("consul is not installed")
     write_files(tmp_path / "files")
     shared = [ROOT, Path(sys.prefix), Path(CONSUL).resolve().parent]
     with boot_machine(tmp_path, shared=shared) as booted:
