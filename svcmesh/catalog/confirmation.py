@@ -113,7 +113,10 @@ class WriteConfirmation:
             _notify(server)
 
     def _overtake_broadcast(self, name: str, server: _Server, origin: Origin) -> None:
-        """Send new records directly if the broadcast tree may hold them back for a batch."""
+        """Send new external records directly to `server` if the broadcast tree is in use.
+
+        The tree batches changes, which would delay the confirmation.
+        """
         is_batched = self._catalog.replica.broadcast_mode is BroadcastMode.TREE
         if is_batched and server.version is not None and server.version[0] == origin:
             self._catalog.resend_external(name, after=max(0, server.version[1]))

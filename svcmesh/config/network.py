@@ -218,9 +218,9 @@ def _check_wildcards(listeners: Sequence[Listener]) -> None:
 
 
 def _wildcard_versions(address: str, listener_addresses: Sequence[str]) -> set[int]:
-    """Return the IP versions for which listening on `address` occupies the port on all addresses.
+    """Return the IP versions (4, 6) that `address` covers, or none if it is not a wildcard.
 
-    `::` also covers IPv4, unless the same listener has an IPv4 address.
+    `::` covers both, unless `listener_addresses` includes an IPv4 address.
     """
     if address not in _ANY:
         return set()

@@ -116,9 +116,10 @@ def reload_config(
 def _with_rotated_keys(
     running: AgentConfig, reloaded: AgentConfig, installed_keys: Callable[[str], Collection[bytes]]
 ) -> AgentConfig:
-    """Return `running` with each gossip key of `reloaded` that is already in its keyring.
+    """Return `running`, updated with the `encrypt` and `encrypt_wan` keys of `reloaded`.
 
-    The settings only initialize the keyrings, so a new value needs no restart after a key rotation.
+    A key is copied only if it is already installed, as after a key rotation. Such a change needs no
+    restart, because these settings only initialize the keyrings.
     """
     for path in ("encrypt", "encrypt_wan"):
         key = getattr(reloaded, path)

@@ -18,14 +18,14 @@ def server_tls_gaps(config: AgentConfig) -> Iterator[str]:
     if config.tls.issues_certificates:
         if not (config.server and rpc.cert_file):
             yield (
-                "auto_encrypt.allow_tls has no effect except on a server with cert_file. "
+                "auto_encrypt.allow_tls has no effect: it needs a server with cert_file. "
                 "Remove it from this agent"
             )
         elif not (config.acl.enabled and config.acl.default_policy == "deny"):
             yield (
-                'auto_encrypt.allow_tls is set without ACLs and default_policy = "deny": any host '
-                "that can join the gossip pool can obtain a client certificate. "
-                "Enable ACLs with that default policy"
+                "auto_encrypt.allow_tls is set, but ACLs are disabled or allow by default: any "
+                "host that can join the gossip pool can obtain a client certificate. "
+                'Enable ACLs with default_policy = "deny"'
             )
     if not (config.server and rpc.cert_file and (rpc.ca_file or rpc.ca_path)):
         return

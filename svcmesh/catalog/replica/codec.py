@@ -216,7 +216,7 @@ def _message(read: _Message) -> CatalogMessage:
 
 
 def _relayed_pages(packed: list[_PackedPage]) -> tuple[Page, ...]:
-    """Decode pages that will be queued or forwarded, which requires a limit on their size."""
+    """Decode the pages of a `Relay` or `Detour`. Reject them if they are too large to queue."""
     pages = tuple(map(_page, packed))
     if sum(map(size_bytes, pages)) > RELAYED_BYTES_MAX + PAGE_BYTES:
         raise DecodeError("catalog-too-large", "relayed pages")

@@ -40,7 +40,7 @@ class Log:
     def __init__(
         self, origin: Origin, *, base: int = 0, floor: int = 0, table: Table | None = None
     ) -> None:
-        """Create an empty log. Logs of external records pass the `table` that they share."""
+        """Create an empty log. Pass `table` to store its records in a table shared by many logs."""
         self.origin = origin
         self.base = base
         """The last sequence of the records republished at the start of the epoch."""
@@ -226,9 +226,9 @@ class Log:
     def forget_deletes(self, *, before: float, keep_max: int) -> list[Entry]:
         """Purge and return tombstones received before `before` or in excess of `keep_max`.
 
-        Tombstones are purged in sequence order, which raises `floor`, so one that arrived late also
-        delays those after it. At most `FORGET_MAX` are purged per call, and tombstones after the
-        first gap in the sequence are kept.
+        Tombstones are purged in sequence order, and `floor` rises to the last purged sequence.
+        Purging stops at the first tombstone that is not due, at the first gap in the sequence, or
+        after `FORGET_MAX` tombstones.
         """
         if before <= self._purge_after and len(self._tombstones) <= keep_max:
             return []

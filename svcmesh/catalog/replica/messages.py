@@ -115,7 +115,11 @@ class Page(Struct, frozen=True):
 
 
 class Pages(Struct, frozen=True, array_like=True, tag=6):
-    """Pages of records, sent as a direct or flooded broadcast, or as the reply to `Wants`."""
+    """Pages of records that need no acknowledgment.
+
+    They are a direct or flooded broadcast, the reply to `Wants`, or an extra copy for a member that
+    the broadcast tree may have missed.
+    """
 
     pages: tuple[Page, ...]
     is_answer: bool

@@ -6,8 +6,10 @@ packets are forwarded immediately.
 
 Every hop is acknowledged. If a peer does not acknowledge in time, the sender bypasses it, by
 sending to the peer's parent or children itself. It also retransmits to a child, at first directly
-and then through another agent as well. A child whose acknowledgment shows that it has a different
-member list is bypassed too, so a member is reached if any of its nearest ancestors knows it.
+and then through another agent as well.
+
+A child may not know all of its descendants, for example just after a join. Its acknowledgment
+therefore has a checksum of them. If the sender computes a different one, it bypasses the child too.
 
 All of this is best effort, with bounded queues. Anti-entropy repairs whatever is still missing.
 """
@@ -132,7 +134,11 @@ class TreeRelay:
         self._accept(message.pages, depth, now)
 
     def handle_ack(self, peer: str, ack: Ack, *, now: float) -> None:
-        """Stop waiting for `peer`, and bypass it if it knows different descendants."""
+        """Record that `peer` has received a packet.
+
+        If the checksum shows that `peer` and this agent disagree about `peer`'s descendants, also
+        send the packet directly to the children that this agent expects `peer` to have.
+        """
         transfer = self._transfers.get(ack.number)
         if transfer is None or peer not in transfer.waiting or ack.attempt >= len(transfer.sent_at):
             return
@@ -147,7 +153,7 @@ class TreeRelay:
             self._bypass_child(peer, transfer, now)
 
     def handle_detour(self, detour: Detour) -> None:
-        """Send pages to a member that its parent cannot reach."""
+        """Send pages to the member `detour.to`, on behalf of an agent that cannot reach it."""
         if detour.to != self._name and detour.to in self.tree:
             self._send((detour.to,), Pages(detour.pages, is_answer=False, pass_on=False))
 

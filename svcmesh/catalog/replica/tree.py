@@ -1,8 +1,10 @@
 """The broadcast tree, which every agent computes from its own member list.
 
 A member's position is a 64-bit hash of its name. The root is the member with the lowest position.
-A member at depth d is responsible for the higher positions that share its first 3d bits. It divides
-them into eight equal ranges, and the first member of each range is a child at depth d + 1.
+
+At depth 0, one range contains all positions. Each further depth splits every range into eight equal
+ranges, by the next three bits. A member's descendants are the members after it in its range at its
+own depth. Its children are the first descendant in each of the eight smaller ranges.
 
 The ranges depend on positions alone. Agents with different member lists may therefore choose
 different children, but they never disagree about which positions a child is responsible for. A join
@@ -61,12 +63,12 @@ class BroadcastTree:
         return tree
 
     def parent(self, name: str) -> str | None:
-        """Return the parent of `name`, or None for the root. It need not be a member."""
+        """Return the parent of `name`, or None for the root. `name` need not be a member."""
         ancestors = self.ancestors(name)
         return ancestors[-1] if ancestors else None
 
     def ancestors(self, name: str) -> list[str]:
-        """Return the ancestors of `name`, starting with the root. It need not be a member."""
+        """Return the ancestors of `name`, starting with the root. `name` need not be a member."""
         position = _position(name)
         index, ancestors = 0, []
         for depth in range(1, DEPTH_MAX + 1):
@@ -77,7 +79,7 @@ class BroadcastTree:
         return ancestors
 
     def subtree(self, name: str, depth: int) -> Subtree:
-        """Return the subtree below `name` if it is at `depth`. It need not be a member."""
+        """Return the subtree that `name` would have at `depth`. `name` need not be a member."""
         subtree = self._subtrees.get((name, depth))
         if subtree is None:
             subtree = self._subtrees[name, depth] = self._compute_subtree(name, depth)
@@ -107,11 +109,11 @@ def _position(name: str) -> int:
 
 
 def _range_start(position: int, depth: int) -> int:
-    """Return the lowest position that is in the same range as `position` at `depth`."""
+    """Return the inclusive start of the range at `depth` that contains `position`."""
     free_bits = POSITION_BITS - BITS_PER_LEVEL * depth
     return position >> free_bits << free_bits
 
 
 def _range_end(position: int, depth: int) -> int:
-    """Return the first position after the range that contains `position` at `depth`."""
+    """Return the exclusive end of the range at `depth` that contains `position`."""
     return _range_start(position, depth) + (1 << POSITION_BITS - BITS_PER_LEVEL * depth)

@@ -527,7 +527,10 @@ _FIELD_LABELS: Final = {"stands_for": "mesh identity", "is_native": "connect nat
 
 
 def _differing(old: ServiceRecord, new: ServiceRecord) -> str:
-    """List the fields that differ. A service outside the mesh has the default mesh fields."""
+    """Return the names of the fields that differ, separated by commas.
+
+    If a record has no mesh fields, their defaults are compared instead.
+    """
     return ", ".join(
         _FIELD_LABELS.get(name) or name.replace("_", " ")
         for name, default in _SERVICE_DEFAULTS.items()

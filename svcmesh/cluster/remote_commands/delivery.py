@@ -124,7 +124,11 @@ class Delivery:
     async def _forward(
         self, servers: Sequence[KnownServer], command: RemoteCommand, *, passed: int
     ) -> None:
-        """Send the command to each server in order, until one may have delivered it."""
+        """Deliver the command through the first of `servers` that can reach its target.
+
+        The next server is tried only if the command was certainly not delivered, so that it never
+        runs twice. `passed` is the number of servers that have already handled the command.
+        """
         for server in servers:
             try:
                 body = [msgspec.to_builtins(command), passed]

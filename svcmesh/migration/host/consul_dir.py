@@ -153,7 +153,7 @@ def _read(path: Path) -> bytes | None:
 
 
 def _objects(directory: Path) -> _Objects:
-    """Read the JSON object in each file of `directory`, in name order."""
+    """Return the JSON object in each file of `directory` by name, or None for a corrupt file."""
     try:
         paths = sorted(path for path in directory.iterdir() if path.suffix != _UNFINISHED)
     except FileNotFoundError:

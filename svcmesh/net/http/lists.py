@@ -176,10 +176,10 @@ def _encode_rows(
 def _items_encoder(
     value: Rows, to_json: ToJson, *, pretty: bool, fragments: RowJsonCache | None
 ) -> Callable[[Sequence[Any]], Iterable[bytes]]:
-    """Return a function that encodes some rows as items, which are to be joined with commas.
+    """Return a function that encodes a batch of rows as pieces of JSON, to be joined with commas.
 
-    Each row is one item if it is cached, sorted, keyed or indented. Otherwise the rows are encoded
-    together, because most of the cost of encoding a small row is the call itself.
+    Caching, sorting, object keys and indentation need one piece per row. Without them, the whole
+    batch is one piece, because most of the cost of encoding a small row is the call itself.
     """
     cache = fragments if value.is_cacheable else None
     if cache is None and value.distance is None and value.key is None and not pretty:

@@ -62,9 +62,11 @@ class Watchdog:
     def attempts(self, servers: Sequence["Address"]) -> Iterator[tuple["Address", bool]]:
         """Yield the servers to try for a request, each with whether it is a last resort.
 
-        The responsive servers come first, in the given order. The last resorts are the servers that
-        were unresponsive at their turn or became so during it. They may only be slow, so do not
-        use `wait_if_responsive` for them. A sole server is always a last resort.
+        The responsive servers come first, in the given order, and the unresponsive ones follow as
+        last resorts. A server that becomes unresponsive while the caller tries it is yielded again
+        as a last resort. A sole server is always a last resort.
+
+        Do not use `wait_if_responsive` for a last resort, because the server may only be slow.
         """
         last_resorts = []
         for server in servers:

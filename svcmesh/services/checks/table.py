@@ -574,13 +574,13 @@ class CheckTable:
                 self._compact_heap()
 
     def _check_of(self, entry: _HeapEntry) -> _Check | None:
-        """Return a heap entry's check, or None if that was removed or has a different entry."""
+        """Return a heap entry's check, or None if the check was removed or rescheduled."""
         at, _, check_id = entry
         check = self._checks.get(check_id)
         return check if check is not None and check.heap_at == at else None
 
     def _compact_heap(self) -> None:
-        """Drop the entries of removed and replaced checks, which a long TTL keeps for hours."""
+        """Drop obsolete heap entries. With a long TTL, they would otherwise stay for hours."""
         # Keyed by ID, because a check replaced with the same deadline has two valid entries.
         current = {entry[2]: entry for entry in self._heap if self._check_of(entry) is not None}
         self._heap = sorted(current.values())

@@ -258,7 +258,7 @@ class Forwarder:
         return False
 
     def _write_target(self) -> KnownServer | None:
-        """Return the server for a write, or None if there is none or choosing it needs a wait."""
+        """Return the server for a write, or None if none can be chosen without waiting."""
         if (cached := self._tracker.cached_target()) is not None and self._consensus is None:
             return cached
         try:

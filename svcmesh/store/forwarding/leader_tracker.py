@@ -1,8 +1,8 @@
 """Finds the leader for an agent that is not part of Raft, so that writes go directly to it.
 
 A write that is sent to a hung server has an unknown outcome and cannot be retried. Writes therefore
-bypass the followers, and go only to a server that has responded recently. Servers are queried with
-`raft.status`, which every release supports, and only while there are writes.
+go to the leader if it has responded recently, and otherwise to a follower that has. Servers are
+queried with `raft.status`, which every release supports, and only while there are writes.
 """
 
 import asyncio
@@ -48,7 +48,7 @@ class LeaderTracker:
     async def find_target(self) -> KnownServer | None:
         """Return the server for writes, querying the servers if necessary.
 
-        If no server responds, return the last known leader, or None if there is none.
+        If no server reports a leader, return the last known leader, or None if there is none.
         """
         if self.cached_target() is None:
             await asyncio.shield(self._start_lookup())
@@ -59,7 +59,7 @@ class LeaderTracker:
         self._target = None
 
     def silence_handler(self, server: KnownServer) -> OnSilence | None:
-        """Return the watchdog callback for a write that is about to be sent to `server`."""
+        """Return the watchdog callback for a write to `server`, or None if it is not the leader."""
         leader = self._leader
         if leader is None or leader.id != server.id:
             return None

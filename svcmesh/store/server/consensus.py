@@ -402,7 +402,7 @@ class Consensus:
         await self.barrier_soon(by_lease=by_lease)
 
     def barrier_soon(self, *, by_lease: bool) -> "asyncio.Future[None]":
-        """Return a future that completes like `barrier`."""
+        """Like `barrier`, but return a future, so that the caller needs no task."""
         return self._rounds[by_lease].join()
 
     def _begin_read(self, *, by_lease: bool) -> "asyncio.Future[None]":
