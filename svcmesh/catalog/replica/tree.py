@@ -37,6 +37,7 @@ class BroadcastTree:
         self._names: list[str] = []
         """Sorted by position."""
         self._positions = array("Q")
+        self._ancestors: dict[str, tuple[str, ...]] = {}
         self._subtrees: dict[tuple[str, int], Subtree] = {}
 
     def __contains__(self, name: str) -> bool:
@@ -67,15 +68,11 @@ class BroadcastTree:
         ancestors = self.ancestors(name)
         return ancestors[-1] if ancestors else None
 
-    def ancestors(self, name: str) -> list[str]:
+    def ancestors(self, name: str) -> tuple[str, ...]:
         """Return the ancestors of `name`, starting with the root. `name` need not be a member."""
-        position = _position(name)
-        index, ancestors = 0, []
-        for depth in range(1, DEPTH_MAX + 1):
-            if index == len(self._names) or self._positions[index] >= position:
-                break
-            ancestors.append(self._names[index])
-            index = bisect_left(self._positions, _range_start(position, depth), index + 1)
+        ancestors = self._ancestors.get(name)
+        if ancestors is None:
+            ancestors = self._ancestors[name] = self._compute_ancestors(name)
         return ancestors
 
     def subtree(self, name: str, depth: int) -> Subtree:
@@ -84,6 +81,16 @@ class BroadcastTree:
         if subtree is None:
             subtree = self._subtrees[name, depth] = self._compute_subtree(name, depth)
         return subtree
+
+    def _compute_ancestors(self, name: str) -> tuple[str, ...]:
+        position = _position(name)
+        index, ancestors = 0, []
+        for depth in range(1, DEPTH_MAX + 1):
+            if index == len(self._names) or self._positions[index] >= position:
+                break
+            ancestors.append(self._names[index])
+            index = bisect_left(self._positions, _range_start(position, depth), index + 1)
+        return tuple(ancestors)
 
     def _compute_subtree(self, name: str, depth: int) -> Subtree:
         if depth >= DEPTH_MAX:

@@ -32,7 +32,7 @@ def ancestors(name):
 
 LEAF = max(NAMES, key=lambda name: len(ancestors(name)))
 ROOT = ancestors(LEAF)[-1]
-OUTSIDER = next(name for name in NAMES if ancestors(name) == [ROOT] and name not in ancestors(LEAF))
+OUTSIDER = next(name for name in NAMES if ancestors(name) == (ROOT,) and name not in ancestors(LEAF))
 """A child of the root that is not above `LEAF`."""
 
 
