@@ -37,10 +37,12 @@ class ReplicaConfig(Struct, frozen=True, kw_only=True):
     page_bytes: int = 49_152
     """Byte budget for the records or summaries in one anti-entropy reply."""
     broadcast_peers_max: int = 64
-    """With up to this many peers, a broadcast is sent directly to all of them."""
-    batch_rate_per_s: float = 10.0
-    """With more peers, it uses the tree. An agent sends this many batches a second toward the root.
+    """With up to this many peers, a broadcast is sent directly to all. With more, it uses the tree.
     """
+    batch_rate_per_s: float = 10.0
+    """The sustained rate at which an agent sends batches of changes up the tree."""
+    root_batch_rate_per_s: float = 5.0
+    """The same for the root, whose batches travel down. Each of them wakes every agent."""
     batch_burst: int = 4
     """The number of batches that an idle agent sends without delay."""
     ack_timeout_s: float = 0.1

@@ -165,8 +165,11 @@ class TreeRelay:
 
     def _flush(self, now: float) -> None:
         self._flush_at = inf
+        config, parent = self._config, self.tree.parent(self._name)
         self._budget.spend(1, now=now)
-        parent = self.tree.parent(self._name)
+        self._budget.rate_per_s = (
+            config.root_batch_rate_per_s if parent is None else config.batch_rate_per_s
+        )
         for _ in range(PACKETS_PER_BATCH_MAX):
             if not self._queue:
                 break

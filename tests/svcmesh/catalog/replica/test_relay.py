@@ -32,7 +32,9 @@ def ancestors(name):
 
 LEAF = max(NAMES, key=lambda name: len(ancestors(name)))
 ROOT = ancestors(LEAF)[-1]
-OUTSIDER = next(name for name in NAMES if ancestors(name) == (ROOT,) and name not in ancestors(LEAF))
+OUTSIDER = next(
+    name for name in NAMES if ancestors(name) == (ROOT,) and name not in ancestors(LEAF)
+)
 """A child of the root that is not above `LEAF`."""
 
 
@@ -126,7 +128,7 @@ def test_changes_of_many_origins_share_packets():
     pool.clock.run_for(0.5)
     assert set(pool.copies.values()) == {100}
     # A leaf sends one acknowledgment for each packet.
-    assert pool.sent[LEAF] <= 20
+    assert pool.sent[LEAF] <= 14
 
 
 @pytest.mark.parametrize("origin", [LEAF, OUTSIDER])
