@@ -11,10 +11,13 @@ and then through another agent as well.
 A child may not know all of its descendants, for example just after a join. Its acknowledgment
 therefore has a checksum of them. If the sender computes a different one, it bypasses the child too.
 
+An agent may crash after acknowledging a change that it has only queued. An origin therefore sends
+its change up a second time if it has not come back down within `ECHO_TIMEOUT_S`.
+
 All of this is best effort, with bounded queues. Anti-entropy repairs whatever is still missing.
 """
 
-from collections import deque
+from collections import OrderedDict, deque
 from collections.abc import Callable, Sequence
 from heapq import heappop, heappush
 from itertools import count
@@ -40,6 +43,9 @@ BYPASSES_MAX: Final = 3
 """Levels of descendants that one agent covers for. It limits the work of an isolated agent."""
 
 ACK_TIMEOUT_MAX_S: Final = 1.0
+ECHO_TIMEOUT_S: Final = 1.0
+ECHO_ROUND_TRIPS: Final = 6
+"""Added to `ECHO_TIMEOUT_S`, for the hops to the root and back."""
 ROUND_TRIP_WEIGHT: Final = 1 / 8
 """The weight of a new sample in the smoothed round-trip time, as in RFC 6298."""
 
@@ -91,6 +97,8 @@ class TreeRelay:
         self._queue: deque[Page] = deque()
         self._queued_bytes = 0
         self._flush_at = inf
+        self._awaiting_echo: OrderedDict[int, tuple[float, Page]] = OrderedDict()
+        """Own pages that have not come back down, oldest first, with their deadlines."""
         self._budget = SendBudget.full(config.batch_rate_per_s, config.batch_burst, now=now)
         self._numbers = count()
         self._transfers: dict[int, _Transfer] = {}
@@ -102,18 +110,21 @@ class TreeRelay:
     @property
     def deadline_at(self) -> float:
         """When `handle_timer` is due; infinity if nothing is queued or unacknowledged."""
-        return min(self._flush_at, self._deadlines[0][0]) if self._deadlines else self._flush_at
+        ack_at = self._deadlines[0][0] if self._deadlines else inf
+        return min(self._flush_at, ack_at, self._echo_deadline_at)
 
     def submit(self, pages: Sequence[Page], *, now: float) -> None:
-        """Queue pages for the next batch toward the root. An idle agent sends it immediately."""
+        """Broadcast pages of this agent's own writes. An idle agent sends them immediately."""
+        deadline_at = now + ECHO_TIMEOUT_S + ECHO_ROUND_TRIPS * self._round_trip_s
         for page in pages:
-            if self._queued_bytes < QUEUED_BYTES_MAX:
-                self._queue.append(page)
-                self._queued_bytes += size_bytes(page)
-        self._schedule_flush(now)
+            self._awaiting_echo[_identity(page)] = deadline_at, page
+        self._enqueue(pages, now)
 
     def handle_timer(self, *, now: float) -> None:
-        """Send the next batch if it is due, and handle overdue acknowledgments."""
+        """Send the next batch if it is due, and handle overdue echoes and acknowledgments."""
+        while self._echo_deadline_at <= now:
+            _, (_, page) = self._awaiting_echo.popitem(last=False)
+            self._enqueue([page], now)
         if now >= self._flush_at:
             self._flush(now)
         while self._deadlines and self._deadlines[0][0] <= now:
@@ -126,7 +137,7 @@ class TreeRelay:
         checksum = 0 if depth is None else self.tree.subtree(self._name, depth).checksum
         self._send((peer,), Ack(message.number, message.attempt, checksum))
         if depth is None:
-            self.submit(message.pages, now=now)
+            self._enqueue(message.pages, now)
             return
         # This agent is deeper than the sender thinks if the sender does not know these members.
         if skipped := self.tree.ancestors(self._name)[depth:]:
@@ -158,6 +169,17 @@ class TreeRelay:
             self._send((detour.to,), Pages(detour.pages, is_answer=False, pass_on=False))
 
     # -- up ---------------------------------------------------------------------------------
+
+    @property
+    def _echo_deadline_at(self) -> float:
+        return next(iter(self._awaiting_echo.values()))[0] if self._awaiting_echo else inf
+
+    def _enqueue(self, pages: Sequence[Page], now: float) -> None:
+        for page in pages:
+            if self._queued_bytes < QUEUED_BYTES_MAX:
+                self._queue.append(page)
+                self._queued_bytes += size_bytes(page)
+        self._schedule_flush(now)
 
     def _schedule_flush(self, now: float) -> None:
         if self._queue:
@@ -206,6 +228,8 @@ class TreeRelay:
 
     def _accept(self, pages: tuple[Page, ...], depth: int, now: float) -> None:
         self._forward(self._name, depth, pages, now, bypasses=0)
+        for page in pages if self._awaiting_echo else ():
+            self._awaiting_echo.pop(_identity(page), None)
         self._deliver(pages, now)
 
     def _forward(
@@ -215,7 +239,7 @@ class TreeRelay:
         children = list(self.tree.subtree(member, depth).children)
         if not children:
             return
-        key = hash((member, depth, *[(p.is_external, p.origin, p.after, p.through) for p in pages]))
+        key = hash((member, depth, *map(_identity, pages)))
         if key in self._forwarded:
             return
         self._forwarded[key] = None
@@ -275,3 +299,8 @@ class TreeRelay:
     def _drop_finished_deadlines(self) -> None:
         while self._deadlines and self._deadlines[0][1] not in self._transfers:
             heappop(self._deadlines)
+
+
+def _identity(page: Page) -> int:
+    """Return a hash that is equal for all copies of a page."""
+    return hash((page.is_external, page.origin, page.after, page.through))

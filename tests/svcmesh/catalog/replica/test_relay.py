@@ -142,6 +142,21 @@ def test_crashed_ancestors_are_bypassed(origin, crashed):
     assert all(one.deadline_at == inf for one in pool.relays.values())
 
 
+def test_change_that_a_crashing_ancestor_had_queued_is_sent_again():
+    crashed = []
+    pool = Pool(lambda sender, receiver: sender in crashed or receiver in crashed)
+    for _ in range(ReplicaConfig().batch_burst):
+        pool.publish(OUTSIDER)
+        pool.clock.run_for(0.01)
+    number = pool.publish(LEAF)
+    pool.clock.run_for(0.02)
+    crashed.append(ROOT)
+    pool.clock.run_for(0.5)
+    assert pool.missing(number) == set(NAMES) - {ROOT}
+    pool.clock.run_for(1)
+    assert pool.missing(number) == set()
+
+
 def test_root_that_fails_during_the_wait_is_bypassed():
     pool = Pool(lambda _, receiver: receiver == ROOT)
     number = pool.publish(OUTSIDER)
@@ -212,7 +227,7 @@ def test_isolated_agent_gives_up():
     pool.publish(LEAF)
     pool.clock.run_for(10)
     assert pool.relays[LEAF].deadline_at == inf
-    assert pool.sent[LEAF] < 10 * len(NAMES)
+    assert pool.sent[LEAF] < 20 * len(NAMES)
 
 
 def test_queue_is_bounded(monkeypatch):
@@ -220,7 +235,7 @@ def test_queue_is_bounded(monkeypatch):
     pool = Pool()
     for _ in range(50):
         pool.publish(LEAF)
-    pool.clock.run_for(1)
+    pool.clock.run_for(0.5)
     assert pool.copies[ROOT] == 10
 
 
@@ -229,6 +244,6 @@ def test_packets_beyond_the_limit_are_sent_without_waiting(monkeypatch):
     pool = Pool()
     number = pool.publish(LEAF)
     pool.clock.run_for(0.0001)
-    assert pool.relays[LEAF].deadline_at == inf
+    assert pool.relays[LEAF].deadline_at == relay.ECHO_TIMEOUT_S
     pool.clock.run_for(1)
     assert not pool.missing(number)
