@@ -12,7 +12,7 @@ class ReplicaConfig(Struct, frozen=True, kw_only=True):
     repair_interval_s: float = 1.0
     """Interval between anti-entropy rounds, with 20% jitter."""
     quiet_repair_interval_s: float = 3.0
-    """Interval used after this long without changes.
+    """Interval used after this long without changes, other than those that the tree delivered.
 
     An agent that misses the next change stays at this interval; those that receive it return to
     `repair_interval_s`.

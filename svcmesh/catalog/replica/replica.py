@@ -435,12 +435,11 @@ class Replica:
     def _flush(self, *, now: float) -> None:
         mode = self.broadcast_mode
         rumors = self._publisher.flush(mode, hides_own=self._conflict.is_lost, now=now)
-        if rumors:
-            self._note_change(now)
         for rumor in rumors:
             if mode is BroadcastMode.TREE and isinstance(rumor, Pages):
                 self._relay.submit(rumor.pages, now=now)
             else:
+                self._note_change(now)
                 self._broadcast(rumor)
 
     def _repair_pause_s(self, now: float) -> float:
@@ -537,8 +536,9 @@ class Replica:
 
     def _handle(self, peer: str, message: CatalogMessage, *, now: float) -> None:
         exchange = self._anti_entropy
-        if not isinstance(message, Compare | Same):
-            # Any other message implies that some agent is missing records.
+        if not isinstance(message, Compare | Same | Relay | Ack):
+            # Any other message suggests that some agent is missing records. The tree retransmits,
+            # so its regular traffic does not.
             self._note_change(now)
         if isinstance(message, Same | Buckets):
             self._conflict.handle_answer(peer, now=now)

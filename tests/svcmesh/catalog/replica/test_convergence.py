@@ -146,6 +146,17 @@ def test_large_cluster_uses_the_tree_once_the_last_older_agent_is_gone(meta_byte
     assert sum(agent.messages_sent for agent in cluster.running) - messages <= 2 * (12 + 3) + 6
 
 
+def test_changes_that_the_tree_delivers_do_not_speed_up_anti_entropy() -> None:
+    cluster = converged_cluster(1, 10, config=ReplicaConfig(broadcast_peers_max=4))
+    cluster.run(5.0)
+    before = sum(agent.replica.metrics["comparisons"] for agent in cluster.agents)
+    for port in range(2, 11):
+        cluster.put(cluster.agents[port - 1], service("web", port))
+        cluster.run(1.0)
+    rounds = sum(agent.replica.metrics["comparisons"] for agent in cluster.agents) - before
+    assert rounds / len(cluster.agents) < 5
+
+
 def test_members_without_a_catalog_receive_no_messages() -> None:
     now = 0.0
     replica = Replica(
