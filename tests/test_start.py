@@ -2,6 +2,7 @@
 
 import subprocess
 import sys
+from pathlib import Path
 
 from svcmesh.api.routes import LAZY_AREAS
 
@@ -12,6 +13,19 @@ load_config({"dev": True}, [])
 print(*sys.modules)
 """
 SERVING = "import sys, cli.main, cli.agent, svcmesh.agent.process; print(*sys.modules)"
+CLIENT_AGENT = """
+import asyncio, sys
+from svcmesh.agent.agent import Agent
+from svcmesh.config import load_config
+from svcmesh.lib.disk.data_dir import DataDir
+
+async def main():
+    config = load_config({"bind": "127.0.0.1", "data-dir": sys.argv[1]}, [])
+    await Agent(config, DataDir(config.data_dir)).close()
+
+asyncio.run(main())
+print(*sys.modules)
+"""
 
 NEEDED_LATER = {
     # Used only by commands, the client library, some check types and optional features.
@@ -25,6 +39,7 @@ NEEDED_LATER = {
         "svcmesh.client",
         "svcmesh.lib.golang.hcl",
         "svcmesh.simulate",
+        "svcmesh.net.api_connection",
         "svcmesh.net.tls.certificates",
     ),
     *(
@@ -47,13 +62,19 @@ NEEDED_LATER = {
     *(f"svcmesh.api.{name}" for name in LAZY_AREAS),
     # Used only by servers.
     *("svcmesh.store.log", "svcmesh.raft.machine", "svcmesh.store.server.server"),
+    *("sortedcontainers", "svcmesh.store.state.machine", "svcmesh.store.state.acl_component"),
+    *("svcmesh.store.forwarding.authorized", "svcmesh.store.forwarding.tokens"),
+    *("svcmesh.cluster.wan.wan", "svcmesh.cluster.wan.summaries.table"),
+    *("svcmesh.agent.mesh_replication", "svcmesh.raft.messages"),
+    # Used only if ACLs are enabled.
+    *("svcmesh.acl.token_cache", "svcmesh.acl.token_replica", "svcmesh.agent.acl_replication"),
 }
 
 
-def loaded(program: str) -> set[str]:
+def loaded(program: str, *args: str) -> set[str]:
     """Run the Python source `program` and return the module names that it prints."""
     run = subprocess.run(
-        [sys.executable, "-c", program], capture_output=True, text=True, check=True
+        [sys.executable, "-c", program, *args], capture_output=True, text=True, check=True
     )
     return set(run.stdout.split())
 
@@ -61,6 +82,12 @@ def loaded(program: str) -> set[str]:
 def test_agent_startup_does_not_import_optional_modules() -> None:
     found = loaded(SERVING)
     assert "svcmesh.agent.agent" in found
+    assert found & NEEDED_LATER == set()
+
+
+def test_creating_a_client_agent_does_not_import_optional_modules(tmp_path: Path) -> None:
+    found = loaded(CLIENT_AGENT, str(tmp_path))
+    assert "svcmesh.store.store" in found
     assert found & NEEDED_LATER == set()
 
 

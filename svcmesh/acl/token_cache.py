@@ -5,7 +5,6 @@ responds, cached tokens keep their permissions and other tokens get none.
 """
 
 import asyncio
-import time
 from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
 from contextlib import suppress
 from math import inf
@@ -24,6 +23,7 @@ from svcmesh.acl.authorizer import (
 from svcmesh.acl.resolver import AclUnavailableError, ResolvedToken
 from svcmesh.errors import DecodeError, SvcmeshError
 from svcmesh.lib.loop.bounded_dict import BoundedDict
+from svcmesh.lib.loop.clock import boot_time
 from svcmesh.lib.loop.tasks import SharedTasks
 from svcmesh.net.rpc import Address, Body, RpcError, RpcPool
 from svcmesh.net.rpc.packing import pack, typed_decoder
@@ -71,11 +71,6 @@ class _CacheEntry(Struct):
     fresh_until: float = 0.0
     write_count: int = 0
     """The number of ACL writes through this agent that preceded the lookup."""
-
-
-def boot_time() -> float:
-    """Return monotonic seconds from a clock that keeps running while the host is suspended."""
-    return time.clock_gettime(time.CLOCK_BOOTTIME)
 
 
 class TokenCache:

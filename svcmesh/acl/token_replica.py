@@ -23,11 +23,12 @@ from msgspec import Struct
 from svcmesh.acl.authorizer import AccessLevel, Authorizer
 from svcmesh.acl.resolver import AclUnavailableError, ResolvedToken
 from svcmesh.acl.server_sync import ServerSync
-from svcmesh.acl.token_cache import TokenCache, boot_time, unpack_rules_untrusted
+from svcmesh.acl.token_cache import TokenCache, unpack_rules_untrusted
 from svcmesh.acl.token_sync import METHOD, NOTHING, WAIT_S, ReplicatedToken, TokenUpdate, hash_of
 from svcmesh.errors import DecodeError, SvcmeshError
 from svcmesh.lib.disk.group_commit import GroupCommitter
 from svcmesh.lib.disk.write_behind import WriteBehindFile
+from svcmesh.lib.loop.clock import boot_time
 from svcmesh.lib.loop.time_slicing import TimeSlicer
 from svcmesh.net.rpc import Body
 

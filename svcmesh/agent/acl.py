@@ -5,7 +5,7 @@ a server for tokens that it lacks. Each entry point (HTTP, DNS, RPC) calls the r
 """
 
 import asyncio
-from collections.abc import Awaitable, Callable, Coroutine, Iterator
+from collections.abc import Awaitable, Callable, Coroutine, Iterator, Mapping
 from random import Random
 from typing import TYPE_CHECKING, Final
 
@@ -14,14 +14,12 @@ from svcmesh.acl.reports import DenialReports
 from svcmesh.acl.resolver import AclResolver, TokenSource
 from svcmesh.acl.rpc_methods import RpcMethods
 from svcmesh.acl.server_sync import ServerSync
-from svcmesh.acl.token_cache import TokenCache
-from svcmesh.acl.token_replica import TokenReplica
-from svcmesh.agent.acl_replication import AclReplicator, fetch_replication_failure
 from svcmesh.agent.settings import default_access
 from svcmesh.api.components import AclReplicationStatus
 from svcmesh.catalog.readiness import Readiness
 from svcmesh.cluster.lan.servers import Servers
 from svcmesh.cluster.wan.rpc import DatacenterRpc
+from svcmesh.cluster.wan.serving import Method
 from svcmesh.config import AgentConfig
 from svcmesh.diagnostics.detectors.acl import AclReplicationFailure
 from svcmesh.lib.disk.group_commit import GroupCommitter
@@ -30,6 +28,8 @@ from svcmesh.net.rpc.token_context import ANONYMOUS, TOKEN
 from svcmesh.store.store import ConsistentStore
 
 if TYPE_CHECKING:
+    from svcmesh.acl.token_replica import TokenReplica
+    from svcmesh.agent.acl_replication import AclReplicator
     from svcmesh.migration.coexistence.coexistence import Coexistence
 
 JOINING_S: Final = 10.0
@@ -65,24 +65,29 @@ class AccessControl:
         self.denied: DenialReports | None = None
         self._replica: TokenReplica | None = None
         self._replicator: AclReplicator | None = None
+        self.primary_methods: Mapping[str, Method] = {}
+        """The ACL replication RPC methods that servers in secondary datacenters may call."""
         self.to_servers = ServerSync(
             calls, servers.addresses, tokens, node_name=at_start.node_name, rng=Random()
         )
         if not at_start.acl.enabled:
             return
+        # Imported lazily: agents without ACLs do not need them.
+        from svcmesh.acl import token_cache, token_replica
+        from svcmesh.agent import acl_replication
 
         def is_lenient() -> bool:
             return not config().acl.enforce
 
         name, to_servers = at_start.node_name, self.to_servers
         source: TokenSource | None = store.tokens
-        cache: TokenCache | None = None
+        cache: token_cache.TokenCache | None = None
         if source is None:
             default = default_access(at_start)
-            cache = TokenCache(
+            cache = token_cache.TokenCache(
                 calls, servers.addresses, default=default, joined=lambda: readiness.wait(JOINING_S)
             )
-            source = self._replica = TokenReplica(
+            source = self._replica = token_replica.TokenReplica(
                 cache,
                 to_servers,
                 disk,
@@ -104,9 +109,14 @@ class AccessControl:
         if coexistence is not None:
             coexistence.active_store.listen(self._on_store_change)
         self.denied = DenialReports(resolver.denials, to_servers, disk, is_lenient=is_lenient)
+        self.primary_methods = acl_replication.AclReplicationEndpoint(
+            store.access, resolver
+        ).methods
         if at_start.server and at_start.replicates_acls:
             primary = at_start.primary_datacenter
-            self._replicator = AclReplicator(store, remote, resolver, primary=primary)
+            self._replicator = acl_replication.AclReplicator(
+                store, remote, resolver, primary=primary
+            )
 
     @property
     def replication_status(self) -> AclReplicationStatus | None:
@@ -175,6 +185,8 @@ class AccessControl:
         config = self._config()
         if self.resolver is None or not config.replicates_acls:
             return None
+        from svcmesh.agent.acl_replication import fetch_replication_failure
+
         is_failing, status = self._store.access.is_leader, self.replication_status
         if status is not None and (is_failing or status.failure):
             reason, since_utc = status.failure, status.failing_since_ns_utc / 1e9

@@ -40,7 +40,8 @@ from svcmesh.net.rpc.bodies import read_call_untrusted, read_untrusted
 from svcmesh.store.forwarding.acl import AclStore
 from svcmesh.store.forwarding.forwarder import for_rpc
 from svcmesh.store.results import NoLeaderError
-from svcmesh.store.state import AclComponent, CommandKind
+from svcmesh.store.state import CommandKind
+from svcmesh.store.state.acl_component import AclComponent
 from svcmesh.store.state.steps import Steps
 from svcmesh.store.store import ConsistentStore
 

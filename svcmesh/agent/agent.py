@@ -22,7 +22,6 @@ from svcmesh.acl.authorizer import EVERYTHING
 from svcmesh.acl.result_filter import ResultFilter
 from svcmesh.acl.rpc_methods import AllowedCallers, RpcMethod, RpcMethods
 from svcmesh.agent.acl import AccessControl
-from svcmesh.agent.acl_replication import AclReplicationEndpoint
 from svcmesh.agent.address_change import wait_for_address_change
 from svcmesh.agent.api_extensions import convert_consul_snapshot, cutover_routes
 from svcmesh.agent.auto_reload import reload_on_change
@@ -60,7 +59,6 @@ from svcmesh.cluster.remote_commands.poller import CommandPoller
 from svcmesh.cluster.wan.health import DcHealthTable
 from svcmesh.cluster.wan.rpc import DatacenterRpc
 from svcmesh.cluster.wan.serving import RemoteServing
-from svcmesh.cluster.wan.wan import WanPool
 from svcmesh.cluster.wan.wan_client import WanDisabled, WanViaServers
 from svcmesh.config import AgentConfig
 from svcmesh.config.net_settings import http_listeners, tls_settings
@@ -82,8 +80,6 @@ from svcmesh.queries.execution import QueryEngine
 from svcmesh.queries.failover import QueryFailover
 from svcmesh.queries.prepared import PreparedQueries
 from svcmesh.queries.remote_methods import QueryMethods
-from svcmesh.queries.session_bound import BoundQueries
-from svcmesh.queries.token_accessors import TokenAccessorRewriter
 from svcmesh.services.local import LocalState
 from svcmesh.services.persistence import load_persisted
 from svcmesh.store.forwarding.rate import CallRate
@@ -98,6 +94,7 @@ if TYPE_CHECKING:
     from svcmesh.agent.auto_encrypt import CertificateIssuer, CertificateRenewer
     from svcmesh.agent.cutover import Cutover
     from svcmesh.api.extensions import Upstream
+    from svcmesh.cluster.wan.wan import WanPool
     from svcmesh.diagnostics.doctor import Doctor
     from svcmesh.diagnostics.findings import Findings
     from svcmesh.diagnostics.instances import Explainer
@@ -169,7 +166,7 @@ class Agent:
         )
         calls = self._calls.pool
         self.wan = wan = _wan(config, disk, own, lan, catalog, calls)
-        self._wan_pool = wan if isinstance(wan, WanPool) else None
+        self._wan_pool = None if isinstance(wan, WanDisabled | WanViaServers) else wan
         self._joining = Joining(config, lan, self._wan_pool, give_up=self._stop)
         self._watches = Watches()
 
@@ -335,11 +332,7 @@ class Agent:
         remote_methods = {
             forwarding.METHOD: self._http.serve_datacenter,
             leader.PRIMARY: self._http.serve_secondary,
-            **(
-                {}
-                if self.acl_resolver is None
-                else AclReplicationEndpoint(store.access, self.acl_resolver).methods
-            ),
+            **access.primary_methods,
             **primary_methods(store, self.mesh, self.acl_resolver),
             **QueryMethods(
                 queries, lambda: catalog.is_ready, lambda: catalog.readiness.is_partial
@@ -438,6 +431,10 @@ class Agent:
         if self.cutover is not None:
             self.cutover.start()
         if self.store.server is not None:
+            # Imported lazily: only servers need them.
+            from svcmesh.queries.session_bound import BoundQueries
+            from svcmesh.queries.token_accessors import TokenAccessorRewriter
+
             bound = BoundQueries(self.view, catalog, self.store.service, self.store.server)
             self._tasks.spawn(bound.run())
             if self.acl_resolver is not None:
@@ -680,7 +677,7 @@ def _wan(
     lan: LanPool,
     catalog: Catalog,
     calls: RpcPool,
-) -> WanPool | WanDisabled | WanViaServers:
+) -> "WanPool | WanDisabled | WanViaServers":
     """Create the agent's view of the WAN.
 
     A server is in the WAN pool unless `ports.serf_wan` is disabled. A client agent queries a
@@ -688,6 +685,9 @@ def _wan(
     """
     if not config.server:
         return WanViaServers(config.datacenter, lan, calls)
+    # Imported lazily: only servers need it.
+    from svcmesh.cluster.wan.wan import WanPool
+
     if config.ports.serf_wan < 0:
         return WanDisabled(config.datacenter, lan, catalog.view)
     return WanPool(config, disk, lan, catalog, own.wan)

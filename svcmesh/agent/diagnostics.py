@@ -24,7 +24,6 @@ from svcmesh.catalog.catalog import Catalog
 from svcmesh.catalog.records import ServiceRecord
 from svcmesh.cluster.lan.lan import LanPool
 from svcmesh.cluster.wan.health import DcHealth
-from svcmesh.cluster.wan.wan import WanPool
 from svcmesh.config import AgentConfig
 from svcmesh.config.security import gossip_gaps, server_tls_gaps
 from svcmesh.diagnostics.consistency import CatalogConsistency
@@ -64,6 +63,7 @@ from svcmesh.services.probes.script import ScriptProbe
 from svcmesh.store.store import ConsistentStore
 
 if TYPE_CHECKING:
+    from svcmesh.cluster.wan.wan import WanPool
     from svcmesh.diagnostics.findings import Facts
     from svcmesh.migration.coexistence.coexistence import Coexistence
 
@@ -124,7 +124,7 @@ async def _health(store: ConsistentStore) -> Mapping[str, Any]:
     return {}
 
 
-def pool_facts(lan: LanPool, wan: WanPool | None, catalog: Catalog) -> PoolFacts:
+def pool_facts(lan: LanPool, wan: "WanPool | None", catalog: Catalog) -> PoolFacts:
     """Collect this agent's gossip status: readiness, join failures and name or ID conflicts."""
     readiness, lost = catalog.readiness, catalog.lost_identity
     holder = "" if lost is None else lost.holder

@@ -2,15 +2,17 @@
 
 import asyncio
 from collections.abc import Callable
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
 from gossip.types import MemberName
 from svcmesh.cluster.lan.lan import LanPool
 from svcmesh.cluster.lan.pool import GossipPool
 from svcmesh.cluster.lan.suspicion_text import silent_s
 from svcmesh.cluster.lan.tags import STORE_TAG, StoreTag
-from svcmesh.cluster.wan.wan import WanPool
 from svcmesh.config import AgentConfig
+
+if TYPE_CHECKING:
+    from svcmesh.cluster.wan.wan import WanPool
 
 UNANSWERED_S: Final = 30.0
 """How long after startup to wait for a peer before assuming that none will respond."""
@@ -26,7 +28,7 @@ class Joining:
         self,
         config: AgentConfig,
         lan: LanPool,
-        wan: WanPool | None,
+        wan: "WanPool | None",
         *,
         give_up: Callable[[str], None],
     ) -> None:
@@ -37,7 +39,7 @@ class Joining:
         self._started_at = asyncio.get_running_loop().time()
 
     @property
-    def _wan(self) -> WanPool | None:
+    def _wan(self) -> "WanPool | None":
         """The WAN pool, or None if it is not running. In coexistence mode it starts later."""
         wan = self._all_wan
         return wan if wan is not None and wan.pool.is_started else None

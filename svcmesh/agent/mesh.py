@@ -6,7 +6,6 @@ from typing import TYPE_CHECKING, Final
 
 from svcmesh.acl.resolver import AclResolver
 from svcmesh.acl.server_sync import ServerSync
-from svcmesh.agent.mesh_replication import MeshReplicator, Methods, PrimaryMesh
 from svcmesh.cluster.wan.rpc import DatacenterRpc
 from svcmesh.config import AgentConfig
 from svcmesh.diagnostics.detectors.mesh import OVERDUE_S, MeshFacts
@@ -19,6 +18,7 @@ from svcmesh.net.tls.contexts import TlsMaterial
 from svcmesh.store.store import ConsistentStore
 
 if TYPE_CHECKING:
+    from svcmesh.agent.mesh_replication import MeshReplicator, Methods
     from svcmesh.migration.coexistence.coexistence import Coexistence
 
 CA_WAIT_S: Final = 60.0
@@ -58,10 +58,13 @@ def _is_enabled(config: AgentConfig) -> bool:
     return config.connect.enabled or (config.server and config.tls.issues_certificates)
 
 
-def primary_methods(store: ConsistentStore, mesh: Mesh, resolver: AclResolver | None) -> Methods:
+def primary_methods(store: ConsistentStore, mesh: Mesh, resolver: AclResolver | None) -> "Methods":
     """Return the mesh RPC methods that servers in secondary datacenters may call."""
     if store.mesh is None or mesh.offer is None:
         return {}
+    # Imported lazily: only servers need it.
+    from svcmesh.agent.mesh_replication import PrimaryMesh
+
     return PrimaryMesh(store.mesh, mesh.offer, resolver).methods
 
 
@@ -79,6 +82,8 @@ def mesh_record_tasks(
     if not primary:
         yield write_missing(store.mesh, config.entries)
     else:
+        from svcmesh.agent.mesh_replication import MeshReplicator
+
         replicator = MeshReplicator(
             store.mesh, remote, resolver, primary=primary, datacenter=datacenter
         )
@@ -86,7 +91,7 @@ def mesh_record_tasks(
 
 
 async def _replicate_when_enabled(
-    replicator: MeshReplicator, store: MeshStore, *, is_enabled: bool
+    replicator: "MeshReplicator", store: MeshStore, *, is_enabled: bool
 ) -> None:
     while not (is_enabled or store.table.authority is not None):
         await wait_for(store, lambda table: table.authority is not None, wait_s=CA_WAIT_S)

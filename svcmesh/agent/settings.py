@@ -14,10 +14,9 @@ from svcmesh.services.checks.runner import concurrent_probes_max
 from svcmesh.services.checks.table import CheckConfig
 from svcmesh.services.local import LocalSettings
 from svcmesh.services.validation import ScriptPolicy
-from svcmesh.store.server.membership_rules import AutopilotSettings
-from svcmesh.store.server.metrics import Sample
 
 if TYPE_CHECKING:
+    from svcmesh.store.server.metrics import Sample
     from svcmesh.store.server.server import ServerSettings
 
 
@@ -88,11 +87,12 @@ def local_settings(config: AgentConfig) -> LocalSettings:
 
 
 def server_settings(
-    config: AgentConfig, joining: Joining, sample: Sample
+    config: AgentConfig, joining: Joining, sample: "Sample"
 ) -> "ServerSettings | None":
     """Return the settings of the Raft server, or None on a client agent."""
     if not config.server:
         return None
+    from svcmesh.store.server.membership_rules import AutopilotSettings
     from svcmesh.store.server.server import ServerSettings
 
     autopilot = config.autopilot

@@ -17,7 +17,6 @@ from svcmesh.cluster.lan.events import UserEvents
 from svcmesh.cluster.lan.lan import LanPool
 from svcmesh.cluster.remote_commands.delivery import Delivery
 from svcmesh.cluster.wan.rpc import DatacenterRpc
-from svcmesh.cluster.wan.wan import WanPool
 from svcmesh.cluster.wan.wan_client import WanDisabled, WanViaServers
 from svcmesh.config import AgentConfig
 from svcmesh.config.reloading import Reload
@@ -32,6 +31,7 @@ from svcmesh.telemetry.log_streams import LogStreams
 from svcmesh.telemetry.metrics import Metrics
 
 if TYPE_CHECKING:
+    from svcmesh.cluster.wan.wan import WanPool
     from svcmesh.diagnostics.doctor import Doctor
     from svcmesh.diagnostics.findings import Findings
     from svcmesh.diagnostics.instances import Explainer
@@ -80,7 +80,7 @@ class AgentComponents(Protocol):
     queries: PreparedQueries
     remote: DatacenterRpc
     events: UserEvents
-    wan: WanPool | WanViaServers | WanDisabled
+    wan: "WanPool | WanViaServers | WanDisabled"
     local: LocalState
     logs: LogStreams
     changes: ChangeLog

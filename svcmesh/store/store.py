@@ -16,33 +16,27 @@ from svcmesh.errors import SvcmeshError
 from svcmesh.lib.golang.formats import duration_string
 from svcmesh.lib.phrases import format_span
 from svcmesh.net.rpc import Address, RpcPool
-from svcmesh.raft.effects import Role
 from svcmesh.raft.types import ServerId
 from svcmesh.store.cutover.pause_tracker import METHOD as ATTEND
 from svcmesh.store.cutover.pause_tracker import PauseTracker
 from svcmesh.store.forwarding import snapshots
 from svcmesh.store.forwarding.acl import AclStore
-from svcmesh.store.forwarding.authorized import (
-    authorize_queries,
-    authorize_renewals,
-    authorize_writes,
-)
 from svcmesh.store.forwarding.client import StoreClient
 from svcmesh.store.forwarding.forwarder import QUERY, RENEW, WRITES, Forwarder
 from svcmesh.store.forwarding.leader_wait import ELECTION_S
-from svcmesh.store.forwarding.mesh import StoredMesh
 from svcmesh.store.forwarding.operator import METHOD as OPERATE
 from svcmesh.store.forwarding.operator import RaftOperator, missing_to_operate
 from svcmesh.store.forwarding.rate import CallRate
 from svcmesh.store.forwarding.search import StoreSearch
 from svcmesh.store.forwarding.snapshots import SnapshotService
-from svcmesh.store.forwarding.token_sync_endpoint import TokenSyncEndpoint
-from svcmesh.store.forwarding.tokens import StoredTokens
 from svcmesh.store.server.mismatch_monitor import problems_of
 from svcmesh.store.server.no_leader import NoLeaderCause, NoLeaderDiagnosis, uncertain
 from svcmesh.store.server.status import STATUS, ServerStatus, StatusUnavailable, fetch_status
 
 if TYPE_CHECKING:
+    from svcmesh.store.forwarding.mesh import StoredMesh
+    from svcmesh.store.forwarding.token_sync_endpoint import TokenSyncEndpoint
+    from svcmesh.store.forwarding.tokens import StoredTokens
     from svcmesh.store.server.consensus import Consensus
     from svcmesh.store.server.server import ServerSettings, StoreServer
 
@@ -104,18 +98,29 @@ class ConsistentStore:
             self.service, calls, servers.alive, self.find_leader, self.server, catalog
         )
         self.access = AclStore(forwarder, self.server)
-        self.mesh = None if self.server is None else StoredMesh(self.server, self.service)
         self.search = StoreSearch(forwarder, self.server)
         self.operator = RaftOperator(forwarder, cluster, servers.known)
+        self.mesh: StoredMesh | None = None
+        self.tokens: StoredTokens | None = None
+        self._token_sync: TokenSyncEndpoint | None = None
+        if self.server is not None:
+            self._create_server_parts(self.server, catalog)
+
+    def _create_server_parts(self, server: "StoreServer", catalog: Catalog) -> None:
+        # Imported lazily: only servers need them.
+        from svcmesh.store.forwarding.mesh import StoredMesh
+        from svcmesh.store.forwarding.token_sync_endpoint import TokenSyncEndpoint
+        from svcmesh.store.forwarding.tokens import StoredTokens
+
         queries = catalog.view.queries
 
         def is_named(accessor: str) -> bool:
             return any(row.record.token.lower().endswith(accessor.lower()) for row in queries)
 
-        self.tokens = None if self.server is None else StoredTokens(self.server, is_named)
-        if self.server is not None and self.tokens is not None:
-            self.server.commands.accessor = self.tokens.current_accessor
-        self._token_sync = None if self.server is None else TokenSyncEndpoint(self.server)
+        self.mesh = StoredMesh(server, self.service)
+        self.tokens = StoredTokens(server, is_named)
+        server.commands.accessor = self.tokens.current_accessor
+        self._token_sync = TokenSyncEndpoint(server)
 
     def start(self) -> None:
         """On a server, start managing the Raft cluster and its sessions."""
@@ -234,6 +239,11 @@ class ConsistentStore:
         """The store's RPC methods. Empty on a client agent."""
         if self.server is None:
             return {}
+        from svcmesh.store.forwarding.authorized import (
+            authorize_queries,
+            authorize_renewals,
+            authorize_writes,
+        )
         from svcmesh.store.server.duplicate_ids import METHOD as TWIN
         from svcmesh.store.server.transport import RAFT, SNAPSHOT
 
@@ -315,11 +325,11 @@ class ConsistentStore:
 
 PROTOCOL_VERSION: Final = 3
 
-_STATES: Final = {Role.PRE_CANDIDATE: "Candidate"}
-
 
 def raft_stats(consensus: "Consensus") -> dict[str, object]:
     """Return the `raft` section of `svcmesh info`."""
+    from svcmesh.raft.effects import Role
+
     raft, log = consensus.raft, consensus.raft.log
     is_leader, leader = consensus.is_leader, consensus.leader
     contact = duration_string(consensus.last_contact_ms / 1000) if leader else "never"
@@ -336,7 +346,7 @@ def raft_stats(consensus: "Consensus") -> dict[str, object]:
         "log_bytes": consensus.log_bytes,
         "num_peers": len([voter for voter in log.members.voters if voter != consensus.id]),
         "protocol_version": PROTOCOL_VERSION,
-        "state": _STATES.get(raft.role, raft.role.capitalize()),
+        "state": "Candidate" if raft.role is Role.PRE_CANDIDATE else raft.role.capitalize(),
         "takes_part": consensus.is_active,
         "term": raft.term,
     }

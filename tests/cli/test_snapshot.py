@@ -8,7 +8,8 @@ import pytest
 
 from svcmesh.raft.types import LogIndex, Membership, SnapshotMeta, Term
 from svcmesh.store.forwarding.archive import write_archive
-from svcmesh.store.state import CommandKind, StoreState, encode_command
+from svcmesh.store.state import CommandKind, encode_command
+from svcmesh.store.state.machine import StoreState
 from tests.cli.conftest import Run, StubApi
 
 CONSUL_SNAPSHOT = Path(__file__).parents[1] / "svcmesh/migration/snapshot/samples/mesh.snap"

@@ -26,7 +26,7 @@ from svcmesh.lib.filters.compiler import compile_filter
 from svcmesh.lib.filters.errors import FilterError
 from svcmesh.lib.filters.schema import Field, Schema, Text, TextList, ValueMap
 from svcmesh.queries.interpolation import EvaluationError, SyntaxProblemError, evaluate, parse
-from svcmesh.store.state import AclComponent
+from svcmesh.store.state.acl_component import AclComponent
 
 
 def _claims(read: Callable[[LoginIdentity], Mapping[str, Sequence[str]]], of: Field) -> ValueMap:

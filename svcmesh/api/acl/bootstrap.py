@@ -17,7 +17,8 @@ from svcmesh.lib.files import STATE_FILE, read_limited
 from svcmesh.lib.loop.threads import in_thread
 from svcmesh.lib.text_decoding import decode_text
 from svcmesh.net.http.messages import ApiError, Response
-from svcmesh.store.state import AclComponent, CommandKind
+from svcmesh.store.state import CommandKind
+from svcmesh.store.state.acl_component import AclComponent
 
 logger = logging.getLogger("acl")
 

@@ -15,7 +15,7 @@ from svcmesh.lib.golang.formats import format_rfc3339
 from svcmesh.lib.loop.time_slicing import run_sliced
 from svcmesh.net.http.messages import ApiError, Response
 from svcmesh.net.http.responses import json_response
-from svcmesh.store.state import AclComponent
+from svcmesh.store.state.acl_component import AclComponent
 
 if TYPE_CHECKING:
     from svcmesh.acl.reports import Report

@@ -11,7 +11,7 @@ from svcmesh.acl.templates import IDENTITY, TEMPLATES, template_problem
 from svcmesh.api.common.store_reads import uuid_problem
 from svcmesh.lib.golang.json_fields import JsonFields
 from svcmesh.net.http.messages import ApiError
-from svcmesh.store.state import AclComponent
+from svcmesh.store.state.acl_component import AclComponent
 
 INVALID_NAME: Final = "has an invalid name. Only alphanumeric characters, '-' and '_' are allowed"
 

@@ -25,7 +25,7 @@ from svcmesh.api.acl.tokens import own_token, token_response
 from svcmesh.api.components import Call
 from svcmesh.net.http.bodies import read_fields
 from svcmesh.net.http.messages import ApiError, Response
-from svcmesh.store.state import AclComponent
+from svcmesh.store.state.acl_component import AclComponent
 
 logger = logging.getLogger("acl")
 

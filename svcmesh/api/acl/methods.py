@@ -18,7 +18,7 @@ from svcmesh.lib.golang.formats import duration_string
 from svcmesh.net.http.bodies import read_fields
 from svcmesh.net.http.messages import ApiError, Response
 from svcmesh.net.http.responses import json_response
-from svcmesh.store.state import AclComponent
+from svcmesh.store.state.acl_component import AclComponent
 
 KINDS: Final = "Type should be one of: [jwt kubernetes]"
 NO_KUBERNETES: Final = (

@@ -20,7 +20,7 @@ from svcmesh.net.http.encoding import TEXT_HEADERS
 from svcmesh.net.http.lists import Rows
 from svcmesh.net.http.messages import ApiError, Response
 from svcmesh.net.http.responses import json_response
-from svcmesh.store.state import AclComponent
+from svcmesh.store.state.acl_component import AclComponent
 
 logger = logging.getLogger("acl")
 

@@ -14,7 +14,8 @@ from svcmesh.lib.golang.json_fields import DecodeOptions, JsonFields
 from svcmesh.net.http.bodies import read_fields
 from svcmesh.net.http.messages import ApiError, Response
 from svcmesh.net.http.responses import json_response
-from svcmesh.store.state import AclComponent, CommandKind
+from svcmesh.store.state import CommandKind
+from svcmesh.store.state.acl_component import AclComponent
 
 TRIES_MAX: Final = 5
 """Limits check-and-set attempts when the same record is written concurrently."""

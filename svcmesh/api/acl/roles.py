@@ -13,7 +13,7 @@ from svcmesh.net.http.bodies import read_fields
 from svcmesh.net.http.lists import Rows
 from svcmesh.net.http.messages import ApiError, Response
 from svcmesh.net.http.responses import json_response
-from svcmesh.store.state import AclComponent
+from svcmesh.store.state.acl_component import AclComponent
 
 
 async def list_roles(call: Call) -> Response:

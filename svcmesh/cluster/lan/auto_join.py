@@ -20,7 +20,6 @@ from svcmesh.lib.golang.formats import PORT_MAX, join_host_port
 from svcmesh.lib.loop.children import managed_child
 from svcmesh.lib.loop.sandbox import with_sandbox_hint
 from svcmesh.lib.loop.threads import in_thread
-from svcmesh.net.api_connection import AccessError, TlsFiles
 
 logger = logging.getLogger("agent.join")
 
@@ -136,6 +135,8 @@ def _query_kubernetes(pods: Pods) -> list[str]:
     """Return the addresses of matching pods from the Kubernetes API server. Blocks."""
     # Imported lazily because most agents do not run in Kubernetes.
     from http.client import HTTPException, HTTPSConnection
+
+    from svcmesh.net.api_connection import AccessError, TlsFiles
 
     host, port = (os.environ.get(f"KUBERNETES_SERVICE_{name}") for name in ("HOST", "PORT"))
     if not host:

@@ -14,7 +14,6 @@ from gossip.types import MemberName
 from svcmesh.acl.rpc_methods import AllowedCallers, RpcMethod, RpcMethods
 from svcmesh.cluster.wan.keepalive import PING
 from svcmesh.cluster.wan.topology import DATACENTERS_MAX, DcServer, Topology
-from svcmesh.cluster.wan.wan import WanPool
 from svcmesh.errors import DecodeError
 from svcmesh.net.rpc import (
     Address,
@@ -136,6 +135,9 @@ class DcHealthTable:
         return ""
 
     def _failed_utc(self, servers: Sequence[DcServer]) -> float | None:
+        # Imported lazily: only servers need it.
+        from svcmesh.cluster.wan.wan import WanPool
+
         if not servers or not isinstance(self._wan, WanPool):
             return None
         gossip = self._wan.pool.gossip

@@ -15,7 +15,6 @@ from svcmesh.acl.authorizer import AccessLevel, Resource
 from svcmesh.acl.rpc_methods import AllowedCallers, Caller, RpcMethod, RpcMethods, SelfAuthorizing
 from svcmesh.catalog.view.view import CatalogView
 from svcmesh.cluster.lan.lan import LanPool
-from svcmesh.cluster.wan.summaries.counting import ServiceCounts
 from svcmesh.cluster.wan.summaries.listing import (
     GlobalService,
     global_services,
@@ -140,6 +139,9 @@ class WanDisabled(_NonMember):
     """The WAN view of a server with `ports.serf_wan` set to -1: only the local datacenter."""
 
     def __init__(self, datacenter: str, lan: LanPool, view: CatalogView) -> None:
+        # Imported lazily: only servers need it.
+        from svcmesh.cluster.wan.summaries.counting import ServiceCounts
+
         super().__init__(datacenter, lan, "WAN gossip is turned off (ports.serf_wan)")
         self._counts = ServiceCounts(view)
         self.methods = offered(self)

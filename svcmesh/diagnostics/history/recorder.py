@@ -11,7 +11,6 @@ from functools import partial
 from pathlib import Path
 from typing import Final
 
-from svcmesh.acl.token_cache import boot_time
 from svcmesh.catalog.readiness import Readiness
 from svcmesh.catalog.view.change_log import Change, ChangeKind, ChangeLog
 from svcmesh.catalog.view.rows import SERF_CHECK_ID
@@ -20,6 +19,7 @@ from svcmesh.catalog.view.view import CatalogView
 from svcmesh.diagnostics.history.inventory import Tallies, changes_between, count
 from svcmesh.diagnostics.history.log_file import ChangeLogFile
 from svcmesh.lib.loop.bounded_dict import RepeatSuppressor
+from svcmesh.lib.loop.clock import boot_time
 from svcmesh.lib.loop.tasks import BackgroundTasks
 from svcmesh.lib.loop.threads import in_thread
 from svcmesh.lib.loop.time_slicing import run_sliced

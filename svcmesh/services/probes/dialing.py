@@ -13,7 +13,6 @@ from typing import Final, TypeVar
 from dnsserver.addresses import pack_address
 from svcmesh.lib.golang.formats import join_host_port, os_reason
 from svcmesh.lib.loop.threads import in_thread
-from svcmesh.net.api_connection import TlsFiles
 from svcmesh.services.probes.errors import ProbeError
 from svcmesh.services.probes.lookups import Lookups
 
@@ -169,6 +168,9 @@ def tls_failure(error: ssl.SSLError) -> str:
 
 
 def _tls_context(protocols: tuple[str, ...], *, skip_verify: bool) -> ssl.SSLContext:
+    # Imported lazily: most agents have no checks that use TLS.
+    from svcmesh.net.api_connection import TlsFiles
+
     context = TlsFiles(is_verified=not skip_verify).context()
     # Like Go's client, accept TLS 1.0 and short keys. Such a service is outdated, not down.
     context.minimum_version = ssl.TLSVersion.MINIMUM_SUPPORTED

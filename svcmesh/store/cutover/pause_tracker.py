@@ -11,7 +11,7 @@ from svcmesh.net.rpc import Body, RpcError
 from svcmesh.net.rpc.bodies import read_call_untrusted
 from svcmesh.store.cutover.cutover_state import CutoverState
 from svcmesh.store.forwarding.forwarder import REFUSED, Forwarder, for_rpc
-from svcmesh.store.forwarding.local_reads import wait_for_change, wait_until_current
+from svcmesh.store.forwarding.local_waits import wait_for_change, wait_until_current
 from svcmesh.store.results import ConsistencyMode
 from svcmesh.store.state import CommandKind
 from svcmesh.store.state.component import CUTOVER

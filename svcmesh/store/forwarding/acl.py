@@ -10,13 +10,14 @@ from typing import TYPE_CHECKING
 
 from svcmesh.store.forwarding.forwarder import Forwarder
 from svcmesh.store.forwarding.leader_wait import LeaderWaitPolicy
-from svcmesh.store.forwarding.local_reads import wait_for_change
+from svcmesh.store.forwarding.local_waits import wait_for_change
 from svcmesh.store.results import NoLeaderError
-from svcmesh.store.state import ACCESS, AclComponent
+from svcmesh.store.state import ACCESS
 from svcmesh.store.state.cluster_version import ACL_TEMPLATES
 
 if TYPE_CHECKING:
     from svcmesh.store.server.server import StoreServer
+    from svcmesh.store.state.acl_component import AclComponent
 
 TIMEOUT_S = 10.0
 """Timeout for a forwarded request, in addition to its blocking wait time."""
@@ -43,7 +44,7 @@ class AclStore:
         """Return a message that names the servers too old for templated policies, or None."""
         return self._forwarder.upgrade_needed(ACL_TEMPLATES)
 
-    async def read(self, *, index: int = 0, wait_s: float = 0.0) -> AclComponent:
+    async def read(self, *, index: int = 0, wait_s: float = 0.0) -> "AclComponent":
         """Return the current ACL state. With `index`, block up to `wait_s` for a later change.
 
         Raises:
@@ -57,8 +58,8 @@ class AclStore:
         )
 
     async def wait(
-        self, has_changed: Callable[[AclComponent], bool], *, wait_s: float
-    ) -> AclComponent:
+        self, has_changed: Callable[["AclComponent"], bool], *, wait_s: float
+    ) -> "AclComponent":
         """Return the ACL state once `has_changed` returns True for it, or after `wait_s`.
 
         Raises:
@@ -66,6 +67,9 @@ class AclStore:
         """
         if self._server is None:
             raise NoLeaderError
+        # Imported lazily: only servers need it.
+        from svcmesh.store.state.acl_component import AclComponent
+
         part = self._server.state.part(AclComponent)
         await wait_for_change(self._server, ACCESS, lambda: has_changed(part), wait_s)
         return part

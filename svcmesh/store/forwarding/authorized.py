@@ -15,7 +15,8 @@ from svcmesh.store.forwarding.permissions import (
     missing_for_query,
     missing_for_write,
 )
-from svcmesh.store.state import CommandKind, StoreState
+from svcmesh.store.state import CommandKind
+from svcmesh.store.state.machine import StoreState
 
 
 def authorize_queries(handler: Handler) -> SelfAuthorizing:

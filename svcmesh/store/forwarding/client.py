@@ -5,7 +5,7 @@ consistency mode. `forwarder.py` chooses the server for other requests and inter
 """
 
 import asyncio
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final
 
@@ -31,14 +31,15 @@ from svcmesh.store.forwarding.forwarder import (
     for_rpc,
 )
 from svcmesh.store.forwarding.leader_wait import LeaderWaitPolicy
-from svcmesh.store.forwarding.local_reads import LocalReads, wait_until_current
+from svcmesh.store.forwarding.local_waits import wait_until_current
 from svcmesh.store.results import ConsistencyMode, NoLeaderError, ReadResult, StoreError
-from svcmesh.store.state import CommandAnswer, CommandKind, KeySpace
-from svcmesh.store.state.queries import QUERIES
+from svcmesh.store.state import CommandAnswer, CommandKind
 
 if TYPE_CHECKING:
     from svcmesh.store.server.consensus import Consensus
     from svcmesh.store.server.server import StoreServer
+    from svcmesh.store.state.keys import KeySpace
+    from svcmesh.store.state.queries import StoreQuery
 
 READ_TIMEOUT_S: Final = 10.0
 QUERY_WAIT_S_MAX: Final = 3300.0
@@ -53,7 +54,15 @@ class StoreClient:
     def __init__(self, forwarder: Forwarder, server: "StoreServer | None") -> None:
         """Create the client. `server` is None on a client agent, which forwards all requests."""
         self._forwarder, self._server = forwarder, server
-        self._reads = None if server is None else LocalReads(server)
+        self._reads = None
+        self._queries: Mapping[str, StoreQuery] = {}
+        """The queries that this agent can run on its own state. Empty on a client agent."""
+        if server is not None:
+            # Imported lazily: they load the state machine, which client agents do not need.
+            from svcmesh.store.forwarding.local_reads import LocalReads
+            from svcmesh.store.state.queries import QUERIES
+
+            self._reads, self._queries = LocalReads(server), QUERIES
         self._loop = asyncio.get_running_loop()
         self._lags_until = 0.0
         self._leader_wait = LeaderWaitPolicy(
@@ -107,7 +116,7 @@ class StoreClient:
             if mode is ConsistencyMode.DEFAULT:
                 self._leader_wait.record_leader()
             try:
-                return await self._reads.answer_now(name, QUERIES[name], arguments, mode)
+                return await self._reads.answer_now(name, self._queries[name], arguments, mode)
             except NoLeaderError:
                 pass  # This server has stopped, but another one may respond.
         ends_at = self._loop.time() + wait_s
@@ -216,7 +225,7 @@ class StoreClient:
         )
 
     @property
-    def keys(self) -> KeySpace | None:
+    def keys(self) -> "KeySpace | None":
         """This server's local KV entries, or None while a command is only partially applied.
 
         On None, use `query`, which waits for the command to finish. Valid only on a server.
@@ -258,10 +267,9 @@ class StoreClient:
         Raises:
             NoLeaderError, StoreError: See `query`.
         """
-        query = QUERIES.get(name)
-        if query is None:
-            raise StoreError(f"unknown query {name!r:.50}")
         server = self._server
+        if server is not None and name not in self._queries:
+            raise StoreError(f"unknown query {name!r:.50}")
         if (
             server is not None
             and self._reads is not None
@@ -273,7 +281,7 @@ class StoreClient:
             consensus = server.consensus
             try:
                 return await self._reads.answer(
-                    name, query, arguments, mode=mode, index=index, wait_s=wait_s
+                    name, self._queries[name], arguments, mode=mode, index=index, wait_s=wait_s
                 )
             except NoLeaderError:
                 if consensus.is_leader or consensus.leader is None or hops >= HOPS_MAX:
@@ -369,7 +377,7 @@ class StoreClient:
     async def handle_query(self, body: Body, _: float) -> object:
         """Handle the `store.query` RPC, [name, arguments, mode, index, wait seconds, hops]."""
         name, arguments, mode, index, wait_s, hops = read_call_untrusted(body, _Query, QUERY)
-        query = QUERIES.get(name)
+        query = self._queries.get(name)
         if query is not None and not query.accepts_untrusted(arguments):
             raise RpcError(REFUSED, f"{name}: invalid arguments")
         wait_s = seconds_untrusted(wait_s, max_s=QUERY_WAIT_S_MAX)

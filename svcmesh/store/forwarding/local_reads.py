@@ -6,7 +6,7 @@ batches.
 """
 
 import asyncio
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from contextlib import suppress
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final
@@ -15,11 +15,11 @@ from msgspec import Struct, field
 
 from svcmesh.errors import SvcmeshError
 from svcmesh.lib.loop.callbacks import resolve_future
-from svcmesh.lib.loop.events import is_true_within
 from svcmesh.lib.loop.tasks import BackgroundTasks
 from svcmesh.lib.loop.time_slicing import run_sliced
 from svcmesh.lib.loop.watches import Watch
 from svcmesh.net.rpc.packing import pack
+from svcmesh.store.forwarding.local_waits import wait_until_current
 from svcmesh.store.results import ConsistencyMode, NoLeaderError, ReadResult, StoreError
 from svcmesh.store.state import CommandError, Topic
 from svcmesh.store.state.queries import StateQueryResult, StoreQuery
@@ -230,44 +230,3 @@ class LocalReads:
             resolve_future(waiting, found)
             if number % WAKEUPS_PER_PASS == 0:
                 await asyncio.sleep(0)
-
-
-async def wait_until_current(server: "StoreServer", mode: ConsistencyMode) -> None:
-    """Wait until the server's local state is current enough for the consistency mode.
-
-    A stale read is treated as a default read until the state is loaded. Otherwise it would report
-    existing data as missing.
-
-    Raises:
-        NoLeaderError: No leader confirms that the state is current.
-    """
-    if mode is ConsistencyMode.STALE and server.is_loaded:
-        return
-    consensus = server.consensus
-    if consensus.is_leader:
-        await server.session_invalidator.settle()
-    by_lease = mode is not ConsistencyMode.CONSISTENT
-    if not by_lease or not consensus.has_lease:
-        await consensus.barrier(by_lease=by_lease)
-
-
-async def wait_for_change(
-    server: "StoreServer", topic: Topic, has_changed: Callable[[], bool], wait_s: float
-) -> None:
-    """Wait until `has_changed` returns True or `wait_s` elapses.
-
-    `has_changed` is checked at the start and after each change to `topic`. On return, the server's
-    state is current enough for a `default` read.
-
-    Raises:
-        NoLeaderError: No leader confirms that the state is current.
-    """
-    state = server.state
-
-    def watch(on_change: Callable[[], None]) -> Callable[[], object]:
-        return partial(state.cancel_watch, state.watch((topic,), on_change))
-
-    await wait_until_current(server, ConsistencyMode.DEFAULT)
-    if not has_changed():
-        await is_true_within(has_changed, wait_s, watch)
-        await wait_until_current(server, ConsistencyMode.DEFAULT)

@@ -9,9 +9,10 @@ from svcmesh.mesh.state import MeshUnknownError
 from svcmesh.mesh.table import MeshTable
 from svcmesh.store.forwarding.client import StoreClient
 from svcmesh.store.forwarding.leader_wait import LeaderWaitPolicy
-from svcmesh.store.forwarding.local_reads import wait_for_change, wait_until_current
+from svcmesh.store.forwarding.local_waits import wait_for_change, wait_until_current
 from svcmesh.store.results import ConsistencyMode, NoLeaderError
-from svcmesh.store.state import MESH, CommandKind, MeshComponent
+from svcmesh.store.state import MESH, CommandKind
+from svcmesh.store.state.mesh_component import MeshComponent
 
 if TYPE_CHECKING:
     from svcmesh.store.server.server import StoreServer

@@ -20,12 +20,12 @@ from svcmesh.lib.search_terms import EXACT_MATCH, SUBSTRING_MATCH, match_rank
 from svcmesh.net.rpc import Body
 from svcmesh.net.rpc.bodies import read_call_untrusted, read_untrusted
 from svcmesh.store.forwarding.forwarder import Forwarder, for_rpc
-from svcmesh.store.forwarding.local_reads import wait_until_current
+from svcmesh.store.forwarding.local_waits import wait_until_current
 from svcmesh.store.results import ConsistencyMode, StoreError
-from svcmesh.store.state import AclComponent, StoreState
 
 if TYPE_CHECKING:
     from svcmesh.store.server.server import StoreServer
+    from svcmesh.store.state.machine import StoreState
 
 FIND: Final = "store.find"
 TIMEOUT_S: Final = 5.0
@@ -114,9 +114,15 @@ class StoreSearch:
 
 
 def search(
-    store: StoreState, request: SearchRequest, authorizer: Authorizer, best: TopMatches[StoreMatch]
+    store: "StoreState",
+    request: SearchRequest,
+    authorizer: Authorizer,
+    best: TopMatches[StoreMatch],
 ) -> Generator[None, None, None]:
     """Add matching keys, sessions and ACL records to `best`, yielding between short steps."""
+    # Imported lazily: only servers need it.
+    from svcmesh.store.state.acl_component import AclComponent
+
     terms, result_filter = request.terms, ResultFilter(authorizer)
     if not terms or not 0 < request.limit <= MATCHES_MAX:
         return
@@ -162,7 +168,7 @@ def _sees_key(
 
 
 def _keys(
-    store: StoreState,
+    store: "StoreState",
     request: SearchRequest,
     sees: Callable[[str], bool],
     best: TopMatches[StoreMatch],

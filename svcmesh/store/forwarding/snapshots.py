@@ -42,7 +42,7 @@ from svcmesh.store.forwarding.restore import PIECE_BYTES as RESTORED_PIECE_BYTES
 from svcmesh.store.forwarding.restore import SnapshotRestore
 from svcmesh.store.results import ConsistencyMode, NoLeaderError, SavedSnapshot, StoreError
 from svcmesh.store.state import CommandKind
-from svcmesh.store.state.machine import RESTORED_INDEX_MAX
+from svcmesh.store.state.commands import RESTORED_INDEX_MAX
 
 if TYPE_CHECKING:
     from svcmesh.store.forwarding.archive import Convert, SnapshotArchive

@@ -29,11 +29,10 @@ from svcmesh.net.rpc import Body, RpcError
 from svcmesh.net.rpc.serving import Reply
 from svcmesh.store.forwarding.batches import NO_LEADER
 from svcmesh.store.forwarding.forwarder import REFUSED
-from svcmesh.store.forwarding.local_reads import wait_until_current
+from svcmesh.store.forwarding.local_waits import wait_until_current
 from svcmesh.store.forwarding.tokens import left_ms
 from svcmesh.store.results import ConsistencyMode, NoLeaderError
-from svcmesh.store.state import AclComponent
-from svcmesh.store.state.acl_component import Changed
+from svcmesh.store.state.acl_component import AclComponent, Changed
 
 if TYPE_CHECKING:
     from svcmesh.store.server.server import StoreServer

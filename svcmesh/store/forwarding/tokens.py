@@ -18,9 +18,10 @@ from svcmesh.net.rpc.bodies import read_call_untrusted
 from svcmesh.net.rpc.token_context import TOKEN
 from svcmesh.raft.types import EntryKind
 from svcmesh.store.forwarding.leader_wait import LeaderWaitPolicy
-from svcmesh.store.forwarding.local_reads import wait_for_change, wait_until_current
+from svcmesh.store.forwarding.local_waits import wait_for_change, wait_until_current
 from svcmesh.store.results import ConsistencyMode, NoLeaderError
-from svcmesh.store.state import ACCESS, AclComponent
+from svcmesh.store.state import ACCESS
+from svcmesh.store.state.acl_component import AclComponent
 from svcmesh.store.state.uncommitted_acls import access_ahead
 
 if TYPE_CHECKING:

@@ -9,7 +9,9 @@ from svcmesh.errors import SvcmeshError
 from svcmesh.lib.golang.formats import format_duration, parse_duration
 from svcmesh.store.server.consensus import Consensus
 from svcmesh.store.server.membership_rules import AutopilotSettings
-from svcmesh.store.state import AUTOPILOT_UNSET, AutopilotComponent, CommandKind, StoreState
+from svcmesh.store.state import CommandKind
+from svcmesh.store.state.autopilot_component import AUTOPILOT_UNSET, AutopilotComponent
+from svcmesh.store.state.machine import StoreState
 
 logger = logging.getLogger("raft")
 

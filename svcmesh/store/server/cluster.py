@@ -29,8 +29,9 @@ from svcmesh.store.server.peers_file import PeersFile
 from svcmesh.store.server.reconciler import Bootstrap, MembershipReconciler
 from svcmesh.store.server.recovery import Recovery, new_cluster_id
 from svcmesh.store.server.status import RPC_FAILURES, ServerStatus, fetch_status
-from svcmesh.store.state import AutopilotComponent, StoreState
+from svcmesh.store.state.autopilot_component import AutopilotComponent
 from svcmesh.store.state.cluster_version import LATEST
+from svcmesh.store.state.machine import StoreState
 
 logger = logging.getLogger("raft")
 

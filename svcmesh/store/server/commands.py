@@ -8,7 +8,7 @@ from typing import Final
 from svcmesh.cluster.lan.servers import KnownServer, levels_read
 from svcmesh.lib.loop.callbacks import Done, callback_to_future
 from svcmesh.store.server.consensus import Consensus
-from svcmesh.store.state import CommandAnswer, CommandKind, StoreState, encode_command
+from svcmesh.store.state import CommandAnswer, CommandKind, encode_command
 from svcmesh.store.state.cluster_version import (
     KEY_AUDIT,
     SEQUENCE_PRUNING,
@@ -17,6 +17,7 @@ from svcmesh.store.state.cluster_version import (
     features_in,
     rejection_reason,
 )
+from svcmesh.store.state.machine import StoreState
 
 MEASURED: Final = {
     **{kind: "kvs.apply" for kind in CommandKind if kind.startswith("kv.")},

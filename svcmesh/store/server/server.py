@@ -32,8 +32,9 @@ from svcmesh.store.server.recovery import Recovery
 from svcmesh.store.server.session_expiry import SessionHealthChecker, SessionInvalidator
 from svcmesh.store.server.token_manager import TokenManager
 from svcmesh.store.server.transport import SNAPSHOT, PeerTransport
-from svcmesh.store.state import AclComponent, StoreState
+from svcmesh.store.state.acl_component import AclComponent
 from svcmesh.store.state.cutover_component import CutoverComponent, CutoverPhase
+from svcmesh.store.state.machine import StoreState
 
 FORMER_LEADER_GRACE_S: Final = 0.25
 """Time that a former leader gets to respond to in-flight requests after a leader change."""

@@ -30,7 +30,8 @@ from svcmesh.lib.golang.formats import parse_duration
 from svcmesh.lib.loop.time_slicing import TimeSlicer
 from svcmesh.raft.types import Term
 from svcmesh.store.server.consensus import Consensus
-from svcmesh.store.state import CommandKind, Session, StoreState
+from svcmesh.store.state import CommandKind, Session
+from svcmesh.store.state.machine import StoreState
 
 _NODE: Final = ""
 """The placeholder check ID that represents the node itself."""

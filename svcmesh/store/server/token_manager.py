@@ -13,9 +13,11 @@ from svcmesh.acl.token_sync import NOTHING
 from svcmesh.errors import SvcmeshError
 from svcmesh.raft.types import Term
 from svcmesh.store.server.consensus import Consensus
-from svcmesh.store.state import AclComponent, CommandAnswer, CommandKind, StoreState
+from svcmesh.store.state import CommandAnswer, CommandKind
+from svcmesh.store.state.acl_component import AclComponent
 from svcmesh.store.state.cluster_version import INITIAL_TOKENS
 from svcmesh.store.state.initial_tokens_component import InitialTokensComponent, digest_of
+from svcmesh.store.state.machine import StoreState
 
 logger = logging.getLogger("acl")
 

@@ -91,6 +91,12 @@ class CommandKind(StrEnum):
 Operation = tuple[str, str, bytes, int, int, str]
 """One operation of a transaction; see `transactions.py`."""
 
+WRITES: Final = frozenset({"set", "cas", "lock", "unlock", "delete", "delete-cas", "delete-tree"})
+"""The verbs of the transaction operations that change the state."""
+
+RESTORED_INDEX_MAX: Final = 2**62
+"""A higher index cannot result from real writes, and would leave too few indexes for new ones."""
+
 
 class _PackedSession(NamedTuple):
     """The format that `Session.pack` produces."""

@@ -5,14 +5,16 @@ create a module in this package and list it in `components.py`.
 """
 
 from collections.abc import Callable, Iterable, Mapping
-from typing import Any, Final, NamedTuple, Protocol
+from typing import TYPE_CHECKING, Any, Final, NamedTuple, Protocol
 
 from msgspec import Struct, field
 
 from svcmesh.store.state.commands import CommandKind, Decoded
 from svcmesh.store.state.key_audit import KeyAudit
-from svcmesh.store.state.keys import KeySpace
 from svcmesh.store.state.sessions import SessionTable
+
+if TYPE_CHECKING:
+    from svcmesh.store.state.keys import KeySpace
 
 Apply = Callable[[Decoded, int, int], Any]
 """Applies a command's body at an index and a wall-clock time (ms). Returns a value or `Steps`.
@@ -46,7 +48,7 @@ MESH: Final = Topic("mesh", "")
 class SharedState(Struct):
     """State that several components use. A snapshot restore replaces `keys` and `key_audit`."""
 
-    keys: KeySpace
+    keys: "KeySpace"
     sessions: SessionTable
     fire: Callable[[Iterable[Topic]], None]
     """Wakes the blocking queries that watch any of these topics."""

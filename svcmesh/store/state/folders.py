@@ -1,11 +1,13 @@
 """Lists a KV prefix for browsing, with a preview of each key and a summary of each folder."""
 
-from typing import Final, NamedTuple
+from typing import TYPE_CHECKING, Final, NamedTuple
 
 from svcmesh.store.state.key_audit import KeyAudit
-from svcmesh.store.state.keys import KeySpace
 from svcmesh.store.state.records import KvEntry
 from svcmesh.store.state.steps import Steps
+
+if TYPE_CHECKING:
+    from svcmesh.store.state.keys import KeySpace
 
 SEPARATOR: Final = "/"
 PREVIEW_BYTES: Final = 160
@@ -39,7 +41,7 @@ def folder_of(name: str, prefix: str) -> str:
 
 
 def list_keys(
-    keys: KeySpace, key_audit: KeyAudit, prefix: str, *, is_folded: bool
+    keys: "KeySpace", key_audit: KeyAudit, prefix: str, *, is_folded: bool
 ) -> Steps[list[ListingRow]]:
     """List the keys under `prefix` in order. With `is_folded`, each subfolder is one row.
 

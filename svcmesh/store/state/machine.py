@@ -14,6 +14,7 @@ from svcmesh.errors import DecodeError
 from svcmesh.lib.loop.watches import Watch, WatchRegistry
 from svcmesh.store.state.cluster_version import KEY_AUDIT_KEY
 from svcmesh.store.state.commands import (
+    RESTORED_INDEX_MAX,
     CommandAnswer,
     CommandError,
     CommandKind,
@@ -47,8 +48,6 @@ from svcmesh.store.state.steps import Steps, run_to_completion
 RESTORE_BYTES_MAX: Final = 4 * 1024 * 1024 * 1024
 RESTORE_IDLE_MS: Final = 600_000
 """A snapshot restore that makes no progress for this long is abandoned."""
-RESTORED_INDEX_MAX: Final = 2**62
-"""A higher index cannot result from real writes, and would leave too few indexes for new ones."""
 NOTHING_MORE: Final[Mapping[str, object]] = MappingProxyType({})
 
 _REJECTIONS: Final = (CommandError, ValueError, TypeError)

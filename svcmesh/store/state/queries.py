@@ -9,7 +9,7 @@ from typing import Any, Final
 from msgspec import Struct
 
 from svcmesh.store.state.autopilot_component import AutopilotComponent
-from svcmesh.store.state.commands import CommandError, is_transaction
+from svcmesh.store.state.commands import WRITES, CommandError, is_transaction
 from svcmesh.store.state.component import MESH, SESSIONS, Topic
 from svcmesh.store.state.folders import list_keys
 from svcmesh.store.state.key_edits import find_key_edits
@@ -19,7 +19,7 @@ from svcmesh.store.state.mesh_component import MeshComponent
 from svcmesh.store.state.recent_keys import find_recent_changes
 from svcmesh.store.state.records import Row
 from svcmesh.store.state.steps import Steps, run_to_completion
-from svcmesh.store.state.transactions import WRITES, run_transaction
+from svcmesh.store.state.transactions import run_transaction
 
 REVISIONS_BYTES_MAX: Final = 4 * 1024 * 1024
 """Maximum total size of a key's revisions in one response. The newest is always included."""

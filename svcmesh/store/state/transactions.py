@@ -5,7 +5,7 @@ to return its value. Each operation sees the effects of the earlier ones.
 """
 
 from collections.abc import Sequence
-from typing import Any, Final
+from typing import Any
 
 from svcmesh.store.state.commands import CommandError
 from svcmesh.store.state.iterator import SnapshotIterator
@@ -14,8 +14,6 @@ from svcmesh.store.state.locking import KeyWriter
 from svcmesh.store.state.records import KvEntry
 from svcmesh.store.state.sessions import SessionTable
 from svcmesh.store.state.steps import Steps
-
-WRITES: Final = frozenset({"set", "cas", "lock", "unlock", "delete", "delete-cas", "delete-tree"})
 
 Result = tuple[Sequence[Any], bool]
 Problems = list[tuple[int, str]]

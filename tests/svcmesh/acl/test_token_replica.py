@@ -28,7 +28,9 @@ from svcmesh.lib.disk.group_commit import GroupCommitter
 from svcmesh.net.rpc import RpcError, RpcPool
 from svcmesh.net.rpc.token_context import TOKEN
 from svcmesh.store.forwarding.token_sync_endpoint import TokenSyncEndpoint
-from svcmesh.store.state import AclComponent, CommandKind, StoreState, encode_command
+from svcmesh.store.state import CommandKind, encode_command
+from svcmesh.store.state.acl_component import AclComponent
+from svcmesh.store.state.machine import StoreState
 from tests import virtual
 from tests.patience import until
 from tests.svcmesh.lib.disk.faults import FullDisk

@@ -15,7 +15,8 @@ from svcmesh.agent.acl_replication import AclReplicationEndpoint, AclReplicator
 from svcmesh.cluster.wan.errors import UnreachableError
 from svcmesh.lib.disk.data_dir import DataDir
 from svcmesh.lib.disk.group_commit import GroupCommitter
-from svcmesh.store.state import ACCESS, AclComponent, CommandKind
+from svcmesh.store.state import ACCESS, CommandKind
+from svcmesh.store.state.acl_component import AclComponent
 from tests.patience import until
 from tests.svcmesh.api.fake_store import FakeStoreParts
 from tests.svcmesh.api.fakes import config

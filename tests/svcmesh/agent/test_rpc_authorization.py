@@ -30,7 +30,8 @@ from svcmesh.store.forwarding.authorized import (
     authorize_renewals,
     authorize_writes,
 )
-from svcmesh.store.state import CommandKind, Session, StoreState, encode_command
+from svcmesh.store.state import CommandKind, Session, encode_command
+from svcmesh.store.state.machine import StoreState
 from svcmesh.store.state.queries import QUERIES
 from tests.svcmesh.api.test_permissions import CountingAuthorizer, Tokens
 

@@ -22,16 +22,11 @@ from svcmesh.store.results import (
     SavedSnapshot,
     StoreError,
 )
-from svcmesh.store.state import (
-    MESH,
-    AclComponent,
-    CommandAnswer,
-    CommandKind,
-    KeySpace,
-    MeshComponent,
-    StoreState,
-    encode_command,
-)
+from svcmesh.store.state import MESH, CommandAnswer, CommandKind, encode_command
+from svcmesh.store.state.acl_component import AclComponent
+from svcmesh.store.state.keys import KeySpace
+from svcmesh.store.state.machine import StoreState
+from svcmesh.store.state.mesh_component import MeshComponent
 from svcmesh.store.state.queries import QUERIES
 
 

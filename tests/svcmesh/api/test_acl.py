@@ -26,7 +26,8 @@ from svcmesh.api.acl.issuers import IssuerKeys
 from svcmesh.lib.disk.data_dir import DataDir
 from svcmesh.lib.disk.group_commit import GroupCommitter
 from svcmesh.store.results import NoLeaderError
-from svcmesh.store.state import AclComponent, CommandKind
+from svcmesh.store.state import CommandKind
+from svcmesh.store.state.acl_component import AclComponent
 from tests.svcmesh.api.client import Answer, Client, run, serving
 from tests.svcmesh.api.fake_store import FakeStoreParts
 from tests.svcmesh.api.fakes import FakeAgent

@@ -12,7 +12,8 @@ from svcmesh.catalog.view.view import CatalogView
 from svcmesh.queries import session_bound
 from svcmesh.queries.session_bound import BoundQueries
 from svcmesh.store.results import NoLeaderError, ReadResult
-from svcmesh.store.state import CommandKind, Session, StoreState, encode_command
+from svcmesh.store.state import CommandKind, Session, encode_command
+from svcmesh.store.state.machine import StoreState
 from tests.svcmesh.api.fakes import FakeRecords
 from tests.svcmesh.queries.records import query_record
 

@@ -8,7 +8,8 @@ from svcmesh.store.log.disk import MemoryDisk
 from svcmesh.store.server.commands import Commands
 from svcmesh.store.server.consensus import Consensus
 from svcmesh.store.server.transport import PeerTransport
-from svcmesh.store.state import CommandKind, StoreState
+from svcmesh.store.state import CommandKind
+from svcmesh.store.state.machine import StoreState
 from svcmesh.store.store import raft_gauges, raft_stats
 from tests.patience import until
 

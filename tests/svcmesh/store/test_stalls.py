@@ -22,9 +22,10 @@ from svcmesh.store.log.disk import MemoryDisk
 from svcmesh.store.results import ConsistencyMode, ReadResult
 from svcmesh.store.server.consensus import Consensus, Transport
 from svcmesh.store.server.server import StoreServer
-from svcmesh.store.state import CommandKind, StoreState, encode_command
+from svcmesh.store.state import CommandKind, encode_command
 from svcmesh.store.state.acl_component import AclComponent, pack_acls
 from svcmesh.store.state.cluster_version import ACCESS_KEY
+from svcmesh.store.state.machine import StoreState
 from svcmesh.store.state.queries import QUERIES
 from tests.stalls import max_lines_per_iteration
 

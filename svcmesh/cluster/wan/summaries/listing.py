@@ -1,13 +1,15 @@
 """Lists the services of all datacenters, from remote summaries and local counts."""
 
 from collections.abc import Iterable, Mapping
-from typing import Annotated, Final, NamedTuple
+from typing import TYPE_CHECKING, Annotated, Final, NamedTuple
 
 from msgspec import Meta
 
-from svcmesh.cluster.wan.summaries.counting import ServiceCount
-from svcmesh.cluster.wan.summaries.table import Entry
 from svcmesh.net.rpc.bodies import read_untrusted
+
+if TYPE_CHECKING:
+    from svcmesh.cluster.wan.summaries.counting import ServiceCount
+    from svcmesh.cluster.wan.summaries.table import Entry
 
 SERVICES_MAX: Final = 200_000
 PLACES_MAX: Final = 1024
@@ -35,9 +37,9 @@ _Services = Annotated[list[GlobalService], Meta(max_length=SERVICES_MAX)]
 
 
 def global_services(
-    summaries: Iterable[tuple[str, Mapping[str, Entry]]],
+    summaries: Iterable[tuple[str, Mapping[str, "Entry"]]],
     own: str,
-    counts: Mapping[str, ServiceCount],
+    counts: Mapping[str, "ServiceCount"],
 ) -> list[GlobalService]:
     """Merge the datacenters' summaries into a list of services, sorted by name.
 

@@ -17,7 +17,8 @@ from svcmesh.migration.cutover.export import KeyPreExport, Span, export_rest
 from svcmesh.migration.cutover.rollback_records import RollbackRecords, Voter
 from svcmesh.migration.snapshot import writing
 from svcmesh.migration.snapshot.stream import read_untrusted
-from svcmesh.store.state import CommandKind, Row, StoreState, encode_command
+from svcmesh.store.state import CommandKind, Row, encode_command
+from svcmesh.store.state.machine import StoreState
 
 KEYS = st.dictionaries(st.text("ab", max_size=3), st.tuples(st.binary(max_size=3), st.just(0)))
 

@@ -25,9 +25,12 @@ from svcmesh.store.forwarding.archive import (
     SnapshotArchive,
     read_archive_untrusted,
 )
-from svcmesh.store.state import AclComponent, CommandKind, MeshComponent, StoreState
+from svcmesh.store.state import CommandKind
+from svcmesh.store.state.acl_component import AclComponent
 from svcmesh.store.state.autopilot_component import AutopilotComponent
 from svcmesh.store.state.cluster_version import RAW_NAMES, features_in
+from svcmesh.store.state.machine import StoreState
+from svcmesh.store.state.mesh_component import MeshComponent
 
 SAMPLES = Path(__file__).parent / "samples"
 KEY = {"Key": "k", "Value": b"v", "Flags": 0, "LockIndex": 0, "Session": ""}

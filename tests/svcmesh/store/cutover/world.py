@@ -20,7 +20,7 @@ from svcmesh.store.cutover.attempt import TO_CONSUL, TO_SVCMESH, Attempt, Direct
 from svcmesh.store.cutover.cutover_state import INITIAL_STATE, CutoverState
 from svcmesh.store.cutover.driver import Stores, abort_abandoned_attempts, run_attempt
 from svcmesh.store.results import NoLeaderError
-from svcmesh.store.state import CommandKind, StoreState, encode_command
+from svcmesh.store.state import CommandKind, encode_command
 from svcmesh.store.state.component import CUTOVER
 from svcmesh.store.state.cutover_component import (
     CONSUL_PHASES,
@@ -29,6 +29,7 @@ from svcmesh.store.state.cutover_component import (
     CutoverComponent,
     CutoverPhase,
 )
+from svcmesh.store.state.machine import StoreState
 
 LOCK = "lock"
 

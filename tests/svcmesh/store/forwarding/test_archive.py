@@ -19,7 +19,8 @@ from svcmesh.store.forwarding.archive import (
     read_archive_untrusted,
     write_archive,
 )
-from svcmesh.store.state import CommandKind, StoreState, encode_command
+from svcmesh.store.state import CommandKind, encode_command
+from svcmesh.store.state.machine import StoreState
 
 META = SnapshotMeta(LogIndex(12), Term(2), Membership.of({ServerId("a")}, {ServerId("b")}))
 

@@ -17,8 +17,9 @@ from svcmesh.store.forwarding.forwarder import Forwarder
 from svcmesh.store.forwarding.local_reads import SHORT_STEPS
 from svcmesh.store.results import NoLeaderError, ReadResult, StoreError
 from svcmesh.store.server.server import StoreServer
-from svcmesh.store.state import CommandKind, StoreState
+from svcmesh.store.state import CommandKind
 from svcmesh.store.state.cluster_version import ACCESS, MESH, SMALL_BYTES_MAX
+from svcmesh.store.state.machine import StoreState
 from svcmesh.store.state.queries import QUERIES, StateQueryResult, StoreQuery
 from svcmesh.store.state.steps import Steps
 

@@ -19,7 +19,7 @@ from svcmesh.catalog.replica.entries import RecordKey
 from svcmesh.raft.types import LogIndex, Membership, ServerId, SnapshotMeta, Term
 from svcmesh.store.forwarding import external_records
 from svcmesh.store.forwarding.archive import count_state, read_archive_untrusted, write_archive
-from svcmesh.store.state import StoreState
+from svcmesh.store.state.machine import StoreState
 from tests.stalls import max_lines_per_iteration
 
 META = SnapshotMeta(LogIndex(7), Term(3), Membership((ServerId("s1"),)))

@@ -11,7 +11,8 @@ from svcmesh.lib.loop import time_slicing
 from svcmesh.store.forwarding.local_reads import LocalReads
 from svcmesh.store.results import ConsistencyMode, ReadResult
 from svcmesh.store.server.server import StoreServer
-from svcmesh.store.state import CommandKind, StoreState, encode_command
+from svcmesh.store.state import CommandKind, encode_command
+from svcmesh.store.state.machine import StoreState
 from svcmesh.store.state.queries import QUERIES
 
 KEYS = 3000

@@ -15,7 +15,7 @@ from svcmesh.store.forwarding.forwarder import Forwarder
 from svcmesh.store.forwarding.operator import RaftOperator
 from svcmesh.store.results import ConsistencyMode, StoreError
 from svcmesh.store.server.cluster import RaftCluster
-from svcmesh.store.state import StoreState
+from svcmesh.store.state.machine import StoreState
 from tests.patience import until
 from tests.svcmesh.store.server.test_consensus import IDS, Group, group
 

@@ -18,8 +18,9 @@ from svcmesh.store.forwarding.client import StoreClient
 from svcmesh.store.forwarding.snapshots import SnapshotService
 from svcmesh.store.results import ConsistencyMode, ReadResult, StoreError
 from svcmesh.store.server.server import StoreServer
-from svcmesh.store.state import CommandKind, StoreState, encode_command
+from svcmesh.store.state import CommandKind, encode_command
 from svcmesh.store.state.cluster_version import IDENTITY, LATEST, features_in, rejection_reason
+from svcmesh.store.state.machine import StoreState
 from tests.patience import until
 from tests.svcmesh.store.forwarding.test_external_records import META, SAVED, saved_file
 

@@ -17,8 +17,9 @@ from svcmesh.store.results import NoLeaderError
 from svcmesh.store.server.consensus import Consensus
 from svcmesh.store.server.server import StoreServer
 from svcmesh.store.server.token_manager import TokenManager
-from svcmesh.store.state import CommandAnswer, CommandKind, StoreState, encode_command
+from svcmesh.store.state import CommandAnswer, CommandKind, encode_command
 from svcmesh.store.state.cluster_version import LATEST
+from svcmesh.store.state.machine import StoreState
 
 
 def command(kind: CommandKind, body: list[object]) -> bytes:

@@ -15,14 +15,13 @@ from svcmesh.store.server.autopilot import (
 )
 from svcmesh.store.server.consensus import Consensus
 from svcmesh.store.server.membership_rules import AutopilotSettings
-from svcmesh.store.state import (
+from svcmesh.store.state import CommandKind, encode_command
+from svcmesh.store.state.autopilot_component import (
+    AUTOPILOT_DEFAULTS,
     AUTOPILOT_UNSET,
     AutopilotComponent,
-    CommandKind,
-    StoreState,
-    encode_command,
 )
-from svcmesh.store.state.autopilot_component import AUTOPILOT_DEFAULTS
+from svcmesh.store.state.machine import StoreState
 
 OWN = AutopilotSettings(
     cleanup_dead_servers=False,

@@ -12,7 +12,7 @@ from svcmesh.store.log.disk import MemoryDisk
 from svcmesh.store.server.cluster import SUSPENDED, RaftCluster
 from svcmesh.store.server.consensus import Consensus
 from svcmesh.store.server.transport import PeerTransport
-from svcmesh.store.state import StoreState
+from svcmesh.store.state.machine import StoreState
 from tests.patience import until
 
 OWN = ServerId("own")

@@ -9,7 +9,8 @@ import pytest
 from svcmesh.store.server import commands as commands_module
 from svcmesh.store.server.commands import Commands
 from svcmesh.store.server.consensus import Consensus
-from svcmesh.store.state import CommandKind, Session, StoreState
+from svcmesh.store.state import CommandKind, Session
+from svcmesh.store.state.machine import StoreState
 
 HOUR_S = 3600.0
 DELAY_S = 15.0

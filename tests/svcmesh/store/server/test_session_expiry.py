@@ -13,7 +13,8 @@ from svcmesh.store.results import NoLeaderError
 from svcmesh.store.server import session_expiry as sessions_module
 from svcmesh.store.server.consensus import Consensus
 from svcmesh.store.server.session_expiry import SessionHealthChecker, SessionInvalidator
-from svcmesh.store.state import CommandKind, Session, StoreState, encode_command
+from svcmesh.store.state import CommandKind, Session, encode_command
+from svcmesh.store.state.machine import StoreState
 
 
 @dataclass

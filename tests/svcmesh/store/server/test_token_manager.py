@@ -12,9 +12,11 @@ from svcmesh.acl.records import Token, encode_record
 from svcmesh.raft.cluster_meta import ClusterId, ClusterMeta
 from svcmesh.store.server import token_manager
 from svcmesh.store.server.token_manager import TokenManager
-from svcmesh.store.state import AclComponent, CommandAnswer, CommandKind, StoreState, encode_command
+from svcmesh.store.state import CommandAnswer, CommandKind, encode_command
+from svcmesh.store.state.acl_component import AclComponent
 from svcmesh.store.state.cluster_version import LARGE_VALUES, LATEST
 from svcmesh.store.state.initial_tokens_component import InitialTokensComponent
+from svcmesh.store.state.machine import StoreState
 from tests.patience import until
 
 

@@ -5,14 +5,8 @@ from collections.abc import Callable
 from types import FrameType
 from typing import Any
 
-from svcmesh.store.state import (
-    CommandKind,
-    KvEntry,
-    Session,
-    StoreState,
-    Topic,
-    encode_command,
-)
+from svcmesh.store.state import CommandKind, KvEntry, Session, Topic, encode_command
+from svcmesh.store.state.machine import StoreState
 
 DELAY_MS = 15_000
 

@@ -20,9 +20,10 @@ from svcmesh.acl.records import (
     Token,
     encode_record,
 )
-from svcmesh.store.state import ACCESS, AclComponent, CommandKind, StoreState, encode_command
-from svcmesh.store.state.acl_component import pack_acls
+from svcmesh.store.state import ACCESS, CommandKind, encode_command
+from svcmesh.store.state.acl_component import AclComponent, pack_acls
 from svcmesh.store.state.cluster_version import ACCESS_KEY, features_in, rejection_reason
+from svcmesh.store.state.machine import StoreState
 
 NOW_MS = 1_000_000
 READS_APP = Policy("p1", "app-read", text='key_prefix "app/" { policy = "read" }')

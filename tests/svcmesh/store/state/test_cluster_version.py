@@ -3,7 +3,7 @@
 import pytest
 
 from svcmesh.acl.records import Token, encode_record
-from svcmesh.store.state import CommandKind, StoreState, encode_command
+from svcmesh.store.state import CommandKind, encode_command
 from svcmesh.store.state.cluster_version import (
     ACCESS,
     IDENTITY,
@@ -13,6 +13,7 @@ from svcmesh.store.state.cluster_version import (
     features_in,
     rejection_reason,
 )
+from svcmesh.store.state.machine import StoreState
 
 FEATURES = (
     VersionedFeature(

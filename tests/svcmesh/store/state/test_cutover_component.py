@@ -3,12 +3,10 @@
 import msgpack
 import pytest
 
-from svcmesh.store.state import (
-    CommandKind,
-    StoreState,
-)
+from svcmesh.store.state import CommandKind
 from svcmesh.store.state.component import CUTOVER
 from svcmesh.store.state.cutover_component import CLOSED, CutoverComponent
+from svcmesh.store.state.machine import StoreState
 from tests.svcmesh.store.state.logs import Log, far, restore_above, restored
 
 

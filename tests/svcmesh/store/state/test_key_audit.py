@@ -2,9 +2,10 @@
 
 import pytest
 
-from svcmesh.store.state import CommandKind, StoreState, encode_command, key_audit
+from svcmesh.store.state import CommandKind, encode_command, key_audit
 from svcmesh.store.state.cluster_version import LARGE_VALUES, LATEST, features_in, rejection_reason
 from svcmesh.store.state.keys import DROPPED_MIN
+from svcmesh.store.state.machine import StoreState
 from svcmesh.store.state.queries import QUERIES
 from svcmesh.store.state.steps import run_to_completion
 

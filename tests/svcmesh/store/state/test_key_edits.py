@@ -2,8 +2,9 @@
 
 import pytest
 
-from svcmesh.store.state import CommandKind, StoreState, encode_command, keys
+from svcmesh.store.state import CommandKind, encode_command, keys
 from svcmesh.store.state.key_edits import EDITS_PER_KEY_MAX
+from svcmesh.store.state.machine import StoreState
 from svcmesh.store.state.queries import QUERIES
 
 

@@ -7,12 +7,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from svcmesh.store.state import (
-    VALUE_BYTES_MAX,
-    CommandKind,
-    StoreState,
-    encode_command,
-)
+from svcmesh.store.state import VALUE_BYTES_MAX, CommandKind, encode_command
+from svcmesh.store.state.machine import StoreState
 from tests.svcmesh.store.state.logs import Log, lines_run, restored
 
 

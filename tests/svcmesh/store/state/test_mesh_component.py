@@ -4,8 +4,9 @@ import msgpack
 import pytest
 
 from svcmesh.mesh.records import ConfigEntry, Intention, pack_records
-from svcmesh.store.state import CommandKind, MeshComponent, StoreState, encode_command
-from svcmesh.store.state.mesh_component import MESH_KEY
+from svcmesh.store.state import CommandKind, encode_command
+from svcmesh.store.state.machine import StoreState
+from svcmesh.store.state.mesh_component import MESH_KEY, MeshComponent
 
 
 class Log:

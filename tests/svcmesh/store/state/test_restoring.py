@@ -2,13 +2,8 @@
 
 import msgpack
 
-from svcmesh.store.state import (
-    CommandKind,
-    StoreState,
-    Topic,
-    encode_command,
-)
-from svcmesh.store.state.machine import RESTORE_IDLE_MS
+from svcmesh.store.state import CommandKind, Topic, encode_command
+from svcmesh.store.state.machine import RESTORE_IDLE_MS, StoreState
 from svcmesh.store.state.queries import QUERIES
 from svcmesh.store.state.steps import run_to_completion
 from tests.svcmesh.store.state.logs import Log, far, fired, restore_above, restored, rich

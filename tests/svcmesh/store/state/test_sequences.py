@@ -4,7 +4,7 @@ from collections.abc import Callable
 
 import pytest
 
-from svcmesh.store.state import CommandKind, StoreState
+from svcmesh.store.state import CommandKind
 from svcmesh.store.state.cluster_version import (
     LATEST,
     RAW_NAMES,
@@ -13,6 +13,7 @@ from svcmesh.store.state.cluster_version import (
     rejection_reason,
 )
 from svcmesh.store.state.keys import DROPPED_MIN
+from svcmesh.store.state.machine import StoreState
 from tests.svcmesh.store.state.logs import Log, restored
 
 

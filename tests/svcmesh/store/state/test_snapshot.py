@@ -6,11 +6,9 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from svcmesh.errors import DecodeError
-from svcmesh.store.state import (
-    CommandKind,
-    StoreState,
-)
+from svcmesh.store.state import CommandKind
 from svcmesh.store.state.autopilot_component import AutopilotComponent
+from svcmesh.store.state.machine import StoreState
 from svcmesh.store.state.snapshot import PART_BYTES, ROWS_PER_PART, StateReader
 from svcmesh.store.state.steps import run_to_completion
 from tests.svcmesh.store.state.logs import Log, restored, rich

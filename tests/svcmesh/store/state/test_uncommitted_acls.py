@@ -3,7 +3,9 @@
 import pytest
 
 from svcmesh.acl.records import Token, encode_record
-from svcmesh.store.state import AclComponent, CommandKind, StoreState, encode_command
+from svcmesh.store.state import CommandKind, encode_command
+from svcmesh.store.state.acl_component import AclComponent
+from svcmesh.store.state.machine import StoreState
 from svcmesh.store.state.uncommitted_acls import access_ahead
 
 

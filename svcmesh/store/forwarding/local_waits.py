@@ -1,0 +1,53 @@
+"""Waits for a server's local state to become current, or to change."""
+
+from collections.abc import Callable
+from functools import partial
+from typing import TYPE_CHECKING
+
+from svcmesh.lib.loop.events import is_true_within
+from svcmesh.store.results import ConsistencyMode
+from svcmesh.store.state import Topic
+
+if TYPE_CHECKING:
+    from svcmesh.store.server.server import StoreServer
+
+
+async def wait_until_current(server: "StoreServer", mode: ConsistencyMode) -> None:
+    """Wait until the server's local state is current enough for the consistency mode.
+
+    A stale read is treated as a default read until the state is loaded. Otherwise it would report
+    existing data as missing.
+
+    Raises:
+        NoLeaderError: No leader confirms that the state is current.
+    """
+    if mode is ConsistencyMode.STALE and server.is_loaded:
+        return
+    consensus = server.consensus
+    if consensus.is_leader:
+        await server.session_invalidator.settle()
+    by_lease = mode is not ConsistencyMode.CONSISTENT
+    if not by_lease or not consensus.has_lease:
+        await consensus.barrier(by_lease=by_lease)
+
+
+async def wait_for_change(
+    server: "StoreServer", topic: Topic, has_changed: Callable[[], bool], wait_s: float
+) -> None:
+    """Wait until `has_changed` returns True or `wait_s` elapses.
+
+    `has_changed` is checked at the start and after each change to `topic`. On return, the server's
+    state is current enough for a `default` read.
+
+    Raises:
+        NoLeaderError: No leader confirms that the state is current.
+    """
+    state = server.state
+
+    def watch(on_change: Callable[[], None]) -> Callable[[], object]:
+        return partial(state.cancel_watch, state.watch((topic,), on_change))
+
+    await wait_until_current(server, ConsistencyMode.DEFAULT)
+    if not has_changed():
+        await is_true_within(has_changed, wait_s, watch)
+        await wait_until_current(server, ConsistencyMode.DEFAULT)
