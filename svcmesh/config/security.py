@@ -1,4 +1,4 @@
-"""Finds security settings that are missing although the rest of the configuration implies them.
+"""Finds security settings that are missing or ineffective, given the rest of the configuration.
 
 Each warning must end with a sentence of advice, which `svcmesh doctor` shows on its own line.
 """
@@ -18,8 +18,8 @@ def server_tls_gaps(config: AgentConfig) -> Iterator[str]:
     if config.tls.issues_certificates:
         if not (config.server and rpc.cert_file):
             yield (
-                "auto_encrypt.allow_tls has no effect: it needs a server with cert_file. "
-                "Remove it from this agent"
+                "auto_encrypt.allow_tls is set, but only a server with cert_file can issue client "
+                "certificates. Set cert_file if this agent is a server, or else remove allow_tls"
             )
         elif not (config.acl.enabled and config.acl.default_policy == "deny"):
             yield (

@@ -29,4 +29,4 @@ def test_auto_encrypt_warnings_have_a_summary_and_advice(role: str) -> None:
     gaps = [*server_tls_gaps(load_config({"hcl": [settings]}, []))]
     (problem,) = hardening_problems(HardeningFacts(gaps=gaps), "n1")
     assert problem.text.startswith("auto_encrypt.allow_tls ")
-    assert problem.advice.startswith("Remove it" if role == "client" else "Enable ACLs")
+    assert problem.advice.startswith("Set cert_file" if role == "client" else "Enable ACLs")
