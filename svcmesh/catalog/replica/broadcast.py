@@ -33,7 +33,10 @@ class BroadcastMode(Enum):
 
 
 class SendBudget(Struct):
-    """A token bucket. An overdraft delays the next batch."""
+    """A token bucket that limits the rate of broadcasts.
+
+    A batch may spend more tokens than the bucket holds. The next batch then waits longer.
+    """
 
     rate_per_s: float
     burst: float
@@ -80,8 +83,9 @@ class OutgoingLog:
     ) -> tuple[list[Pages | Summaries], int]:
         """Pack unsent catalog writes into datagram-sized messages, and mark the writes as sent.
 
-        Return up to `RUMORS_MAX` messages and the number of records. Records that are too large to
-        broadcast are announced by one summary message, and receivers then request them.
+        Return at most `RUMORS_MAX` messages, and the number of records that were marked as sent.
+        If some records are too large to broadcast, the last message is a summary of the log, from
+        which receivers learn to request them.
         """
         room_bytes = config.datagram_bytes_max - ENVELOPE_BYTES
         record_bytes_max = RELAYED_BYTES_MAX if mode is BroadcastMode.TREE else room_bytes

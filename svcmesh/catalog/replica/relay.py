@@ -12,7 +12,7 @@ A child may not know all of its descendants, for example just after a join. Its 
 therefore has a checksum of them. If the sender computes a different one, it bypasses the child too.
 
 An agent may crash after acknowledging a change that it has only queued. An origin therefore sends
-its change up a second time if it has not come back down within `ECHO_TIMEOUT_S`.
+its change up a second time if the change has not come back down (its echo) within `ECHO_TIMEOUT_S`.
 
 All of this is best effort, with bounded queues. Anti-entropy repairs whatever is still missing.
 """
@@ -109,7 +109,7 @@ class TreeRelay:
 
     @property
     def deadline_at(self) -> float:
-        """When `handle_timer` is due; infinity if nothing is queued or unacknowledged."""
+        """When `handle_timer` is due, or infinity if there is nothing to send or to wait for."""
         ack_at = self._deadlines[0][0] if self._deadlines else inf
         return min(self._flush_at, ack_at, self._echo_deadline_at)
 
@@ -121,7 +121,11 @@ class TreeRelay:
         self._enqueue(pages, now)
 
     def handle_timer(self, *, now: float) -> None:
-        """Send the next batch if it is due, and handle overdue echoes and acknowledgments."""
+        """Send the next batch if it is due, and handle timeouts.
+
+        This agent's own pages are queued again if they have not come back down the tree in time.
+        Peers that have not acknowledged a packet in time are bypassed.
+        """
         while self._echo_deadline_at <= now:
             _, (_, page) = self._awaiting_echo.popitem(last=False)
             self._enqueue([page], now)

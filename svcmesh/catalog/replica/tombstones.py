@@ -38,7 +38,10 @@ class TombstoneBlock:
         return offset
 
     def read(self, offset: int, *, node: str) -> tuple[RecordKey, float]:
-        """Return the key and time of receipt of the tombstone at `offset`, given its key's node."""
+        """Return the key and time of receipt of the tombstone at `offset`.
+
+        The block does not store the node name that is part of the key, so the caller passes it.
+        """
         received_at, kind_bytes, id_bytes = _HEADER.unpack_from(self._packed, offset)
         kind_start = offset + _HEADER.size
         id_start = kind_start + kind_bytes

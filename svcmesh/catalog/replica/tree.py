@@ -3,8 +3,11 @@
 A member's position is a 64-bit hash of its name. The root is the member with the lowest position.
 
 At depth 0, one range contains all positions. Each further depth splits every range into eight equal
-ranges, by the next three bits. A member's descendants are the members after it in its range at its
-own depth. Its children are the first descendant in each of the eight smaller ranges.
+ranges, by the next three bits. The root has depth 0, and a child is one deeper than its parent.
+
+A member at depth d is responsible for the depth-d range that contains its position. Its descendants
+are the members with higher positions in that range. Its children are the first descendant in each
+of the eight smaller ranges.
 
 The ranges depend on positions alone. Agents with different member lists may therefore choose
 different children, but they never disagree about which positions a child is responsible for. A join

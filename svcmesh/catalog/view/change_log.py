@@ -529,7 +529,7 @@ _FIELD_LABELS: Final = {"stands_for": "mesh identity", "is_native": "connect nat
 def _differing(old: ServiceRecord, new: ServiceRecord) -> str:
     """Return the names of the fields that differ, separated by commas.
 
-    If a record has no mesh fields, their defaults are compared instead.
+    A record without service mesh fields is treated as having their default values.
     """
     return ", ".join(
         _FIELD_LABELS.get(name) or name.replace("_", " ")

@@ -268,7 +268,10 @@ class Forwarder:
         return targets[0] if len(targets) == 1 and not self._is_leader_silent() else None
 
     def _is_leader_silent(self) -> bool:
-        """Return whether this agent is a follower whose leader has just stopped its heartbeats."""
+        """Return whether this agent is a follower that has missed recent leader heartbeats.
+
+        This is true from `HOLD_FROM_MS` until `HOLD_UNTIL_MS` after the last contact.
+        """
         consensus = self._consensus
         return (
             consensus is not None

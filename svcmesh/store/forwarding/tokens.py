@@ -183,7 +183,8 @@ class StoredTokens:
         `waits_for_leader` is false.
 
         Raises:
-            AclUnavailableError: There is no leader, or the cluster is about to create this token.
+            AclUnavailableError: There is no leader, or `secret` is the configured management token,
+                which the leader has not created yet.
         """
         server, token_manager = self._server, self._server.tokens
         catch_up = partial(
