@@ -46,6 +46,7 @@ from svcmesh.catalog.replica.broadcast import ENVELOPE_BYTES
 from svcmesh.catalog.replica.codec import (
     CATALOG_BYTE,
     encode_envelope,
+    encoded_bytes,
     read_envelope_untrusted,
     unpack_envelope_untrusted,
 )
@@ -369,7 +370,9 @@ class Neighbors:
 
     def _send_batch(self, child: str) -> None:
         pages = self._batches.pop(child)
-        per_packet = (ReplicaConfig().datagram_bytes_max - ENVELOPE_BYTES) // size_bytes(pages[0])
+        per_packet = (ReplicaConfig().datagram_bytes_max - ENVELOPE_BYTES) // encoded_bytes(
+            pages[0]
+        )
         for first in range(0, len(pages), per_packet):
             packet = Relay(next(self._numbers), 0, None, tuple(pages[first : first + per_packet]))
             self._origins.send_catalog(origin_number(child), packet)

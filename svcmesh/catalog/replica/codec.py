@@ -314,6 +314,11 @@ def pack_page(page: Page) -> list[object]:
     return packed
 
 
+def encoded_bytes(page: Page) -> int:
+    """Return the exact size of a page in a message."""
+    return len(msgpack.packb(pack_page(page), use_bin_type=True, unicode_errors="surrogateescape"))
+
+
 def _pack_origin(origin: Origin) -> list[Any]:
     return [pack_id(origin.node_id), origin.epoch]
 

@@ -29,9 +29,9 @@ from msgspec import Struct, field
 from msgspec.structs import replace
 
 from svcmesh.catalog.replica.broadcast import ENVELOPE_BYTES, SendBudget
+from svcmesh.catalog.replica.codec import encoded_bytes
 from svcmesh.catalog.replica.config import ReplicaConfig
 from svcmesh.catalog.replica.messages import Ack, CatalogMessage, Detour, Page, Pages, Relay
-from svcmesh.catalog.replica.paging import size_bytes
 from svcmesh.catalog.replica.tree import BroadcastTree
 from svcmesh.lib.loop.bounded_dict import BoundedDict
 
@@ -94,7 +94,8 @@ class TreeRelay:
         """The number of transmissions that were not acknowledged in time."""
         self._config, self._name, self._rng = config, name, rng
         self._peers, self._send, self._deliver = peers, send, deliver
-        self._queue: deque[Page] = deque()
+        self._queue: deque[tuple[Page, int]] = deque()
+        """The pages for the next batches, with their sizes in bytes."""
         self._queued_bytes = 0
         self._flush_at = inf
         self._awaiting_echo: OrderedDict[int, tuple[float, Page]] = OrderedDict()
@@ -181,8 +182,9 @@ class TreeRelay:
     def _enqueue(self, pages: Sequence[Page], now: float) -> None:
         for page in pages:
             if self._queued_bytes < QUEUED_BYTES_MAX:
-                self._queue.append(page)
-                self._queued_bytes += size_bytes(page)
+                size = encoded_bytes(page)
+                self._queue.append((page, size))
+                self._queued_bytes += size
         self._schedule_flush(now)
 
     def _schedule_flush(self, now: float) -> None:
@@ -209,11 +211,9 @@ class TreeRelay:
         """Remove and return the queued pages that fit in one datagram, but at least one."""
         room_bytes = self._config.datagram_bytes_max - ENVELOPE_BYTES
         pages: list[Page] = []
-        while self._queue:
-            size = size_bytes(self._queue[0])
-            if pages and size > room_bytes:
-                break
-            pages.append(self._queue.popleft())
+        while self._queue and (not pages or self._queue[0][1] <= room_bytes):
+            page, size = self._queue.popleft()
+            pages.append(page)
             room_bytes -= size
             self._queued_bytes -= size
         return tuple(pages)

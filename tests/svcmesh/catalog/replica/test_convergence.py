@@ -9,6 +9,7 @@ from svcmesh.catalog.records import HealthStatus, Kind, NodeId
 from svcmesh.catalog.replica.broadcast import BroadcastMode
 from svcmesh.catalog.replica.changes import SendCatalog
 from svcmesh.catalog.replica.config import ReplicaConfig
+from svcmesh.catalog.replica.messages import Relay
 from svcmesh.catalog.replica.replica import Replica
 from svcmesh.simulate.network import Link
 from tests.svcmesh.catalog.replica.convergence_checker import (
@@ -144,6 +145,23 @@ def test_large_cluster_uses_the_tree_once_the_last_older_agent_is_gone(meta_byte
     assert all(agent.shown.services("n0") == {"web": 2} for agent in cluster.running)
     # One packet and one acknowledgment for each hop, plus a few anti-entropy messages.
     assert sum(agent.messages_sent for agent in cluster.running) - messages <= 2 * (12 + 3) + 6
+
+
+def test_batches_fill_datagrams_without_exceeding_them() -> None:
+    cluster = converged_cluster(1, 10, config=ReplicaConfig(broadcast_peers_max=4))
+    sizes = []
+    cluster.watchers.append(
+        lambda _, effect: (
+            isinstance(effect, SendCatalog)
+            and isinstance(effect.envelope.message, Relay)
+            and sizes.append(len(effect.payload))
+        )
+    )
+    for number in range(100):
+        cluster.put(cluster.agents[number % 10], service(f"job{number}"))
+        cluster.run(0.002)
+    cluster.run(0.5)
+    assert 950 < max(sizes) <= cluster.config.datagram_bytes_max
 
 
 def test_changes_that_the_tree_delivers_do_not_speed_up_anti_entropy() -> None:

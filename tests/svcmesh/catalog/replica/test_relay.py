@@ -232,6 +232,7 @@ def test_isolated_agent_gives_up():
 
 def test_queue_is_bounded(monkeypatch):
     monkeypatch.setattr(relay, "QUEUED_BYTES_MAX", 640)
+    monkeypatch.setattr(relay, "encoded_bytes", lambda _page: 64)
     pool = Pool()
     for _ in range(50):
         pool.publish(LEAF)
