@@ -177,8 +177,8 @@ class Responder:
     def fail(self, query: Query, room: SizeLimit | None = None) -> bytes:
         """Return the SERVFAIL response for a query that no recursor answered.
 
-        `room` is accepted for compatibility and can be omitted. The response has no answers, so it
-        fits in 512 bytes, the smallest size limit.
+        `room` is unused, and remains so that callers written for earlier releases keep working.
+        The response has no answers, so it always fits in 512 bytes, the smallest size limit.
         """
         answer = DnsAnswer(SERVFAIL, is_authoritative=False)
         return self._finish(

@@ -81,11 +81,13 @@ class OutgoingLog:
     def take_rumors(
         self, log: Log, config: ReplicaConfig, mode: BroadcastMode
     ) -> tuple[list[Pages | Summaries], int]:
-        """Pack unsent catalog writes into datagram-sized messages, and mark the writes as sent.
+        """Pack unsent catalog writes into messages, and mark those writes as sent.
 
         Return at most `RUMORS_MAX` messages, and the number of records that were marked as sent.
-        If some records are too large to broadcast, the last message is a summary of the log, from
-        which receivers learn to request them.
+
+        Each message fits in a datagram, except that in `TREE` mode a single record may have up to
+        `RELAYED_BYTES_MAX` bytes. Larger records are left out. The last message is then a summary
+        of the log, from which receivers learn to request them.
         """
         room_bytes = config.datagram_bytes_max - ENVELOPE_BYTES
         record_bytes_max = RELAYED_BYTES_MAX if mode is BroadcastMode.TREE else room_bytes

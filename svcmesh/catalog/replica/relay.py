@@ -59,7 +59,7 @@ FORWARDED_MAX: Final = 512
 
 
 class _Transfer(Struct):
-    """One packet that was sent to a parent or to a set of siblings."""
+    """A packet that awaits acknowledgment, from an ancestor or from the children of one member."""
 
     message: Relay
     waiting: list[str]
@@ -115,7 +115,10 @@ class TreeRelay:
         return min(self._flush_at, ack_at, self._echo_deadline_at)
 
     def submit(self, pages: Sequence[Page], *, now: float) -> None:
-        """Broadcast pages of this agent's own writes. An idle agent sends them immediately."""
+        """Queue pages of this agent's own writes for broadcast.
+
+        `handle_timer` sends them. It is due immediately, unless the rate limit delays the batch.
+        """
         deadline_at = now + ECHO_TIMEOUT_S + ECHO_ROUND_TRIPS * self._round_trip_s
         for page in pages:
             self._awaiting_echo[_identity(page)] = deadline_at, page

@@ -207,11 +207,11 @@ class Table:
         self._vacant.append(number)
 
     def _stored_form(self, entry: Entry) -> tuple[_Stored, int]:
-        """Return the values of `_bodies` and `_offsets` that hold `entry` in the least memory.
+        """Return the most compact form of `entry` for `_bodies`, and its offset for `_offsets`.
 
-        A tombstone is appended to a block. A record is reduced to its decoded body if encoding that
-        gives `entry.raw` again. Otherwise, as for a record with fields from a newer release, the
-        whole `entry` is stored.
+        - A tombstone is appended to the current block. Return the block and the offset in it.
+        - If encoding a record's body reproduces `entry.raw`, return only the body, and 0.
+        - Otherwise return `entry` and 0. This preserves unknown fields from a newer release.
         """
         if entry.raw is None:
             if self._block is None or self._block.is_full:

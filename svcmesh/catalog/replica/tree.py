@@ -2,12 +2,13 @@
 
 A member's position is a 64-bit hash of its name. The root is the member with the lowest position.
 
-At depth 0, one range contains all positions. Each further depth splits every range into eight equal
-ranges, by the next three bits. The root has depth 0, and a child is one deeper than its parent.
+The root has depth 0, and a child is one deeper than its parent. A member at depth d is responsible
+for a range of positions: those that have the same first 3 * d bits as its own. The root's range
+therefore contains all positions.
 
-A member at depth d is responsible for the depth-d range that contains its position. Its descendants
-are the members with higher positions in that range. Its children are the first descendant in each
-of the eight smaller ranges.
+A member's descendants are the members in its range that have higher positions than its own. The
+next three bits divide them into at most eight groups. In each group, the member with the lowest
+position is a child, and the others are that child's descendants.
 
 The ranges depend on positions alone. Agents with different member lists may therefore choose
 different children, but they never disagree about which positions a child is responsible for. A join
@@ -26,7 +27,7 @@ DEPTH_MAX: Final = POSITION_BITS // BITS_PER_LEVEL
 
 
 class Subtree(NamedTuple):
-    """The members that one member is responsible for."""
+    """A member's direct children, and a checksum of all its descendants."""
 
     children: tuple[str, ...]
     checksum: int

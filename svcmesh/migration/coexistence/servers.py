@@ -197,7 +197,8 @@ class ConsulServers:
 def _failure(reasons: Sequence[str]) -> ConsulUnreachableError:
     """Build the error for a request that no server accepted.
 
-    `reasons` has an entry for each server, except those whose host now runs svcmesh.
+    `reasons` has the error text from each Consul server. A host that now runs svcmesh adds none,
+    so an empty list means that all servers have been replaced.
     """
     if not reasons:
         return ConsulReplacedError("all hosts in consul.servers now run svcmesh")
