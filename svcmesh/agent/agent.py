@@ -374,7 +374,7 @@ class Agent:
         )
 
     def _installed_keys(self, setting: str) -> tuple[bytes, ...]:
-        """Return the installed LAN gossip keys for `encrypt`, or the WAN keys for `encrypt_wan`."""
+        """Return the keys in the LAN keyring if `setting` is "encrypt", else in the WAN keyring."""
         owner = self.lan if setting == "encrypt" else self._wan_pool
         keyring = None if owner is None else owner.pool.keys
         return () if keyring is None else keyring.keys

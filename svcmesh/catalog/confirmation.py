@@ -113,9 +113,10 @@ class WriteConfirmation:
             _notify(server)
 
     def _overtake_broadcast(self, name: str, server: _Server, origin: Origin) -> None:
-        """Send new external records directly to `server` if the broadcast tree is in use.
+        """Send `server` the next page of unconfirmed records, if the broadcast tree is in use.
 
-        The tree batches changes, which would delay the confirmation.
+        The tree batches changes, which would delay the confirmation. Nothing is sent until `server`
+        has reported a sequence number for `origin`, because the page starts after that number.
         """
         is_batched = self._catalog.replica.broadcast_mode is BroadcastMode.TREE
         if is_batched and server.version is not None and server.version[0] == origin:

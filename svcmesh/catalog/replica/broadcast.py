@@ -85,9 +85,9 @@ class OutgoingLog:
 
         Return at most `RUMORS_MAX` messages, and the number of records that were marked as sent.
 
-        Each message fits in a datagram, except that in `TREE` mode a single record may have up to
-        `RELAYED_BYTES_MAX` bytes. Larger records are left out. The last message is then a summary
-        of the log, from which receivers learn to request them.
+        A record that does not fit in a datagram is left out, except in `TREE` mode, where a record
+        of up to `RELAYED_BYTES_MAX` bytes gets its own message. If any record is left out, the last
+        message is a summary of the log, which prompts receivers to request the missing records.
         """
         room_bytes = config.datagram_bytes_max - ENVELOPE_BYTES
         record_bytes_max = RELAYED_BYTES_MAX if mode is BroadcastMode.TREE else room_bytes

@@ -117,8 +117,9 @@ class Page(Struct, frozen=True):
 class Pages(Struct, frozen=True, array_like=True, tag=6):
     """Pages of records that need no acknowledgment.
 
-    They are a direct or flooded broadcast, the reply to `Wants`, or an extra copy for a member that
-    the broadcast tree may have missed.
+    They are a direct or flooded broadcast, the reply to `Wants`, or an extra copy. Extra copies go
+    to a member that the broadcast tree may have missed, or to a server that has yet to confirm a
+    write (`catalog/confirmation.py`).
     """
 
     pages: tuple[Page, ...]

@@ -59,7 +59,11 @@ FORWARDED_MAX: Final = 512
 
 
 class _Transfer(Struct):
-    """A packet that awaits acknowledgment, from an ancestor or from the children of one member."""
+    """A sent packet that some recipients have not acknowledged yet.
+
+    On the way up, the recipient is one ancestor. On the way down, the recipients are the children
+    of one member, or the root when this agent bypasses it.
+    """
 
     message: Relay
     waiting: list[str]

@@ -1,9 +1,10 @@
 """Compact columnar storage for catalog records, addressed by row number.
 
 Each agent holds the whole catalog, and separate objects for versions and keys would use several
-times as much memory as the records. Only the body is stored as an object, shared with the view; the
-other fields are integers in arrays. A tombstone has no body, and is packed into a block of bytes
-with others. `Entry` objects and encoded bodies are built on demand.
+times as much memory as the records. A row's only objects are its body, shared with the view, and an
+external record's node name; the other fields are integers in arrays. A tombstone has no body, and
+is packed into a block of bytes with others. `Entry` objects and encoded bodies are built on demand,
+except for records that cannot be rebuilt exactly, such as those with fields from a newer release.
 """
 
 from array import array

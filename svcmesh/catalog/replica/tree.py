@@ -2,13 +2,12 @@
 
 A member's position is a 64-bit hash of its name. The root is the member with the lowest position.
 
-The root has depth 0, and a child is one deeper than its parent. A member at depth d is responsible
-for a range of positions: those that have the same first 3 * d bits as its own. The root's range
-therefore contains all positions.
+The root, at depth 0, is responsible for the whole range of positions. That range is split into
+eight equal parts. In each part, the member with the lowest position, not counting the root, is a
+child of the root and is responsible for that part. Each child splits its part in the same way.
 
-A member's descendants are the members in its range that have higher positions than its own. The
-next three bits divide them into at most eight groups. In each group, the member with the lowest
-position is a child, and the others are that child's descendants.
+The range of a member at depth d is therefore the positions that share its first 3 * d bits. Its
+descendants are the members in that range with higher positions than its own.
 
 The ranges depend on positions alone. Agents with different member lists may therefore choose
 different children, but they never disagree about which positions a child is responsible for. A join
@@ -80,7 +79,11 @@ class BroadcastTree:
         return ancestors
 
     def subtree(self, name: str, depth: int) -> Subtree:
-        """Return the subtree that `name` would have at `depth`. `name` need not be a member."""
+        """Return the children of `name` and a checksum of its descendants, if it were at `depth`.
+
+        The depth is an argument because the sender of a packet chooses it, from a member list that
+        may differ from this one. `name` need not be a member.
+        """
         subtree = self._subtrees.get((name, depth))
         if subtree is None:
             subtree = self._subtrees[name, depth] = self._compute_subtree(name, depth)

@@ -59,7 +59,10 @@ class LeaderTracker:
         self._target = None
 
     def silence_handler(self, server: KnownServer) -> OnSilence | None:
-        """Return the watchdog callback for a write to `server`, or None if it is not the leader."""
+        """Return a watchdog callback that fails writes to `server` if it hangs and is replaced.
+
+        Return None if `server` is not the last known leader.
+        """
         leader = self._leader
         if leader is None or leader.id != server.id:
             return None

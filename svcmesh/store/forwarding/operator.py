@@ -307,7 +307,7 @@ def _overall_health(cluster: "RaftCluster", healthy: set[ServerId]) -> Facts:
 
 
 def _contact_s(cluster: "RaftCluster", server: ServerId) -> float:
-    """Return the seconds since the leader's last contact with `server`, as a finite number."""
+    """Return the seconds since the leader's last contact with `server`, or 1e9 if unknown."""
     return 0.0 if server == cluster.id else min(cluster.contact_s(server), 1e9)
 
 
