@@ -204,9 +204,10 @@ class _Child:
 
 @contextmanager
 def _deferring_signals() -> Iterator[None]:
-    """Handle terminating signals only after the block.
+    """Postpone the handling of terminating signals until the `with` statement ends.
 
-    Blocking the signals instead would not work, because a child inherits the signal mask.
+    This swaps the handlers instead of masking the signals, because a child process started in the
+    meantime would inherit the mask.
     """
     received: list[int] = []
     handlers = {

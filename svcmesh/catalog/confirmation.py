@@ -113,10 +113,11 @@ class WriteConfirmation:
             _notify(server)
 
     def _overtake_broadcast(self, name: str, server: _Server, origin: Origin) -> None:
-        """Send `server` the next page of unconfirmed records, if the broadcast tree is in use.
+        """Send unconfirmed records directly to `server`, if broadcasts use the tree.
 
-        The tree batches changes, which would delay the confirmation. Nothing is sent until `server`
-        has reported a sequence number for `origin`, because the page starts after that number.
+        The tree batches changes, which would delay the confirmation. This sends one page, starting
+        after the last sequence number that `server` confirmed for `origin` (this agent). If
+        `server` has not confirmed one yet, nothing is sent.
         """
         is_batched = self._catalog.replica.broadcast_mode is BroadcastMode.TREE
         if is_batched and server.version is not None and server.version[0] == origin:

@@ -62,7 +62,8 @@ class _Transfer(Struct):
     """A sent packet that some recipients have not acknowledged yet.
 
     On the way up, the recipient is one ancestor. On the way down, the recipients are the children
-    of one member, or the root when this agent bypasses it.
+    of one member. The root can also be a recipient on the way down: if it does not acknowledge a
+    packet, this agent starts the broadcast in its place and sends it a copy.
     """
 
     message: Relay

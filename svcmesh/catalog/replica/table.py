@@ -1,10 +1,12 @@
 """Compact columnar storage for catalog records, addressed by row number.
 
 Each agent holds the whole catalog, and separate objects for versions and keys would use several
-times as much memory as the records. A row's only objects are its body, shared with the view, and an
-external record's node name; the other fields are integers in arrays. A tombstone has no body, and
-is packed into a block of bytes with others. `Entry` objects and encoded bodies are built on demand,
-except for records that cannot be rebuilt exactly, such as those with fields from a newer release.
+times as much memory as the records. Most fields are therefore integers in arrays. A row refers to
+at most two Python objects: the record's body, which the catalog view shares, and the node name if
+the record is external. Tombstones have no body, and are packed together into blocks of bytes.
+
+`Entry` objects and encoded bodies are built on demand. A record is stored as a whole `Entry` only
+if it cannot be rebuilt exactly, for example because it has fields from a newer release.
 """
 
 from array import array

@@ -178,8 +178,9 @@ def _items_encoder(
 ) -> Callable[[Sequence[Any]], Iterable[bytes]]:
     """Return a function that encodes a batch of rows as pieces of JSON, to be joined with commas.
 
-    Caching, sorting, object keys and indentation need one piece per row. Without them, the whole
-    batch is one piece, because most of the cost of encoding a small row is the call itself.
+    Each row is a separate piece if the rows are cached, sorted, indented or written as the members
+    of a JSON object. Otherwise one `to_json` call encodes the whole batch as a single piece. That
+    is faster, because call overhead is most of the cost of encoding a small row.
     """
     cache = fragments if value.is_cacheable else None
     if cache is None and value.distance is None and value.key is None and not pretty:

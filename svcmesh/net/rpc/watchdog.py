@@ -91,7 +91,11 @@ class Watchdog:
     async def wait(
         self, server: "Address", call: Awaitable[T], on_silence: OnSilence | None = None
     ) -> T:
-        """Await a call to `server`, and watch the server in the meantime."""
+        """Await a call to `server`, checking in the meantime that the server still responds.
+
+        While the server is unresponsive, the call keeps waiting and `on_silence` is called every
+        `CHECK_S`.
+        """
         end_watch = self.watch(server, on_silence)
         try:
             return await call

@@ -59,9 +59,10 @@ class LeaderTracker:
         self._target = None
 
     def silence_handler(self, server: KnownServer) -> OnSilence | None:
-        """Return a watchdog callback that fails writes to `server` if it hangs and is replaced.
+        """Return the watchdog callback for a write to `server`.
 
-        Return None if `server` is not the last known leader.
+        If `server` hangs and another server becomes the leader, the callback fails the pending
+        writes. Return None if `server` is not the last known leader.
         """
         leader = self._leader
         if leader is None or leader.id != server.id:

@@ -15,7 +15,7 @@ if TYPE_CHECKING:
 async def wait_until_current(server: "StoreServer", mode: ConsistencyMode) -> None:
     """Wait until the server's local state is current enough for the consistency mode.
 
-    A stale read is treated as a default read until the state is loaded. Otherwise it would report
+    Until the state is loaded, a stale read waits like a default read, so that it does not report
     existing data as missing.
 
     Raises:
