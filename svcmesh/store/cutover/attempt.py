@@ -137,9 +137,8 @@ class Attempt:
         if state.version > self.version:
             if state.phase is not self.direction.new:
                 self.fail(
-                    "the attempt was aborted because a new leader was elected, or because the "
-                    "servers only now learned of an earlier `svcmesh migrate store -back -force`: "
-                    "try again"
+                    "the attempt was aborted: try again. This happens after a leader election, and "
+                    "on the first attempt after `svcmesh migrate store -back -force`"
                 )
             return Step.DONE
         if state.version == self.version and not self._is_pausing:

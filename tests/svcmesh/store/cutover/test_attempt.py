@@ -39,7 +39,7 @@ def test_attempt_aborted_from_outside_names_both_causes() -> None:
     attempt = holding("a")
     assert attempt.next_step(CutoverState(2, CutoverPhase.CONSUL), now=0.1) is Step.DONE
     assert "new leader" in attempt.failure
-    assert "-back -force`: try again" in attempt.failure
+    assert "aborted: try again" in attempt.failure
 
 
 def test_step_without_progress_aborts_attempt() -> None:
