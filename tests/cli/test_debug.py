@@ -3,7 +3,7 @@
 import json
 import tarfile
 import threading
-from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
+from http.server import BaseHTTPRequestHandler
 from pathlib import Path
 
 import pytest
@@ -12,6 +12,7 @@ from cli.client import Client
 from cli.debug import Capture
 from svcmesh.net.api_connection import resolve_api_connection
 from tests.cli.conftest import Run, StubApi
+from tests.cli.stub_server import StubServer
 
 ABOUT = {"Config": {"Version": "9.9.9"}}
 
@@ -126,7 +127,7 @@ def test_log_is_saved_when_the_stream_goes_idle(tmp_path: Path) -> None:
         def log_message(self, format: str, *args: object) -> None:
             """Suppress request logging."""
 
-    server = ThreadingHTTPServer(("127.0.0.1", 0), Handler)
+    server = StubServer(("127.0.0.1", 0), Handler)
     thread = threading.Thread(target=server.serve_forever, args=(0.01,))
     thread.start()
     try:
