@@ -38,8 +38,8 @@ def test_attempt_aborted_from_outside_names_both_causes() -> None:
     """Agents report a forced rollback to new servers only once those start their first attempt."""
     attempt = holding("a")
     assert attempt.next_step(CutoverState(2, CutoverPhase.CONSUL), now=0.1) is Step.DONE
-    assert "new leader" in attempt.failure
-    assert "aborted: try again" in attempt.failure
+    assert "after a leader election" in attempt.failure
+    assert "after `svcmesh migrate store -back -force`" in attempt.failure
 
 
 def test_step_without_progress_aborts_attempt() -> None:
