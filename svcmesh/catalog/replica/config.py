@@ -37,8 +37,7 @@ class ReplicaConfig(Struct, frozen=True, kw_only=True):
     page_bytes: int = 49_152
     """Byte budget for the records or summaries in one anti-entropy reply."""
     broadcast_peers_max: int = 64
-    """With up to this many peers, a broadcast is sent directly to all. With more, it uses the tree.
-    """
+    """With up to this many peers, a broadcast is sent directly to all (see `BroadcastMode`)."""
     batch_rate_per_s: float = 10.0
     """The sustained rate at which an agent sends batches of changes up the tree."""
     root_batch_rate_per_s: float = 5.0

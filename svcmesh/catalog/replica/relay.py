@@ -40,7 +40,7 @@ ATTEMPTS_MAX: Final = 4
 DIRECT_ATTEMPTS: Final = 2
 """Later transmissions are also sent through a random peer."""
 BYPASSES_MAX: Final = 3
-"""Levels of descendants that one agent covers for. It limits the work of an isolated agent."""
+"""The most levels of descendants that one agent bypasses. Limits an isolated agent's work."""
 
 ACK_TIMEOUT_MAX_S: Final = 1.0
 ECHO_TIMEOUT_S: Final = 1.0
@@ -152,7 +152,7 @@ class TreeRelay:
         if depth is None:
             self._enqueue(message.pages, now)
             return
-        # This agent is deeper than the sender thinks if the sender does not know these members.
+        # Ancestors at `depth` or deeper are unknown to the sender, so send them a copy.
         if skipped := self.tree.ancestors(self._name)[depth:]:
             self._send(skipped, Pages(message.pages, is_answer=False, pass_on=False))
         self._accept(message.pages, depth, now)
