@@ -103,7 +103,9 @@ class MemberTable:
         self._by_name: dict[MemberName, MemberEntry] = {}
         self._ring: list[MemberEntry] = []
         self._ring_at = 0
-        self._addresses: dict[Address, int] = {}
+        self._by_address: dict[Address, MemberEntry] = {}
+        self._duplicates: dict[Address, list[MemberEntry]] = {}
+        """Further members with an address in `_by_address`, as after a restart under a new name."""
         self.present = 0
         self._nodes: tuple[PushPullNode, ...] | None = None
         """Cached result of `nodes`, or None if an entry has changed since."""
@@ -132,13 +134,12 @@ class MemberTable:
 
     def has_address(self, address: Address) -> bool:
         """Return True if any member in the table has this address."""
-        return address in self._addresses
+        return address in self._by_address
 
     def at(self, address: Address) -> list[MemberEntry]:
-        """Return the members with this address, usually one. Scans the whole table."""
-        if address not in self._addresses:
-            return []
-        return [entry for entry in self._ring if entry.address == address]
+        """Return the members with this address, usually one."""
+        first = self._by_address.get(address)
+        return [] if first is None else [first, *self._duplicates.get(address, ())]
 
     def add(self, entry: MemberEntry) -> None:
         """Insert a new member at a random position in the ring."""
@@ -149,16 +150,16 @@ class MemberTable:
         ring.append(entry)
         index = self._rng.randrange(len(ring))
         ring[index], ring[-1] = ring[-1], ring[index]
-        self._count_address(entry.address, +1)
+        self._index_address(entry)
         self.present += not entry.is_gone
 
     def adopt(self, nodes: Iterable[PushPullNode], *, now: float) -> None:
         """Add members as alive, skipping known names. Used by the simulator to form a pool."""
-        by_name, addresses = self._by_name, self._addresses
+        by_name = self._by_name
         adopted = [MemberEntry.adopted(node, now=now) for node in nodes if node.name not in by_name]
         for entry in adopted:
             by_name[entry.name] = entry
-            addresses[entry.address] = addresses.get(entry.address, 0) + 1
+            self._index_address(entry)
         self._nodes = None
         self._ring += adopted
         assert len(by_name) == len(self._ring), "duplicate member name"
@@ -184,9 +185,9 @@ class MemberTable:
     def move(self, entry: MemberEntry, addr: bytes, port: int) -> None:
         """Change a member's address."""
         self._nodes = None
-        self._count_address(entry.address, -1)
+        self._unindex_address(entry)
         entry.move(addr, port)
-        self._count_address(entry.address, +1)
+        self._index_address(entry)
 
     def next_to_probe(
         self, *, forget_before: float, forget: Callable[[MemberEntry], None]
@@ -242,13 +243,22 @@ class MemberTable:
         self._nodes = None
         for entry in filter(is_expired, self._ring):
             del self._by_name[entry.name]
-            self._count_address(entry.address, -1)
+            self._unindex_address(entry)
             forget(entry)
         self._ring = [entry for entry in self._ring if not is_expired(entry)]
 
-    def _count_address(self, address: Address, change: int) -> None:
-        holders = self._addresses.get(address, 0) + change
-        if holders:
-            self._addresses[address] = holders
+    def _index_address(self, entry: MemberEntry) -> None:
+        if self._by_address.setdefault(entry.address, entry) is not entry:
+            self._duplicates.setdefault(entry.address, []).append(entry)
+
+    def _unindex_address(self, entry: MemberEntry) -> None:
+        address = entry.address
+        duplicates = self._duplicates.pop(address, [])
+        if self._by_address[address] is not entry:
+            duplicates.remove(entry)
+        elif duplicates:
+            self._by_address[address] = duplicates.pop()
         else:
-            del self._addresses[address]
+            del self._by_address[address]
+        if duplicates:
+            self._duplicates[address] = duplicates

@@ -123,3 +123,15 @@ def test_present_counts_members_neither_dead_nor_left(
     assert table.present == sum(
         each.state in (MemberState.ALIVE, MemberState.SUSPECT) for each in table
     )
+
+
+@given(st.lists(st.tuples(st.integers(1, 5), st.integers(1, 3))))
+def test_lookup_by_address_follows_members_that_move(moves: list[tuple[int, int]]) -> None:
+    entries = {number: entry(number) for number in range(1, 6)}
+    table = table_of(*entries.values())
+    for number, to in moves:
+        table.move(entries[number], address(to).packed, address(to).port)
+    for where in map(address, entries):
+        expected = [each.name for each in entries.values() if each.address == where]
+        assert sorted(each.name for each in table.at(where)) == expected
+        assert table.has_address(where) == bool(expected)
