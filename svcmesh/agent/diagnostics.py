@@ -7,7 +7,7 @@ import asyncio
 import logging
 import time
 from collections.abc import Awaitable, Callable, Mapping, Sequence
-from contextlib import suppress
+from contextlib import closing, suppress
 from dataclasses import dataclass, field
 from datetime import UTC, datetime
 from functools import partial
@@ -53,7 +53,8 @@ from svcmesh.diagnostics.member_summary import (
 )
 from svcmesh.errors import SvcmeshError
 from svcmesh.lib.loop.sandbox import sandbox_drop_in
-from svcmesh.lib.loop.threads import in_thread
+from svcmesh.lib.loop.threads import WorkerThread, in_thread
+from svcmesh.lib.loop.ticks import next_tick
 from svcmesh.lib.loop.time_slicing import run_sliced
 from svcmesh.net.rpc import RpcPool
 from svcmesh.net.tls.contexts import TlsMaterial
@@ -202,6 +203,7 @@ class DiagnosticsCollector:
     _host: HostFacts | None = None
     _measured_at: float = 0.0
     _disk_estimate: DiskCode = DiskCode.NONE
+    _disk_thread: WorkerThread = field(default_factory=partial(WorkerThread, "disk-check"))
 
     async def gather(self) -> "Facts":
         """Collect all current facts. A source that fails is logged and omitted."""
@@ -281,7 +283,8 @@ class DiagnosticsCollector:
 
     async def sample_health(self) -> None:
         """Monitor this agent's event loop, gossip health, disk and certificates until canceled."""
-        await asyncio.gather(self._sample_minutes(), self._announce_problems())
+        with closing(self._disk_thread):
+            await asyncio.gather(self._sample_minutes(), self._announce_problems())
 
     async def _sample_minutes(self) -> None:
         """Sample event loop lag and health score every minute, to detect persistent problems."""
@@ -293,7 +296,7 @@ class DiagnosticsCollector:
     async def _announce_problems(self) -> None:
         """Keep the gossip tags about this agent's disk and certificates current."""
         while True:
-            await asyncio.sleep(ANNOUNCE_S)
+            await next_tick(ANNOUNCE_S)
             disk = await _try_collect(self._disk_code(), "the disk")
             for tag, value in {DISK_TAG: str(disk or ""), **self._expiry_tags()}.items():
                 with suppress(ConfigError):  # The tags are at their size limit.
@@ -302,7 +305,7 @@ class DiagnosticsCollector:
     async def _disk_code(self) -> DiskCode:
         if self.data_dir is None:
             return DiskCode.NONE
-        estimate = await in_thread(partial(estimate_disk, self.data_dir))
+        estimate = await self._disk_thread.run(partial(estimate_disk, self.data_dir))
         if estimate is not self._disk_estimate or estimate is DiskCode.FULL:
             self._disk_estimate, self._host = estimate, None
         # Test writes are needed only to confirm a problem, or to see that it is over.

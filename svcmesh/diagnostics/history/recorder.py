@@ -4,7 +4,6 @@ Changes are written in batches, so a crash can lose up to `WRITE_S` seconds of h
 while the agent was down are detected once its catalog is synchronized.
 """
 
-import asyncio
 import logging
 import time
 from functools import partial
@@ -21,7 +20,8 @@ from svcmesh.diagnostics.history.log_file import ChangeLogFile
 from svcmesh.lib.loop.bounded_dict import RepeatSuppressor
 from svcmesh.lib.loop.clock import boot_time
 from svcmesh.lib.loop.tasks import BackgroundTasks
-from svcmesh.lib.loop.threads import in_thread
+from svcmesh.lib.loop.threads import WorkerThread
+from svcmesh.lib.loop.ticks import next_tick
 from svcmesh.lib.loop.time_slicing import run_sliced
 
 logger = logging.getLogger("agent")
@@ -64,6 +64,7 @@ class HistoryRecorder:
         """How late the last timer fired."""
         self._error_suppressor = RepeatSuppressor(REPEAT_LOG_S)
         self._tasks = BackgroundTasks()
+        self._writer = WorkerThread("history")
         self._load()
 
     def _load(self) -> None:
@@ -92,6 +93,7 @@ class HistoryRecorder:
             if self._readiness.is_ready:
                 await self._count(was_away=False)
             await self._write()
+        self._writer.close()
 
     async def _run(self) -> None:
         while True:
@@ -101,7 +103,7 @@ class HistoryRecorder:
                 await self._count(was_away=self._record_downtime())
                 await self._write()
             asleep_at = boot_time()
-            await asyncio.sleep(WRITE_S)
+            await next_tick(WRITE_S)
             self._late_s = boot_time() - asleep_at - WRITE_S
 
     async def _write(self) -> None:
@@ -111,11 +113,13 @@ class HistoryRecorder:
         if file is not None:
             changes = [change for _, change in log.after(self._saved)]
             try:
-                if not await in_thread(partial(file.append, changes, now_utc)):
+                if not await self._writer.run(partial(file.append, changes, now_utc)):
                     through = log.last_number
                     changes = [change for _, change in log.after(0)]
                     tallies, since_utc = self._tallies or {}, log.whole_since_utc
-                    await in_thread(partial(file.replace, changes, tallies, since_utc, now_utc))
+                    await self._writer.run(
+                        partial(file.replace, changes, tallies, since_utc, now_utc)
+                    )
             except OSError as error:
                 self._log_error("write", error)
                 return

@@ -12,6 +12,7 @@ from collections.abc import Callable, Iterator
 from concurrent.futures import Future
 from functools import partial
 from importlib import import_module
+from queue import SimpleQueue
 from typing import Any, Final, TypeVar
 
 T = TypeVar("T")
@@ -23,6 +24,43 @@ async def in_thread(call: Callable[[], T]) -> T:
     If the caller is canceled, the thread keeps running and its result is discarded.
     """
     return await asyncio.wrap_future(_start_thread(call))
+
+
+class WorkerThread:
+    """Runs blocking calls in order in one daemon thread, which starts with the first call.
+
+    Use this instead of `in_thread` for periodic calls that are cheaper than starting a thread. A
+    call that hangs delays only the later calls of the same worker.
+    """
+
+    def __init__(self, name: str) -> None:
+        self._name = name
+        self._jobs: SimpleQueue[Callable[[], None] | None] | None = None
+
+    async def run(self, call: Callable[[], T]) -> T:
+        """Return the result of `call`, or raise its exception.
+
+        If the caller is canceled, `call` still runs and its result is discarded.
+        """
+        if self._jobs is None:
+            jobs: SimpleQueue[Callable[[], None] | None] = SimpleQueue()
+            threading.Thread(target=_work, args=[jobs], name=self._name, daemon=True).start()
+            self._jobs = jobs
+        job, outcome = _make_job(call)
+        self._jobs.put(job)
+        return await asyncio.wrap_future(outcome)
+
+    def close(self) -> None:
+        """Let the thread exit after the pending calls, without waiting for them."""
+        if self._jobs is not None:
+            self._jobs.put(None)
+            self._jobs = None
+
+
+def _work(jobs: SimpleQueue[Callable[[], None] | None]) -> None:
+    while (job := jobs.get()) is not None:
+        job()
+        del job  # It refers to the call's arguments and result, which can be large.
 
 
 def prefetch(values: Iterator[T]) -> Iterator[T]:
@@ -37,10 +75,17 @@ def prefetch(values: Iterator[T]) -> Iterator[T]:
 
 
 def _start_thread(call: Callable[[], T]) -> Future[T]:
+    job, outcome = _make_job(call)
+    threading.Thread(target=job, name="in_thread", daemon=True).start()
+    return outcome
+
+
+def _make_job(call: Callable[[], T]) -> tuple[Callable[[], None], Future[T]]:
+    """Return a function that runs `call`, and the future that receives the outcome."""
     outcome: Future[T] = Future()
     outcome.set_running_or_notify_cancel()
 
-    def work() -> None:
+    def job() -> None:
         try:
             result = call()
         # Propagate every exception to the caller.
@@ -49,8 +94,7 @@ def _start_thread(call: Callable[[], T]) -> Future[T]:
         else:
             outcome.set_result(result)
 
-    threading.Thread(target=work, name="in_thread", daemon=True).start()
-    return outcome
+    return job, outcome
 
 
 _importing: Final[set[str]] = set()

@@ -6,7 +6,7 @@ from collections.abc import Iterator
 
 import pytest
 
-from svcmesh.lib.loop.threads import in_thread, prefetch
+from svcmesh.lib.loop.threads import WorkerThread, in_thread, prefetch
 
 
 async def test_result_and_exception_are_propagated() -> None:
@@ -29,6 +29,32 @@ def test_hung_calls_block_neither_new_calls_nor_loop_shutdown() -> None:
 
     asyncio.run(main())
     may_end.set()
+
+
+async def test_worker_reuses_one_thread_until_it_is_closed() -> None:
+    worker = WorkerThread("test")
+    thread = await worker.run(threading.current_thread)
+    with pytest.raises(ValueError, match="invalid literal"):
+        await worker.run(lambda: int("x"))
+    assert await worker.run(threading.current_thread) is thread
+    assert thread is not threading.current_thread()
+    assert thread.daemon
+    worker.close()
+    thread.join(60)
+    assert not thread.is_alive()
+
+
+async def test_worker_finishes_a_canceled_call_before_it_starts_the_next() -> None:
+    worker, may_end, calls = WorkerThread("test"), threading.Event(), []
+    first = asyncio.create_task(worker.run(lambda: (may_end.wait(), calls.append("first"))))
+    await asyncio.sleep(0)
+    first.cancel()
+    second = asyncio.create_task(worker.run(lambda: calls.append("second")))
+    await asyncio.sleep(0)
+    may_end.set()
+    await second
+    worker.close()
+    assert calls == ["first", "second"]
 
 
 def test_prefetch_computes_the_next_value_in_the_background() -> None:
