@@ -39,7 +39,8 @@ from gossip import Address, Gossip, GossipConfig, Incarnation, MemberName, PoolC
 from gossip.swim.versions import own_vsn
 from gossip.types import SeqNo
 from gossip.wire import PacketCodec, encode_message, encode_tags
-from gossip.wire.messages import Ack, Alive, Ping, UserMessage
+from gossip.wire.messages import Ack, Alive, Dead, Ping, UserMessage
+from svcmesh import __version__
 from svcmesh.catalog.records import Body, CheckRecord, NodeId, NodeRecord, ServiceRecord
 from svcmesh.catalog.replica.bodies import body_key, encode_body
 from svcmesh.catalog.replica.broadcast import ENVELOPE_BYTES
@@ -57,7 +58,7 @@ from svcmesh.catalog.replica.messages import Ack as RelayAck
 from svcmesh.catalog.replica.messages import CatalogMessage, Envelope, Page, Pages, Relay
 from svcmesh.catalog.replica.paging import next_page, size_bytes
 from svcmesh.catalog.replica.tree import BroadcastTree
-from svcmesh.cluster.lan.tags import CATALOG_TAG, local_tags
+from svcmesh.cluster.lan.tags import local_tags
 from svcmesh.simulate.traffic import Traffic
 
 FIRST, SECOND, LOADER = "127.0.0.2", "127.0.0.3", "127.0.0.4"
@@ -89,7 +90,7 @@ def origin_host(number: int) -> str:
 
 def origin_tags(number: int, options: argparse.Namespace) -> dict[str, str]:
     tags = local_tags(
-        version="0",
+        version="0.1.0" if options.flood else __version__,
         node_id=origin_id(number),
         datacenter="dc1",
         is_server=False,
@@ -102,8 +103,6 @@ def origin_tags(number: int, options: argparse.Namespace) -> dict[str, str]:
     if not options.changes:
         # Without this tag the member is still in the catalog, but agents do not sync with it.
         del tags["svcmesh"]
-    if options.flood:
-        del tags[CATALOG_TAG]
     return tags
 
 
@@ -255,7 +254,7 @@ async def until(what: str, within_s: float, condition: Any) -> float:  # noqa: A
 async def load(options: argparse.Namespace) -> None:
     """Announce all origins to the first agent as members, then send it their records."""
     tags = local_tags(
-        version="0",
+        version=__version__,
         node_id=str(uuid.uuid4()),
         datacenter="dc1",
         is_server=False,
@@ -303,10 +302,14 @@ async def load(options: argparse.Namespace) -> None:
     await until("records", 300, lambda: is_complete(FIRST, options))
     await gossip.leave()
     await gossip.close()
+    # The loader gossips to random members, so its leave message may reach only origins.
+    left = encode_message(Dead(Incarnation(1000), MemberName("loader"), MemberName("loader")))
+    with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as sock:
+        sock.sendto(codec.encode([left], crc=False), (FIRST, 8301))
 
 
 async def has_members(host: str, options: argparse.Namespace) -> bool:
-    return len(await get_async(host, "/v1/agent/members")) >= options.origins + 1
+    return len(await get_async(host, "/v1/agent/members")) >= options.origins + 2
 
 
 async def is_complete(host: str, options: argparse.Namespace) -> bool:

@@ -41,8 +41,6 @@ BACKUPS_DENIED_TAG: Final = "backups_denied"
 CUT_OFF_TAG: Final = "cut_off"
 """A reason code, set while the agent cannot reach any server (`server_connectivity.py`)."""
 
-CATALOG_TAG: Final = "catalog"
-"""The highest catalog version that the agent can read. Without the tag, it is 1."""
 CATALOG_VERSION: Final = 2
 """Version 2 adds named ports, socket paths and localities (`catalog/records.py`)."""
 BROADCAST_TREE_VERSION: Final = 2
@@ -84,7 +82,6 @@ def local_tags(
         "build": f"{CONSUL_VERSION}:{revision}",
         "acls": "1" if has_acls else "0",
         "svcmesh": version,
-        CATALOG_TAG: str(CATALOG_VERSION),
     }
     if has_acls and not enforces_acls:
         tags[ENFORCED_TAG] = "0"
@@ -108,7 +105,7 @@ def wan_tags(lan_tags: Mapping[str, str]) -> dict[str, str]:
 
     Consul only recognizes a server that advertises its Raft protocol version.
     """
-    left_out = ("wan_join_port", "wan_join_addr", COEXISTENCE_SERVER_TAG, CATALOG_TAG)
+    left_out = ("wan_join_port", "wan_join_addr", COEXISTENCE_SERVER_TAG)
     tags = {key: value for key, value in lan_tags.items() if key not in left_out}
     return tags | {"role": SERVER_ROLE, "raft_vsn": RAFT_VERSION}
 
@@ -129,8 +126,11 @@ def is_consul_server(tags: Mapping[str, str]) -> bool:
 
 
 def catalog_version(tags: Mapping[str, str]) -> int:
-    """Return the highest catalog version that the agent with these gossip tags supports."""
-    return number_of(tags, CATALOG_TAG) or 1
+    """Return the highest catalog version that the agent with these gossip tags supports.
+
+    It follows from the agent's release, because a separate tag would enlarge every push/pull.
+    """
+    return 1 if tags.get("svcmesh", "0.").startswith("0.") else CATALOG_VERSION
 
 
 def has_older_catalog(member: Member) -> bool:

@@ -7,6 +7,7 @@ from gossip.types import Address, Incarnation, MemberName
 from svcmesh.cluster.lan.tags import (
     LanAdmission,
     WanAdmission,
+    catalog_version,
     is_server,
     local_tags,
     wan_join_target,
@@ -53,7 +54,7 @@ def member(
 
 
 def without_svcmesh(its_tags: dict[str, str]) -> dict[str, str]:
-    return {key: value for key, value in its_tags.items() if key not in ("svcmesh", "catalog")}
+    return {key: value for key, value in its_tags.items() if key != "svcmesh"}
 
 
 def admission(*, is_server: bool = False, is_coexisting: bool = False) -> LanAdmission:
@@ -188,3 +189,10 @@ def test_consul_server_is_rejected_by_servers_but_not_by_clients() -> None:
 def test_own_node_id_at_own_address_is_admitted_as_a_former_name() -> None:
     former = replace(member("before", tags(node_id=OUR_ID)), address=Address("127.0.0.1", 8301))
     assert admission()([former]) is None
+
+
+@pytest.mark.parametrize(
+    ("release", "expected"), [("0.1.0", 1), ("1.0.0", 2), ("1.0.1.dev0", 2), ("10.0.0", 2)]
+)
+def test_catalog_version_follows_from_the_release(release: str, expected: int) -> None:
+    assert catalog_version({"svcmesh": release}) == expected
