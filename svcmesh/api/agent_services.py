@@ -5,6 +5,7 @@ import hashlib
 from collections.abc import Awaitable, Mapping
 from contextlib import suppress
 from functools import partial
+from operator import attrgetter
 from typing import Final
 
 from svcmesh.acl.authorizer import AccessLevel, Resource
@@ -34,6 +35,7 @@ from svcmesh.services.definitions.services import (
 )
 
 HASH_BYTES: Final = 8
+_NAME: Final = attrgetter("name")
 
 
 def add_routes(endpoints: Endpoints) -> None:
@@ -62,13 +64,12 @@ class ServiceList:
 
     def answer(self, call: Call) -> HandlerResult | Awaitable[HandlerResult]:
         """Return this agent's services, keyed by service ID."""
-        keep = all_of(
-            result_filter_of(call).named(Resource.SERVICE, lambda definition: definition.name),
-            _definition_filter(call),
-        )
-        config, services = call.components.config, call.components.local.running.services
+        keep = result_filter_of(call).named(Resource.SERVICE, _NAME)
+        if "filter" in call.params:
+            keep = all_of(keep, _definition_filter(call))
+        services = call.components.local.running.services
         if keep is not None:
-            return json_response(call, _by_id(config, services, keep))
+            return json_response(call, _by_id(call.components.config, services, keep))
         definitions = list(services.values())
         if definitions != self._definitions:
             self._definitions, self._answers = definitions, {}
@@ -77,7 +78,7 @@ class ServiceList:
         if key in answers:
             return answers[key]
         # Capture the services now, in case they change before encoding.
-        rows = _by_id(config, services)
+        rows = _by_id(call.components.config, services)
 
         async def build() -> Response:
             answers[key] = await json_response(call, rows)

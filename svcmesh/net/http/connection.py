@@ -300,7 +300,7 @@ class Connection(asyncio.Protocol):
         response = shared.fast_path(key)
         if response is None or not response.head:
             return False
-        self._transport.write(b"%s%s\r\n%s" % (response.head, shared.date, response.body))
+        self._transport.write(b"".join((response.head, shared.date, b"\r\n", response.body)))
         return True
 
     def _enqueue(self, request: Request) -> None:
@@ -411,7 +411,7 @@ class Connection(asyncio.Protocol):
             body = response.body if request.method != "HEAD" else b""
             self._transport.write(b"%s\r\n%s" % (self._complete_head(request, head), body))
         else:
-            self._transport.write(b"%s%s\r\n%s" % (head, self._shared.date, response.body))
+            self._transport.write(b"".join((head, self._shared.date, b"\r\n", response.body)))
 
     async def _write_long(self, request: Request, response: Response) -> None:
         head = response.head or self._make_head(response)

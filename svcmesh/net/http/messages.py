@@ -126,7 +126,8 @@ class Request(Struct, eq=False):
     @property
     def accepts_gzip(self) -> bool:
         """Whether the client accepts a gzip-compressed response."""
-        return accepts_gzip(self.headers.get("accept-encoding", ""))
+        offers = self.headers.get("accept-encoding")
+        return offers is not None and accepts_gzip(offers)
 
     async def read(self) -> bytes:
         """Read and return the whole request body. Repeated calls return the same bytes.
