@@ -593,7 +593,7 @@ class Agent:
     async def _read_locally(self, target: str, token: str) -> Response:
         return await self._http.read_locally(target, token)
 
-    # -- diagnostics ----------- -------------------------------------------------------------
+    # -- diagnostics -------------------------------------------------------------------------
 
     # These are created on first use, because most agents never need them.
 
