@@ -27,7 +27,7 @@ NO_KUBERNETES: Final = (
 
 
 async def list_methods(call: Call) -> Response:
-    """List all auth methods, without their configuration."""
+    """List all auth methods, without their configuration and token TTL."""
     acls = await records.read(call)
     return await records.read_response(
         call, acls, [_json(method, is_listed=True) for method in acls.all(AuthMethod)]
@@ -212,7 +212,7 @@ def _rule_id(call: Call) -> str:
 
 def _json(method: AuthMethod, *, is_listed: bool = False) -> dict[str, object]:
     fields: dict[str, object] = {}
-    if method.token_ttl_ns:
+    if method.token_ttl_ns and not is_listed:
         fields["MaxTokenTTL"] = duration_string(method.token_ttl_ns / 1e9)
     fields |= {"Name": method.name, "Type": method.kind}
     for name, text in (
