@@ -67,7 +67,10 @@ from svcmesh.errors import DecodeError
 from svcmesh.lib.loop.bounded_dict import RepeatSuppressor
 
 HOUSEKEEPING_S = 10.0
-"""Interval between scans for expired tombstones and records of unknown nodes."""
+"""Minimum interval between scans for expired tombstones and records of unknown nodes.
+
+A scan has no timer of its own. At the latest, it runs with the next anti-entropy round.
+"""
 
 DRIFT_REPORT_S = 600.0
 CONTEST_ANSWER_S = 1.0
@@ -258,9 +261,7 @@ class Replica:
     @property
     def next_deadline_at(self) -> float:
         """When `handle_timer` is due."""
-        at = min(
-            self._repair_at, self._housekeeping_at, self._sync.deadline_at, self._relay.deadline_at
-        )
+        at = min(self._repair_at, self._sync.deadline_at, self._relay.deadline_at)
         for other in (self._publisher.flush_at, self._conflict.deadline_at):
             if other is not None and other < at:
                 at = other
