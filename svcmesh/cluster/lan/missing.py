@@ -22,7 +22,7 @@ class MissingMembers:
 
         Args:
             count: Returns the number of members present, including this one.
-            needed: Returns the members that matter, in any state.
+            needed: Returns the other members that matter, in any state.
             kind: Describes a needed member, such as "server in dc2". Once a kind has been seen, at
                 least one member of that kind is expected to be present.
         """
@@ -39,7 +39,8 @@ class MissingMembers:
 
         An example is "no server is left". Return "" if none is gone.
         """
-        has_others, present = self._count() > 1, self.present_kinds()
+        present = self.present_kinds()
+        has_others = bool(present) or self._count() > 1
         self._had_others |= has_others
         self._kinds_seen |= present
         if gone := self._kinds_seen - present:
