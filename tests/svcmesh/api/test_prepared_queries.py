@@ -431,7 +431,7 @@ async def test_query_with_connect_finds_only_mesh_instances(
 async def test_connect_is_rejected_until_all_agents_are_upgraded(
     client: Client, agent: FakeAgent
 ) -> None:
-    agent.table.append(member("old", svcmesh="1"))
+    agent.table.append(member("old", svcmesh="0.1.0"))
     query = {"Name": "q", "Service": WEB | {"Connect": True}}
     answer = await client.call("POST", "/v1/query", json=query)
     assert answer.status == 400

@@ -104,10 +104,10 @@ def test_new_fields_are_rejected_until_all_live_agents_can_read_them(
 ) -> None:
     async def scenario(client: Client, agent: FakeAgent) -> None:
         agent.table += [
-            member("new", svcmesh="1", catalog="2"),
+            member("new", svcmesh="1.0.0"),
             member("consul", role="node"),
-            member("failed", MemberStatus.FAILED, svcmesh="1"),
-            member("old", svcmesh="1"),
+            member("failed", MemberStatus.FAILED, svcmesh="0.1.0"),
+            member("old", svcmesh="0.1.0"),
         ]
         response = await client.put(path, body)
         assert response.status == 400
