@@ -80,13 +80,21 @@ async def managed_child(
         has_exited = process.returncode is not None
     finally:
         if not has_exited:
-            steps = ((signal.SIGTERM, grace_s), (signal.SIGKILL, KILL_WAIT_S))
-            for signal_number, wait_s in steps if grace_s else steps[1:]:
-                with suppress(ProcessLookupError):
-                    os.killpg(process.pid, signal_number)
-                with suppress(TimeoutError):
-                    await asyncio.wait_for(process.wait(), wait_s)
+            await _kill_group(process, grace_s)
         unregister_child(-process.pid)
+
+
+async def _kill_group(process: Process, grace_s: float) -> None:
+    """Kill the process group that `process` leads, and close the pipes to `process`."""
+    steps = ((signal.SIGTERM, grace_s), (signal.SIGKILL, KILL_WAIT_S))
+    for signal_number, wait_s in steps if grace_s else steps[1:]:
+        with suppress(ProcessLookupError):
+            os.killpg(process.pid, signal_number)
+        with suppress(TimeoutError):
+            await asyncio.wait_for(process.wait(), wait_s)
+    # asyncio closes a pipe only at end of file. That never comes if output is left unread, or if a
+    # process outside the group has inherited the pipe.
+    process._transport.close()  # type: ignore[attr-defined]  # asyncio has no public equivalent
 
 
 def _are_executable(*programs: str) -> bool:

@@ -1,6 +1,7 @@
 """Child processes get the agent's original file descriptor limit."""
 
 import asyncio
+import os
 import resource
 from asyncio.subprocess import PIPE
 from collections.abc import Iterator
@@ -8,7 +9,7 @@ from collections.abc import Iterator
 import pytest
 
 from svcmesh.lib.loop import children
-from svcmesh.lib.loop.children import raise_descriptor_limit, start_child
+from svcmesh.lib.loop.children import managed_child, raise_descriptor_limit, start_child
 
 
 @pytest.fixture(autouse=True)
@@ -38,3 +39,12 @@ def test_missing_program_raises_file_not_found() -> None:
     raise_descriptor_limit()
     with pytest.raises(FileNotFoundError, match="/nonexistent"):
         asyncio.run(output("/nonexistent"))
+
+
+async def test_pipe_of_a_killed_child_is_closed_although_another_process_holds_it() -> None:
+    async with managed_child(["sleep", "600"], stdout=PIPE) as child:
+        other_writer = os.open(f"/proc/{child.pid}/fd/1", os.O_WRONLY)
+    try:
+        assert await asyncio.wait_for(child.stdout.read(), 10) == b""
+    finally:
+        os.close(other_writer)
