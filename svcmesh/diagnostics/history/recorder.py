@@ -61,7 +61,7 @@ class HistoryRecorder:
         self._away_since_utc: float | None = None
         """When the previous run stopped; None once that downtime has been logged."""
         self._late_s = 0.0
-        """How late the last timer fired."""
+        """By how much the last pause between writes exceeded `WRITE_S`. Can be negative."""
         self._error_suppressor = RepeatSuppressor(REPEAT_LOG_S)
         self._tasks = BackgroundTasks()
         self._writer = WorkerThread("history")
