@@ -12,7 +12,8 @@ A child may not know all of its descendants, for example just after a join. Its 
 therefore has a checksum of them. If the sender computes a different one, it bypasses the child too.
 
 An agent may crash after acknowledging a change that it has only queued. An origin therefore sends
-its change up a second time if the change has not come back down (its echo) within `ECHO_TIMEOUT_S`.
+its change up a second time if the change has not come back down (its echo) within `ECHO_TIMEOUT_S`
+plus `ECHO_ROUND_TRIPS` round-trip times.
 
 All of this is best effort, with bounded queues. Anti-entropy repairs whatever is still missing.
 """
@@ -62,8 +63,8 @@ class _Transfer(Struct):
     """A sent packet that some recipients have not acknowledged yet.
 
     On the way up, the recipient is one ancestor. On the way down, the recipients are the children
-    of one member. The root can also be a recipient on the way down: if it does not acknowledge a
-    packet, this agent starts the broadcast in its place and sends it a copy.
+    of one member. If the root does not acknowledge an upward packet, this agent starts the downward
+    broadcast itself, and sends the root a downward copy in a separate transfer.
     """
 
     message: Relay
@@ -247,7 +248,12 @@ class TreeRelay:
     def _forward(
         self, member: str, depth: int, pages: tuple[Page, ...], now: float, *, bypasses: int
     ) -> None:
-        """Send pages to the children of `member`, unless this agent has already done so."""
+        """Send pages to the children of `member`, unless this agent has already done so.
+
+        `depth` is the depth of `member` in the tree. `bypasses` is the number of levels that were
+        bypassed to reach the children. If this agent is one of the children, it also delivers the
+        pages and forwards them to its own children.
+        """
         children = list(self.tree.subtree(member, depth).children)
         if not children:
             return

@@ -18,13 +18,13 @@ class MissingMembers:
         *,
         kind: Callable[[Member], str],
     ) -> None:
-        """Start with no members seen.
+        """Create a detector that has not seen any members yet.
 
         Args:
-            count: Returns the number of members present, including this one.
-            needed: Returns the other members that matter, in any state.
-            kind: Describes a needed member, such as "server in dc2". Once a kind has been seen, at
-                least one member of that kind is expected to be present.
+            count: Returns the number of members present, including this agent.
+            needed: Returns the other members to monitor, such as the servers, in any status.
+            kind: Returns the kind of a monitored member, such as "server in dc2". A kind is
+                reported as missing once the last member of that kind has failed or left.
         """
         self._count, self._needed, self._kind = count, needed, kind
         self._had_others = False

@@ -44,7 +44,10 @@ def count(
 
 
 def _count_versions(view: CatalogView, name: str) -> Generator[None, None, dict[str, int]]:
-    """Count the instances of a service by version. `name` is case-sensitive."""
+    """Return a service's instance counts by version. `name` is case-sensitive.
+
+    Call this with `yield from`. It yields after each instance, so that the event loop can run.
+    """
     versions: dict[str, int] = {}
     for row in [*view.service_rows(name)]:
         if row.record.name == name:

@@ -85,7 +85,11 @@ async def managed_child(
 
 
 async def _kill_group(process: Process, grace_s: float) -> None:
-    """Kill the process group that `process` leads, and close the pipes to `process`."""
+    """Kill the process group that `process` leads, and close the pipes to `process`.
+
+    Send SIGTERM, wait up to `grace_s` for `process` to exit, then send SIGKILL. If `grace_s` is 0,
+    send only SIGKILL.
+    """
     steps = ((signal.SIGTERM, grace_s), (signal.SIGKILL, KILL_WAIT_S))
     for signal_number, wait_s in steps if grace_s else steps[1:]:
         with suppress(ProcessLookupError):
