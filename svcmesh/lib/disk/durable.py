@@ -24,13 +24,13 @@ def replace_file(path: Path, content: bytes | Iterable[bytes]) -> None:
         for chunk in [content] if isinstance(content, bytes) else content:
             write_all(fd, chunk)
         os.fsync(fd)
+        os.replace(temporary, path)
     except OSError:
         # Free the space, in case the disk is full.
         temporary.unlink(missing_ok=True)
         raise
     finally:
         os.close(fd)
-    os.replace(temporary, path)
 
 
 def publish_file(path: Path, content: bytes, *, new_mode: int) -> None:

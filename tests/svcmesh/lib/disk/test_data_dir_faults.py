@@ -68,6 +68,7 @@ def test_disk_error_at_any_step_loses_nothing_and_can_be_retried(
         assert os.strerror(number) in str(caught.value)
         for name in OLD:
             assert data_dir._read(name) in (OLD[name], NEW[name]), (step, disk.calls[-1], name)
+        assert not list(root.rglob("*.tmp")), (step, disk.calls[-1])
         data_dir.commit(dict(NEW))
         data_dir.close()
         assert read(root) == NEW, (step, disk.calls[-1])
