@@ -59,6 +59,7 @@ from svcmesh.net.http.reader import FastPathKey
 from svcmesh.net.http.routing import split_target
 from svcmesh.net.http.server import HttpServer
 from svcmesh.net.rpc import RpcError
+from svcmesh.store.forwarding.acl import TIMEOUT_S as FORWARD_TIMEOUT_S
 from svcmesh.store.forwarding.forwarder import for_rpc
 from svcmesh.store.results import NoLeaderError
 from svcmesh.telemetry.metrics import Series
@@ -222,8 +223,11 @@ class HttpApi:
                 access = self._components.store.access
                 if access.is_leader:
                     return await self._serve(request, _is_leader_endpoint, timeout_s)
-                is_write = method != "GET"
-                passed = access.forward(METHOD, request, hops=hops, is_write=is_write)
+                # The caller has added a blocking query's wait time to the usual timeout.
+                waits_s = max(0.0, timeout_s - FORWARD_TIMEOUT_S)
+                passed = access.forward(
+                    METHOD, request, hops=hops, is_write=method != "GET", waits_s=waits_s
+                )
                 return await for_rpc(passed)
             case _:
                 raise RpcError("refused", f"{METHOD}: expected [request, hops]")

@@ -1,0 +1,50 @@
+"""A follower forwards a client agent's ACL or service mesh request to the leader."""
+
+import asyncio
+from random import Random
+from types import SimpleNamespace
+
+import pytest
+
+from svcmesh.api import HttpApi
+from svcmesh.api.common.leader import METHOD
+from svcmesh.store.forwarding.acl import AclStore
+from svcmesh.store.forwarding.forwarder import Forwarder
+from tests import virtual
+from tests.svcmesh.api.fakes import FakeAgent
+from tests.svcmesh.net.rpc.simulated_pool import SimulatedPool
+from tests.svcmesh.store.forwarding.test_hung_server import SERVERS
+
+LEADER, FOLLOWER, _ = SERVERS
+
+
+class FollowerConnection(SimulatedPool):
+    """A client agent's pool, which delivers each call and its timeout to a follower's API."""
+
+    def __init__(self, follower):
+        super().__init__(None)
+        self.api = HttpApi(FakeAgent())
+        self.api._components = SimpleNamespace(store=SimpleNamespace(access=follower))
+
+    async def call(self, _to, _method, body, *, timeout_s):
+        return await asyncio.wait_for(self.api.serve_agent(body, timeout_s), timeout_s)
+
+
+@pytest.mark.parametrize("wait_s", [5, 15, 300])
+def test_blocking_query_through_a_follower_returns_after_its_wait_time(wait_s):
+    async def main():
+        to_leader = SimulatedPool(lambda *_: asyncio.sleep(wait_s, "unchanged"))
+        raft = SimpleNamespace(
+            id=FOLLOWER.id, leader=LEADER.id, is_leader=False, is_active=True, last_contact_ms=0
+        )
+        follower = AclStore(
+            Forwarder(to_leader, lambda: SERVERS, raft, Random(1)), SimpleNamespace(consensus=raft)
+        )
+        client = AclStore(
+            Forwarder(FollowerConnection(follower), lambda: [FOLLOWER], None, Random(1)), None
+        )
+        query = client.forward(METHOD, ["GET"], hops=0, is_write=False, waits_s=wait_s)
+        assert await asyncio.wait_for(query, wait_s + 1) == "unchanged"
+        assert to_leader.sent == [(LEADER.name, METHOD)]
+
+    virtual.run(main())
