@@ -304,8 +304,9 @@ class TreeRelay:
             del self._transfers[message.number]
             self._bypass_parent(transfer.waiting[0], message.pages, now)
             return
-        for child in transfer.waiting:
-            self._bypass_child(child, transfer, now)
+        if attempts == 1:
+            for child in transfer.waiting:
+                self._bypass_child(child, transfer, now)
         transfer.waiting = [child for child in transfer.waiting if child in self.tree]
         if not transfer.waiting or attempts == ATTEMPTS_MAX:
             del self._transfers[message.number]

@@ -230,6 +230,18 @@ def test_isolated_agent_gives_up():
     assert pool.sent[LEAF] < 20 * len(NAMES)
 
 
+def test_silent_child_is_bypassed_once_however_few_packets_are_remembered(monkeypatch):
+    def packets_of_isolated_root():
+        pool = Pool(lambda sender, _: sender == ROOT)
+        pool.publish(ROOT)
+        pool.clock.run_for(10)
+        return pool.sent[ROOT]
+
+    expected = packets_of_isolated_root()
+    monkeypatch.setattr(relay, "FORWARDED_MAX", 2)
+    assert packets_of_isolated_root() == expected
+
+
 def test_queue_is_bounded(monkeypatch):
     monkeypatch.setattr(relay, "QUEUED_BYTES_MAX", 640)
     monkeypatch.setattr(relay, "encoded_bytes", lambda _page: 64)
