@@ -308,10 +308,15 @@ RequestHandler = Callable[[Request], HandlerResult | Awaitable[HandlerResult]]
 
 def without_token(target: str) -> str:
     """Remove the `token` query parameter from a request target, so that it does not leak."""
+    return without_parameter(target, "token")
+
+
+def without_parameter(target: str, name: str) -> str:
+    """Remove every query parameter called `name` from a request target."""
     path, mark, query = target.partition("?")
     if not query:
         return target
-    parts = [part for part in _SEPARATOR.split(query) if not _is_token(part)]
+    parts = [part for part in _SEPARATOR.split(query) if _name_of(part) != name]
     return path + mark + "&".join(parts) if parts else path
 
 
@@ -334,5 +339,5 @@ _TOKEN_PATH: Final = re.compile(r"^(/v1/acl/(?:token|info|clone|destroy)/[^/?]{8
 _SEPARATOR: Final = re.compile("[&;]")
 
 
-def _is_token(parameter: str) -> bool:
-    return unquote(parameter.partition("=")[0]) == "token"
+def _name_of(parameter: str) -> str:
+    return unquote(parameter.partition("=")[0])
