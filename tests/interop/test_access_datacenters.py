@@ -102,6 +102,13 @@ def test_global_token_is_valid_and_revoked_in_both_datacenters(world: World) -> 
     assert [status(world.client, secret, path=there + dc) for dc in ("dc1", "dc2")] == [403, 403]
 
 
+@pytest.mark.parametrize("sender", ["one", "two", "client"])
+def test_global_write_may_name_the_secondary_datacenter(world: World, sender: str) -> None:
+    agent, body = getattr(world, sender), {"Name": f"from-{sender}"}
+    policy = agent.http("/v1/acl/policy?dc=dc2", method="PUT", body=body, token=MANAGEMENT)
+    assert status(world.one, MANAGEMENT, path=f"/v1/acl/policy/{policy['ID']}") == 200
+
+
 def test_only_global_writes_fail_while_the_primary_datacenter_is_down(world: World) -> None:
     secret = make_token(world.one)["SecretID"]
     until_everywhere(world, lambda one: status(one, secret) == 200, "all know the token")

@@ -11,7 +11,7 @@ from svcmesh.api.common.forwarding import pack_request, response_untrusted
 from svcmesh.api.common.parameters import wait_options
 from svcmesh.api.components import Call, Handler
 from svcmesh.cluster.wan.errors import NoPathError, UnreachableError
-from svcmesh.net.http.messages import ApiError, HandlerResult, Response
+from svcmesh.net.http.messages import ApiError, HandlerResult, Response, without_parameter
 from svcmesh.net.rpc import OutcomeUnknownError, RpcError
 
 METHOD: Final = "acl.request"
@@ -59,6 +59,8 @@ async def forward_to_primary(call: Call) -> Response:
         ApiError: 500 if the datacenter is unreachable or the outcome of a write is unknown.
     """
     primary = call.components.config.primary_datacenter
+    # `dc` can only name this datacenter, and the primary would try to forward the request back.
+    call.request.target = without_parameter(call.request.target, "dc")
     packed = pack_request(call, await call.request.read())
     try:
         answer = await call.components.remote.call(
