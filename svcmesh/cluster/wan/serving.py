@@ -30,8 +30,12 @@ from svcmesh.cluster.wan.rpc import (
 from svcmesh.net.rpc import Body, OutcomeUnknownError, RpcError, seconds_untrusted
 from svcmesh.net.rpc.bodies import read_call_untrusted
 
-FORWARD_TIMEOUT_SHARE: Final = 0.95
-"""The fraction of the timeout given to the next hop, leaving time for the response."""
+RESPONSE_SHARE: Final = 0.05
+RESPONSE_S_MAX: Final = 0.5
+"""The next hop's timeout is shorter by `RESPONSE_SHARE`, leaving time for the response.
+
+The reduction has this limit, so that it does not cut into a blocking query's wait time.
+"""
 SECONDS_MAX: Final = 86_400.0
 ID_BYTES_MAX: Final = 64
 """Request IDs are limited in size because thousands are cached."""
@@ -75,7 +79,8 @@ class RemoteServing:
         if request.datacenter.lower() == self._datacenter:
             return await self._handle_call(body, timeout_s)
         self._counters["forwarded"] += 1
-        work = self._calls.send(request, request.began_at + timeout_s * FORWARD_TIMEOUT_SHARE)
+        response_s = min(timeout_s * RESPONSE_SHARE, RESPONSE_S_MAX)
+        work = self._calls.send(request, request.began_at + timeout_s - response_s)
         return await _for_rpc(self._cancellable(request, work))
 
     async def _handle_call(self, body: Body, timeout_s: float) -> Body:

@@ -185,6 +185,14 @@ def test_deadline_is_propagated_and_reduced() -> None:
     run(scenario)
 
 
+def test_long_deadline_still_covers_the_wait_time_after_forwarding() -> None:
+    async def scenario(world: World) -> None:
+        left_s = await world.client.call("dc2", "left", None, timeout_s=610.0, waits_s=600.0)
+        assert 600.0 < left_s < 610.0
+
+    run(scenario)
+
+
 def test_unknown_datacenter_raises_no_path() -> None:
     async def scenario(world: World) -> None:
         for caller in (world["a"].remote, world.client):
