@@ -269,6 +269,7 @@ class HttpApi:
                 # The index was issued by a different server, so respond without blocking.
                 params.pop("index", None)
             call = Call(self._components, request, route, rest, params, origin=forwarded.origin)
+            forwarding.limit_wait(call, timeout_s)
             answer = await self._answer_with_leader(call, deadline_at)
         except NotReadyError as error:
             raise UnreachableError from error

@@ -22,13 +22,14 @@ from svcmesh.api.common.remote_cache import RemoteResponseCache, cache_policy
 from svcmesh.api.common.wan_addresses import translated_answer
 from svcmesh.api.components import Call
 from svcmesh.cluster.wan.errors import NoPathError, UnreachableError
-from svcmesh.lib.golang.formats import parse_uint
+from svcmesh.lib.golang.formats import format_duration, parse_uint
 from svcmesh.lib.loop.bounded_dict import BoundedDict
 from svcmesh.net.http.cache import query_key_of
 from svcmesh.net.http.encoding import TEXT_HEADERS
 from svcmesh.net.http.messages import ApiError, Request, Response, without_token
 from svcmesh.net.rpc import OutcomeUnknownError, RpcError
 from svcmesh.net.rpc.token_context import TOKEN
+from svcmesh.store.forwarding.forwarder import wait_limit_s
 from svcmesh.store.state import VALUE_BYTES_MAX
 
 METHOD: Final = "http"
@@ -229,6 +230,21 @@ def pack_request(call: Call, content: bytes, run: str = "") -> list[object]:
     return [
         request.method, without_token(request.target), headers, content, agent_name(call), run,
     ]  # fmt: skip
+
+
+def limit_wait(call: Call, timeout_s: float) -> None:
+    """Shorten a forwarded blocking query's `wait`, so that it returns before its RPC times out.
+
+    Raises:
+        ApiError: 400 if `index` or `wait` is invalid.
+    """
+    if not call.param("index"):
+        return
+    _, wait_s = wait_options(call)
+    limit_s = wait_limit_s(timeout_s) / WAIT_SPREAD
+    if wait_s > limit_s:
+        # A wait time of 0 would select the default.
+        call.params = {**call.params, "wait": [format_duration(max(limit_s, 0.001))]}
 
 
 def pack_response(response: Response, run: str) -> list[Any]:

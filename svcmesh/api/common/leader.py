@@ -7,7 +7,7 @@ Writes to replicated records are sent to the primary datacenter. Requests are pa
 from collections.abc import Awaitable
 from typing import Final
 
-from svcmesh.api.common.forwarding import pack_request, response_untrusted
+from svcmesh.api.common.forwarding import WAIT_SPREAD, pack_request, response_untrusted
 from svcmesh.api.common.parameters import wait_options
 from svcmesh.api.components import Call, Handler
 from svcmesh.cluster.wan.errors import NoPathError, UnreachableError
@@ -86,6 +86,6 @@ async def forward_to_leader(call: Call) -> Response:
         pack_request(call, await call.request.read()),
         hops=0,
         is_write=call.request.method != "GET",
-        waits_s=wait_s if index else 0.0,
+        waits_s=wait_s * WAIT_SPREAD if index else 0.0,
     )
     return response_untrusted(await pending)[0]

@@ -4,8 +4,8 @@ Other agents forward the whole request. Secrets therefore leave the servers only
 callers, and the bootstrap reset file is read on the leader, as in Consul.
 """
 
-from collections.abc import Callable
-from functools import partial
+import asyncio
+from collections.abc import Awaitable, Callable
 from typing import TYPE_CHECKING
 
 from svcmesh.store.forwarding.forwarder import Forwarder
@@ -80,20 +80,25 @@ class AclStore:
         """Forward an ACL request to the leader, and return the response.
 
         `hops` is the number of agents that have already forwarded the request. `waits_s` is how
-        long it may block on the leader, and extends the timeout.
+        long it may block on the leader, over all attempts, and extends the timeout.
 
         Raises:
             NoLeaderError, StoreError: The request was rejected or got no result. Nothing was
             changed.
             OutcomeUnknownError: The write may or may not have been applied.
         """
-        call = partial(
-            self._forwarder.call,
-            method,
-            request,
-            hops=hops,
-            timeout_s=TIMEOUT_S + waits_s,
-            is_write=is_write,
-            is_blocking=waits_s > 0,
-        )
-        return await self._leader_wait.retry(call)
+        loop = asyncio.get_running_loop()
+        wait_ends_at = loop.time() + waits_s
+
+        def attempt() -> Awaitable[object]:
+            left_s = max(0.0, wait_ends_at - loop.time())
+            return self._forwarder.call(
+                method,
+                request,
+                hops=hops,
+                timeout_s=TIMEOUT_S + left_s,
+                is_write=is_write,
+                is_blocking=left_s > 0,
+            )
+
+        return await self._leader_wait.retry(attempt)

@@ -29,6 +29,7 @@ from svcmesh.store.forwarding.forwarder import (
     WRITES,
     Forwarder,
     for_rpc,
+    wait_limit_s,
 )
 from svcmesh.store.forwarding.leader_wait import LeaderWaitPolicy
 from svcmesh.store.forwarding.local_waits import wait_until_current
@@ -374,13 +375,13 @@ class StoreClient:
         writes, hops = read_call_untrusted(body, tuple[list[Any], int], WRITES)
         return await for_rpc(self._serve_writes(writes, hops=hops))
 
-    async def handle_query(self, body: Body, _: float) -> object:
+    async def handle_query(self, body: Body, timeout_s: float) -> object:
         """Handle the `store.query` RPC, [name, arguments, mode, index, wait seconds, hops]."""
         name, arguments, mode, index, wait_s, hops = read_call_untrusted(body, _Query, QUERY)
         query = self._queries.get(name)
         if query is not None and not query.accepts_untrusted(arguments):
             raise RpcError(REFUSED, f"{name}: invalid arguments")
-        wait_s = seconds_untrusted(wait_s, max_s=QUERY_WAIT_S_MAX)
+        wait_s = min(seconds_untrusted(wait_s, max_s=QUERY_WAIT_S_MAX), wait_limit_s(timeout_s))
         answer = await for_rpc(
             self.serve_query(name, arguments, mode=mode, index=index, wait_s=wait_s, hops=hops)
         )

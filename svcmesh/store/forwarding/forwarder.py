@@ -53,6 +53,12 @@ The leader has then missed several heartbeats, and an election is likely. A serv
 leader after that is not a voter, and may receive no heartbeats at all.
 """
 
+RESPONSE_MARGIN_S: Final = 9.0
+"""A forwarded blocking query stops waiting this long before its RPC times out.
+
+Senders add ten seconds to the wait time, so a first attempt is not shortened.
+"""
+
 REFUSED: Final = "refused"
 
 WRITES: Final = "store.writes"
@@ -315,6 +321,14 @@ class Forwarder:
             self._unacknowledged = set(filter(self._pool.is_unacknowledged, addresses))
             self._has_older_servers = any(server.store.reads < LATEST for server in self._known)
             self._refresh_at = now + REFRESH_S
+
+
+def wait_limit_s(timeout_s: float) -> float:
+    """Return how long a forwarded blocking query may wait, given its RPC's remaining timeout.
+
+    A query that is resent after a server failure has its original wait time, but less time left.
+    """
+    return max(0.0, timeout_s - RESPONSE_MARGIN_S)
 
 
 async def for_rpc(work: Any) -> Any:  # noqa: ANN401 -- an awaitable, and what it gives

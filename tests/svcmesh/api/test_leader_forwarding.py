@@ -1,4 +1,4 @@
-"""A follower forwards a client agent's ACL or service mesh request to the leader."""
+"""The wait time of blocking ACL and service mesh queries that are forwarded to the leader."""
 
 import asyncio
 from random import Random
@@ -10,6 +10,7 @@ from svcmesh.api import HttpApi
 from svcmesh.api.common.leader import METHOD
 from svcmesh.store.forwarding.acl import AclStore
 from svcmesh.store.forwarding.forwarder import Forwarder
+from svcmesh.store.results import NoLeaderError
 from tests import virtual
 from tests.svcmesh.api.fakes import FakeAgent
 from tests.svcmesh.net.rpc.simulated_pool import SimulatedPool
@@ -46,5 +47,22 @@ def test_blocking_query_through_a_follower_returns_after_its_wait_time(wait_s):
         query = client.forward(METHOD, ["GET"], hops=0, is_write=False, waits_s=wait_s)
         assert await asyncio.wait_for(query, wait_s + 1) == "unchanged"
         assert to_leader.sent == [(LEADER.name, METHOD)]
+
+    virtual.run(main())
+
+
+def test_retry_after_a_leader_failure_does_not_restart_the_wait():
+    async def main():
+        timeouts = []
+
+        async def call(*_, timeout_s, **__):
+            timeouts.append(timeout_s)
+            if len(timeouts) == 1:
+                await asyncio.sleep(200)
+                raise NoLeaderError
+
+        client = AclStore(SimpleNamespace(call=call), None)
+        await client.forward(METHOD, ["GET"], hops=0, is_write=False, waits_s=300)
+        assert timeouts == pytest.approx([310, 110], abs=0.1)
 
     virtual.run(main())

@@ -100,6 +100,18 @@ def test_blocking_query_blocks_remotely_with_an_extended_timeout() -> None:
     run_two(scenario)
 
 
+@pytest.mark.parametrize("path", ["catalog/nodes", "kv/a", "connect/ca/roots"])
+def test_resent_blocking_query_waits_only_for_its_remaining_time(path: str) -> None:
+    async def scenario(client: Client, local: FakeAgent, _: FakeAgent) -> None:
+        serve = local.remote.others["dc2"]
+        index = (await client.get(f"/v1/{path}?dc=dc2")).index
+        local.remote.others["dc2"] = lambda body, _: asyncio.wait_for(serve(body, 5.0), 5.0)
+        answer = await client.get(f"/v1/{path}?dc=dc2&index={index}&wait=160s")
+        assert answer.index == index
+
+    run_two(scenario)
+
+
 def _node(name: str) -> NodeRecord:
     return NodeRecord(name=name, address="10.9.9.9", datacenter="dc2")
 

@@ -59,6 +59,18 @@ def test_query_waits_for_the_next_leader() -> None:
     run(scenario)
 
 
+@pytest.mark.parametrize(("timeout_s", "wait_s"), [(70.0, 60.0), (29.0, 20.0), (3.0, 0.0)])
+def test_forwarded_query_stops_waiting_before_its_rpc_times_out(
+    timeout_s: float, wait_s: float
+) -> None:
+    async def scenario(service: StoreClient, waits: list[float]) -> None:
+        with pytest.raises(RpcError, match="No cluster leader"):
+            await service.handle_query(["kv.get", ["k"], "default", 5, 60.0, 1], timeout_s)
+        assert waits == [wait_s]
+
+    run(scenario)
+
+
 def test_large_query_on_the_leader_starts_only_once(monkeypatch: pytest.MonkeyPatch) -> None:
     starts: list[str] = []
 
