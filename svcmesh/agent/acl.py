@@ -25,6 +25,7 @@ from svcmesh.diagnostics.detectors.acl import AclReplicationFailure
 from svcmesh.lib.disk.group_commit import GroupCommitter
 from svcmesh.net.rpc import RpcPool
 from svcmesh.net.rpc.token_context import ANONYMOUS, TOKEN
+from svcmesh.store.forwarding.local_waits import restart_on_restore
 from svcmesh.store.store import ConsistentStore
 
 if TYPE_CHECKING:
@@ -206,8 +207,8 @@ class AccessControl:
             yield self.resolver.run()
             if self._coexistence is not None:
                 yield self._refresh_after_store_change(self.resolver)
-        if self._replicator is not None:
-            yield self._replicator.run()
+        if self._replicator is not None and (server := self._store.server) is not None:
+            yield restart_on_restore(server.state, self._replicator.run)
         # These tasks talk to svcmesh servers, so in coexistence mode they wait for the cutover.
         if self._replica is not None:
             yield self._after_cutover(self._replica.run)

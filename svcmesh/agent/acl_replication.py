@@ -2,8 +2,8 @@
 
 The leader of a secondary datacenter runs a blocking query for the ID and digest of every record. It
 fetches records that are missing or differ, and deletes those that the primary no longer has. Each
-round is independent of earlier ones, so a snapshot restore on either side needs no special
-handling.
+round is independent of earlier ones, so it also repairs the effects of a snapshot restore on either
+side.
 """
 
 import asyncio
@@ -167,7 +167,10 @@ class AclReplicator:
         return {COPIED: RpcMethod(self._handle_status, AllowedCallers.ALL)}
 
     async def run(self) -> None:
-        """Replicate until cancelled. On a follower, only check that replication would work."""
+        """Replicate until cancelled. On a follower, only check that replication would work.
+
+        Restart this after a local snapshot restore, or revoked tokens are valid for up to `WAIT_S`.
+        """
         index = 0
         while True:
             pause_s = PAUSE_S

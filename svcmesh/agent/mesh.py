@@ -1,7 +1,8 @@
 """Creates an agent's service mesh components from its configuration."""
 
 import time
-from collections.abc import Coroutine, Iterator
+from collections.abc import Awaitable, Callable, Coroutine, Iterator
+from functools import partial
 from typing import TYPE_CHECKING, Final
 
 from svcmesh.acl.resolver import AclResolver
@@ -15,10 +16,11 @@ from svcmesh.mesh.mesh import Mesh
 from svcmesh.mesh.serving import MeshStore
 from svcmesh.mesh.state import wait_for
 from svcmesh.net.tls.contexts import TlsMaterial
+from svcmesh.store.forwarding.local_waits import restart_on_restore
 from svcmesh.store.store import ConsistentStore
 
 if TYPE_CHECKING:
-    from svcmesh.agent.mesh_replication import MeshReplicator, Methods
+    from svcmesh.agent.mesh_replication import Methods
     from svcmesh.migration.coexistence.coexistence import Coexistence
 
 CA_WAIT_S: Final = 60.0
@@ -76,7 +78,7 @@ def mesh_record_tasks(
     The primary datacenter writes the bootstrap configuration entries. Secondary datacenters
     replicate the records from it.
     """
-    if store.mesh is None:
+    if store.server is None or store.mesh is None:
         return
     primary, datacenter = config.followed_datacenter, config.datacenter
     if not primary:
@@ -87,15 +89,16 @@ def mesh_record_tasks(
         replicator = MeshReplicator(
             store.mesh, remote, resolver, primary=primary, datacenter=datacenter
         )
-        yield _replicate_when_enabled(replicator, store.mesh, is_enabled=_is_enabled(config))
+        replicate = partial(restart_on_restore, store.server.state, replicator.run)
+        yield _replicate_when_enabled(replicate, store.mesh, is_enabled=_is_enabled(config))
 
 
 async def _replicate_when_enabled(
-    replicator: "MeshReplicator", store: MeshStore, *, is_enabled: bool
+    replicate: Callable[[], Awaitable[None]], store: MeshStore, *, is_enabled: bool
 ) -> None:
     while not (is_enabled or store.table.authority is not None):
         await wait_for(store, lambda table: table.authority is not None, wait_s=CA_WAIT_S)
-    await replicator.run()
+    await replicate()
 
 
 def mesh_facts(mesh: Mesh, *, has_access_control: bool) -> MeshFacts:

@@ -108,7 +108,11 @@ class MeshReplicator:
         self._primary, self._datacenter = primary, datacenter
 
     async def run(self) -> None:
-        """Replicate until cancelled."""
+        """Replicate until cancelled.
+
+        Restart this after a local snapshot restore, because only the first round fetches all
+        records.
+        """
         version, last_error = NOTHING, ""
         while True:
             pause_s = PAUSE_S

@@ -1,12 +1,14 @@
 """ACL replication: the primary datacenter's tokens work in a secondary, even during an outage."""
 
 import urllib.error
+import urllib.request
 from collections.abc import Callable, Iterator
 from pathlib import Path
 
 import pytest
 
-from tests.interop.processes import Svcmesh, killed_on_exit, wait_until
+from svcmesh.agent import acl_replication
+from tests.interop.processes import Svcmesh, fetch, killed_on_exit, wait_until
 from tests.interop.test_tls import SVCMESH, run_tls
 
 pytestmark = pytest.mark.interop
@@ -22,6 +24,7 @@ datacenter = "{dc}"
 primary_datacenter = "dc1"
 retry_interval = "1s"
 retry_interval_wan = "1s"
+connect {{ enabled = true }}
 acl {{
   enabled = true
   default_policy = "deny"
@@ -107,6 +110,33 @@ def test_global_write_may_name_the_secondary_datacenter(world: World, sender: st
     agent, body = getattr(world, sender), {"Name": f"from-{sender}"}
     policy = agent.http("/v1/acl/policy?dc=dc2", method="PUT", body=body, token=MANAGEMENT)
     assert status(world.one, MANAGEMENT, path=f"/v1/acl/policy/{policy['ID']}") == 200
+
+
+def test_restore_in_the_secondary_does_not_undo_changes_in_the_primary(world: World) -> None:
+    intention = "/v1/connect/intentions/exact?source=web&destination=db"
+
+    def set_action(action: str) -> None:
+        world.one.http(intention, method="PUT", body={"Action": action}, token=MANAGEMENT)
+
+    def replicated() -> tuple[str, int]:
+        return world.two.http(intention, token=MANAGEMENT)["Action"], status(world.two, secret)
+
+    def snapshot(method: str, content: bytes | None = None) -> bytes:
+        url, headers = f"http://{TWO}:8500/v1/snapshot", {"X-Consul-Token": MANAGEMENT}
+        return fetch(urllib.request.Request(url, content, headers, method=method))
+
+    token = make_token(world.one)
+    secret = token["SecretID"]
+    set_action("allow")
+    wait_until(lambda: replicated() == ("allow", 200), what="the first changes are replicated")
+    saved = snapshot("GET")
+    set_action("deny")
+    world.one.http(f"/v1/acl/token/{token['AccessorID']}", method="DELETE", token=MANAGEMENT)
+    wait_until(lambda: replicated() == ("deny", 403), what="the later changes are replicated")
+    snapshot("PUT", saved)
+    # Without a restart, ACL replication would catch up only when its blocking query times out.
+    within_s = acl_replication.WAIT_S * 0.75
+    wait_until(lambda: replicated() == ("deny", 403), what="a new replication", within_s=within_s)
 
 
 def test_only_global_writes_fail_while_the_primary_datacenter_is_down(world: World) -> None:

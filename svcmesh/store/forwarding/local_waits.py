@@ -1,15 +1,17 @@
 """Waits for a server's local state to become current, or to change."""
 
-from collections.abc import Callable
+import asyncio
+from collections.abc import Awaitable, Callable
 from functools import partial
 from typing import TYPE_CHECKING
 
 from svcmesh.lib.loop.events import is_true_within
 from svcmesh.store.results import ConsistencyMode
-from svcmesh.store.state import Topic
+from svcmesh.store.state import RESTORE, Topic
 
 if TYPE_CHECKING:
     from svcmesh.store.server.server import StoreServer
+    from svcmesh.store.state.machine import StoreState
 
 
 async def wait_until_current(server: "StoreServer", mode: ConsistencyMode) -> None:
@@ -51,3 +53,18 @@ async def wait_for_change(
     if not has_changed():
         await is_true_within(has_changed, wait_s, watch)
         await wait_until_current(server, ConsistencyMode.DEFAULT)
+
+
+async def restart_on_restore(state: "StoreState", work: Callable[[], Awaitable[None]]) -> None:
+    """Run `work` to completion, canceling and restarting it whenever a snapshot is restored."""
+    while True:
+        scope = asyncio.timeout(None)
+        watch = state.watch((RESTORE,), partial(scope.reschedule, 0.0))
+        try:
+            async with scope:
+                return await work()
+        except TimeoutError:
+            if not scope.expired():
+                raise
+        finally:
+            state.cancel_watch(watch)

@@ -12,13 +12,14 @@ from svcmesh.store.state.commands import (
     CommandKind,
     encode_command,
 )
-from svcmesh.store.state.component import ACCESS, MESH, SESSIONS, Topic
+from svcmesh.store.state.component import ACCESS, MESH, RESTORE, SESSIONS, Topic
 from svcmesh.store.state.records import VALUE_BYTES_MAX, KvEntry, Row, Session
 from svcmesh.store.state.spans import folded
 
 __all__ = [
     "ACCESS",
     "MESH",
+    "RESTORE",
     "SESSIONS",
     "VALUE_BYTES_MAX",
     "WRITES",

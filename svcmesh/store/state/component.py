@@ -29,7 +29,7 @@ class Topic(NamedTuple):
     """A subject that a blocking query can watch.
 
     One of ("key", k), ("prefix", p), ("session", id), ("sessions", ""), ("access", ""), ("counts",
-    "") and ("mesh", "").
+    ""), ("mesh", "") and ("restore", "").
     """
 
     part: str
@@ -43,6 +43,8 @@ CUTOVER: Final = Topic("counts", "")
 """A change of the store cutover phase."""
 MESH: Final = Topic("mesh", "")
 """Any change to the service mesh records."""
+RESTORE: Final = Topic("restore", "")
+"""A snapshot restore. No command fires this topic, but a restore fires all topics."""
 
 
 class SharedState(Struct):
