@@ -153,13 +153,14 @@ async def delete_exact(call: Call) -> Response:
     return await json_response(call, True) if found is None else await _delete(call, table, found)
 
 
-async def match(call: Call, table: MeshTable) -> Response:
+async def match(call: Call, _: MeshTable) -> Response:
     """List the intentions that match each `?name=` as source or destination, per `?by=`."""
     by, names = call.param("by"), call.params.get("name", [])
     if by not in ("source", "destination"):
         raise ApiError(400, 'Bad request: required query parameter "by": source or destination')
     if not any(names):
         raise ApiError(400, 'Bad request: required query parameter "name" not set')
+    table = await records.read_replica(call)
     found: dict[str, Any] = {}
     for given in filter(None, names):
         name = _without_namespace(given)
@@ -167,7 +168,7 @@ async def match(call: Call, table: MeshTable) -> Response:
         matching = table.about(source=name) if by == "source" else table.about(destination=name)
         readable = await collect(matching, partial(_is_readable, call) if by == "source" else None)
         found[given] = await collect(map(intention_json, readable)) or None
-    return await json_response(call, found)
+    return await json_response(call, found, {"X-Consul-Index": str(max(1, table.index))})
 
 
 async def check(call: Call, table: MeshTable) -> Response:

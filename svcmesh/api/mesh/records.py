@@ -107,9 +107,14 @@ async def read(call: Call) -> MeshTable:
     """
     mesh = call.components.mesh
     if _is_stale(call):
-        return await read_records(call, partial(_read_local, mesh.known))
+        return await read_replica(call)
     assert mesh.store is not None
     return await read_records(call, mesh.store.read)
+
+
+async def read_replica(call: Call) -> MeshTable:
+    """Like `read`, but return this agent's replica of the records, which may be stale."""
+    return await read_records(call, partial(_read_local, call.components.mesh.known))
 
 
 async def _read_local(known: MeshState, *, index: int, wait_s: float) -> MeshTable:

@@ -1,5 +1,6 @@
 """Service mesh endpoints: certificates, intentions and configuration entries."""
 
+import asyncio
 import time
 
 import pytest
@@ -79,6 +80,20 @@ async def test_authorize_denial_names_the_deciding_intention(client: Client) -> 
     foreign = {"Target": "db", "ClientCertURI": "spiffe://other.consul/ns/default/dc/dc1/svc/web"}
     answer = (await client.call("POST", path, json=foreign)).json
     assert "different trust domain" in answer["Reason"]
+
+
+async def test_intention_match_supports_blocking_queries(client: Client) -> None:
+    match = f"{INTENTIONS}/match?by=destination&name=db"
+    await client.put(f"{INTENTIONS}/exact?source=web&destination=other", json={"Action": "deny"})
+    before = await client.get(match)
+    assert before.json == {"db": None}
+    waiting = asyncio.create_task(client.get(f"{match}&index={before.index}&wait=5m"))
+    unchanged = await client.get(f"{match}&index={before.index}&wait=50ms")
+    assert (unchanged.index, waiting.done()) == (before.index, False)
+    await client.put(f"{INTENTIONS}/exact?source=web&destination=db", json={"Action": "deny"})
+    after = await waiting
+    assert after.index > before.index
+    assert [intention["SourceName"] for intention in after.json["db"]] == ["web"]
 
 
 async def test_intentions_of_a_destination_are_also_a_config_entry(client: Client) -> None:
