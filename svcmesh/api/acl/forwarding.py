@@ -10,7 +10,7 @@ from collections.abc import Awaitable
 from contextlib import suppress
 from typing import Final
 
-from svcmesh.api.common.leader import forward_to_leader
+from svcmesh.api.common.leader import forward_unless_elected
 from svcmesh.api.components import Call, Handler
 from svcmesh.errors import SvcmeshError
 from svcmesh.net.http.bodies import read_fields
@@ -39,7 +39,7 @@ def at_acl_leader(handler: Handler, *, is_write: bool) -> Handler:
     async def run(call: Call) -> HandlerResult:
         if not call.components.store.access.is_leader:
             await _check_servers(call)
-            return await forward_to_leader(call)
+            return await forward_unless_elected(call, handler)
         result = handler(call)
         return await result if isinstance(result, Awaitable) else result
 

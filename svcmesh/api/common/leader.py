@@ -11,8 +11,15 @@ from svcmesh.api.common.forwarding import WAIT_SPREAD, pack_request, response_un
 from svcmesh.api.common.parameters import wait_options
 from svcmesh.api.components import Call, Handler
 from svcmesh.cluster.wan.errors import NoPathError, UnreachableError
-from svcmesh.net.http.messages import ApiError, HandlerResult, Response, without_parameter
+from svcmesh.net.http.messages import (
+    ApiError,
+    HandlerResult,
+    Response,
+    await_result,
+    without_parameter,
+)
 from svcmesh.net.rpc import OutcomeUnknownError, RpcError
+from svcmesh.store.results import NoLeaderError
 
 METHOD: Final = "acl.request"
 """The RPC method that forwards a request to the leader: [packed request, hop count]."""
@@ -25,7 +32,9 @@ def at_leader(handler: Handler) -> Handler:
     """Wrap `handler` to run on the leader, forwarding the request there if necessary."""
 
     def handle(call: Call) -> HandlerResult | Awaitable[HandlerResult]:
-        return handler(call) if call.components.store.access.is_leader else forward_to_leader(call)
+        if call.components.store.access.is_leader:
+            return handler(call)
+        return forward_unless_elected(call, handler)
 
     return handle
 
@@ -72,6 +81,18 @@ async def forward_to_primary(call: Call) -> Response:
     except (OutcomeUnknownError, RpcError) as error:
         raise ApiError(500, f"rpc error making call: {error}") from error
     return response_untrusted(answer)[0]
+
+
+async def forward_unless_elected(call: Call, handler: Handler) -> HandlerResult:
+    """Forward the request to the leader, or run `handler` if this agent wins the election."""
+    try:
+        return await forward_to_leader(call)
+    except NoLeaderError:
+        if not call.components.store.access.is_leader:
+            raise
+    # A blocking query has used an unknown part of its wait time, so respond without blocking.
+    call.params = {name: values for name, values in call.params.items() if name != "index"}
+    return await await_result(handler(call))
 
 
 async def forward_to_leader(call: Call) -> Response:

@@ -5,7 +5,7 @@ callers, and the bootstrap reset file is read on the leader, as in Consul.
 """
 
 import asyncio
-from collections.abc import Awaitable, Callable
+from collections.abc import Callable
 from typing import TYPE_CHECKING
 
 from svcmesh.store.forwarding.forwarder import Forwarder
@@ -21,6 +21,7 @@ if TYPE_CHECKING:
 
 TIMEOUT_S = 10.0
 """Timeout for a forwarded request, in addition to its blocking wait time."""
+_ELECTED = object()
 
 
 class AclStore:
@@ -83,16 +84,18 @@ class AclStore:
         long it may block on the leader, over all attempts, and extends the timeout.
 
         Raises:
-            NoLeaderError, StoreError: The request was rejected or got no result. Nothing was
-            changed.
+            NoLeaderError, StoreError: The request was rejected or got no result, or this agent has
+                become the leader itself. Nothing was changed.
             OutcomeUnknownError: The write may or may not have been applied.
         """
         loop = asyncio.get_running_loop()
         wait_ends_at = loop.time() + waits_s
 
-        def attempt() -> Awaitable[object]:
+        async def attempt() -> object:
+            if self.is_leader:
+                return _ELECTED
             left_s = max(0.0, wait_ends_at - loop.time())
-            return self._forwarder.call(
+            return await self._forwarder.call(
                 method,
                 request,
                 hops=hops,
@@ -101,4 +104,7 @@ class AclStore:
                 is_blocking=left_s > 0,
             )
 
-        return await self._leader_wait.retry(attempt)
+        response = await self._leader_wait.retry(attempt)
+        if response is _ELECTED:
+            raise NoLeaderError
+        return response

@@ -21,7 +21,7 @@ from svcmesh.net.rpc.bodies import read_call_untrusted
 from svcmesh.raft.types import Membership, ServerId
 from svcmesh.store.forwarding.forwarder import Forwarder, for_rpc
 from svcmesh.store.forwarding.leader_wait import LeaderWaitPolicy
-from svcmesh.store.results import ConsistencyMode, StoreError
+from svcmesh.store.results import ConsistencyMode, NoLeaderError, StoreError
 
 if TYPE_CHECKING:
     from svcmesh.store.server.cluster import RaftCluster
@@ -177,7 +177,13 @@ class RaftOperator:
             timeout_s=TIMEOUT_S,
             is_write=verb in {"remove", "transfer"},
         )
-        answer = await (forward() if hops else self._leader_wait.retry(forward))
+        try:
+            answer = await (forward() if hops else self._leader_wait.retry(forward))
+        except NoLeaderError:
+            if cluster is None or not cluster.is_leader:
+                raise
+            # This server has won the election in the meantime.
+            return await self._execute(verb, *arguments, hops=hops)
         if not isinstance(answer, dict):
             raise StoreError("a server returned a malformed response to a Raft operation")
         return answer

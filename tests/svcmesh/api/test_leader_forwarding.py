@@ -1,4 +1,4 @@
-"""The wait time of blocking ACL and service mesh queries that are forwarded to the leader."""
+"""Forwarding of ACL and service mesh requests to the leader: wait times and elections."""
 
 import asyncio
 from random import Random
@@ -12,7 +12,9 @@ from svcmesh.store.forwarding.acl import AclStore
 from svcmesh.store.forwarding.forwarder import Forwarder
 from svcmesh.store.results import NoLeaderError
 from tests import virtual
+from tests.svcmesh.api.client import serving
 from tests.svcmesh.api.fakes import FakeAgent
+from tests.svcmesh.api.test_acl import ROOT, agent_with_acls, with_tokens
 from tests.svcmesh.net.rpc.simulated_pool import SimulatedPool
 from tests.svcmesh.store.forwarding.test_hung_server import SERVERS
 
@@ -66,3 +68,35 @@ def test_retry_after_a_leader_failure_does_not_restart_the_wait():
         assert timeouts == pytest.approx([310, 110], abs=0.1)
 
     virtual.run(main())
+
+
+def test_follower_stops_forwarding_once_it_is_elected():
+    async def main():
+        raft, attempts = SimpleNamespace(is_leader=False), []
+
+        async def call(*_, **__):
+            attempts.append(raft.is_leader)
+            raft.is_leader = True
+            raise NoLeaderError
+
+        follower = AclStore(SimpleNamespace(call=call), SimpleNamespace(consensus=raft))
+        with pytest.raises(NoLeaderError):
+            await follower.forward(METHOD, ["GET"], hops=0, is_write=False)
+        assert attempts == [False]
+
+    virtual.run(main())
+
+
+@pytest.mark.parametrize("path", ["acl/policies", "connect/intentions"])
+@pytest.mark.parametrize(("is_elected", "status"), [(True, 200), (False, 500)])
+async def test_follower_that_is_elected_serves_its_pending_request(path, is_elected, status):
+    agent = agent_with_acls()
+    async with serving(agent) as client:
+        await with_tokens(agent)
+
+        async def forward(*_, **__):
+            agent.store.is_leader = is_elected
+            raise NoLeaderError
+
+        agent.store.is_leader, agent.store.forward = False, forward
+        assert (await client.get(f"/v1/{path}?token={ROOT}")).status == status

@@ -13,7 +13,7 @@ from svcmesh.cluster.lan.servers import KnownServer, ServerLiveness
 from svcmesh.net.rpc import RpcPool
 from svcmesh.store.forwarding.forwarder import Forwarder
 from svcmesh.store.forwarding.operator import RaftOperator
-from svcmesh.store.results import ConsistencyMode, StoreError
+from svcmesh.store.results import ConsistencyMode, NoLeaderError, StoreError
 from svcmesh.store.server.cluster import RaftCluster
 from svcmesh.store.state.machine import StoreState
 from tests.patience import until
@@ -60,6 +60,20 @@ def test_configuration_has_names_and_addresses_from_gossip() -> None:
             (id_, f"n-{id_}", f"127.0.0.{number}:8300") for number, id_ in enumerate(IDS)
         ]
         assert [s["id"] for s in found["servers"] if s["is_leader"]] == [IDS[0]]
+
+    run(scenario)
+
+
+def test_server_that_is_elected_executes_its_pending_command(monkeypatch) -> None:
+    async def scenario(_: Group, operator: RaftOperator) -> None:
+        async def lose_former_leader(_: object) -> None:
+            monkeypatch.undo()
+            raise NoLeaderError
+
+        monkeypatch.setattr(RaftCluster, "is_leader", False)
+        monkeypatch.setattr(operator._leader_wait, "retry", lose_former_leader)
+        found = await operator.configuration(ConsistencyMode.DEFAULT)
+        assert [server["id"] for server in found["servers"]] == list(IDS)
 
     run(scenario)
 
