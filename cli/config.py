@@ -34,9 +34,9 @@ def write(
     raw = read_stdin() if args[0] == "-" else read_file(args[0])
     entry = _parse(raw)
     name = "/".join(_kind_and_name(entry))
-    query = f"?cas={modify_index or 0}" if cas else ""
+    query = [("cas", str(modify_index or 0))] if cas else []
     with failing("Error writing config entry " + name):
-        written = client.send("PUT", PATH + query, body=entry)
+        written = client.send("PUT", PATH, query, entry)
     if not written:
         raise CommandError(f"Config entry not updated: {name}")
     echo(f"Config entry written: {name}")

@@ -1,7 +1,6 @@
 """`svcmesh intention`: manages intentions, which allow or deny connections between services."""
 
 from typing import Final
-from urllib.parse import urlencode
 from uuid import UUID
 
 from cli.client import READER, Client, Json, failing
@@ -41,7 +40,8 @@ def create(
     detail = f'Error creating intention "{source} => {destination} ({action})"'
     with failing(detail):
         if replace:
-            client.send("PUT", f"{PATH}/exact?{_query(source, destination)}", body=body)
+            query = [("source", source), ("destination", destination)]
+            client.send("PUT", f"{PATH}/exact", query, body)
         else:
             pair = {"SourceName": source, "DestinationName": destination}
             client.send("POST", PATH, body=body | pair)
@@ -224,10 +224,6 @@ def _action(*, allow: bool, deny: bool) -> str:
     if allow and deny:
         raise CommandError("Only one of -allow or -deny may be specified.")
     return "deny" if deny else "allow"
-
-
-def _query(source: str, destination: str) -> str:
-    return urlencode([("source", source), ("destination", destination)])
 
 
 def _line(entry: Json) -> str:

@@ -214,3 +214,21 @@ def test_ca_configuration_is_shown_with_the_defaults_of_omitted_lifetimes(
         "LeafCertTTL": "96h",
         "RotationPeriod": "2160h",
     }
+
+
+def test_intention_replace_keeps_the_datacenter_out_of_the_destination(
+    run: Run, api: StubApi
+) -> None:
+    api.answer("/v1/connect/intentions/exact", True)
+    result = run("intention", "create", "-datacenter=dc2", "-replace", "-deny", "web", "db")
+    assert result.status == 0
+    assert api.paths() == ["/v1/connect/intentions/exact?dc=dc2&destination=db&source=web"]
+
+
+def test_config_write_sends_both_cas_and_datacenter(run: Run, api: StubApi, tmp_path: Path) -> None:
+    api.answer("/v1/config", True)
+    entry = tmp_path / "web.hcl"
+    entry.write_text('Kind = "service-defaults"\nName = "web"')
+    result = run("config", "write", "-datacenter=dc2", "-cas", "-modify-index=7", str(entry))
+    assert result.status == 0
+    assert api.paths() == ["/v1/config?cas=7&dc=dc2"]
