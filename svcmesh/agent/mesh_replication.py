@@ -81,6 +81,8 @@ class PrimaryMesh:
         from svcmesh.mesh.certificates import certify_authority
 
         try:
+            # A follower may not have applied the latest CA rotation yet.
+            await self._store.read()
             authority = await self._endpoint.authority()
             return certify_authority(authority, key, datacenter=datacenter, now_utc=time.time())
         except SvcmeshError as error:
@@ -166,16 +168,26 @@ class MeshReplicator:
     ) -> CertificateAuthority:
         """Return the CA record for this secondary datacenter, based on the primary's.
 
-        The primary signs a new intermediate CA if there is none yet or its active root has changed.
+        The primary signs a new intermediate CA, unless the local one is from its active root.
+
+        Raises:
+            SvcmeshError: The primary did not sign it with that root.
         """
-        from svcmesh.mesh.certificates import make_key, public_key
+        from svcmesh.mesh.certificates import is_from_active_root, make_key, public_key
 
         changed = replace(primary, create_index=0, modify_index=0)
-        if local is not None and local.intermediate and local.roots[:1] == primary.roots[:1]:
+        if (
+            local is not None
+            and local.roots[:1] == primary.roots[:1]
+            and is_from_active_root(local.intermediate, primary)
+        ):
             return replace(changed, key=local.key, intermediate=local.intermediate)
         key = make_key()
         answer = await self._call_primary(CERTIFY, self._datacenter, public_key(key))
-        return replace(changed, key=key, intermediate=read_untrusted(answer, str, "mesh-certify"))
+        intermediate = read_untrusted(answer, str, "mesh-certify")
+        if not is_from_active_root(intermediate, primary):
+            raise SvcmeshError("the new intermediate CA was not signed by the active root")
+        return replace(changed, key=key, intermediate=intermediate)
 
 
 def _differs(table: MeshTable, record: Record) -> bool:

@@ -229,6 +229,15 @@ def certify_authority(
     return _pem(certificate)
 
 
+def is_from_active_root(certificate: str, authority: CertificateAuthority) -> bool:
+    """Return whether `certificate` is valid PEM, and signed by `authority`'s active root."""
+    try:
+        _load(certificate).verify_directly_issued_by(_load(authority.roots[0].certificate))
+    except (AuthorityError, IndexError, ValueError, TypeError, InvalidSignature):
+        return False
+    return True
+
+
 def _names_of(
     uri: str, service: str, datacenter: str, domains: Iterable[str]
 ) -> x509.SubjectAlternativeName:

@@ -1,12 +1,25 @@
 """Service mesh replication to a secondary datacenter, with its own intermediate CA."""
 
+import time
+from types import SimpleNamespace
+
 import pytest
+from msgspec.structs import replace
 
 from svcmesh.acl.token_sync import NOTHING
-from svcmesh.agent.mesh_replication import COPY, MeshReplicator, PrimaryMesh
-from svcmesh.mesh.records import Intention
+from svcmesh.agent.mesh_replication import CERTIFY, COPY, MeshReplicator, PrimaryMesh
+from svcmesh.errors import SvcmeshError
+from svcmesh.mesh.certificates import (
+    certify_authority,
+    is_from_active_root,
+    make_authority,
+    make_key,
+    public_key,
+)
+from svcmesh.mesh.records import SETTINGS, Intention
 from svcmesh.mesh.serving import MeshEndpoint
 from svcmesh.net.rpc import RpcError
+from svcmesh.store.results import NoLeaderError
 from tests.svcmesh.agent.test_acl_replication import make_resolver
 from tests.svcmesh.api.fake_store import FakeMeshStore, FakeStoreParts
 
@@ -21,14 +34,20 @@ class Remote:
         return await self._primary.methods[method](body, 1.0)
 
 
+def primary_of(store: FakeMeshStore) -> PrimaryMesh:
+    endpoint = MeshEndpoint(store, datacenter="dc1", domains=[], is_enabled=True)
+    return PrimaryMesh(store, endpoint, None)
+
+
+def replicator_of(store: FakeMeshStore, primary: PrimaryMesh) -> MeshReplicator:
+    return MeshReplicator(store, Remote(primary), None, primary="dc1", datacenter="dc2")
+
+
 async def test_intentions_roots_and_deletions_are_replicated() -> None:
     first, second = FakeMeshStore(FakeStoreParts()), FakeMeshStore(FakeStoreParts())
-    endpoint = MeshEndpoint(first, datacenter="dc1", domains=[], is_enabled=True)
     await first.change([Intention("1", "web", "db", "deny")])
     await second.change([Intention("9", "old", "db", "deny")])
-    replicator = MeshReplicator(
-        second, Remote(PrimaryMesh(first, endpoint, None)), None, primary="dc1", datacenter="dc2"
-    )
+    replicator = replicator_of(second, primary_of(first))
     version = await replicator._replicate(NOTHING)
     primary_ca, secondary_ca = first.table.authority, second.table.authority
     assert [one.source for one in second.table.intentions()] == ["web"]
@@ -39,6 +58,39 @@ async def test_intentions_roots_and_deletions_are_replicated() -> None:
     await replicator._replicate(version)
     assert second.table.intentions() == []
     assert second.table.authority.key == secondary_ca.key
+
+
+async def test_intermediate_from_a_server_that_missed_the_rotation_is_rejected() -> None:
+    first, second, lagging = (FakeMeshStore(FakeStoreParts()) for _ in range(3))
+    old = make_authority(dict(SETTINGS), now_utc=time.time())
+    await lagging.change([old])
+    await first.change([make_authority(dict(SETTINGS), now_utc=time.time())])
+    methods = {**primary_of(first).methods, CERTIFY: primary_of(lagging).methods[CERTIFY]}
+    replicator = replicator_of(second, SimpleNamespace(methods=methods))
+    with pytest.raises(SvcmeshError, match="not signed by the active root"):
+        await replicator._replicate(NOTHING)
+    assert second.table.authority is None
+
+
+async def test_stored_intermediate_from_a_previous_root_is_replaced() -> None:
+    first, second = FakeMeshStore(FakeStoreParts()), FakeMeshStore(FakeStoreParts())
+    old, new = (make_authority(dict(SETTINGS), now_utc=time.time()) for _ in range(2))
+    key = make_key()
+    outdated = certify_authority(old, public_key(key), datacenter="dc2", now_utc=time.time())
+    await first.change([new])
+    await second.change([replace(new, key=key, intermediate=outdated)])
+    await replicator_of(second, primary_of(first))._replicate(NOTHING)
+    assert is_from_active_root(second.table.authority.intermediate, new)
+    assert not is_from_active_root(outdated, new)
+
+
+async def test_server_that_cannot_confirm_its_root_signs_no_intermediate() -> None:
+    parts = FakeStoreParts()
+    store = FakeMeshStore(parts)
+    await store.change([make_authority(dict(SETTINGS), now_utc=time.time())])
+    parts.failure = NoLeaderError()
+    with pytest.raises(RpcError, match="No cluster leader"):
+        await primary_of(store).methods[CERTIFY](["", "dc2", public_key(make_key())], 1.0)
 
 
 async def test_unknown_token_from_another_datacenter_is_denied_and_counted() -> None:
