@@ -119,6 +119,16 @@ class Watchdog:
         except TimeoutError as error:
             raise RpcTimeoutError(f"{join_host_port(*server)} is not responding") from error
 
+    async def responds(self, server: "Address", *, timeout_s: float) -> bool:
+        """Ping a server, and return whether it responds within `timeout_s`."""
+        TOKEN.set(None)
+        try:
+            with suppress(RpcError):
+                await self._pool.call(server, PING, None, timeout_s=timeout_s)
+        except SvcmeshError:
+            return False
+        return True
+
     async def close(self) -> None:
         """Cancel the timers and pings."""
         for timer in self._timers.values():
@@ -151,12 +161,8 @@ class Watchdog:
         self._pings.get_or_start(server, partial(self._ping, server))
 
     async def _ping(self, server: "Address") -> None:
-        TOKEN.set(None)
-        try:
-            with suppress(RpcError):
-                await self._pool.call(server, PING, None, timeout_s=PING_TIMEOUT_S)
-        except SvcmeshError:
+        if await self.responds(server, timeout_s=PING_TIMEOUT_S):
+            self._unresponsive.discard(server)
+        else:
             # Delay the next ping, because a refused connection fails immediately.
             await asyncio.sleep(CHECK_S)
-        else:
-            self._unresponsive.discard(server)
