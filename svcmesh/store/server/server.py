@@ -1,6 +1,5 @@
 """Assembles a server's state store, Raft driver, leader tasks and Raft RPC handlers."""
 
-import asyncio
 import logging
 from collections.abc import Callable, Sequence
 from pathlib import Path
@@ -37,7 +36,7 @@ from svcmesh.store.state.cutover_component import CutoverComponent, CutoverPhase
 from svcmesh.store.state.machine import StoreState
 
 FORMER_LEADER_GRACE_S: Final = 0.25
-"""Time that a former leader gets to respond to in-flight requests after a leader change."""
+"""Time that a former leader gets to respond to a ping after a leader change."""
 
 
 class ServerSettings(Struct, frozen=True):
@@ -158,18 +157,19 @@ class StoreServer:
             return
         self._last_leader = leader
         if previous_leader is not None and previous_leader != self._id:
-            asyncio.get_running_loop().call_later(
-                FORMER_LEADER_GRACE_S, self._drop_former_leader, previous_leader
-            )
+            self._tasks.spawn(self._drop_if_silent(previous_leader))
 
-    def _drop_former_leader(self, former_id: ServerId) -> None:
-        """Close the RPC connection to a former leader, failing requests forwarded to it.
+    async def _drop_if_silent(self, former_id: ServerId) -> None:
+        """Ping a former leader. If it does not respond, fail the requests forwarded to it.
 
         The server may be paused or partitioned, in which case it would respond late or never.
-        Nothing is closed if it has become the leader again.
+        Nothing fails if it has become the leader again.
         """
         address = self._servers.address_of(former_id)
-        if address is not None and former_id != self._last_leader:
+        if address is None:
+            return
+        responds = await self._calls.watchdog.responds(address, timeout_s=FORMER_LEADER_GRACE_S)
+        if not responds and former_id != self._last_leader:
             self._calls.drop(address)
 
 
