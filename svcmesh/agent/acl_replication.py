@@ -169,7 +169,8 @@ class AclReplicator:
     async def run(self) -> None:
         """Replicate until cancelled. On a follower, only check that replication would work.
 
-        Restart this after a local snapshot restore, or revoked tokens are valid for up to `WAIT_S`.
+        Restart this after a local snapshot restore. Otherwise, revoked tokens stay valid for up to
+        `WAIT_S`.
         """
         index = 0
         while True:

@@ -31,11 +31,9 @@ from svcmesh.net.rpc import Body, OutcomeUnknownError, RpcError, seconds_untrust
 from svcmesh.net.rpc.bodies import read_call_untrusted
 
 RESPONSE_SHARE: Final = 0.05
+"""The fraction of a forwarded request's timeout that is reserved for returning the response."""
 RESPONSE_S_MAX: Final = 0.5
-"""The next hop's timeout is shorter by `RESPONSE_SHARE`, leaving time for the response.
-
-The reduction has this limit, so that it does not cut into a blocking query's wait time.
-"""
+"""The most time that is reserved, so that a long blocking query keeps its whole wait time."""
 SECONDS_MAX: Final = 86_400.0
 ID_BYTES_MAX: Final = 64
 """Request IDs are limited in size because thousands are cached."""
