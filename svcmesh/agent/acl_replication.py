@@ -256,6 +256,9 @@ class AclReplicator:
         index, remote = _digests_untrusted(answer)
         part = await self._store.access.read()
         local = await run_sliced(_digests(part))
+        if not self._store.access.is_leader:
+            # The new leader may have replicated records that are newer than the digests.
+            return known_index
         # A primary datacenter of an earlier release lacks the built-in read-only policy.
         deleted = [key for key in local if key not in remote and key != _READ_ONLY]
         for kind in KINDS:

@@ -69,6 +69,8 @@ class PrimaryMesh:
         await self._check(secret)
         revision: StateRevision = (index, changed_ms)
         try:
+            # A lagging follower would move the secondary back to older records.
+            await self._store.read()
             await self._endpoint.authority()
         except SvcmeshError as error:
             raise RpcError("unsigned", str(error)) from error
@@ -147,6 +149,9 @@ class MeshReplicator:
         found = unpack_update_untrusted(await self._call_primary(COPY, *version, waits_s=WAIT_S))
         remote = {key_of(record): record for record in unpack_records_untrusted(found.records)}
         local = await self._store.read()
+        if not self._store.is_leader:
+            # The new leader may have replicated newer records, and would not fetch them again.
+            return NOTHING
         written = [
             record for key, record in remote.items() if key != AUTHORITY and _differs(local, record)
         ]
@@ -168,10 +173,10 @@ class MeshReplicator:
     ) -> CertificateAuthority:
         """Return the CA record for this secondary datacenter, based on the primary's.
 
-        The primary signs a new intermediate CA, unless the local one is from its active root.
+        Request a new intermediate CA, unless the primary's active root signed the local one.
 
         Raises:
-            SvcmeshError: The primary did not sign it with that root.
+            SvcmeshError: The new intermediate CA was not signed by the primary's active root.
         """
         from svcmesh.mesh.certificates import is_from_active_root, make_key, public_key
 

@@ -112,6 +112,16 @@ def test_global_records_are_replicated_and_local_tokens_are_kept() -> None:
     asyncio.run(scenario("copier", check))
 
 
+async def test_former_leader_does_not_delete_records_by_an_outdated_list() -> None:
+    primary, secondary = Datacenter(), Datacenter()
+    await primary.put(Token("t1", "s1"))
+    await secondary.put(Token("t2", "s2"))
+    secondary.is_leader = False
+    replicator = AclReplicator(secondary, Remote(primary), make_resolver("copier"), primary="dc1")
+    await replicator._replicate(0)
+    assert "t2" in secondary.names()
+
+
 @pytest.mark.parametrize(
     ("secret", "why"),
     [("", "is missing"), ("unknown", "ACL not found"), ("other", "lacks permission 'acl:write'")],

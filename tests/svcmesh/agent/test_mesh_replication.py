@@ -93,6 +93,24 @@ async def test_server_that_cannot_confirm_its_root_signs_no_intermediate() -> No
         await primary_of(store).methods[CERTIFY](["", "dc2", public_key(make_key())], 1.0)
 
 
+async def test_server_that_cannot_confirm_its_state_serves_no_secondary() -> None:
+    parts = FakeStoreParts()
+    store = FakeMeshStore(parts)
+    await store.change([make_authority(dict(SETTINGS), now_utc=time.time())])
+    parts.failure = NoLeaderError()
+    with pytest.raises(RpcError, match="No cluster leader"):
+        await primary_of(store).methods[COPY](["", *NOTHING], 1.0)
+
+
+async def test_former_leader_discards_the_changes_that_it_fetched() -> None:
+    first, second = FakeMeshStore(FakeStoreParts()), FakeMeshStore(FakeStoreParts())
+    await first.change([Intention("1", "web", "db", "allow")])
+    await second.change([Intention("1", "web", "db", "deny")])
+    second.is_leader = False
+    assert await replicator_of(second, primary_of(first))._replicate(NOTHING) == NOTHING
+    assert [intention.action for intention in second.table.intentions()] == ["deny"]
+
+
 async def test_unknown_token_from_another_datacenter_is_denied_and_counted() -> None:
     store = FakeMeshStore(FakeStoreParts())
     offer, guard = (
