@@ -246,15 +246,15 @@ def _is_other(revision: tuple[int, int]) -> Callable[[MeshTable], bool]:
 async def packed_update(store: MeshStore, revision: tuple[int, int]) -> bytes:
     """Encode the mesh update for a client agent whose replica is at `revision`.
 
-    If the replica is ahead of this server, the state is first confirmed with the leader, so that a
-    lagging server does not roll the replica back.
+    Unless this server is ahead of the replica, its state is first confirmed with the leader. A
+    lagging server would otherwise roll the replica back, or keep it from trying another server.
 
     Raises:
         RpcError: This server's state is unavailable, or cannot be confirmed with a leader.
     """
     try:
         table = await store.use()
-        if revision[0] > table.index:
+        if revision[0] >= table.index:
             table = await store.read()
     except SvcmeshError as error:
         raise RpcError("no-leader", str(error)) from error

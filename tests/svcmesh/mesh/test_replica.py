@@ -22,6 +22,7 @@ from svcmesh.mesh.serving import MeshEndpoint
 from svcmesh.mesh.state import MeshUnknownError
 from svcmesh.net.rpc import RpcError
 from svcmesh.net.rpc.token_context import ANONYMOUS, TOKEN
+from svcmesh.store.results import NoLeaderError
 from tests.svcmesh.api.fake_store import FakeMeshStore, FakeStoreParts
 from tests.virtual import run
 
@@ -32,7 +33,8 @@ class World:
     """A server's mesh endpoint, and a fake RPC pool that reaches it."""
 
     def __init__(self) -> None:
-        self.store = FakeMeshStore(FakeStoreParts())
+        self.parts = FakeStoreParts()
+        self.store = FakeMeshStore(self.parts)
         offer = MeshEndpoint(self.store, datacenter="dc1", domains=[], is_enabled=True)
         self.methods = {name: one.handler for name, one in offer.methods.items()}
         self.refuses = False
@@ -75,6 +77,23 @@ def test_replica_receives_changes_through_a_long_poll() -> None:
         await world.store.change(gone=[("intention", "i")])
         await asyncio.sleep(0.3)
         assert copy.table.decide("web", "db", default=True).is_allowed
+        following.cancel()
+
+    scene(work)
+
+
+def test_server_without_a_leader_does_not_confirm_an_unchanged_replica() -> None:
+    async def work(world: World) -> None:
+        copy = MeshReplica(world.servers, world.disk)
+        following = asyncio.create_task(copy.run())
+        await copy.use()
+        world.parts.failure = NoLeaderError()
+        await asyncio.sleep(100)
+        assert copy.age_s >= 100
+        assert (await copy.use()).authority is not None
+        world.parts.failure = None
+        await asyncio.sleep(100)
+        assert copy.age_s < 31
         following.cancel()
 
     scene(work)
