@@ -10,6 +10,7 @@ from cli.inputs import read_file, read_stdin
 from cli.output import echo
 from cli.tables import print_json
 from svcmesh.errors import ConfigError
+from svcmesh.lib.golang.urls import path_segment
 from svcmesh.lib.text_decoding import decode_text
 
 PATH: Final = "/v1/config"
@@ -50,7 +51,7 @@ def read(
 ) -> None:
     """Show a config entry."""
     with failing(f"Error reading config entry {kind}/{name}"):
-        print_json(client.get(f"{PATH}/{kind}/{name}"))
+        print_json(client.get(_path(kind, name)))
 
 
 @config.subcommand("List the config entries of a kind")
@@ -61,7 +62,7 @@ def list_(
 ) -> None:
     """List the names of all config entries of a kind."""
     with failing(f"Error listing config entries for kind {kind}"):
-        for entry in client.get(f"{PATH}/{kind}", [("filter", filter)] if filter else []) or ():
+        for entry in client.get(_path(kind), [("filter", filter)] if filter else []) or ():
             echo(entry["Name"])
 
 
@@ -89,12 +90,16 @@ def delete(
         raise FlagError(f"Missing required '-{'name' if kind else 'kind'}' flag")
     query = [("cas", str(modify_index))] if cas else []
     with failing(f"Error deleting config entry {kind}/{name}"):
-        deleted = client.send("DELETE", f"{PATH}/{kind}/{name}", query)
+        deleted = client.send("DELETE", _path(kind, name), query)
     if deleted is False:
         raise CommandError(f"Config entry not deleted: {kind}/{name}")
     if cas and deleted is not True:
         echo("Warning: the agent is too old for -cas, and did not compare the index", err=True)
     echo(f"Config entry deleted: {kind}/{name}")
+
+
+def _path(*segments: str | None) -> str:
+    return "/".join([PATH, *(path_segment(segment or "") for segment in segments)])
 
 
 def _kind_and_name(entry: dict[str, object]) -> tuple[str, str]:
