@@ -264,7 +264,7 @@ def set_config(
     config_file: str | None = flag("JSON file in the format that get-config prints."),
     distrust_old: bool = flag("Rotate the root and immediately stop trusting previous roots."),
 ) -> None:
-    """Update the CA configuration, or rotate the root certificate.
+    """Update the CA configuration, or rotate the root certificate, for all datacenters.
 
     To rotate the root, set `PrivateKey` in `Config`, and optionally `RootCert` to use your own
     certificate. The previous root stays trusted until its last leaf certificate expires.

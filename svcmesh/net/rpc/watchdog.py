@@ -12,6 +12,8 @@ second, and sends nothing unless a call is waiting or a caller asks about an unr
 A slow call does not make a server unresponsive, because the server still responds to the ping. A
 server whose event loop stalls cannot be told from a hung one, so callers must use the result only
 to prefer other servers, never as the sole reason to fail a request.
+
+`Watchdog.responds` is separate from this tracking: it sends one ping on demand.
 """
 
 import asyncio
