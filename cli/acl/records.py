@@ -12,6 +12,7 @@ from cli.errors import ApiError, CommandError
 from cli.flags import Flag, FlagGroup
 from cli.output import echo
 from cli.tables import FORMAT, print_json
+from svcmesh.lib.golang.urls import path_segment
 
 ANONYMOUS: Final = "00000000-0000-0000-0000-000000000002"
 GLOBAL_READ_ONLY: Final = "00000000-0000-0000-0000-000000000002"
@@ -40,7 +41,7 @@ class Records:
         Raises:
             ApiError: The request failed.
         """
-        return self._client.get(f"/v1/acl/{path}", query)
+        return self._client.get(_url_path(path), query)
 
     def send(self, method: str, path: str, body: Mapping[str, object] | str = "") -> Json:
         """Send a write request to `path` under `/v1/acl/`, and return the response.
@@ -48,7 +49,7 @@ class Records:
         Raises:
             ApiError: The request failed.
         """
-        return self._client.send(method, f"/v1/acl/{path}", body=body)
+        return self._client.send(method, _url_path(path), body=body)
 
     def leader(self) -> str:
         """Return the leader's address, or "" if it is unknown. This needs no token."""
@@ -190,3 +191,7 @@ RECORDS_WITH_OUTPUT: Final[Any] = FlagGroup((*READ_FLAGS, FORMAT, _META), Record
 """Parameter default that gives a command a `Records`, with the `-format` and `-meta` flags."""
 RECORDS: Final[Any] = FlagGroup(READ_FLAGS, Records)
 """Parameter default that gives a `Records` to a command that prints no records."""
+
+
+def _url_path(path: str) -> str:
+    return "/v1/acl/" + "/".join(map(path_segment, path.split("/")))

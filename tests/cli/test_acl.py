@@ -259,3 +259,8 @@ def test_bootstrap_sends_the_secret_in_a_file(run: Run, api: StubApi, tmp_path: 
     (tmp_path / "secret").write_text(f" {TOKEN['SecretID']}\n")
     assert run("acl", "bootstrap", str(tmp_path / "secret")).status == 0
     assert api.requests[-1].body == {"BootstrapSecret": TOKEN["SecretID"]}
+
+
+def test_auth_method_name_is_escaped(run: Run, api: StubApi) -> None:
+    run("acl", "auth-method", "delete", "-name=jwt?old")
+    assert api.paths() == ["/v1/acl/auth-method/jwt%3Fold"]
