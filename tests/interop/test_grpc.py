@@ -91,13 +91,10 @@ def instances() -> Iterator[list[Instance]]:
 
 
 @pytest.fixture
-def channel(
-    agent: Svcmesh, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> Iterator[grpc.Channel]:
-    bootstrap = tmp_path / "bootstrap.json"
-    bootstrap.write_text(snippet("gRPC", ADDRESS))
-    monkeypatch.setenv("GRPC_XDS_BOOTSTRAP", str(bootstrap))
-    with grpc.insecure_channel("xds:///web") as subject:
+def channel(agent: Svcmesh) -> Iterator[grpc.Channel]:
+    # gRPC caches GRPC_XDS_BOOTSTRAP for the whole process, and another test file uses it.
+    bootstrap = ("grpc.TEST_ONLY_DO_NOT_USE_IN_PROD.xds_bootstrap_config", snippet("gRPC", ADDRESS))
+    with grpc.insecure_channel("xds:///web", [bootstrap]) as subject:
         yield subject
 
 
