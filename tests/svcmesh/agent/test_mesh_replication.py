@@ -84,22 +84,15 @@ async def test_stored_intermediate_from_a_previous_root_is_replaced() -> None:
     assert not is_from_active_root(outdated, new)
 
 
-async def test_server_that_cannot_confirm_its_root_signs_no_intermediate() -> None:
+@pytest.mark.parametrize("method", [COPY, CERTIFY])
+async def test_server_that_cannot_confirm_its_state_serves_no_secondary(method: str) -> None:
+    arguments = NOTHING if method == COPY else ("dc2", public_key(make_key()))
     parts = FakeStoreParts()
     store = FakeMeshStore(parts)
     await store.change([make_authority(dict(SETTINGS), now_utc=time.time())])
     parts.failure = NoLeaderError()
     with pytest.raises(RpcError, match="No cluster leader"):
-        await primary_of(store).methods[CERTIFY](["", "dc2", public_key(make_key())], 1.0)
-
-
-async def test_server_that_cannot_confirm_its_state_serves_no_secondary() -> None:
-    parts = FakeStoreParts()
-    store = FakeMeshStore(parts)
-    await store.change([make_authority(dict(SETTINGS), now_utc=time.time())])
-    parts.failure = NoLeaderError()
-    with pytest.raises(RpcError, match="No cluster leader"):
-        await primary_of(store).methods[COPY](["", *NOTHING], 1.0)
+        await primary_of(store).methods[method](["", *arguments], 1.0)
 
 
 async def test_former_leader_discards_the_changes_that_it_fetched() -> None:
