@@ -1,0 +1,75 @@
+"""Script checks: exit codes, output and timeouts."""
+
+from pathlib import Path
+
+import pytest
+
+from svcmesh.services.probes.script import ScriptProbe
+from tests.interop.processes import wait_until
+from tests.pipes import LivenessPipe
+from tests.svcmesh.services.probes.probing import probe, run
+
+
+@pytest.mark.parametrize(
+    ("script", "status", "output"),
+    [
+        ("echo out; echo err >&2", "passing", "out\nerr\n"),
+        ("echo so so; exit 1", "warning", "so so\n"),
+        ("echo bad; exit 2", "critical", "bad\n"),
+        ("kill -9 $$", "critical", ""),
+        ("printf '\\377ok'", "passing", "\ufffdok"),
+        ("yes | head -c 9000", "passing", "Captured 100 of 9000 bytes\n...\n" + "y\n" * 50),
+    ],
+)
+def test_script_check_status_follows_the_exit_code(script: str, status: str, output: str) -> None:
+    async def scenario() -> None:
+        result = await probe(ScriptProbe(("/bin/sh", "-c", script)), output_bytes_max=100)
+        assert (result.status, result.output) == (status, output)
+
+    run(scenario())
+
+
+def test_missing_command_is_critical_with_the_reason(monkeypatch: pytest.MonkeyPatch) -> None:
+    # An unreadable directory in PATH would cause a different error.
+    monkeypatch.setenv("PATH", "/usr/bin:/bin")
+
+    async def scenario() -> None:
+        # Consul's output.
+        result = await probe(ScriptProbe(("/nonexistent", "x")))
+        assert result.output == "fork/exec /nonexistent: no such file or directory"
+        result = await probe(ScriptProbe(("echo hi",)))
+        assert result.output == 'exec: "echo hi": executable file not found in $PATH'
+        result = await probe(ScriptProbe(("a\0b",)))
+        assert result.status == "critical"
+
+    run(scenario())
+
+
+def test_script_blocked_by_the_sandbox_gets_a_hint(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setenv("SVCMESH_SANDBOX", "/usr/share/loosen.conf")
+
+    async def scenario() -> None:
+        script = "echo ping: Operation not permitted; exit $0"
+        stopped = await probe(ScriptProbe(("/bin/sh", "-c", script, "2")))
+        assert stopped.output.endswith("if that is why, see /usr/share/loosen.conf)")
+        passing = await probe(ScriptProbe(("/bin/sh", "-c", script, "0")))
+        assert passing.output == "ping: Operation not permitted\n"
+        silent = await probe(ScriptProbe(("/bin/sh", "-c", "exit 2")))
+        assert silent.output.startswith("(the agent's systemd sandbox hides")
+        hidden = await probe(ScriptProbe(("/home/absent/check",)))
+        assert hidden.output.endswith("see /usr/share/loosen.conf)")
+
+    run(scenario())
+
+
+def test_timed_out_script_is_killed_with_its_children(tmp_path: Path) -> None:
+    async def scenario(pipe: Path) -> None:
+        script = f"sleep 600 >'{pipe}' & wait"
+        result = await probe(ScriptProbe(("/bin/sh", "-c", script)), timeout_s=0.3)
+        assert (result.status, result.output) == ("critical", "Timed out (300ms) running check")
+
+    with LivenessPipe(tmp_path / "pipe") as pipe:
+        run(scenario(pipe.path))
+        wait_until(lambda: not pipe.is_held, what="the child is gone")
