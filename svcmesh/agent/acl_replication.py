@@ -169,8 +169,8 @@ class AclReplicator:
     async def run(self) -> None:
         """Replicate until cancelled. On a follower, only check that replication would work.
 
-        Restart this after a local snapshot restore. Otherwise, revoked tokens stay valid for up to
-        `WAIT_S`.
+        The caller must restart this after a local snapshot restore. A restore can bring back
+        revoked tokens, and the pending blocking query would delay their deletion by up to `WAIT_S`.
         """
         index = 0
         while True:
@@ -257,7 +257,8 @@ class AclReplicator:
         part = await self._store.access.read()
         local = await run_sliced(_digests(part))
         if not self._store.access.is_leader:
-            # The new leader may have replicated records that are newer than the digests.
+            # Leadership was lost during the query. Discard the digests, because the new leader may
+            # have replicated newer records.
             return known_index
         # A primary datacenter of an earlier release lacks the built-in read-only policy.
         deleted = [key for key in local if key not in remote and key != _READ_ONLY]

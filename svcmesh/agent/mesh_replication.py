@@ -114,8 +114,8 @@ class MeshReplicator:
     async def run(self) -> None:
         """Replicate until cancelled.
 
-        Restart this after a local snapshot restore, because only the first round fetches all
-        records.
+        The caller must restart this after a local snapshot restore. After a successful round, only
+        later changes in the primary are fetched, so the restored records would not be corrected.
         """
         version, last_error = NOTHING, ""
         while True:
@@ -150,7 +150,8 @@ class MeshReplicator:
         remote = {key_of(record): record for record in unpack_records_untrusted(found.records)}
         local = await self._store.read()
         if not self._store.is_leader:
-            # The new leader may have replicated newer records, and would not fetch them again.
+            # Leadership was lost during the query. Applying the response could overwrite newer
+            # records, which the new leader would not fetch again.
             return NOTHING
         written = [
             record for key, record in remote.items() if key != AUTHORITY and _differs(local, record)
@@ -173,7 +174,8 @@ class MeshReplicator:
     ) -> CertificateAuthority:
         """Return the CA record for this secondary datacenter, based on the primary's.
 
-        Request a new intermediate CA, unless the primary's active root signed the local one.
+        Keep the local intermediate CA if the primary's active root is unchanged and signed it.
+        Otherwise, request a new intermediate CA.
 
         Raises:
             SvcmeshError: The new intermediate CA was not signed by the primary's active root.
@@ -191,7 +193,7 @@ class MeshReplicator:
         answer = await self._call_primary(CERTIFY, self._datacenter, public_key(key))
         intermediate = read_untrusted(answer, str, "mesh-certify")
         if not is_from_active_root(intermediate, primary):
-            raise SvcmeshError("the new intermediate CA was not signed by the active root")
+            raise SvcmeshError("the new intermediate CA is not signed by the primary's active root")
         return replace(changed, key=key, intermediate=intermediate)
 
 

@@ -246,8 +246,9 @@ def _is_other(revision: tuple[int, int]) -> Callable[[MeshTable], bool]:
 async def packed_update(store: MeshStore, revision: tuple[int, int]) -> bytes:
     """Encode the mesh update for a client agent whose replica is at `revision`.
 
-    Unless this server is ahead of the replica, its state is first confirmed with the leader. A
-    lagging server would otherwise roll the replica back, or keep it from trying another server.
+    If this server's index is not greater than the replica's, first confirm this server's state with
+    the leader. Otherwise, a lagging server could send older records, or keep reporting no change,
+    so that the client agent would never try another server.
 
     Raises:
         RpcError: This server's state is unavailable, or cannot be confirmed with a leader.

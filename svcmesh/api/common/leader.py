@@ -68,7 +68,7 @@ async def forward_to_primary(call: Call) -> Response:
         ApiError: 500 if the datacenter is unreachable or the outcome of a write is unknown.
     """
     primary = call.components.config.primary_datacenter
-    # `dc` can only name this datacenter, and the primary would try to forward the request back.
+    # If `dc` is set, it names this datacenter. Remove it, or the primary would forward it back.
     call.request.target = without_parameter(call.request.target, "dc")
     packed = pack_request(call, await call.request.read())
     try:

@@ -33,7 +33,7 @@ from svcmesh.net.rpc.bodies import read_call_untrusted
 RESPONSE_SHARE: Final = 0.05
 """The fraction of a forwarded request's timeout that is reserved for returning the response."""
 RESPONSE_S_MAX: Final = 0.5
-"""The most time that is reserved, so that a long blocking query keeps its whole wait time."""
+"""Upper limit on the reserved time, which would otherwise shorten a long blocking query's wait."""
 SECONDS_MAX: Final = 86_400.0
 ID_BYTES_MAX: Final = 64
 """Request IDs are limited in size because thousands are cached."""

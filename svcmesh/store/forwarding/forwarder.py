@@ -56,7 +56,8 @@ leader after that is not a voter, and may receive no heartbeats at all.
 RESPONSE_MARGIN_S: Final = 9.0
 """A forwarded blocking query stops waiting this long before its RPC times out.
 
-Senders add ten seconds to the wait time, so a first attempt is not shortened.
+Senders set the RPC timeout to the wait time plus ten seconds, so this margin does not shorten a
+first attempt.
 """
 
 REFUSED: Final = "refused"

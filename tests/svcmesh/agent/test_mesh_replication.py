@@ -67,7 +67,7 @@ async def test_intermediate_from_a_server_that_missed_the_rotation_is_rejected()
     await first.change([make_authority(dict(SETTINGS), now_utc=time.time())])
     methods = {**primary_of(first).methods, CERTIFY: primary_of(lagging).methods[CERTIFY]}
     replicator = replicator_of(second, SimpleNamespace(methods=methods))
-    with pytest.raises(SvcmeshError, match="not signed by the active root"):
+    with pytest.raises(SvcmeshError, match="not signed by the primary's active root"):
         await replicator._replicate(NOTHING)
     assert second.table.authority is None
 
