@@ -92,7 +92,7 @@ async def transfer_leader(call: Call) -> Response:
 
 async def recover(call: Call) -> Response:
     """Recover this server as a single-server cluster after the others are permanently lost."""
-    check_datacenter(call)
+    await check_datacenter(call)
     cluster_id = await call.components.store.operator.recover()
     return await json_response(call, {"Group": cluster_id})
 

@@ -31,7 +31,7 @@ def add_routes(endpoints: Endpoints) -> None:
 
 async def save(call: Call) -> Stream:
     """Stream a snapshot from the leader, or with `?stale` from any server."""
-    check_datacenter(call)
+    await check_datacenter(call)
     options = read_options(call)
     saved = await call.components.store.snapshots.save(read_mode(options))
     headers = {
@@ -48,7 +48,7 @@ async def restore(call: Call) -> Response:
 
     If the snapshot had to be converted, the response lists what changed, one item per line.
     """
-    check_datacenter(call)
+    await check_datacenter(call)
     skipped, notes = call.params.get("skip", []), list[str]()
     try:
         with tempfile.TemporaryFile() as file:

@@ -28,7 +28,7 @@ RESET_FILE: Final = "acl-bootstrap-reset"
 
 async def bootstrap(call: Call) -> Response:
     """Create the initial management token. A repeat requires the index in the reset file."""
-    check_datacenter(call)
+    await check_datacenter(call)
     store, data_dir = call.components.store, call.components.config.data_dir
     acls = await store.access.read()
     reset_index = acls.bootstrap_index

@@ -28,7 +28,7 @@ async def denied(call: Call) -> Response:
 
     The response also names the agents that enforce ACLs, and the live agents that sent no report.
     """
-    check_datacenter(call)
+    await check_datacenter(call)
     components = call.components
     if components.denied is None:
         raise ApiError(500, "This agent does not collect ACL denial reports")

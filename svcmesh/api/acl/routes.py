@@ -114,7 +114,7 @@ def add_routes(endpoints: Endpoints) -> None:
 
 async def replication(call: Call) -> Response:
     """Report the status of ACL replication from the primary datacenter."""
-    check_datacenter(call)
+    await check_datacenter(call)
     config, status = call.components.config, call.components.acl_replication
     if status is None:
         status = AclReplicationStatus()

@@ -137,7 +137,7 @@ def cache_control(call: Call) -> dict[str, float]:
     return directives
 
 
-def check_datacenter(call: Call) -> None:
+async def check_datacenter(call: Call) -> None:
     """Reject a `?dc=` that names another datacenter, for endpoints that are not forwarded.
 
     Raises:
@@ -145,7 +145,9 @@ def check_datacenter(call: Call) -> None:
     """
     wanted = call.param("dc")
     if wanted and wanted.lower() != call.components.view.datacenter.lower():
-        if wanted.lower() not in (name.lower() for name in call.components.wan.datacenters()):
+        # Not `datacenters()`: a client agent knows only the list that it fetched last.
+        known = await call.components.wan.places()
+        if wanted.lower() not in (place.name.lower() for place in known):
             raise ApiError(500, str(NoPathError()))
         text = f"This request is not forwarded: send it to an agent in datacenter {wanted}"
         raise ApiError(501, text)

@@ -67,22 +67,21 @@ def add_routes(endpoints: Endpoints, calls: "CutoverRpc | None") -> None:
 
 async def begin(calls: "CutoverRpc | None", call: Call) -> Response:
     """Start a cutover on the svcmesh leader. With `dry-run`, only check that it is possible."""
-    return await json_response(
-        call, _progress_json(await _await_leader(_required(calls).begin(_parse_request(call))))
-    )
+    progress = await _await_leader(_required(calls).begin(await _parse_request(call)))
+    return await json_response(call, _progress_json(progress))
 
 
 async def begin_rollback(calls: "CutoverRpc | None", call: Call) -> Response:
     """Start a rollback on the svcmesh leader. With `dry-run`, only check that it is possible."""
-    progress = await _await_leader(_required(calls).begin_rollback(_parse_request(call)))
+    progress = await _await_leader(_required(calls).begin_rollback(await _parse_request(call)))
     return await json_response(call, _progress_json(progress))
 
 
-def _parse_request(call: Call) -> "CutoverRequest":
+async def _parse_request(call: Call) -> "CutoverRequest":
     # Imported lazily, because only coexistence mode needs it.
     from svcmesh.migration.cutover.request import CutoverRequest
 
-    check_datacenter(call)
+    await check_datacenter(call)
     return CutoverRequest(
         secret_in(call.request.headers, call.params),
         is_dry="dry-run" in call.params,
@@ -98,7 +97,7 @@ async def follow(calls: "CutoverRpc | None", call: Call) -> Response:
 
     The `seen` query parameter is the number of lines that the client already has.
     """
-    check_datacenter(call)
+    await check_datacenter(call)
     progress = await _await_leader(_required(calls).follow(call.rest, _number(call, "seen")))
     return await json_response(call, _progress_json(progress))
 

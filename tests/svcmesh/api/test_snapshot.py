@@ -31,9 +31,11 @@ async def test_restore_accepts_a_large_body(client: Client, agent: FakeAgent) ->
 
 
 async def test_snapshot_requests_are_not_forwarded_to_other_datacenters(
-    client: Client, agent: FakeAgent
+    client: Client, agent: FakeAgent, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     agent.wan.found = [DcPlace("dc1", ()), DcPlace("Other", ())]
+    # Like a client agent that has not yet fetched the list from a server.
+    monkeypatch.setattr(agent.wan, "datacenters", lambda: ["dc1"])
     assert (await client.get("/v1/snapshot?dc=other")).status == 501
     assert (await client.put("/v1/snapshot?dc=other", data=b"")).status == 501
     unknown = await client.get("/v1/snapshot?dc=nowhere")
