@@ -39,7 +39,6 @@ from svcmesh.net.rpc import Body, RpcError, seconds_untrusted
 from svcmesh.net.rpc.bodies import read_call_untrusted, read_untrusted
 from svcmesh.store.forwarding.acl import AclStore
 from svcmesh.store.forwarding.forwarder import for_rpc
-from svcmesh.store.results import NoLeaderError
 from svcmesh.store.state import CommandKind
 from svcmesh.store.state.acl_component import AclComponent
 from svcmesh.store.state.steps import Steps
@@ -99,10 +98,9 @@ class AclReplicationEndpoint:
         secret, index, wait_s = read_call_untrusted(body, tuple[str, int, float], DIGESTS)
         wait_s = seconds_untrusted(wait_s, max_s=WAIT_S)
         await self._check(secret)
-        try:
-            part = await self._access.wait(lambda now: now.global_index != index, wait_s=wait_s)
-        except NoLeaderError as error:
-            raise RpcError("no-leader", str(error)) from error
+        part = await for_rpc(
+            self._access.wait(lambda now: now.global_index != index, wait_s=wait_s)
+        )
         await self._check(secret)
         # Read the index first, so that concurrent changes are reported by the next request.
         index = part.global_index
@@ -115,7 +113,7 @@ class AclReplicationEndpoint:
         if not {kind for kind, _ in keys} <= KINDS.keys():
             raise RpcError("refused", f"{RECORDS}: unknown record kind")
         await self._check(secret)
-        part = await self._access.wait(lambda _: True, wait_s=0.0)
+        part = await for_rpc(self._access.wait(lambda _: True, wait_s=0.0))
         found = [part.find(kind, id_) for kind, id_ in keys]
         return [
             encode_record(record) for record in found if record is not None and is_global(record)

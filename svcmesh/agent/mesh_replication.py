@@ -34,6 +34,7 @@ from svcmesh.mesh.state import wait_for
 from svcmesh.mesh.table import MeshTable
 from svcmesh.net.rpc import Body, RpcError
 from svcmesh.net.rpc.bodies import read_call_untrusted, read_untrusted
+from svcmesh.store.forwarding.forwarder import for_rpc
 
 logger = logging.getLogger("mesh")
 
@@ -68,9 +69,9 @@ class PrimaryMesh:
         secret, index, changed_ms = read_call_untrusted(body, tuple[str, int, int], COPY)
         await self._check(secret)
         revision: StateRevision = (index, changed_ms)
+        # A lagging follower would move the secondary back to older records.
+        await for_rpc(self._store.read())
         try:
-            # A lagging follower would move the secondary back to older records.
-            await self._store.read()
             await self._endpoint.authority()
         except SvcmeshError as error:
             raise RpcError("unsigned", str(error)) from error
@@ -82,9 +83,9 @@ class PrimaryMesh:
         await self._check(secret)
         from svcmesh.mesh.certificates import certify_authority
 
+        # A follower may not have applied the latest CA rotation yet.
+        await for_rpc(self._store.read())
         try:
-            # A follower may not have applied the latest CA rotation yet.
-            await self._store.read()
             authority = await self._endpoint.authority()
             return certify_authority(authority, key, datacenter=datacenter, now_utc=time.time())
         except SvcmeshError as error:

@@ -68,6 +68,7 @@ UNREACHABLE: Final = "unreachable"
 UNKNOWN: Final = "outcome-unknown"
 OVERLOADED: Final = "overloaded"
 REFUSED: Final = "refused"
+NO_LEADER: Final = "no-leader"
 NOT_DONE: Final = frozenset({NO_PATH, UNREACHABLE, OVERLOADED})
 """Error codes meaning that the request had no effect and can be retried on another server."""
 
@@ -292,6 +293,10 @@ class DatacenterRpc:
                     # the remote datacenter instead.
                     self._keepalive.note_down(to)
                 return _from_rpc(error), True
+            case RpcError(code=code) if code == NO_LEADER and to.datacenter:
+                # The remote server may be cut off from its leader. It is not marked as down,
+                # because it still serves stale reads and the catalog.
+                return error, True
             case RpcRefusedError():
                 self._keepalive.note_down(to)
                 return UnreachableError(), False

@@ -11,10 +11,13 @@ from svcmesh.acl.authorizer import EVERYTHING, Authorizer
 from svcmesh.acl.records import Policy, Record, Role, Token, encode_record
 from svcmesh.acl.resolver import AclResolver, ResolvedToken
 from svcmesh.agent import acl_replication
-from svcmesh.agent.acl_replication import AclReplicationEndpoint, AclReplicator
+from svcmesh.agent.acl_replication import DIGESTS, RECORDS, AclReplicationEndpoint, AclReplicator
 from svcmesh.cluster.wan.errors import UnreachableError
+from svcmesh.cluster.wan.rpc import NO_LEADER
 from svcmesh.lib.disk.data_dir import DataDir
 from svcmesh.lib.disk.group_commit import GroupCommitter
+from svcmesh.net.rpc import RpcError
+from svcmesh.store.results import NoLeaderError
 from svcmesh.store.state import ACCESS, CommandKind
 from svcmesh.store.state.acl_component import AclComponent
 from tests.patience import until
@@ -110,6 +113,19 @@ def test_global_records_are_replicated_and_local_tokens_are_kept() -> None:
         assert replicator.status.index == primary.part.global_index
 
     asyncio.run(scenario("copier", check))
+
+
+@pytest.mark.parametrize(("method", "arguments"), [(DIGESTS, [0, 1.0]), (RECORDS, [[]])])
+async def test_server_without_a_leader_sends_the_secondary_to_another_server(
+    method: str, arguments: list[object]
+) -> None:
+    class Leaderless(Datacenter):
+        async def wait(self, *_: object, **__: object) -> AclComponent:
+            raise NoLeaderError
+
+    with pytest.raises(RpcError) as failure:
+        await Remote(Leaderless()).call("dc1", method, ["copier", *arguments])
+    assert failure.value.code == NO_LEADER
 
 
 async def test_former_leader_does_not_delete_records_by_an_outdated_list() -> None:

@@ -8,6 +8,7 @@ from msgspec.structs import replace
 
 from svcmesh.acl.token_sync import NOTHING
 from svcmesh.agent.mesh_replication import CERTIFY, COPY, MeshReplicator, PrimaryMesh
+from svcmesh.cluster.wan.rpc import NO_LEADER
 from svcmesh.errors import SvcmeshError
 from svcmesh.mesh.certificates import (
     certify_authority,
@@ -91,8 +92,9 @@ async def test_server_that_cannot_confirm_its_state_serves_no_secondary(method: 
     store = FakeMeshStore(parts)
     await store.change([make_authority(dict(SETTINGS), now_utc=time.time())])
     parts.failure = NoLeaderError()
-    with pytest.raises(RpcError, match="No cluster leader"):
+    with pytest.raises(RpcError, match="No cluster leader") as failure:
         await primary_of(store).methods[method](["", *arguments], 1.0)
+    assert failure.value.code == NO_LEADER
 
 
 async def test_former_leader_discards_the_changes_that_it_fetched() -> None:

@@ -254,6 +254,21 @@ def test_server_that_is_not_ready_is_skipped(monkeypatch: pytest.MonkeyPatch) ->
     run(scenario)
 
 
+def test_read_moves_on_from_a_server_without_a_leader() -> None:
+    async def has_no_leader(_: object, __: float) -> object:
+        raise RpcError(rpc.NO_LEADER, "No cluster leader")
+
+    async def scenario(world: World) -> None:
+        world["x"].methods["name"] = has_no_leader
+        assert await world["a"].remote.call("dc2", "name", None, timeout_s=5.0) == "y"
+        world["y"].methods["name"] = has_no_leader
+        with pytest.raises(RpcError, match="No cluster leader"):
+            await world["a"].remote.call("dc2", "name", None, timeout_s=5.0)
+        assert world["a"].remote.counters["servers_skipped"] == 0
+
+    run(scenario)
+
+
 @pytest.mark.parametrize("dead", [["a"], ["b"], ["x"], ["a", "x"]])
 def test_reads_skip_dead_servers(dead: list[str]) -> None:
     async def scenario(world: World) -> None:
