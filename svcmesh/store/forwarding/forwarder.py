@@ -9,7 +9,7 @@ holds them while its leader is silent. A read moves to another server if its ser
 import asyncio
 from collections.abc import Awaitable, Callable, Sequence
 from random import Random
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 from svcmesh.cluster.lan.servers import KnownServer, levels_read
 from svcmesh.errors import DecodeError, SvcmeshError
@@ -39,6 +39,8 @@ from svcmesh.store.state.cluster_version import (
 
 if TYPE_CHECKING:
     from svcmesh.store.server.consensus import Consensus
+
+T = TypeVar("T")
 
 WRITE_TIMEOUT_S: Final = 10.0
 REFRESH_S: Final = 0.25
@@ -332,7 +334,7 @@ def wait_limit_s(timeout_s: float) -> float:
     return max(0.0, timeout_s - RESPONSE_MARGIN_S)
 
 
-async def for_rpc(work: Any) -> Any:  # noqa: ANN401 -- an awaitable, and what it gives
+async def for_rpc(work: Awaitable[T]) -> T:
     """Await a store operation, and convert its errors to `RpcError` for a remote caller."""
     try:
         return await work
