@@ -1,12 +1,16 @@
 """A deterministic event loop that runs in virtual time and never sleeps.
 
-Use it for code that waits on timers but uses no sockets or threads.
+Use it for code that waits on timers but uses no sockets. A call that the code hands to a thread
+takes no virtual time: the loop blocks until it returns, so it must not wait for the loop.
 """
 
 import asyncio
 import selectors
-from collections.abc import Coroutine
+from asyncio.futures import wrap_future
+from collections.abc import Callable, Coroutine
+from concurrent.futures import Future, wait
 from typing import Any, TypeVar
+from unittest.mock import patch
 
 T = TypeVar("T")
 
@@ -32,12 +36,27 @@ class VirtualLoop(asyncio.SelectorEventLoop):
     def time(self) -> float:
         return self._virtual.now
 
+    def run_in_executor(self, _: object, call: Callable[..., T], *args: object) -> asyncio.Task[T]:
+        async def inline() -> T:
+            return call(*args)
+
+        return self.create_task(inline())
+
     def skip(self, seconds: float) -> None:
         """Advance the clock without running anything, as if the process were paused."""
         self._virtual.now += seconds
 
 
+def _wrap_finished(outcome: Future[T]) -> asyncio.Future[T]:
+    """Block until a thread has set `outcome`. Otherwise, the clock would race with the thread."""
+    wait([outcome])
+    return wrap_future(outcome)
+
+
 def run(main: Coroutine[Any, Any, T]) -> T:
     """Run a coroutine like `asyncio.run`, but in virtual time."""
-    with asyncio.Runner(loop_factory=VirtualLoop) as runner:
+    with (
+        patch("asyncio.wrap_future", _wrap_finished),
+        asyncio.Runner(loop_factory=VirtualLoop) as runner,
+    ):
         return runner.run(main)

@@ -13,7 +13,6 @@ from svcmesh.acl.server_sync import ServerSync
 from svcmesh.config import load_config
 from svcmesh.lib.disk.data_dir import DataDir
 from svcmesh.lib.disk.group_commit import GroupCommitter
-from svcmesh.mesh import certificates  # noqa: F401 -- else by a thread, in virtual time
 from svcmesh.mesh.connection_reports import ConnectionReports
 from svcmesh.mesh.connection_stats import ConnectionStats
 from svcmesh.mesh.records import Intention

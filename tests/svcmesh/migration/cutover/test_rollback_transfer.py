@@ -2,13 +2,11 @@
 
 import asyncio
 import tempfile
-from typing import Any
 
 import pytest
 from msgspec import structs
 
 from svcmesh.errors import SvcmeshError
-from svcmesh.lib.disk import reading
 from svcmesh.migration.cutover.export import ExportedState
 from svcmesh.migration.cutover.rollback_records import Voter
 from svcmesh.migration.cutover.rollback_transfer import RollbackState, RollbackTransfer
@@ -24,13 +22,7 @@ def exported(content: bytes) -> ExportedState:
     return ExportedState(file, len(content), 90)
 
 
-async def run_inline(call: Any) -> Any:
-    """Replace `in_thread`, because threads do not run in simulated time."""
-    return call()
-
-
-def test_delivery_completes_once_all_hosts_have_the_state(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(reading, "in_thread", run_inline)
+def test_delivery_completes_once_all_hosts_have_the_state() -> None:
     received: dict[str, bytes] = {}
 
     async def host(node: str, to: RollbackTransfer) -> None:
