@@ -57,8 +57,8 @@ BOOTSTRAP_EXPECT_DIFFERS: Final = (
 SPLIT_BRAIN: Final = (
     "{names}: split brain. Outage recovery was run, but the original cluster is still running or "
     "has come back. Both clusters have a leader, and each write since then is in only one of them. "
-    "Choose the cluster to keep and save a snapshot of the other. Then stop each server of the "
-    "other cluster, move the raft directory out of its data directory, and start it again"
+    "Choose the cluster to keep and save a snapshot of the other. Then stop all servers of the "
+    "other cluster, move the raft directory out of each data directory, and start them again"
 )
 MISMATCH_MESSAGES: Final = {
     ClusterMismatch.OLDER_RELEASE: (

@@ -133,8 +133,8 @@ class MembershipReconciler:
         """Return the live servers that the leader must not add to the Raft cluster for now.
 
         These belong to a different cluster, run too old a release, or are non-members that have not
-        reported their Raft status yet. While an unrelated cluster is present, non-members without
-        Raft state are included too.
+        reported their Raft status yet. While a competing cluster is present (see `_is_divided`),
+        non-members without Raft state are included too.
         """
         excluded, is_divided = set[ServerId](), self._is_divided(raft)
         for server in self._alive_since:
@@ -154,7 +154,7 @@ class MembershipReconciler:
         return excluded
 
     def _is_divided(self, raft: Raft) -> bool:
-        """Return True if servers from an unrelated cluster are present, probably by mistake.
+        """Return True if an unrelated cluster is present, or one that was recovered from this one.
 
         Failed servers count for `FAILED_S`, except while this cluster is still forming, so that a
         replacement for a lost cluster does not have to wait.
@@ -165,7 +165,7 @@ class MembershipReconciler:
         tags = [self._known[id_].store for id_ in present]
         return any(
             find_mismatch(raft.cluster_meta, cluster_meta_from_tag(tag), tag.reads)
-            is ClusterMismatch.UNRELATED
+            in (ClusterMismatch.UNRELATED, ClusterMismatch.SUCCESSOR)
             for tag in tags
         )
 

@@ -372,6 +372,30 @@ def test_recovered_cluster_excludes_returning_old_servers() -> None:
     assert all(server.state == survivor.state for server in world.groups)
 
 
+@pytest.mark.parametrize("seed", range(6))
+def test_new_server_joins_the_recovered_cluster_although_the_old_one_has_a_leader(
+    seed: int,
+) -> None:
+    world = World(seed, {"a": 3, "": 1})
+    (survivor, *lost), (new,) = world.of_pool("a"), world.of_pool("")
+    new.crash()
+    world.run_until(lambda: world.is_whole([survivor, *lost]), within_s=20.0)
+    world.run(2.0)
+    for server in lost:
+        server.crash()
+    world.run(5.0)
+    survivor.recover_alone()
+    for server in lost:
+        server.start()
+    world.run_until(lambda: len(world.leaders) == 2, within_s=20.0)
+    put(world, survivor.founder, "k", 1)
+    world.run(5.0)
+    new.pool = "a"
+    new.start()
+    world.run_until(lambda: new.state == {"k": 1}, within_s=30.0)
+    assert new.founder == survivor.founder
+
+
 def test_new_servers_bootstrap_promptly_after_old_cluster_is_lost() -> None:
     world = World(3, {"a": 3, "": 3})
     old, new = world.of_pool("a"), world.of_pool("")

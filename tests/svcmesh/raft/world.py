@@ -85,6 +85,7 @@ class GroupServer(SimServer):
         self.has_left = False
         self._seen_at: dict[ServerId, float] = {}
         self._seen_group: dict[ServerId, ClusterId] = {}
+        self._seen_predecessors: dict[ServerId, tuple[ClusterId, ...]] = {}
 
     @property
     def others(self) -> list["GroupServer"]:
@@ -148,12 +149,13 @@ class GroupServer(SimServer):
         if self.is_running and not self.is_paused and not links & self._cluster.cut:
             other._seen_at[self.id] = now
             other._seen_group[self.id] = self.machine.cluster_meta.cluster_id
+            other._seen_predecessors[self.id] = self.machine.cluster_meta.predecessors
         is_seen = now - other._seen_at.get(self.id, -DETECTION_S) < DETECTION_S
         presence = ServerLiveness.ALIVE if is_seen else ServerLiveness.FAILED
         if self.has_left:
             presence = ServerLiveness.LEFT
         cluster_id = other._seen_group.get(self.id, NO_CLUSTER_ID)
-        store = StoreTag(self.reads, cluster_id)
+        store = StoreTag(self.reads, cluster_id, other._seen_predecessors.get(self.id, ()))
         return KnownServer(self.id, self.id, ("", 0), self.expects, presence, store=store)
 
     # -- reconciliation -------- ------------------------------------------------------------------
