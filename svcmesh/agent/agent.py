@@ -171,7 +171,12 @@ class Agent:
         self._watches = Watches()
 
         # The local servers, the Raft state store, and forwarding to other datacenters.
-        servers = Servers(lambda: lan.servers, lan.members, is_server=config.server)
+        servers = Servers(
+            lambda: lan.servers,
+            lan.members,
+            is_server=config.server,
+            selection=own.selected_cluster,
+        )
         self._failed = FailedServers(servers, calls)
         lan.listen(self._failed.note_members)
         settings = server_settings(config, self._joining, self.metrics.sample)

@@ -13,17 +13,22 @@ from uuid import UUID, uuid4
 
 from gossip.serf.lamport import LamportTimes
 from gossip.types import Incarnation
+from svcmesh.cluster.lan.cluster_selection import SelectedCluster
 from svcmesh.cluster.lan.peers import LAN_FILES, WAN_FILES, PoolState
 from svcmesh.config import AgentConfig
 from svcmesh.errors import StorageError
 from svcmesh.lib.disk.data_dir import DataDir, FileChanges
 from svcmesh.lib.disk.durable import is_out_of_space
 from svcmesh.lib.disk.group_commit import GroupCommitter
+from svcmesh.lib.disk.write_behind import WriteBehindFile
 from svcmesh.lib.loop.bounded_dict import RepeatSuppressor
 from svcmesh.lib.loop.tasks import BackgroundTasks
 from svcmesh.lib.loop.ticks import next_tick_at
 
 logger = logging.getLogger("agent")
+
+CLUSTER_ID_FILE: Final = "cluster-id"
+"""The file with the ID of the Raft cluster that a client agent has selected."""
 
 POLL_S: Final = 1.0
 """How often to check whether a counter has advanced. Membership changes are saved immediately."""
@@ -118,6 +123,12 @@ class OwnState:
             )
             for files in (LAN_FILES, WAN_FILES)
         )
+        cluster_file = WriteBehindFile(committer, CLUSTER_ID_FILE)
+        self.selected_cluster = SelectedCluster(
+            data_dir.load(CLUSTER_ID_FILE, bytes.decode) or "",
+            lambda cluster_id: self._tasks.spawn(cluster_file.save(cluster_id.encode())),
+        )
+        """A client agent's choice of Raft cluster, if the datacenter has more than one."""
         self.has_left = False
         """Whether the agent left gracefully. If so, the next run does not rejoin its peers."""
         self._persister = StatePersister(committer)

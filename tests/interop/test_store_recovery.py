@@ -59,3 +59,37 @@ def test_client_agents_use_the_recovered_server(tmp_path: Path, way: str) -> Non
                     lambda: all(len(one.http("/v1/kv/?keys&stale")) == 2 for one in new),
                     what="the new servers have everything",
                 )
+
+
+def test_restarted_client_agent_ignores_old_servers_that_returned(tmp_path: Path) -> None:
+    def start_client() -> Svcmesh:
+        return Svcmesh("c", f"{NET}.9", tmp_path, *JOIN, "-retry-interval=1s")
+
+    survivor, *lost = (server(number, tmp_path) for number in (1, 2, 3))
+    client = start_client()
+    with running(survivor, *lost, client):
+        wait_until(lambda: voters(client) == 3, what="three voters")
+        client.http("/v1/kv/before", method="PUT", body=1)
+        wait_until(
+            lambda: all(one.http("/v1/kv/before?stale") for one in (survivor, *lost)),
+            what="all servers have the key",
+        )
+        for one in lost:
+            one.kill()
+        wait_until(
+            lambda: survivor.http("/v1/operator/raft/recover", method="PUT"),
+            what="the survivor has no leader",
+        )
+        wait_until(
+            lambda: client.http("/v1/kv/after", method="PUT", body=2), what="a write succeeds"
+        )
+        client.terminate()
+        returned = [server(number, tmp_path) for number in (2, 3)]
+        with killed_on_exit(*returned):
+            wait_until(
+                lambda: [one["Status"] for one in survivor.http("/v1/agent/members")].count(1) == 3,
+                what="the old servers are alive",
+            )
+            with running(client := start_client()):
+                wait_until(lambda: client.http("/v1/kv/?keys"), what="a read succeeds")
+                assert client.http("/v1/kv/?keys") == ["after", "before"]

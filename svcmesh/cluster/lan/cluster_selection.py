@@ -5,7 +5,7 @@ bootstrapped again. An agent stays with one cluster, then moves to the cluster t
 """
 
 from collections import defaultdict
-from collections.abc import Collection, Mapping
+from collections.abc import Callable, Collection, Mapping
 
 from svcmesh.cluster.lan.tags import STATE_WITHOUT_GROUP, StoreTag
 
@@ -13,7 +13,15 @@ from svcmesh.cluster.lan.tags import STATE_WITHOUT_GROUP, StoreTag
 class SelectedCluster:
     """One agent's choice of Raft cluster in one datacenter, kept while that cluster exists."""
 
-    def __init__(self) -> None:
+    def __init__(self, saved: str = "", save: Callable[[str], object] = lambda _: None) -> None:
+        """Start without a selection.
+
+        Args:
+            saved: The cluster ID that was selected before the agent restarted. The first selection
+                prefers that cluster if it has a live server.
+            save: Called with the cluster ID whenever it differs from the saved one.
+        """
+        self._saved, self._save = saved, save
         self._group = ""
         """The selected cluster ID; empty until one is selected."""
         self._servers: frozenset[str] = frozenset()
@@ -36,9 +44,14 @@ class SelectedCluster:
         if not groups:
             # No live server belongs to a cluster yet.
             return joining if not self._group else ()
+        if not self._group and self._saved in groups:
+            self._group = self._saved
         wanted = self._next(servers, groups)
         if wanted is None:
             return ()
+        if wanted not in (self._saved, STATE_WITHOUT_GROUP):
+            self._saved = wanted
+            self._save(wanted)
         self._group = wanted
         self._servers = frozenset(id_ for id_, tag in servers.items() if _group_of(tag) == wanted)
         return groups[wanted]

@@ -68,6 +68,7 @@ class Servers:
         everybody: Callable[[], Iterable[Member]] = tuple,
         *,
         is_server: bool = False,
+        selection: SelectedCluster | None = None,
     ) -> None:
         """Create a view of the member table.
 
@@ -75,9 +76,10 @@ class Servers:
             members: Returns the server members, as a new sequence whenever one has changed.
             everybody: Returns all members.
             is_server: Whether this agent is a server, which needs no Raft cluster selection.
+            selection: A client agent's Raft cluster selection. The default is not persisted.
         """
         self._members, self._everybody = members, everybody
-        self._followed = None if is_server else SelectedCluster()
+        self._followed = None if is_server else selection or SelectedCluster()
         self._seen: Sequence[Member] = ()
         self._known: Sequence[KnownServer] = ()
         """The servers parsed from `_seen`."""

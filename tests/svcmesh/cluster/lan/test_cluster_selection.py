@@ -38,6 +38,23 @@ def test_recovered_cluster_is_kept_when_old_servers_return() -> None:
     assert selected(followed, a=of(H, G), b=of(G), c=of(G)) == {"a"}
 
 
+def test_restarted_agent_stays_with_the_recovered_cluster() -> None:
+    saved: list[str] = []
+    assert selected(SelectedCluster(G, saved.append), "b", "c", a=of(H, G), b=of(G), c=of(G))
+    assert selected(SelectedCluster(H, saved.append), a=of(H, G), b=of(G), c=of(G)) == {"a"}
+    assert saved == [H]
+
+
+def test_saved_cluster_without_a_live_server_is_not_waited_for() -> None:
+    assert selected(SelectedCluster(G), "a", a=of(G), x=of(H)) == {"x"}
+
+
+def test_nothing_is_saved_while_the_servers_have_no_cluster_id() -> None:
+    saved: list[str] = []
+    assert selected(SelectedCluster("", saved.append), a=OLDER, b=UNNAMED) == {"a", "b"}
+    assert saved == []
+
+
 def test_recovered_server_is_ignored_while_most_of_its_old_cluster_is_alive() -> None:
     followed = SelectedCluster()
     assert selected(followed, a=of(G), b=of(G), c=of(G)) == {"a", "b", "c"}
