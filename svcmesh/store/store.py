@@ -197,7 +197,9 @@ class ConsistentStore:
 
     async def diagnose_no_leader(self) -> NoLeaderDiagnosis | None:
         """Diagnose why no leader is reachable. Return None if no specific cause is found."""
-        if self.server is not None and (apart := self._membership_problems()):
+        # A client agent that has live servers is not affected by mismatches among other servers.
+        is_affected = self.server is not None or not self._servers.alive()
+        if is_affected and (apart := self._membership_problems()):
             return NoLeaderDiagnosis(NoLeaderCause.OUTSIDE, "; ".join(apart), "")
         if self.server is not None and self.server.consensus.has_state:
             return await self.server.cluster.diagnose()

@@ -180,3 +180,20 @@ def test_agent_that_reaches_no_server_reports_the_cause(status: MemberStatus, ca
         await store.close()
 
     asyncio.run(main())
+
+
+async def test_client_that_waits_for_a_lost_cluster_names_the_replacement() -> None:
+    node = LocalNode("n1", OUR_ID, "dc1", epoch=1, index_start=1, expects_peers=False)
+    catalog = Catalog(node, send=lambda *_: None, raise_epoch=lambda _: None)
+    tags = {"role": "consul", "svcmesh": "1.0.0"}
+    members = [member("old", MemberStatus.ALIVE, id="old", store="3:g", **tags)]
+    servers = Servers(lambda: tuple(members))
+    assert [server.name for server in servers.alive()] == ["old"]
+    members[:] = [
+        member("old", MemberStatus.FAILED, id="old", store="3:g", **tags),
+        member("new", MemberStatus.ALIVE, id="new", store="3:h", **tags),
+    ]
+    store = ConsistentStore(OUR_ID, catalog, servers, Closed(), None)
+    found = await store.diagnose_no_leader()
+    await store.close()
+    assert "running on new. If it is the replacement, run svcmesh force-leave" in found.reason
