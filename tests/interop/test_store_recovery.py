@@ -76,12 +76,20 @@ def test_restarted_client_agent_ignores_old_servers_that_returned(tmp_path: Path
         )
         for one in lost:
             one.kill()
+        recovered: dict[str, str] = {}
+
+        def recover() -> bool:
+            recovered.update(survivor.http("/v1/operator/raft/recover", method="PUT"))
+            return True
+
+        wait_until(recover, what="the survivor has no leader")
+        # A write can succeed before gossip delivers the new cluster ID.
         wait_until(
-            lambda: survivor.http("/v1/operator/raft/recover", method="PUT"),
-            what="the survivor has no leader",
-        )
-        wait_until(
-            lambda: client.http("/v1/kv/after", method="PUT", body=2), what="a write succeeds"
+            lambda: (
+                client.http("/v1/kv/after", method="PUT", body=2)
+                and (tmp_path / "c" / "cluster-id").read_text() == recovered["Group"]
+            ),
+            what="the client writes to the recovered cluster, and has saved its ID",
         )
         client.terminate()
         returned = [server(number, tmp_path) for number in (2, 3)]
