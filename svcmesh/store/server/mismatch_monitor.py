@@ -37,7 +37,8 @@ OTHER_CLUSTER: Final = (
 
 ALL_FAILED: Final = (
     "all servers in the Raft cluster that this agent uses have failed, and a different cluster is "
-    "running on {names}. If it is the replacement, run svcmesh force-leave for each lost server"
+    "running on {names}. If it is the replacement, restore your backup there, then run svcmesh "
+    "force-leave for each lost server"
 )
 
 BOOTSTRAP_EXPECT_UNSET: Final = (

@@ -156,8 +156,9 @@ class MembershipReconciler:
     def _is_divided(self, raft: Raft) -> bool:
         """Return True if an unrelated cluster is present, or one that was recovered from this one.
 
-        Failed servers count for `FAILED_S`, except while this cluster is still forming, so that a
-        replacement for a lost cluster does not have to wait.
+        A failed server of such a cluster counts as present for `FAILED_S` seconds. While this
+        cluster is still forming, failed servers are ignored, so that a replacement for a lost
+        cluster does not have to wait.
         """
         present = set(self._alive_since)
         if not self._is_forming(raft):

@@ -196,4 +196,4 @@ async def test_client_that_waits_for_a_lost_cluster_names_the_replacement() -> N
     store = ConsistentStore(OUR_ID, catalog, servers, Closed(), None)
     found = await store.diagnose_no_leader()
     await store.close()
-    assert "running on new. If it is the replacement, run svcmesh force-leave" in found.reason
+    assert "running on new. If it is the replacement, restore your backup" in found.reason
