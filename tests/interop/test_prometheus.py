@@ -56,8 +56,11 @@ def target() -> Iterator[int]:
         def log_message(self, format: str, *args: object) -> None:
             """Suppress the access log."""
 
+    class Server(ThreadingHTTPServer):
+        request_queue_size = 2 * MANY
+
     # Listen on all addresses, because each instance has a different one.
-    server = ThreadingHTTPServer(("", 0), Handler)
+    server = Server(("", 0), Handler)
     thread = Thread(target=server.serve_forever, args=(0.01,))
     thread.start()
     yield server.server_port
@@ -81,13 +84,13 @@ def query_prometheus(path: str) -> Any:  # JSON
     return json.loads(fetch(f"http://{PROMETHEUS}{path}"))["data"]
 
 
-def up() -> set[str]:
-    """Return the addresses of the targets whose last scrape succeeded."""
+def target_health() -> dict[str, str]:
+    """Return the result of each target's last scrape, by address: up, down or unknown."""
     try:
         active = query_prometheus("/api/v1/targets?state=active")["activeTargets"]
     except OSError:
-        return set()
-    return {one["discoveredLabels"]["__address__"] for one in active if one["health"] == "up"}
+        return {}
+    return {one["discoveredLabels"]["__address__"]: one["health"] for one in active}
 
 
 def test_targets_are_discovered_through_the_http_api(
@@ -120,9 +123,22 @@ def test_targets_are_discovered_through_dns(agent: Svcmesh, target: int, tmp_pat
 def follow_targets(agent: Svcmesh, running: Child, port: int) -> None:
     instances = [Instance(f"127.0.44.{10 + number}", port, number) for number in range(MANY)]
     numbers = {f"{one.address}:{port}": one.answer for one in instances}
-    assert_tracks_instances(
-        agent, instances, lambda _: {numbers.get(one, -1) for one in up()}, running.output
-    )
+    scraped: set[str] = set()
+
+    def discovered(_: int) -> set[int]:
+        """Return the current targets that were scraped successfully at least once.
+
+        A later scrape can time out on a busy machine, which says nothing about discovery.
+        """
+        health = target_health()
+        scraped.update(address for address in health if health[address] == "up")
+        return {
+            numbers.get(address, -1)
+            for address in scraped & health.keys()
+            if health[address] != "unknown"  # It was dropped and discovered again.
+        }
+
+    assert_tracks_instances(agent, instances, discovered, running.output)
 
 
 def test_api_responses_contain_the_fields_that_prometheus_reads(
