@@ -295,6 +295,7 @@ class Agent:
             node=name,
             data_dir=data_dir.root,
             bind_addr=config.bind_addr,
+            encrypt_verify_incoming=config.encrypt_verify_incoming,
             lan=lan,
             tls=tls,
             store=store,

@@ -176,6 +176,7 @@ class DiagnosticsCollector:
     """This agent's node name."""
     data_dir: Path | None
     bind_addr: str
+    encrypt_verify_incoming: bool
     lan: LanPool
     tls: TlsMaterial
     store: ConsistentStore
@@ -251,7 +252,7 @@ class DiagnosticsCollector:
             members=member_summary,
             older_servers=older_servers(others),
             guessable_tokens=() if tokens is None else tokens.guessable(),
-            has_gossip_key=self.lan.pool.keys is not None,
+            requires_gossip_key=self.lan.pool.keys is not None and self.encrypt_verify_incoming,
             verifies_server_names=bool(self.tls.incoming_policy().server_names),
             # Older agents report this only to servers, not in a gossip tag.
             not_enforcing={*member_summary.not_enforcing, *self.access.lenient()},

@@ -49,7 +49,9 @@ class AgentRpc:
         self._current, self._tls, self._known_servers = current, tls, known_servers
         self._authenticator = ServerAuthenticator(
             lambda: () if pool.keys is None else pool.keys.keys,
-            can_all_prove=lambda: not self._older_servers(),
+            can_all_prove=lambda: (
+                current.config.encrypt_verify_incoming and not self._older_servers()
+            ),
         )
         self._gossip = pool
         self._client_ca = b""
@@ -180,8 +182,8 @@ class ServerAuthenticator:
     ) -> None:
         """Create the authenticator.
 
-        `can_all_prove` returns whether every server runs a release that supports this
-        authentication. Until then, it is not required.
+        `can_all_prove` returns whether every server must have a gossip key, and runs a release that
+        supports this authentication. Until then, the authentication is not required.
         """
         self._keys, self._can_all_prove = keys, can_all_prove
 

@@ -35,8 +35,8 @@ class AclFacts(Struct, frozen=True, kw_only=True):
     """Names of the servers whose version does not support ACLs."""
     guessable_tokens: Sequence[str] = ()
     """Accessor IDs of the tokens whose secret ID was chosen by a user."""
-    has_gossip_key: bool = True
-    """Whether gossip is encrypted. Servers, except `older_servers`, authenticate by that key."""
+    requires_gossip_key: bool = True
+    """Whether unencrypted gossip is rejected. If so, servers authenticate with the gossip key."""
     verifies_server_names: bool = False
     """True if servers authenticate with the names in their certificates."""
     token_expiry_utc: Mapping[TokenKind, float] = {}
@@ -51,11 +51,15 @@ class AclFacts(Struct, frozen=True, kw_only=True):
 def access_problems(facts: AclFacts, result_filter: ResultFilter, name: str) -> Iterator[Problem]:
     """Yield the ACL problems. `name` is the local node's name."""
     agent = ProblemSource(Subject.ACCESS, name)
-    if not facts.verifies_server_names and (facts.older_servers or not facts.has_gossip_key):
+    if not facts.verifies_server_names and (facts.older_servers or not facts.requires_gossip_key):
+        fix = (
+            "Upgrade all servers"
+            if facts.requires_gossip_key
+            else "Set encrypt, with encrypt_verify_incoming left at true"
+        )
         yield _ACCESS.warning(
             "any host that can reach a server's port 8300 can read every token",
-            ("Upgrade all servers" if facts.has_gossip_key else "Set encrypt")
-            + ", or set verify_incoming and verify_server_hostname.",
+            f"{fix}, or set verify_incoming and verify_server_hostname.",
         )
     if facts.older_servers:
         yield _ACCESS.warning(

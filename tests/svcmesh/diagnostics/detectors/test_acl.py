@@ -33,7 +33,9 @@ def test_token_exposure_is_reported_unless_servers_authenticate(
     older: list[str], has_key: bool, checks_names: bool, advice: str
 ) -> None:
     problems = detect(
-        AclFacts(older_servers=older, has_gossip_key=has_key, verifies_server_names=checks_names)
+        AclFacts(
+            older_servers=older, requires_gossip_key=has_key, verifies_server_names=checks_names
+        )
     )
     open_to_all = [one for one in problems if "can read every token" in one.text]
     assert [advice in one.advice for one in open_to_all] == ([True] if advice else [])
