@@ -1,4 +1,4 @@
-"""Agent state that survives restarts: the node ID, monotonic counters and known peers.
+"""Agent state that survives restarts: node ID, counters, known peers and selected Raft cluster.
 
 State is written when it changes, and failed writes are retried. Services and checks are persisted
 by `services/persistence.py`, and gossip keys by `cluster/lan/keyring.py`.

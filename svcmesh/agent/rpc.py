@@ -182,8 +182,8 @@ class ServerAuthenticator:
     ) -> None:
         """Create the authenticator.
 
-        `can_all_prove` returns whether every server must have a gossip key, and runs a release that
-        supports this authentication. Until then, the authentication is not required.
+        Authentication is required only while `can_all_prove` returns True. It returns False while a
+        server may still lack the gossip key, or runs a release without this authentication.
         """
         self._keys, self._can_all_prove = keys, can_all_prove
 

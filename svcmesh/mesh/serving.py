@@ -246,9 +246,9 @@ def _is_other(revision: tuple[int, int]) -> Callable[[MeshTable], bool]:
 async def packed_update(store: MeshStore, revision: tuple[int, int]) -> bytes:
     """Encode the mesh update for a client agent whose replica is at `revision`.
 
-    If this server's index is not greater than the replica's, first confirm this server's state with
-    the leader. Otherwise, a lagging server could send older records, or keep reporting no change,
-    so that the client agent would never try another server.
+    If this server has nothing newer than `revision`, first confirm with the leader that its state
+    is current. Without that check, a lagging server could send older records, or keep reporting no
+    change, so that the client agent would never try another server.
 
     Raises:
         RpcError: This server's state is unavailable, or cannot be confirmed with a leader.

@@ -145,7 +145,7 @@ async def check_datacenter(call: Call) -> None:
     """
     wanted = call.param("dc")
     if wanted and wanted.lower() != call.components.view.datacenter.lower():
-        # Not `datacenters()`: a client agent knows only the list that it fetched last.
+        # On a client agent, `places` queries a server, whereas `datacenters` can be outdated.
         known = await call.components.wan.places()
         if wanted.lower() not in (place.name.lower() for place in known):
             raise ApiError(500, str(NoPathError()))

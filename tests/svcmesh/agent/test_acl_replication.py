@@ -116,7 +116,7 @@ def test_global_records_are_replicated_and_local_tokens_are_kept() -> None:
 
 
 @pytest.mark.parametrize(("method", "arguments"), [(DIGESTS, [0, 1.0]), (RECORDS, [[]])])
-async def test_server_without_a_leader_sends_the_secondary_to_another_server(
+async def test_primary_server_without_a_leader_returns_the_no_leader_code(
     method: str, arguments: list[object]
 ) -> None:
     class Leaderless(Datacenter):

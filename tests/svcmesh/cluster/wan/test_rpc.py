@@ -254,7 +254,7 @@ def test_server_that_is_not_ready_is_skipped(monkeypatch: pytest.MonkeyPatch) ->
     run(scenario)
 
 
-def test_read_moves_on_from_a_server_without_a_leader() -> None:
+def test_read_fails_over_when_the_remote_server_has_no_leader() -> None:
     async def has_no_leader(_: object, __: float) -> object:
         raise RpcError(rpc.NO_LEADER, "No cluster leader")
 

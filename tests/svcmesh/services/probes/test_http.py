@@ -225,7 +225,7 @@ def test_refused_connection_and_timeout_have_consul_output(unused_port: int) -> 
 
     async def scenario() -> None:
         refused = await probe(HttpProbe(f"http://127.0.0.1:{unused_port}/x"))
-        # This output and the next are Consul's.
+        # Both expected outputs were recorded from Consul.
         why = f"dial tcp 127.0.0.1:{unused_port}: connect: connection refused"
         assert refused.output == f'Get "http://127.0.0.1:{unused_port}/x": {why}'
         server = await asyncio.start_server(hangs, "127.0.0.1", 0)

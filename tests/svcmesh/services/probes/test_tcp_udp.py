@@ -75,7 +75,7 @@ def test_invalid_address_is_critical_with_the_reason(
     run(scenario())
 
 
-def test_udp_check_passes_on_reply_or_silence_and_fails_on_refusal() -> None:
+def test_udp_check_passes_on_reply_or_silence_and_fails_if_the_port_is_closed() -> None:
     class Echo(asyncio.DatagramProtocol):
         def connection_made(self, transport: asyncio.BaseTransport) -> None:
             self.transport = transport
