@@ -25,9 +25,9 @@ from svcmesh.acl.rpc_methods import (
     SelfAuthorizing,
 )
 from svcmesh.net.rpc import Body, Methods, RpcError
+from svcmesh.net.rpc.errors import NO_LEADER
 from svcmesh.net.rpc.serving import Reply
 from svcmesh.net.rpc.token_context import CALLER, TOKEN
-from svcmesh.store.forwarding.batches import NO_LEADER
 from svcmesh.store.forwarding.forwarder import REFUSED
 
 

@@ -30,6 +30,7 @@ from svcmesh.mesh.state import MeshState, wait_for
 from svcmesh.mesh.table import MeshTable
 from svcmesh.net.rpc import Body, RpcError
 from svcmesh.net.rpc.bodies import read_call_untrusted
+from svcmesh.net.rpc.errors import NO_LEADER
 
 logger = logging.getLogger("mesh")
 
@@ -258,7 +259,7 @@ async def packed_update(store: MeshStore, revision: tuple[int, int]) -> bytes:
         if revision[0] >= table.index:
             table = await store.read()
     except SvcmeshError as error:
-        raise RpcError("no-leader", str(error)) from error
+        raise RpcError(NO_LEADER, str(error)) from error
     return msgspec.msgpack.encode(update_since(table, revision))
 
 

@@ -43,6 +43,7 @@ from svcmesh.net.rpc import (
     RpcRefusedError,
     RpcTimeoutError,
 )
+from svcmesh.net.rpc.errors import NO_LEADER
 
 FORWARD, CALL, SETTLE = "dc.forward", "dc.call", "dc.settle"
 CANCEL: Final = "dc.cancel"
@@ -68,7 +69,6 @@ UNREACHABLE: Final = "unreachable"
 UNKNOWN: Final = "outcome-unknown"
 OVERLOADED: Final = "overloaded"
 REFUSED: Final = "refused"
-NO_LEADER: Final = "no-leader"
 NOT_DONE: Final = frozenset({NO_PATH, UNREACHABLE, OVERLOADED})
 """Error codes meaning that the request had no effect and can be retried on another server."""
 

@@ -1,6 +1,11 @@
 """Errors with which an RPC call can fail."""
 
+from typing import Final
+
 from svcmesh.errors import SvcmeshError
+
+NO_LEADER: Final = "no-leader"
+"""The error code of a server that cannot reach a Raft leader. The call had no effect."""
 
 
 class RpcError(SvcmeshError):

@@ -13,6 +13,7 @@ from svcmesh.errors import DecodeError, SvcmeshError
 from svcmesh.lib.loop.callbacks import Done, callback_to_future, invoke_callback
 from svcmesh.lib.loop.tasks import BackgroundTasks
 from svcmesh.net.rpc import OutcomeUnknownError
+from svcmesh.net.rpc.errors import NO_LEADER
 from svcmesh.net.rpc.packing import pack, unpack_untrusted
 from svcmesh.net.rpc.token_context import TOKEN
 from svcmesh.store.forwarding.leader_wait import RETRY_S, LeaderWaitPolicy
@@ -23,9 +24,8 @@ BATCH_WRITES_MAX: Final = 512
 BATCH_BYTES_MAX: Final = 1024 * 1024
 """Limit per RPC. A single write may exceed it."""
 
-NO_LEADER: Final = "no-leader"
 UNKNOWN: Final = "outcome-unknown"
-"""Write results in addition to the state machine's `ok` and `error`."""
+"""A write result, in addition to `NO_LEADER` and the state machine's `ok` and `error`."""
 
 KINDS: Final = {kind.value: kind for kind in CommandKind}
 

@@ -24,7 +24,8 @@ from svcmesh.net.rpc import (
     RpcRefusedError,
     RpcTimeoutError,
 )
-from svcmesh.store.forwarding.batches import NO_LEADER, UNKNOWN, malformed_response_error
+from svcmesh.net.rpc.errors import NO_LEADER
+from svcmesh.store.forwarding.batches import UNKNOWN, malformed_response_error
 from svcmesh.store.forwarding.leader_tracker import LeaderTracker
 from svcmesh.store.forwarding.leader_wait import RETRY_S
 from svcmesh.store.forwarding.rate import CallRate

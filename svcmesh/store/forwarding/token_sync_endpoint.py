@@ -26,8 +26,8 @@ from svcmesh.acl.token_sync import (
 from svcmesh.lib.loop.tasks import BackgroundTasks
 from svcmesh.lib.loop.time_slicing import run_sliced
 from svcmesh.net.rpc import Body, RpcError
+from svcmesh.net.rpc.errors import NO_LEADER
 from svcmesh.net.rpc.serving import Reply
-from svcmesh.store.forwarding.batches import NO_LEADER
 from svcmesh.store.forwarding.forwarder import REFUSED
 from svcmesh.store.forwarding.local_waits import wait_until_current
 from svcmesh.store.forwarding.tokens import left_ms

@@ -13,10 +13,10 @@ from svcmesh.acl.resolver import AclResolver, ResolvedToken
 from svcmesh.agent import acl_replication
 from svcmesh.agent.acl_replication import DIGESTS, RECORDS, AclReplicationEndpoint, AclReplicator
 from svcmesh.cluster.wan.errors import UnreachableError
-from svcmesh.cluster.wan.rpc import NO_LEADER
 from svcmesh.lib.disk.data_dir import DataDir
 from svcmesh.lib.disk.group_commit import GroupCommitter
 from svcmesh.net.rpc import RpcError
+from svcmesh.net.rpc.errors import NO_LEADER
 from svcmesh.store.results import NoLeaderError
 from svcmesh.store.state import ACCESS, CommandKind
 from svcmesh.store.state.acl_component import AclComponent

@@ -8,7 +8,6 @@ from msgspec.structs import replace
 
 from svcmesh.acl.token_sync import NOTHING
 from svcmesh.agent.mesh_replication import CERTIFY, COPY, MeshReplicator, PrimaryMesh
-from svcmesh.cluster.wan.rpc import NO_LEADER
 from svcmesh.errors import SvcmeshError
 from svcmesh.mesh.certificates import (
     certify_authority,
@@ -20,6 +19,7 @@ from svcmesh.mesh.certificates import (
 from svcmesh.mesh.records import SETTINGS, Intention
 from svcmesh.mesh.serving import MeshEndpoint
 from svcmesh.net.rpc import RpcError
+from svcmesh.net.rpc.errors import NO_LEADER
 from svcmesh.store.results import NoLeaderError
 from tests.svcmesh.agent.test_acl_replication import make_resolver
 from tests.svcmesh.api.fake_store import FakeMeshStore, FakeStoreParts

@@ -21,6 +21,7 @@ from svcmesh.net.rpc import (
     RpcPool,
     RpcServer,
 )
+from svcmesh.net.rpc.errors import NO_LEADER
 from tests.networks import OWN_ADDRESS
 from tests.patience import until
 
@@ -256,7 +257,7 @@ def test_server_that_is_not_ready_is_skipped(monkeypatch: pytest.MonkeyPatch) ->
 
 def test_read_fails_over_when_the_remote_server_has_no_leader() -> None:
     async def has_no_leader(_: object, __: float) -> object:
-        raise RpcError(rpc.NO_LEADER, "No cluster leader")
+        raise RpcError(NO_LEADER, "No cluster leader")
 
     async def scenario(world: World) -> None:
         world["x"].methods["name"] = has_no_leader

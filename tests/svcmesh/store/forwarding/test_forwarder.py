@@ -22,8 +22,9 @@ from svcmesh.net.rpc import (
     RpcRefusedError,
     RpcTimeoutError,
 )
+from svcmesh.net.rpc.errors import NO_LEADER
 from svcmesh.net.rpc.watchdog import Watchdog
-from svcmesh.store.forwarding.batches import NO_LEADER, UNKNOWN
+from svcmesh.store.forwarding.batches import UNKNOWN
 from svcmesh.store.forwarding.forwarder import Forwarder
 from svcmesh.store.forwarding.rate import CallRate
 from svcmesh.store.results import NoLeaderError, RateLimitedError, StoreError

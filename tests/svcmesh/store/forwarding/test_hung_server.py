@@ -12,7 +12,8 @@ from svcmesh.cluster.lan.servers import KnownServer, ServerLiveness
 from svcmesh.cluster.lan.tags import StoreTag
 from svcmesh.errors import SvcmeshError
 from svcmesh.net.rpc import OutcomeUnknownError, RpcError, RpcPool
-from svcmesh.store.forwarding.batches import NO_LEADER, unpack_write_untrusted
+from svcmesh.net.rpc.errors import NO_LEADER
+from svcmesh.store.forwarding.batches import unpack_write_untrusted
 from svcmesh.store.forwarding.client import StoreClient
 from svcmesh.store.forwarding.forwarder import QUERY, WRITES, Forwarder
 from svcmesh.store.server.status import STATUS
