@@ -2,6 +2,7 @@
 
 import asyncio
 import socket
+import threading
 import time
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import AsyncExitStack, suppress
@@ -162,9 +163,8 @@ async def save_periodically(
             # Retry the command with the same file. A new file per retry would soon push all older
             # backups out of retention.
             if unsent is None or time.monotonic() >= due_at:
-                unsent = await asyncio.to_thread(_save, job, client)
+                unsent, prune_error = await _save_and_prune(job, client)
                 due_at = time.monotonic() + job.interval_s
-                prune_error = await asyncio.to_thread(_prune, job, unsent)
             await _run_command(job, unsent)
             await report(prune_error or f"saved {unsent}", not prune_error)
             unsent, pause_s = None, max(0.0, due_at - time.monotonic())
@@ -185,15 +185,39 @@ async def _report_overdue(job: Job, report: ReportStatus) -> None:
     await report(text, False)
 
 
-def _save(job: Job, client: Client) -> Path:
+async def _save_and_prune(job: Job, client: Client) -> tuple[Path, str]:
+    """Save a backup and delete old ones. Return the backup's path and the error from `_prune`.
+
+    Both steps run in one thread, which continues if this call is canceled. A file that `_prune` has
+    not added to the manifest would never be deleted.
+    """
+    abandoned = threading.Event()
+
+    def run() -> tuple[Path, str]:
+        file = _save(job, client, abandoned)
+        return file, _prune(job, file)
+
+    try:
+        return await asyncio.to_thread(run)
+    finally:
+        abandoned.set()
+
+
+def _save(job: Job, client: Client, abandoned: threading.Event) -> Path:
     """Save a backup and return its path.
 
+    If `abandoned` is set during the download, the file is deleted: the job's command will not run
+    for it, and the next start must not count it as the latest backup.
+
     Raises:
-        CommandError: The snapshot cannot be fetched or written.
+        CommandError: The snapshot cannot be fetched or written, or was abandoned.
     """
 
     def save(name: str) -> None:
         index = save_archive(client, name)
+        if abandoned.is_set():
+            Path(name).unlink()
+            raise CommandError(f"Stopped while saving {name}")
         echo(f"Saved {name}, index {index}")
 
     try:

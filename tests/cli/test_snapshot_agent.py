@@ -1,6 +1,7 @@
 """Tests for the snapshot agent's loop. `tests/interop` runs it against a real server."""
 
 import asyncio
+import threading
 from pathlib import Path
 
 import pytest
@@ -8,7 +9,10 @@ import pytest
 from cli import snapshot_agent
 from cli.backup_directory import BackupDirectory
 from cli.client import Client
+from svcmesh.lib.loop.tasks import cancel_and_wait
 from svcmesh.net.api_connection import ApiConnection
+from tests.cli.test_backup_directory import back_up, files, write_snapshot
+from tests.patience import DEADLINE_S, until
 
 
 def test_failed_command_is_retried_with_the_same_file(
@@ -69,3 +73,28 @@ def test_hanging_command_fails_the_check_and_is_killed(
     asyncio.run(asyncio.wait_for(saving, 30))
     assert "has taken more than 0.05 s" in failures[0]
     assert failures[1] == "Error running sh: killed after 0.2 s"
+
+
+async def test_backup_is_discarded_if_the_snapshot_agent_stops_while_saving_it(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    started, may_finish = threading.Event(), threading.Event()
+
+    def save(client, name):
+        started.set()
+        may_finish.wait(DEADLINE_S)
+        write_snapshot(name)
+
+    monkeypatch.setattr(snapshot_agent, "save_archive", save)
+    previous = back_up(tmp_path, 1)
+    directory = BackupDirectory(tmp_path, lock_key="lock", writer="host")
+    job = snapshot_agent.Job(directory, 0.01, retained=1, command=[])
+    saving = asyncio.create_task(
+        snapshot_agent.save_periodically(job, Client(ApiConnection()), asyncio.Event())
+    )
+    await until(started.is_set)
+    await cancel_and_wait([saving])
+    may_finish.set()
+    await asyncio.get_running_loop().shutdown_default_executor()
+    assert files(tmp_path) == {previous}
+    assert directory.last_backup().file == previous
