@@ -478,7 +478,7 @@ class Agent:
         except JoinError as error:
             self._stop(f"joining failed: {error}")
         self._joining.retry_join(config)
-        self._tasks.spawn(notify_service_manager(self._joining.has_searched))
+        self._tasks.spawn(notify_service_manager(self._is_ready))
         self._watches.run(config)
         if config.auto_reload_config:
             self._tasks.spawn(reload_on_change(self._current, self.reloading))
@@ -488,6 +488,13 @@ class Agent:
         self._tasks.spawn(self._refresh_coordinates())
         self._tasks.spawn(self._facts.sample_health())
         self._tasks.spawn(self._connectivity.run())
+
+    def _is_ready(self) -> bool:
+        """Return True once the agent has found its peers and can answer DNS queries.
+
+        Each condition has its own timeout. The DNS timeout starts after peer discovery.
+        """
+        return self._joining.has_searched() and (self._dns is None or self._dns.has_warmed_up())
 
     async def close(self) -> None:
         """Stop serving, release sockets and the data directory, and cancel a leave in progress."""

@@ -1,9 +1,10 @@
 """Sets up, starts and reconfigures the agent's DNS server."""
 
+import asyncio
 import logging
 from collections.abc import Callable, Mapping
 from random import Random
-from typing import Protocol
+from typing import Final, Protocol
 
 from dnsserver import DnsServer
 from dnsserver.directory import Directory
@@ -19,6 +20,13 @@ from svcmesh.dns.directory import CatalogDirectory
 from svcmesh.dns.readiness import DnsReadiness
 from svcmesh.dns.remote import RemoteNames
 from svcmesh.queries.prepared import PreparedQueries
+
+WARM_UP_S_MAX: Final = 10.0
+"""How long the agent delays its readiness notification while DNS queries cannot be answered.
+
+The limit lets the first servers of a cluster with ACLs start: they cannot resolve the token for DNS
+until they have a leader.
+"""
 
 logger = logging.getLogger("agent")
 
@@ -99,6 +107,8 @@ class DnsRuntime:
             limits=config.dns_server_limits(),
         )
         self._addresses = [Address(host, config.ports.dns) for host in config.dns_addrs]
+        self._served_directory = directory
+        self._warm_up_began_at: float | None = None
         if resolver is not None:
             resolver.dns.listen(self._invalidate_caches)
 
@@ -125,6 +135,13 @@ class DnsRuntime:
         await self._server.start([(address.host, address.port) for address in self._addresses])
         for address in self._addresses:
             logger.info("Started DNS server: address=%s network=udp,tcp", address)
+
+    def has_warmed_up(self) -> bool:
+        """Return True if queries can be answered, or the first call was `WARM_UP_S_MAX` ago."""
+        now = asyncio.get_running_loop().time()
+        if self._warm_up_began_at is None:
+            self._warm_up_began_at = now
+        return self._served_directory.is_ready or now - self._warm_up_began_at >= WARM_UP_S_MAX
 
     async def close(self) -> None:
         """Stop the DNS server and cancel lookups in other datacenters."""

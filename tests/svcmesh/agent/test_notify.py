@@ -4,10 +4,19 @@ import asyncio
 import socket
 from contextlib import suppress
 from pathlib import Path
+from unittest.mock import Mock
 
 import pytest
 
 from svcmesh.agent import notify
+from svcmesh.agent.agent import Agent
+from svcmesh.agent.joining import Joining
+from svcmesh.config import load_config
+from svcmesh.dns import server as dns_server
+from svcmesh.dns.readiness import DnsReadiness
+from svcmesh.lib.disk.data_dir import DataDir
+from tests.networks import OWN_ADDRESS
+from tests.patience import until
 
 
 @pytest.mark.parametrize("is_abstract", [False, True])
@@ -23,6 +32,39 @@ def test_ready_is_sent_once_the_agent_is_ready(
         asyncio.run(notify.notify_service_manager(answers.__next__))
         assert manager.recv(64) == b"READY=1"
     assert list(answers) == []
+
+
+@pytest.mark.parametrize("outcome", ["DNS becomes ready", "the wait times out"])
+async def test_agent_reports_readiness_only_after_waiting_for_dns(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, outcome: str
+) -> None:
+    path = str(tmp_path / "notify")
+    monkeypatch.setenv(notify.VARIABLE, path)
+    monkeypatch.setattr(notify, "POLL_S", 0.001)
+    monkeypatch.setattr(dns_server, "WARM_UP_S_MAX", 3600.0)
+    has_searched, is_dns_ready = Mock(return_value=False), Mock(return_value=False)
+    monkeypatch.setattr(Joining, "has_searched", has_searched)
+    monkeypatch.setattr(DnsReadiness, "is_ready", is_dns_ready)
+    flags = {"dev": True, "node": "n1", "bind": OWN_ADDRESS, "client": OWN_ADDRESS}
+    agent = Agent(load_config(flags, []), DataDir(None))
+    with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as manager:
+        manager.setblocking(False)
+        manager.bind(path)
+        try:
+            await agent.start()
+            await until(lambda: has_searched.call_count > 10)
+            assert not is_dns_ready.called, "the wait for DNS starts after peer discovery"
+            has_searched.return_value = True
+            await until(lambda: is_dns_ready.call_count > 3)
+            with pytest.raises(BlockingIOError):
+                manager.recv(64)
+            if outcome == "DNS becomes ready":
+                is_dns_ready.return_value = True
+            else:
+                monkeypatch.setattr(dns_server, "WARM_UP_S_MAX", 0.0)
+            assert await asyncio.get_running_loop().sock_recv(manager, 64) == b"READY=1"
+        finally:
+            await agent.close()
 
 
 def test_readiness_is_not_checked_without_a_service_manager(
