@@ -109,7 +109,8 @@ def test_sidecars_use_the_consul_ca_and_intentions(agents: tuple[Consul, Svcmesh
     intention = consul.http(
         "/v1/connect/intentions", method="POST", body=json.dumps(denial).encode()
     )
-    assert not is_allowed(consul)
+    # Both agents authorize from a cache that is refreshed in the background.
+    wait_until(lambda: not is_allowed(consul), what="denied by Consul")
     wait_until(lambda: not is_allowed(svcmesh), what="denied by svcmesh")
     svcmesh.http(f"/v1/connect/intentions/{intention['ID']}", method="DELETE")
     svcmesh.http("/v1/agent/service/deregister/web", method="PUT")
