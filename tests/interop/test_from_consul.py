@@ -18,6 +18,7 @@ import pytest
 from cli.errors import CommandError
 from cli.migrate.host import host as migrate_host
 from tests.interop.processes import PATIENCE_S, Child, fetch, killed_on_exit, wait_until
+from tests.interop.test_consul_pool import dev_server_command
 
 pytestmark = pytest.mark.interop
 
@@ -77,9 +78,8 @@ class Host:
 def host(tmp_path: Path) -> Iterator[Host]:
     if CONSUL is None:
         pytest.skip("consul is not installed")
-    dev = [CONSUL, "agent", "-dev", "-node=server", f"-bind={SERVER}", f"-client={SERVER}"]
     host = Host(tmp_path)
-    with killed_on_exit(Child(dev, tmp_path / "server.log")):
+    with killed_on_exit(Child(dev_server_command("server", SERVER), tmp_path / "server.log")):
         subprocess.run(["/bin/sh", "-c", host.start], check=True)
         try:
             wait_until(lambda: node_id() is not None, what="web-1 in Consul's catalog")

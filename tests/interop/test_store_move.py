@@ -12,7 +12,7 @@ from random import Random
 import pytest
 
 from tests.interop.processes import Child, Svcmesh, killed_on_exit, wait_until
-from tests.interop.test_consul_pool import CONSUL
+from tests.interop.test_consul_pool import CONSUL, dev_server_command
 from tests.interop.writers import Writers
 
 pytestmark = pytest.mark.interop
@@ -43,14 +43,7 @@ def test_no_write_is_lost_when_servers_are_killed_during_the_cutover(tmp_path: P
     if CONSUL is None:
         pytest.skip("consul is not installed")
     rng = Random(3)
-    command = [
-        CONSUL,
-        "agent",
-        "-dev",
-        "-node=theirs",
-        f"-bind={CONSUL_ADDRESS}",
-        f"-client={CONSUL_ADDRESS}",
-    ]
+    command = dev_server_command("theirs", CONSUL_ADDRESS)
     consul = Child(command, tmp_path / "consul.log")
     servers = [
         agent(name, address, tmp_path, server=True, bootstrap_expect=3)
@@ -102,14 +95,7 @@ def test_dry_run_reports_missing_verify_incoming_and_an_unwritable_disk(
         "verify_outgoing": True,
     }
     (tmp_path / "consul.json").write_text(json.dumps(tls | {"verify_incoming_rpc": True}))
-    command = [
-        CONSUL,
-        "agent",
-        "-dev",
-        "-node=theirs",
-        f"-bind={CONSUL_ADDRESS}",
-        f"-client={CONSUL_ADDRESS}",
-    ]
+    command = dev_server_command("theirs", CONSUL_ADDRESS)
     consul = Child([*command, f"-config-file={tmp_path}/consul.json"], tmp_path / "consul.log")
     server = agent("s1", SERVERS["s1"], tmp_path, server=True, bootstrap_expect=1, **tls)
     client = agent("guest", CLIENT_ADDRESS, tmp_path, **tls)
