@@ -21,6 +21,9 @@ SERF_STATUS = {1: "alive", 2: "leaving", 3: "left", 4: "failed"}
 PATIENCE_S = 180.0
 """The default timeout. It is generous for busy machines, and only failing tests reach it."""
 
+LONG_TIMEOUTS = "tests.interop.long_timeouts"
+"""A `program` for `Svcmesh` that tolerates servers that stall for a few seconds."""
+
 
 def require_program(name: str) -> str:
     """Return the path of the program `name`, or skip the test if it is not installed."""

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.interop.processes import PATIENCE_S, Svcmesh, running, wait_until
+from tests.interop.processes import LONG_TIMEOUTS, PATIENCE_S, Svcmesh, running, wait_until
 
 pytestmark = pytest.mark.interop
 
@@ -59,7 +59,7 @@ def test_restarted_agent_without_peers_reports_no_empty_result(tmp_path: Path) -
 def test_catalog_writes_are_read_back_from_another_server(tmp_path: Path) -> None:
     flags = ("-server", "-bootstrap-expect", "3", "-retry-join", ADDRESSES[0])
     servers = [
-        Svcmesh(f"s{n}", address, tmp_path, *flags, "-retry-interval", "1s")
+        Svcmesh(f"s{n}", address, tmp_path, *flags, "-retry-interval=1s", program=LONG_TIMEOUTS)
         for n, address in enumerate(ADDRESSES)
     ]
     writer, reader, frozen = servers

@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.interop.processes import PATIENCE_S, Svcmesh, wait_until
+from tests.interop.processes import LONG_TIMEOUTS, PATIENCE_S, Svcmesh, wait_until
 
 pytestmark = pytest.mark.interop
 
@@ -26,12 +26,10 @@ ROUNDS = 30
 
 
 @pytest.fixture
-def agents(tmp_path: Path) -> Iterator[list[Svcmesh]]:
-    """Yield the leader, two followers and a client agent."""
-    servers = [
-        Svcmesh(f"s{n}", f"{NET}.{n}", tmp_path, "-server", "-bootstrap-expect=3", *FLAGS)
-        for n in (1, 2, 3)
-    ]
+def agents(tmp_path: Path, program: str) -> Iterator[list[Svcmesh]]:
+    """Yield the leader, two followers and a client agent. The servers run `program`."""
+    flags = ("-server", "-bootstrap-expect=3", *FLAGS)
+    servers = [Svcmesh(f"s{n}", f"{NET}.{n}", tmp_path, *flags, program=program) for n in (1, 2, 3)]
     client = Svcmesh("c", f"{NET}.4", tmp_path, *FLAGS)
 
     def voters() -> list[bool]:
@@ -90,11 +88,13 @@ def errors_while_hung(hung: Svcmesh, entries: list[Svcmesh]) -> tuple[list[str],
     )
 
 
+@pytest.mark.parametrize("program", [LONG_TIMEOUTS])
 def test_hung_follower_fails_no_request(agents: list[Svcmesh]) -> None:
     _, hung, follower, client = agents
     assert errors_while_hung(hung, [client, follower]) == ([], [])
 
 
+@pytest.mark.parametrize("program", ["cli"])
 def test_hung_leader_fails_no_read_and_few_writes(agents: list[Svcmesh]) -> None:
     leader, follower, _, client = agents
     reads, writes = errors_while_hung(leader, [client, follower])

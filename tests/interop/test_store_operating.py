@@ -8,35 +8,33 @@ import threading
 import time
 import urllib.request
 from collections.abc import Iterator
+from contextlib import contextmanager
 from pathlib import Path
 from typing import Any
 
 import pytest
 
-from tests.interop.processes import PATIENCE_S, Svcmesh, wait_until
+from tests.interop.processes import LONG_TIMEOUTS, PATIENCE_S, Svcmesh, wait_until
 from tests.interop.writers import Writers
 
 pytestmark = pytest.mark.interop
-
-NET = "127.0.74"
 
 WAIT_S = 120
 """The wait time of blocking queries, far longer than a leader election."""
 
 
-JOIN = ("-retry-join", f"{NET}.1", "-retry-interval=1s")
-
-
 class Trio:
-    """The servers `s1` to `s3` and the client agent `c`."""
+    """The servers `s1` to `s3` and the client agent `c`, on addresses that start with `net`."""
 
-    def __init__(self, folder: Path) -> None:
-        self.folder = folder
-        self.servers = [self.start(f"s{n}", f"{NET}.{n}") for n in (1, 2, 3)]
-        self.client = Svcmesh("c", f"{NET}.4", folder, *JOIN)
+    def __init__(self, folder: Path, net: str, *, program: str = "cli") -> None:
+        self.folder, self._program = folder, program
+        self._join = ("-retry-join", f"{net}.1", "-retry-interval=1s")
+        self.servers = [self.start(f"s{n}", f"{net}.{n}") for n in (1, 2, 3)]
+        self.client = Svcmesh("c", f"{net}.4", folder, *self._join)
 
     def start(self, name: str, address: str) -> Svcmesh:
-        return Svcmesh(name, address, self.folder, "-server", "-bootstrap-expect=3", *JOIN)
+        flags = ("-server", "-bootstrap-expect=3", *self._join)
+        return Svcmesh(name, address, self.folder, *flags, program=self._program)
 
     def restart(self, server: Svcmesh) -> None:
         """Stop a server with SIGTERM and start it again."""
@@ -99,15 +97,20 @@ class Trio:
         return server.http("/v1/kv/?recurse&stale")
 
 
+@contextmanager
+def running_trio(trio: Trio) -> Iterator[Trio]:
+    try:
+        trio.wait_until_up()
+        yield trio
+    finally:
+        for agent in (*trio.servers, trio.client):
+            agent.kill()
+
+
 @pytest.fixture(scope="module")
 def trio(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Trio]:
-    found = Trio(tmp_path_factory.mktemp("trio"))
-    try:
-        found.wait_until_up()
-        yield found
-    finally:
-        for agent in (*found.servers, found.client):
-            agent.kill()
+    with running_trio(Trio(tmp_path_factory.mktemp("trio"), "127.0.74")) as started:
+        yield started
 
 
 def test_snapshot_restore_resets_every_server_to_the_saved_state(trio: Trio) -> None:
@@ -142,8 +145,9 @@ def test_leadership_is_transferred(trio: Trio) -> None:
     wait_until(trio.is_healthy, what="a healthy cluster")
 
 
-def test_no_write_fails_during_a_rolling_restart(trio: Trio) -> None:
-    with Writers(trio.client) as writers:
+def test_no_write_fails_during_a_rolling_restart(tmp_path: Path) -> None:
+    trio = Trio(tmp_path, "127.1.74", program=LONG_TIMEOUTS)
+    with running_trio(trio), Writers(trio.client) as writers:
         # Always restart the current leader, which is the worst case.
         for _ in range(3):
             leader = trio.leader()

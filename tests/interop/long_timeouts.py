@@ -1,0 +1,21 @@
+"""Run the svcmesh CLI with longer timeouts for Raft elections and catalog write confirmations.
+
+Use it for tests that allow no failed request. With the default timeouts, a server that stalls for a
+second on a busy machine causes an election or an unconfirmed write, as it is meant to.
+"""
+
+import sys
+from functools import partial
+from unittest.mock import patch
+
+from cli.main import main
+from svcmesh.catalog import confirmation
+from svcmesh.raft.config import RaftConfig
+from svcmesh.store.server import consensus
+
+if __name__ == "__main__":
+    with (
+        patch.object(consensus, "RaftConfig", partial(RaftConfig, election_timeout_s=5.0)),
+        patch.object(confirmation, "CONFIRM_S", 5.0),
+    ):
+        sys.exit(main())
