@@ -86,12 +86,15 @@ def assert_tracks_instances(
     instances: Sequence[Instance],
     call: Call,
     program_output: Callable[[], str],
+    *,
+    has_reloaded: Callable[[], bool] = lambda: True,
     **definition: object,
 ) -> None:
     """Run the scenario, and fail unless `call` reaches exactly the registered instances.
 
-    `program_output` returns the program's log for failure messages. `definition` holds additional
-    fields of the service registration.
+    `program_output` returns the program's log for failure messages. `has_reloaded` returns False
+    while the program may still handle requests with an earlier configuration. `definition` holds
+    additional fields of the service registration.
     """
     registered: dict[str, int] = {}
     reached: set[int] = set()
@@ -122,6 +125,7 @@ def assert_tracks_instances(
     for count in (1, 2, MANY, len(instances)):
         register(count)
         wait_until(reaches_all, what=lambda: f"{len(registered)} instances: {difference()}")
+    wait_until(has_reloaded, what=program_output)
 
     agent.terminate()
     assert reaches_all(), f"without the agent: {difference()}"

@@ -199,9 +199,11 @@ def test_client_agent_resolves_tokens_without_servers(
         assert status(client, token["SecretID"]) == 200
     client.http(f"/v1/acl/token/{revoked['AccessorID']}", method="DELETE", token=MANAGEMENT)
     wait_until(lambda: status(client, revoked["SecretID"]) == 403, what="token revoked")
+    # A replica that has a token created after the deletion also has the deletion.
+    later = client.http("/v1/acl/token", method="PUT", body={}, token=MANAGEMENT)
     replica_file = folder / "c1" / "acl-book"
     wait_until(
-        lambda: valid["AccessorID"] in replica_file.read_text("latin-1"), what="token on disk"
+        lambda: later["AccessorID"] in replica_file.read_text("latin-1"), what="deletion on disk"
     )
 
     server.kill()

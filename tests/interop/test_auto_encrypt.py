@@ -81,8 +81,8 @@ def test_client_obtains_and_renews_its_certificate(server: Svcmesh, tmp_path: Pa
     )
     client = Svcmesh("client", CLIENT, tmp_path, "-retry-join", SERVER, "-hcl", settings)
     with killed_on_exit(client):
-        wait_until(lambda: can_write(client), what=client.output)
-        assert "auto_encrypt: obtained a certificate" in client.output()
+        obtained = "auto_encrypt: obtained a certificate"
+        wait_until(lambda: can_write(client) and obtained in client.output(), what=client.output)
 
         # A new CA key makes the certificate due at once. The shortest lifetime is an hour.
         key = generate_key()[0].decode()

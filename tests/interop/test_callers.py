@@ -87,10 +87,21 @@ def test_nginx(agent: Svcmesh, instances: list[Instance], tmp_path: Path) -> Non
     with killed_on_exit(renderer):
         wait_until((tmp_path / "upstream.conf").exists, what=renderer.output)
         nginx = Child([*program.split(), "-g", "daemon off;"], tmp_path / "nginx.log")
+
+        def has_one_worker() -> bool:
+            """Return False during a reload, when the old and the new worker both run."""
+            parent = f"\nPPid:\t{nginx.process.pid}\n"
+            files = Path("/proc").glob("[0-9]*/status")
+            return sum(parent in file.read_text(errors="replace") for file in files) == 1
+
         try:
             wait_until((tmp_path / "nginx.pid").exists, what=nginx.output)
             assert_tracks_instances(
-                agent, instances, call, lambda: renderer.output() + nginx.output()
+                agent,
+                instances,
+                call,
+                lambda: renderer.output() + nginx.output(),
+                has_reloaded=has_one_worker,
             )
         finally:
             nginx.terminate()  # SIGTERM also stops its workers

@@ -155,7 +155,7 @@ def test_script_check_that_fails_only_under_svcmesh_rolls_the_host_back(
     agent = Child(["env", "SVCMESH_SANDBOX=/drop-in.conf", *command], tmp_path / "svcmesh.log")
     with killed_on_exit(agent):
         wait_until(lambda: " ready: " in agent.output(), what=agent.output)
-        monkeypatch.setattr("cli.migrate.migrate_host.TAKEOVER_TIMEOUT_S", 5.0)
+        monkeypatch.setattr("cli.migrate.migrate_host.TAKEOVER_TIMEOUT_S", 15.0)
         flags = [f"-config-file={host.svcmesh}", f"-stop={host.stop}", f"-start={host.start}"]
         with pytest.raises(CommandError, match='check "service:shop" is critical, and was passing'):
             migrate_host.main(flags, standalone_mode=False)

@@ -41,6 +41,7 @@ def agents(tmp_path_factory: pytest.TempPathFactory) -> Iterator[tuple[Consul, S
             lambda: svcmesh.statuses() == {"ours": "alive", "theirs": "alive"},
             what=lambda: f"svcmesh has joined\n{svcmesh.output()}\n{consul.output()}",
         )
+        wait_until(lambda: consul.http("/v1/health/node/ours"), what="the serfHealth check")
         yield consul, svcmesh
 
 

@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.interop.processes import PATIENCE_S, Svcmesh, killed_on_exit, running
+from tests.interop.processes import PATIENCE_S, Svcmesh, killed_on_exit, running, wait_until
 
 pytestmark = pytest.mark.interop
 
@@ -14,6 +14,7 @@ def test_startup_banner_shows_identity_and_addresses(tmp_path: Path) -> None:
     agent = Svcmesh("n1", "127.0.24.2", tmp_path, "-encrypt=AAECAwQFBgcICQoLDA0ODw==")
     with running(agent):
         node_id = agent.http("/v1/agent/self")["Config"]["NodeID"]
+        wait_until(lambda: "==> Log data" in agent.output(), what=agent.output)
         opening = agent.output().partition("==> Log data")[0]
     rows = dict(line.strip().split(": ", 1) for line in opening.splitlines() if ": " in line)
     assert rows["Node ID"] == f"'{node_id}'"
@@ -78,4 +79,4 @@ def test_service_survives_a_kill_and_a_truncated_journal_line(tmp_path: Path) ->
     again = Svcmesh("n1", "127.0.28.2", tmp_path)
     with running(again):
         assert list(again.http("/v1/agent/services")) == ["web"]
-        assert "discarded an incomplete last line" in again.output()
+        wait_until(lambda: "discarded an incomplete last line" in again.output(), what=again.output)

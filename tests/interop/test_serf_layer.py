@@ -270,9 +270,12 @@ def test_force_leave_removes_a_killed_serf_agent(tmp_path: Path) -> None:
                 await until_in_thread(
                     lambda: both.serf.statuses().get("third") == "left", "it has left"
                 )
-                both.gossip.force_leave(third, prune=True)
-                await until_in_thread(
-                    lambda: "third" not in both.serf.statuses(), "it is forgotten"
-                )
+
+                async def is_pruned() -> bool:
+                    # Serf ignores an intent whose Lamport time it already has from a push/pull.
+                    both.gossip.force_leave(third, prune=True)
+                    return set(await asyncio.to_thread(both.serf.statuses)) == {"us", "them"}
+
+                await until_done(is_pruned, "Serf has pruned the member")
 
     asyncio.run(scenario())

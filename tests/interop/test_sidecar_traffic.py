@@ -218,17 +218,20 @@ def test_denial_disconnects_only_the_denied_caller(mesh: Mesh, protocol: str) ->
 def test_caller_with_an_open_connection_is_reported(mesh: Mesh, protocol: str) -> None:
     mesh.serve(serve_http if protocol == "http" else greet_and_echo)
     port = mesh.upstream("web", protocol=protocol)
-    if protocol == "tcp":
-        mesh.connect(port)
     # The first report may be that of a connection that closed during the setup.
     reports = {mesh.why("web")["Last"]}
 
     def is_reported_again() -> bool:
-        assert protocol == "tcp" or status(port, "/200") == 200
+        if protocol == "tcp":
+            # Open another connection and keep it open. Envoy reports a connection reliably only
+            # in its first 2.5 s.
+            mesh.connect(port)
+        else:
+            assert status(port, "/200") == 200
         reports.add(mesh.why("web")["Last"])
         return len(reports) > 2
 
-    mesh.wait(is_reported_again)
+    wait_until(is_reported_again, what=mesh.agent.output, every_s=0.5)
 
 
 @both_xds_variants

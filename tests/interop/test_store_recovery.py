@@ -24,6 +24,18 @@ def voters(agent: Svcmesh) -> int:
     return sum(one["Voter"] for one in found)
 
 
+def first_key_list(agent: Svcmesh) -> list[str]:
+    """List all keys, retrying on errors, and return the first successful response."""
+    keys: list[str] = []
+
+    def read() -> bool:
+        keys.extend(agent.http("/v1/kv/?keys"))
+        return True
+
+    wait_until(read, what="a read succeeds")
+    return keys
+
+
 @pytest.mark.parametrize("way", ["command", "peers.json"])
 def test_client_agents_use_the_recovered_server(tmp_path: Path, way: str) -> None:
     servers = [server(number, tmp_path) for number in (1, 2, 3)]
@@ -51,7 +63,7 @@ def test_client_agents_use_the_recovered_server(tmp_path: Path, way: str) -> Non
             wait_until(
                 lambda: client.http("/v1/kv/after", method="PUT", body=2), what="a write succeeds"
             )
-            assert len(client.http("/v1/kv/?keys")) == 2
+            assert first_key_list(client) == ["after", "before"]
             new = [server(number, tmp_path) for number in (2, 3)]
             with killed_on_exit(*new):
                 wait_until(lambda: voters(client) == 3, what="three voters again")
@@ -99,5 +111,4 @@ def test_restarted_client_agent_ignores_old_servers_that_returned(tmp_path: Path
                 what="the old servers are alive",
             )
             with running(client := start_client()):
-                wait_until(lambda: client.http("/v1/kv/?keys"), what="a read succeeds")
-                assert client.http("/v1/kv/?keys") == ["after", "before"]
+                assert first_key_list(client) == ["after", "before"]

@@ -171,6 +171,9 @@ def test_cluster_enables_mutual_tls_without_losing_a_write(agents: Agents) -> No
         is_over.set()
         writer.join()
     assert not failures
+    # The outcome of the last write may be unknown, so repeat it.
+    wait_until(lambda: agents.put(f"k/{written}"), what="the last write")
+    written += 1
     assert len(agents.client.http("/v1/kv/k/?keys")) == written
     assert rejected_connections(agents, "not-encrypted") == 0
 
