@@ -176,8 +176,12 @@ class Page:
 
     def text(self, selector: str = "main") -> str:
         """Return the element's visible text, or an empty string during navigation."""
+        return self.read(f"document.querySelector({json.dumps(selector)})?.innerText")
+
+    def read(self, expression: str) -> str:
+        """Return a string expression's value, or "" if it has none or the page is navigating."""
         try:
-            return str(self.run(f"document.querySelector({json.dumps(selector)})?.innerText ?? ''"))
+            return str(self.run(expression) or "")
         except BrowserError as error:
             if "navigated" not in str(error):
                 raise

@@ -431,7 +431,7 @@ def faults_of(page: Page, base: str, screens: Iterable[str], axe: str) -> dict[s
     faults: dict[str, object] = {}
     for screen in screens:
         page.go(f"{base}/ui/{screen}")
-        wait_until(lambda: page.text("h1"), what=f"{screen} is shown")
+        wait_until(lambda: page.text('main[aria-busy="false"] h1'), what=f"{screen} is loaded")
         page.run(axe)
         for width, is_dark in ((1440, False), (375, True)):
             page.resize(width)
@@ -494,7 +494,7 @@ def use(page: Page, secret: str) -> None:
     """Make the tab use the token with this secret ID."""
     fill(page, "main input", secret)
     page.press("Enter")
-    wait_until(lambda: page.run("sessionStorage.token") == secret, what="the tab has it")
+    wait_until(lambda: page.read("sessionStorage.token") == secret, what="the tab has it")
 
 
 def test_acl_objects_can_be_created_and_token_limits_what_is_visible(

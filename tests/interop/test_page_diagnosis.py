@@ -1,6 +1,5 @@
 """Tests in Chromium that the web UI's pages agree with each other and with other agents."""
 
-import shutil
 import subprocess
 import sys
 from collections.abc import Iterator
@@ -129,7 +128,7 @@ def test_flapping_instance_is_flapping_on_every_page(cluster: Cluster, page: Pag
 
 
 def test_lost_data_directory_of_another_agent_is_reported(cluster: Cluster, page: Page) -> None:
-    shutil.rmtree(cluster.directory / "n2")
+    (cluster.directory / "n2").rename(cluster.directory / "n2-lost")
     page.wait_for("n2 cannot write its data_dir")
 
 

@@ -117,7 +117,8 @@ def page(incident: Incident, browser: Browser) -> Iterator[Page]:
 
 
 def test_overview_shows_each_fault_with_its_change_without_a_click(page: Page) -> None:
-    page.wait_for("postgres is down, taking down orders", "queue is 91% full", *CHANGES)
+    page.wait_for("postgres is down, taking down orders", *CHANGES)
+    wait_until(lambda: "queue is 91% full" in page.text(".problems"), what=page.text)
     text = page.text(".problems")
     assert text.count("version 16.4 → 17.2") == 1, "an effect does not repeat its cause's change"
     assert not any(word in text for word in ("because", "caused", "due to"))
