@@ -39,8 +39,8 @@ def candidate(name: str) -> Any:  # patroni exports no types
         "host": f"{ADDRESS}:8500", "namespace": "service", "register_service": True,
     }  # fmt: skip
     subject = patroni.Consul(config, mpp.get_mpp({}))
-    url = f"postgres://{name}@10.0.0.1:5432/db"
-    about = {"conn_url": url, "api_url": "http://10.0.0.1:8008/", "role": "replica",
+    url = f"postgres://{name}@{ADDRESS}:5432/db"
+    about = {"conn_url": url, "api_url": f"http://{ADDRESS}:8008/", "role": "replica",
              "state": "running"}  # fmt: skip
     assert subject.touch_member(about) is True
     return subject
