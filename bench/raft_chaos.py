@@ -318,7 +318,7 @@ def main() -> None:
     broken = report["broken"]
     is_broken = isinstance(broken, dict) and any(broken.values())
     if is_broken:
-        print(f"logs in {folder}")
+        print(f"logs in {folder}", file=sys.stderr)
     elif options.folder is None:
         shutil.rmtree(folder)
     raise SystemExit(is_broken)

@@ -233,7 +233,10 @@ def test_a_key_is_rotated_by_either_side(tmp_path: Path) -> None:
             for flag, key in (("-install", OLD), ("-use", OLD), ("-remove", NEW)):
                 await until_done(partial(by_serf, flag, key_text(key), says="Success"), flag)
             await until_done(is_listed, "both have the old key")
-            await until_done(partial(by_serf, "-remove", key_text(OLD), says="us"), "rejection")
+            await until_done(
+                partial(by_serf, "-remove", key_text(OLD), says="primary key cannot be removed"),
+                "rejection",
+            )
 
     asyncio.run(scenario())
 

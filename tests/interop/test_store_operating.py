@@ -49,7 +49,8 @@ class Trio:
         wait_until(lambda: len(self.client.statuses()) == 4, what="four members")
 
     def voters(self) -> list[str]:
-        return [row.split()[0] for row in self.run("operator", "raft", "list-peers")[1:]]
+        rows = [row.split() for row in self.run("operator", "raft", "list-peers")]
+        return [row[0] for row in rows[1:] if row[rows[0].index("Voter")] == "true"]
 
     def leader(self) -> Svcmesh:
         leading: list[Svcmesh] = []

@@ -44,13 +44,16 @@ def move(*flags: str) -> None:
     wait_until(has_moved, what=lambda: outputs[-1], every_s=1.0)
 
 
-def test_rollback_preserves_writes_made_after_the_cutover(tmp_path: Path) -> None:
+def test_rollback_preserves_writes_made_after_the_cutover(
+    tmp_path: Path, request: pytest.FixtureRequest
+) -> None:
     if CONSUL is None:
         pytest.skip("consul is not installed")
     host = Host(
         tmp_path, "theirs", CONSUL_ADDRESS, joins=CONSUL_ADDRESS, server=True, bootstrap_expect=1
     )
     subprocess.run(["/bin/sh", "-c", host.start], check=True)
+    request.addfinalizer(host.end)
     # The host that is rolled back holds one of the two svcmesh votes.
     host.svcmesh.write_text(json.dumps(json.loads(host.svcmesh.read_text()) | {"server": True}))
     at_once = 'autopilot { server_stabilization_time = "0s" }'
@@ -82,7 +85,6 @@ def test_rollback_preserves_writes_made_after_the_cutover(tmp_path: Path) -> Non
             migration = others.submit(host.migrate)
             move("-yes")
             assert migration.result().returncode == 0, migration.result().stderr
-            moved = dict(writers.confirmed)
             wait_until(
                 lambda: len(agent.http("/v1/operator/autopilot/state")["Voters"]) == 2,
                 what="both are servers",
@@ -91,8 +93,9 @@ def test_rollback_preserves_writes_made_after_the_cutover(tmp_path: Path) -> Non
             rollback = others.submit(host.migrate, "-back")
             move("-back")
             assert rollback.result().returncode == 0, rollback.result().stderr
+            before = dict(writers.confirmed)
             wait_until(
-                lambda: all(writers.confirmed[key] > value for key, value in moved.items()),
+                lambda: all(writers.confirmed[key] > value for key, value in before.items()),
                 what=lambda: f"clients write to Consul again: {writers.failures[-3:]}",
             )
         stored = {one["Key"]: one for one in http(CONSUL_ADDRESS, "/v1/kv/?recurse")}
