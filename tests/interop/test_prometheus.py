@@ -135,7 +135,7 @@ def follow_targets(agent: Svcmesh, running: Child, port: int) -> None:
         return {
             numbers.get(address, -1)
             for address in scraped & health.keys()
-            if health[address] != "unknown"  # It was dropped and discovered again.
+            if health[address] != "unknown"  # A rediscovered target, until its next scrape.
         }
 
     assert_tracks_instances(agent, instances, discovered, running.output)

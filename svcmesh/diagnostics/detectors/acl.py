@@ -36,7 +36,10 @@ class AclFacts(Struct, frozen=True, kw_only=True):
     guessable_tokens: Sequence[str] = ()
     """Accessor IDs of the tokens whose secret ID was chosen by a user."""
     requires_gossip_key: bool = True
-    """Whether unencrypted gossip is rejected. If so, servers authenticate with the gossip key."""
+    """Whether unencrypted gossip is rejected.
+
+    If so, and there are no `older_servers`, servers must authenticate with the gossip key.
+    """
     verifies_server_names: bool = False
     """True if servers authenticate with the names in their certificates."""
     token_expiry_utc: Mapping[TokenKind, float] = {}

@@ -5,7 +5,10 @@ from typing import Final
 from svcmesh.errors import SvcmeshError
 
 NO_LEADER: Final = "no-leader"
-"""The error code of a server that cannot reach a Raft leader. The call had no effect."""
+"""The error code of a server that has no Raft leader, or cannot read the ACL or mesh state.
+
+The call had no effect.
+"""
 
 
 class RpcError(SvcmeshError):

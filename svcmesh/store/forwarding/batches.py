@@ -25,7 +25,10 @@ BATCH_BYTES_MAX: Final = 1024 * 1024
 """Limit per RPC. A single write may exceed it."""
 
 UNKNOWN: Final = "outcome-unknown"
-"""A write result, in addition to `NO_LEADER` and the state machine's `ok` and `error`."""
+"""The result of a write that may or may not have been applied.
+
+The other results are `NO_LEADER` and the state machine's `ok` and `error`.
+"""
 
 KINDS: Final = {kind.value: kind for kind in CommandKind}
 

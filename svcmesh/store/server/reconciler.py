@@ -154,7 +154,7 @@ class MembershipReconciler:
         return excluded
 
     def _is_divided(self, raft: Raft) -> bool:
-        """Return True if an unrelated cluster is present, or one that was recovered from this one.
+        """Return True if gossip shows an unrelated cluster, or a cluster recovered from this one.
 
         A failed server of such a cluster counts as present for `FAILED_S` seconds. While this
         cluster is still forming, failed servers are ignored, so that a replacement for a lost
