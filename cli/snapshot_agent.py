@@ -188,8 +188,8 @@ async def _report_overdue(job: Job, report: ReportStatus) -> None:
 async def _save_and_prune(job: Job, client: Client) -> tuple[Path, str]:
     """Save a backup and delete old ones. Return the backup's path and the error from `_prune`.
 
-    Both steps run in one thread, which continues if this call is canceled. A file that `_prune` has
-    not added to the manifest would never be deleted.
+    Both steps run in one thread, so that cancellation cannot separate them. `_prune` adds the
+    backup to the manifest, and retention never deletes a file that the manifest lacks.
     """
     abandoned = threading.Event()
 

@@ -22,7 +22,7 @@ from svcmesh.dns.remote import RemoteNames
 from svcmesh.queries.prepared import PreparedQueries
 
 WARM_UP_S_MAX: Final = 10.0
-"""How long the agent delays its readiness notification while DNS queries cannot be answered.
+"""Maximum time that the readiness notification to systemd waits for the DNS server to be ready.
 
 The limit lets the first servers of a cluster with ACLs start: they cannot resolve the token for DNS
 until they have a leader.
@@ -137,7 +137,10 @@ class DnsRuntime:
             logger.info("Started DNS server: address=%s network=udp,tcp", address)
 
     def has_warmed_up(self) -> bool:
-        """Return True if queries can be answered, or the first call was `WARM_UP_S_MAX` ago."""
+        """Return True if the server is ready for queries, or the wait for that has timed out.
+
+        The first call starts the timeout, `WARM_UP_S_MAX`.
+        """
         now = asyncio.get_running_loop().time()
         if self._warm_up_began_at is None:
             self._warm_up_began_at = now
