@@ -186,10 +186,10 @@ async def _report_overdue(job: Job, report: ReportStatus) -> None:
 
 
 async def _save_and_prune(job: Job, client: Client) -> tuple[Path, str]:
-    """Save a backup and delete old ones. Return the backup's path and the error from `_prune`.
+    """Save a backup and delete old ones. Return its path and the pruning error message, or "".
 
-    Both steps run in one thread, so that cancellation cannot separate them. `_prune` adds the
-    backup to the manifest, and retention never deletes a file that the manifest lacks.
+    Both steps run in one thread, so that cancellation cannot separate them. A backup that is saved
+    without the second step would be missing from the manifest, and would never be deleted.
     """
     abandoned = threading.Event()
 

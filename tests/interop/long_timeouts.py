@@ -1,7 +1,8 @@
 """Run the svcmesh CLI with longer timeouts for Raft elections and catalog write confirmations.
 
 Use it for tests that allow no failed request. With the default timeouts, a server that stalls for a
-second on a busy machine causes an election or an unconfirmed write, as it is meant to.
+second on a busy machine causes an election or an unconfirmed write. That is correct behavior, but
+it would fail those tests.
 """
 
 import sys

@@ -135,7 +135,8 @@ def follow_targets(agent: Svcmesh, running: Child, port: int) -> None:
         return {
             numbers.get(address, -1)
             for address in scraped & health.keys()
-            if health[address] != "unknown"  # A rediscovered target, until its next scrape.
+            # A rediscovered target's health is unknown until its next scrape.
+            if health[address] != "unknown"
         }
 
     assert_tracks_instances(agent, instances, discovered, running.output)

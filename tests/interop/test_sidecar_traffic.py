@@ -223,8 +223,8 @@ def test_caller_with_an_open_connection_is_reported(mesh: Mesh, protocol: str) -
 
     def is_reported_again() -> bool:
         if protocol == "tcp":
-            # Open another connection and keep it open. Envoy reports a connection reliably only
-            # in its first 2.5 s.
+            # Open another connection and keep it open. Envoy's access log includes every
+            # connection that is less than 2.5 s old, but only a sample of the older ones.
             mesh.connect(port)
         else:
             assert status(port, "/200") == 200

@@ -145,7 +145,7 @@ async def check_datacenter(call: Call) -> None:
     """
     wanted = call.param("dc")
     if wanted and wanted.lower() != call.components.view.datacenter.lower():
-        # On a client agent, `places` queries a server, whereas `datacenters` can be outdated.
+        # Query a server, because a client agent's cached list of datacenters can be outdated.
         known = await call.components.wan.places()
         if wanted.lower() not in (place.name.lower() for place in known):
             raise ApiError(500, str(NoPathError()))
