@@ -50,7 +50,9 @@ class AgentRpc:
         self._authenticator = ServerAuthenticator(
             lambda: () if pool.keys is None else pool.keys.keys,
             can_all_prove=lambda: (
-                current.config.encrypt_verify_incoming and not self._older_servers()
+                current.config.acl.enabled
+                and current.config.encrypt_verify_incoming
+                and not self._older_servers()
             ),
         )
         self._gossip = pool
@@ -139,7 +141,7 @@ class AgentRpc:
         return replace(rules, prove=self._authenticator.answer) if is_server else rules
 
     def _accept_rules(self) -> IncomingTlsPolicy:
-        rules, has_tokens = self._tls.incoming_policy(), self._current.config.acl.enabled
+        rules = self._tls.incoming_policy()
         if self._current.config.tls.issues_certificates and rules.tls is not None:
             build = partial(self._tls.rpc_context, ssl.PROTOCOL_TLS_SERVER)
             rules = replace(rules, enrollment_tls=build(verifies=False))
@@ -147,7 +149,9 @@ class AgentRpc:
                 context = build(verifies=True)
                 context.load_verify_locations(cadata=self._client_ca.decode())
                 rules = replace(rules, tls=context)
-        return replace(rules, proofs=self._authenticator.expected) if has_tokens else rules
+        # A server without ACLs must recognize client agents too. It would otherwise forward their
+        # calls as its own to a leader that has ACLs.
+        return replace(rules, proofs=self._authenticator.expected)
 
 
 def _load_certificate(context: ssl.SSLContext, pem: bytes, directory: Path | None) -> None:
@@ -167,6 +171,9 @@ def _load_certificate(context: ssl.SSLContext, pem: bytes, directory: Path | Non
 #
 # The connecting server answers a one-time challenge with an HMAC that requires the key. Any member
 # of the gossip pool could therefore impersonate a server. Certificates are stronger.
+#
+# A server without a key sends an empty response, and a client agent sends none. That tells them
+# apart even while no proof can be required.
 
 _PURPOSE: Final = b"svcmesh server: "
 
@@ -192,7 +199,7 @@ class ServerAuthenticator:
         return next((_sign(key, challenge) for key in self._keys()), "")
 
     def expected(self, challenge: str) -> list[str]:
-        """Return the valid responses, one per key. An empty list means that none is required."""
+        """Return the valid responses, one per key. An empty list means that any is valid."""
         if not self._can_all_prove():
             return []
         return [_sign(key, challenge) for key in self._keys()]

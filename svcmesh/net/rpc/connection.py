@@ -214,9 +214,9 @@ class Connection(asyncio.Protocol):
         self._served.is_server = False
 
     def challenge(self, nonce: str, proofs: Callable[[str], Collection[str]]) -> None:
-        """Deny server-only methods until the peer sends one of `proofs(nonce)`.
+        """Treat the peer as a client agent until it sends one of `proofs(nonce)`.
 
-        The requirement is waived as soon as `proofs` returns no values.
+        While `proofs` returns no values, any response is accepted. Client agents never respond.
         """
         self.distrust()
         self._challenge, self._proofs = nonce, proofs
@@ -557,7 +557,7 @@ class Connection(asyncio.Protocol):
                 self._greeted.set_result(None)
             case ControlMessage.TOKEN:
                 self._served.token = text
-            case ControlMessage.SERVER if any(
+            case ControlMessage.SERVER if self._served.is_proof_waived() or any(
                 compare_digest(text.encode(errors="surrogateescape"), proof.encode())
                 for proof in self._proofs(self._challenge)
             ):

@@ -40,7 +40,8 @@ class IncomingTlsPolicy(Struct, frozen=True, kw_only=True):
     proofs: Callable[[str], Collection[str]] | None = None
     """Returns the valid responses to a challenge, with which a peer proves that it is a server.
 
-    Used only without `server_names`. None disables the challenge.
+    If there are none, any response is accepted. Used only without `server_names`. None disables the
+    challenge, so that every peer counts as a server.
     """
     handshake_timeout_s: float = 5.0
     """Time allowed for the TLS handshake, or for the first bytes of a plaintext connection."""

@@ -200,9 +200,7 @@ class RpcServer:
                 if set(dns_names(certificate)).isdisjoint(policy.server_names):
                     connection.distrust()
             elif policy.proofs is not None:
-                nonce = secrets.token_hex(CHALLENGE_BYTES)
-                if policy.proofs(nonce):
-                    connection.challenge(nonce, policy.proofs)
+                connection.challenge(secrets.token_hex(CHALLENGE_BYTES), policy.proofs)
             connection.set_caller_address(host)
             self.connections.add(connection)
             if not is_encrypted:

@@ -76,9 +76,9 @@ class ServedCalls:
         self._methods, self._count_max = methods, count_max
         self._counters, self._respond, self._on_ended = counters, respond, on_ended
         self.is_server = True
-        """Whether the peer may call server-only methods."""
+        """Whether the peer may call server-only methods, and any method without a token."""
         self.is_proof_waived: Callable[[], bool] = lambda: False
-        """Returns whether the peer may call server-only methods without proving it is a server."""
+        """Returns whether servers need not prove their identity, because some are unable to."""
         self.caller = ""
         """The peer's address."""
         self.token = ""
@@ -189,9 +189,8 @@ class ServedCalls:
         if method not in self._methods.servers_only:
             return True
         if self.is_proof_waived():
-            # A server that has just started may only now have learned of older servers, which
-            # cannot send a proof. Its leader may be one of them.
-            self.is_server = True
+            # Servers of 0.1 do not respond to a challenge, but must take part in Raft. Their other
+            # calls stay anonymous, because they may be made for an HTTP client.
             return True
         self._counters["dropped.not-a-server"] += 1
         return False

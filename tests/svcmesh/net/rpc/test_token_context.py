@@ -78,23 +78,43 @@ def test_client_agent_without_a_token_is_anonymous() -> None:
     ]
 
 
-def test_no_proof_is_required_with_older_servers_or_without_a_key() -> None:
-    for own in (proofs(KEY, can_all_prove=False), proofs()):
-        found = asyncio.run(
-            observed_tokens(IncomingTlsPolicy(proofs=own.expected), OutgoingTlsPolicy())
-        )
-        assert found == ["a", "b", None, None]
+WAIVED = pytest.mark.parametrize(
+    "own", [proofs(KEY, can_all_prove=False), proofs()], ids=["transition", "no key"]
+)
+
+
+@WAIVED
+@pytest.mark.parametrize("held", [(), (KEY,), (OTHER,)])
+def test_any_server_is_accepted_while_no_proof_is_required(
+    own: ServerAuthenticator, held: tuple[bytes, ...]
+) -> None:
+    accept = IncomingTlsPolicy(proofs=own.expected)
+    found = asyncio.run(observed_tokens(accept, OutgoingTlsPolicy(prove=proofs(*held).answer)))
+    assert found == ["a", "b", None, None]
+
+
+@WAIVED
+def test_client_agent_stays_anonymous_while_no_proof_is_required(own: ServerAuthenticator) -> None:
+    accept = IncomingTlsPolicy(proofs=own.expected)
+    found = asyncio.run(observed_tokens(accept, OutgoingTlsPolicy()))
+    assert found == ["a", "b", ANONYMOUS, ANONYMOUS]
 
 
 def test_older_server_is_accepted_if_it_connected_before_it_was_discovered() -> None:
-    known: list[bool] = []
+    older_servers: list[str] = []
+    own = ServerAuthenticator(lambda: [KEY], can_all_prove=lambda: not older_servers)
 
-    def can_all_prove() -> bool:
-        known.append(True)  # no older server was known at connection time
-        return len(known) == 1
+    async def run() -> None:
+        server, pool = RpcServer(METHODS, policy=IncomingTlsPolicy(proofs=own.expected)), RpcPool()
+        address = await server.start("127.0.0.1", 0)
+        try:
+            with pytest.raises(RpcError, match="for servers only"):
+                await pool.call(address, "secrets", None, timeout_s=5)
+            older_servers.append("s1")
+            await pool.call(address, "secrets", None, timeout_s=5)
+            assert await pool.call(address, "bearer", None, timeout_s=5) == ANONYMOUS
+        finally:
+            await pool.close()
+            await server.close()
 
-    own = ServerAuthenticator(lambda: [KEY], can_all_prove=can_all_prove)
-    found = asyncio.run(
-        observed_tokens(IncomingTlsPolicy(proofs=own.expected), OutgoingTlsPolicy())
-    )
-    assert found[-1] is None
+    asyncio.run(run())
