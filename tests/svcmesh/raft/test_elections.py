@@ -1,0 +1,34 @@
+"""Voting rules that random fault simulations rarely exercise."""
+
+from svcmesh.raft.effects import Save
+from svcmesh.raft.messages import VoteReply, VoteRequest
+from svcmesh.raft.types import HardState, LogIndex, Term
+from tests.svcmesh.raft.scripted import CONFIG, B, ScriptedServer
+
+REQUEST = VoteRequest(Term(2), LogIndex(0), Term(0), is_pre=False)
+GRANTED = VoteReply(Term(2), is_granted=True, is_pre=False)
+
+
+def test_vote_is_sent_only_after_it_is_on_disk() -> None:
+    server = ScriptedServer()
+    server.now += CONFIG.election_timeout_s
+    server.receive(B, REQUEST)
+    server.receive(B, REQUEST)  # A duplicate request must wait for the disk too.
+    *earlier, vote = server.emitted(Save)
+    assert vote.hard_state == HardState(Term(2), B)
+    for save in earlier:
+        server.effects += server.raft.handle_saved(save.token, now=server.now)
+    assert server.sent(VoteReply, B) == []
+    server.finish_saves()
+    assert server.sent(VoteReply, B) == [GRANTED, GRANTED]
+
+
+def test_restarted_server_grants_no_vote_for_an_election_timeout() -> None:
+    """The leader's lease may rely on a heartbeat that was acknowledged before the restart."""
+    server = ScriptedServer()
+    server.now += 0.99 * CONFIG.election_timeout_s
+    server.receive(B, REQUEST)
+    assert server.raft.hard_state == HardState(Term(1))
+    server.now += 0.02 * CONFIG.election_timeout_s
+    server.receive(B, REQUEST)
+    assert server.raft.hard_state == HardState(Term(2), B)
