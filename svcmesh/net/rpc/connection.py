@@ -1,7 +1,7 @@
 """One RPC connection: reading, writing, flow control and shutdown.
 
 `frames.py` has the wire format, `outgoing.py` tracks outgoing calls, and `serving.py` runs incoming
-calls.
+calls. `progress.py` and `parts.py` handle large frames on slow links.
 
 No input from the peer raises an exception: a malformed, oversized or unfinished frame closes the
 connection. A peer that stops reading uses bounded memory: this side stops reading its calls,
@@ -49,6 +49,8 @@ from svcmesh.net.rpc.frames import (
 )
 from svcmesh.net.rpc.outgoing import PendingCalls
 from svcmesh.net.rpc.packing import pack
+from svcmesh.net.rpc.parts import PART_BYTES, PartAssembler, PartSender
+from svcmesh.net.rpc.progress import LARGE_WRITE_BYTES, TransferProgress, send_state
 from svcmesh.net.rpc.security import HUNG_UP
 from svcmesh.net.rpc.serving import DEADLINE_S_MAX, NO_METHODS, Methods, ServedCalls
 from svcmesh.net.rpc.sockets import is_unacknowledged
@@ -151,8 +153,13 @@ class Connection(asyncio.Protocol):
         """The total received from the peer. Read-only outside this class."""
         self._unwritten: list[bytes] = []
         self._unwritten_bytes = self._written_bytes = 0
+        self.progress: Final = TransferProgress()
+        self._outgoing_parts: PartSender | None = None
+        """None unless the peer accepts responses in parts."""
+        self._incoming_parts: PartAssembler | None = None
+        """None unless this side has asked for responses in parts."""
         self._waiting = PendingCalls(
-            limits.waiting_max, self._counters, on_ended=self._close_when_idle
+            limits.waiting_max, self._counters, self.progress, on_ended=self._close_when_idle
         )
         self._served = ServedCalls(
             methods,
@@ -193,6 +200,11 @@ class Connection(asyncio.Protocol):
         return is_unacknowledged(transport.get_extra_info("socket"))
 
     @property
+    def round_trip_s(self) -> float:
+        """The round-trip time that TCP has measured, or 0 if the connection is closed."""
+        return 0.0 if self._transport is None else send_state(self._transport).round_trip_s
+
+    @property
     def peer_certificate(self) -> Mapping[str, Any] | None:
         """The peer's certificate, in the format of `SSLSocket.getpeercert`. None without TLS."""
         transport = self._transport
@@ -203,7 +215,7 @@ class Connection(asyncio.Protocol):
         """Bytes buffered for this peer: an incomplete incoming frame plus unsent output."""
         transport = self._transport
         unsent = 0 if transport is None else transport.get_write_buffer_size()
-        return len(self._incoming.unfinished) + self._unwritten_bytes + unsent
+        return len(self._incoming.unfinished) + self._unwritten_bytes + self._parts_bytes + unsent
 
     def set_caller_address(self, address: str) -> None:
         """Record the peer's address, which method handlers can read from `CALLER`."""
@@ -230,6 +242,14 @@ class Connection(asyncio.Protocol):
         """Never send ACL tokens on this connection, because it could be intercepted."""
         self._sends_tokens = False
 
+    def accept_parts(self) -> None:
+        """Ask the peer to send large responses in parts. Older agents ignore the request."""
+        self._incoming_parts = PartAssembler(
+            frame_bytes_max=self._limits.frame_bytes_max,
+            held_bytes_max=self._limits.unsent_bytes_max,
+        )
+        self._send_control(ControlMessage.PARTS)
+
     def prove(self, respond: Callable[[str], str]) -> None:
         """Prove to the peer that this agent is a server, by sending `respond(challenge)`.
 
@@ -240,8 +260,12 @@ class Connection(asyncio.Protocol):
 
     # -- calling ----------------------------------------------------------------------------------
 
-    async def call(self, method: str, body: Body, *, timeout_s: float) -> Body:
+    async def call(
+        self, method: str, body: Body, *, timeout_s: float, grace_s: float = 0.0
+    ) -> Body:
         """Call a method on the peer and return its response.
+
+        The peer is given `timeout_s`, and this side waits `grace_s` longer for the response.
 
         Raises:
             RpcError: The peer responded with an error.
@@ -250,7 +274,7 @@ class Connection(asyncio.Protocol):
         """
         response: asyncio.Future[Body] = self._loop.create_future()
         call_id = self.start_call(
-            method, body, partial(resolve_future, response), timeout_s=timeout_s
+            method, body, partial(resolve_future, response), timeout_s=timeout_s, grace_s=grace_s
         )
         try:
             return await response
@@ -260,7 +284,14 @@ class Connection(asyncio.Protocol):
             del response
 
     def start_call(
-        self, method: str, body: Body, done: Done, *, timeout_s: float, flush: bool = False
+        self,
+        method: str,
+        body: Body,
+        done: Done,
+        *,
+        timeout_s: float,
+        grace_s: float = 0.0,
+        flush: bool = False,
     ) -> int:
         """Start a call without a task and return its ID. `done` receives the response or error.
 
@@ -270,7 +301,7 @@ class Connection(asyncio.Protocol):
         Raises:
             RpcRefusedError: The call was not sent, and `done` will not be called.
         """
-        call_id = self._waiting.add(done, method, timeout_s)
+        call_id = self._waiting.add(done, method, timeout_s + grace_s)
         token = TOKEN.get() or ""
         if token != self._sent_token and self._sends_tokens:
             self._send_control(ControlMessage.TOKEN, token)
@@ -327,7 +358,7 @@ class Connection(asyncio.Protocol):
 
     def _close_when_idle(self) -> None:
         if self.state is State.ENDING and not (
-            self._waiting or self._served or self._large_responses
+            self._waiting or self._served or self._large_responses or self._parts_bytes
         ):
             self.close()
 
@@ -381,6 +412,10 @@ class Connection(asyncio.Protocol):
     def _is_closing(self) -> bool:
         return self._transport is None or self._transport.is_closing()
 
+    @property
+    def _parts_bytes(self) -> int:
+        return 0 if self._outgoing_parts is None else self._outgoing_parts.held_bytes
+
     def _send(self, frame: list[Body]) -> None:
         """Queue a call or notification frame, or raise `RpcRefusedError` if it cannot be sent."""
         if not self.is_open:
@@ -418,10 +453,26 @@ class Connection(asyncio.Protocol):
             limit = self._bytes_out_max
             text = f"the response has {len(packed)} bytes, which exceeds the RPC limit of {limit}"
             packed = pack([FrameType.ERROR, frame[1], "too-large", text])
+        if self._outgoing_parts is not None and len(packed) > PART_BYTES and is_response(packed):
+            if self._has_room(self._parts_bytes + len(packed)):
+                self._outgoing_parts.add(frame[1], packed)
+                if self._parts_bytes > LARGE_BYTES:
+                    self._on_large(self)
+                return
+            self._counters["dropped.answer-too-large"] += 1
+            text = "too many large responses are waiting for the link between the datacenters"
+            packed = pack([FrameType.ERROR, frame[1], "too-large", text])
         if not self._has_room(len(packed)):
             self.drop("unsent")
             return
         self._write(packed)
+
+    def _write_part(self, packed: bytes) -> None:
+        self._write(packed)
+        self._flush()
+
+    def _unsent_bytes(self) -> int:
+        return 0 if self._transport is None else send_state(self._transport).unsent_bytes
 
     def _send_control(self, name: str, text: str = "") -> None:
         if not self._is_closing:
@@ -447,6 +498,8 @@ class Connection(asyncio.Protocol):
         if self._unwritten and transport is not None and not transport.is_closing():
             self._written_bytes += self._unwritten_bytes
             transport.write(b"".join(self._unwritten))
+            if self._unwritten_bytes >= LARGE_WRITE_BYTES:
+                self.progress.note_large_write(transport)
         self._unwritten.clear()
         self._unwritten_bytes = 0
 
@@ -472,6 +525,10 @@ class Connection(asyncio.Protocol):
         for name in list(self._timers):
             self._cancel_timeout(name)
         self._fail_greeting(exc)
+        self.progress.close()
+        if self._outgoing_parts is not None:
+            self._outgoing_parts.close()
+        self._outgoing_parts = self._incoming_parts = None
         if not self._large_responses:
             self._waiting.close()
         self._served.cancel()
@@ -498,7 +555,9 @@ class Connection(asyncio.Protocol):
     def _watch_stall(self, sent_before: int) -> None:
         def check_progress() -> None:
             if self._transport is not None:
-                if self._sent_bytes() <= sent_before:
+                # With TLS, `_sent_bytes` stands still while the socket's transport drains.
+                idle_s = self._loop.time() - self.progress.transferred_at
+                if self._sent_bytes() <= sent_before and idle_s >= self._limits.stall_s:
                     self.drop("stalled")
                 else:
                     self._watch_stall(self._sent_bytes())
@@ -514,19 +573,34 @@ class Connection(asyncio.Protocol):
             self._cancel_timeout("frame-unfinished")
         try:
             for frame in self._incoming.feed_untrusted(data):
-                if len(frame) > LONG_BYTES and self._is_dialer and is_response(frame):
-                    self._spawn(self._receive_large_response(frame))
-                else:
-                    self._handle_frame(unpack_untrusted(frame, containers_max=self._containers_max))
+                self._receive(frame)
         except FrameError as error:
             self.drop(error.reason)
             return
         unfinished_bytes = len(self._incoming.unfinished)
+        has_parts = self._incoming_parts is not None and self._incoming_parts.held_bytes > 0
+        self.progress.note_received(is_incomplete=unfinished_bytes > 0 or has_parts)
         if unfinished_bytes:
             reason = "frame-unfinished"
             self._start_timeout(reason, self._limits.stall_s, partial(self.drop, reason))
             if unfinished_bytes > LARGE_BYTES:
                 self._on_large(self)
+
+    def _receive(self, frame: bytes | bytearray) -> None:
+        if len(frame) > LONG_BYTES and self._is_dialer and is_response(frame):
+            self._spawn(self._receive_large_response(frame))
+        else:
+            self._handle_frame(unpack_untrusted(frame, containers_max=self._containers_max))
+
+    def _receive_part(self, call_id: int, part: bytes, *, is_last: bool) -> None:
+        if self._incoming_parts is None:
+            raise FrameError("frame-unreadable")
+        frame = self._incoming_parts.add_untrusted(call_id, part, is_last=is_last)
+        if frame is None:
+            return
+        if not is_response(frame):
+            raise FrameError("frame-unreadable")
+        self._receive(frame)
 
     async def _receive_large_response(self, frame: bytes | bytearray) -> None:
         try:
@@ -546,6 +620,8 @@ class Connection(asyncio.Protocol):
                 self._served.handle_notification(method, body)
             case [FrameType.CONTROL, str() as word, str() as text]:
                 self._handle_control(word, text)
+            case [FrameType.PART, int() as call_id, bytes() as part, bool() as is_last]:
+                self._receive_part(call_id, part, is_last=is_last)
             case _:
                 raise FrameError("frame-unreadable")
 
@@ -570,6 +646,14 @@ class Connection(asyncio.Protocol):
                 self._fail_greeting(RpcRefusedError(f'the peer refused the connection: "{reason}"'))
                 self._transition(State.ENDING)
                 self.close()
+            case ControlMessage.PARTS if not self._is_dialer and self._outgoing_parts is None:
+                self._outgoing_parts = PartSender(
+                    write=self._write_part,
+                    unsent_bytes=self._unsent_bytes,
+                    on_idle=self._close_when_idle,
+                    on_stalled=partial(self.drop, "stalled"),
+                    stall_s=self._limits.stall_s,
+                )
             case ControlMessage.LEAVING:
                 self.leave()
             case _:

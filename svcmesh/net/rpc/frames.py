@@ -36,6 +36,7 @@ class FrameType:
     ERROR: Final = 2
     NOTIFICATION: Final = 3
     CONTROL: Final = 4
+    PART: Final = 5
 
 
 class ControlMessage:
@@ -47,6 +48,7 @@ class ControlMessage:
     LEAVING: Final = "leaving"
     TOKEN: Final = "token"  # noqa: S105 -- not a secret
     SERVER: Final = "server"
+    PARTS: Final = "parts"
 
 
 _FIXARRAY_SIZES: Final = 16

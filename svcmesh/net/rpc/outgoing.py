@@ -12,6 +12,7 @@ from typing import Final, NamedTuple
 from svcmesh.lib.loop.callbacks import Done
 from svcmesh.net.rpc.errors import RpcClosedError, RpcRefusedError, RpcTimeoutError
 from svcmesh.net.rpc.frames import Body
+from svcmesh.net.rpc.progress import TRANSFER_S_MAX, TransferProgress
 
 OVERDUE_S_MIN: Final = 0.01
 """The minimum interval between deadline checks. A timeout can be reported this much late."""
@@ -23,17 +24,27 @@ class _PendingCall(NamedTuple):
     done: Done
     ends_at: float
     method: str
+    timeout_s: float
 
 
 class PendingCalls:
-    """The outgoing calls on one connection that await a response, at most `count_max`."""
+    """The outgoing calls on one connection that await a response, at most `count_max`.
+
+    A call's timeout restarts whenever a slow transfer advances, because the call or its response
+    may be that transfer, or be queued behind it.
+    """
 
     def __init__(
-        self, count_max: int, counters: Counter[str], on_ended: Callable[[], None]
+        self,
+        count_max: int,
+        counters: Counter[str],
+        progress: TransferProgress,
+        on_ended: Callable[[], None],
     ) -> None:
         """`on_ended` is called whenever a call completes or is abandoned."""
         self._count_max, self._counters, self._on_ended = count_max, counters, on_ended
         self._loop = asyncio.get_running_loop()
+        self._progress = progress
         self._last_id = 0
         self._waiting: dict[int, _PendingCall] = {}
         self._overdue: asyncio.TimerHandle | None = None
@@ -55,7 +66,7 @@ class PendingCalls:
             raise RpcRefusedError("too many pending RPC calls")
         self._last_id += 1
         ends_at = self._loop.time() + timeout_s
-        self._waiting[self._last_id] = _PendingCall(done, ends_at, method)
+        self._waiting[self._last_id] = _PendingCall(done, ends_at, method, timeout_s)
         if self._overdue is None or ends_at < self._overdue.when():
             self._schedule_expiry(ends_at)
         return self._last_id
@@ -96,10 +107,12 @@ class PendingCalls:
         self._overdue = None
         now, next_at = self._loop.time(), inf
         for call_id, waiting in list(self._waiting.items()):
-            if waiting.ends_at <= now:
+            restarted_ends_at = self._progress.transferred_at + waiting.timeout_s
+            ends_at = min(max(waiting.ends_at, restarted_ends_at), waiting.ends_at + TRANSFER_S_MAX)
+            if ends_at <= now:
                 self.resolve(call_id, RpcTimeoutError(f"{waiting.method}: no response in time"))
             else:
-                next_at = min(next_at, waiting.ends_at)
+                next_at = min(next_at, ends_at)
         if next_at < inf:
             self._schedule_expiry(max(next_at, now + OVERDUE_S_MIN))
 

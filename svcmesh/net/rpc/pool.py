@@ -5,6 +5,8 @@ import socket
 import ssl
 import time
 from collections import Counter
+from collections.abc import Callable
+from math import inf
 from typing import Any, Final
 
 from svcmesh.lib.golang.formats import join_host_port
@@ -18,6 +20,13 @@ from svcmesh.net.rpc.throttled_log import ThrottledLog
 from svcmesh.net.rpc.watchdog import Watchdog
 
 DIAL_TIMEOUT_S: Final = 1.0
+"""The time limit for connecting, in addition to the round trips below."""
+CONNECT_ROUND_TRIPS: Final = 2
+"""The expected round trips allowed for the TCP handshake, which needs one."""
+HANDSHAKE_ROUND_TRIPS: Final = 5
+"""The round trips allowed after it. TLS and `ready` need up to three."""
+DIALS_MAX: Final = 3
+"""How often a call dials if each new connection closes immediately."""
 REDIAL_S: Final = 0.25
 """Minimum interval between dial attempts triggered by notifications. Calls dial immediately."""
 RECONNECT_DELAY_S: Final = 0.02
@@ -42,7 +51,7 @@ class RpcPool:
         self, *, limits: RpcLimits | None = None, policy: OutgoingTlsPolicy | None = None
     ) -> None:
         self.counters: Counter[str] = Counter()
-        self.watchdog = Watchdog(self)
+        self.watchdog = Watchdog(self, transferred_at=self.transferred_at)
         self._limits = limits
         self._policy = policy or OutgoingTlsPolicy()
         self._warnings = ThrottledLog(asyncio.get_running_loop().time)
@@ -58,11 +67,19 @@ class RpcPool:
         """Notifications for peers that are being dialed."""
 
     async def call(
-        self, to: Address, method: str, body: Body, *, timeout_s: float, datacenter: str = ""
+        self,
+        to: Address,
+        method: str,
+        body: Body,
+        *,
+        timeout_s: float,
+        datacenter: str = "",
+        grace_s: float = 0.0,
     ) -> Body:
         """Call a method on the agent at `to`, connecting if necessary, and return its response.
 
-        An empty `datacenter` means the local one.
+        An empty `datacenter` means the local one. The agent is given `timeout_s`, and this side
+        waits `grace_s` longer. The timeout restarts while a slow transfer advances (`progress.py`).
 
         Raises:
             RpcError: The agent responded with an error.
@@ -70,24 +87,46 @@ class RpcPool:
                 are pending, or either side rejected the connection.
             RpcClosedError, RpcTimeoutError: The outcome of the call is unknown.
         """
-        loop = asyncio.get_running_loop()
-        ends_at = loop.time() + timeout_s
         peer = self._peer(to, datacenter)
         connection = self._open.get(peer)
         if connection is None or not connection.is_open:
-            try:
-                async with asyncio.timeout(min(timeout_s, DIAL_TIMEOUT_S)):
-                    # A new connection may close immediately if either side's TLS policy changed.
-                    while connection is None or not connection.is_open:
-                        connection = await asyncio.shield(self._dial(peer))
-            except (OSError, TimeoutError) as error:
-                is_closed = isinstance(error, ConnectionRefusedError)
-                why = "nothing listens there" if is_closed else _describe_dial_error(error)
-                raise RpcRefusedError(
-                    f"cannot reach {join_host_port(*to)}: {why}",
-                    is_listening=False if is_closed else None,
-                ) from error
-        return await connection.call(method, body, timeout_s=max(0.001, ends_at - loop.time()))
+            loop = asyncio.get_running_loop()
+            ends_at = loop.time() + timeout_s
+            connection = await self._connected(peer, timeout_s=timeout_s)
+            timeout_s = ends_at - loop.time()
+        return await connection.call(method, body, timeout_s=max(0.001, timeout_s), grace_s=grace_s)
+
+    async def connect(self, to: Address, *, datacenter: str, round_trip_s: float) -> None:
+        """Connect to a distant agent, unless there is a connection already.
+
+        `round_trip_s` is the expected round-trip time, which extends the time limit.
+
+        Raises:
+            RpcRefusedError: The agent is unreachable, or either side rejected the connection.
+        """
+        peer = self._peer(to, datacenter)
+        connection = self._open.get(peer)
+        if connection is None or not connection.is_open:
+            await self._connected(peer, round_trip_s=round_trip_s)
+
+    async def _connected(
+        self, peer: Peer, *, timeout_s: float | None = None, round_trip_s: float = 0.0
+    ) -> Connection:
+        try:
+            async with asyncio.timeout(timeout_s):
+                # A new connection may close immediately if either side's TLS policy changed.
+                for _ in range(DIALS_MAX):
+                    connection = await asyncio.shield(self._dial(peer, round_trip_s))
+                    if connection.is_open:
+                        return connection
+                raise ConnectionResetError("it closes every connection")
+        except (OSError, TimeoutError) as error:
+            is_closed = isinstance(error, ConnectionRefusedError)
+            why = "nothing listens there" if is_closed else _describe_dial_error(error)
+            raise RpcRefusedError(
+                f"cannot reach {join_host_port(*peer[:2])}: {why}",
+                is_listening=False if is_closed else None,
+            ) from error
 
     def start_call(
         self, to: Address, method: str, body: Body, done: Done, *, timeout_s: float
@@ -151,6 +190,16 @@ class RpcPool:
         connection = self._open.get(self._peer(to, ""))
         return 0 if connection is None else connection.received_bytes
 
+    def round_trip_s(self, to: Address, datacenter: str = "") -> float:
+        """Return the measured round-trip time to an agent, or 0 if there is no connection."""
+        connection = self._open.get(self._peer(to, datacenter))
+        return 0.0 if connection is None else connection.round_trip_s
+
+    def transferred_at(self, to: Address, datacenter: str = "") -> float:
+        """Return when a slow transfer to or from an agent last advanced, or -inf if none has."""
+        connection = self._open.get(self._peer(to, datacenter))
+        return -inf if connection is None else connection.progress.transferred_at
+
     def drop(self, to: Address) -> None:
         """Abort all connections to an address. Their pending calls fail."""
         for connection in [
@@ -193,21 +242,35 @@ class RpcPool:
     def _peer(self, to: Address, datacenter: str) -> Peer:
         return (to[0], to[1], (datacenter or self._policy.datacenter).lower())
 
-    def _dial(self, peer: Peer) -> "asyncio.Task[Connection]":
+    def _dial(self, peer: Peer, round_trip_s: float = 0.0) -> "asyncio.Task[Connection]":
         task = self._dialing.get(peer)
         if task is None:
             self._queued_notifications[peer] = []
-            task = asyncio.get_running_loop().create_task(self._connect(peer))
+            task = asyncio.get_running_loop().create_task(self._connect(peer, round_trip_s))
             task.add_done_callback(retrieve_exception)
             self._dialing[peer] = task
         return task
 
-    async def _connect(self, peer: Peer) -> Connection:
+    async def _connect(self, peer: Peer, round_trip_s: float) -> Connection:
+        loop = asyncio.get_running_loop()
+        began_at = loop.time()
+        is_measured = False
+
+        def allow_handshake() -> None:
+            # The TCP handshake has just measured the round-trip time.
+            nonlocal is_measured
+            if not is_measured and not limit.expired():
+                is_measured = True
+                measured_s = max(round_trip_s, loop.time() - began_at)
+                limit.reschedule(loop.time() + DIAL_TIMEOUT_S + HANDSHAKE_ROUND_TRIPS * measured_s)
+
         try:
-            async with asyncio.timeout(DIAL_TIMEOUT_S):
+            async with asyncio.timeout(
+                DIAL_TIMEOUT_S + CONNECT_ROUND_TRIPS * round_trip_s
+            ) as limit:
                 while True:
                     policy = self._policy
-                    connection = await self._open_connection(peer, policy)
+                    connection = await self._open_connection(peer, policy, allow_handshake)
                     if policy == self._policy and connection.is_open:
                         break
                     # The local or the peer's TLS policy changed during the handshake.
@@ -222,8 +285,12 @@ class RpcPool:
             self._dialing.pop(peer, None)
             self.counters["dropped.notes"] += len(self._queued_notifications.pop(peer, ()))
 
-    async def _open_connection(self, peer: Peer, policy: OutgoingTlsPolicy) -> Connection:
+    async def _open_connection(
+        self, peer: Peer, policy: OutgoingTlsPolicy, on_connected: Callable[[], None]
+    ) -> Connection:
         """Connect to a peer, verify its certificate name, and wait until it accepts.
+
+        `on_connected` is called after the TCP handshake.
 
         Raises:
             OSError: The peer is unreachable.
@@ -238,14 +305,19 @@ class RpcPool:
         target: dict[str, Any] = {"host": host, "port": port}
         if policy.is_enrollment:
             target = {"sock": await _begin_enrollment(to)}
+
+        def new_connection() -> Connection:
+            on_connected()
+            return Connection(
+                limits=self._limits,
+                counters=self.counters,
+                on_made=lambda made, _: self._connections.update({made: peer}),
+                on_lost=self._on_lost,
+            )
+
         try:
             transport, connection = await loop.create_connection(
-                lambda: Connection(
-                    limits=self._limits,
-                    counters=self.counters,
-                    on_made=lambda made, _: self._connections.update({made: peer}),
-                    on_lost=self._on_lost,
-                ),
+                new_connection,
                 **target,
                 ssl=tls,
                 # Without expected names, any certificate name is accepted. "" disables SNI.
@@ -269,8 +341,10 @@ class RpcPool:
                 raise self._rejection_error(
                     to, policy.explain_failure(error, now_utc=time.time())
                 ) from error
-            if tls is None and datacenter != policy.datacenter.lower():
-                connection.withhold_tokens()
+            if datacenter != policy.datacenter.lower():
+                connection.accept_parts()
+                if tls is None:
+                    connection.withhold_tokens()
             if policy.prove is not None:
                 connection.prove(policy.prove)
         except BaseException:

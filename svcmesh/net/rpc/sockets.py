@@ -1,7 +1,10 @@
-"""TCP keepalive and retransmission checks for RPC connections."""
+"""TCP keepalive for RPC connections, and the kernel's measurements of them."""
 
+import fcntl
 import socket
-from typing import Final
+import struct
+import termios
+from typing import Final, NamedTuple
 
 IDLE_S: Final = 15
 PROBES: Final = 4
@@ -9,6 +12,20 @@ RETRANSMITS_MIN: Final = 2
 """Consecutive retransmission timeouts (0.6 s) that indicate a partition. One may be packet loss."""
 _BACKOFF_AT: Final = 4
 """The offset of `tcpi_backoff`, which counts those timeouts, in Linux's `struct tcp_info`."""
+_TCP_INFO: Final = struct.Struct("=68xI48xQ16xI")
+"""`tcpi_rtt` in microseconds, `tcpi_bytes_acked` and `tcpi_notsent_bytes` in that struct."""
+_INT: Final = struct.Struct("=i")
+
+
+class SendState(NamedTuple):
+    """The state of the sending side of a TCP connection."""
+
+    round_trip_s: float = 0.0
+    acknowledged_bytes: int = 0
+    """The total that the peer's host has acknowledged."""
+    unsent_bytes: int = 0
+    undelivered_bytes: int = 0
+    """The unsent bytes, plus those that are sent but not acknowledged."""
 
 
 def keep_alive(sock: socket.socket) -> None:
@@ -17,6 +34,17 @@ def keep_alive(sock: socket.socket) -> None:
     sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPIDLE, IDLE_S)
     sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPINTVL, IDLE_S)
     sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPCNT, PROBES)
+
+
+def send_state(sock: socket.socket) -> SendState:
+    """Return the kernel's measurements of a connection. Those that it lacks are 0."""
+    try:
+        info = sock.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, _TCP_INFO.size)
+        (undelivered,) = _INT.unpack(fcntl.ioctl(sock, termios.TIOCOUTQ, bytes(_INT.size)))
+    except OSError:
+        return SendState()
+    rtt_us, acknowledged, unsent = _TCP_INFO.unpack(info.ljust(_TCP_INFO.size, b"\0"))
+    return SendState(rtt_us / 1e6, acknowledged, unsent, undelivered)
 
 
 def is_unacknowledged(sock: socket.socket) -> bool:

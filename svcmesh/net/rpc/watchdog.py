@@ -45,8 +45,11 @@ OnSilence = Callable[[float], None]
 class Watchdog:
     """Tracks which servers in the local datacenter are unresponsive."""
 
-    def __init__(self, pool: "RpcPool") -> None:
-        self._pool = pool
+    def __init__(
+        self, pool: "RpcPool", *, transferred_at: Callable[["Address"], float] = lambda _: 0.0
+    ) -> None:
+        """`transferred_at` returns when a slow transfer to or from a server last advanced."""
+        self._pool, self._transferred_at = pool, transferred_at
         self._loop = asyncio.get_running_loop()
         self._watches: dict[Address, dict[object, OnSilence | None]] = {}
         """The watched calls to each server that has a timer in `_timers`."""
@@ -139,16 +142,22 @@ class Watchdog:
 
     def _schedule_check(self, server: "Address", *, silent_checks: int) -> None:
         self._timers[server] = self._loop.call_later(
-            CHECK_S, self._check, server, self._pool.received_bytes(server), silent_checks
+            CHECK_S, self._check, server, self._activity(server), silent_checks
         )
 
-    def _check(self, server: "Address", bytes_before: int, silent_checks: int) -> None:
+    def _activity(self, server: "Address") -> tuple[int, float]:
+        """Return a value that changes when the server sends data or accepts part of a large call.
+
+        Both count, because a ping or its response may be queued behind a large frame.
+        """
+        return self._pool.received_bytes(server), self._transferred_at(server)
+
+    def _check(self, server: "Address", before: tuple[int, float], silent_checks: int) -> None:
         watches = self._watches[server]
         if not watches:
             del self._watches[server], self._timers[server]
             return
-        # Any data counts, because the response to a ping may be queued behind a large response.
-        if self._pool.received_bytes(server) != bytes_before:
+        if self._activity(server) != before:
             self._schedule_check(server, silent_checks=0)
             return
         # Count checks instead of time, so that a stall of this agent is not blamed on the server.
