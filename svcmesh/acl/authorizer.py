@@ -3,9 +3,13 @@
 An exact-match rule takes precedence, then the longest matching prefix rule, then the default
 policy. If several policies have a rule for the same name, the order of precedence is deny, write,
 list, read. Consul behaves the same way.
+
+Differs from Consul: lookups ignore the case of `CASELESS_RESOURCES`, so their rules are evaluated
+twice, as written and ignoring case. The lower access applies. A rule therefore restricts every
+spelling of its name, but grants access only to its own.
 """
 
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Callable, Hashable, Iterable, Iterator, Mapping
 from enum import IntEnum, StrEnum
 from typing import Final, NamedTuple
 
@@ -36,6 +40,13 @@ OPERATOR_SUBSETS: Final = frozenset({Resource.MESH, Resource.PEERING})
 """Resources to which the `operator` rule applies if a token has no rule for them."""
 UNNAMED_RESOURCES: Final = OPERATOR_SUBSETS | {Resource.ACL, Resource.KEYRING, Resource.OPERATOR}
 """Resources whose rules have no name, such as `operator = "read"`."""
+CASELESS_RESOURCES: Final = frozenset({
+    Resource.AGENT, Resource.INTENTION, Resource.NODE, Resource.QUERY, Resource.SERVICE,
+    Resource.SESSION,
+})  # fmt: skip
+"""Resources that are named after a node, a service or a prepared query."""
+_ALL_SERVICES: Final = "*"
+"""The destination of an intention that applies to every service."""
 
 
 class AccessLevel(IntEnum):
@@ -74,10 +85,10 @@ class RequiredPrefixAccess(RequiredAccess):
     __slots__ = ()
 
 
-Readable = frozenset[tuple[str, bool, bool]]
-"""The readable names of a resource, as a set of (name, is prefix, is readable).
+Readable = frozenset[Hashable]
+"""An opaque description of the readable names of a resource.
 
-Two sets are equal exactly when they allow the same names, so they can serve as cache keys.
+Two sets are equal only if they allow the same names, so they can serve as cache keys.
 """
 
 
@@ -96,21 +107,23 @@ class Authorizer:
         `default` applies to the `acl` resource only if `manages` is true.
         """
         self._default, self._manages = default, manages
-        self._tables: dict[Resource, _Table] = {}
+        self._given: dict[Resource, _Table] = {}
         for rule in rules:
-            self._tables.setdefault(rule.resource, _Table()).add(rule)
-        if (given := self._tables.get(Resource.INTENTION)) is not None:
-            services = self._tables.get(Resource.SERVICE, _Table())
-            for rule in services.rules():
-                if not given.has(rule):
-                    given.add(_implied_intention_rule(rule))
+            self._given.setdefault(rule.resource, _Table()).add(rule)
+        self._tables: dict[Resource, tuple[_Table, ...]] = {}
+        """The results of `_tables_of`."""
         self._readable: dict[Resource, Readable] = {}
         self._readable_together: dict[tuple[Resource, ...], tuple[Readable, ...]] = {}
 
     def allows(self, resource: Resource, access: AccessLevel, name: str = "") -> bool:
         """Return whether the rules grant at least `access` on the resource called `name`."""
-        rule = self.matching_rule(resource, name)
-        return (self._default_access(resource) if rule is None else rule.access) >= access
+        if name == _ALL_SERVICES and resource is Resource.INTENTION and access > AccessLevel.READ:
+            return self.allows_tree(resource, access, "")
+        for table in self._tables.get(resource) or self._tables_of(resource):
+            rule = table.matching_rule(name)
+            if (self._default_access(resource) if rule is None else rule.access) < access:
+                return False
+        return True
 
     def missing(self, need: RequiredAccess) -> RequiredAccess | None:
         """Return `need` if that permission is denied, or None if it is granted."""
@@ -119,33 +132,21 @@ class Authorizer:
 
     def matching_rule(self, resource: Resource, name: str = "") -> Rule | None:
         """Return the rule that applies to `name`, or None if the default policy applies."""
-        table = self._tables.get(resource)
-        if table is not None:
-            return table.matching_rule(name)
-        if resource is Resource.INTENTION:
-            rule = self.matching_rule(Resource.SERVICE, name)
-            return None if rule is None else _implied_intention_rule(rule)
-        return self.matching_rule(Resource.OPERATOR) if resource in OPERATOR_SUBSETS else None
+        default = self._default_access(resource)
+        return min(
+            (table.matching_rule(name) for table in self._tables_of(resource)),
+            key=lambda rule: default if rule is None else rule.access,
+        )
 
     def allows_tree(self, resource: Resource, access: AccessLevel, prefix: str) -> bool:
-        """Return whether `access` is granted on every name that starts with `prefix`.
-
-        If a token has no rule for intentions, mesh or peering, this uses the default policy for
-        them, whereas `allows` falls back to the `service` or `operator` rules.
-        """
-        return all(allowed >= access for allowed in self._in_tree(resource, prefix))
+        """Return whether `access` is granted on every name that starts with `prefix`."""
+        default = self._default_access(resource)
+        return all(min(one.in_tree(prefix, default)) >= access for one in self._tables_of(resource))
 
     def allows_some(self, resource: Resource, access: AccessLevel, prefix: str) -> bool:
         """Return whether `access` might be granted on some name that starts with `prefix`."""
-        return any(allowed >= access for allowed in self._in_tree(resource, prefix))
-
-    def _in_tree(self, resource: Resource, prefix: str) -> Iterator[AccessLevel]:
-        """Yield the access level that `prefix` inherits, then that of each rule under it."""
-        table = self._tables.get(resource)
-        above = None if table is None else table.longest_prefix(prefix)
-        yield self._default_access(resource) if above is None else above.access
-        if table is not None:
-            yield from (rule.access for rule in table.rules() if rule.name.startswith(prefix))
+        default = self._default_access(resource)
+        return all(max(one.in_tree(prefix, default)) >= access for one in self._tables_of(resource))
 
     def with_rules(self, rules: Iterable[Rule]) -> "Authorizer":
         """Return a new authorizer with `rules` added. For the same name, deny takes precedence."""
@@ -153,16 +154,20 @@ class Authorizer:
 
     def rules(self) -> list[Rule]:
         """Return the effective rules: for each name, the rule with the highest precedence."""
-        return [rule for table in self._tables.values() for rule in table.rules()]
+        return [rule for table in self._given.values() for rule in table.rules()]
 
     def readable(self, resource: Resource) -> Readable:
-        """Return a canonical description of which names of `resource` the token can read.
+        """Return a description of which names of `resource` the token can read.
 
-        Tokens that can read the same names get equal results, so the result can be a cache key.
+        Tokens that can read different names get different results, so it can be a cache key.
         """
         found = self._readable.get(resource)
         if found is None:
-            found = self._readable[resource] = self._reduce(resource)
+            default = self._default_access(resource)
+            found = frozenset(enumerate(one.readable(default) for one in self._tables_of(resource)))
+            # Most tokens share this object, and cache lookups by identity are faster.
+            is_all = self.allows_tree(resource, AccessLevel.READ, "")
+            found = self._readable[resource] = ALL_READABLE if is_all else found
         return found
 
     def readable_together(self, resources: tuple[Resource, ...]) -> tuple[Readable, ...]:
@@ -174,27 +179,33 @@ class Authorizer:
 
     def reads_all(self, resource: Resource) -> bool:
         """Return whether every name of `resource` is readable, so results need no filtering."""
-        return self.readable(resource) == ALL_READABLE
+        return self.readable(resource) is ALL_READABLE
 
     def _default_access(self, resource: Resource) -> AccessLevel:
         # As in Consul, a default policy of "allow" does not grant access to the ACL system.
         return AccessLevel.DENY if resource is Resource.ACL and not self._manages else self._default
 
-    def _reduce(self, resource: Resource) -> Readable:
-        """Compute `readable`, omitting each rule that agrees with the next shorter prefix."""
-        prefixes: dict[str, bool] = {"": self._default_access(resource) >= AccessLevel.READ}
-        table = self._tables.get(resource, _Table())
-        for rule in sorted(table.prefixes.values(), key=lambda rule: len(rule.name)):
-            may_read = rule.access >= AccessLevel.READ
-            if not rule.name or _nearest(prefixes, rule.name) != may_read:
-                prefixes[rule.name] = may_read
-        reduced = {(name, True, may_read) for name, may_read in prefixes.items()}
-        for rule in table.exact.values():
-            may_read = rule.access >= AccessLevel.READ
-            if _nearest(prefixes, rule.name) != may_read:
-                reduced.add((rule.name, False, may_read))
-        # Most tokens share this object, and cache lookups by identity are faster than by equality.
-        return ALL_READABLE if reduced == ALL_READABLE else frozenset(reduced)
+    def _tables_of(self, resource: Resource) -> "tuple[_Table, ...]":
+        """Return the tables that must all grant an access to `resource`."""
+        found = self._tables.get(resource)
+        if found is None:
+            table = self._with_implied_rules(resource)
+            ignores_case = resource in CASELESS_RESOURCES and any(r.name for r in table.rules())
+            found = (table, _Table(table.rules(), _fold_case)) if ignores_case else (table,)
+            self._tables[resource] = found
+        return found
+
+    def _with_implied_rules(self, resource: Resource) -> "_Table":
+        """Return the rules for `resource`, with those that `service` and `operator` rules imply."""
+        given = self._given.get(resource)
+        if given is None and resource in OPERATOR_SUBSETS:
+            given = self._given.get(Resource.OPERATOR)
+        given = given or _Table()
+        if resource is not Resource.INTENTION:
+            return given
+        services = self._given.get(Resource.SERVICE, _Table()).rules()
+        implied = [_implied_intention_rule(rule) for rule in services if not given.has(rule)]
+        return _Table([*given.rules(), *implied])
 
 
 ALL_READABLE: Final[Readable] = frozenset({("", True, True)})
@@ -210,37 +221,75 @@ _STRICTEST: Final[Mapping[AccessLevel, int]] = {
 }
 
 
-class _Table:
-    """The rules for one resource."""
+def _fold_case(name: str) -> str:
+    """Return the same string for all names that a lookup treats as equal.
 
-    def __init__(self) -> None:
-        self.exact: dict[str, Rule] = {}
-        self.prefixes: dict[str, Rule] = {}
+    Most lookups compare names in lowercase, and Eureka in uppercase. Outside ASCII, that differs.
+    """
+    return name.lower().upper()
+
+
+class _Table:
+    """The rules for one resource. Names are compared after applying `normalize`."""
+
+    def __init__(self, rules: Iterable[Rule] = (), normalize: Callable[[str], str] = str) -> None:
+        self._normalize = normalize
+        self._exact: dict[str, Rule] = {}
+        self._prefixes: dict[str, Rule] = {}
         self._lengths: list[int] = []
         """The distinct prefix lengths, longest first."""
+        for rule in rules:
+            self.add(rule)
 
     def add(self, rule: Rule) -> None:
-        table = self.prefixes if rule.is_prefix else self.exact
-        other = table.get(rule.name)
+        table = self._prefixes if rule.is_prefix else self._exact
+        name = self._normalize(rule.name)
+        other = table.get(name)
         if other is not None and _STRICTEST[other.access] >= _STRICTEST[rule.access]:
             return
-        table[rule.name] = rule
-        if rule.is_prefix and len(rule.name) not in self._lengths:
-            self._lengths = sorted([*self._lengths, len(rule.name)], reverse=True)
+        table[name] = rule
+        if rule.is_prefix and len(name) not in self._lengths:
+            self._lengths = sorted([*self._lengths, len(name)], reverse=True)
 
     def has(self, rule: Rule) -> bool:
         """Return whether the table has a rule with the same name and match type as `rule`."""
-        return rule.name in (self.prefixes if rule.is_prefix else self.exact)
+        return self._normalize(rule.name) in (self._prefixes if rule.is_prefix else self._exact)
 
     def rules(self) -> list[Rule]:
-        return [*self.exact.values(), *self.prefixes.values()]
+        return [*self._exact.values(), *self._prefixes.values()]
 
     def matching_rule(self, name: str) -> Rule | None:
-        return self.exact.get(name) or self.longest_prefix(name)
+        name = self._normalize(name)
+        return self._exact.get(name) or self._longest_prefix(name)
 
-    def longest_prefix(self, name: str) -> Rule | None:
+    def in_tree(self, prefix: str, default: AccessLevel) -> Iterator[AccessLevel]:
+        """Yield the access level that `prefix` inherits, then that of each rule under it."""
+        prefix = self._normalize(prefix)
+        above = self._longest_prefix(prefix)
+        yield default if above is None else above.access
+        for table in self._exact, self._prefixes:
+            yield from (rule.access for name, rule in table.items() if name.startswith(prefix))
+
+    def readable(self, default: AccessLevel) -> frozenset[tuple[str, bool, bool]]:
+        """Return (name, is prefix, is readable) for the rules that decide what is readable.
+
+        A rule that agrees with the next shorter prefix is omitted, so that the result is canonical.
+        """
+        prefixes: dict[str, bool] = {"": default >= AccessLevel.READ}
+        for name in sorted(self._prefixes, key=len):
+            may_read = self._prefixes[name].access >= AccessLevel.READ
+            if not name or _nearest(prefixes, name) != may_read:
+                prefixes[name] = may_read
+        reduced = {(name, True, may_read) for name, may_read in prefixes.items()}
+        for name, rule in self._exact.items():
+            may_read = rule.access >= AccessLevel.READ
+            if _nearest(prefixes, name) != may_read:
+                reduced.add((name, False, may_read))
+        return frozenset(reduced)
+
+    def _longest_prefix(self, name: str) -> Rule | None:
         for length in self._lengths:
-            if length <= len(name) and (rule := self.prefixes.get(name[:length])) is not None:
+            if length <= len(name) and (rule := self._prefixes.get(name[:length])) is not None:
                 return rule
         return None
 
