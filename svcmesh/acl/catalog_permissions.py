@@ -1,24 +1,40 @@
-"""The ACL permissions required for catalog writes to external nodes.
+"""The ACL permissions required for changes to services, and for catalog writes to external nodes.
 
 Replacing or deleting a record also requires permission on the existing record, because catalog
 names are case-insensitive and a write can reuse an existing ID.
 """
 
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 
 from msgspec.structs import replace
 
+from dnsserver.names import CONNECT
 from svcmesh.acl.authorizer import AccessLevel, Authorizer, RequiredAccess, Resource
-from svcmesh.catalog.records import CheckRecord, Kind, NodeRecord, ServiceRecord
+from svcmesh.catalog.records import CheckRecord, Kind, MeshServiceRecord, NodeRecord, ServiceRecord
 from svcmesh.catalog.view.rows import NodeRow
 from svcmesh.catalog.view.view import CatalogView
 from svcmesh.services.definitions.external import Deregistration, Registration
 from svcmesh.services.external_txn import Operation, node_name
 
 
-def first_missing(authorizer: Authorizer, needs: Iterator[RequiredAccess]) -> RequiredAccess | None:
+def first_missing(authorizer: Authorizer, needs: Iterable[RequiredAccess]) -> RequiredAccess | None:
     """Return the first permission in `needs` that is denied, or None if all are granted."""
     return next((need for need in needs if not authorizer.allows(*need)), None)
+
+
+def service_permissions(service: ServiceRecord) -> list[RequiredAccess]:
+    """Return the permissions required to register, change or remove a service or its checks.
+
+    That is `service:write` on every name under which lookups return the instance: its own, and for
+    a proxy its destination.
+    """
+    names = [service.name]
+    if isinstance(service, MeshServiceRecord) and service.stands_for:
+        names.append(service.stands_for)
+    if service.name.lower().startswith(CONNECT):
+        # The catalog indexes the proxies of a service under such a name.
+        names.append(service.name[len(CONNECT) :])
+    return [RequiredAccess(Resource.SERVICE, AccessLevel.WRITE, name) for name in names]
 
 
 def registration_permissions(
@@ -47,10 +63,10 @@ def registration_permissions(
         yield from _check_write(registration.node, check.id, check, node, service)
 
 
-def deregistration_permission(
+def deregistration_permissions(
     deregistration: Deregistration, authorizer: Authorizer, view: CatalogView
-) -> RequiredAccess:
-    """Return the permission that a catalog deregistration requires.
+) -> list[RequiredAccess]:
+    """Return the permissions that a catalog deregistration requires.
 
     As in Consul, `node:write` is enough to deregister any service or check on the node.
     """
@@ -59,15 +75,12 @@ def deregistration_permission(
         Resource.NODE, AccessLevel.WRITE, deregistration.node if node is None else node.name
     )
     if node is None or authorizer.allows(*of_node):
-        return of_node
-    name = ""
+        return [of_node]
     if deregistration.service_id:
-        service = node.services.get(deregistration.service_id)
-        name = "" if service is None else service.record.name
-    elif deregistration.check_id:
-        check = node.checks.get(deregistration.check_id)
-        name = "" if check is None else check.record.service_name
-    return RequiredAccess(Resource.SERVICE, AccessLevel.WRITE, name) if name else of_node
+        return [*_service_write(None, deregistration.service_id, node)] or [of_node]
+    if deregistration.check_id in node.checks:
+        return [*_check_write(node.name, deregistration.check_id, None, node, None)]
+    return [of_node]
 
 
 def operation_permissions(operation: Operation, view: CatalogView) -> Iterator[RequiredAccess]:
@@ -106,9 +119,9 @@ def _service_write(
     service: ServiceRecord | None, service_id: str, node: NodeRow | None
 ) -> Iterator[RequiredAccess]:
     existing = None if node is None else node.services.get(service_id)
-    records = (service, None if existing is None else existing.record)
-    for name in dict.fromkeys(record.name for record in records if record is not None):
-        yield RequiredAccess(Resource.SERVICE, AccessLevel.WRITE, name)
+    for record in (service, None if existing is None else existing.record):
+        if record is not None:
+            yield from service_permissions(record)
 
 
 def _check_write(
@@ -129,10 +142,10 @@ def _check_write(
         if not record.service_id:
             yield from _node_write(node_name, node)
         elif new_service is not None and new_service.id == record.service_id:
-            yield RequiredAccess(Resource.SERVICE, AccessLevel.WRITE, new_service.name)
+            yield from service_permissions(new_service)
+        elif node is not None and (row := node.services.get(record.service_id)) is not None:
+            yield from service_permissions(row.record)
         else:
-            row = None if node is None else node.services.get(record.service_id)
-            name = record.service_name if row is None else row.record.name
-            yield RequiredAccess(Resource.SERVICE, AccessLevel.WRITE, name)
+            yield RequiredAccess(Resource.SERVICE, AccessLevel.WRITE, record.service_name)
     if check is None and existing is None:
         yield from _node_write(node_name, node)

@@ -203,7 +203,7 @@ async def deregister(call: Call) -> Response:
     await wait_for_catalog_sync(call)
     require_all(
         call,
-        [catalog_permissions.deregistration_permission(deregistration, authorizer_of(call), view)],
+        catalog_permissions.deregistration_permissions(deregistration, authorizer_of(call), view),
     )
     if (failed := _failed_agent(deregistration, view)) is not None:
         # A failed agent cannot deregister itself. As in Consul, it reappears if it comes back.

@@ -8,7 +8,8 @@ import time
 from typing import Final
 
 from svcmesh.acl.authorizer import AccessLevel, Resource
-from svcmesh.api.common.authorization import require
+from svcmesh.acl.catalog_permissions import service_permissions
+from svcmesh.api.common.authorization import require, require_all
 from svcmesh.api.common.endpoints import DcForwarding, Endpoints
 from svcmesh.api.common.external import withdraw
 from svcmesh.api.common.parameters import enables_maintenance
@@ -83,7 +84,7 @@ async def _target(call: Call) -> tuple[NodeRow, str]:
     node = call.components.view.node(call.rest)
     service = None if node is None else node.services.get(service_id)
     if service is not None:
-        require(call, Resource.SERVICE, AccessLevel.WRITE, service.record.name)
+        require_all(call, service_permissions(service.record))
     else:
         require(call, Resource.NODE, AccessLevel.WRITE, call.rest if node is None else node.name)
     if node is None:

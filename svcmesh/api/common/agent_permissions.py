@@ -5,7 +5,8 @@ from typing import TypeVar
 from msgspec.structs import replace
 
 from svcmesh.acl.authorizer import AccessLevel, Resource
-from svcmesh.api.common.authorization import given_secret, require
+from svcmesh.acl.catalog_permissions import service_permissions
+from svcmesh.api.common.authorization import given_secret, require, require_all
 from svcmesh.api.components import Call
 from svcmesh.services.definitions.checks import Alias, CheckDefinition
 from svcmesh.services.definitions.services import ServiceDefinition
@@ -25,9 +26,9 @@ def require_service_write(
         ApiError: 403 if a permission is missing.
     """
     if (existing := call.components.local.running.services.get(service_id)) is not None:
-        require(call, Resource.SERVICE, AccessLevel.WRITE, existing.name)
+        require_all(call, service_permissions(existing.record))
     if new is not None:
-        require(call, Resource.SERVICE, AccessLevel.WRITE, new.name)
+        require_all(call, service_permissions(new.record))
         for check in new.checks:
             # The check ID may currently belong to a different service or to the node.
             require_check_write(call, check.id)

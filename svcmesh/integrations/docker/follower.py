@@ -18,7 +18,7 @@ from typing import Final, TypeVar
 import msgspec
 from msgspec.structs import replace
 
-from svcmesh.acl.authorizer import AccessLevel, RequiredAccess, Resource
+from svcmesh.acl.catalog_permissions import first_missing, service_permissions
 from svcmesh.acl.resolver import UNKNOWN, AclResolver, AclUnavailableError
 from svcmesh.config import AgentConfig
 from svcmesh.errors import ConfigError, ScriptsDisabledError, SvcmeshError, UnknownServiceError
@@ -200,21 +200,26 @@ class ContainerFollower:
                 if (body := next(bodies, None)) is None:
                     return found
                 definition = parse_service_definition(body, where="", strict=True)
+                definition = self._with_free_id(definition, container)
                 self._authorize(definition)
+                if (other := found.get(definition.id)) is not None:
+                    # One label for several ports.
+                    other = with_id(other, f"{other.id}:{other.record.port}")
+                    self._authorize(other)
+                    found[other.id] = other
             except (ValueError, NotAllowedError) as error:
                 # ValueError also covers an invalid address or port.
                 logger.warning("container %s is not registered: %s", name, error)
                 continue
-            there = self._local.running.services.get(definition.id)
-            owner = container.short_id if there is None else there.record.meta.get(OF_CONTAINER)
-            if owner not in (None, container.short_id):
-                # Its labels were copied, or the service is scaled.
-                definition = with_id(definition, f"{definition.id}:{container.short_id}")
-            if (other := found.get(definition.id)) is not None:
-                # One label for several ports.
-                other = with_id(other, f"{other.id}:{other.record.port}")
-                found[other.id] = other
             found[definition.id] = definition
+
+    def _with_free_id(self, service: ServiceDefinition, container: Container) -> ServiceDefinition:
+        """Return `service`, with a suffix on its ID if another container's service has that ID."""
+        there = self._local.running.services.get(service.id)
+        if there is None or there.record.meta.get(OF_CONTAINER) in (None, container.short_id):
+            return service
+        # Its labels were copied, or the service is scaled.
+        return with_id(service, f"{service.id}:{container.short_id}")
 
     async def _inspect(self, container_id: str) -> Container | None:
         """Inspect a container. Return None if it no longer exists."""
@@ -276,6 +281,8 @@ class ContainerFollower:
     def _authorize(self, service: ServiceDefinition) -> None:
         """Check that the agent token or the default token is allowed to register `service`.
 
+        If `service` replaces one with the same ID, the token must be allowed to write that too.
+
         A service that is already registered also passes while the agent token is unresolved or
         unknown.
 
@@ -287,14 +294,16 @@ class ContainerFollower:
         if self._resolver is None:
             return
         agent, default = self._resolver.agent.token, self._resolver.default.token
-        need = RequiredAccess(Resource.SERVICE, AccessLevel.WRITE, service.name)
+        replaced = self._local.running.services.get(service.id)
+        needs = service_permissions(service.record)
+        needs += [] if replaced is None else service_permissions(replaced.record)
         # The default token is also accepted, because earlier versions supported only that.
-        if any(one is not None and one.authorizer.allows(*need) for one in (agent, default)):
+        if any(one and first_missing(one.authorizer, needs) is None for one in (agent, default)):
             return
-        if agent is not None and agent is not UNKNOWN:
+        if agent and agent is not UNKNOWN and (need := first_missing(agent.authorizer, needs)):
             self._resolver.denials.record(agent.accessor, need)
-            raise NotAllowedError(service.name)
-        if service.id not in self._local.running.services:
+            raise NotAllowedError(need.name)
+        if replaced is None or replaced.name != service.name:
             # A registered service was authorized before, and is still updated if the token expires.
             raise AclUnavailableError
 

@@ -16,6 +16,7 @@ from msgspec.structs import replace
 
 from dnsserver.directory import SERVER_SERVICE
 from svcmesh.acl.authorizer import AccessLevel, Authorizer, RequiredAccess, Resource
+from svcmesh.acl.catalog_permissions import service_permissions
 from svcmesh.acl.result_filter import ResultFilter
 from svcmesh.catalog.records import HealthStatus
 from svcmesh.catalog.view.rows import ServiceRow
@@ -183,7 +184,18 @@ class InstanceRegistry:
 
     def _own(self, identity: Identity) -> Instance | None:
         there = self._local.running.services.get(service_id(identity))
-        return None if there is None else stored_instance(there.record)
+        if there is None or there.name != identity[0].lower():
+            return None
+        return stored_instance(there.record)
+
+    def write_permissions(self, identity: Identity) -> list[RequiredAccess]:
+        """Return the permissions required to register, change or remove an instance.
+
+        Its service ID may belong to a different service, because names and IDs can contain colons.
+        """
+        there = self._local.running.services.get(service_id(identity))
+        own = RequiredAccess(Resource.SERVICE, AccessLevel.WRITE, identity[0].lower())
+        return [own, *(() if there is None else service_permissions(there.record))]
 
     # -- reading ----------------------------------------------------------------------------
 

@@ -16,6 +16,7 @@ from typing import Any, Final
 import orjson
 
 from svcmesh.acl.authorizer import EVERYTHING, AccessLevel, RequiredAccess, Resource
+from svcmesh.acl.catalog_permissions import first_missing
 from svcmesh.acl.resolver import AclResolver, ResolvedToken, UnknownTokenError
 from svcmesh.catalog.readiness import Readiness
 from svcmesh.catalog.view.view import CatalogView
@@ -219,7 +220,7 @@ class EurekaServer:
         value = read(body)
         fields = value.get("instance") if isinstance(value, dict) else None
         instance = read_instance_untrusted(app, fields, now_ms=time.time_ns() // 1_000_000)
-        await self._check_write(call, app)
+        await self._check_write(call, (app, instance.id))
         # Complete the write even if the client disconnects.
         await asyncio.shield(self._registry.register(app, instance))
         return Response(headers=BASE_HEADERS, status=204)
@@ -227,7 +228,7 @@ class EurekaServer:
     async def _update(self, call: ServerCall) -> Response:
         """Handle a heartbeat, a status override or a metadata update."""
         identity, what = _addressed(call.rest)
-        await self._check_write(call, identity[0])
+        await self._check_write(call, identity)
         if not what:
             dirty_ms = parse_uint_or_zero(call.param("lastDirtyTimestamp"))
             return _found(await asyncio.shield(self._registry.renew(identity, dirty_ms)))
@@ -242,7 +243,7 @@ class EurekaServer:
     async def _delete(self, call: ServerCall) -> Response:
         """Deregister an instance, or clear its status override."""
         identity, what = _addressed(call.rest)
-        await self._check_write(call, identity[0])
+        await self._check_write(call, identity)
         if what == "status":
             reported_status = normalize_status(call.param("value") or "")
             return await self._override_status(
@@ -289,10 +290,10 @@ class EurekaServer:
         if self._resolver is not None and not bearer.authorizer.allows(*need):
             self._resolver.hide(bearer, need, describe_request(call.request))
 
-    async def _check_write(self, call: ServerCall, app: str) -> None:
+    async def _check_write(self, call: ServerCall, identity: Identity) -> None:
         bearer = await self._resolve_token(call)
-        need = RequiredAccess(Resource.SERVICE, AccessLevel.WRITE, app.lower())
-        if self._resolver is not None and not bearer.authorizer.allows(*need):
+        need = first_missing(bearer.authorizer, self._registry.write_permissions(identity))
+        if self._resolver is not None and need is not None:
             raise ApiError(403, self._resolver.deny(bearer, need, describe_request(call.request)))
 
 

@@ -11,6 +11,7 @@ import pytest
 
 from svcmesh.acl.authorizer import AccessLevel, Authorizer, RequiredAccess
 from svcmesh.acl.resolver import ResolvedToken
+from svcmesh.catalog.records import MeshServiceRecord, ServiceRecord
 from svcmesh.cluster.remote_commands import delivery
 from svcmesh.cluster.remote_commands.command import (
     DENIED,
@@ -28,6 +29,7 @@ from svcmesh.cluster.remote_commands.poller import CommandPoller
 from svcmesh.errors import UnknownServiceError
 from svcmesh.net.rpc import RpcClosedError, RpcRefusedError
 from svcmesh.net.rpc.token_context import TOKEN
+from svcmesh.services.definitions.services import ServiceDefinition
 from tests.patience import until
 
 
@@ -36,7 +38,9 @@ class Local:
 
     def __init__(self) -> None:
         self.running = self
-        self.services = {"web-1": SimpleNamespace(name="web")}
+        proxy = MeshServiceRecord(id="proxy", name="web", stands_for="db")
+        records = ServiceRecord(id="web-1", name="web"), proxy
+        self.services = {record.id: ServiceDefinition(record) for record in records}
         self.done: list[tuple[object, ...]] = []
 
     async def set_maintenance(self, service_id: str, reason: str | None, **more: float) -> None:
@@ -183,6 +187,15 @@ def test_target_agent_authorizes_by_accessor_id() -> None:
         assert (caught.value.code, caught.value.text) == (DENIED, "of-other-secret may not")
         assert cluster.local["c2"].done == []
         waiting.cancel()
+
+    play(story)
+
+
+def test_command_for_a_proxy_requires_write_access_to_its_destination() -> None:
+    async def story(cluster: Cluster) -> None:
+        TOKEN.set("web")
+        with pytest.raises(RemoteCommandError, match="may not"):
+            await cluster.agents["s1"].send(RemoteCommand("s1", Action.END_MAINTENANCE, "proxy"))
 
     play(story)
 

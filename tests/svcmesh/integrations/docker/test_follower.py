@@ -18,6 +18,7 @@ from svcmesh.lib.disk.group_commit import GroupCommitter
 from svcmesh.lib.loop import backoff
 from svcmesh.services.checks.runner import run_probe
 from svcmesh.services.definitions.checks import CheckDefinition
+from svcmesh.services.definitions.services import parse_service_definition
 from svcmesh.services.local import LocalState
 from svcmesh.services.persistence import REGISTRATIONS, load_persisted
 from svcmesh.services.probes.dialing import Dialer
@@ -199,6 +200,20 @@ def test_container_is_registered_once_the_permission_is_granted(tmp_path: Path, 
         assert published.ports == {}
         await access.give("service:w:redis", to=whose)
         await until(lambda: {*published.ports} == {"host1:db:6379"})
+
+    access = Access()
+    play(tmp_path, story, resolver=access.resolver)
+
+
+def test_container_cannot_replace_a_service_that_the_token_may_not_write(tmp_path: Path) -> None:
+    async def story(docker: Docker, local: LocalState, _: Published) -> None:
+        await access.give("service:w:redis")
+        body = {"ID": "host1:db:6379", "Name": "billing"}
+        await local.register_service(parse_service_definition(body, where="", strict=True))
+        await docker.put(container("db"))
+        await docker.put(container("next"))
+        await until(lambda: "host1:next:6379" in local.running.services)
+        assert local.running.services["host1:db:6379"].name == "billing"
 
     access = Access()
     play(tmp_path, story, resolver=access.resolver)
