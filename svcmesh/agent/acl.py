@@ -72,6 +72,9 @@ class AccessControl:
             calls, servers.addresses, tokens, node_name=at_start.node_name, rng=Random()
         )
         if not at_start.acl.enabled:
+            if store.server is not None:
+                # All requests are anonymous, so there is no token to record with a change.
+                store.server.commands.accessor = str
             return
         # Imported lazily: agents without ACLs do not need them.
         from svcmesh.acl import token_cache, token_replica

@@ -10,7 +10,7 @@ from svcmesh.mesh.records import Leaf
 from svcmesh.mesh.serving import SIGN, MeshEndpoint
 from svcmesh.mesh.state import MeshUnknownError
 from svcmesh.net.rpc import Body, RpcError
-from svcmesh.net.rpc.token_context import TOKEN
+from svcmesh.net.rpc.token_context import ANONYMOUS, TOKEN
 
 SIGN_S: Final = 10.0
 REFUSED: Final = "refused"
@@ -51,7 +51,7 @@ class OwnServers:
         public = public_key(key)
         if self._offer is not None:
             return _read(await self._offer.sign(service, public))
-        TOKEN.set(token or None)
+        TOKEN.set(token or ANONYMOUS)
         servers = [*self._servers.alive()]
         self._servers.rng.shuffle(servers)
         why: SvcmeshError = MeshUnknownError("no server is alive")

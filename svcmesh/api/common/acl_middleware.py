@@ -55,6 +55,21 @@ def with_acl_check(
     return open_to_all if permission.requirement is AuthRequirement.NONE else handle_authenticated
 
 
+def without_acl_check(handler: Handler) -> Handler:
+    """Wrap `handler` for an agent that has ACLs disabled, although its servers may not.
+
+    The request's RPCs are anonymous, because a call without a token would be the agent's own. The
+    client's token is not passed on, because this agent's caches are shared by all clients.
+    """
+
+    def handle(call: Call) -> HandlerResult | Awaitable[HandlerResult]:
+        if call.origin is None or TOKEN.get() is None:
+            TOKEN.set(ANONYMOUS)
+        return handler(call)
+
+    return handle
+
+
 async def _resolve_then_handle(call: Call, auth: RequestAuth, handler: Handler) -> HandlerResult:
     await auth.resolve(call)
     answer = _with_filtered_header(call, handler(call))

@@ -13,7 +13,7 @@ from msgspec import Struct
 
 from svcmesh.acl.resolver import AclResolver
 from svcmesh.api.common import blocking
-from svcmesh.api.common.acl_middleware import with_acl_check
+from svcmesh.api.common.acl_middleware import with_acl_check, without_acl_check
 from svcmesh.api.common.authorization import Permission
 from svcmesh.api.common.blocking import ReadService
 from svcmesh.api.common.forwarding import DatacenterForwarder, DcForwarding, remote_datacenter
@@ -71,7 +71,7 @@ class Endpoints:
         """
         self.declared[method, path] = Endpoint(path, permission, dc)
         local_handler = (
-            handler
+            without_acl_check(handler)
             if self._acl_resolver is None
             else with_acl_check(self._acl_resolver, path, handler, permission)
         )
