@@ -8,7 +8,7 @@ from itertools import islice
 from typing import Any, Final, TypeVar
 
 from svcmesh.acl.authorizer import AccessLevel, Authorizer, RequiredAccess, Resource
-from svcmesh.catalog.view.change_log import Change
+from svcmesh.catalog.view.change_log import Change, ChangeKind
 from svcmesh.catalog.view.queries import QueryRow
 from svcmesh.catalog.view.rows import CheckRow, NodeRow, ServiceRow
 
@@ -70,6 +70,9 @@ class ResultFilter:
 
     def change(self, change: Change) -> bool:
         """Return whether the token can read both the node and the service of a catalog change."""
+        if change.what is ChangeKind.TALLY and change.service:
+            # It counts the service's instances on all nodes.
+            return self._all_nodes() and self.service(change.service)
         return self.node(change.node) and self.service(change.service)
 
     def by_service(self, found: Mapping[str, T]) -> Mapping[str, T]:
@@ -81,6 +84,12 @@ class ResultFilter:
     def node(self, name: str) -> bool:
         """Return whether the token can read the node with this name."""
         return self._sees_nodes or self.may_read(Resource.NODE, name)
+
+    def _all_nodes(self) -> bool:
+        if self._sees_nodes or self._authorizer.allows_tree(Resource.NODE, AccessLevel.READ, ""):
+            return True
+        self.has_hidden = True
+        return False
 
     def service(self, name: str) -> bool:
         """Return whether the token can read this service. True for "" (node checks)."""

@@ -61,7 +61,7 @@ def compare(
     outages = _Outages(since_utc, until_utc)
     for change in changes:
         yield
-        if change.what is ChangeKind.TALLY:
+        if change.what is ChangeKind.TALLY and result_filter.change(change):
             key = change.node, change.service
             then, _ = tallies.get(key, (change.old, ""))
             tallies[key] = then, change.new
@@ -76,9 +76,8 @@ def compare(
         if then == now:
             continue
         if service:
-            if result_filter.service(service):
-                found.services.append(Versions(service, versions_in(then), versions_in(now)))
-        elif result_filter.node(node):
+            found.services.append(Versions(service, versions_in(then), versions_in(now)))
+        else:
             (found.gone_nodes if then else found.new_nodes).append(node)
     found.out = yield from outages.find()
     return found

@@ -155,7 +155,7 @@ async def test_history_is_filtered_by_acls() -> None:
         fill(agent)
         for key in ("a/1", "secret/1"):
             write(agent, key)
-        for secret, keys, services, lines in (("all", 2, 1, 6), ("key", 1, 0, 1), ("web", 0, 1, 0)):
+        for secret, keys, services, lines in (("all", 2, 1, 6), ("key", 1, 0, 1), ("web", 0, 0, 0)):
             answer = (await call_as(client, secret, "GET", f"{HISTORY}?since=1d")).json
             difference = answer["Difference"]
             found = sum(group["Count"] for group in difference["Keys"]), len(difference["Services"])

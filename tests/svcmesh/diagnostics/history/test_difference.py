@@ -70,11 +70,23 @@ def test_initial_check_state_and_maintenance_are_not_downtime() -> None:
     assert difference_of(unrun, health(101, "n1", "", "passing"), maintenance).out == []
 
 
+def test_instance_counts_require_read_access_to_all_nodes() -> None:
+    rules = [
+        Rule(Resource.SERVICE, "web", False, AccessLevel.READ),
+        Rule(Resource.NODE, "", True, AccessLevel.READ),
+        Rule(Resource.NODE, "n2", False, AccessLevel.DENY),
+    ]
+    changes = tally("web", "", '{"2.0":1}'), tally("db", "", '{"2.0":1}')
+    assert not difference_of(*changes, authorizer=Authorizer(rules)).services
+    [web] = difference_of(*changes, authorizer=Authorizer(rules[:2])).services
+    assert web.service == "web"
+
+
 def test_unreadable_services_and_nodes_are_omitted() -> None:
     authorizer = Authorizer([Rule(Resource.SERVICE, "web", False, AccessLevel.READ)])
     difference = difference_of(
         tally("web", "", "{}"), tally("db", "", "{}"), tally("", "", "1", node="n1"),
         health(1, "n1", "passing", "critical"), authorizer=authorizer,
     )  # fmt: skip
-    assert ([one.service for one in difference.services], difference.new_nodes) == (["web"], [])
+    assert ([one.service for one in difference.services], difference.new_nodes) == ([], [])
     assert difference.out == []
