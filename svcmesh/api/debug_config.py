@@ -5,6 +5,7 @@ from typing import Final
 
 from svcmesh.api.common.rows import definition_json
 from svcmesh.config import AgentConfig
+from svcmesh.config.join_sources import without_secrets
 from svcmesh.config.network import UNIX
 from svcmesh.lib.golang.formats import duration_string, join_host_port
 
@@ -140,10 +141,10 @@ def debug_config(config: AgentConfig, *, node_id: str, version: str) -> dict[str
         "RejoinAfterLeave": config.rejoin_after_leave,
         "RetryJoinIntervalLAN": duration_string(config.retry_interval_s),
         "RetryJoinIntervalWAN": duration_string(config.retry_interval_wan_s),
-        "RetryJoinLAN": list(config.retry_join),
+        "RetryJoinLAN": list(map(without_secrets, config.retry_join)),
         "RetryJoinMaxAttemptsLAN": config.retry_max,
         "RetryJoinMaxAttemptsWAN": config.retry_max_wan,
-        "RetryJoinWAN": list(config.retry_join_wan),
+        "RetryJoinWAN": list(map(without_secrets, config.retry_join_wan)),
         "SegmentName": "",
         "SerfAdvertiseAddrLAN": _url("tcp", config.advertise_addr, ports.serf_lan),
         "SerfAdvertiseAddrWAN": "".join(_urls([config.advertise_addr_wan], ports.serf_wan)),
@@ -156,8 +157,8 @@ def debug_config(config: AgentConfig, *, node_id: str, version: str) -> dict[str
         "SessionTTLMin": duration_string(config.session_ttl_min_s),
         "Services": [definition_json(definition) for definition in config.services],
         "SkipLeaveOnInt": config.skip_leave_on_interrupt,
-        "StartJoinAddrsLAN": list(config.start_join),
-        "StartJoinAddrsWAN": list(config.start_join_wan),
+        "StartJoinAddrsLAN": list(map(without_secrets, config.start_join)),
+        "StartJoinAddrsWAN": list(map(without_secrets, config.start_join_wan)),
         "TLSMinVersion": config.tls.defaults.tls_min_version,
         "UIConfig": {
             "DashboardURLTemplates": config.ui_config.dashboard_url_templates,

@@ -55,6 +55,18 @@ class Arguments(dict[str, str]):
         return key.upper()
 
 
+def without_secrets(text: str) -> str:
+    """Return a join value for display, without the parts that may contain a credential.
+
+    These are the arguments of a program, and the options of any provider but Kubernetes.
+    """
+    words = text.removeprefix(EXEC).split()
+    if text.startswith(EXEC):
+        return text if len(words) < 2 else f"{EXEC}{words[0]} hidden"
+    provider = next((word for word in words if word.startswith(PROVIDER)), None)
+    return text if provider in (None, f"{PROVIDER}k8s") else f"{provider} hidden"
+
+
 def parse_join_source(text: str, *, at: str) -> Program | Pods | None:
     """Parse an `exec=` or `provider=` join value. Return None for a plain address.
 
@@ -66,7 +78,7 @@ def parse_join_source(text: str, *, at: str) -> Program | Pods | None:
     try:
         words = shlex.split(text.removeprefix(EXEC))
     except ValueError as error:
-        raise ConfigError(f"{at}: {text}: {error}") from None
+        raise ConfigError(f"{at}: {without_secrets(text)}: {error}") from None
     if text.startswith(EXEC):
         if not words:
             raise ConfigError(f"{at}: {EXEC} needs a program that prints addresses")

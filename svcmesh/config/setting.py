@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 from msgspec import Struct, structs
 
+from svcmesh.config.join_sources import without_secrets
 from svcmesh.config.values import Kind, Value, value_text
 
 if TYPE_CHECKING:
@@ -114,6 +115,8 @@ class Setting(Struct, frozen=True):
         """Format a value for display, masking secrets."""
         if value is None:
             return "not set"
+        if self.path.startswith(("start_join", "retry_join")) and isinstance(value, tuple):
+            value = tuple(without_secrets(str(text)) for text in value)
         return "(hidden)" if self.is_secret else value_text(value) or "none"
 
 
