@@ -195,7 +195,7 @@ class CertificateRenewer:
                 self._rpc.use_certificate(issued.certificate + private_key)
         except SvcmeshError as error:
             failures = {"auto_encrypt": f"cannot obtain a certificate: {error}"}
-            if not self.failures:
+            if failures != self.failures:
                 logger.error("auto_encrypt: %s", failures["auto_encrypt"])
             self.failures = failures
             return False
@@ -212,7 +212,7 @@ class CertificateRenewer:
         TOKEN.set(self._token() or ANONYMOUS)
         proof = next(iter(self._rpc.enrollment_proofs(public_key)), b"")
         self._rng.shuffle(servers)
-        errors: list[SvcmeshError] = []
+        errors: dict[Address, SvcmeshError] = {}
         pool = RpcPool(policy=self._rpc.enrollment_policy())
         try:
             for server in servers:
@@ -222,9 +222,11 @@ class CertificateRenewer:
                     issued: Issued = read_untrusted(answer, Issued, METHOD)
                     return issued
                 except SvcmeshError as error:
-                    errors.append(error)
+                    errors[server] = error
         finally:
             await pool.close()
-        if responses := [error for error in errors if isinstance(error, RpcError)]:
+        # Choose by address, so that the reason changes and is logged again only if the cause does.
+        ordered = [errors[server] for server in sorted(errors)]
+        if responses := [error for error in ordered if isinstance(error, RpcError)]:
             raise responses[0]
-        raise SvcmeshError(f"{errors[0]} (the servers need auto_encrypt.allow_tls and cert_file)")
+        raise SvcmeshError(f"{ordered[0]} (the servers need auto_encrypt.allow_tls and cert_file)")

@@ -11,7 +11,7 @@ import pytest
 from svcmesh.agent import auto_encrypt
 from svcmesh.agent.auto_encrypt import CertificateIssuer, CertificateRenewer
 from svcmesh.config import load_config
-from svcmesh.errors import ConfigError
+from svcmesh.errors import ConfigError, SvcmeshError
 from svcmesh.migration.host.preflight import advice
 from svcmesh.net.rpc import Body, RpcError
 from svcmesh.net.tls.client_ca import ClientCa, generate_key
@@ -62,6 +62,39 @@ def test_certificate_is_renewed_before_it_expires_and_only_after_the_cutover(
     run(scenario())
     first, second = installed
     assert 0.5 * HOUR_S <= second - first < 0.75 * HOUR_S
+
+
+def test_each_new_reason_for_a_failure_is_logged_once(
+    monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+) -> None:
+    async def nothing(*_: object) -> None:
+        pass
+
+    async def sign(server: tuple[str, int], *_: object, timeout_s: float) -> Body:
+        if asyncio.get_running_loop().time() < denied_at:
+            raise SvcmeshError(f"{server[0]} timed out")
+        raise RpcError("refused", "Permission denied")
+
+    pool, denied_at = SimpleNamespace(call=sign, close=nothing), 0.0
+    monkeypatch.setattr(auto_encrypt, "RpcPool", lambda policy: pool)
+    monkeypatch.setattr(auto_encrypt, "import_in_thread", nothing)
+    rpc: Any = SimpleNamespace(enrollment_policy=lambda: None, enrollment_proofs=lambda _: [])
+
+    async def scenario() -> None:
+        nonlocal denied_at
+        denied_at = asyncio.get_running_loop().time() + 300
+        renewer = CertificateRenewer(
+            rpc, lambda: [("s1", 1), ("s2", 1)], str,
+            node_name="web", is_enabled=lambda: True, rng=Random(1),
+        )  # fmt: skip
+        task = asyncio.create_task(renewer.run())
+        await asyncio.sleep(600)
+        task.cancel()
+
+    run(scenario())
+    first, second = caplog.messages
+    assert "timed out" in first
+    assert "Permission denied" in second
 
 
 async def test_request_without_the_gossip_key_is_refused() -> None:
