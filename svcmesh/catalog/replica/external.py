@@ -25,8 +25,9 @@ from svcmesh.catalog.replica.changes import (
 from svcmesh.catalog.replica.config import ReplicaConfig
 from svcmesh.catalog.replica.entries import Entry, Origin, RecordKey
 from svcmesh.catalog.replica.errors import CatalogFullError
-from svcmesh.catalog.replica.external_space import ExternalSpace
-from svcmesh.catalog.replica.hlc import HybridClock
+from svcmesh.catalog.replica.external_deletions import marker_key
+from svcmesh.catalog.replica.external_space import ExternalSpace, Stamp
+from svcmesh.catalog.replica.hlc import COUNTER_BITS, READING_MAX, HybridClock
 from svcmesh.catalog.replica.log import Log
 from svcmesh.catalog.replica.messages import ExternalPage, Page, Summary, Want, WantExternal
 from svcmesh.catalog.replica.paging import advance, loose_pages, next_page, size_bytes
@@ -43,6 +44,12 @@ CONTENT = Origin(NodeId("*"), 0)
 """A pseudo-origin whose summary carries the content hash of all external records."""
 
 FROM_ITS_START = WantExternal(None, 0)
+
+KEYS_FACTOR = 3
+"""Records and tombstones together may be this multiple of `external_records_max`.
+
+Purging reduces the tombstones to that limit, and the rest is room for deletions until it runs.
+"""
 
 WrittenRecord = tuple[RecordKey, bytes | None, Body | None]
 """A record's key, encoded body and decoded body. Both bodies are None for a delete."""
@@ -76,6 +83,8 @@ class ExternalStore:
         self._rebuild: _Rebuild | None = None
         self._unsaved: Unsaved | None = None
         """Changes not yet persisted, or None if this agent does not persist external records."""
+        self.on_stored: Callable[[Entry, Entry | None], None] = lambda _entry, _replaced: None
+        """Called with each record or tombstone that wins its key, and the entry it replaced."""
 
     @property
     def content_hash(self) -> int:
@@ -100,6 +109,34 @@ class ExternalStore:
         found = self._space.winner(key)
         return None if found is None else found[0]
 
+    def stamp(self, key: RecordKey) -> Stamp | None:
+        """Return the timestamp and writer of the record or tombstone at `key`, or None."""
+        return self._space.stamp(key)
+
+    @property
+    def has_tombstones(self) -> bool:
+        return self._space.tombstones > 0
+
+    def deletion(self, key: RecordKey) -> Stamp | None:
+        """Return the last deletion of a node or service, even if it was registered again since.
+
+        Return None if there was none, or its tombstones have been purged.
+        """
+        space, marker = self._space, marker_key(key)
+        # Earlier releases write no marker.
+        deleted = space.stamp(key) if space.has_tombstone(key) else None
+        return max(filter(None, (deleted, marker and space.stamp(marker))), default=None)
+
+    def clock_after(self, key: RecordKey, *, wall_ms: int) -> int:
+        """Return a timestamp that wins `key` here, but loses to writes that have not arrived.
+
+        For an unknown key, it must still exceed the tombstones that this agent has purged, because
+        a peer may retain them for a little longer.
+        """
+        if (stamp := self._space.stamp(key)) is not None:
+            return stamp.clock + 1
+        return max(1, wall_ms - int(1000 * self._config.tombstone_s / 2)) << COUNTER_BITS
+
     def live(self) -> Iterator[tuple[RecordKey, Body]]:
         """Iterate over a point-in-time view of the records, excluding tombstones."""
         return self._space.live()
@@ -113,18 +150,44 @@ class ExternalStore:
     ) -> None:
         """Store this agent's writes of external records under its next sequence numbers.
 
+        Deleting a node or a service also writes its marker (`external_deletions.py`).
+
         Raises:
             CatalogFullError: There would be too many records or writers. Nothing is changed.
         """
+        self._write(origin, records, lambda: self._clock.tick(wall_ms=wall_ms), now=now)
+
+    def write_at(self, origin: Origin, record: WrittenRecord, clock: int, *, now: float) -> None:
+        """Like `write`, but with the timestamp `clock`, so that any later write wins."""
+        self._write(origin, [record], lambda: min(clock, READING_MAX), now=now)
+        self._clock.witness(clock)
+
+    def _write(
+        self,
+        origin: Origin,
+        records: Sequence[WrittenRecord],
+        next_clock: Callable[[], int],
+        *,
+        now: float,
+    ) -> None:
         space, records_max = self._space, self._config.external_records_max
-        new_keys = sum(key not in space for key, _, _ in records)
-        if new_keys and len(space) + new_keys > records_max:
-            raise CatalogFullError(records_max)
+        markers = [marker_key(key) for key, raw, _ in records if raw is None]
+        records = [*records, *((key, None, None) for key in markers if key is not None)]
+        if len(space) + len(records) > records_max:
+            new_keys = sum(key not in space for key, _, _ in records)
+            new_records = sum(
+                raw is not None and (key not in space or space.has_tombstone(key))
+                for key, raw, _ in records
+            )
+            if (new_records and len(space) - space.tombstones + new_records > records_max) or (
+                new_keys and len(space) + new_keys > KEYS_FACTOR * records_max
+            ):
+                raise CatalogFullError(records_max)
         if self._has_too_many_writers(origin):
             raise CatalogFullError(self._config.external_origins_max)
         log = space.log(origin)
         entries = [
-            Entry(key, seq, raw, body, self._clock.tick(wall_ms=wall_ms), received_at=now)
+            Entry(key, seq, raw, body, next_clock(), received_at=now)
             for seq, (key, raw, body) in enumerate(records, log.through + 1)
         ]
         if not self._extend(log, entries):
@@ -135,8 +198,10 @@ class ExternalStore:
 
     def forget_deletes(self, *, before: float) -> None:
         """Purge tombstones received before `before`, and those over the limit."""
-        keep_max = self._config.tombstones_max
-        forgotten = self._space.forget_deletes(before=before, keep_max=keep_max)
+        config = self._config
+        forgotten = self._space.forget_deletes(
+            before=before, keep_max=config.tombstones_max, total_max=config.external_records_max
+        )
         if self._unsaved is not None:
             for origin, key in forgotten:
                 self._unsaved.origins[origin] = None
@@ -162,7 +227,7 @@ class ExternalStore:
         self._unsaved = Unsaved.nothing()
         space = self._space
         for origin, entry in records:
-            if self._is_full(entry.key) or self._has_too_many_writers(origin):
+            if not self._has_room(entry) or self._has_too_many_writers(origin):
                 self._emit(CatalogDropped("catalog-too-many-external-records", entry.key.node))
                 continue
             stored = entry.received(now)
@@ -283,7 +348,7 @@ class ExternalStore:
         if not may_fill_up and self._extend(log, entries):
             has_new_data, entries = True, []
         for entry in entries:
-            if may_fill_up and self._is_full(entry.key):
+            if may_fill_up and not self._has_room(entry):
                 self._emit(CatalogDropped("catalog-too-many-external-records", entry.key.node))
                 self._note_version(log)
                 return has_new_data
@@ -292,9 +357,12 @@ class ExternalStore:
         self._note_version(log)
         return has_new_data or log.through > through
 
-    def _is_full(self, key: RecordKey) -> bool:
-        space = self._space
-        return len(space) >= self._config.external_records_max and key not in space
+    def _has_room(self, entry: Entry) -> bool:
+        space, records_max = self._space, self._config.external_records_max
+        has_room = len(space) < KEYS_FACTOR * records_max and (
+            entry.raw is None or len(space) - space.tombstones < records_max
+        )
+        return has_room or entry.key in space
 
     def _has_too_many_writers(self, origin: Origin) -> bool:
         logs = self._space.logs
@@ -349,7 +417,8 @@ class ExternalStore:
                 space.put(log, entry.received(now))
             log.advance(page.after, page.through)
         is_too_large = (
-            len(space) > self._config.external_records_max
+            len(space) - space.tombstones > self._config.external_records_max
+            or len(space) > KEYS_FACTOR * self._config.external_records_max
             or len(space.logs) > self._config.external_origins_max
         )
         if is_too_large:
@@ -383,7 +452,7 @@ class ExternalStore:
         self._note_all(local, remote)
         for entry in local.winners():
             if entry.key not in remote:
-                self._report(replace(entry, raw=None, body=None), entry)
+                self._emit_change(replace(entry, raw=None, body=None), entry)
         for entry in remote.winners():
             former = local.winner(entry.key)
             self._report(entry, None if former is None else former[0])
@@ -417,6 +486,7 @@ class ExternalStore:
         for entry in entries:
             if entry.body is not None:
                 self._emit(_change_of(entry))
+            self.on_stored(entry, None)
         return True
 
     def _put(self, log: Log, entry: Entry) -> bool:
@@ -429,6 +499,10 @@ class ExternalStore:
         return True
 
     def _report(self, new: Entry, old: Entry | None) -> None:
+        self._emit_change(new, old)
+        self.on_stored(new, old)
+
+    def _emit_change(self, new: Entry, old: Entry | None) -> None:
         before = None if old is None else old.body
         if before != new.body:
             self._emit(_change_of(new, before))

@@ -6,14 +6,22 @@ superseded entry is removed from its writer's `Log`, so only winners are stored.
 
 from bisect import bisect_left, insort
 from collections.abc import Iterator, Sequence
+from typing import NamedTuple
 
-from svcmesh.catalog.records import Body
+from svcmesh.catalog.records import Body, NodeId
 from svcmesh.catalog.replica.digest import item_value
 from svcmesh.catalog.replica.entries import HASH_MASK, Entry, Origin, RecordKey
 from svcmesh.catalog.replica.log import Log
 from svcmesh.catalog.replica.table import Table
 
 VERSION_MASK = 2**63 - 1
+
+
+class Stamp(NamedTuple):
+    """The hybrid clock timestamp of a write, and the agent that made it."""
+
+    clock: int
+    writer: NodeId
 
 
 class ExternalSpace:
@@ -23,6 +31,8 @@ class ExternalSpace:
         self.logs: dict[Origin, Log] = {}
         self.content_hash = 0
         """Sum of the hashes of all live records."""
+        self.tombstones = 0
+        """The number of tombstones of all writers."""
         self.version_hash = 0
         """A 63-bit hash of the versions of all writers, as of their last `settle`."""
         self.unsettled: dict[Origin, None] = {}
@@ -61,6 +71,22 @@ class ExternalSpace:
             return None
         return self._table.entry(number), self._holder(number).origin
 
+    def stamp(self, key: RecordKey) -> Stamp | None:
+        """Return the timestamp and writer of the record or tombstone at `key`, or None."""
+        number = self._table.find(key)
+        if number is None:
+            return None
+        return Stamp(self._table.clocks[number], self._holder(number).origin.node_id)
+
+    def has_tombstone(self, key: RecordKey) -> bool:
+        number = self._table.find(key)
+        # Ask `record` first, which does not encode a body.
+        return (
+            number is not None
+            and self._table.record(number)[1] is None
+            and self._table.entry(number).raw is None
+        )
+
     def winners(self) -> Iterator[Entry]:
         """Iterate over the current entry of every key, including tombstones."""
         return map(self._table.entry, self._table)
@@ -89,6 +115,7 @@ class ExternalSpace:
         former = None if number is None else self._remove(number)
         before = log.hash
         number = log.add(entry)
+        self.tombstones += entry.raw is None
         self.content_hash = (self.content_hash + log.hash - before) & HASH_MASK
         if number == len(self._holders):
             self._holders.append(log)
@@ -101,10 +128,11 @@ class ExternalSpace:
 
         Return False, changing nothing, if they must be stored one at a time.
         """
-        before = log.hash
+        before, tombstones = log.hash, log.tombstones
         numbers = log.extend(entries)
         if numbers is None:
             return False
+        self.tombstones += log.tombstones - tombstones
         self.content_hash = (self.content_hash + log.hash - before) & HASH_MASK
         self._holders += [log] * len(numbers)
         return True
@@ -119,6 +147,7 @@ class ExternalSpace:
         log = self._holder(number)
         before = log.hash
         entry = log.remove(number)
+        self.tombstones -= entry.raw is None
         if entry.seq > log.through:
             self.unsettled[log.origin] = None
         self.content_hash = (self.content_hash + log.hash - before) & HASH_MASK
@@ -137,15 +166,23 @@ class ExternalSpace:
         self._versions[log.origin] = value
         return value
 
-    def forget_deletes(self, *, before: float, keep_max: int) -> list[tuple[Origin, RecordKey]]:
+    def forget_deletes(
+        self, *, before: float, keep_max: int, total_max: int
+    ) -> list[tuple[Origin, RecordKey]]:
         """Purge tombstones received before `before`, and those over `keep_max` per writer.
 
-        Return the writer and key of each purged tombstone. The limits of `Log.forget_deletes`
-        apply.
+        If more than `total_max` would remain, the writers with the most keep fewer. Return the
+        writer and key of each purged tombstone. The limits of `Log.forget_deletes` apply.
         """
-        return [
+        if self.tombstones > total_max:
+            counts = [log.tombstones for log in self.logs.values()]
+            while sum(min(count, keep_max) for count in counts) > total_max:
+                keep_max = keep_max * 3 // 4
+        forgotten = [
             (log.origin, entry.key)
             for log in self.logs.values()
             if log.tombstones
             for entry in log.forget_deletes(before=before, keep_max=keep_max)
         ]
+        self.tombstones -= len(forgotten)
+        return forgotten

@@ -218,6 +218,39 @@ def test_rewriting_an_unchanged_external_record_has_no_effect() -> None:
     assert [agent.replica.fingerprint for agent in cluster.agents] == before
 
 
+def test_tombstones_do_not_count_toward_the_limit_on_records() -> None:
+    cluster = Cluster(0, config=ReplicaConfig(external_records_max=4))
+    writer, _ = cluster.start("n0"), cluster.start("n1")
+    converge(cluster, limit_s=10.0)
+    for number in range(4):
+        cluster.delete_external(writer, "db", Kind.CHECK, f"c{number}")
+    cluster.put_external(writer, "db", node_record("db"), *(service(name, 1) for name in "abc"))
+    with pytest.raises(CatalogFullError):
+        cluster.put_external(writer, "db", service("d", 1))
+    cluster.delete_external(writer, "db", Kind.SERVICE, "a")
+    cluster.put_external(writer, "db", service("d", 1))
+    with pytest.raises(CatalogFullError):
+        cluster.put_external(writer, "db", service("a", 1))
+    cluster.start("n2")
+    converge(cluster, limit_s=10.0)
+    assert shown_by_all(cluster).keys() == set("bcd")
+
+
+def test_tombstones_of_all_writers_are_bounded_and_purged_early() -> None:
+    cluster = Cluster(0, config=ReplicaConfig(external_records_max=4))
+    agents = [cluster.start(f"n{number}") for number in range(3)]
+    converge(cluster, limit_s=10.0)
+    for round_ in range(2):
+        for number in range(12 - 4 * round_):
+            cluster.delete_external(agents[number % 3], "db", Kind.CHECK, f"{round_}-{number}")
+        cluster.run(0.1)
+        if not round_:
+            with pytest.raises(CatalogFullError):
+                cluster.delete_external(agents[0], "db", Kind.CHECK, "one too many")
+        cluster.run(30.0)
+    converge(cluster, limit_s=10.0)
+
+
 def test_batch_write_equals_individual_writes() -> None:
     records = [("db", service("a", 1)), ("db", service("b", 1)), ("ldap", service("a", 1))]
     cases = (records, [*records, ("db", service("a", 2))], [("db", service("there", 2)), *records])
