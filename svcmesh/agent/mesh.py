@@ -13,6 +13,7 @@ from svcmesh.diagnostics.detectors.mesh import OVERDUE_S, MeshFacts
 from svcmesh.lib.disk.group_commit import GroupCommitter
 from svcmesh.mesh.bootstrap_entries import write_missing
 from svcmesh.mesh.mesh import Mesh
+from svcmesh.mesh.records import CertificateAuthority
 from svcmesh.mesh.serving import MeshStore
 from svcmesh.mesh.state import wait_for
 from svcmesh.net.tls.contexts import TlsMaterial
@@ -105,6 +106,7 @@ def mesh_facts(mesh: Mesh, *, has_access_control: bool) -> MeshFacts:
     """Collect the service mesh facts for diagnostics, such as overdue leaf certificates."""
     now, authority = time.time(), mesh.known.table.authority
     root = None if authority is None else authority.roots[0]
+    signing_problem, intermediate_expires_s_utc = _examine_signer(authority)
     return MeshFacts(
         overdue=[
             (cert.service, cert.leaf.ends_s_utc)
@@ -114,4 +116,20 @@ def mesh_facts(mesh: Mesh, *, has_access_control: bool) -> MeshFacts:
         root_expires_s_utc=0 if root is None or root.is_ours else root.ends_s_utc,
         age_s=0.0 if authority is None else mesh.known.age_s,
         is_open=authority is not None and not has_access_control,
+        signing_problem=signing_problem,
+        intermediate_expires_s_utc=intermediate_expires_s_utc,
     )
+
+
+def _examine_signer(authority: CertificateAuthority | None) -> tuple[str, int]:
+    """Return `MeshFacts.signing_problem` and `MeshFacts.intermediate_expires_s_utc`."""
+    if authority is None or not authority.key:  # only servers have the key
+        return "", 0
+    from svcmesh.mesh.certificates import expiry_s_utc, signing_problem
+
+    if (problem := signing_problem(authority)) is not None:
+        return problem, 0
+    if not authority.intermediate:
+        return "", 0
+    expires_s_utc = expiry_s_utc(authority.intermediate)
+    return "", expires_s_utc if expires_s_utc < authority.roots[0].ends_s_utc else 0

@@ -175,19 +175,26 @@ class MeshReplicator:
     ) -> CertificateAuthority:
         """Return the CA record for this secondary datacenter, based on the primary's.
 
-        Keep the local intermediate CA if the primary's active root is unchanged and signed it.
-        Otherwise, request a new intermediate CA.
+        Keep the local intermediate CA if the primary's active root is unchanged, signed it and
+        expires no later. Otherwise, request a new intermediate CA. This replaces one that was
+        imported from Consul, which by default expires after a year.
 
         Raises:
             SvcmeshError: The new intermediate CA was not signed by the primary's active root.
         """
-        from svcmesh.mesh.certificates import is_from_active_root, make_key, public_key
+        from svcmesh.mesh.certificates import (
+            expiry_s_utc,
+            is_from_active_root,
+            make_key,
+            public_key,
+        )
 
         changed = replace(primary, create_index=0, modify_index=0)
         if (
             local is not None
             and local.roots[:1] == primary.roots[:1]
             and is_from_active_root(local.intermediate, primary)
+            and expiry_s_utc(local.intermediate) >= primary.roots[0].ends_s_utc
         ):
             return replace(changed, key=local.key, intermediate=local.intermediate)
         key = make_key()

@@ -10,6 +10,7 @@ import re
 import secrets
 from collections.abc import Iterable, Sequence
 from datetime import UTC, datetime, timedelta
+from functools import lru_cache
 from typing import Final
 from uuid import uuid4
 
@@ -83,7 +84,7 @@ def with_root(
 ) -> CertificateAuthority:
     """Return the CA rotated to a new root. Previous roots that have not expired remain trusted.
 
-    The CA is returned unchanged if `certificate` is already its active root.
+    The CA is returned unchanged if it already signs with the root `certificate`.
 
     Args:
         authority: The current CA.
@@ -99,13 +100,20 @@ def with_root(
     key = key or make_key(*spec.key)
     root = _root(authority.cluster_id, key, certificate, life_s=spec.life_s, now_utc=now_utc)
     former = authority.roots[0]
-    if root.id == former.id:
+    has_root_key = not authority.intermediate and signing_problem(authority) is None
+    if root.id == former.id and has_root_key:
         return authority
-    new_key = key_pem(_load_key(key)).decode()
+    rekeyed = replace(authority, key=key_pem(_load_key(key)).decode(), intermediate="")
+    if root.id == former.id:
+        return rekeyed
     others = tuple(one for one in authority.roots[1:] if one.id != root.id)
     if former.ends_s_utc <= now_utc:
         # An expired root cannot cross-sign, and all of its leaves have expired with it.
-        return replace(authority, roots=(root, *others), key=new_key)
+        return replace(rekeyed, roots=(root, *others))
+    former = replace(former, last_leaf_ends_s_utc=int(now_utc + leaf_life_s))
+    if not has_root_key:
+        # A CA that was imported from a secondary datacenter cannot cross-sign.
+        return replace(rekeyed, roots=(root, former, *others))
     subject, issuer = _load(root.certificate), _load(former.certificate)
     # The previous root cross-signs the new one.
     bridge = sign(
@@ -119,9 +127,7 @@ def with_root(
         key_usages=CA_KEY_USAGES,
         key_id=key_id_of(subject),
     )
-    former = replace(former, last_leaf_ends_s_utc=int(now_utc + leaf_life_s))
-    roots = (replace(root, bridge=_pem(bridge)), former, *others)
-    return replace(authority, roots=roots, key=new_key)
+    return replace(rekeyed, roots=(replace(root, bridge=_pem(bridge)), former, *others))
 
 
 def without_former(authority: CertificateAuthority) -> CertificateAuthority:
@@ -151,8 +157,9 @@ def sign_leaf(
         now_utc: The current Unix time.
 
     Raises:
-        AuthorityError: The name or key is invalid, or the CA certificate has expired.
+        AuthorityError: The name or key is invalid, or the CA cannot sign a valid certificate.
     """
+    _check_can_sign(authority)
     root = authority.roots[0]
     issuer = _load(authority.intermediate or root.certificate)
     _check_not_expired(issuer, now_utc=now_utc)
@@ -210,8 +217,11 @@ def certify_authority(
     """Sign and return the PEM intermediate CA certificate of a secondary datacenter.
 
     Raises:
-        AuthorityError: The public key is invalid, or the root has expired.
+        AuthorityError: The public key is invalid, or the root has expired or its key is missing.
     """
+    _check_can_sign(authority)
+    if authority.intermediate:
+        raise AuthorityError("this CA is itself an intermediate CA, and cannot sign another one")
     issuer = _load(authority.roots[0].certificate)
     _check_not_expired(issuer, now_utc=now_utc)
     certificate = sign(
@@ -231,11 +241,69 @@ def certify_authority(
 
 def is_from_active_root(certificate: str, authority: CertificateAuthority) -> bool:
     """Return whether `certificate` is valid PEM, and signed by `authority`'s active root."""
+    return bool(authority.roots) and _is_issued_by(certificate, authority.roots[0].certificate)
+
+
+def is_cross_signed(certificate: str, root: Root, former: Root) -> bool:
+    """Return whether `certificate` is signed by `former`, and has the public key of `root`.
+
+    Raises:
+        AuthorityError: The certificate of `root` is invalid.
+    """
+    return (
+        _is_issued_by(certificate, former.certificate)
+        and _load(certificate).public_key() == _load(root.certificate).public_key()
+    )
+
+
+def expiry_s_utc(certificate: str) -> int:
+    """Return when a PEM certificate expires. Raises `AuthorityError` if it is invalid."""
+    return int(_load(certificate).not_valid_after_utc.timestamp())
+
+
+def signing_problem(authority: CertificateAuthority) -> str | None:
+    """Return why the CA's leaf certificates would not verify against its active root, or None.
+
+    This checks the private key against its certificate, and an intermediate CA against the root.
+    It does not check expiration.
+    """
+    return _signing_problem(authority.key, authority.intermediate, authority.roots[0].certificate)
+
+
+@lru_cache(maxsize=1)  # loading an RSA key is slow
+def _signing_problem(key: str, intermediate: str, root: str) -> str | None:
+    noun = "intermediate certificate" if intermediate else "root certificate"
     try:
-        _load(certificate).verify_directly_issued_by(_load(authority.roots[0].certificate))
-    except (AuthorityError, IndexError, ValueError, TypeError, InvalidSignature):
+        issuer = _load(intermediate or root)
+        if issuer.public_key() != _load_key(key).public_key():
+            return f"the private key does not match the {noun}"
+        if not _is_authority(issuer):
+            return f"the {noun} is not a CA certificate"
+    except (AuthorityError, ValueError, UnsupportedAlgorithm, x509.DuplicateExtension):
+        return f"the private key or the {noun} is invalid"
+    if intermediate and not _is_issued_by(intermediate, root):
+        return "the intermediate certificate is not signed by the active root"
+    return None
+
+
+def _check_can_sign(authority: CertificateAuthority) -> None:
+    if (problem := signing_problem(authority)) is not None:
+        raise AuthorityError(f"the CA cannot sign: {problem}. Run `svcmesh doctor` on a server")
+
+
+def _is_issued_by(certificate: str, issuer: str) -> bool:
+    try:
+        _load(certificate).verify_directly_issued_by(_load(issuer))
+    except (AuthorityError, ValueError, TypeError, InvalidSignature, UnsupportedAlgorithm):
         return False
     return True
+
+
+def _is_authority(certificate: x509.Certificate) -> bool:
+    try:
+        return certificate.extensions.get_extension_for_class(x509.BasicConstraints).value.ca
+    except x509.ExtensionNotFound:
+        return False
 
 
 def _names_of(
@@ -329,11 +397,7 @@ def _check_provided_root(root: x509.Certificate, key: PrivateKey, *, now_utc: fl
     except (ValueError, TypeError, InvalidSignature):
         text = "RootCert: not self-signed, or signed with an unsupported algorithm such as SHA-1"
         raise AuthorityError(text) from None
-    try:
-        is_authority = root.extensions.get_extension_for_class(x509.BasicConstraints).value.ca
-    except x509.ExtensionNotFound:
-        is_authority = False
-    if not is_authority:
+    if not _is_authority(root):
         raise AuthorityError("RootCert: not a CA certificate")
     if root.not_valid_after_utc.timestamp() <= now_utc:
         expired_utc = root.not_valid_after_utc

@@ -1,4 +1,4 @@
-"""Detects service mesh problems: expiring certificates, stale intentions and disabled ACLs."""
+"""Detects mesh problems: an unusable CA, expiring certificates, stale intentions and no ACLs."""
 
 from collections.abc import Iterator, Sequence
 from datetime import UTC, datetime
@@ -15,6 +15,11 @@ OVERDUE_S: Final = 3600.0
 ROOT_DAYS: Final = 90
 STALE_S: Final = 60.0
 """Local intentions are reported as stale if no server has confirmed them for this long."""
+NEW_SIGNER: Final = (
+    "In a secondary datacenter, set primary_datacenter and migrate the primary to svcmesh, which "
+    "then signs a new intermediate. Otherwise, rotate the root with "
+    "`svcmesh connect ca set-config`."
+)
 
 
 class MeshFacts(Struct, frozen=True):
@@ -27,13 +32,29 @@ class MeshFacts(Struct, frozen=True):
     age_s: float = 0.0
     is_open: bool = False
     """True if certificates are issued while ACLs are disabled."""
+    signing_problem: str = ""
+    """Why the CA cannot sign valid certificates, or empty. Only servers can check this."""
+    intermediate_expires_s_utc: int = 0
+    """When the intermediate CA expires; 0 if there is none, or it lasts as long as the root."""
 
 
 def mesh_problems(
     facts: MeshFacts, result_filter: ResultFilter, node: str, *, now_utc: float
 ) -> Iterator[Problem]:
-    """Yield problems with expiring mesh certificates, stale intentions and disabled ACLs."""
-    agent = ProblemSource(Subject.AGENT, node)
+    """Yield problems with the CA, mesh certificates, stale intentions and disabled ACLs."""
+    agent, store = ProblemSource(Subject.AGENT, node), ProblemSource(Subject.STORE)
+    if facts.signing_problem:
+        yield store.degraded(
+            f"has a service mesh CA that cannot sign certificates: {facts.signing_problem}",
+            NEW_SIGNER,
+        )
+    if (ends := facts.intermediate_expires_s_utc) and ends - now_utc < ROOT_DAYS * 86400:
+        yield store.problem(
+            Severity.DEGRADED if ends <= now_utc else Severity.WARNING,
+            "has a service mesh intermediate CA from Consul that expires on "
+            f"{datetime.fromtimestamp(ends, UTC):%Y-%m-%d}",
+            NEW_SIGNER,
+        )
     for service, expires_s_utc in facts.overdue:
         if not result_filter.may_read(Resource.SERVICE, service):
             continue
@@ -46,7 +67,7 @@ def mesh_problems(
         )
     if facts.root_expires_s_utc and facts.root_expires_s_utc - now_utc < ROOT_DAYS * 86400:
         expires = datetime.fromtimestamp(facts.root_expires_s_utc, UTC)
-        yield ProblemSource(Subject.STORE).warning(
+        yield store.warning(
             f"has a service mesh root certificate that expires on {expires:%Y-%m-%d}",
             "This root was imported. Replace it with `svcmesh connect ca set-config`.",
         )
