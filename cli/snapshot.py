@@ -92,7 +92,7 @@ def restore(
     Tokens revoked since the snapshot was saved become valid again, and are listed in the output.
 
     FILE can also come from `consul snapshot save`. Run `svcmesh snapshot inspect` first to see
-    which of its records svcmesh does not support.
+    which of its records svcmesh does not support. The output lists the records that were omitted.
     """
     # Lazy import: other commands do not need it.
     from svcmesh.store.forwarding.archive import is_consul_snapshot_untrusted

@@ -29,4 +29,4 @@ def convert_consul_snapshot(
     """Implement `svcmesh.api.extensions.SnapshotConverter` for Consul snapshots."""
     from svcmesh.migration.snapshot.conversion import convert_untrusted
 
-    return convert_untrusted(archive, skipped, note=note)
+    return convert_untrusted(archive, skipped, note=note, note_dropped=note)

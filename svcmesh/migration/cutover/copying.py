@@ -54,7 +54,7 @@ class StoreCopy:
         self.keys: dict[str, int] = {}
         """The modify index of each copied key."""
         self.notes: list[str] = []
-        """Warnings about data that behaves differently after the migration."""
+        """Warnings about data that is omitted, or behaves differently after the migration."""
         self._index = 0
         """The Consul index up to which all KV changes have been copied."""
         self._known: dict[tuple[int, str], RawRecord] = {}
@@ -70,8 +70,10 @@ class StoreCopy:
         data = await self._consul.snapshot(at=self._consul.leader)
         read = partial(read_archive_untrusted, BytesIO(data))
         with await in_thread(read) as given:
-            note = self.notes.append
-            convert = partial(convert_untrusted, given, self._skipped, self._agents(), note=note)
+            note, agents = self.notes.append, self._agents()
+            convert = partial(
+                convert_untrusted, given, self._skipped, agents, note=note, note_dropped=note
+            )
             self._known = await in_thread(partial(records_to_keep, given))
             with await in_thread(convert) as state:
                 self.keys = await in_thread(partial(_indexes, state))

@@ -8,6 +8,7 @@ from msgspec.structs import replace
 
 from svcmesh.acl.logins import LoginError, read_config
 from svcmesh.acl.records import (
+    ANONYMOUS,
     GLOBAL_MANAGEMENT,
     AuthMethod,
     BindingRule,
@@ -37,6 +38,10 @@ from svcmesh.migration.snapshot.templates import policy_of, variable_of
 BOOTSTRAP: Final = b"acl-token-bootstrap"
 """The key of the index record in which Consul notes that ACLs have been bootstrapped."""
 JWT: Final = "jwt"
+NO_GLOBAL_TOKENS: Final = (
+    "the snapshot has no global tokens, because it is from a secondary datacenter without "
+    "acl.enable_token_replication. They work only once they are replicated from the primary"
+)
 
 _COMMON: Final = ("Description", "Hash", "CreateIndex", "ModifyIndex", "Namespace", "Partition")
 _GRANTS: Final = ("Policies", "ServiceIdentities", "NodeIdentities", "TemplatedPolicies")
@@ -112,6 +117,7 @@ class Reader:
     def finish(self) -> None:
         """Validate OIDC methods, and drop and report unsupported methods with their dependents."""
         access = self._builder.access
+        self._close_bootstrap()
         for at, record in enumerate(access):
             if isinstance(record, BindingRule):
                 # Consul matches the name case-insensitively, but stores it as it was given.
@@ -145,6 +151,22 @@ class Reader:
         for name, reason in self._unsupported.items():
             description = f"auth method {name!r:.100} with {logins[name]} login tokens: {reason}"
             self._builder.reject(UnsupportedRecordError(AUTH_METHODS, description))
+
+    def _close_bootstrap(self) -> None:
+        """Mark the ACLs of a secondary datacenter as bootstrapped.
+
+        Consul records the bootstrap only in the primary. Without the mark, any client could create
+        a management token wherever the state is restored without `primary_datacenter`. A primary
+        that awaits its bootstrap has exactly one token, the anonymous one.
+        """
+        builder = self._builder
+        tokens = {record.id for record in builder.access if isinstance(record, Token)}
+        if builder.bootstrap_index or not builder.access or tokens == {ANONYMOUS}:
+            return
+        builder.bootstrap_index = max(1, *(record.modify_index for record in builder.access))
+        # A store cutover reads the tokens through the API, which fetches them from the primary.
+        if not tokens and builder.agents is None:
+            builder.notes.append(NO_GLOBAL_TOKENS)
 
     def _check_fields(self, kind: int, fields: Fields) -> None:
         """Report the fields of a record that are not carried over.

@@ -1,7 +1,7 @@
 """Accumulates the converted snapshot records and the reports of unsupported ones."""
 
 from collections import Counter
-from collections.abc import Collection
+from collections.abc import Collection, Iterator
 from typing import IO, Any, Final, Protocol
 
 from svcmesh.acl.records import Record
@@ -13,7 +13,7 @@ from svcmesh.mesh import records as mesh
 from svcmesh.migration.snapshot.stream import RawRecord
 
 NAMED_MAX: Final = 3
-"""How many unsupported records of each category are listed in the error message."""
+"""How many unsupported records of each category are named in a message."""
 
 TENANTS: Final = "tenants"
 PEERS: Final = "peers"
@@ -62,14 +62,14 @@ class StateBuilder:
         self.autopilot_index = 1
         self.notes: list[str] = []
         """Warnings about data that behaves differently after the conversion."""
+        self.omitted: Counter[str] = Counter()
+        """The number of records of each type that svcmesh has no equivalent of, by display name."""
         self._skipped = skipped
         self._rejected: dict[str, list[str]] = {}
         self._counts: Counter[str] = Counter()
 
     def reject(self, error: UnsupportedRecordError) -> None:
-        """Record an unsupported record, unless its category is skipped."""
-        if error.kind in self._skipped:
-            return
+        """Record an unsupported record, for `problem` or `dropped` to report."""
         self._counts[error.kind] += 1
         named = self._rejected.setdefault(error.kind, [])
         if len(named) < NAMED_MAX:
@@ -80,11 +80,24 @@ class StateBuilder:
 
         The message includes the `-skip` flag that omits each category.
         """
-        reasons = []
-        for kind, named in self._rejected.items():
-            listed = join_truncated(named, NAMED_MAX, count=self._counts[kind])
-            reasons.append(f"{listed} (leave out with -skip={kind})")
+        reasons = (
+            f"{self._listed(kind)} (leave out with -skip={kind})"
+            for kind in self._rejected
+            if kind not in self._skipped
+        )
         return "; ".join(reasons) or None
+
+    def dropped(self) -> Iterator[str]:
+        """Yield messages that list the omitted record types and the skipped records."""
+        if self.omitted:
+            counted = ", ".join(f"{name} ({count})" for name, count in self.omitted.items())
+            yield f"not supported by svcmesh and omitted: {counted}"
+        for kind in self._rejected:
+            if kind in self._skipped:
+                yield f"omitted because of -skip={kind}: {self._listed(kind)}"
+
+    def _listed(self, kind: str) -> str:
+        return join_truncated(self._rejected[kind], NAMED_MAX, count=self._counts[kind])
 
 
 class RecordReader(Protocol):

@@ -21,7 +21,15 @@ from svcmesh.migration.snapshot.builder import (
     StateBuilder,
     UnsupportedRecordError,
 )
-from svcmesh.migration.snapshot.kinds import CONVERTED, HEADER, OMITTED, SKIPPED, RecordType
+from svcmesh.migration.snapshot.kinds import (
+    CONVERTED,
+    HEADER,
+    OMITTED,
+    SKIPPED,
+    RecordType,
+    is_omitted,
+    name_of,
+)
 from svcmesh.migration.snapshot.stream import RawRecord, read_untrusted
 from svcmesh.net.rpc.packing import pack
 from svcmesh.store.forwarding import external_records
@@ -54,6 +62,7 @@ def convert_untrusted(
     agents: Collection[str] | None = None,
     *,
     note: Callable[[str], None] = lambda _: None,
+    note_dropped: Callable[[str], None] = lambda _: None,
 ) -> SnapshotArchive:
     """Convert a Consul snapshot to a svcmesh snapshot, which the caller must close.
 
@@ -62,6 +71,7 @@ def convert_untrusted(
         skipped: Categories of unsupported records to omit.
         agents: See `StateBuilder`.
         note: Called with each warning about data that will behave differently.
+        note_dropped: Called with each message that lists omitted or skipped records.
 
     Raises:
         ArchiveError: The snapshot is unreadable or contains unsupported records that are not
@@ -83,6 +93,8 @@ def convert_untrusted(
         raise
     for warning in builder.notes:
         note(warning)
+    for message in builder.dropped():
+        note_dropped(message)
     meta = replace(given.meta, index=index, size_bytes=len(head) + keys.tell(), is_svcmesh=True)
     return SnapshotArchive(meta, keys, head=head)
 
@@ -115,6 +127,8 @@ def _collect(records: Iterable[RawRecord], builder: StateBuilder) -> int:
     for record in records:
         kind = record.type
         try:
+            if is_omitted(record):
+                builder.omitted[str(name_of(record))] += 1
             if kind in CONVERTED:
                 _check_owner(record)
                 name, _ = CONVERTED[kind]

@@ -47,9 +47,9 @@ CONVERTED: Final[Mapping[int, tuple[str, str | None]]] = {
     RecordType.QUERY: ("queries", "Prepared queries"),
     RecordType.AUTOPILOT: ("autopilot", "Autopilot's settings"),
     RecordType.INTENTION: ("mesh", "Intentions"),
-    RecordType.CA_ROOT: ("mesh", "Mesh CA: roots"),
-    RecordType.CA_KEY: ("mesh", "Mesh CA: keys"),
-    RecordType.CA_SETTINGS: ("mesh", "Mesh CA: settings"),
+    RecordType.CA_ROOT: ("authority", "Mesh CA: roots"),
+    RecordType.CA_KEY: ("authority", "Mesh CA: keys"),
+    RecordType.CA_SETTINGS: ("authority", "Mesh CA: settings"),
     RecordType.CONFIG_ENTRY: ("mesh", None),
 }
 """The reader module and display name of each converted type.

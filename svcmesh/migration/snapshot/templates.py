@@ -1,7 +1,7 @@
 """Converts Consul's undocumented single-rule templated policies to ordinary policies.
 
-A snapshot holds only a template's ID and its name variable. The rules follow Consul's public source
-code.
+A snapshot holds a template's ID, name and variable, but not its rules. They follow one version of
+Consul's public source code. Other versions may assign the IDs differently, so the name must agree.
 """
 
 import json
@@ -37,6 +37,10 @@ def policy_of(template: Fields, indexes: tuple[int, int]) -> Policy | None:
     if not number.isdecimal() or int(number) not in RULES:
         return None
     keyword, access = RULES[int(number)]
+    # Only the words of these names are known, not their order or the separator.
+    words = re.findall(r"[a-z0-9]+", template["TemplateName"].removeprefix("builtin/").lower())
+    if sorted(words) != sorted([*keyword.split("_"), access]):
+        return None
     name = variable_of(template.get("TemplateVariables"))
     datacenters = tuple(template.get("Datacenters") or ())
     text = f'{keyword} {json.dumps(name, ensure_ascii=False)} {{ policy = "{access}" }}'

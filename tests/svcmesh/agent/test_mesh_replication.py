@@ -7,7 +7,9 @@ import pytest
 from msgspec.structs import replace
 
 from svcmesh.acl.token_sync import NOTHING
+from svcmesh.agent.mesh import mesh_facts
 from svcmesh.agent.mesh_replication import CERTIFY, COPY, MeshReplicator, PrimaryMesh
+from svcmesh.diagnostics.detectors.mesh import MeshFacts
 from svcmesh.errors import SvcmeshError
 from svcmesh.mesh.certificates import (
     certify_authority,
@@ -23,6 +25,8 @@ from svcmesh.net.rpc.errors import NO_LEADER
 from svcmesh.store.results import NoLeaderError
 from tests.svcmesh.agent.test_acl_replication import make_resolver
 from tests.svcmesh.api.fake_store import FakeMeshStore, FakeStoreParts
+from tests.svcmesh.migration.snapshot.test_conversion import sample
+from tests.svcmesh.migration.snapshot.test_secondary import imported
 
 
 class Remote:
@@ -83,6 +87,28 @@ async def test_stored_intermediate_from_a_previous_root_is_replaced() -> None:
     await replicator_of(second, primary_of(first))._replicate(NOTHING)
     assert is_from_active_root(second.table.authority.intermediate, new)
     assert not is_from_active_root(outdated, new)
+
+
+async def test_intermediate_that_expires_before_the_root_is_replaced() -> None:
+    first, second = FakeMeshStore(FakeStoreParts()), FakeMeshStore(FakeStoreParts())
+    of_consul = imported(sample("secondary"))
+    await second.change([of_consul])
+    replicator = replicator_of(second, primary_of(first))
+    with pytest.raises(SvcmeshError, match="new intermediate CA"):  # `first` has another root
+        await replicator._intermediate_ca(of_consul, replace(of_consul, key="", intermediate=""))
+
+
+def test_doctor_facts_show_a_key_that_does_not_match_its_certificate() -> None:
+    def facts(authority: object) -> MeshFacts:
+        known = SimpleNamespace(table=SimpleNamespace(authority=authority), age_s=0.0)
+        mesh = SimpleNamespace(known=known, leaves=SimpleNamespace(all=[]))
+        return mesh_facts(mesh, has_access_control=True)
+
+    of_consul = imported(sample("secondary"))
+    assert facts(of_consul).intermediate_expires_s_utc
+    assert not facts(of_consul).signing_problem
+    assert not facts(replace(of_consul, key="")).signing_problem
+    assert "does not match" in facts(replace(of_consul, intermediate="")).signing_problem
 
 
 @pytest.mark.parametrize("method", [COPY, CERTIFY])

@@ -108,7 +108,9 @@ async def test_node_identity_allows_reading_services_in_its_datacenter(
 
 
 async def test_single_rule_template_counts_toward_the_tokens_permissions() -> None:
-    read_key_prefix = templated("k", TemplateID="00000000-0000-0000-0000-000000000014")
+    read_key_prefix = templated(
+        "builtin/key-prefix-read", TemplateID="00000000-0000-0000-0000-000000000014"
+    )
     await check_token(read_key_prefix, reads_all("node", "service", "session"), hidden="")
 
 

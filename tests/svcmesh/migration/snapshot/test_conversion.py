@@ -15,6 +15,7 @@ from cryptography import x509
 
 from svcmesh.acl.authorizer import AccessLevel, Resource
 from svcmesh.acl.records import AuthMethod, BindingRule, Policy, TemplatedPolicy, Token
+from svcmesh.agent.api_extensions import convert_consul_snapshot
 from svcmesh.catalog.records import CheckRecord, NodeRecord, QueryRecord, ServiceRecord
 from svcmesh.mesh.certificates import make_key, public_key, sign_leaf
 from svcmesh.migration.snapshot.conversion import convert_untrusted
@@ -257,7 +258,7 @@ def test_other_templates_become_policies(
     """The template numbers and rules come from Consul's source code."""
     template = {
         "TemplateID": f"00000000-0000-0000-0000-{number:012}",
-        "TemplateName": "builtin/some",
+        "TemplateName": {14: "builtin/key-prefix-read", 29: "builtin/session-write"}[number],
         "TemplateVariables": {"Name": name} if name else None,
     }
     role = {"ID": "r", "Name": "r", "Description": "", "Policies": None, "ServiceIdentities": None}
@@ -269,7 +270,7 @@ def test_other_templates_become_policies(
     authorizer = part.authorizer_for("s1", wall_ms=0)
     assert authorizer is not None
     assert (authorizer.allows(*may), authorizer.allows(*may_not)) == (True, False)
-    assert len([one for one in part.all(Policy) if one.name.startswith("builtin-some-")]) == 1
+    assert len([one for one in part.all(Policy) if one.name.startswith("builtin-")]) == 1
 
 
 @pytest.mark.parametrize(
@@ -306,3 +307,21 @@ def test_binding_rule_for_a_templated_policy_keeps_its_variable() -> None:
             **INDEXES}  # fmt: skip
     (found,) = restored(build_snapshot((25, rule))).part(AclComponent).all(BindingRule)
     assert (found.bind_name, found.bind_variable) == ("builtin/node", "${value.n}")
+
+
+@pytest.mark.parametrize("name", ["builtin/new", "builtin/key-read", "builtin/key-prefix-write"])
+def test_template_whose_id_and_name_disagree_is_rejected(name: str) -> None:
+    template = {"TemplateID": "00000000-0000-0000-0000-000000000014", "TemplateName": name}
+    with pytest.raises(ArchiveError, match="-skip=access"):
+        restored(build_snapshot((17, {**TOKEN, "TemplatedPolicies": [template]})))
+
+
+def test_restore_lists_omitted_types_and_skipped_records() -> None:
+    resolver: Any = wrapped({"Kind": "service-resolver", "Name": "db"})
+    notes = list[str]()
+    with build_snapshot((22, resolver), (35, {}), (38, {}), (99, {})) as given:
+        convert_consul_snapshot(given, ["unknown"], notes.append).close()
+    assert notes == [
+        "not supported by svcmesh and omitted: Config entries: service-resolver (1), Peerings (2)",
+        "omitted because of -skip=unknown: a record of type 99, which this release does not know",
+    ]
