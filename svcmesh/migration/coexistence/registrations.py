@@ -34,6 +34,8 @@ _NODE: Final[Json] = {"ID": "", "Address": "", "TaggedAddresses": {}, "Meta": {}
 """The fields that are compared, each with the value that replaces null."""
 _ONLY_IF_SET: Final = ("Ports", "SocketPath", "Locality")
 """Fields that are compared and sent only if set, because older Consul versions reject them."""
+_RESERVED_PREFIX: Final = "consul-"
+"""Marks what Consul servers add, such as the tagged address `consul-virtual` of a proxy."""
 
 Key = tuple[str, str]
 """Identifies a catalog entry by ID field and value, such as `("ServiceID", "web-1")`."""
@@ -113,7 +115,7 @@ class Registrations:
         node = _comparable(local.node, _NODE)
         base: Json = {"Datacenter": self._datacenter, "Node": self._name, **node}
         base["NodeMeta"] = base.pop("Meta")
-        if self._remote.get(NODE) != node:
+        if NODE not in self._remote or not _is_same(self._remote[NODE], node):
             yield Write(REGISTER, base, "", {NODE: node})
         # As in Consul agents, so that a service's token does not need node write permission.
         base = {**base, "SkipNodeUpdate": True}
@@ -146,7 +148,7 @@ class Registrations:
             return True
         if kind == "CheckID":
             return entry.is_known and remote != _comparable(entry.value, _CHECK)
-        return remote != self._service(entry_id, entry)
+        return not _is_same(remote, self._service(entry_id, entry))
 
     def _service(self, service_id: str, entry: Entry) -> Json:
         """Return the desired service entry, keeping the catalog's tags if `EnableTagOverride`."""
@@ -182,6 +184,19 @@ class Registrations:
         return Write(REGISTER, body, token, effects)
 
 
+def _is_same(remote: Json, local: Json) -> bool:
+    """Compare a node or service with its catalog entry, ignoring what the servers have added."""
+    registered = {
+        field: {
+            name: value
+            for name, value in remote[field].items()
+            if name in local[field] or not name.startswith(_RESERVED_PREFIX)
+        }
+        for field in ("TaggedAddresses", "Meta")
+    }
+    return remote | registered == local
+
+
 def _comparable(value: Json, fields: Json) -> Json:
     """Return the `fields` of a catalog entry, normalized for comparison and registration.
 
@@ -191,6 +206,8 @@ def _comparable(value: Json, fields: Json) -> Json:
     found = {name: value.get(name) or absent for name, absent in fields.items()}
     if not all(isinstance(found[name], str) for name, absent in fields.items() if absent == ""):
         raise TypeError("expected a string field in the catalog entry")
+    if not all(isinstance(found[name], dict) for name, absent in fields.items() if absent == {}):
+        raise TypeError("expected an object field in the catalog entry")
     found |= {name: _without_empty(value[name]) for name in _ONLY_IF_SET if value.get(name)}
     if "Ports" in found:
         # Consul rejects a registration that has both, and derives `Port` itself.

@@ -189,3 +189,12 @@ def test_fields_of_later_consul_versions_are_sent_only_if_set() -> None:
     # Consul's responses have the default port, which is not a difference.
     registrations.load({"Node": NODE, "Services": {"named": named, "plain": service("plain")}}, [])
     assert [*registrations.writes(local)] == []
+
+
+@pytest.mark.parametrize(("name", "count"), [("consul-virtual", 0), ("wan", 2)])
+def test_only_what_consul_servers_add_is_no_difference(name: str, count: int) -> None:
+    registrations = Registrations("n1", "dc1")
+    stored = service("web", TaggedAddresses={name: {"Address": "240.0.0.1", "Port": 80}})
+    node = {**NODE, "Meta": {name: "1.22.0"}}
+    registrations.load({"Node": node, "Services": {"web": stored}}, [])
+    assert len([*registrations.writes(own({"web": Entry(service("web"), "")}))]) == count
