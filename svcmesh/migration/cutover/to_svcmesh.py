@@ -29,9 +29,10 @@ from svcmesh.migration.cutover.rollback_records import Voter
 from svcmesh.migration.cutover.survey import cutover_risks
 from svcmesh.store.cutover.attempt import Attempt
 from svcmesh.store.cutover.cutover_state import CutoverState
+from svcmesh.store.cutover.pause_tracker import record_forced_rollback
 from svcmesh.store.forwarding.restore import SnapshotRestore
 from svcmesh.store.state import CommandKind
-from svcmesh.store.state.cutover_component import CutoverPhase
+from svcmesh.store.state.cutover_component import CONSUL_PHASES, CutoverPhase
 
 PASSES_MAX: Final = 10
 """Maximum number of additional catch-up passes before requests are paused."""
@@ -166,7 +167,19 @@ class StoreCutover:
         await self._copy.catch_up(at=self._leader)
         return self._time() - began_at
 
+    async def _record_forced_rollbacks(self) -> None:
+        """Log the forced rollbacks that members advertise, so that none aborts this attempt.
+
+        An agent that is down has not reported its own, but its gossip tags are still known.
+        """
+        if self._log.committed_state().phase not in CONSUL_PHASES:
+            return
+        states = (CutoverState.of(member.tags) for member in self._agent.members())
+        if forced := [state for state in states if state.phase is CutoverPhase.FORCED]:
+            await record_forced_rollback(self._agent.server, max(forced))
+
     async def _switch(self) -> None:
+        await self._record_forced_rollbacks()
         began_at = self._time()
         agents = agents_to_pause(self._agent.members(), self._request.without)
         attempt = self._attempt = Attempt(agents, self._log.committed_state(), now=self._time())

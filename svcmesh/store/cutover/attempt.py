@@ -137,8 +137,8 @@ class Attempt:
         if state.version > self.version:
             if state.phase is not self.direction.new:
                 self.fail(
-                    "the attempt was aborted: try again. This happens after a leader election, and "
-                    "on the first attempt after `svcmesh migrate store -back -force`"
+                    "the attempt was aborted by a leader election or by `svcmesh migrate store "
+                    "-back -force`: try again"
                 )
             return Step.DONE
         if state.version == self.version and not self._is_pausing:

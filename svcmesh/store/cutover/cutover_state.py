@@ -3,7 +3,7 @@
 from collections.abc import Mapping
 from typing import Final, NamedTuple
 
-from svcmesh.store.state.cutover_component import CutoverPhase
+from svcmesh.store.state.cutover_component import NEXT, CutoverPhase
 
 CUTOVER_TAG: Final = "counts"
 """The gossip tag in which an agent in coexistence mode advertises its latest cutover state."""
@@ -46,3 +46,15 @@ class CutoverState(NamedTuple):
 INITIAL_STATE: Final = CutoverState()
 JUST_STARTED: Final = CutoverState(0, CutoverPhase.MIGRATING)
 """A sentinel that is never in the log, so a request that passes it gets an immediate response."""
+
+
+def next_phase_after_force(logged: CutoverState, forced: CutoverState) -> CutoverPhase | None:
+    """Return the next phase to log after an operator forced Consul's store, or None when done.
+
+    `forced` overrides every state with a lower version, so it would abort a later cutover unless
+    that starts at its version or above. New servers start at version 0, and catch up by starting
+    and aborting empty attempts, which servers of every release can apply.
+    """
+    if CutoverPhase.FORCED in NEXT[logged.phase]:
+        return CutoverPhase.FORCED if logged.version < forced.version else None
+    return CutoverPhase.MIGRATING if logged.version + 1 < forced.version else None

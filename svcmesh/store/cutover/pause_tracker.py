@@ -9,14 +9,13 @@ from typing import TYPE_CHECKING, Final
 from svcmesh.errors import SvcmeshError
 from svcmesh.net.rpc import Body, RpcError
 from svcmesh.net.rpc.bodies import read_call_untrusted
-from svcmesh.store.cutover.cutover_state import CutoverState
+from svcmesh.store.cutover.cutover_state import CutoverState, next_phase_after_force
 from svcmesh.store.forwarding.forwarder import REFUSED, Forwarder, for_rpc
 from svcmesh.store.forwarding.local_waits import wait_for_change, wait_until_current
 from svcmesh.store.results import ConsistencyMode
 from svcmesh.store.state import CommandKind
 from svcmesh.store.state.component import CUTOVER
 from svcmesh.store.state.cutover_component import (
-    NEXT,
     PAUSED_PHASES,
     CutoverComponent,
     CutoverPhase,
@@ -29,6 +28,11 @@ METHOD: Final = "counts.attend"
 WAIT_S: Final = 10.0
 """Maximum time that a call blocks if the cutover state does not change."""
 TIMEOUT_S: Final = WAIT_S + 3.0
+FORCED_ENTRIES_MAX: Final = 200
+"""Limits the log entries for one forced rollback, whose version comes from the network.
+
+Each earlier cutover attempt takes two, so the number is even.
+"""
 
 
 class PauseTracker:
@@ -72,29 +76,14 @@ class PauseTracker:
     ) -> CutoverState:
         await wait_until_current(server, ConsistencyMode.DEFAULT)
         cutover = server.state.part(CutoverComponent)
-        if known.phase is CutoverPhase.FORCED and known.version > cutover.version:
-            await self._record_forced_rollback(server, cutover)
+        if known.phase is CutoverPhase.FORCED:
+            await record_forced_rollback(server, known)
         if is_held:
             self.on_paused(agent, known.version)
         # An agent that has yet to pause must not block, so that it can call again once it has.
         if is_held or known.phase not in PAUSED_PHASES:
             await wait_for_change(server, CUTOVER, lambda: _current_state(cutover) != known, WAIT_S)
         return _current_state(cutover)
-
-    @staticmethod
-    async def _record_forced_rollback(server: "StoreServer", cutover: CutoverComponent) -> None:
-        """Record in the Raft log that an operator forced a rollback to Consul's store.
-
-        The rollback could not be logged when it happened, so an agent reports it afterward. This
-        does nothing if the log already makes Consul's store authoritative.
-
-        Raises:
-            NoLeaderError, OutcomeUnknownError: The proposal failed. The agent reports it again.
-        """
-        if CutoverPhase.FORCED in NEXT[cutover.phase]:
-            body = [cutover.version, CutoverPhase.FORCED.value]
-            # A rejection means that a concurrent call has already recorded it.
-            await server.commands.propose(CommandKind.CUTOVER_SET, body)
 
     async def handle(self, body: Body, _: float) -> object:
         """Handle the `counts.attend` RPC by calling `poll`, and return the packed cutover state.
@@ -107,6 +96,23 @@ class PauseTracker:
         except ValueError as error:
             raise RpcError(REFUSED, f"{METHOD}: {error}") from error
         return (await for_rpc(self.poll(agent, known, is_held=is_held, hops=hops))).pack()
+
+
+async def record_forced_rollback(server: "StoreServer", forced: CutoverState) -> None:
+    """Record in the Raft log that an operator forced a rollback to Consul's store.
+
+    The rollback could not be logged when it happened, so agents report it afterward. This does
+    nothing if the log already reflects it.
+
+    Raises:
+        NoLeaderError, OutcomeUnknownError: A proposal failed. Call this function again.
+    """
+    for _ in range(FORCED_ENTRIES_MAX):
+        logged = _current_state(server.state.part(CutoverComponent))
+        if (phase := next_phase_after_force(logged, forced)) is None:
+            return
+        # A rejection means that a concurrent call has already taken this step.
+        await server.commands.propose(CommandKind.CUTOVER_SET, [logged.version, phase.value])
 
 
 def _current_state(cutover: CutoverComponent) -> CutoverState:

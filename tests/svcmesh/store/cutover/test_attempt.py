@@ -35,11 +35,10 @@ def test_timeout_names_agents_that_did_not_pause() -> None:
 
 
 def test_attempt_aborted_from_outside_names_both_causes() -> None:
-    """Agents report a forced rollback to new servers only once those start their first attempt."""
     attempt = holding("a")
     assert attempt.next_step(CutoverState(2, CutoverPhase.CONSUL), now=0.1) is Step.DONE
-    assert "after a leader election" in attempt.failure
-    assert "after `svcmesh migrate store -back -force`" in attempt.failure
+    assert "by a leader election" in attempt.failure
+    assert "by `svcmesh migrate store -back -force`" in attempt.failure
 
 
 def test_step_without_progress_aborts_attempt() -> None:

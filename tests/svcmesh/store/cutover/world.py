@@ -17,14 +17,13 @@ from svcmesh.errors import SvcmeshError
 from svcmesh.migration.coexistence.active_store import ActiveStore, ActiveStoreTracker
 from svcmesh.net.rpc import OutcomeUnknownError
 from svcmesh.store.cutover.attempt import TO_CONSUL, TO_SVCMESH, Attempt, Direction
-from svcmesh.store.cutover.cutover_state import INITIAL_STATE, CutoverState
+from svcmesh.store.cutover.cutover_state import INITIAL_STATE, CutoverState, next_phase_after_force
 from svcmesh.store.cutover.driver import Stores, abort_abandoned_attempts, run_attempt
 from svcmesh.store.results import NoLeaderError
 from svcmesh.store.state import CommandKind, encode_command
 from svcmesh.store.state.component import CUTOVER
 from svcmesh.store.state.cutover_component import (
     CONSUL_PHASES,
-    NEXT,
     PAUSED_PHASES,
     CutoverComponent,
     CutoverPhase,
@@ -127,9 +126,8 @@ class SvcmeshServers:
         if leader is None:
             raise NoLeaderError
         word = self.word()
-        is_forced = known.phase is CutoverPhase.FORCED and known.version > word.version
-        if is_forced and CutoverPhase.FORCED in NEXT[word.phase]:
-            await self.propose(leader, CommandKind.CUTOVER_SET, word.version, "forced")
+        if known.phase is CutoverPhase.FORCED and (phase := next_phase_after_force(word, known)):
+            await self.propose(leader, CommandKind.CUTOVER_SET, word.version, phase.value)
         if is_held:
             self.held(agent, known.version)
         if self.word() == known and (is_held or known.phase not in PAUSED_PHASES):
