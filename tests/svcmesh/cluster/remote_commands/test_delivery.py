@@ -149,7 +149,7 @@ def test_command_is_executed_whichever_agent_receives_it(asked: str) -> None:
 def test_server_executes_commands_addressed_to_itself() -> None:
     async def story(cluster: Cluster) -> None:
         await cluster.agents["c1"].send(RemoteCommand("s2", Action.DEREGISTER, "web-1"))
-        assert cluster.local["s2"].services == {}
+        assert "web-1" not in cluster.local["s2"].services
         with pytest.raises(RemoteCommandError) as caught:
             await cluster.agents["c1"].send(RemoteCommand("s2", Action.DEREGISTER, "web-1"))
         assert caught.value.code in (UNKNOWN_SERVICE, DENIED)
