@@ -23,7 +23,7 @@ from gossip.driver.joins import JoinResult, Joins
 from gossip.driver.keys import KeyManager, KeyReport, SaveKeys
 from gossip.driver.loop_monitor import LoopMonitor
 from gossip.driver.packets import PacketSocket
-from gossip.driver.payloads import PayloadSender
+from gossip.driver.payloads import DATAGRAM_BYTES_MAX, PayloadSender
 from gossip.driver.queries import QueryCall, QueryCalls
 from gossip.driver.sockets import AddressFamily, listen
 from gossip.driver.streams import StreamFailedError, Streams, spawn
@@ -72,6 +72,7 @@ from gossip.wire.messages import (
     PushPull,
     StreamMessage,
     UserMessage,
+    UserRequest,
 )
 
 Admit = Callable[[Sequence[Member]], str | None]
@@ -157,9 +158,11 @@ class Gossip:
         self._payloads = PayloadSender(
             self._packets,
             self._streams,
-            datagram_room_bytes=self._codec.room_bytes(config.swim.udp_buffer_bytes),
+            datagram_room_bytes=self._codec.room_bytes(
+                min(config.swim.udp_buffer_bytes, DATAGRAM_BYTES_MAX)
+            ),
             timeout_s=config.swim.tcp_timeout_s,
-            counters=self._counters,
+            receive=self._dispatch_event,
             drops=self._drops,
             tasks=self._tasks,
         )
@@ -381,8 +384,13 @@ class Gossip:
         self._require_open()
         return await self._joins.join(targets, replay=replay)
 
-    def send_payload(self, to: MemberName | Address, payload: bytes) -> None:
+    def send_payload(
+        self, to: MemberName | Address, payload: bytes, *, by_stream: bool = False
+    ) -> None:
         """Send a direct message, by UDP if it fits and otherwise by TCP in the background.
+
+        With `by_stream`, the message is always sent by TCP, and the receiver can reply on the same
+        connection (`UserPayloadReceived.reply`). Use this if a datagram got no reply.
 
         Delivery is not guaranteed. The message is counted as dropped if the member is unknown, has
         failed or has left, or if too much data is in flight. An `Address` need not belong to a
@@ -399,8 +407,10 @@ class Gossip:
             self._drops.record(
                 "payload-for-nobody", now=self._now(), source="this member", detail=str(to)
             )
-            return
-        self._payloads.send(address, payload)
+        elif by_stream:
+            self._payloads.request(address, payload)
+        else:
+            self._payloads.send(address, payload)
 
     def set_tags(self, tags: Mapping[str, str]) -> None:
         """Replace the local tags and broadcast them if they changed.
@@ -553,6 +563,8 @@ class Gossip:
             case UserMessage():
                 self._act(self._machine.handle_message(message, source=source, now=now))
                 return None
+            case UserRequest():
+                return self._payloads.handle_request(message, source)
             case _:
                 raise AssertionError("the decoder accepts only requests")
 

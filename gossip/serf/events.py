@@ -1,5 +1,6 @@
 """Events that the gossip library delivers to the application."""
 
+from collections.abc import Callable
 from dataclasses import dataclass
 from enum import StrEnum
 from typing import NamedTuple
@@ -82,6 +83,11 @@ class UserPayloadReceived:
 
     payload: bytes
     source: Address
+    reply: Callable[[bytes], None] | None = None
+    """Sends a payload back by TCP. Call it only while handling this event, as often as needed.
+
+    It is set if the message was sent with `by_stream`, or is a reply to such a message.
+    """
 
 
 @dataclass(frozen=True, slots=True)

@@ -87,6 +87,12 @@ class UserMessage(Struct, frozen=True):
     payload: bytes
 
 
+class UserRequest(Struct, frozen=True):
+    """A TCP user message whose sender waits for a reply on the same connection (6.3)."""
+
+    payload: bytes
+
+
 class PushPullNode(NamedTuple):
     name: MemberName
     addr: bytes
@@ -107,7 +113,7 @@ class PushPull(Struct, frozen=True):
 PacketMessage = Ping | IndirectPing | Ack | Nack | Suspect | Alive | Dead | UserMessage
 """The messages that a datagram can contain after its outer layers are removed."""
 
-StreamMessage = Ping | Ack | PushPull | UserMessage | ErrorReply
+StreamMessage = Ping | Ack | PushPull | UserMessage | UserRequest | ErrorReply
 """The messages that can be sent over TCP."""
 
 Message = PacketMessage | StreamMessage

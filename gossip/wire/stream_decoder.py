@@ -20,21 +20,33 @@ from gossip.wire.crypto import Keyring
 from gossip.wire.fields import given_name, wire_address, wire_meta
 from gossip.wire.framing import check_label, compressed_bytes_from_body
 from gossip.wire.lzw import LzwDecoder
-from gossip.wire.messages import ErrorReply, PushPull, PushPullNode, StreamMessage, UserMessage
+from gossip.wire.messages import (
+    ErrorReply,
+    PushPull,
+    PushPullNode,
+    StreamMessage,
+    UserMessage,
+    UserRequest,
+)
 from gossip.wire.stream_encoder import frame_header
 
 _NODES_PER_SLICE: Final = 256
 _CODES_PER_SLICE: Final = 4096
 _PUSH_PULL: Final = (b"Nodes", b"UserStateLen", b"Join")
 _NODE: Final = (b"Name", b"Addr", b"Port", b"Meta", b"Incarnation", b"State", b"Vsn")
-_USER_MESSAGE: Final = (b"UserMsgLen",)
+_USER_MESSAGE: Final = (b"UserMsgLen", b"WantsReply")
 _ERROR: Final = (b"Error",)
 _MEMBER_STATES: Final = range(4)
 _FRAME_HEADER_BYTES: Final = 5
 _SHOWN_BYTES: Final = 60
 
 _REQUESTS: Final = (message_types.PING, message_types.PUSH_PULL, message_types.USER)
-_REPLIES: Final = (message_types.ACK, message_types.PUSH_PULL, message_types.ERROR)
+_REPLIES: Final = (
+    message_types.ACK,
+    message_types.PUSH_PULL,
+    message_types.USER,
+    message_types.ERROR,
+)
 
 
 class StreamLayerError(DecodeError):
@@ -270,11 +282,13 @@ def _node(body: object) -> PushPullNode:
     )
 
 
-def _user_message(reader: "_Reader") -> Generator[Progress, None, UserMessage]:
-    size = i64(fields_untrusted((yield from reader.unpack()), _USER_MESSAGE)[0])
+def _user_message(reader: "_Reader") -> Generator[Progress, None, UserMessage | UserRequest]:
+    header = fields_untrusted((yield from reader.unpack()), _USER_MESSAGE)
+    size, wants_reply = i64(header[0]), flag(header[1])
     if not 0 <= size <= limits.USER_MESSAGE_BYTES_MAX:
         raise DecodeError(reasons.USER_MESSAGE_TOO_LONG, f"{size} bytes")
-    return UserMessage((yield from reader.read(size)))
+    payload = yield from reader.read(size)
+    return UserRequest(payload) if wants_reply else UserMessage(payload)
 
 
 class _Reader:

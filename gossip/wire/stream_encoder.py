@@ -20,6 +20,7 @@ from gossip.wire.messages import (
     PushPullNode,
     StreamMessage,
     UserMessage,
+    UserRequest,
 )
 
 _NODES_PER_SLICE = 256
@@ -72,6 +73,9 @@ def _message_chunks(message: StreamMessage) -> Iterator[bytes]:
             yield encode_message(message)
         case UserMessage(payload):
             yield b"\x08" + pack({"UserMsgLen": len(payload)})
+            yield payload
+        case UserRequest(payload):
+            yield b"\x08" + pack({"UserMsgLen": len(payload), "WantsReply": True})
             yield payload
         case PushPull():
             header = {

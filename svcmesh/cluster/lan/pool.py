@@ -131,10 +131,12 @@ class GossipPool:
             self.set_tag(AWAY_TAG, str(ceil(seconds)))
             await asyncio.sleep(BROADCAST_WAIT_S)
 
-    def send_payload(self, to: MemberName | Address, payload: bytes) -> None:
-        """Send a best-effort message directly to one member."""
+    def send_payload(
+        self, to: MemberName | Address, payload: bytes, by_stream: bool = False
+    ) -> None:
+        """Send a best-effort message directly to one member. See `Gossip.send_payload`."""
         if self._gossip is not None:
-            self._gossip.send_payload(to, payload)
+            self._gossip.send_payload(to, payload, by_stream=by_stream)
 
     async def change_keys(
         self, operation: KeyOperation, key: bytes = b"", *, relay_factor: int = 0

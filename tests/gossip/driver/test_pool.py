@@ -103,7 +103,7 @@ async def test_changed_tags_reach_the_others() -> None:
         assert b.gossip.incarnation == 2
 
 
-@pytest.mark.parametrize("size", [2, 1300, 1371, 1372, 1400, 70_000, 1_000_000])
+@pytest.mark.parametrize("size", [2, 1202, 1203, 1400, 70_000, 1_000_000])
 async def test_a_payload_of_any_size_arrives_unchanged(size: int) -> None:
     payload = (b"\x80" + bytes(range(256)) * 4000)[:size]
     settings: dict[str, Any] = {"keys": [b"k" * 16], "config": FAST_NO_CRASH_EVIDENCE}
@@ -116,9 +116,9 @@ async def test_a_payload_of_any_size_arrives_unchanged(size: int) -> None:
 
         (received,) = (e for e in a.events if isinstance(e, UserPayloadReceived))
         assert received.payload == payload
-        # 29 bytes of encryption and the type byte go into a datagram of 1400 too.
+        # 29 bytes of encryption and the type byte go into a datagram of 1232 too.
         by_stream = a.gossip.counters["streams_in"] > streams_before
-        assert by_stream == (size > 1370)
+        assert by_stream == (size > 1202)
 
 
 async def test_large_payloads_above_the_in_flight_limit_are_dropped() -> None:

@@ -147,7 +147,7 @@ def test_non_request_type_is_rejected(kind: int) -> None:
     assert decode_error(bytes((kind,)) + packed({})).reason == "unknown-type"
 
 
-@pytest.mark.parametrize("kind", [0, 8])
+@pytest.mark.parametrize("kind", [0, 1])
 def test_non_reply_type_is_rejected(kind: int) -> None:
     data = bytes((kind,)) + packed({})
 
