@@ -32,6 +32,7 @@ from svcmesh.catalog.replica.changes import (
     NodeUnbound,
     ReadinessChanged,
     RecordChanged,
+    Route,
     SendCatalog,
     ViewChange,
 )
@@ -61,6 +62,9 @@ VIEW_CHANGES: Final = get_args(ViewChange)
 """A tuple, because `isinstance` runs for every record and is slower with a union."""
 
 To = MemberName | Address
+Send = Callable[[To, bytes, bool], None]
+"""Sends a direct gossip message. If the last argument is True, it is sent by TCP."""
+Reply = Callable[[bytes], None]
 
 
 class Outbox:
@@ -131,7 +135,7 @@ class Catalog:
         self,
         node: LocalNode,
         *,
-        send: Callable[[To, bytes], None],
+        send: Send,
         raise_epoch: Callable[[int], None],
     ) -> None:
         """Create an empty catalog.
@@ -162,7 +166,8 @@ class Catalog:
         self.has_published = False
         """Whether the initial local records are published. Republishing them is not a change."""
         self._file = None if node.directory is None else ExternalFile(node.directory, self.replica)
-        self._outbox = Outbox(send)
+        self._send = send
+        self._outbox = Outbox(lambda to, payload: send(to, payload, False))
         self._received = asyncio.Event()
         self.wait_for_servers: Callable[[], Awaitable[None]] | None = None
         """Waits until the live servers have the external records written so far."""
@@ -307,13 +312,13 @@ class Catalog:
 
     # -- the network ------------------------------------------------------------------------
 
-    def receive(self, payload: bytes, source: Address) -> None:
-        """Process a catalog message from another agent."""
+    def receive(self, payload: bytes, source: Address, reply: Reply | None = None) -> None:
+        """Process a catalog message from another agent. `reply` is set if it can reply by TCP."""
         with GcDisabled():
             effects = self.replica.handle_message_untrusted(
-                payload, now=self._loop.time(), wall_ms=_wall_ms()
+                payload, now=self._loop.time(), wall_ms=_wall_ms(), by_stream=reply is not None
             )
-            self._apply_effects(effects, source)
+            self._apply_effects(effects, source, reply)
         self._received.set()
         self._received.clear()
 
@@ -321,14 +326,15 @@ class Catalog:
         """Wait until the next catalog message from another agent has been processed."""
         await self._received.wait()
 
-    def resend_external(self, peer: str, *, after: int) -> None:
+    def resend_external(self, peer: str, *, after: int, by_stream: bool = False) -> None:
         """Send a peer one page of this agent's external records, after sequence number `after`."""
-        self._apply_effects(self.replica.resend_external(peer, after=after))
+        self._apply_effects(self.replica.resend_external(peer, after=after, by_stream=by_stream))
 
     def _apply_effects(
         self,
         effects: Sequence[CatalogEffect],
         source: Address | None = None,
+        reply: Reply | None = None,
         *,
         is_local: bool = False,
     ) -> None:
@@ -353,8 +359,12 @@ class Catalog:
         others = [effect for effect in effects if not isinstance(effect, VIEW_CHANGES)]
         for effect in others:
             match effect:
-                case SendCatalog():
+                case SendCatalog(route=Route.DATAGRAM):
                     self._outbox.post(MemberName(effect.to), effect.payload)
+                case SendCatalog(route=Route.REPLY) | AnswerSource() if reply is not None:
+                    reply(effect.payload)
+                case SendCatalog():
+                    self._send(MemberName(effect.to), effect.payload, True)
                 case AnswerSource():
                     assert source is not None
                     self._outbox.post(source, effect.payload)
@@ -414,6 +424,11 @@ class Catalog:
             logger.warning(
                 "no other agent is reachable: serving the local catalog until one responds"
             )
+        elif change.is_partial:
+            logger.warning(
+                "the agents that had the full catalog failed during the sync: serving the records "
+                "received so far, and an error where a result would be empty"
+            )
         elif change.is_ready:
             count = len(self.view.nodes())
             logger.info("synced: %d node%s", count, "" if count == 1 else "s")
@@ -421,7 +436,7 @@ class Catalog:
         self.readiness.change(
             is_ready=change.is_ready,
             is_alone=change.is_alone,
-            is_partial=self.replica.is_partial,
+            is_partial=change.is_partial,
             heard_at=self.replica.heard_at,
         )
 

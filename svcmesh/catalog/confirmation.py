@@ -88,6 +88,7 @@ class WriteConfirmation:
         TOKEN.set(None)
         clock = asyncio.get_running_loop().time
         ends_at = clock() + CONFIRM_S
+        resent_after = None
         try:
             # Servers of earlier releases respond with an error, and are not waited for.
             with suppress(SvcmeshError):
@@ -103,7 +104,11 @@ class WriteConfirmation:
                         ends_at = clock() + CONFIRM_S
                     server.version = origin, through
                     if through < wanted:
-                        self._catalog.resend_external(name, after=max(0, through))
+                        # If the previous copy did not arrive either, datagrams may be blocked.
+                        by_stream, resent_after = through == resent_after, through
+                        self._catalog.resend_external(
+                            name, after=max(0, through), by_stream=by_stream
+                        )
                     else:
                         server.is_lagging = False
                     _notify(server)

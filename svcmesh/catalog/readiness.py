@@ -1,8 +1,9 @@
 """Whether the local catalog has synced with its peers, for requests that must wait for that.
 
 Before the sync, a record that is missing locally may still exist in the cluster. An agent that
-reaches no peer for a while sets `is_alone` and serves its local data. If it has not synced
-since it restarted, it also sets `is_partial`, and must not report that something does not exist.
+reaches no peer for a while sets `is_alone` and serves its local data. If it serves that data
+without having completed a sync, it sets `is_partial`, and must not report that something does not
+exist.
 """
 
 import asyncio
@@ -21,9 +22,9 @@ class Readiness:
         self.is_alone = False
         """Whether peers are expected but none is reachable."""
         self.is_partial = False
-        """Whether the agent has reached none of the peers that it had before it restarted."""
+        """Whether the agent serves a catalog that it could not finish syncing."""
         self.is_whole = is_ready
-        """Whether the catalog is ready and the agent is not isolated."""
+        """Whether the catalog is ready and complete, and the agent is not isolated."""
         self.since_utc = time.time()
         """When the status last changed."""
         self._heard_at = 0.0
@@ -43,7 +44,7 @@ class Readiness:
         time of the last contact with another agent.
         """
         self.is_ready, self.is_alone, self._heard_at = is_ready, is_alone, heard_at
-        self.is_whole, self.is_partial = is_ready and not is_alone, is_partial
+        self.is_whole, self.is_partial = is_ready and not (is_alone or is_partial), is_partial
         self.since_utc = time.time()
         if is_ready:
             waiting, self._waiting = self._waiting, {}

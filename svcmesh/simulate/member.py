@@ -236,13 +236,16 @@ class SimulatedMember:
         if self._process is not None:
             self._process.service_s = service_s
 
-    def send_direct(self, to: Sequence[Address], message: object, *, size_bytes: int) -> None:
+    def send_direct(
+        self, to: Sequence[Address], message: object, *, size_bytes: int, by_stream: bool = False
+    ) -> None:
         """Send a message of `size_bytes` to the catalog replica or other `Tenant` at each address.
 
         Like `gossip.driver.payloads`, this uses a datagram if the message fits, and a stream
-        otherwise. While the member is blocked, datagrams are delayed and stream messages are lost.
+        otherwise or with `by_stream`. Replies on the same stream are not modeled. While the member
+        is blocked, datagrams are delayed and stream messages are lost.
         """
-        if size_bytes > DATAGRAM_BYTES_MAX:
+        if by_stream or size_bytes > DATAGRAM_BYTES_MAX:
             for target in to if self._unsent is None else ():
                 self._network.exchange(
                     self.address,

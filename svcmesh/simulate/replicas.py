@@ -17,7 +17,7 @@ from uuid import UUID, uuid5
 from gossip.serf.events import Event, MemberFailed, MemberJoined, MemberLeft, MemberReaped
 from gossip.types import Address
 from svcmesh.catalog.records import Kind, NodeId, ServiceRecord
-from svcmesh.catalog.replica.changes import CatalogEffect, RecordChanged, SendCatalog
+from svcmesh.catalog.replica.changes import CatalogEffect, RecordChanged, Route, SendCatalog
 from svcmesh.catalog.replica.config import ReplicaConfig
 from svcmesh.catalog.replica.messages import Envelope
 from svcmesh.catalog.replica.replica import Replica
@@ -156,7 +156,8 @@ class SimulatedReplica:
             to = [catalog.addresses[send.to] for send in (first, *others)]
             size_bytes = len(first.payload)
             catalog.traffic.count(size_bytes, times=len(to))
-            self.member.send_direct(to, first.envelope, size_bytes=size_bytes)
+            by_stream = first.route is Route.STREAM
+            self.member.send_direct(to, first.envelope, size_bytes=size_bytes, by_stream=by_stream)
         self._rearm()
 
     def _rearm(self) -> None:

@@ -3,7 +3,7 @@
 from dataclasses import dataclass
 from typing import Final
 
-DATAGRAM_BYTES_MAX: Final = 1350
+DATAGRAM_BYTES_MAX: Final = 1202
 UDP_HEADERS_BYTES: Final = 28
 TCP_HEADERS_BYTES: Final = 52
 """IP and TCP headers of one segment, with the usual options."""

@@ -10,9 +10,10 @@
 
 A round starts with `Compare` and ends with `Same`, or when there is nothing left to fetch. A
 difference that cannot be repaired (`ignored_differences.py`) is treated as agreement.
+`requests.py` resends a request by TCP if it gets no reply.
 """
 
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from math import inf
 from random import Random
 
@@ -20,14 +21,13 @@ from msgspec import Struct, field
 
 from svcmesh.catalog.records import NodeId
 from svcmesh.catalog.replica.config import ReplicaConfig
-from svcmesh.catalog.replica.digest import BUCKETS, Item
+from svcmesh.catalog.replica.digest import BUCKETS, Item, bucket_of
 from svcmesh.catalog.replica.entries import HASH_MASK, Origin
 from svcmesh.catalog.replica.ignored_differences import IgnoredDifferences
 from svcmesh.catalog.replica.local_state import ReplicaState
 from svcmesh.catalog.replica.messages import (
     FROM_THE_START,
     Buckets,
-    CatalogMessage,
     Compare,
     ExternalPage,
     Page,
@@ -42,13 +42,15 @@ from svcmesh.catalog.replica.messages import (
 )
 from svcmesh.catalog.replica.paging import PAGE_BYTES, size_bytes
 from svcmesh.catalog.replica.peer_consistency import ConsistencyTracker, item_of
+from svcmesh.catalog.replica.requests import Requests
 from svcmesh.catalog.replica.syncing import SyncState
+from svcmesh.lib.loop.bounded_dict import BoundedDict
 
 WANTS_MAX = 256
 """Maximum number of origins requested in one message."""
 
 RETRY_AFTER_S = 0.5
-"""A reply that takes longer is treated as lost at the next opportunity to send a request."""
+"""Records that take longer to arrive may be requested again, except during a sync."""
 
 PULL_MAX = 4096
 """Maximum number of origins in one pull. The next round finds the rest."""
@@ -59,13 +61,12 @@ UNKNOWN_NODES_WAIT_S = 0.2
 This is enough even in a large pool, but gossip never reports members that failed before this agent
 joined.
 """
+UNKNOWN_NODES_MAX = 65_536
 
 
 class _Round(Struct):
     """The state of the anti-entropy round in progress with one peer."""
 
-    peer: str
-    began_at: float
     deadline_at: float
     fingerprint: int
     """The local fingerprint, as sent to the peer."""
@@ -86,6 +87,8 @@ class _Pull(Struct):
     requested: tuple[Want, ...] = ()
     """The last request. Repeating it would return the same records."""
     requested_at: float = -inf
+    last_page: Page | None = None
+    """The last page of the latest reply, by which a duplicate of that reply is recognized."""
     adopted: set[Origin] = field(default_factory=set)
     """Origins refetched in full because content differed at the same version; once per pull."""
     loose_after: dict[tuple[bool, Origin], int] = field(default_factory=dict)
@@ -98,16 +101,15 @@ class _Pull(Struct):
 
 
 class AntiEntropy:
-    """Both sides of the anti-entropy protocol. Messages go out through `send(peer, message)`."""
+    """Both sides of the anti-entropy protocol."""
 
     def __init__(
         self,
         config: ReplicaConfig,
         state: ReplicaState,
         *,
-        send: Callable[[str, CatalogMessage], None],
+        requests: Requests,
         progress: SyncState,
-        now: float,
         rng: Random,
     ) -> None:
         self.agreements = ConsistencyTracker()
@@ -115,45 +117,55 @@ class AntiEntropy:
         """A peer to compare with next, to confirm that a repair is complete."""
         self.comparisons = 0
         self.rebuilds = 0
-        self._config, self._state, self._send, self._rng = config, state, send, rng
+        self._config, self._state, self._requests, self._rng = config, state, requests, rng
         self._progress = progress
         self._ignored = IgnoredDifferences()
-        self._round: _Round | None = None
+        self._rounds: dict[str, _Round] = {}
+        """The rounds in progress, by peer. There is at most one, except during a sync."""
         self._pulls: dict[str, _Pull] = {}
-        self._unknown_nodes: frozenset[NodeId] = frozenset()
-        """Nodes for which a peer has records but that are not in the local member table."""
-        self._unknown_nodes_at = now
-
-    def is_idle(self, *, now: float) -> bool:
-        """Return whether no recent request is still waiting for a reply."""
-        return (self._round is None or now >= self._round.began_at + RETRY_AFTER_S) and not any(
-            now - pull.requested_at < RETRY_AFTER_S for pull in self._pulls.values()
-        )
+        self._unknown_since: BoundedDict[NodeId, float] = BoundedDict(UNKNOWN_NODES_MAX)
+        """When each node was first seen in a peer's summaries without being a known member."""
 
     def start_round(self, peer: str, *, now: float) -> None:
         """Start an anti-entropy round by sending the hash of the local catalog to `peer`."""
         fingerprint = self._state.digest.total
         deadline_at = now + self._config.reply_timeout_s
-        self._round = _Round(
-            peer, now, deadline_at, fingerprint, is_confirmation=peer == self.to_confirm
+        if not self._progress.is_syncing:
+            self._rounds.clear()
+        self._rounds[peer] = _Round(
+            deadline_at, fingerprint, is_confirmation=peer == self.to_confirm
         )
+        self._progress.note_asked(peer)
         self.to_confirm = None
         self.comparisons += 1
-        self._send(
+        self._requests.send(
             peer,
             Compare(
                 fingerprint, self._ignored.ignored_for(fingerprint, now=now), self._progress.phase
             ),
+            now=now,
         )
 
     def forget_peer(self, peer: str) -> None:
         """Stop fetching records from `peer`, and discard the results of comparisons with it."""
         self._pulls.pop(peer, None)
+        self._rounds.pop(peer, None)
+        self._requests.forget(peer)
         self.agreements.forget(peer)
 
-    def expire_pulls(self, *, now: float) -> None:
-        """Stop fetching records from peers that did not reply in time."""
-        self._pulls = {peer: pull for peer, pull in self._pulls.items() if now < pull.deadline_at}
+    def expire(self, *, now: float) -> None:
+        """End the rounds and pulls with peers that did not reply in time."""
+        self._pulls = {
+            peer: pull
+            for peer, pull in self._pulls.items()
+            if now < pull.deadline_at or self._requests.is_pending(peer)
+        }
+        self._rounds = {
+            peer: round_
+            for peer, round_ in self._rounds.items()
+            if now < round_.deadline_at or self._requests.is_pending(peer)
+        }
+        self._requests.expire(now=now)
 
     # -- comparing --------------------------------------------------------------------------
 
@@ -163,11 +175,13 @@ class AntiEntropy:
         A difference that the peer lists as having no records to exchange counts as agreement.
         """
         digest, phase = self._state.digest, self._progress.phase
-        self._progress.note_phase(message.phase)
+        self._progress.note_phase(peer, message.phase)
         is_same = message.fingerprint == digest.total or digest.total in message.settled
         if is_same:
             self.agreements.note_same(peer, now=now)
-        self._send(peer, Same(phase) if is_same else Buckets(tuple(digest.buckets), phase))
+        self._requests.send(
+            peer, Same(phase) if is_same else Buckets(tuple(digest.buckets), phase), now=now
+        )
 
     def handle_same(self, peer: str, message: Same, *, now: float) -> None:
         """Finish the anti-entropy round with a peer that reported a matching catalog hash."""
@@ -177,34 +191,37 @@ class AntiEntropy:
     def handle_buckets(self, peer: str, message: Buckets, *, now: float) -> None:
         """Send the peer summaries of the catalog's hash buckets that differ from the peer's.
 
-        If none differ, the anti-entropy round ends. A reply outside a round is ignored.
+        If none differ, the anti-entropy round ends. Late and duplicate replies are ignored.
         """
-        if not self._is_in_round_with(peer, now):
+        if not self._is_in_round_with(peer, now) or self._rounds[peer].phase is not None:
             return
         local_hashes = self._state.digest.buckets
         differing = [n for n in range(BUCKETS) if message.hashes[n] != local_hashes[n]]
         if not differing:
             self._end_round(peer, message.phase, now=now)
             return
-        assert self._round is not None
-        self._progress.note_phase(message.phase)
-        self._round.phase = message.phase
-        self._round.peer_fingerprint = sum(message.hashes) & HASH_MASK
-        self._round.differing_buckets = len(differing)
+        round_ = self._rounds[peer]
+        round_.phase = message.phase
+        round_.peer_fingerprint = sum(message.hashes) & HASH_MASK
+        round_.differing_buckets = len(differing)
         self.agreements.note_different(peer, len(differing), now=now)
+        self._progress.note_phase(peer, message.phase)
+        self._progress.note_buckets(
+            peer, set(range(BUCKETS)).difference(differing), message.phase, now=now
+        )
         # Start at a random bucket, so that a large bucket cannot starve the others.
         first = self._rng.randrange(len(differing))
-        self._send(peer, self._summaries(differing[first:] + differing[:first], is_answer=False))
+        buckets = sorted(differing[first:] + differing[:first], key=self._progress.has_bucket)
+        self._requests.send(peer, self._summaries(buckets, is_answer=False), now=now)
 
     def handle_summaries(self, peer: str, message: Summaries, *, now: float) -> None:
         """Request missing records from the peer, and send local summaries if it asked."""
-        unknown_nodes: frozenset[NodeId] = frozenset()
         if message.buckets:
-            unknown_nodes = self._note_versions(peer, message, now=now)
+            self._note_versions(peer, message, now=now)
             if not message.is_answer:
-                self._send(peer, self._summaries(message.buckets, is_answer=True))
+                self._requests.send(peer, self._summaries(message.buckets, is_answer=True), now=now)
         pull = self._pulls.get(peer)
-        is_waiting = pull is not None and now - pull.requested_at < RETRY_AFTER_S
+        is_waiting = pull is not None and self._is_in_flight(peer, pull, now=now)
         if pull is None or not is_waiting:
             pull = _Pull(now)
         needs_rebuild = False
@@ -217,15 +234,21 @@ class AntiEntropy:
             want = self._state.external.start_rebuild(peer, now=now)
             if want is not None:
                 self.rebuilds += 1
-                self._send(peer, want)
+                self._requests.send(peer, want, now=now)
         answered_round = None if needs_rebuild else self._round_answered(peer, message, now=now)
         # Every differing bucket was compared, so the pull covers all missing records.
         is_all = (
             answered_round is not None and len(message.buckets) >= answered_round.differing_buckets
         )
         phase = None
-        if answered_round is not None and is_all and len(pull.summaries) < PULL_MAX:
-            phase = answered_round.phase if self._are_no_members(unknown_nodes, now=now) else None
+        if answered_round is not None and len(pull.summaries) < PULL_MAX:
+            new_nodes = self._new_unknown_nodes(message, now=now)
+            if is_all and not new_nodes:
+                phase = answered_round.phase
+            if not self._progress.is_ready:
+                lacking = map(bucket_of, [*pull.summaries, *new_nodes])
+                complete = set(message.buckets).difference(lacking)
+                self._progress.note_buckets(peer, complete, answered_round.phase, now=now)
         if pull.summaries:
             if phase is not None:
                 pull.phase = phase
@@ -242,43 +265,36 @@ class AntiEntropy:
                 )
             if not answered_round.is_confirmation or phase is None:
                 self.to_confirm = peer
-            self._round = None
+            del self._rounds[peer]
 
     def _round_answered(self, peer: str, message: Summaries, *, now: float) -> _Round | None:
         """Return the current round if these summaries are its reply, otherwise None."""
-        round_ = self._round
-        if round_ is None or not (message.is_answer and self._is_in_round_with(peer, now)):
+        if not (message.is_answer and self._is_in_round_with(peer, now)):
             return None
+        round_ = self._rounds[peer]
         return None if round_.phase is None else round_
 
-    def _note_versions(self, peer: str, message: Summaries, *, now: float) -> frozenset[NodeId]:
-        """Record how the peer's record versions differ from the local ones, for status reports.
-
-        Return the IDs of the nodes that the peer has records of but that are not in the local
-        member table.
-        """
+    def _note_versions(self, peer: str, message: Summaries, *, now: float) -> None:
+        """Record how the peer's record versions differ from the local ones, for status reports."""
         local = [summary for bucket in message.buckets for summary in self._state.summaries(bucket)]
         comparable = [
             summary for summary in message.summaries if self._state.is_comparable(summary)
         ]
         self.agreements.note_versions(peer, local, comparable, now=now)
-        if len(comparable) == len(message.summaries):
-            return frozenset()
-        known = {summary.origin for summary in comparable}
-        return frozenset(
-            summary.origin.node_id for summary in message.summaries if summary.origin not in known
-        )
 
-    def _are_no_members(self, unknown_nodes: frozenset[NodeId], *, now: float) -> bool:
-        """Return whether the nodes that only a peer has records of can be ignored.
+    def _new_unknown_nodes(self, message: Summaries, *, now: float) -> list[Item]:
+        """Return the nodes in a peer's summaries that gossip has not reported yet, but still may.
 
-        That is so if there are none, or if the same set has been missing from the member table for
-        `UNKNOWN_NODES_WAIT_S`, which gives gossip time to report them. A different set restarts the
-        wait.
+        A node is ignored once it has been missing from the member table for `UNKNOWN_NODES_WAIT_S`.
         """
-        if unknown_nodes != self._unknown_nodes:
-            self._unknown_nodes, self._unknown_nodes_at = unknown_nodes, now
-        return not unknown_nodes or now - self._unknown_nodes_at >= UNKNOWN_NODES_WAIT_S
+        found: list[Item] = []
+        for summary in message.summaries:
+            if not self._state.is_comparable(summary):
+                node_id = summary.origin.node_id
+                since = self._unknown_since[node_id] = self._unknown_since.get(node_id, now)
+                if now - since < UNKNOWN_NODES_WAIT_S:
+                    found.append(item_of(summary))
+        return found
 
     def _summaries(self, buckets: Sequence[int], *, is_answer: bool) -> Summaries:
         covered: list[int] = []
@@ -291,16 +307,21 @@ class AntiEntropy:
         return Summaries(tuple(covered), tuple(summaries), is_answer)
 
     def _is_in_round_with(self, peer: str, now: float) -> bool:
-        return (
-            self._round is not None and self._round.peer == peer and now < self._round.deadline_at
-        )
+        round_ = self._rounds.get(peer)
+        # A sync must be able to finish however slow the peer or this agent is.
+        return round_ is not None and (now < round_.deadline_at or self._progress.is_syncing)
 
     def _end_round(self, peer: str, phase: SyncPhase, *, now: float) -> None:
-        self._round = None
+        del self._rounds[peer]
         self.agreements.note_same(peer, now=now)
         self._progress.note_agreement(peer, phase, now=now)
 
     # -- pulling ----------------------------------------------------------------------------
+
+    def is_duplicate(self, peer: str, answer: Pages) -> bool:
+        """Return whether `answer` is a second reply to a request that was resent to a slow peer."""
+        pull = self._pulls.get(peer)
+        return answer.is_answer and pull is not None and answer.pages[-1:] == (pull.last_page,)
 
     def handle_answer(self, peer: str, pages: Sequence[Page], *, now: float) -> list[Page]:
         """Apply the pages of records that a peer sent, and request any that are still missing.
@@ -313,6 +334,7 @@ class AntiEntropy:
         pull = self._pulls.get(peer)
         if pull is not None:
             for page in pages:
+                pull.last_page = page
                 key = (page.is_external, page.origin)
                 pull.loose_after[key] = max(page.through, pull.loose_after.get(key, 0))
             self._continue_pull(peer, pull, now=now)
@@ -324,7 +346,7 @@ class AntiEntropy:
         want = self._state.external.apply_external_page(peer, answer, now=now)
         if want is not None:
             self._progress.note_progress(now=now)
-            self._send(peer, want)
+            self._requests.send(peer, want, now=now)
         elif self._state.digest.total != before:
             self._compare_again(peer, now=now)
 
@@ -356,7 +378,7 @@ class AntiEntropy:
             pull.adopted.update(w.origin for w in wants if w.full_floor == FROM_THE_START)
             pull.deadline_at = now + self._config.reply_timeout_s
             self._pulls[peer] = pull
-            self._send(peer, Wants(pull.requested))
+            self._requests.send(peer, Wants(pull.requested), now=now)
             return
         self._pulls.pop(peer, None)
         if not wants and pull.phase is not None:
@@ -364,12 +386,18 @@ class AntiEntropy:
         if not wants and not is_left_to_others:
             self._compare_again(peer, now=now)
 
+    def _is_in_flight(self, peer: str, pull: _Pull, *, now: float) -> bool:
+        """Return whether the reply to the pull's last request is still expected."""
+        return now - pull.requested_at < RETRY_AFTER_S or (
+            self._progress.is_syncing and self._requests.is_pending(peer, Wants)
+        )
+
     def _requested_from_others(self, peer: str, *, now: float) -> set[tuple[bool, Origin]]:
         """Return (is_external, origin) for each writer whose records another peer is sending."""
         return {
             (want.is_external, want.origin)
             for other, pull in self._pulls.items()
-            if other != peer and now - pull.requested_at < RETRY_AFTER_S
+            if other != peer and self._is_in_flight(other, pull, now=now)
             for want in pull.requested
         }
 
@@ -378,27 +406,26 @@ class AntiEntropy:
         if not self._is_in_round_with(peer, now):
             self.to_confirm = peer
             return
-        assert self._round is not None
         # If the pull changed nothing, neither would a repeat; wait for the next round.
-        if self._round.fingerprint != self._state.digest.total:
+        if self._rounds[peer].fingerprint != self._state.digest.total:
             self.start_round(peer, now=now)
 
     # -- serving ----------------------------------------------------------------------------
 
-    def handle_wants(self, peer: str, wants: Wants) -> None:
+    def handle_wants(self, peer: str, wants: Wants, *, now: float) -> None:
         """Send a peer the records that it requested, within the byte budget."""
         budget_bytes = self._config.page_bytes
         pages: list[Page] = []
-        for want in wants.wants[:WANTS_MAX]:
+        for want in dict.fromkeys(wants.wants[:WANTS_MAX]):
             if budget_bytes <= 0:
                 break
             for page in self._state.serve(want, budget_bytes):
                 pages.append(page)
                 budget_bytes -= size_bytes(page)
         # An empty reply tells the peer to stop waiting.
-        self._send(peer, Pages(tuple(pages), is_answer=True, pass_on=False))
+        self._requests.send(peer, Pages(tuple(pages), is_answer=True, pass_on=False), now=now)
 
-    def handle_want_external(self, peer: str, want: WantExternal) -> None:
+    def handle_want_external(self, peer: str, want: WantExternal, *, now: float) -> None:
         """Send a peer the next page of a full transfer of external records."""
         page = self._state.external.external_page(want, self._config.page_bytes)
-        self._send(peer, page)
+        self._requests.send(peer, page, now=now)

@@ -4,6 +4,7 @@ The view (`view/view.py`) applies the `ViewChange` effects, and `catalog/catalog
 rest. The effects of one call are in chronological order.
 """
 
+from enum import Enum, auto
 from typing import Literal
 
 from msgspec import Struct
@@ -71,6 +72,8 @@ class ReadinessChanged(Struct, frozen=True):
 
     is_ready: bool
     is_alone: bool
+    is_partial: bool = False
+    """Whether the agent serves a catalog that it could not finish syncing."""
 
 
 class IdentityContested(Struct, frozen=True):
@@ -110,16 +113,25 @@ class ClockDrift(Struct, frozen=True):
     drift_s: float
 
 
-class SendCatalog(Struct, frozen=True):
-    """A request to send a catalog message directly to a member. The first byte is 0x80.
+class Route(Enum):
+    """How the driver sends a catalog message."""
 
-    The driver uses UDP, or a stream if the payload does not fit in a datagram.
-    """
+    DATAGRAM = auto()
+    """By UDP, or on a connection of its own if it does not fit in a datagram."""
+    STREAM = auto()
+    """By TCP, with any replies returning on the same connection."""
+    REPLY = auto()
+    """As a reply to the message being handled, which arrived by `STREAM` or `REPLY`."""
+
+
+class SendCatalog(Struct, frozen=True):
+    """A request to send a catalog message directly to a member. The first byte is 0x80."""
 
     to: str
     payload: bytes
     envelope: Envelope
     """The decoded form of `payload`, which lets the simulator skip decoding."""
+    route: Route = Route.DATAGRAM
 
 
 class AnswerSource(Struct, frozen=True):

@@ -64,6 +64,10 @@ class Bindings:
         """Return whether the node ID is bound to a member, so that its records are replicated."""
         return node_id in self._by_id
 
+    def node_id(self, name: str) -> NodeId:
+        """Return the node ID that a known member claims."""
+        return self._claims[name].node_id
+
     def is_peer(self, name: str) -> bool:
         """Return whether `name` is another alive member that replicates the catalog."""
         claim = self._claims.get(name)

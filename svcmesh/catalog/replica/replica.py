@@ -25,6 +25,7 @@ from svcmesh.catalog.replica.changes import (
     NodeHealthChanged,
     NodeUnbound,
     ReadinessChanged,
+    Route,
     SendCatalog,
 )
 from svcmesh.catalog.replica.codec import (
@@ -62,6 +63,7 @@ from svcmesh.catalog.replica.peer_consistency import PeerAgreement
 from svcmesh.catalog.replica.persistence import SavedVersion
 from svcmesh.catalog.replica.publishing import Publisher
 from svcmesh.catalog.replica.relay import TreeRelay
+from svcmesh.catalog.replica.requests import Requests
 from svcmesh.catalog.replica.syncing import SyncState
 from svcmesh.errors import DecodeError
 from svcmesh.lib.loop.bounded_dict import RepeatSuppressor
@@ -149,15 +151,19 @@ class Replica:
         self._sync = SyncState(
             config,
             peers=lambda: self._bindings.peers,
+            has_records=lambda peer: self._state.own.log(self._bindings.node_id(peer)) is not None,
             expects_peers=expects_peers,
             known=(peer for peer in known if peer != name),
             now=now,
         )
+        self._requests = Requests(self._send)
+        self._stream_sender: str | None = None
+        """The sender of the message being handled, if replies to it can go on its connection."""
         self._anti_entropy = AntiEntropy(
-            config, self._state, send=self._send, progress=self._sync, now=now, rng=rng
+            config, self._state, requests=self._requests, progress=self._sync, rng=rng
         )
-        self._announced = (False, False)
-        """The values of `is_ready` and `is_alone` last emitted as an effect."""
+        self._announced = (False, False, False)
+        """The values of `is_ready`, `is_alone` and `is_partial` last emitted as an effect."""
         self._repair_at = now + rng.random() * config.repair_interval_s
         self._quiet_at = now + config.quiet_repair_interval_s
         """When anti-entropy switches to the longer interval, unless something changes first."""
@@ -183,7 +189,7 @@ class Replica:
 
     @property
     def is_partial(self) -> bool:
-        """Whether no peer is reachable, and none known before the restart was synced with."""
+        """Whether the agent serves a catalog that it could not finish syncing."""
         return self._sync.is_partial
 
     @property
@@ -249,6 +255,7 @@ class Replica:
             "comparisons": self._anti_entropy.comparisons,
             "external_rebuilds": self._anti_entropy.rebuilds,
             "records_published": self._publisher.records_published,
+            "tcp_fallbacks": self._requests.fallbacks,
             **self._counts,
         }
 
@@ -261,7 +268,12 @@ class Replica:
     @property
     def next_deadline_at(self) -> float:
         """When `handle_timer` is due."""
-        at = min(self._repair_at, self._sync.deadline_at, self._relay.deadline_at)
+        at = min(
+            self._repair_at,
+            self._sync.deadline_at,
+            self._relay.deadline_at,
+            self._requests.deadline_at,
+        )
         for other in (self._publisher.flush_at, self._conflict.deadline_at):
             if other is not None and other < at:
                 at = other
@@ -301,11 +313,11 @@ class Replica:
         self._publisher.delete_external(node_name, kind, record_id, now=now, wall_ms=wall_ms)
         return self._take_effects()
 
-    def resend_external(self, peer: str, *, after: int) -> list[CatalogEffect]:
+    def resend_external(self, peer: str, *, after: int, by_stream: bool) -> list[CatalogEffect]:
         """Send a peer one page of this agent's external records, after sequence number `after`."""
         want = Want(True, self._state.own_log.origin, after, None)
         if pages := self.external.pages(want, self._config.page_bytes):
-            self._send(peer, Pages(tuple(pages), is_answer=False, pass_on=False))
+            self._send(peer, Pages(tuple(pages), is_answer=False, pass_on=False), by_stream)
         return self._take_effects()
 
     # -- external records on disk ---------------------------------------------------------------
@@ -377,7 +389,7 @@ class Replica:
         self._rebind(self._bindings.failed(name))
         self._update_tree(name)
         self._conflict.handle_death(name, now=now)
-        self._anti_entropy.agreements.forget(name)
+        self._anti_entropy.forget_peer(name)
         return self._take_effects()
 
     def member_gone(self, name: str, *, now: float) -> list[CatalogEffect]:
@@ -386,6 +398,8 @@ class Replica:
         self._update_tree(name)
         self._conflict.handle_death(name, now=now)
         self._anti_entropy.forget_peer(name)
+        self._sync.forget(name)
+        self._follow_up(now=now)
         return self._take_effects()
 
     def _update_tree(self, name: str, *, is_older: bool = False) -> None:
@@ -424,6 +438,7 @@ class Replica:
         if self._publisher.flush_at is not None and now >= self._publisher.flush_at:
             self._flush(now=now)
         self._relay.handle_timer(now=now)
+        self._requests.handle_timer(now=now)
         if now >= self._repair_at:
             self._repair_at = now + self._repair_pause_s(now)
             self._start_round(now=now)
@@ -458,23 +473,24 @@ class Replica:
 
     def _start_round(self, *, now: float) -> None:
         peers = self._bindings.peers
-        if not peers:
+        if not peers or (self._sync.is_syncing and self._requests.is_busy):
             return
         peer, self._next_peer = self._next_peer or self._anti_entropy.to_confirm, None
         if not self.is_ready:
-            peer = self._sync.next_peer(self._rng) or peer
+            peer = self._sync.next_peer(self._rng, now=now) or peer
         if self._conflict.is_lost:
             peer = self._conflict.reported_by
         if peer is None or not self._bindings.is_peer(peer):
             peer = self._rng.choice(peers)
-        self._anti_entropy.start_round(peer, now=now)
+        if not (self._sync.is_syncing and self._requests.is_pending(peer)):
+            self._anti_entropy.start_round(peer, now=now)
 
     def _run_housekeeping(self, *, now: float) -> None:
         self._state.purge(
             deletes_before=now - self._config.tombstone_s,
             unbound_before=now - self._config.unbound_s,
         )
-        self._anti_entropy.expire_pulls(now=now)
+        self._anti_entropy.expire(now=now)
         drift_s = self._clocks.drift_s
         is_large = abs(drift_s) > self._config.drift_warning_s
         if is_large and self._drift_reported.is_due(now=now):
@@ -483,9 +499,12 @@ class Replica:
     # -- messages ---------------------------------------------------------------------------
 
     def handle_message_untrusted(
-        self, payload: bytes, *, now: float, wall_ms: int
+        self, payload: bytes, *, now: float, wall_ms: int, by_stream: bool = False
     ) -> list[CatalogEffect]:
-        """Decode and process a catalog message. `payload` includes the leading type byte."""
+        """Decode and process a catalog message. `payload` includes the leading type byte.
+
+        `by_stream` means that the message arrived on a connection that can carry replies.
+        """
         try:
             sender_fields, message_fields = unpack_envelope_untrusted(
                 payload, bytes_max=self._config.message_bytes_max
@@ -497,7 +516,7 @@ class Replica:
             self._drop(error.reason, str(error))
             return self._take_effects()
         self._note_rumor(envelope, message_fields, size_bytes=len(payload))
-        return self.handle_envelope(envelope, now=now, wall_ms=wall_ms)
+        return self.handle_envelope(envelope, now=now, wall_ms=wall_ms, by_stream=by_stream)
 
     def _note_rumor(
         self, envelope: Envelope, message_fields: list[Any], *, size_bytes: int
@@ -513,7 +532,7 @@ class Replica:
             self._rumors.appendleft(message_fields)
 
     def handle_envelope(
-        self, envelope: Envelope, *, now: float, wall_ms: int
+        self, envelope: Envelope, *, now: float, wall_ms: int, by_stream: bool = False
     ) -> list[CatalogEffect]:
         """Process a decoded catalog message and return the effects."""
         self._wall_ms = wall_ms
@@ -531,12 +550,17 @@ class Replica:
             if self._sync.note_contact(now=now):
                 self._next_peer = peer
                 self._compare_soon(now=now)
+            self._stream_sender = peer if by_stream else None
             self._handle(peer, message, now=now)
+            self._stream_sender = None
             self._follow_up(now=now)
         return self._take_effects()
 
     def _handle(self, peer: str, message: CatalogMessage, *, now: float) -> None:
         exchange = self._anti_entropy
+        if isinstance(message, Pages) and exchange.is_duplicate(peer, message):
+            return
+        self._requests.handle_message(peer, message, now=now)
         if not isinstance(message, Compare | Same | Relay | Ack):
             # Any other message suggests that some agent is missing records. The tree retransmits,
             # so its regular traffic does not.
@@ -563,9 +587,9 @@ class Replica:
             case Summaries():
                 exchange.handle_summaries(peer, message, now=now)
             case Wants():
-                exchange.handle_wants(peer, message)
+                exchange.handle_wants(peer, message, now=now)
             case WantExternal():
-                exchange.handle_want_external(peer, message)
+                exchange.handle_want_external(peer, message, now=now)
             case ExternalPage():
                 exchange.handle_external_page(peer, message, now=now)
             case Contested():
@@ -596,10 +620,11 @@ class Replica:
 
         The epoch (agent run number) is raised if a peer has records from another run of this node.
         """
-        if self._announced != (self.is_ready, self.is_alone):
-            self._announced = (self.is_ready, self.is_alone)
+        status = (self.is_ready, self.is_alone, self.is_partial)
+        if self._announced != status:
+            self._announced = status
             self._emit(ReadinessChanged(*self._announced))
-        if self._sync.is_syncing and self._bindings.peers and self._anti_entropy.is_idle(now=now):
+        if self._sync.is_syncing and self._bindings.peers and not self._requests.is_busy:
             self._compare_soon(now=now)
         claimed = self._state.claimed_epoch
         if claimed is not None:
@@ -630,13 +655,16 @@ class Replica:
         targets = rumor_targets(self._bindings.peers, self._config, rng=self._rng)
         self._send_all([peer for peer in targets if peer != exclude], message)
 
-    def _send(self, peer: str, message: CatalogMessage) -> None:
-        self._send_all((peer,), message)
+    def _send(self, peer: str, message: CatalogMessage, by_stream: bool) -> None:
+        route = Route.STREAM if by_stream else Route.DATAGRAM
+        self._send_all((peer,), message, Route.REPLY if peer == self._stream_sender else route)
 
-    def _send_all(self, peers: Iterable[str], message: CatalogMessage) -> None:
+    def _send_all(
+        self, peers: Iterable[str], message: CatalogMessage, route: Route = Route.DATAGRAM
+    ) -> None:
         envelope = self._envelope(message)
         payload = encode_envelope(envelope)
-        self._effects += [SendCatalog(peer, payload, envelope) for peer in peers]
+        self._effects += [SendCatalog(peer, payload, envelope, route) for peer in peers]
 
     def _envelope(self, message: CatalogMessage) -> Envelope:
         return Envelope(self._name, self._id, self._wall_ms, message)

@@ -2,14 +2,19 @@
 
 | state           | lasts until                                                              |
 |-----------------|--------------------------------------------------------------------------|
-| not ready       | the agent has all of a peer's records, or nothing new arrives for a time |
+| not ready       | the agent has all records of a ready peer, or no peer is left to ask     |
 | ready           | a peer appears after a period without any, since it may have new records |
 | ready and alone | a peer appears                                                           |
 | shut out        | the conflict over the local node name or ID ends                         |
 
+A timeout never completes the first sync. While gossip lists an alive peer that may have records
+which this agent lacks, the agent stays not ready. If all such peers fail, it serves what it has as
+a *partial* catalog. Only an agent whose catalog was complete before stops waiting after a timeout.
+
 Agents that start together must not wait for each other, so each reports its sync phase. Agreement
 with peers that are not ready is enough once all peers have been compared, including those known
-before the restart, or once no new data arrives.
+before the restart. That would take too long in a large pool, so it is also enough if no new data
+arrives for a while and no peer is outstanding (`_outstanding`).
 """
 
 from collections.abc import Callable, Iterable, Sequence
@@ -17,7 +22,11 @@ from math import inf
 from random import Random
 
 from svcmesh.catalog.replica.config import ReplicaConfig
+from svcmesh.catalog.replica.digest import BUCKETS
 from svcmesh.catalog.replica.messages import SyncPhase
+
+RECHECK_S = 0.25
+"""The interval between checks for outstanding peers, once the sync is overdue."""
 
 
 class SyncState:
@@ -28,6 +37,7 @@ class SyncState:
         config: ReplicaConfig,
         *,
         peers: Callable[[], Sequence[str]],
+        has_records: Callable[[str], bool],
         expects_peers: bool,
         known: Iterable[str],
         now: float,
@@ -37,6 +47,7 @@ class SyncState:
         Args:
             config: The timeouts.
             peers: Returns the names of the alive peers.
+            has_records: Returns whether any record of an alive peer's own node has arrived.
             expects_peers: Whether there is a cluster to sync with.
             known: Names of the peers known before the last restart.
             now: Monotonic seconds.
@@ -45,7 +56,12 @@ class SyncState:
         self.is_alone = False
         """Whether peers are expected but none has been heard from recently."""
         self._config, self._peers, self._expects_peers = config, peers, expects_peers
+        self._has_records = has_records
         self._has_served = self.is_ready
+        self._needs_sync = expects_peers
+        """Whether the catalog may lack records that the cluster had before this agent joined."""
+        self._has_synced = False
+        """Whether a sync with peers has ever been completed."""
         self._has_peers = False
         self.heard_at = self._progress_at = now
         self._is_shut_out = False
@@ -53,7 +69,17 @@ class SyncState:
         """When to check whether all peers have gone silent."""
         self._missing = set(known)
         """Peers known before the restart that gossip has not found yet."""
-        self._awaits_former_peers = bool(self._missing)
+        self._knows_of_peers = bool(self._missing)
+        self._sources: set[str] = set()
+        """Peers, alive or failed, that may have the complete catalog during the first sync.
+
+        They have reported that they are ready, or were asked and have not replied.
+        """
+        self._asked: set[str] = set()
+        """Peers with which a comparison was started during this sync."""
+        self._buckets: set[int] = set()
+        """Hash buckets in which this agent has had all of a ready peer's records in this sync."""
+        self._recheck_at = -inf
         self._compared: set[str] = set()
         """Peers that are not ready themselves and have no records that are missing locally."""
         self._compared_at = now
@@ -62,14 +88,14 @@ class SyncState:
     @property
     def phase(self) -> SyncPhase:
         """The sync phase that this agent reports to its peers."""
-        if self.is_ready:
+        if self.is_ready and not self.is_partial:
             return SyncPhase.READY
         return SyncPhase.MEETING if self._has_served else SyncPhase.STARTING
 
     @property
     def is_partial(self) -> bool:
-        """Whether no peer is reachable, and none known before the restart was synced with."""
-        return self.is_alone and self._awaits_former_peers
+        """Whether the agent serves a catalog that it could not finish syncing."""
+        return self.is_ready and self._needs_sync and self._knows_of_peers
 
     @property
     def is_syncing(self) -> bool:
@@ -81,6 +107,10 @@ class SyncState:
         """When `handle_timer` is due."""
         if self.is_ready or self._is_shut_out:
             return self._silence_check_at
+        return max(self._overdue_at, self._recheck_at)
+
+    @property
+    def _overdue_at(self) -> float:
         config = self._config
         if self._compared:
             patience_s = config.meeting_settled_s if self._has_served else config.start_settled_s
@@ -95,12 +125,12 @@ class SyncState:
     def let_in(self, *, now: float) -> None:
         """Resume syncing after a node name or ID conflict has ended."""
         self._is_shut_out, self._progress_at = False, now
-        self._compared.clear()
+        self._forget_comparisons()
 
     def adopt(self) -> None:
         """Become ready as an established cluster member. Used by the simulator."""
         self._has_peers = self._expects_peers = True
-        self._become_ready()
+        self._complete()
 
     def expect_no_peers(self, *, any_more: bool = False) -> None:
         """Mark the catalog as ready without a sync, because no peers are expected.
@@ -109,7 +139,8 @@ class SyncState:
         ready while another agent holds the local node name or ID.
         """
         if any_more or not self._has_peers:
-            self._has_peers = self._expects_peers = self.is_alone = False
+            self._has_peers = self._expects_peers = self.is_alone = self._needs_sync = False
+            self._sources.clear()
             self._become_ready()
 
     def meet(self, peer: str, *, now: float) -> None:
@@ -117,6 +148,13 @@ class SyncState:
         self._missing.discard(peer)
         self.note_contact(now=now)
         self.note_progress(now=now)
+
+    def forget(self, peer: str) -> None:
+        """Stop waiting for the records of a peer that has left or was removed."""
+        if peer in self._sources:
+            self._sources.remove(peer)
+            if self.is_ready and not (self.is_alone or self._sources):
+                self._complete()
 
     def note_contact(self, *, now: float) -> bool:
         """Record contact with a peer, and return whether that starts a new sync.
@@ -127,59 +165,135 @@ class SyncState:
         self.heard_at = now
         if self._has_peers:
             return False
-        self._has_peers = self._expects_peers = True
+        self._has_peers = self._expects_peers = self._knows_of_peers = True
         self.is_ready = self.is_alone = False
         self._progress_at = now
-        self._compared.clear()
+        self._forget_comparisons()
         return True
 
     def note_progress(self, *, now: float) -> None:
         """Record that new data arrived, which extends the wait for more."""
         self._progress_at = now
 
-    def note_phase(self, phase: SyncPhase) -> None:
-        """Handle a peer's sync phase, which may end the wait for that peer's records.
+    def note_asked(self, peer: str) -> None:
+        """Record that a comparison with `peer` has started."""
+        if self.is_ready or peer in self._asked:
+            return
+        self._asked.add(peer)
+        if self._needs_sync:
+            self._sources.add(peer)
 
-        An agent that has served requests before becomes ready if the peer has only just started.
+    def note_phase(self, peer: str, phase: SyncPhase) -> None:
+        """Handle a peer's sync phase, which shows whether to wait for that peer's records.
+
+        An agent with a complete catalog becomes ready if the peer has only just started.
         """
-        if phase is SyncPhase.STARTING and self._has_served:
-            self._become_ready()
+        if self.is_ready:
+            return
+        if phase is SyncPhase.READY and not self._has_synced:
+            self._needs_sync = True
+            self._sources.add(peer)
+            self._compared.discard(peer)
+        elif phase is SyncPhase.STARTING and not self._needs_sync:
+            self._complete()
+        elif phase is not SyncPhase.READY:
+            self._sources.discard(peer)
+
+    def has_bucket(self, bucket: int) -> bool:
+        """Return whether this sync has already found the hash bucket complete."""
+        return bucket in self._buckets
+
+    def note_buckets(
+        self, peer: str, buckets: Iterable[int], phase: SyncPhase | None, *, now: float
+    ) -> None:
+        """Record that this agent has all of the peer's records in these hash buckets.
+
+        In a large pool, one round covers only some of the buckets that differ.
+        """
+        if phase is SyncPhase.READY and not self.is_ready:
+            self._buckets.update(buckets)
+            if len(self._buckets) == BUCKETS:
+                self.note_agreement(peer, phase, now=now)
 
     def note_agreement(self, peer: str, phase: SyncPhase, *, now: float) -> None:
         """Record that this agent has all of the peer's records, which may complete the sync."""
+        if self.is_ready and not self.is_partial:
+            return
+        if phase is SyncPhase.READY:
+            self._complete()
+            return
+        # The peer is not ready, so it does not have the complete catalog, even if it once had.
+        self.forget(peer)
         if self.is_ready:
             return
         if not self._compared:
             self._compared_at = now
         self._compared.add(peer)
-        has_asked_all = not self._missing and self._compared.issuperset(self._peers())
-        if phase is SyncPhase.READY or has_asked_all:
-            self._become_ready()
+        if not self._missing and self._compared.issuperset(self._peers()):
+            self._settle()
 
-    def next_peer(self, rng: Random) -> str | None:
-        """Return a random peer not yet compared during this sync, or None if any peer will do."""
+    def next_peer(self, rng: Random, *, now: float) -> str | None:
+        """Return a random peer that the sync still depends on, or None if any peer will do."""
         if not self._compared:
             return None
-        others = [peer for peer in self._peers() if peer not in self._compared]
+        if now >= self._overdue_at:
+            # An outstanding peer may be unreachable from here, while another one has become ready.
+            others = self._outstanding() if rng.random() < 0.5 else sorted(self._compared)
+        else:
+            others = [peer for peer in self._peers() if peer not in self._compared]
         return rng.choice(others) if others else None
 
     def handle_timer(self, *, now: float) -> None:
-        """At the deadline, become ready and check for isolation. Calling early is harmless."""
+        """At the deadline, check for isolation or an overdue sync. Calling early is harmless."""
         if now < self.deadline_at:
             return
         if self.is_ready:
-            is_silent = now >= self.heard_at + self._config.silent_s
+            self._become_ready(is_silent=now >= self.heard_at + self._config.silent_s)
+        elif not self._needs_sync:
+            # Silent means no contact since the last new data or new peer.
+            self._become_ready(is_silent=self.heard_at <= self._progress_at)
+        elif not self._peers():
+            self._become_ready(is_silent=True)
+        elif self._compared and not self._outstanding():
+            self._settle()
         else:
-            # No contact since the last new data or new peer.
-            is_silent = self.heard_at <= self._progress_at
-        if is_silent:
-            self._has_peers, self.is_alone = False, self._expects_peers
-        self._become_ready()
+            self._recheck_at = now + RECHECK_S
 
-    def _become_ready(self) -> None:
+    def _outstanding(self) -> list[str]:
+        """Return the alive peers that have not been compared and may have missing records.
+
+        They were asked without result, or are ready, or their own records have not arrived.
+        """
+        return [
+            peer
+            for peer in self._peers()
+            if peer not in self._compared
+            and (peer in self._asked or peer in self._sources or not self._has_records(peer))
+        ]
+
+    def _settle(self) -> None:
+        """Become ready because the alive peers, none of which is ready, have nothing more."""
+        if self._sources:
+            self._become_ready()
+        else:
+            self._complete()
+
+    def _complete(self) -> None:
+        if not self._is_shut_out:
+            self._needs_sync, self._has_synced = False, True
+            self._sources.clear()
+            self._become_ready()
+
+    def _become_ready(self, *, is_silent: bool = False) -> None:
         if self._is_shut_out:
             return
+        if is_silent:
+            self._has_peers, self.is_alone = False, self._expects_peers
         self.is_ready = self._has_served = True
-        self._awaits_former_peers &= self.is_alone
         self._silence_check_at = self.heard_at + self._config.silent_s if self._has_peers else inf
+        self._forget_comparisons()
+
+    def _forget_comparisons(self) -> None:
         self._compared.clear()
+        self._asked.clear()
+        self._buckets.clear()

@@ -268,7 +268,7 @@ class LanPool:
     def _on_event(self, members: Catalog, events: UserEvents, event: Event) -> None:
         if isinstance(event, UserPayloadReceived):
             # Checked first because nearly all events are of this type.
-            members.receive(event.payload, event.source)
+            members.receive(event.payload, event.source, event.reply)
             return
         now = asyncio.get_running_loop().time()
         self._log.note(event, self.pool, now=now)

@@ -19,6 +19,7 @@ class Pair:
 
     def __init__(self) -> None:
         self.is_lossy = True
+        self.blocks_datagrams = False
         self.is_responsive = asyncio.Event()
         self.error: RpcError | None = None
         self.writer, self.server = self._catalog("writer"), self._catalog("server")
@@ -27,8 +28,8 @@ class Pair:
         self._serving = WriteConfirmation(self.server, calls, list)
 
     def _catalog(self, name: str) -> Catalog:
-        def send(to: object, payload: bytes) -> None:
-            if to == "server" and not self.is_lossy:
+        def send(to: object, payload: bytes, by_stream: bool) -> None:
+            if to == "server" and (by_stream or not (self.is_lossy or self.blocks_datagrams)):
                 self.server.receive(payload, GossipAddress("10.0.0.1", 1))
 
         node = LocalNode(name, name, "dc1", epoch=1, index_start=1, expects_peers=False)
@@ -56,6 +57,18 @@ class Pair:
 
 async def test_write_reaches_the_server_although_the_broadcast_is_lost() -> None:
     pair = Pair()
+    pair.is_responsive.set()
+    await pair.write("db")
+    assert pair.server.view.node("db") is not None
+    await pair.close()
+
+
+async def test_write_reaches_the_server_although_datagrams_are_blocked(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr(confirmation, "CONFIRM_S", 10.0)
+    pair = Pair()
+    pair.blocks_datagrams = True
     pair.is_responsive.set()
     await pair.write("db")
     assert pair.server.view.node("db") is not None

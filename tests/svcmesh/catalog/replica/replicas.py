@@ -11,7 +11,9 @@ from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass, field
 from enum import Enum
+from functools import partial
 from random import Random
+from typing import Any
 from uuid import UUID
 
 from svcmesh.catalog.records import Body, Kind, NodeId, NodeRecord
@@ -25,6 +27,7 @@ from svcmesh.catalog.replica.changes import (
     IdentityContested,
     IdentityRestored,
     ReadinessChanged,
+    Route,
     SendCatalog,
 )
 from svcmesh.catalog.replica.codec import read_envelope_untrusted, unpack_envelope_untrusted
@@ -83,6 +86,11 @@ class Agent:
     dropped: dict[str, int] = field(default_factory=dict)
     is_ready: bool = False
     is_alone: bool = False
+    is_partial: bool = False
+    accepts_streams: bool = True
+    """False models a firewall that rejects incoming TCP connections."""
+    replies_on_streams: bool = True
+    """False models an agent of 1.0.0, which chooses the transport by size alone."""
     is_contested: bool = False
     """Whether the agent lost a name or ID conflict and hides its node from peers."""
     messages_sent: int = 0
@@ -98,6 +106,7 @@ class Agent:
         return self.phase is Phase.RUNNING
 
 
+Reply = Callable[[bytes], None]
 Watcher = Callable[[Agent, CatalogEffect], None]
 
 
@@ -120,6 +129,8 @@ class Cluster:
         self.agents: list[Agent] = []
         """Every run of every agent, in start order."""
         self.watchers: list[Watcher] = []
+        self.mtu_bytes = 65_535
+        """Datagrams with a larger payload are lost."""
         self._detection_s = detection_s
         self._partitions: list[frozenset[str]] = []
         self._serial = 0
@@ -370,28 +381,45 @@ class Cluster:
 
     # The driver of one replica
 
-    def _receive(self, agent: Agent, source: str, payload: bytes) -> None:
+    def _receive(
+        self, agent: Agent, source: str, payload: bytes, reply: Reply | None = None
+    ) -> None:
         effects = agent.replica.handle_message_untrusted(
-            payload, now=self.clock.now, wall_ms=self.wall_ms(agent)
+            payload, now=self.clock.now, wall_ms=self.wall_ms(agent), by_stream=reply is not None
         )
-        self._act(agent, effects, source=source)
+        self._act(agent, effects, source=source, reply=reply)
 
-    def _serve(self, agent: Agent, source: str, payload: bytes) -> bytes:
-        """Handle a message received over a stream. Replies are sent as separate messages."""
-        self._receive(agent, source, payload)
-        return b""
+    def _serve(self, agent: Agent, source: str, request: tuple[bytes, bool]) -> list[bytes]:
+        """Handle a message received over a stream, and return the replies for that stream."""
+        payload, wants_reply = request
+        replies: list[bytes] = []
+        if agent.accepts_streams:
+            can_reply = wants_reply and agent.replies_on_streams
+            self._receive(agent, source, payload, replies.append if can_reply else None)
+        return replies
 
-    def _act(self, agent: Agent, effects: Sequence[CatalogEffect], *, source: str = "") -> None:
+    def _act(
+        self,
+        agent: Agent,
+        effects: Sequence[CatalogEffect],
+        *,
+        source: str = "",
+        reply: Reply | None = None,
+    ) -> None:
         for effect in effects:
             agent.shown.apply(effect)
             for watcher in self.watchers:
                 watcher(agent, effect)
             match effect:
+                case SendCatalog(route=Route.REPLY) | AnswerSource() if reply is not None:
+                    self._count(agent, effect.payload)
+                    reply(effect.payload)
                 case SendCatalog(to, payload):
                     # Messages to a member that was just removed from the table are dropped.
                     if (member := agent.table.get(to)) is not None:
                         assert member is not agent, effect
-                        self._send(agent, member.address, payload)
+                        by_stream = effect.route is Route.STREAM and agent.replies_on_streams
+                        self._send(agent, member.address, payload, by_stream=by_stream)
                 case AnswerSource(payload):
                     assert source, "reply without a source address"
                     self._send(agent, source, payload)
@@ -402,8 +430,9 @@ class Cluster:
                     agent.epoch = epoch
                     agent.facts.append(effect)
                 case ReadinessChanged():
-                    assert (effect.is_ready, effect.is_alone) != (agent.is_ready, agent.is_alone)
-                    agent.is_ready, agent.is_alone = effect.is_ready, effect.is_alone
+                    status = effect.is_ready, effect.is_alone, effect.is_partial
+                    assert status != (agent.is_ready, agent.is_alone, agent.is_partial)
+                    agent.is_ready, agent.is_alone, agent.is_partial = status
                     agent.facts.append(effect)
                 case IdentityContested() | IdentityRestored():
                     agent.is_contested = isinstance(effect, IdentityContested)
@@ -414,22 +443,31 @@ class Cluster:
                     pass
         self._arm(agent)
 
-    def _send(self, agent: Agent, address: str, payload: bytes) -> None:
+    def _count(self, agent: Agent, payload: bytes) -> None:
         assert payload[0] == 0x80
         agent.messages_sent += 1
         agent.bytes_sent += len(payload) + ENVELOPE_BYTES
         agent.largest_bytes = max(agent.largest_bytes, len(payload))
-        if len(payload) <= self.config.datagram_bytes_max:
+
+    def _send(self, agent: Agent, address: str, payload: bytes, *, by_stream: bool = False) -> None:
+        self._count(agent, payload)
+        if by_stream or len(payload) > self.config.datagram_bytes_max:
+            self._dial(agent, address, payload, wants_reply=by_stream)
+        elif len(payload) <= self.mtu_bytes:
             self.network.send(agent.address, address, payload)
-        else:
-            agent.streams_sent += 1
-            self.network.exchange(
-                agent.address,
-                address,
-                payload,
-                timeout_s=STREAM_TIMEOUT_S,
-                done=lambda _reply, _why: None,
-            )
+
+    def _dial(self, agent: Agent, address: str, payload: bytes, *, wants_reply: bool) -> None:
+        def done(replies: Any, _why: str | None) -> None:
+            for reply in (replies or ()) if agent.is_running else ():
+                self._receive(
+                    agent, address, reply, partial(self._dial, agent, address, wants_reply=True)
+                )
+
+        agent.streams_sent += 1
+        request = payload, wants_reply
+        self.network.exchange(
+            agent.address, address, request, timeout_s=STREAM_TIMEOUT_S, done=done
+        )
 
     def _arm(self, agent: Agent) -> None:
         if agent.timer is not None:

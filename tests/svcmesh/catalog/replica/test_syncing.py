@@ -79,7 +79,7 @@ def test_new_agent_becomes_ready_despite_constant_changes() -> None:
 def test_agent_that_reaches_no_peer_is_alone_after_ten_seconds() -> None:
     cluster = Cluster(1)
     first, joiner = cluster.start("n0"), cluster.start("n1")
-    cluster.cut(first, joiner)
+    cluster.partition([first], [joiner])
     cluster.run(9.5)
     assert (joiner.is_ready, joiner.is_alone) == (False, False)
     cluster.run(1.0)
