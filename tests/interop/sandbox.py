@@ -1,7 +1,8 @@
 """Runs a test in its own network, process and mount namespaces.
 
 Nomad, Vault and OpenTofu would otherwise be able to reach other hosts, and Nomad would change the
-host's firewall and cgroups. Every process that a sandboxed test starts is killed when it ends.
+host's firewall and cgroups. Every process that a sandboxed test starts is killed when it ends, or
+when pytest is killed.
 """
 
 import functools
@@ -34,7 +35,11 @@ acl {{
 """
 
 _INSIDE = "INTEROP_SANDBOX"
-_UNSHARE = ("unshare", "--net", "--pid", "--mount-proc", "--fork", "--kill-child", "sh", "-ec")
+_INHERITED = ("SVCMESH_SEED", "SVCMESH_FAULTS")
+_UNSHARE = (
+    *("setpriv", "--pdeathsig=KILL"),
+    *("unshare", "--net", "--pid", "--mount-proc", "--fork", "--kill-child", "sh", "-ec"),
+)
 _SETUP = f"""
 ip link set lo up
 ip link add eth0 type bridge
@@ -48,16 +53,16 @@ mkdir {FOLDER}
 _LOG_LINES = 40
 
 
-def sandboxed(test: Callable[[], None]) -> Callable[[], None]:
+def sandboxed(test: Callable[..., None]) -> Callable[..., None]:
     """Make `test` run in a new pytest process in the sandbox, or skip if that is not permitted."""
 
     @functools.wraps(test)
-    def run() -> None:
+    def run(**fixtures: object) -> None:
         if _INSIDE not in os.environ:
             _run_in_sandbox(f"{test.__code__.co_filename}::{test.__name__}")
             return
         try:
-            test()
+            test(**fixtures)
         finally:
             for log in sorted(FOLDER.glob("*.log")):
                 lines = log.read_text(errors="replace").splitlines()
@@ -67,6 +72,7 @@ def sandboxed(test: Callable[[], None]) -> Callable[[], None]:
 
 
 def _run_in_sandbox(test_id: str) -> None:
+    require_program("setpriv")
     require_program("unshare")
     # Inherit no proxy settings, tokens or addresses.
     environment = {
@@ -75,6 +81,7 @@ def _run_in_sandbox(test_id: str) -> None:
         "HOME": str(FOLDER),
         "PATH": f"{Path(sys.executable).parent}:{os.environ['PATH']}:/usr/sbin:/sbin",
         "TMPDIR": str(FOLDER),
+        **{name: os.environ[name] for name in _INHERITED if name in os.environ},
     }
     probe = subprocess.run([*_UNSHARE, _SETUP], env=environment, capture_output=True, text=True)
     if probe.returncode:
