@@ -14,7 +14,10 @@ from svcmesh.lib.loop.timer import DeadlineTimer
 
 
 class SummaryRuntime:
-    """Runs service summary replication on a server. `send(to, payload)` reaches a WAN member."""
+    """Runs service summary replication on a server.
+
+    `send(to, payload, by_stream)` reaches a WAN member.
+    """
 
     def __init__(
         self,
@@ -22,7 +25,7 @@ class SummaryRuntime:
         view: CatalogView,
         *,
         is_ready: Callable[[], bool],
-        send: Callable[[str, bytes], None],
+        send: Callable[[str, bytes, bool], None],
     ) -> None:
         self._me, self._send = me, send
         self._loop = asyncio.get_running_loop()
@@ -50,9 +53,12 @@ class SummaryRuntime:
         self.summaries.set_peers(alive, datacenters - {""}, now=self._loop.time())
         self._arm()
 
-    def receive(self, payload: bytes) -> None:
-        """Process a summary message from another server."""
-        self._send_all(self.summaries.handle_message_untrusted(payload, now=self._loop.time()))
+    def receive(self, payload: bytes, reply: Callable[[bytes], None] | None = None) -> None:
+        """Process a summary message from another server. `reply` is set if it can reply by TCP."""
+        effects = self.summaries.handle_message_untrusted(
+            payload, now=self._loop.time(), by_stream=reply is not None
+        )
+        self._send_all(effects, reply)
 
     async def services(self, datacenters: Sequence[str]) -> list[GlobalService]:
         """Return the services of `datacenters`, sorted by name, with their instance counts.
@@ -68,9 +74,14 @@ class SummaryRuntime:
         self.summaries.note_counts(now=self._loop.time())
         self._arm()
 
-    def _send_all(self, effects: Iterable[Send]) -> None:
+    def _send_all(
+        self, effects: Iterable[Send], reply: Callable[[bytes], None] | None = None
+    ) -> None:
         for effect in effects:
-            self._send(effect.to, effect.payload)
+            if effect.is_reply and reply is not None:
+                reply(effect.payload)
+            else:
+                self._send(effect.to, effect.payload, effect.by_stream)
         self._arm()
 
     def _arm(self) -> None:

@@ -118,7 +118,9 @@ class WanPool:
             Peer(self.name, config.datacenter, lan.node_id),
             catalog.view,
             is_ready=lambda: catalog.is_ready,
-            send=lambda to, payload: pool.send_payload(MemberName(to), payload),
+            send=lambda to, payload, by_stream: pool.send_payload(
+                MemberName(to), payload, by_stream
+            ),
         )
         self._selected: defaultdict[str, SelectedCluster] = defaultdict(SelectedCluster)
         """The selected Raft cluster of each datacenter."""
@@ -293,7 +295,7 @@ class WanPool:
             self._server_cache = (-inf, [])
             self._summaries.set_members(self.members())
         elif isinstance(event, UserPayloadReceived):
-            self._summaries.receive(event.payload)
+            self._summaries.receive(event.payload, event.reply)
         # svcmesh sends no user events or queries in this pool.
 
 

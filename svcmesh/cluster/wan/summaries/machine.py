@@ -15,6 +15,9 @@ to a random server, which replies with its own positions if its hash differs.
 | `Want` | `Changes`, one page per position |
 | `Changes` | applies them and requests any next page; if there is a gap, sends `Want` |
 
+Datagrams may be blocked although the servers are alive. If no matching `Hello` arrives from a
+datacenter by UDP for `unconfirmed_rounds_max` rounds, anti-entropy with it uses TCP until one does.
+
 Nothing is sent while there is only one datacenter.
 """
 
@@ -53,6 +56,8 @@ class SummariesConfig(Struct, frozen=True, kw_only=True):
     """The interval between anti-entropy rounds."""
     compare_again_s: float = 0.25
     """The shorter interval after a round that found a difference."""
+    unconfirmed_rounds_max: int = 12
+    """The number of rounds with a datacenter after which anti-entropy falls back to TCP."""
     batch_s: float = 0.05
     """How long the first change waits to be batched with others."""
     pause_s: float = 0.5
@@ -85,6 +90,10 @@ class Send(Struct, frozen=True):
 
     to: str
     payload: bytes
+    by_stream: bool = False
+    """Whether to use TCP, so that replies return on the same connection."""
+    is_reply: bool = False
+    """Whether it answers the message being handled."""
 
 
 class Counts(Protocol):
@@ -146,6 +155,9 @@ class Summaries:
         self._relays: dict[str, Peer] = {}
         """The publisher of each remote datacenter, which relays changes to its other servers."""
         self._local_peers: list[Peer] = []
+        self._datacenter_of: dict[str, str] = {}
+        self._unconfirmed: Counter[str] = Counter()
+        """For each datacenter, the rounds started since a matching `Hello` arrived by UDP."""
         self._known: dict[str, _Replica] = {}
         self._is_elected = False
         self._publishes = False
@@ -172,12 +184,14 @@ class Summaries:
         """
         others = [peer for peer in alive if peer.name != self._me.name]
         self._others = sorted(others)
+        self._datacenter_of = {one.name: one.datacenter for one in others}
         self._local_peers = [one for one in self._others if one.datacenter == self._me.datacenter]
         self._relays = {}
         for peer in sorted(self._others, key=lambda one: one.node_id):
             if peer.datacenter != self._me.datacenter:
                 self._relays.setdefault(peer.datacenter, peer)
         wanted = {self._me.datacenter, *datacenters}
+        self._unconfirmed = Counter({name: self._unconfirmed[name] for name in wanted})
         self._known = {name: one for name, one in self._known.items() if name in wanted}
         for name in sorted(wanted - self._known.keys())[: self._room()]:
             self._known[name] = _Replica(Table())
@@ -203,13 +217,21 @@ class Summaries:
             self._compare_at = now + self._config.compare_s
             if self._relays:
                 peer = self._rng.choice(self._others)
-                effects.append(self._send(peer.name, Hello(self._position_hash())))
+                self._unconfirmed[peer.datacenter] += 1
+                hello = encode(Hello(self._position_hash()), self._me.name)
+                # The datagram is sent in any case, so that the peer notices when UDP works again.
+                effects.append(Send(peer.name, hello))
+                if self._needs_stream(peer.name):
+                    effects.append(Send(peer.name, hello, by_stream=True))
         return effects
 
-    def handle_message_untrusted(self, payload: bytes, *, now: float) -> list[Send]:
+    def handle_message_untrusted(
+        self, payload: bytes, *, now: float, by_stream: bool = False
+    ) -> list[Send]:
         """Process a service summary message, and return the messages to send.
 
-        A malformed message is counted and dropped.
+        A malformed message is counted and dropped. `by_stream` means that the message arrived on a
+        connection that can carry replies.
         """
         try:
             sender, message = decode_untrusted(payload)
@@ -219,7 +241,9 @@ class Summaries:
         match message:
             case Hello(digest):
                 is_same = digest == self._position_hash()
-                return [] if is_same else [self._send(sender, Positions(self._positions()))]
+                if is_same and not by_stream:
+                    del self._unconfirmed[self._datacenter_of.get(sender, "")]
+                return [] if is_same else [self._reply(sender, Positions(self._positions()))]
             case Positions(peer_positions):
                 return self._answer_positions(sender, peer_positions, now=now)
             case Want(positions):
@@ -227,8 +251,12 @@ class Summaries:
             case Changes():
                 return self._apply_changes(sender, message, now=now)
 
-    def _send(self, to: str, message: SummaryMessage) -> Send:
-        return Send(to, encode(message, self._me.name))
+    def _reply(self, to: str, message: SummaryMessage) -> Send:
+        return Send(to, encode(message, self._me.name), self._needs_stream(to), is_reply=True)
+
+    def _needs_stream(self, peer: str) -> bool:
+        rounds = self._unconfirmed[self._datacenter_of.get(peer, "")]
+        return rounds > self._config.unconfirmed_rounds_max
 
     # -- local datacenter ---------------------------------------------------------------------
 
@@ -406,7 +434,7 @@ class Summaries:
                     wanted.append(Position(name, *where))
         effects = self._pages(sender, lacking)
         if wanted:
-            effects.append(self._send(sender, Want(tuple(wanted))))
+            effects.append(self._reply(sender, Want(tuple(wanted))))
         return effects
 
     def _want(self, sender: str, datacenter: str, table: Table, *, now: float) -> list[Send]:
@@ -415,7 +443,7 @@ class Summaries:
             return []
         known.asked_at = now
         position = Position(datacenter, table.generation, table.through)
-        return [self._send(sender, Want((position,)))]
+        return [self._reply(sender, Want((position,)))]
 
     def _pages(self, to: str, wanted: Iterable[Position]) -> list[Send]:
         """Return messages with the summary changes that server `to` lacks, given its positions.
@@ -438,7 +466,7 @@ class Summaries:
                 position.datacenter, table.generation, after, through, max(through, latest), False,
                 tuple(changes),
             )  # fmt: skip
-            effects.append(self._send(to, message))
+            effects.append(self._reply(to, message))
             left_bytes -= len(effects[-1].payload)
         return effects
 
