@@ -15,6 +15,10 @@ An agent may crash after acknowledging a change that it has only queued. An orig
 its change up a second time if the change has not come back down (its echo) within `ECHO_TIMEOUT_S`
 plus `ECHO_ROUND_TRIPS` round-trip times.
 
+An agent that sends datagrams but receives none would bypass every member, and so multiply each of
+its changes. After `SILENT_PEERS_MAX` different peers in a row have not acknowledged, it sends each
+packet only once, until it receives something.
+
 All of this is best effort, with bounded queues. Anti-entropy repairs whatever is still missing.
 """
 
@@ -42,6 +46,8 @@ DIRECT_ATTEMPTS: Final = 2
 """Later transmissions are also sent through a random peer."""
 BYPASSES_MAX: Final = 3
 """The most levels of descendants that one agent bypasses. Limits an isolated agent's work."""
+SILENT_PEERS_MAX: Final = 8
+"""If this many peers are silent and no other is heard, the fault is assumed to be local."""
 
 ACK_TIMEOUT_MAX_S: Final = 1.0
 ECHO_TIMEOUT_S: Final = 1.0
@@ -112,6 +118,8 @@ class TreeRelay:
         self._deadlines: list[tuple[float, int]] = []
         """A heap of (deadline, transfer number). The first is never that of a finished transfer."""
         self._round_trip_s = 0.0
+        self._silent_peers: set[str] = set()
+        """The peers that have timed out since the last packet or acknowledgment arrived."""
         self._forwarded: BoundedDict[int, None] = BoundedDict(FORWARDED_MAX)
 
     @property
@@ -138,7 +146,8 @@ class TreeRelay:
         """
         while self._echo_deadline_at <= now:
             _, (_, page) = self._awaiting_echo.popitem(last=False)
-            self._enqueue([page], now)
+            if not self._hears_no_peer:
+                self._enqueue([page], now)
         if now >= self._flush_at:
             self._flush(now)
         while self._deadlines and self._deadlines[0][0] <= now:
@@ -147,6 +156,7 @@ class TreeRelay:
 
     def handle_relay(self, peer: str, message: Relay, *, now: float) -> None:
         """Acknowledge a packet and pass it on, up or down the tree."""
+        self._silent_peers.clear()
         depth = message.depth
         checksum = 0 if depth is None else self.tree.subtree(self._name, depth).checksum
         self._send((peer,), Ack(message.number, message.attempt, checksum))
@@ -164,6 +174,7 @@ class TreeRelay:
         If the checksum shows that `peer` and this agent disagree about `peer`'s descendants, also
         send the packet directly to the children that this agent expects `peer` to have.
         """
+        self._silent_peers.clear()
         transfer = self._transfers.get(ack.number)
         if transfer is None or peer not in transfer.waiting or ack.attempt >= len(transfer.sent_at):
             return
@@ -274,6 +285,10 @@ class TreeRelay:
 
     # -- transmission -----------------------------------------------------------------------
 
+    @property
+    def _hears_no_peer(self) -> bool:
+        return len(self._silent_peers) >= SILENT_PEERS_MAX
+
     def _start_transfer(
         self,
         peers: list[str],
@@ -300,6 +315,10 @@ class TreeRelay:
     def _handle_timeout(self, transfer: _Transfer, now: float) -> None:
         message, attempts = transfer.message, len(transfer.sent_at)
         self.timeouts += len(transfer.waiting)
+        self._silent_peers.update(transfer.waiting)
+        if self._hears_no_peer:
+            del self._transfers[message.number]
+            return
         if message.depth is None:
             del self._transfers[message.number]
             self._bypass_parent(transfer.waiting[0], message.pages, now)

@@ -230,6 +230,30 @@ def test_isolated_agent_gives_up():
     assert pool.sent[LEAF] < 20 * len(NAMES)
 
 
+def test_agent_that_receives_nothing_does_not_multiply_its_changes():
+    pool = Pool(lambda _, receiver: receiver == LEAF)
+    pool.publish(LEAF)
+    pool.clock.run_for(10)
+    assert pool.sent[LEAF] < 20
+    pool.copies.clear()
+    number = pool.publish(LEAF)
+    pool.clock.run_for(10)
+    assert pool.missing(number) == {LEAF}
+    assert set(pool.copies.values()) == {1}
+
+
+def test_agent_that_receives_again_resumes_bypassing():
+    pool = Pool(lambda _, receiver: receiver == LEAF)
+    pool.publish(LEAF)
+    pool.clock.run_for(10)
+    pool.drops = lambda _, receiver: receiver == ancestors(LEAF)[0]
+    pool.publish(OUTSIDER)
+    pool.clock.run_for(10)
+    number = pool.publish(LEAF)
+    pool.clock.run_for(1)
+    assert pool.missing(number) == {ancestors(LEAF)[0]}
+
+
 def test_silent_child_is_bypassed_once_however_few_packets_are_remembered(monkeypatch):
     def packets_of_isolated_root():
         pool = Pool(lambda sender, _: sender == ROOT)
@@ -237,6 +261,7 @@ def test_silent_child_is_bypassed_once_however_few_packets_are_remembered(monkey
         pool.clock.run_for(10)
         return pool.sent[ROOT]
 
+    monkeypatch.setattr(relay, "SILENT_PEERS_MAX", len(NAMES))
     expected = packets_of_isolated_root()
     monkeypatch.setattr(relay, "FORWARDED_MAX", 2)
     assert packets_of_isolated_root() == expected
