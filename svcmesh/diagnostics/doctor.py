@@ -31,6 +31,9 @@ TESTED_STATUSES: Final = (MemberStatus.ALIVE, MemberStatus.LEAVING, MemberStatus
 SLOW_RTT_S: Final = 0.25
 """Half the LAN probe timeout. Above this, any small delay causes a missed probe."""
 
+HEADER_BYTES: Final = 48
+"""The IPv6 and UDP headers of a datagram. Those of IPv4 are smaller."""
+
 PLAIN: Final = "plain text"
 UNKNOWN: Final = "unknown"
 
@@ -83,11 +86,16 @@ def network_problems(diagnosis: Diagnosis, *, datagram_bytes: int) -> list[str]:
     if diagnosis.udp_rtt_s is None and diagnosis.tcp_rtt_s is None:
         return [f"does not answer at all ({diagnosis.tcp_error})"]
     if diagnosis.udp_rtt_s is None:
-        problems.append(f"answers over TCP but not UDP: check whether UDP port {port} is blocked")
+        problems.append(
+            f"answers over TCP but not UDP: check whether UDP port {port} is blocked, "
+            "and allow it in both directions"
+        )
     elif diagnosis.udp_lost:
         problems.append(f"{diagnosis.udp_lost} of {PINGS} UDP pings were lost")
     if diagnosis.tcp_rtt_s is None:
-        problems.append(f"no answer over TCP: {diagnosis.tcp_error}")
+        problems.append(
+            f"no answer over TCP: {diagnosis.tcp_error}; allow incoming TCP on its port {port}"
+        )
     # If small datagrams are lost too, losing all large ones does not indicate a size limit.
     is_measured = diagnosis.udp_rtt_s is not None and not (
         diagnosis.udp_lost and not diagnosis.datagram_bytes
@@ -95,7 +103,7 @@ def network_problems(diagnosis: Diagnosis, *, datagram_bytes: int) -> list[str]:
     if is_measured and diagnosis.datagram_bytes < datagram_bytes:
         problems.append(
             f"datagrams above {diagnosis.datagram_bytes} bytes do not arrive: "
-            f"this agent sends up to {datagram_bytes} (udp_buffer_bytes)"
+            f"raise the path's MTU to {datagram_bytes + HEADER_BYTES} or allow IP fragments"
         )
     if diagnosis.udp_rtt_s is not None and diagnosis.udp_rtt_s > SLOW_RTT_S:
         problems.append(f"slow: {diagnosis.udp_rtt_s * 1000:.0f} ms for a round trip")

@@ -2,8 +2,8 @@
 
 Until this agent has synced with its peers, catalog reads wait and then fail, because tools that
 generate configuration would drop the missing entries. An agent that cannot reach any peer responds
-with the data it has, and reports this in response headers. If it has reached none since it
-restarted, it returns an error instead of an empty result.
+with the data it has, and reports this in response headers. If it could not finish its first
+sync, it returns an error instead of an empty result.
 """
 
 import asyncio
@@ -30,7 +30,7 @@ class PartialCatalogError(NotReadyError):
 
     def __init__(self) -> None:
         super().__init__(
-            ": this agent has reached none of its former peers since it restarted, so the result "
+            ": this agent has not synced with its former peers since it started, so the result "
             "is unknown. Run 'svcmesh doctor'"
         )
 

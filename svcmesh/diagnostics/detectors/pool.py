@@ -62,9 +62,13 @@ def pool_problems(facts: PoolFacts, name: str, result_filter: ResultFilter) -> I
     if facts.awaited_peers:
         names = [redact_node(peer, result_filter) for peer in facts.awaited_peers[:PEERS_SHOWN_MAX]]
         more = ", ..." if len(facts.awaited_peers) > PEERS_SHOWN_MAX else ""
+        state = (
+            "cannot reach any other agent since it restarted: it serves its own instances"
+            if facts.is_alone
+            else "lost its peers during the catalog sync: it serves the records that it received"
+        )
         yield agent.degraded(
-            "cannot reach any other agent since it restarted: it serves its own instances, and "
-            "returns an error (500, SERVFAIL) where the result would be empty",
+            f"{state}, and returns an error (500, SERVFAIL) where the result would be empty",
             f"{_join_advice(facts.joins) or 'Check the network.'} If its former peers "
             f"({', '.join(names)}{more}) are gone for good, run `svcmesh force-leave NAME` on this "
             "host for each, or stop the agent and delete serf/peers.json and serf/fallen.json in "
@@ -83,7 +87,9 @@ def pool_problems(facts: PoolFacts, name: str, result_filter: ResultFilter) -> I
     elif not (facts.is_ready or facts.name_holder_address or facts.id_holder_name):
         yield agent.degraded(
             "has not synchronized its catalog yet: requests to it wait",
-            _join_advice(facts.joins),
+            _join_advice(facts.joins)
+            or "Check that its gossip port is open for TCP and UDP in both directions, "
+            "and that the other agents are not overloaded.",
             since_utc=facts.since_utc,
             causes=failures,
         )

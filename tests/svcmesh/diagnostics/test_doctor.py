@@ -56,6 +56,7 @@ def make_diagnosis(
             ["does not answer at all (i/o timeout)"],
         ),
         (make_diagnosis(datagram_bytes=1200), ["datagrams above 1200 bytes do not arrive"]),
+        (make_diagnosis(datagram_bytes=1200), ["MTU to 1448 or allow IP fragments"]),
         (make_diagnosis(udp_rtt_s=0.4), ["slow: 400 ms"]),
         (make_diagnosis(udp_rtt_s=0.4, datagram_bytes=576), ["above 576", "slow"]),
     ],
