@@ -12,7 +12,7 @@ from cli.output import echo
 from svcmesh.catalog.records import PROXY_KIND, HealthStatus
 from svcmesh.config.net_settings import tls_settings
 from svcmesh.errors import ConfigError, StorageError
-from svcmesh.migration.host.compatibility import RunningConsul, losses
+from svcmesh.migration.host.compatibility import RunningConsul, losses, unverified_protections
 from svcmesh.migration.host.consul_dir import copied_files
 from svcmesh.migration.host.handover import Go, LastCheckResult
 from svcmesh.migration.host.preflight import expired_certificates
@@ -80,7 +80,8 @@ def check_preconditions(context: HostContext) -> RunningConsul:
         raise CommandError(f"This host was not migrated, because something would be lost:{lines}")
     _check_certificates(context)
     context.check_servers()
-    for warning in RaftDir(context.consul_dir).rollback_warnings():
+    unverified = unverified_protections(context.config, running)
+    for warning in (*unverified, *RaftDir(context.consul_dir).rollback_warnings()):
         echo(f"Warning: {warning}", err=True)
     return running
 

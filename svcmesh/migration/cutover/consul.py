@@ -9,7 +9,7 @@ import msgspec
 from msgspec import Struct
 
 from svcmesh.acl.authorizer import EVERYTHING, AccessLevel, Authorizer, Resource, Rule
-from svcmesh.acl.rules import parse_policy
+from svcmesh.acl.rules import parse_policy, translate_rules
 from svcmesh.acl.templates import NODE_TEMPLATE, SERVICE_TEMPLATE, TEMPLATES
 from svcmesh.config.settings.consul import ConsulAddress
 from svcmesh.errors import SvcmeshError
@@ -17,7 +17,7 @@ from svcmesh.migration.coexistence.blocking import index_of
 from svcmesh.migration.coexistence.request import ConsulRequest
 from svcmesh.migration.coexistence.server import CONNECT_S
 from svcmesh.migration.coexistence.servers import ConsulReplacedError, ConsulServers
-from svcmesh.migration.host.protections import Protection, consul_protections
+from svcmesh.migration.host.protections import allows_by_default
 from svcmesh.migration.snapshot.templates import policy_of, variable_of
 from svcmesh.net.http.messages import Response
 from svcmesh.net.rpc import OutgoingTlsPolicy
@@ -82,6 +82,7 @@ class ConsulCluster:
             for address in addresses
         }
         self._by_node: Mapping[str, ConsulServers] = {}
+        self._debug_configs: dict[str, Mapping[str, Any]] = {}
         self.peers: list[Peer] = []
 
     def close(self) -> None:
@@ -110,6 +111,11 @@ class ConsulCluster:
                 "respond at the listed address"
             )
         return leader.node
+
+    @property
+    def leader_settings(self) -> Mapping[str, Any]:
+        """The `DebugConfig` of the Consul leader. Raises `ConsulError` as `leader` does."""
+        return self._debug_configs[self.leader]
 
     async def leaders(self) -> list[bool | BaseException]:
         """Return for each server whether it reports a leader, or the error. Needs no ACL token."""
@@ -154,7 +160,7 @@ class ConsulCluster:
         check_reads_all(await self._token_authorizer())
 
     async def _token_authorizer(self) -> Authorizer:
-        """Build an authorizer from the policies and identities of the token and of its roles."""
+        """Build an authorizer from the rules of the token and its roles, and the default policy."""
         try:
             holders = [(await self.get("/v1/acl/token/self")).value]
         except AclsDisabledError:
@@ -167,7 +173,11 @@ class ConsulCluster:
             policy = (await self.get(f"/v1/acl/policy/{id_}")).value
             if _applies_in(self._datacenter, policy):
                 rules += parse_policy(policy["Rules"]).rules
-        return Authorizer(rules)
+        if legacy_rules := holders[0].get("Rules"):
+            rules += parse_policy(translate_rules(legacy_rules)).rules
+        # Each server applies its own default policy, and any of them may become the leader.
+        allows = all(map(allows_by_default, self._debug_configs.values()))
+        return Authorizer(rules, default=AccessLevel.WRITE if allows else AccessLevel.DENY)
 
     async def refresh_peers(self) -> None:
         """Reload `peers` from Consul's Raft configuration.
@@ -187,7 +197,10 @@ class ConsulCluster:
             response = await self._request(server, "/v1/agent/self")
         except ConsulReplacedError:
             return ""
-        return str(self._read(response).value["Config"]["NodeName"])
+        agent_self = self._read(response).value
+        name = str(agent_self["Config"]["NodeName"])
+        self._debug_configs[name] = agent_self.get("DebugConfig") or {}
+        return name
 
     async def has_stopped(self, node: str) -> bool:
         """Return True only if the Consul server on `node` has definitely stopped.
@@ -211,15 +224,6 @@ class ConsulCluster:
             return int(agent_self["Stats"]["raft"]["last_log_term"])
         except (KeyError, TypeError, ValueError):
             raise ConsulError(f"Consul server {node} did not report its last Raft term") from None
-
-    async def protections(self) -> frozenset[Protection]:
-        """Return the security settings of the Consul leader.
-
-        Raises:
-            ConsulError: The leader is unknown or does not respond.
-        """
-        agent_self = (await self.get("/v1/agent/self", at=self.leader)).value
-        return consul_protections(agent_self.get("DebugConfig") or {})
 
     async def get(self, path: str, *flags: str, at: str = "") -> ReadResult:
         """Read `path` from the Consul server on node `at`, or from any server if `at` is empty.

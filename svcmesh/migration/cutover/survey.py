@@ -15,7 +15,12 @@ from gossip import Gossip, GossipError, IncomingQuery, QueryOptions
 from svcmesh.errors import DecodeError, SvcmeshError
 from svcmesh.lib.loop.tasks import BackgroundTasks
 from svcmesh.lib.phrases import join_truncated
-from svcmesh.migration.host.protections import ON_ALL_AGENTS, ON_SERVERS, Protection
+from svcmesh.migration.host.protections import (
+    ON_ALL_AGENTS,
+    ON_SERVERS,
+    ConsulProtections,
+    Protection,
+)
 from svcmesh.net.rpc.bodies import decode_untrusted
 
 logger = logging.getLogger("guest")
@@ -35,6 +40,8 @@ class AgentReport(Struct, frozen=True):
     """Values of `Protection`. They are plain strings so that later releases can add more."""
     faults: tuple[str, ...] = ()
     """Conditions that would make the cutover fail, such as a full disk."""
+    primary_datacenter: str | None = None
+    """None from agents of 1.0.0, which do not report `default_intention_policy` either."""
 
 
 _DECODER: Final = msgspec.json.Decoder(AgentReport)
@@ -104,26 +111,36 @@ def _decode_untrusted(payload: bytes) -> AgentReport | None:
         return None
 
 
-def cutover_risks(
-    reports: Mapping[str, AgentReport], consul: frozenset[Protection]
-) -> Iterator[str]:
+def cutover_risks(reports: Mapping[str, AgentReport], consul: ConsulProtections) -> Iterator[str]:
     """Yield a message for each risk that the agents' survey reports reveal.
 
-    A risk is a fault that an agent reported, or a security setting in `consul`, the settings of the
-    Consul servers, that some svcmesh agents lack.
+    A risk is a fault that an agent reported, or a security setting that some svcmesh agents lack
+    and that the Consul servers have, or do not report.
     """
     for node, report in sorted(reports.items()):
         for fault in report.faults:
             yield f"{node}: {fault}"
-    for protection in sorted(consul):
-        lacking = sorted(
-            node
-            for node, report in reports.items()
-            if protection in (ON_SERVERS if report.is_server else ON_ALL_AGENTS)
-            and protection not in report.protections
+    for protection in sorted(consul.enabled | consul.unknown):
+        lacking = sorted(node for node, report in reports.items() if _lacks(report, protection))
+        if not lacking:
+            continue
+        remedy = f"set {protection} on {join_truncated(lacking, NAMED_MAX)}"
+        if protection in consul.enabled:
+            yield f"Less secure than the Consul servers: {remedy}"
+        else:
+            yield f"The Consul servers do not report a security setting. If they have it, {remedy}"
+    older = sorted(node for node, report in reports.items() if report.primary_datacenter is None)
+    if older and Protection.INTENTIONS_DENY in consul.enabled:
+        yield (
+            f"Cannot check {Protection.INTENTIONS_DENY} on {join_truncated(older, NAMED_MAX)}: "
+            "upgrade svcmesh there, or confirm that it is set"
         )
-        if lacking:
-            yield (
-                f"Less secure than the Consul servers: set {protection} on "
-                f"{join_truncated(lacking, NAMED_MAX)}"
-            )
+
+
+def _lacks(report: AgentReport, protection: Protection) -> bool:
+    is_reported = report.primary_datacenter is not None or protection not in (
+        Protection.INTENTIONS_DENY,
+        Protection.INTENTIONS_FOLLOW_ACL,
+    )
+    is_needed = protection in (ON_SERVERS if report.is_server else ON_ALL_AGENTS)
+    return is_reported and is_needed and protection not in report.protections

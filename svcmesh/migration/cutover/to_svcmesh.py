@@ -1,6 +1,7 @@
 """The store cutover to svcmesh, from the preflight checks to stopping the Consul servers."""
 
 import asyncio
+import json
 from collections.abc import Sequence
 from contextlib import suppress
 from typing import Final
@@ -10,6 +11,7 @@ from svcmesh.errors import SvcmeshError
 from svcmesh.lib.phrases import join_truncated
 from svcmesh.migration.cutover.consul import ConsulCluster
 from svcmesh.migration.cutover.copying import StoreCopy
+from svcmesh.migration.cutover.datacenters import primary_warning, secondary_warning, wrong_primary
 from svcmesh.migration.cutover.hosts import ConsulHosts
 from svcmesh.migration.cutover.preflight import (
     NAMED_MAX,
@@ -27,6 +29,8 @@ from svcmesh.migration.cutover.request import (
 )
 from svcmesh.migration.cutover.rollback_records import Voter
 from svcmesh.migration.cutover.survey import cutover_risks
+from svcmesh.migration.host.compatibility import consul_primary
+from svcmesh.migration.host.protections import consul_protections
 from svcmesh.store.cutover.attempt import Attempt
 from svcmesh.store.cutover.cutover_state import CutoverState
 from svcmesh.store.cutover.pause_tracker import record_forced_rollback
@@ -86,6 +90,8 @@ class StoreCutover:
             return
         await self._consul.discover()
         self._leader = self._consul.leader
+        if warning := await self._replication_warning():
+            self._report.add_line(f"Warning: {warning}")
         if missing := [*await self._missing(), *await self._risks()]:
             raise SvcmeshError("the store cannot move yet\n" + "\n".join(missing))
         try:
@@ -105,6 +111,14 @@ class StoreCutover:
         """Discard the staged copy, so that it does not stay in the servers' memory."""
         with suppress(SvcmeshError):
             await SnapshotRestore(self._log.propose).begin()
+
+    async def _replication_warning(self) -> str | None:
+        config = self._agent.config()
+        if not (primary := consul_primary(self._consul.leader_settings)):
+            return await primary_warning(self._consul, config.datacenter)
+        listed = await self._agent.read("/v1/catalog/datacenters", "")
+        joined = {*json.loads(listed.body)} - config.consul.datacenters.keys()
+        return await secondary_warning(self._consul, primary, joined=joined)
 
     async def _missing(self) -> list[str]:
         members, request = self._agent.members(), self._request
@@ -128,8 +142,8 @@ class StoreCutover:
     async def _risks(self) -> list[str]:
         """Survey the agents, and return messages about the risks that block the cutover.
 
-        Risks are faults, and security settings that are weaker than Consul's. With `-yes`, they are
-        reported as warnings and the result is empty.
+        Risks are faults, security settings that are weaker than Consul's, and a different primary
+        datacenter. With `-yes`, they are reported as warnings and the result is empty.
         """
         alive = [member for member in self._agent.members() if member.status is MemberStatus.ALIVE]
         nodes = agents_to_pause(alive, self._request.without)
@@ -139,7 +153,12 @@ class StoreCutover:
                 f"Warning: no report from {join_truncated(silent, NAMED_MAX)} (older release, or "
                 "unreachable). Disks, certificates and security settings were not checked there"
             )
-        risks = [*cutover_risks(reports, await self._consul.protections())]
+        settings = self._consul.leader_settings
+        primary = consul_primary(settings) or self._agent.config().datacenter
+        risks = [
+            *cutover_risks(reports, consul_protections(settings)),
+            *wrong_primary(reports, primary),
+        ]
         if risks and not self._request.is_sure:
             return [*risks, "To accept these risks, pass -yes"]
         for risk in risks:

@@ -78,8 +78,9 @@ def losses(config: AgentConfig, running: RunningConsul, on_disk: ConsulState) ->
             after = definition_to_json(ServiceDefinition(record))
             yield from placement_changes(own.id, before, after)
     debug = running.agent_self.get("DebugConfig") or {}
-    for protection in sorted(consul_protections(debug) - protections(config)):
+    for protection in sorted(consul_protections(debug).enabled - protections(config)):
         yield f"less secure than the Consul agent: set {protection}"
+    yield from _http_restrictions(config, debug)
     yield from sidecar_losses(config, running.services, debug, running.chains)
     of_services = (check for service in configured for check in service.checks)
     checks = {check.id for check in (*on_disk.checks, *config.checks, *of_services)}
@@ -90,6 +91,23 @@ def losses(config: AgentConfig, running: RunningConsul, on_disk: ConsulState) ->
     for definition in on_disk.checks:
         if definition.runs_commands and not config.enable_script_checks:
             yield f'check "{definition.id}": runs a command: set enable_script_checks'
+
+
+def unverified_protections(config: AgentConfig, running: RunningConsul) -> Iterator[str]:
+    """Yield a warning for each setting that is off in `config` and that Consul does not report."""
+    unknown = consul_protections(running.agent_self.get("DebugConfig") or {}).unknown
+    for protection in sorted(unknown - protections(config)):
+        yield f"the Consul agent does not report whether it has {protection}: set it if it does"
+
+
+def _http_restrictions(config: AgentConfig, debug: JsonObject) -> Iterator[str]:
+    """Yield a message for each restriction of the Consul agent's HTTP API that would be lost."""
+    http = config.http_config
+    for prefix in debug.get("HTTPBlockEndpoints") or ():
+        if not prefix.startswith(http.block_endpoints):
+            yield f"less secure than the Consul agent: add {prefix} to http_config.block_endpoints"
+    if debug.get("AllowWriteHTTPFrom") and not http.allow_write_http_from:
+        yield "less secure than the Consul agent: set http_config.allow_write_http_from"
 
 
 def placement_changes(service_id: str, before: JsonObject, after: JsonObject) -> Iterator[str]:
@@ -127,6 +145,12 @@ def _with_sidecars(services: Iterable[ServiceDefinition]) -> Iterator[ServiceDef
             yield sidecar
 
 
+def consul_primary(debug: Mapping[str, object]) -> str:
+    """Return a Consul agent's primary datacenter, or "" unless the agent is in a secondary."""
+    primary = str(debug.get("PrimaryDatacenter") or debug.get("ACLDatacenter") or "").lower()
+    return "" if primary == str(debug.get("Datacenter")).lower() else primary
+
+
 def _settings(config: AgentConfig, agent_self: JsonObject) -> Iterator[str]:
     """Yield a message for each setting that would change this node's identity or addresses."""
     consul_config, debug = agent_self["Config"], agent_self.get("DebugConfig") or {}
@@ -136,6 +160,8 @@ def _settings(config: AgentConfig, agent_self: JsonObject) -> Iterator[str]:
         ("node_id", config.node_id or consul_config.get("NodeID"), consul_config.get("NodeID")),
         ("advertise_addr", config.advertise_addr, debug.get("AdvertiseAddrLAN")),
     ]
+    if primary := consul_primary(debug):
+        pairs.append(("primary_datacenter", config.followed_datacenter or None, primary))
     for name, key in _PORTS.items():
         # A port that is disabled in Consul cannot be lost.
         if isinstance(port := debug.get(key), int) and port > 0:

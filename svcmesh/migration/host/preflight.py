@@ -107,9 +107,17 @@ def security_advice(config: AgentConfig) -> Iterator[str]:
     has = protections(config)
     if config.server and config.tls.issues_certificates:
         yield "auto_encrypt.allow_tls: this Consul server has it, so set it on svcmesh's servers"
+    if config.server and (primary := config.followed_datacenter):
+        yield (
+            f'primary_datacenter = "{primary}": this Consul server has it, so set it on every '
+            f"svcmesh agent, and migrate {primary} first"
+        )
     if config.server:
         # These are on by default.
         has -= {Protection.GOSSIP_INCOMING, Protection.GOSSIP_OUTGOING, Protection.ACL_ENFORCED}
+        has -= {Protection.INTENTIONS_FOLLOW_ACL}
+        if not config.connect.default_policy:
+            has -= {Protection.INTENTIONS_DENY}  # implied by the ACL settings
         for protection in sorted(has & ON_SERVERS):
             where = "every svcmesh agent" if protection in ON_ALL_AGENTS else "svcmesh's servers"
             yield f"{protection}: this Consul server has it, so set it on {where}"

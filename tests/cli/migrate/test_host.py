@@ -20,6 +20,7 @@ from svcmesh.services.definitions.services import parse_service_definition
 from svcmesh.services.persistence import REGISTRATIONS, service_plan
 from tests.cli.conftest import Result, Run, StubApi
 from tests.svcmesh.migration.host.recorded import write_consul_dir
+from tests.svcmesh.migration.host.test_protections import CONSUL_1_8
 
 SERVICES = {"worker-7": {"ID": "worker-7"}}
 COMMANDS = ("-stop=touch {}/ended", "-start=touch {}/started")
@@ -63,7 +64,8 @@ def flags(tmp_path: Path, config: Path) -> list[str]:
 
 def answer(api: StubApi, **itself: object) -> None:
     about = {"NodeName": "web-1", "Datacenter": "dc1", "Server": False, **itself}
-    api.answer("/v1/agent/self", {"Config": about, "Member": {"Tags": {}}})
+    agent_self = {"Config": about, "DebugConfig": CONSUL_1_8, "Member": {"Tags": {}}}
+    api.answer("/v1/agent/self", agent_self)
     api.answer("/v1/agent/services", {"of-a-file": {"ID": "of-a-file", "Service": "x"}, **SERVICES})
     api.answer("/v1/agent/checks", {})
 

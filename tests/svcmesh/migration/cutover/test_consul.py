@@ -114,19 +114,36 @@ async def test_single_rule_template_counts_toward_the_tokens_permissions() -> No
     await check_token(read_key_prefix, reads_all("node", "service", "session"), hidden="")
 
 
+@pytest.mark.parametrize(("rules", "hidden"), [("", ""), ('key "k" { policy = "deny" }', "key")])
+async def test_default_policy_allow_covers_what_no_rule_denies(rules: str, hidden: str) -> None:
+    await check_token({}, {"Rules": f'acl = "write" {rules}'}, hidden=hidden, default="allow")
+
+
+async def test_legacy_rules_count_toward_the_tokens_permissions() -> None:
+    legacy = {"Rules": 'key "vault/" { policy = "deny" }'}
+    await check_token(legacy, {"Rules": 'acl = "write"'}, hidden="key", default="allow")
+
+
 def reads_all(*resources: str) -> dict[str, object]:
     return {"Rules": " ".join(f'{one}_prefix "" {{ policy = "read" }}' for one in resources)}
 
 
 async def check_token(
-    grants: Mapping[str, object], policy: Mapping[str, object], *, hidden: str
+    grants: Mapping[str, object],
+    policy: Mapping[str, object],
+    *,
+    hidden: str,
+    default: str = "deny",
 ) -> None:
     """Assert that a token is rejected because of the resource `hidden`, or accepted if it is empty.
 
     The token has `grants`, and a role with `policy`.
     """
     answers: dict[str, object] = {
-        "/v1/agent/self": {"Config": {"NodeName": "s1"}},
+        "/v1/agent/self": {
+            "Config": {"NodeName": "s1"},
+            "DebugConfig": {"ACLResolverSettings": {"ACLDefaultPolicy": default}},
+        },
         "/v1/operator/raft/configuration": {"Servers": []},
         "/v1/acl/token/self": {"Roles": [{"ID": "r"}], **grants},
         "/v1/acl/role/r": {"Policies": [{"ID": "p"}]},

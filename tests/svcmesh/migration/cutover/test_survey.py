@@ -1,16 +1,18 @@
 from svcmesh.migration.cutover.survey import AgentReport, cutover_risks
 from svcmesh.migration.host.protections import consul_protections
+from tests.svcmesh.migration.host.test_protections import CONSUL_1_8, GOSSIP, without
 
 CONSUL = consul_protections(
-    {"ServerMode": True, "VerifyIncoming": True, "ACLsEnabled": True, "ACLDefaultPolicy": "deny"}
+    CONSUL_1_8
+    | {"ServerMode": True, "VerifyIncoming": True, "ACLsEnabled": True, "ACLDefaultPolicy": "deny"}
 )
-ACLS_ON = frozenset({"acl { enabled = true }", "acl { enforce = true }"})
+ACLS_ON = frozenset({*GOSSIP, "acl { enabled = true }", "acl { enforce = true }"})
 
 
 def test_servers_need_all_protections_of_consul_and_clients_need_its_acl_settings() -> None:
     reports = {
         "s1": AgentReport(is_server=True, protections=ACLS_ON),
-        "s2": AgentReport(is_server=True, protections=CONSUL),
+        "s2": AgentReport(is_server=True, protections=CONSUL.enabled),
         "c1": AgentReport(is_server=False, protections=ACLS_ON),
     }
     assert [one.partition(": set ")[2] for one in cutover_risks(reports, CONSUL)] == [
@@ -20,5 +22,28 @@ def test_servers_need_all_protections_of_consul_and_clients_need_its_acl_setting
 
 
 def test_faults_are_listed_with_their_node() -> None:
-    reports = {"s3": AgentReport(is_server=True, protections=CONSUL, faults=("disk is full",))}
+    reports = {
+        "s3": AgentReport(is_server=True, protections=CONSUL.enabled, faults=("disk is full",))
+    }
     assert [*cutover_risks(reports, CONSUL)] == ["s3: disk is full"]
+
+
+def test_setting_that_consul_does_not_report_is_a_risk_where_it_is_off() -> None:
+    consul = consul_protections(without(CONSUL_1_8, "EncryptVerifyIncoming"))
+    reports = {
+        "s1": AgentReport(is_server=True, protections=frozenset(GOSSIP)),
+        "s2": AgentReport(is_server=True, protections=consul.enabled),
+    }
+    (risk,) = cutover_risks(reports, consul)
+    assert risk.endswith("If they have it, set encrypt_verify_incoming = true on s2")
+
+
+def test_intention_policy_of_an_older_agent_is_unknown() -> None:
+    consul = consul_protections(CONSUL_1_8 | {"DefaultIntentionPolicy": "deny"})
+    reports = {
+        "new": AgentReport(False, frozenset(), primary_datacenter="dc1"),
+        "old": AgentReport(False, frozenset()),
+    }
+    weaker, unknown = cutover_risks(reports, consul)
+    assert weaker.endswith('set default_intention_policy = "deny" on new')
+    assert unknown.startswith('Cannot check default_intention_policy = "deny" on old')

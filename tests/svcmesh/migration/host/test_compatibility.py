@@ -4,9 +4,10 @@ from typing import Any
 import pytest
 
 from svcmesh.config import AgentConfig, load_config
-from svcmesh.migration.host.compatibility import RunningConsul, losses
+from svcmesh.migration.host.compatibility import RunningConsul, losses, unverified_protections
 from svcmesh.migration.host.consul_dir import ConsulState, read_consul_dir
 from tests.svcmesh.migration.host.recorded import NODE_ID, SIDECAR, WORKER, check, write_consul_dir
+from tests.svcmesh.migration.host.test_protections import CONSUL_1_8, without
 
 API = {"ID": "api", "Service": "api", "Tags": [], "Port": 80}
 SERVICES = {"api": API, "worker-7": WORKER["Service"]}
@@ -98,6 +99,9 @@ def test_sidecar_of_a_configured_service_is_not_reported(tmp_path: Path) -> None
     [
         ({"HTTPPort": 80}, 'ports.http is "8500": the Consul agent has "80"'),
         ({"AdvertiseAddrLAN": "10.0.0.1"}, "advertise_addr"),
+        ({"Datacenter": "dc1", "PrimaryDatacenter": "dc0"}, "primary_datacenter is missing"),
+        ({"HTTPBlockEndpoints": ["/v1/kv"]}, "add /v1/kv to http_config.block_endpoints"),
+        ({"AllowWriteHTTPFrom": ["10.0.0.0/8"]}, "set http_config.allow_write_http_from"),
         ({"DNSDomain": "example.org."}, 'the Consul agent serves "example.org."'),
     ],
 )
@@ -152,3 +156,9 @@ def test_weaker_security_than_the_consul_agent_is_a_loss(tmp_path: Path, kept: C
         'acl { default_policy = "deny" }',
         "verify_outgoing = true",
     ]
+
+
+def test_security_setting_that_consul_does_not_report_causes_a_warning(tmp_path: Path) -> None:
+    debug: Any = without(CONSUL_1_8, "VerifyOutgoing")
+    (warning,) = unverified_protections(configured(tmp_path), running(**debug))
+    assert "does not report whether it has verify_outgoing = true" in warning

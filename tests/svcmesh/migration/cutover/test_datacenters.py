@@ -1,0 +1,45 @@
+"""The checks of a cutover in a primary or secondary datacenter."""
+
+from unittest.mock import AsyncMock
+
+import pytest
+
+from svcmesh.migration.cutover.consul import ConsulError, ReadResult
+from svcmesh.migration.cutover.datacenters import primary_warning, secondary_warning, wrong_primary
+from svcmesh.migration.cutover.survey import AgentReport
+
+NO_PATH = ConsulError("No path to datacenter")
+
+
+def answering(result: object) -> AsyncMock:
+    outcome = result if isinstance(result, Exception) else ReadResult(result, 1)
+    return AsyncMock(get=AsyncMock(side_effect=[outcome]))
+
+
+@pytest.mark.parametrize(
+    ("leader", "joined", "expected"),
+    [
+        ("10.0.0.1:8300", ["dc1"], "dc1 still runs Consul, and should be migrated first"),
+        (NO_PATH, [], "dc1 still runs Consul or cannot be reached"),
+        (NO_PATH, ["dc1"], None),
+    ],
+)
+async def test_secondary_warns_unless_its_primary_runs_svcmesh(
+    leader: object, joined: list[str], expected: str | None
+) -> None:
+    warning = await secondary_warning(answering(leader), "dc1", joined=joined)
+    assert warning is None if expected is None else expected in str(warning)
+
+
+async def test_primary_warns_only_if_it_is_federated() -> None:
+    assert await primary_warning(answering(["dc1"]), "dc1") is None
+    assert "federated with dc2." in str(await primary_warning(answering(["dc1", "dc2"]), "dc1"))
+
+
+def test_servers_need_the_primary_datacenter_of_the_consul_servers() -> None:
+    reports = {
+        node: AgentReport(node != "client", frozenset(), (), primary)
+        for node, primary in {"s1": "dc1", "s2": "dc2", "old": None, "client": "dc2"}.items()
+    }
+    (risk,) = wrong_primary(reports, "dc1")
+    assert risk.endswith('set primary_datacenter = "dc1" on s2')
