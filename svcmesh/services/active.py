@@ -67,6 +67,8 @@ class ActiveServices:
         """IDs of the checks defined in configuration files."""
         self.failed: dict[tuple[Kind, str], str] = {}
         """Why a local service or check is missing from the catalog, by record kind and ID."""
+        self.orphaned: dict[str, str] = {}
+        """Service IDs by check ID, for configured checks whose service was missing at startup."""
         self._checks_of: dict[str, dict[str, None]] = {}
         """Check IDs by service ID, in registration order. Node checks are under ""."""
         self._service_at_registration: dict[str, ServiceDefinition | None] = {}
@@ -89,7 +91,17 @@ class ActiveServices:
     @property
     def failures(self) -> dict[str, str]:
         """Why records are missing from the catalog, keyed by labels such as "service web"."""
-        return {f"{kind.name.lower()} {name}": why for (kind, name), why in self.failed.items()}
+        found = {f"{kind.name.lower()} {name}": why for (kind, name), why in self.failed.items()}
+        for check_id, service_id in self.orphaned.items():
+            if check_id in self.table:
+                continue
+            found[f"check {check_id}"] = (
+                f"is not running, because its service {service_id} was registered later: run "
+                "`svcmesh reload`"
+                if service_id in self.services
+                else f"has no service {service_id}"
+            )
+        return found
 
     def service_records(self) -> list[ServiceRecord]:
         """Return the catalog records of all local services."""

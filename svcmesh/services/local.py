@@ -158,7 +158,7 @@ class LocalState:
         ]
         for check in orphaned:
             logger.error("check %s: its service %s is not registered", check.id, check.service_id)
-            running.failed[Kind.CHECK, check.id] = f"has no service {check.service_id}"
+            running.orphaned[check.id] = check.service_id
         found = [check for check in checks if check not in orphaned]
         saved = {state.check_id for state in persisted.last_states}
         expired = {
@@ -207,6 +207,7 @@ class LocalState:
                 unknown, or a sidecar is invalid or gets no port. No service or check has changed.
         """
         await run_sliced(self._configured.replace(self._sidecars.add_to(services), checks))
+        self.running.orphaned.clear()
 
     # -- services ---------------------------------------------------------------------------
 

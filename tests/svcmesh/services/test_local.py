@@ -245,6 +245,10 @@ def test_configured_check_without_its_service_does_not_prevent_startup(
         local.load(PersistedState(), [service("web", 80)], [ttl("lost", "api"), ttl("disk")])
         assert (published.ports, {*published.statuses}) == ({"web": 80}, {"disk"})
         assert local.running.failures == {"check lost": "has no service api"}
+        await local.register_service(service("api", 81))
+        assert "run `svcmesh reload`" in local.running.failures["check lost"]
+        await local.reconfigure([])
+        assert local.running.failures == {}
 
     play(tmp_path, story)
 
