@@ -377,6 +377,7 @@ class Agent:
             appliers=appliers.by_setting(),
             apply_files=appliers.apply_files,
             read=partial(reload_config, installed_keys=self._installed_keys),
+            installed_keys=self._installed_keys,
         )
 
     def _installed_keys(self, setting: str) -> tuple[bytes, ...]:

@@ -3,7 +3,7 @@
 import asyncio
 import logging
 import time
-from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Collection, Iterator, Mapping, Sequence
 from dataclasses import replace
 from functools import partial
 
@@ -42,6 +42,7 @@ class Reloading:
     `appliers` maps the path of every reloadable setting to a function. A function shared by several
     changed settings is called once. `apply_files` runs first on every reload and applies services,
     checks and certificates. It returns log lines, and can reject the reload with a `ConfigError`.
+    `installed_keys` returns the keys in the keyring that belongs to `encrypt` or `encrypt_wan`.
     """
 
     def __init__(
@@ -51,6 +52,7 @@ class Reloading:
         appliers: Mapping[str, Apply],
         apply_files: Callable[[AgentConfig], Awaitable[Sequence[str]]],
         read: Callable[[AgentConfig], Reload] = reload_config,
+        installed_keys: Callable[[str], Collection[bytes]] = lambda _: (),
     ) -> None:
         unserved = set(appliers) ^ {setting.path for setting in SETTINGS if setting.reloadable}
         assert not unserved, f"declared reloadable, or applied, but not both: {unserved}"
@@ -58,7 +60,9 @@ class Reloading:
         self._appliers, self._apply_files, self._read = appliers, apply_files, read
         self._lock = asyncio.Lock()
         self._reloads = self._failures = 0
-        self._needs_restart: tuple[str, ...] = ()
+        self._installed_keys = installed_keys
+        self._unapplied: tuple[str, ...] = ()
+        self._gossip_keys: Mapping[str, bytes | None] = {}
         self._last_error, self._failed_utc = "", 0.0
 
     async def reload(self, *, is_retry: bool = False) -> Reload:
@@ -92,7 +96,8 @@ class Reloading:
             apply(result.config)
         self._reloads += 1
         self._last_error = ""
-        self._needs_restart = tuple(change.setting.path for change in result.needs_restart)
+        self._unapplied = tuple(change.setting.path for change in result.needs_restart)
+        self._gossip_keys = result.gossip_keys
         slices = TimeSlicer()
         # A reload can log thousands of lines, so yield to the event loop.
         for level, line in _lines(result):
@@ -100,6 +105,13 @@ class Reloading:
             if slices.should_pause:
                 await slices.pause()
         return result
+
+    @property
+    def _needs_restart(self) -> tuple[str, ...]:
+        """The settings that await a restart, except gossip keys that were installed since."""
+        keys = self._gossip_keys
+        installed = {path for path, key in keys.items() if key in self._installed_keys(path)}
+        return tuple(path for path in self._unapplied if path not in installed)
 
     @property
     def facts(self) -> ConfigFacts:

@@ -48,6 +48,8 @@ class Reload:
     watches_changed: bool = False
     files: tuple[str, ...] = ()
     """Descriptions of changes in files that settings refer to, such as a new certificate."""
+    gossip_keys: Mapping[str, bytes | None] = field(default_factory=dict, repr=False)
+    """The keys in the files, by setting. Once such a key is installed, it needs no restart."""
 
     def applied_lines(self) -> list[str]:
         """Return one line for each change that the reload applies."""
@@ -84,7 +86,17 @@ def reload_config(
         addresses_of_host=addresses_of_host,
         host_name=lambda: running.node_name,
     )
-    running = _with_rotated_keys(running, reloaded, installed_keys)
+    # Turning encryption on needs a restart in any case.
+    gossip_keys = {
+        path: getattr(reloaded, path)
+        for path in ("encrypt", "encrypt_wan")
+        if getattr(running, path) is not None
+    }
+    # These settings only initialize the keyrings, so a key that is installed needs no restart.
+    for path, key in gossip_keys.items():
+        if key in installed_keys(path):
+            rotated = {**running.values, path: reloaded.values[path]}
+            running = replace(running, values=rotated, **{path: key})
     changes = [
         SettingChange(setting, setting.show(before), setting.show(after))
         for setting in SETTINGS
@@ -110,23 +122,8 @@ def reload_config(
             {check.id: check for check in reloaded.checks},
         ),
         watches_changed=running.watches != reloaded.watches,
+        gossip_keys=gossip_keys,
     )
-
-
-def _with_rotated_keys(
-    running: AgentConfig, reloaded: AgentConfig, installed_keys: Callable[[str], Collection[bytes]]
-) -> AgentConfig:
-    """Return `running`, updated with the `encrypt` and `encrypt_wan` keys of `reloaded`.
-
-    A key is copied only if it is already installed, as after a key rotation. Such a change needs no
-    restart, because these settings only initialize the keyrings.
-    """
-    for path in ("encrypt", "encrypt_wan"):
-        key = getattr(reloaded, path)
-        if getattr(running, path) is not None and key in installed_keys(path):
-            values = {**running.values, path: reloaded.values[path]}
-            running = replace(running, values=values, **{path: key})
-    return running
 
 
 def _definition_changes(

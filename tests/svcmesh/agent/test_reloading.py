@@ -1,13 +1,16 @@
 """Applying a reloaded configuration to the agent's components."""
 
 import asyncio
+from base64 import b64encode
 from dataclasses import replace
+from functools import partial
+from pathlib import Path
 
 import pytest
 
-from svcmesh.agent.reloading import Apply, CurrentConfig, Reloading
+from svcmesh.agent.reloading import Apply, CurrentConfig, Reloading, read_at_use
 from svcmesh.config import AgentConfig, load_config
-from svcmesh.config.reloading import Reload, SettingChange
+from svcmesh.config.reloading import Reload, SettingChange, reload_config
 from svcmesh.config.settings.agent import BY_PATH, SETTINGS
 from svcmesh.errors import ConfigError
 
@@ -80,3 +83,32 @@ def test_settings_that_need_a_restart_are_reported(caplog: pytest.LogCaptureFixt
     asyncio.run(recorder.reloading.reload())
     assert recorder.reloading.stats()["needs_restart"] == "ports.http, bind_addr"
     assert "reload: ports.http: a -> b: needs a restart, not changed" in caplog.text
+
+
+@pytest.mark.parametrize("setting", ["encrypt", "encrypt_wan"])
+async def test_gossip_key_needs_no_restart_once_it_is_installed(
+    setting: str, tmp_path: Path
+) -> None:
+    old, new = b"o" * 32, b"n" * 32
+    keyring = [old]
+
+    def configure(key: bytes) -> None:
+        (tmp_path / "key.hcl").write_text(f'{setting} = "{b64encode(key).decode()}"')
+
+    async def apply_files(_: AgentConfig) -> list[str]:
+        return []
+
+    configure(old)
+    reloading = Reloading(
+        CurrentConfig(load_config({"dev": True}, [tmp_path])),
+        appliers={one.path: read_at_use for one in SETTINGS if one.reloadable},
+        apply_files=apply_files,
+        read=partial(reload_config, installed_keys=lambda _: keyring),
+        installed_keys=lambda _: keyring,
+    )
+    configure(new)
+    await reloading.reload()
+    assert reloading.facts.needs_restart == (setting,)
+    keyring.append(new)
+    assert (reloading.facts.needs_restart, reloading.stats()["needs_restart"]) == ((), "")
+    assert (await reloading.reload()).needs_restart == ()
