@@ -85,6 +85,7 @@ from svcmesh.services.persistence import load_persisted
 from svcmesh.store.forwarding.rate import CallRate
 from svcmesh.store.server_connectivity import ConnectivityMonitor
 from svcmesh.store.store import ConsistentStore
+from svcmesh.telemetry.initial_series import declare_initial_series
 from svcmesh.telemetry.log_streams import LogStreams
 from svcmesh.telemetry.logs import log_failures
 from svcmesh.telemetry.metrics import Metrics, MetricsRuntime
@@ -141,6 +142,7 @@ class Agent:
         name, datacenter = config.node_name, config.datacenter
 
         self.metrics = Metrics(self.counters, now_utc=time.time())
+        declare_initial_series(self.metrics, is_server=config.server)
 
         # Node identity and LAN gossip.
         tls = TlsMaterial(tls_settings(config))

@@ -51,11 +51,19 @@ def _families(components: AgentComponents, gauges: Mapping[Series, float]) -> It
     consul_counters = {
         series: count for series, count in counted.items() if series.name in _CONSUL_COUNTERS
     }
-    sampled = {series: (sample.count, sample.total) for series, sample in metrics.sampled.items()}
     yield from _of_kind(GaugeMetricFamily, measured)
     yield from _of_kind(CounterMetricFamily, counted)
     yield from _of_kind(UnknownMetricFamily, consul_counters)
-    yield from _of_kind(SummaryMetricFamily, sampled)
+    for series, sample in sorted(metrics.sampled.items()):
+        name = _exported_name(series.name)
+        summary = SummaryMetricFamily(name, series.name, sample.count, sample.total)
+        for share, value in metrics.quantiles(series).items():
+            summary.add_sample(name, {"quantile": str(share)}, value)
+        yield summary
+
+
+def _exported_name(name: str) -> str:
+    return f"{PREFIX}_{_NOT_IN_A_NAME.sub('_', name)}"
 
 
 def _of_kind(
@@ -66,7 +74,7 @@ def _of_kind(
     for name, entries in by_name:
         rows = [(dict(series.labels), value) for series, value in entries]
         labels = sorted({label for given, _ in rows for label in given})
-        metric = kind(f"{PREFIX}_{_NOT_IN_A_NAME.sub('_', name)}", name, labels=labels)
+        metric = kind(_exported_name(name), name, labels=labels)
         for given, value in rows:
             metric.add_metric([given.get(label, "") for label in labels], *value)
         yield metric

@@ -7,8 +7,8 @@ series are dropped and counted.
 
 import asyncio
 import time
-from collections import defaultdict
-from collections.abc import Callable, Mapping, Sequence
+from collections import defaultdict, deque
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from copy import copy
 from functools import lru_cache
 from math import sqrt
@@ -18,8 +18,14 @@ from typing import Final, NamedTuple
 from msgspec import Struct, field
 
 from gossip import LoopMonitor
+from svcmesh.telemetry.histogram import Histogram, add_values, quantile
 
 INTERVAL_S: Final = 10.0
+
+QUANTILES: Final = (0.5, 0.9, 0.99)
+"""The quantiles that Consul reports for each timer."""
+QUANTILE_INTERVALS: Final = 6
+"""Quantiles cover this many complete intervals and the current one, to span a scrape interval."""
 
 SERIES_MAX: Final = 2000
 """Maximum number of counter and sample series combined."""
@@ -135,6 +141,10 @@ class Metrics:
         Each request adds several, so they are aggregated in batches.
         """
         self._finished: Interval | None = None
+        self._histograms = deque(
+            [defaultdict[Series, Histogram](Histogram)], QUANTILE_INTERVALS + 1
+        )
+        """The samples of the most recent intervals, the current one last."""
 
     @property
     def interval(self) -> Interval:
@@ -148,6 +158,23 @@ class Metrics:
         self._aggregate()
         recent = self._running.samples
         return self._sampled | {name: self._sampled[name].join(recent[name]) for name in recent}
+
+    def quantiles(self, series: Series) -> dict[float, float]:
+        """Return the `QUANTILES` of a series' recent samples. They are NaN if there are none."""
+        self._aggregate()
+        recent = Histogram()
+        for interval in self._histograms:
+            recent.update(interval.get(series, {}))
+        return {share: quantile(recent, share) for share in QUANTILES}
+
+    def declare(self, *, counters: Iterable[Series] = (), samples: Iterable[Series] = ()) -> None:
+        """Create series with a total of 0, so that Prometheus sees their first increase."""
+        for series in counters:
+            if series not in self.counted and self._has_room():
+                self.counted[series] = 0
+        for series in samples:
+            if series not in self._sampled and self._has_room():
+                self._sampled[series] = Distribution()
 
     def count(self, name: str, labels: tuple[tuple[str, str], ...] = (), number: int = 1) -> None:
         """Add `number` to a counter."""
@@ -174,7 +201,9 @@ class Metrics:
 
     def refresh(self) -> None:
         """Update the counters from the totals that components maintain."""
-        for series, total in totals_by_series(self._counters()).items():
+        totals = totals_by_series(self._counters())
+        self.declare(counters=(series for series, total in totals.items() if not total))
+        for series, total in totals.items():
             if (growth := total - self.counted.get(series, 0)) > 0:
                 self.count(series.name, series.labels, growth)
 
@@ -183,12 +212,14 @@ class Metrics:
         self.refresh()
         self._sampled = self.sampled
         self._finished, self._running = self._running, Interval(now_utc)
+        self._histograms.append(defaultdict(Histogram))
 
     def _aggregate(self) -> None:
         samples = self._running.samples
         for name, values in self._values.items():
             series = Series(name)
             samples[series] = samples[series].join(Distribution.of(values))
+            add_values(self._histograms[-1][series], values)
         self._values.clear()
 
     def _has_room(self) -> bool:

@@ -82,15 +82,8 @@ def test_alerts_fire_for_an_unhealthy_cluster_and_not_for_a_healthy_one(tmp_path
 def test_alerts_and_dashboard_use_metrics_that_a_server_has(tmp_path: Path) -> None:
     texts = [(MONITORING / name).read_text() for name in ("alerts.yml", "dashboard.json")]
     used = set(re.findall(r"\bconsul_\w+", " ".join(texts)))
-    # These metrics appear only after certain events, or with more than one server.
-    used -= {
-        "consul_dns_udp_queries_total",
-        "consul_http_refused_total",
-        "consul_agent_tls_cert_expiry",
-        "consul_problems",
-        "consul_raft_leader_lastContact_sum",
-        "consul_raft_leader_lastContact_count",
-    }
+    # These gauges exist only with TLS, and only while there is a problem.
+    used -= {"consul_agent_tls_cert_expiry", "consul_problems"}
     agent = Svcmesh("n1", ADDRESS, tmp_path, "-server", "-bootstrap-expect=1")
 
     def missing() -> set[str]:

@@ -113,6 +113,7 @@ async def test_prometheus_output_is_parsable() -> None:
         assert values["consul_serf_members", "alive"] == 2
         assert values["consul_gossip_dropped_total", "checksum"] == 9
         assert values["consul_http_GET_v1_catalog_nodes_count",] == 1
+        assert values["consul_http_GET_v1_catalog_nodes", "0.99"] > 0
 
 
 def test_a_stall_of_the_loop_is_measured() -> None:
