@@ -176,6 +176,9 @@ class AntiEntropy:
         """
         digest, phase = self._state.digest, self._progress.phase
         self._progress.note_phase(peer, message.phase)
+        if self._progress.is_syncing and message.phase is SyncPhase.READY:
+            # This peer knows this agent and has the catalog, which a random one may not.
+            self.to_confirm = self.to_confirm or peer
         is_same = message.fingerprint == digest.total or digest.total in message.settled
         if is_same:
             self.agreements.note_same(peer, now=now)

@@ -4,6 +4,7 @@ from random import Random
 
 import pytest
 
+from svcmesh.catalog.records import NodeId
 from svcmesh.catalog.replica.changes import CatalogEffect, SendCatalog
 from svcmesh.catalog.replica.config import ReplicaConfig
 from svcmesh.catalog.replica.messages import Pages, SyncPhase
@@ -120,6 +121,17 @@ def test_agent_that_served_alone_is_unready_while_its_first_sync_stalls(
     start_unable_to_fetch(cluster, old, "newer")
     cluster.run(60.0)
     assert not new.is_ready
+
+
+def test_sync_prefers_a_ready_peer_that_made_contact_to_peers_that_do_not_reply() -> None:
+    cluster, _ = established()
+    new = cluster.start("new")
+    cluster.run_until(lambda: bool(new.replica.peers), limit_s=1.0)
+    for n in range(500):
+        new.replica.member_alive(
+            f"mute{n}", NodeId(f"mute{n}"), is_peer=True, now=cluster.clock.now
+        )
+    run_until_synced(cluster, new, limit_s=10.0)
 
 
 def test_sync_with_slow_replies_completes_without_repeating_work() -> None:
