@@ -16,8 +16,10 @@ from msgspec import Struct
 
 from gossip.types import Address, MemberName
 from svcmesh.catalog.external_file import ExternalFile
+from svcmesh.catalog.external_repair import ExternalRepair
 from svcmesh.catalog.readiness import Readiness
 from svcmesh.catalog.records import Body, CheckRecord, HealthStatus, Kind, NodeId, NodeRecord
+from svcmesh.catalog.replica.bodies import body_key
 from svcmesh.catalog.replica.changes import (
     AnswerSource,
     CatalogDropped,
@@ -175,6 +177,13 @@ class Catalog:
         """The current conflict, if another agent holds this node's name or ID."""
         self._timer = DeadlineTimer(self._on_timer)
         self._former = FormerNode(node.name, NodeId(node.id), self.view)
+        self._repair = ExternalRepair(
+            NodeId(node.id),
+            self.replica.external,
+            self.view,
+            write=self._write_external_at,
+            may_write=lambda: self.lost_identity is None and self.replica.is_ready,
+        )
 
     def start(self) -> None:
         """Load persisted external records, if any, and start anti-entropy.
@@ -193,6 +202,7 @@ class Catalog:
     async def close(self) -> None:
         """Stop sending to other agents and persist any unsaved external records."""
         self._timer.close()
+        self._repair.close()
         self._outbox.close()
         if self._file is not None:
             await self._file.close()
@@ -268,6 +278,18 @@ class Catalog:
                 node_name, kind, record_id, now=self._loop.time(), wall_ms=_wall_ms()
             )
         )
+
+    def amend_external(self, node_name: str, body: Body) -> None:
+        """Publish an external record that was derived from this agent's copy of the catalog.
+
+        Unlike `put_external`, this loses to any write of the record that has not arrived yet.
+        """
+        key = body_key(body, node=node_name.lower())
+        clock = self.replica.external.clock_after(key, wall_ms=_wall_ms())
+        self._write_external_at(key, body, clock)
+
+    def _write_external_at(self, key: RecordKey, body: Body | None, clock: int) -> None:
+        self._apply_effects(self.replica.write_external_at(key, body, clock, now=self._loop.time()))
 
     def external_records(self) -> Iterator[tuple[RecordKey, Body]]:
         """Iterate over a point-in-time view of external records and prepared queries."""

@@ -95,20 +95,34 @@ class Publisher:
     def put_external(
         self, records: Iterable[tuple[str, Body]], *, now: float, wall_ms: int
     ) -> None:
-        """Publish (node name, record) pairs of external nodes, skipping unchanged records.
+        """Publish (node name, record) pairs of external nodes.
+
+        A record that looks unchanged is written too, so that it wins over an earlier write that has
+        not arrived yet.
 
         Raises:
             RecordTooLargeError, CatalogFullError: Nothing has changed.
         """
-        changed = list[WrittenRecord]()
-        for node_name, body in records:
-            raw, key = encode_body(body), body_key(body, node=node_name.lower())
-            self._check_size(len(raw) + len(key.node))
-            old = self._state.external.winner(key)
-            if old is None or old.raw != raw:
-                changed.append((key, raw, _canonical_body(key, raw, body)))
-        if changed:
-            self._write_external(changed, now=now, wall_ms=wall_ms)
+        written = [self._encoded(body_key(body, node=name.lower()), body) for name, body in records]
+        if written:
+            self._write_external(written, now=now, wall_ms=wall_ms)
+
+    def write_external_at(
+        self, key: RecordKey, body: Body | None, clock: int, *, now: float
+    ) -> None:
+        """Publish an external record, or a tombstone if `body` is None, with the timestamp `clock`.
+
+        Raises:
+            RecordTooLargeError, CatalogFullError: Nothing has changed.
+        """
+        record = (key, None, None) if body is None else self._encoded(key, body)
+        self._state.external.write_at(self._log.origin, record, clock, now=now)
+        self.schedule_flush(now)
+
+    def _encoded(self, key: RecordKey, body: Body) -> WrittenRecord:
+        raw = encode_body(body)
+        self._check_size(len(raw) + len(key.node))
+        return key, raw, _canonical_body(key, raw, body)
 
     def delete_external(
         self, node_name: str, kind: Kind, record_id: str, *, now: float, wall_ms: int

@@ -298,7 +298,7 @@ class Replica:
     def put_external(
         self, records: Iterable[tuple[str, Body]], *, now: float, wall_ms: int
     ) -> list[CatalogEffect]:
-        """Publish (node name, record) pairs of external nodes, skipping unchanged records.
+        """Publish (node name, record) pairs of external nodes.
 
         Raises:
             RecordTooLargeError, CatalogFullError: Nothing has changed.
@@ -311,6 +311,17 @@ class Replica:
     ) -> list[CatalogEffect]:
         """Delete an external record, whichever agent wrote it."""
         self._publisher.delete_external(node_name, kind, record_id, now=now, wall_ms=wall_ms)
+        return self._take_effects()
+
+    def write_external_at(
+        self, key: RecordKey, body: Body | None, clock: int, *, now: float
+    ) -> list[CatalogEffect]:
+        """Publish an external record, or a tombstone if `body` is None, with the timestamp `clock`.
+
+        Raises:
+            RecordTooLargeError, CatalogFullError: Nothing has changed.
+        """
+        self._publisher.write_external_at(key, body, clock, now=now)
         return self._take_effects()
 
     def resend_external(self, peer: str, *, after: int, by_stream: bool) -> list[CatalogEffect]:

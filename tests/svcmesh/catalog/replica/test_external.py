@@ -4,7 +4,7 @@ import pytest
 from msgspec.structs import replace
 
 from svcmesh.catalog.records import Kind, QueryRecord
-from svcmesh.catalog.replica.changes import ClockDrift
+from svcmesh.catalog.replica.changes import ClockDrift, RecordChanged
 from svcmesh.catalog.replica.config import ReplicaConfig
 from svcmesh.catalog.replica.errors import CatalogFullError
 from svcmesh.catalog.view.queries import QueryTable
@@ -206,16 +206,17 @@ def test_earlier_claim_keeps_a_query_name_after_a_partition(
         assert name_holders(cluster, "web") == {second.id}
 
 
-def test_rewriting_an_unchanged_external_record_has_no_effect() -> None:
+def test_rewriting_an_unchanged_external_record_reports_no_change() -> None:
     cluster = started(1, 3)
     writer, other, _ = cluster.agents
     cluster.put_external(writer, "db", service("sql", 1))
     cluster.run(0.1)
-    before = [agent.replica.fingerprint for agent in cluster.agents]
+    effects: list[object] = []
+    cluster.watchers.append(lambda _, effect: effects.append(effect))
     cluster.put_external(writer, "db", service("sql", 1))
     cluster.put_external(other, "DB", service("sql", 1))
     cluster.run(0.1)
-    assert [agent.replica.fingerprint for agent in cluster.agents] == before
+    assert not [effect for effect in effects if isinstance(effect, RecordChanged)]
 
 
 def test_tombstones_do_not_count_toward_the_limit_on_records() -> None:

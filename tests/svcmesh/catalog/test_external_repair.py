@@ -1,0 +1,243 @@
+"""The last write to an external node wins, even on an agent that lacks the earlier writes."""
+
+import asyncio
+from collections.abc import Callable, Coroutine, Iterator
+from itertools import count
+from random import Random
+from typing import Any
+
+import pytest
+
+from gossip.types import Address
+from svcmesh.catalog.catalog import Catalog, LocalNode
+from svcmesh.catalog.records import Body, CheckRecord, Kind, NodeRecord, ServiceRecord
+from svcmesh.catalog.replica import external
+from svcmesh.services.definitions.external import Deregistration
+from svcmesh.services.external import plan_deregistration
+from tests import virtual
+
+NODE = NodeRecord("db1", "192.0.2.9", "dc1")
+MOVED = NodeRecord("db1", "192.0.2.10", "dc1")
+OLD, NEW = ServiceRecord("old", "old"), ServiceRecord("new", "new")
+CHECK = CheckRecord("alive", "alive", "critical", service_id="old")
+
+
+@pytest.fixture(autouse=True)
+def synchronized_clocks(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Make the wall clock advance with every reading, so that writes are ordered as made."""
+    monkeypatch.setattr("svcmesh.catalog.catalog._wall_ms", count(1_700_000_000_000).__next__)
+
+
+class Pool:
+    """Three agents whose messages take a random time. Isolated agents exchange none."""
+
+    def __init__(self, seed: int = 0) -> None:
+        self.isolated: set[Catalog] = set()
+        self._rng = Random(seed)
+        self._by_name = {name: self._start(name) for name in "abc"}
+        self.agents = self.a, self.b, self.c = tuple(self._by_name.values())
+
+    def _start(self, name: str) -> Catalog:
+        def send(to: object, payload: bytes, *_: object, **__: object) -> None:
+            peer = self._by_name[to.host if isinstance(to, Address) else str(to)]
+            if not {catalog, peer} & self.isolated:
+                delay_s = self._rng.uniform(0.001, 0.05)
+                asyncio.get_running_loop().call_later(
+                    delay_s, peer.receive, payload, Address(name, 1)
+                )
+
+        node = LocalNode(name, name, "dc1", epoch=1, index_start=1, expects_peers=False)
+        catalog = Catalog(node, send=send, raise_epoch=lambda _: None)
+        catalog.start()
+        for member in "abc":
+            catalog.member_alive(member, member, is_peer=True)
+        return catalog
+
+    async def heal(self) -> None:
+        self.isolated.clear()
+        await asyncio.sleep(30)
+
+    def assert_everywhere(self, *bodies: Body) -> None:
+        for agent in self.agents:
+            assert records(agent) == sorted(bodies, key=repr)
+        assert len({agent.replica.fingerprint for agent in self.agents}) == 1
+
+
+def records(agent: Catalog) -> list[Body]:
+    return sorted((body for _, body in agent.external_records()), key=repr)
+
+
+def register(agent: Catalog, *bodies: Body) -> None:
+    agent.put_all_external([("db1", body) for body in bodies])
+
+
+def deregister(agent: Catalog, service_id: str = "") -> None:
+    for kind, id_ in plan_deregistration(Deregistration("db1", service_id=service_id), agent.view):
+        agent.delete_external("db1", kind, id_)
+
+
+def with_b_isolated(scenario: Callable[[Pool], Coroutine[Any, Any, None]]) -> Callable[[], None]:
+    """Turn `scenario` into a test in which all agents know the node, and `b` is then cut off."""
+
+    async def main() -> None:
+        pool = Pool()
+        register(pool.a, NODE)
+        await pool.heal()
+        pool.isolated = {pool.b}
+        await scenario(pool)
+
+    return lambda: virtual.run(main())
+
+
+@with_b_isolated
+async def test_deregistering_a_node_deletes_records_that_had_not_arrived(pool: Pool) -> None:
+    register(pool.a, OLD, CHECK)
+    deregister(pool.b)
+    await pool.heal()
+    pool.assert_everywhere()
+
+
+@with_b_isolated
+async def test_registering_the_node_again_does_not_undo_its_deregistration(pool: Pool) -> None:
+    register(pool.a, OLD, CHECK)
+    deregister(pool.b)
+    register(pool.b, NODE, NEW)
+    await pool.heal()
+    pool.assert_everywhere(NODE, NEW)
+
+
+@with_b_isolated
+async def test_deregistering_a_service_deletes_checks_that_had_not_arrived(pool: Pool) -> None:
+    register(pool.a, OLD, NEW, CHECK)
+    deregister(pool.b, "old")
+    register(pool.b, OLD)
+    await pool.heal()
+    pool.assert_everywhere(NODE, OLD, NEW)
+
+
+@with_b_isolated
+async def test_registration_after_a_deregistration_survives(pool: Pool) -> None:
+    deregister(pool.b)
+    register(pool.a, NODE, OLD, CHECK)
+    await pool.heal()
+    pool.assert_everywhere(NODE, OLD, CHECK)
+
+
+@with_b_isolated
+async def test_registration_that_looks_unchanged_wins(pool: Pool) -> None:
+    register(pool.a, MOVED)
+    register(pool.b, NODE)
+    await pool.heal()
+    pool.assert_everywhere(NODE)
+
+
+@with_b_isolated
+async def test_later_service_keeps_its_node(pool: Pool) -> None:
+    deregister(pool.a)
+    register(pool.b, NEW)
+    await pool.heal()
+    pool.assert_everywhere(NODE, NEW)
+
+
+@with_b_isolated
+async def test_amendment_loses_to_a_write_that_had_not_arrived(pool: Pool) -> None:
+    deregister(pool.a)
+    pool.b.amend_external("db1", MOVED)
+    assert records(pool.b) == [MOVED]
+    await pool.heal()
+    pool.assert_everywhere()
+
+
+@with_b_isolated
+async def test_amendment_of_an_unknown_record_loses_to_an_earlier_write(pool: Pool) -> None:
+    register(pool.a, OLD)
+    pool.b.amend_external("db1", ServiceRecord("old", "other"))
+    await pool.heal()
+    pool.assert_everywhere(NODE, OLD)
+
+
+@with_b_isolated
+async def test_repair_loses_to_a_later_registration(pool: Pool) -> None:
+    register(pool.a, OLD)
+    deregister(pool.b)
+    pool.isolated = {pool.c}
+    register(pool.c, NODE, OLD)
+    await asyncio.sleep(30)
+    assert records(pool.a) == []
+    await pool.heal()
+    pool.assert_everywhere(NODE, OLD)
+
+
+@with_b_isolated
+async def test_deregistering_agent_repairs_without_waiting(pool: Pool) -> None:
+    register(pool.a, OLD)
+    deregister(pool.b)
+    register(pool.b, NODE)
+    await asyncio.sleep(0.1)
+    pool.isolated.clear()
+    pool.a.resend_external("b", after=0, by_stream=False)
+    await asyncio.sleep(0.2)
+    assert pool.b.view.node("db1").services == {}
+
+
+def test_bystander_repairs_the_writes_of_an_earlier_release(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr(external, "marker_key", lambda _: None)
+
+    async def main() -> None:
+        pool = Pool()
+        for agent in (pool.a, pool.b):
+            agent.replica.external.on_stored = lambda *_: None
+        pool.isolated = {pool.b}
+        register(pool.a, NODE, OLD)
+        deregister(pool.b)
+        await pool.heal()
+        pool.assert_everywhere()
+
+    virtual.run(main())
+
+
+def serial_result(writes: list[str]) -> Iterator[Body]:
+    """Yield the records that remain if one agent makes all `writes`."""
+    held: dict[str, Body] = {}
+    for write in writes:
+        match write:
+            case "old":
+                held |= {"node": NODE, "old": OLD}
+            case "checked":
+                held |= {"node": NODE, "old": OLD, "check": CHECK}
+            case "new":
+                held |= {"node": MOVED, "new": NEW}
+            case "delete-old":
+                held = {name: body for name, body in held.items() if name in ("node", "new")}
+            case "delete-check":
+                held.pop("check", None)
+            case _:
+                held = {}
+    yield from held.values()
+
+
+WRITES: dict[str, Callable[[Catalog], None]] = {
+    "old": lambda agent: register(agent, NODE, OLD),
+    "checked": lambda agent: register(agent, NODE, OLD, CHECK),
+    "new": lambda agent: register(agent, MOVED, NEW),
+    "delete-old": lambda agent: deregister(agent, "old"),
+    "delete-check": lambda agent: agent.delete_external("db1", Kind.CHECK, CHECK.id),
+    "delete-node": deregister,
+}
+
+
+@pytest.mark.parametrize("seed", range(25))
+def test_writes_in_partitions_converge_to_their_serial_result(seed: int) -> None:
+    async def main() -> None:
+        pool, rng = Pool(seed), Random(seed)
+        writes = rng.choices(list(WRITES), k=8)
+        for write in writes:
+            pool.isolated = {agent for agent in pool.agents if rng.random() < 0.5}
+            WRITES[write](rng.choice(pool.agents))
+            await asyncio.sleep(rng.choice([0, 0.02, 2]))
+        await pool.heal()
+        pool.assert_everywhere(*serial_result(writes))
+
+    virtual.run(main())
