@@ -186,13 +186,14 @@ class Raft:
     def has_lease(self, applied: LogIndex, *, now: float) -> bool:
         """Return True if this server holds the leader lease and can serve reads locally.
 
-        `applied` must have reached this term's first entry, because a restarted or lagging server
-        can be elected before its state machine has applied all acknowledged writes.
+        `applied` must have reached the commit index, because followers may already have applied
+        those entries and served them. The commit index is known only once an entry of this term is
+        committed.
         """
         leadership = self._leader_state
         return (
             leadership is not None
-            and applied >= leadership.first_own_index
+            and applied >= self.log.commit >= leadership.first_own_index
             and now < leadership.lease_ends_at(now)
         )
 
@@ -445,11 +446,13 @@ class Raft:
         if isinstance(message, VoteRequest) and not message.is_transfer:
             # Ignore vote requests while in contact with a leader (thesis, 6.2, 9.6). The lease
             # depends on this, and it keeps a server that rejoins after a partition from deposing
-            # the leader.
+            # the leader. A delayed reply may have raised the term since that contact, so a request
+            # for the current term's vote is ignored too.
             has_leader = self._leader_state is not None or (
                 now < self._last_contact_at + self._config.election_timeout_s
             )
-            if has_leader and message.term > self._term:
+            is_for_current_term = message.term == self._term and not message.is_pre
+            if has_leader and (message.term > self._term or is_for_current_term):
                 return False
         if message.term > self._term:
             is_pre_vote = is_vote and isinstance(message, VoteRequest) and message.is_pre

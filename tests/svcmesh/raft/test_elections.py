@@ -1,9 +1,9 @@
 """Voting rules that random fault simulations rarely exercise."""
 
 from svcmesh.raft.effects import Save
-from svcmesh.raft.messages import VoteReply, VoteRequest
+from svcmesh.raft.messages import Heartbeat, VoteReply, VoteRequest
 from svcmesh.raft.types import HardState, LogIndex, Term
-from tests.svcmesh.raft.scripted import CONFIG, B, ScriptedServer
+from tests.svcmesh.raft.scripted import CONFIG, B, C, ScriptedServer
 
 REQUEST = VoteRequest(Term(2), LogIndex(0), Term(0), is_pre=False)
 GRANTED = VoteReply(Term(2), is_granted=True, is_pre=False)
@@ -21,6 +21,18 @@ def test_vote_is_sent_only_after_it_is_on_disk() -> None:
     assert server.sent(VoteReply, B) == []
     server.finish_saves()
     assert server.sent(VoteReply, B) == [GRANTED, GRANTED]
+
+
+def test_vote_is_not_granted_during_a_lease_after_a_late_reply_raised_the_term() -> None:
+    server = ScriptedServer()
+    server.now += CONFIG.election_timeout_s
+    server.receive(C, Heartbeat(Term(1), LogIndex(0), 1))
+    server.receive(B, VoteReply(Term(2), is_granted=False, is_pre=True))
+    server.receive(B, REQUEST)
+    assert server.raft.hard_state == HardState(Term(2))
+    server.now += 1.01 * CONFIG.election_timeout_s
+    server.receive(B, REQUEST)
+    assert server.raft.hard_state == HardState(Term(2), B)
 
 
 def test_restarted_server_grants_no_vote_for_an_election_timeout() -> None:
