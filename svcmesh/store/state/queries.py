@@ -39,6 +39,10 @@ class StoreQuery(Struct, frozen=True):
     arguments: tuple[type, ...]
     """The argument types. Arguments from other agents are validated against them."""
     topics: Callable[..., tuple[Topic, ...]]
+    """Returns the topics whose changes can affect the result.
+
+    They wake blocking queries, and stop later queries from sharing a result that is in progress.
+    """
     begin: Callable[..., StateQueryResult | Steps[StateQueryResult]]
     """Returns the result, or the steps that compute a potentially large one."""
     index: Callable[..., Steps[int]] | None = None
@@ -176,6 +180,10 @@ def _changes(store: StoreState, prefix: str, after: int, is_exact: bool) -> Step
     return StateQueryResult(found[-1][0] if found else min(after, store.index), [0, changes])
 
 
+def _history_topics(prefix: str, _: int, is_exact: bool) -> tuple[Topic, ...]:
+    return (Topic("key" if is_exact else "prefix", prefix),)
+
+
 def _read_transaction(store: StoreState, operations: list[Any]) -> Steps[StateQueryResult]:
     if any(operation[0] in WRITES for operation in operations):
         raise CommandError("a read-only transaction cannot contain writes")
@@ -223,18 +231,14 @@ QUERIES: Final[dict[str, StoreQuery]] = {
     "kv.locks": StoreQuery(
         (str,), lambda prefix: (Topic("prefix", prefix), SESSIONS), _locks, _locks_index
     ),
-    "kv.at": StoreQuery((str, int, bool), lambda *_: (), _at),
-    "kv.changes": StoreQuery(
-        (str, int, bool),
-        lambda prefix, _, is_exact: (Topic("key" if is_exact else "prefix", prefix),),
-        _changes,
-    ),
+    "kv.at": StoreQuery((str, int, bool), _history_topics, _at),
+    "kv.changes": StoreQuery((str, int, bool), _history_topics, _changes),
     "kv.listed": StoreQuery(
         (str, bool), lambda prefix, _: (Topic("prefix", prefix),), _listed, _prefix_index
     ),
     "kv.news": StoreQuery((int,), lambda _: (Topic("prefix", ""),), _recent_changes),
     "kv.revisions": StoreQuery((str,), lambda key: (Topic("key", key),), _revisions),
-    "kv.edits": StoreQuery((int, int, str), lambda *_: (), _key_edits),
+    "kv.edits": StoreQuery((int, int, str), lambda *_: (Topic("prefix", ""),), _key_edits),
     "intention.edits": StoreQuery((int,), lambda _: (MESH,), _intention_edits),
     "txn.read": StoreQuery((list,), _transaction_topics, _read_transaction),
     "session.get": StoreQuery((str,), lambda session_id: (Topic("session", session_id),), _session),

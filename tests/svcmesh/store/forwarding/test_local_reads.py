@@ -2,6 +2,7 @@
 
 import asyncio
 from collections.abc import Callable, Coroutine
+from functools import partial
 from types import SimpleNamespace
 from typing import Any, cast
 
@@ -13,7 +14,8 @@ from svcmesh.store.results import ConsistencyMode, ReadResult
 from svcmesh.store.server.server import StoreServer
 from svcmesh.store.state import CommandKind, encode_command
 from svcmesh.store.state.machine import StoreState
-from svcmesh.store.state.queries import QUERIES
+from svcmesh.store.state.queries import QUERIES, StateQueryResult, StoreQuery
+from svcmesh.store.state.steps import Steps
 
 KEYS = 3000
 
@@ -82,6 +84,38 @@ def test_query_after_a_change_does_not_share_an_older_result() -> None:
         after = local.query("t/")
         assert ((await before).value[0][1], (await after).value[0][1]) == (b"", b"new")
         assert ((await before).index, (await after).index) == (1, 2)
+
+    run(scenario)
+
+
+@pytest.mark.parametrize(
+    ("name", "arguments"),
+    [
+        ("kv.at", ["t/", 99, False]),
+        ("kv.changes", ["t/", 1, False]),
+        ("kv.edits", [0, 99, ""]),
+        ("kv.keys", ["t/", ""]),
+        ("kv.listed", ["t/", False]),
+        ("kv.locks", ["t/"]),
+        ("kv.news", [0]),
+        ("txn.read", [[["get-tree", "t/", b"", 0, 0, ""]]]),
+    ],
+)
+def test_no_query_shares_a_result_that_was_started_before_a_change(
+    name: str, arguments: list[object]
+) -> None:
+    def begin(store: StoreState, *_: object) -> Steps[StateQueryResult]:
+        index = store.index
+        yield from [None] * 10
+        return StateQueryResult(index, index)
+
+    async def scenario(local: Local) -> None:
+        query = StoreQuery((), QUERIES[name].topics, begin)
+        read = partial(local.reads.answer_now, name, query, arguments, ConsistencyMode.DEFAULT)
+        before = asyncio.create_task(read())
+        await asyncio.sleep(0)
+        local.write("t/0000", b"new")
+        assert ((await read()).value, (await before).value) == (2, 0)
 
     run(scenario)
 
