@@ -12,6 +12,8 @@ from svcmesh.raft.types import ServerId
 
 NO_LEADER: Final = "No cluster leader"
 """Consul's error text, which clients match on."""
+MAY_HAPPEN: Final = "may have happened or may still happen"
+"""Part of the text of every error about a write with an unknown outcome."""
 
 
 class NoLeaderError(SvcmeshError):

@@ -17,7 +17,7 @@ from svcmesh.net.rpc.errors import NO_LEADER
 from svcmesh.net.rpc.packing import pack, unpack_untrusted
 from svcmesh.net.rpc.token_context import TOKEN
 from svcmesh.store.forwarding.leader_wait import RETRY_S, LeaderWaitPolicy
-from svcmesh.store.results import NoLeaderError
+from svcmesh.store.results import MAY_HAPPEN, NoLeaderError
 from svcmesh.store.state import CommandAnswer, CommandKind
 
 BATCH_WRITES_MAX: Final = 512
@@ -57,7 +57,7 @@ def unpack_write_untrusted(packed: object) -> tuple[CommandKind, list[Any]]:
 
 def malformed_response_error() -> OutcomeUnknownError:
     """Return the error for a write whose outcome is unknown because the response was malformed."""
-    return OutcomeUnknownError("the server's response to the write was malformed")
+    return OutcomeUnknownError(f"the server's response to the write was malformed; it {MAY_HAPPEN}")
 
 
 def verdict_of(outcome: object) -> CommandAnswer:
@@ -140,9 +140,8 @@ class WriteBatches:
         except SvcmeshError as error:
             self._finish(batch, error)
         except asyncio.CancelledError:
-            self._finish(
-                batch, OutcomeUnknownError("the agent stopped before the write was confirmed")
-            )
+            text = f"the agent stopped before the write was confirmed; it {MAY_HAPPEN}"
+            self._finish(batch, OutcomeUnknownError(text))
             raise
         else:
             self._finish(batch, verdicts)
@@ -153,7 +152,7 @@ class WriteBatches:
                 self._deliver(write, verdicts)
             return
         # If the leader returned too few results, the outcome of the remaining writes is unknown.
-        missing = [[UNKNOWN, "the leader returned no result for the write"]] * (
+        missing = [[UNKNOWN, f"the leader returned no result for the write; it {MAY_HAPPEN}"]] * (
             len(batch) - len(verdicts)
         )
         for write, verdict in zip(batch, [*verdicts, *missing], strict=False):

@@ -13,6 +13,7 @@ from svcmesh.errors import DecodeError, SvcmeshError
 from svcmesh.lib.loop.callbacks import Done
 from svcmesh.net.rpc import Body, RpcError, seconds_untrusted
 from svcmesh.net.rpc.bodies import read_call_untrusted
+from svcmesh.net.rpc.errors import NO_LEADER
 from svcmesh.store.forwarding.batches import (
     PackedWrite,
     WriteBatches,
@@ -129,6 +130,16 @@ class StoreClient:
         return await self._leader_wait.retry(
             attempt, shows_leader=mode is not ConsistencyMode.STALE
         )
+
+    async def wait_until_current(self, mode: ConsistencyMode) -> None:
+        """Wait until this server's own state is current enough for a read in `mode`.
+
+        Raises:
+            NoLeaderError: This agent is not a server, or no leader confirms its state.
+        """
+        if self._server is None:
+            raise NoLeaderError
+        await wait_until_current(self._server, mode)
 
     def _is_current(self, mode: ConsistencyMode) -> bool:
         """Return whether the local state is known to be current enough for a read in `mode`."""
@@ -373,6 +384,10 @@ class StoreClient:
     async def handle_writes(self, body: Body, _: float) -> object:
         """Handle the `store.writes` RPC, [packed writes, hops]. Return one result per write."""
         writes, hops = read_call_untrusted(body, tuple[list[Any], int], WRITES)
+        if self._server is not None and not self._is_leader and self._server.consensus.is_resuming:
+            # The sender may have reported an unknown outcome long ago, and written newer values
+            # since. If it is still waiting, it retries.
+            raise RpcError(NO_LEADER, str(NoLeaderError()))
         return await for_rpc(self._serve_writes(writes, hops=hops))
 
     async def handle_query(self, body: Body, timeout_s: float) -> object:

@@ -29,7 +29,7 @@ from svcmesh.store.forwarding.batches import UNKNOWN, malformed_response_error
 from svcmesh.store.forwarding.leader_tracker import LeaderTracker
 from svcmesh.store.forwarding.leader_wait import RETRY_S
 from svcmesh.store.forwarding.rate import CallRate
-from svcmesh.store.results import NoLeaderError, RateLimitedError, StoreError
+from svcmesh.store.results import MAY_HAPPEN, NoLeaderError, RateLimitedError, StoreError
 from svcmesh.store.state import CommandKind
 from svcmesh.store.state.cluster_version import (
     LATEST,
@@ -64,6 +64,8 @@ first attempt.
 """
 
 REFUSED: Final = "refused"
+FAILED_AFTER_START: Final = frozenset({"internal", "too-large"})
+"""RPC error codes that a server can return after it has applied the write."""
 
 WRITES: Final = "store.writes"
 QUERY: Final = "store.query"
@@ -204,7 +206,7 @@ class Forwarder:
                 # The request was not sent, so it is safe to try another server.
                 causes.append(str(error))
             except (RpcClosedError, RpcTimeoutError, RpcError) as error:
-                failure = _failure(error, server)
+                failure = _failure(error, server, is_write=is_write)
                 if isinstance(failure, NoLeaderError):
                     causes += filter(None, [failure.cause])
                     has_response = True
@@ -248,7 +250,7 @@ class Forwarder:
             if isinstance(verdicts, SvcmeshError):
                 self._tracker.forget_target()
                 self.counters["rpc_failed"] += 1
-                verdicts = _failure(verdicts, server)
+                verdicts = _failure(verdicts, server, is_write=True)
             done(
                 verdicts
                 if isinstance(verdicts, SvcmeshError | list)
@@ -347,11 +349,11 @@ async def for_rpc(work: Awaitable[T]) -> T:
         raise RpcError(REFUSED, str(error)) from error
 
 
-def _failure(error: SvcmeshError, server: KnownServer) -> SvcmeshError:
+def _failure(error: SvcmeshError, server: KnownServer, *, is_write: bool) -> SvcmeshError:
     """Convert the error from an RPC to `server` into the corresponding store error."""
-    if not isinstance(error, RpcError):
+    if not isinstance(error, RpcError) or (is_write and error.code in FAILED_AFTER_START):
         return OutcomeUnknownError(
-            f"server {server.name} did not confirm the write, which may have happened: {error}"
+            f"server {server.name} did not confirm the write, which {MAY_HAPPEN}: {error}"
         )
     if error.code == NO_LEADER:
         return NoLeaderError.from_message(error.text)

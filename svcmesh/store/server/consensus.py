@@ -64,6 +64,10 @@ from svcmesh.store.state.cluster_version import LATEST
 logger = logging.getLogger("raft")
 
 SNAPSHOT_CHUNK_TIMEOUT_S: Final = 10.0
+PAUSE_S: Final = 0.5
+"""A timer that is this late shows that the process was paused."""
+RESUMING_S: Final = 1.0
+"""Time in which a process that was paused reads the requests that waited in its sockets."""
 
 
 EMPTY_SNAPSHOT: Final = SnapshotMeta(LogIndex(0), Term(0), Membership(()))
@@ -157,6 +161,7 @@ class Consensus:
         )
         self._log = ClusterLogger(own_id, self.raft.members, name_of)
         self._timer: asyncio.TimerHandle | None = None
+        self._resumed_at = -inf
         self._writer = RaftWriter(
             disk,
             on_saved=self._handle_saved,
@@ -350,6 +355,11 @@ class Consensus:
         """Milliseconds since this server last heard from a leader or stepped down as leader."""
         last_contact_at = max(self.raft.leader_contact_at, self._led_until)
         return max(0, int(1000 * (self._loop.time() - last_contact_at)))
+
+    @property
+    def is_resuming(self) -> bool:
+        """Whether this process was paused until a moment ago, so that requests may be old."""
+        return self._is_timer_late or self._loop.time() < self._resumed_at + RESUMING_S
 
     @property
     def log_bytes(self) -> int:
@@ -711,7 +721,13 @@ class Consensus:
             self._timer.cancel()
         self._timer = self._loop.call_at(deadline_at, self._on_timer)
 
+    @property
+    def _is_timer_late(self) -> bool:
+        return self._timer is not None and self._loop.time() > self._timer.when() + PAUSE_S
+
     def _on_timer(self) -> None:
+        if self._is_timer_late:
+            self._resumed_at = self._loop.time()
         self._timer = None
         if not self._is_replacing_log:
             self._handle_effects(self.raft.handle_timer(now=self._loop.time()))

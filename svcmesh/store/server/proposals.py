@@ -13,7 +13,7 @@ from msgspec import Struct
 from svcmesh.lib.loop.callbacks import Done, invoke_callback
 from svcmesh.net.rpc import OutcomeUnknownError
 from svcmesh.raft.types import LogEntry, LogIndex, ServerId, Term
-from svcmesh.store.results import NoLeaderError
+from svcmesh.store.results import MAY_HAPPEN, NoLeaderError
 from svcmesh.store.server.metrics import Sample
 
 PROPOSAL_TIMEOUT_S: Final = 10.0
@@ -81,7 +81,7 @@ class Proposals:
 
     def fail_logged(self, reason: str, *, after: LogIndex = NO_INDEX) -> None:
         """Fail the proposals at indexes greater than `after` with `OutcomeUnknownError`."""
-        message = f"{reason} before the write was confirmed; it may still be applied"
+        message = f"{reason} before the write was confirmed; it {MAY_HAPPEN}"
         for index in [index for index in self._logged if index > after]:
             invoke_callback(self._logged.pop(index).done, OutcomeUnknownError(message))
 
@@ -105,6 +105,6 @@ class Proposals:
             invoke_callback(
                 proposal.done,
                 OutcomeUnknownError(
-                    "timed out waiting for a quorum to confirm the write; it may still be applied"
+                    f"timed out waiting for a quorum to confirm the write; it {MAY_HAPPEN}"
                 ),
             )

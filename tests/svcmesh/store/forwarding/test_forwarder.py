@@ -152,6 +152,14 @@ def test_lost_read_is_retried_but_lost_write_is_not(failure: SvcmeshError) -> No
     assert len(pool.called) == 1
 
 
+@pytest.mark.parametrize("code", ["internal", "too-large"])
+def test_write_that_fails_after_it_started_has_an_unknown_outcome(code: str) -> None:
+    with pytest.raises(OutcomeUnknownError, match="may have happened or may still happen"):
+        forward(Pool(RpcError(code, "failed"), "answer"), is_write=True)
+    with pytest.raises(StoreError, match="failed"):
+        forward(Pool(RpcError(code, "failed"), "answer"))
+
+
 def test_server_error_text_is_preserved() -> None:
     for is_write in (False, True):
         with pytest.raises(OutcomeUnknownError, match="unsure"):

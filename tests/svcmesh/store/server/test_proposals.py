@@ -86,7 +86,7 @@ def test_failing_callback_does_not_affect_other_proposals() -> None:
         proposals.record_appended(proposals.drain_new(), first=LogIndex(10), term=Term(3))
         proposals.fail_logged("lost")
         assert list(map(str, results)) == [
-            "lost before the write was confirmed; it may still be applied"
+            "lost before the write was confirmed; it may have happened or may still happen"
         ]
 
     run(scenario)
