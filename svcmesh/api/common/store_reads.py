@@ -31,14 +31,29 @@ _MODES: Final = {"stale": ConsistencyMode.STALE, "consistent": ConsistencyMode.C
 async def read_records(call: Call, read: Callable[..., Awaitable[T]]) -> T:
     """Call `read` with the request's blocking parameters, and reauthorize after blocking.
 
+    `read` may rely on the leader's lease, so a quorum confirms the leader first for `?consistent`.
+
     Raises:
         ApiError: The query parameters are invalid, or access is now denied.
+        NoLeaderError: The leader could not be confirmed.
     """
     options = read_options(call)
+    if (mode := read_mode(options)) is ConsistencyMode.CONSISTENT:
+        await call.components.store.service.wait_until_current(mode)
     found = await read(index=options.index, wait_s=options.wait_s)
     if options.index:
         await reauthorize(call)
     return found
+
+
+async def wait_until_current(call: Call) -> None:
+    """Wait until this server's state is current enough for the request's consistency mode.
+
+    Raises:
+        ApiError: The query parameters are invalid.
+        NoLeaderError: No leader confirms that the state is current.
+    """
+    await call.components.store.service.wait_until_current(read_mode(read_options(call)))
 
 
 def leader_headers(index: int) -> dict[str, str]:

@@ -10,6 +10,7 @@ from msgspec.structs import replace
 from svcmesh.api.common.endpoints import DcForwarding, Endpoints
 from svcmesh.api.common.leader import at_leader, at_mesh_primary
 from svcmesh.api.common.permissions import OPERATOR_READ, OPERATOR_WRITE
+from svcmesh.api.common.store_reads import wait_until_current
 from svcmesh.api.components import Call
 from svcmesh.api.mesh import records
 from svcmesh.errors import SvcmeshError
@@ -34,6 +35,7 @@ def add_routes(endpoints: Endpoints) -> None:
 
 async def get(call: Call) -> Response:
     """Return the CA configuration, without the private key."""
+    await wait_until_current(call)
     authority = await records.authority_of(call)
     body = {
         "Provider": PROVIDER,

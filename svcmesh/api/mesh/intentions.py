@@ -60,8 +60,9 @@ def add_routes(endpoints: Endpoints) -> None:
     add_at_leader("GET", f"{PATH}/exact", get_exact)
     add_at_leader("PUT", f"{PATH}/exact", put_exact)
     add_at_leader("DELETE", f"{PATH}/exact", delete_exact)
-    endpoints.add("GET", f"{PATH}/match", with_mesh_replica(match), permission, DcForwarding.ANY)
-    endpoints.add("GET", f"{PATH}/check", with_mesh_replica(check), permission, DcForwarding.ANY)
+    for name, handler in (("match", match), ("check", check)):
+        read = records.with_consistent_reads(with_mesh_replica(handler))
+        endpoints.add("GET", f"{PATH}/{name}", read, permission, DcForwarding.ANY)
 
 
 async def list_(call: Call) -> Response:

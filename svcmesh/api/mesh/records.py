@@ -10,7 +10,7 @@ from svcmesh.api.common.endpoints import DcForwarding, Endpoints
 from svcmesh.api.common.leader import at_leader, at_mesh_primary, forward_to_leader
 from svcmesh.api.common.parameters import read_options
 from svcmesh.api.common.readiness import contact_headers
-from svcmesh.api.common.store_reads import leader_headers, read_records
+from svcmesh.api.common.store_reads import leader_headers, read_records, wait_until_current
 from svcmesh.api.components import Call, Handler
 from svcmesh.errors import SvcmeshError
 from svcmesh.mesh.records import CertificateAuthority, Key, Record, key_of
@@ -56,6 +56,17 @@ def with_stale_reads(handler: Handler) -> Handler:
         return await await_result(handler(call))
 
     return handle
+
+
+def with_consistent_reads(handler: Handler) -> Handler:
+    """Wrap a `handler` that reads the agent's replica to run on the leader for `?consistent`."""
+
+    async def confirmed(call: Call) -> HandlerResult:
+        await wait_until_current(call)
+        return await await_result(handler(call))
+
+    on_leader = at_leader(confirmed)
+    return lambda call: (on_leader if "consistent" in call.params else handler)(call)
 
 
 def _is_stale(call: Call) -> bool:

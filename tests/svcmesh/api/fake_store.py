@@ -191,6 +191,11 @@ class FakeStoreParts:
             found = QUERIES[name].find(self.state, *arguments)
         return ReadResult(max(1, found.index), found.value)
 
+    async def wait_until_current(self, mode: ConsistencyMode) -> None:
+        if self.failure is not None:
+            raise self.failure
+        self.modes.append(mode)
+
     def fresh_soon(self) -> "asyncio.Future[None] | None":
         if not self.is_direct:
             return None
