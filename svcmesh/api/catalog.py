@@ -16,7 +16,7 @@ from svcmesh.api.common.blocking import CACHED, Read
 from svcmesh.api.common.catalog_version import require_readable
 from svcmesh.api.common.central_config import add_instance_list
 from svcmesh.api.common.endpoints import DcForwarding, Endpoints
-from svcmesh.api.common.external import publish, withdraw
+from svcmesh.api.common.external import amend, publish, withdraw
 from svcmesh.api.common.forwarding import forward_write, remote_datacenter
 from svcmesh.api.common.instances import instances
 from svcmesh.api.common.parameters import all_of, near, node_meta, row_filter
@@ -36,7 +36,7 @@ from svcmesh.api.common.rows import (
     node_service_json,
 )
 from svcmesh.api.components import Call
-from svcmesh.catalog.records import HealthStatus
+from svcmesh.catalog.records import HealthStatus, NodeRecord
 from svcmesh.catalog.view.rows import SERF_CHECK_ID, NodeRow, TagsByName
 from svcmesh.catalog.view.topics import INSTANCES, NODES, SERVICES, node_topic, service_topic
 from svcmesh.catalog.view.view import CatalogView
@@ -188,6 +188,9 @@ async def register(call: Call) -> Response:
         for renamed_node in renamed_nodes(registration, view):
             keys = plan_deregistration(Deregistration(renamed_node), view)
             withdraw(call.components.catalog, renamed_node, keys)
+        if registration.keeps_node and registration.service and isinstance(bodies[0], NodeRecord):
+            # Another agent may have registered the node, which `SkipNodeUpdate` must not replace.
+            amend(call.components.catalog, registration.node, bodies.pop(0))
         publish(call.components.catalog, registration.node, bodies)
     await asyncio.shield(call.components.catalog.saved())
     return await json_response(call, True)

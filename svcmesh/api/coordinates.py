@@ -8,7 +8,7 @@ from svcmesh.acl.authorizer import AccessLevel, Resource
 from svcmesh.api.common.authorization import require, result_filter_of
 from svcmesh.api.common.blocking import Read
 from svcmesh.api.common.endpoints import DcForwarding, Endpoints
-from svcmesh.api.common.external import publish
+from svcmesh.api.common.external import amend
 from svcmesh.api.common.forwarding import forward_write, remote_datacenter
 from svcmesh.api.common.permissions import CATALOG, NODE_READ, OPEN
 from svcmesh.api.common.readiness import wait_for_catalog_sync
@@ -94,7 +94,7 @@ async def update(call: Call) -> Response:
     if row.is_own:
         raise ApiError(500, f'node "{row.name}" has an agent, which sets its own coordinate')
     # Do not wait for the disk write, because the next measurement will arrive soon.
-    publish(call.components.catalog, row.name, [replace(row.body, coordinate=coordinate)])
+    amend(call.components.catalog, row.name, replace(row.body, coordinate=coordinate))
     return empty_response()
 
 

@@ -17,6 +17,16 @@ def publish(catalog: Catalog, node_name: str, bodies: Sequence[Body]) -> None:
         catalog.put_external(node_name, body)
 
 
+def amend(catalog: Catalog, node_name: str, body: Body) -> None:
+    """Publish a record that must not replace a write that this agent has not received yet.
+
+    Raises:
+        NameReservedError: Another node holds this agent's node name or ID.
+    """
+    catalog.check_identity()
+    catalog.amend_external(node_name, body)
+
+
 def withdraw(catalog: Catalog, node_name: str, keys: Sequence[tuple[Kind, str]]) -> None:
     """Delete an external node's records by kind and ID. A NODE record has an empty ID.
 

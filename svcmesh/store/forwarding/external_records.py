@@ -63,7 +63,10 @@ def unpack_untrusted(rows: object) -> dict[RecordKey, Body]:
 
 
 async def replace_all(catalog: Catalog, wanted: Mapping[RecordKey, Body]) -> None:
-    """Replace all of the catalog's external records with `wanted`."""
+    """Replace all of the catalog's external records with `wanted`.
+
+    Records that look unchanged are written too, so that they win over writes that have not arrived.
+    """
     present = dict(await collect(catalog.external_records()))
 
     def changes() -> Generator[None, None, None]:
@@ -71,12 +74,8 @@ async def replace_all(catalog: Catalog, wanted: Mapping[RecordKey, Body]) -> Non
             catalog.delete_external(key.node, Kind(key.kind), key.id)
             yield
         for kind in IN_ORDER:
-            changed = (
-                (key.node, body)
-                for key, body in wanted.items()
-                if key.kind == kind and present.get(key) != body
-            )
-            while batch := list(islice(changed, RECORDS_PER_STEP)):
+            records = ((key.node, body) for key, body in wanted.items() if key.kind == kind)
+            while batch := list(islice(records, RECORDS_PER_STEP)):
                 catalog.put_all_external(batch)
                 yield
 

@@ -402,6 +402,7 @@ class FakeRecords:
         self.view, self.agent = view, agent
         """The agent supplies simulated name conflicts and disk failures."""
         self.clock = 0
+        self.amended: list[Body] = []
 
     def check_identity(self) -> None:
         if self.agent is not None:
@@ -414,6 +415,10 @@ class FakeRecords:
     def put_external(self, node_name: str, body: Body) -> None:
         key, owner = body_key(body), ExternalNode(node_name.lower())
         self.view.apply(RecordChanged(owner, key.kind, key.id, None, body))
+
+    def amend_external(self, node_name: str, body: Body) -> None:
+        self.amended.append(body)
+        self.put_external(node_name, body)
 
     def delete_external(self, node_name: str, kind: Kind, record_id: str) -> None:
         owner = ExternalNode(node_name.lower())

@@ -79,6 +79,16 @@ async def test_skip_node_update_applies_only_to_existing_nodes(client: Client) -
         assert node["Address"] == "1.1.1.1"
 
 
+@pytest.mark.parametrize("skips", [False, True])
+async def test_skip_node_update_does_not_replace_a_node_that_has_not_arrived(
+    client: Client, agent: FakeAgent, skips: bool
+) -> None:
+    body = {"Node": "e", "Address": "1.1.1.1", "SkipNodeUpdate": skips, "Service": {"Service": "s"}}
+    assert (await client.put("/v1/catalog/register", body)).json is True
+    assert [record.name for record in agent.catalog.amended] == ["e"] * skips
+    assert len((await client.get("/v1/catalog/service/s")).json) == 1
+
+
 async def test_deregistering_a_service_removes_its_checks() -> None:
     agent = with_externals("e1")
     async with serving(agent) as client:

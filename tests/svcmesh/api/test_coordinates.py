@@ -49,6 +49,7 @@ async def test_updated_coordinate_is_stored_exactly(client: Client, agent: FakeA
     external(agent, "ext")
     answer = await client.put("/v1/coordinate/update", {"Node": "ext", "Coord": COORD})
     assert (answer.status, answer.body) == (200, b"")
+    assert [record.coordinate for record in agent.catalog.amended] == [PLACE]
     answer = await client.get("/v1/coordinate/node/ext")
     assert answer.json == [{"Node": "ext", "Segment": "", "Coord": COORD}]
 
