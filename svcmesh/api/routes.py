@@ -276,9 +276,9 @@ class HttpApi:
         except SvcmeshError as error:
             if not error.http_status:
                 raise
-            answer = error_response(error)
+            answer = error_response(forwarding.forwarded_error(error))
         assert isinstance(answer, Response)
-        return forwarding.pack_response(answer, self._run_id)
+        return forwarding.pack_response(answer, self._run_id, is_write=request.method != "GET")
 
     async def _answer_with_leader(self, call: Call, deadline_at: float) -> HandlerResult:
         """Run the handler, retrying until `deadline_at` while there is no leader.

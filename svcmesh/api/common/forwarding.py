@@ -22,6 +22,8 @@ from svcmesh.api.common.remote_cache import RemoteResponseCache, cache_policy
 from svcmesh.api.common.wan_addresses import translated_answer
 from svcmesh.api.components import Call
 from svcmesh.cluster.wan.errors import NoPathError, UnreachableError
+from svcmesh.cluster.wan.messages import UNCONFIRMED
+from svcmesh.errors import SvcmeshError
 from svcmesh.lib.golang.formats import format_duration, parse_uint
 from svcmesh.lib.loop.bounded_dict import BoundedDict
 from svcmesh.net.http.cache import query_key_of
@@ -36,7 +38,7 @@ METHOD: Final = "http"
 """The RPC method that carries an HTTP request to another datacenter."""
 
 TIMEOUT_S: Final = 10.0
-"""The response timeout, in addition to a blocking query's wait time."""
+"""The response timeout on a fast link, in addition to a blocking query's wait time."""
 WAIT_SPREAD: Final = 17 / 16
 """Jitter can extend a blocking query's wait time by up to one sixteenth."""
 ANSWER_BYTES_MAX: Final = 15 * 1024 * 1024
@@ -247,7 +249,17 @@ def limit_wait(call: Call, timeout_s: float) -> None:
         call.params = {**call.params, "wait": [format_duration(max(limit_s, 0.001))]}
 
 
-def pack_response(response: Response, run: str) -> list[Any]:
+def forwarded_error(error: SvcmeshError) -> SvcmeshError:
+    """Return the error to report for a forwarded request.
+
+    Clients recognize an unknown outcome by one text, whichever component reported it.
+    """
+    if isinstance(error, OutcomeUnknownError) and UNCONFIRMED not in str(error):
+        return OutcomeUnknownError(f"the server {UNCONFIRMED}: {error}")
+    return error
+
+
+def pack_response(response: Response, run: str, *, is_write: bool = False) -> list[Any]:
     """Pack an HTTP response for RPC, replacing an oversized one with a 500 error.
 
     `run` identifies the responding server process.
@@ -258,6 +270,8 @@ def pack_response(response: Response, run: str) -> list[Any]:
             f"The response has {len(content)} bytes, but the limit between datacenters is "
             f"{ANSWER_BYTES_MAX}: send the request to an agent in the target datacenter\n"
         )
+        if is_write:
+            text = f"The server {UNCONFIRMED}. {text}"
         return [500, dict(TEXT_HEADERS), text.encode(), run]
     return [response.status, response.headers, content, run]
 

@@ -15,3 +15,14 @@ class UnreachableError(SvcmeshError):
 
     def __init__(self) -> None:
         super().__init__("Remote DC has no server currently reachable")
+
+
+class NoServersError(UnreachableError):
+    """No local server is known that could forward the request."""
+
+    def __init__(self) -> None:
+        SvcmeshError.__init__(self, "No known Consul servers")
+
+
+class NotDoneError(SvcmeshError):
+    """One attempt of a write has had no effect, and will have none."""

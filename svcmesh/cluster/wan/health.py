@@ -4,7 +4,7 @@ A server reads the WAN member table and pings the live servers. A client agent q
 """
 
 import asyncio
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Callable, Sequence
 from math import inf
 from typing import Annotated, Final
 
@@ -12,7 +12,8 @@ from msgspec import Meta, Struct
 
 from gossip.types import MemberName
 from svcmesh.acl.rpc_methods import AllowedCallers, RpcMethod, RpcMethods
-from svcmesh.cluster.wan.keepalive import PING
+from svcmesh.cluster.wan.keepalive import GRACE_ROUND_TRIPS, ROUND_TRIP_S_MAX, UNMEASURED_S
+from svcmesh.cluster.wan.messages import PING
 from svcmesh.cluster.wan.topology import DATACENTERS_MAX, DcServer, Topology
 from svcmesh.errors import DecodeError
 from svcmesh.net.rpc import (
@@ -28,8 +29,12 @@ from svcmesh.net.rpc.bodies import read_untrusted
 
 METHOD: Final = "wan.standing"
 """The RPC takes no body and returns a list of `DcHealth`."""
-ASK_TIMEOUT_S: Final = 2.0
+ASK_TIMEOUT_S: Final = 15.0
+"""Long, because the server may have to connect to distant ones. A hung server is not awaited."""
+SILENT_S_MAX: Final = 2.0
+"""A client agent gives up on a server that has not responded to pings for this long."""
 TRY_TIMEOUT_S: Final = 1.0
+"""The timeout of a ping, in addition to connecting and round trips."""
 TRIED_MAX: Final = 2
 """The maximum number of servers pinged per datacenter."""
 
@@ -91,14 +96,23 @@ class DcHealthTable:
             return list(await asyncio.gather(*map(self._check, names)))
         for address in self._asked():
             try:
-                answer = await self._calls.call(address, METHOD, None, timeout_s=ASK_TIMEOUT_S)
+                answer = await self._ask(address)
                 found: list[DcHealth] = read_untrusted(answer, _HealthList, "data centers")
                 return found
             except RpcError:
                 return []  # An older server lacks this RPC.
-            except (RpcRefusedError, RpcClosedError, RpcTimeoutError, DecodeError):
+            except (RpcRefusedError, RpcClosedError, RpcTimeoutError, TimeoutError, DecodeError):
                 continue
         return []
+
+    async def _ask(self, address: Address) -> Body:
+        def on_silence(silent_s: float) -> None:
+            if silent_s >= SILENT_S_MAX and not limit.expired():
+                limit.reschedule(0.0)
+
+        async with asyncio.timeout(None) as limit:
+            call = self._calls.call(address, METHOD, None, timeout_s=ASK_TIMEOUT_S)
+            return await self._calls.watchdog.wait(address, call, on_silence)
 
     async def _handle(self, _: Body, __: float) -> Body:
         return await self.all()
@@ -123,11 +137,16 @@ class DcHealthTable:
 
     async def _ping(self, server: DcServer) -> str:
         """Ping a server. Return the error text, or "" if it responds."""
-        call: Awaitable[Body] = self._calls.call(
-            server.address, PING, None, timeout_s=TRY_TIMEOUT_S, datacenter=server.datacenter
+        to, datacenter = server.address, server.datacenter
+        expected_s = (
+            min(server.distance_s, ROUND_TRIP_S_MAX) if server.distance_s < inf else UNMEASURED_S
         )
         try:
-            await call
+            await self._calls.connect(to, datacenter=datacenter, round_trip_s=expected_s)
+            grace_s = GRACE_ROUND_TRIPS * max(expected_s, self._calls.round_trip_s(to, datacenter))
+            await self._calls.call(
+                to, PING, None, timeout_s=TRY_TIMEOUT_S, datacenter=datacenter, grace_s=grace_s
+            )
         except (RpcRefusedError, RpcClosedError, RpcTimeoutError) as error:
             return str(error)
         except RpcError:

@@ -2,30 +2,32 @@
 
 If a connection is lost, the write may or may not have arrived. The caller then *settles* it: if it
 arrived, the caller gets its result. Otherwise the request ID is voided, so a copy still in flight
-has no effect.
+has no effect, and the caller can send the write again.
+
+A copy can be delayed for longer than any memory lasts, so each write carries a ticket that this
+process issued before the write was sent. Every record of a write is newer than its ticket. If no
+record that new has been evicted, the absence of a record therefore proves that the write was
+neither applied nor voided. A write with an older ticket, or another process's, is rejected.
 """
 
 import asyncio
+import secrets
 from collections.abc import Awaitable, Callable
 from itertools import islice
+from math import inf
 from typing import Final
 
 from msgspec import Struct
 
+from svcmesh.cluster.wan.messages import FORGOTTEN, OVERLOADED, VOID, Ticket
 from svcmesh.lib.loop.tasks import cancel_and_wait
 from svcmesh.net.rpc import Body, RpcError
 
 REMEMBER_S: Final = 60.0
+"""How long results are cached, and how long a ticket is valid."""
 REQUESTS_MAX: Final = 16_384
 ANSWER_BYTES_MAX: Final = 32 * 1024 * 1024
 """The limit on the total size of cached responses."""
-TRANSIT_S: Final = 5.0
-"""An allowance for network delay, added to the request age that the sender reports."""
-
-VOID: Final = "void"
-"""The error code for a write that was voided before it arrived, and was not applied."""
-FORGOTTEN: Final = "forgotten"
-"""The error code for a write too old for this server to know whether it arrived."""
 
 
 class _Request(Struct):
@@ -43,51 +45,68 @@ class RequestMemory:
         self._requests: dict[bytes, _Request] = {}
         """Oldest first."""
         self._answer_bytes = 0
-        self._complete_since = self._loop.time()
-        """All requests that arrived after this time are still cached."""
+        self._boot_id = secrets.token_bytes(12)
+        self._complete_since = -inf
+        """All requests that arrived or were voided after this time are still cached."""
 
-    async def run(self, request_id: bytes, work: Callable[[], Awaitable[Body]]) -> Body:
+    def issue_ticket(self) -> Ticket:
+        """Return a ticket, which any number of writes can carry."""
+        return Ticket(self._boot_id, self._loop.time())
+
+    async def run(
+        self, request_id: bytes, ticket: Ticket | None, work: Callable[[], Awaitable[Body]]
+    ) -> Body:
         """Run `work` and return its result, or return that of an earlier run for `request_id`.
 
-        The work continues if the caller is canceled.
+        The work continues if the caller is canceled. `ticket` is None if the write involves an
+        agent of 1.0.0.
 
         Raises:
-            RpcError: The work failed, `settle` has voided the request, or too many are in progress.
+            RpcError: The work failed, too many writes are in progress, or the request was voided
+                or has an invalid ticket (`VOID`).
         """
         self._evict()
         request = self._requests.get(request_id)
         if request is None:
+            now = self._loop.time()
+            if ticket is not None and not (
+                self._remembers_since(ticket) and now - ticket.issued_at < REMEMBER_S
+            ):
+                raise RpcError(VOID, "the write's ticket has expired, and the write had no effect")
             if len(self._requests) >= REQUESTS_MAX:
-                raise RpcError("overloaded", "too many concurrent writes")
+                raise RpcError(OVERLOADED, "too many concurrent writes")
             task = self._loop.create_task(_run(work))
-            request = self._requests[request_id] = _Request(self._loop.time(), task)
+            request = self._requests[request_id] = _Request(now, task)
             task.add_done_callback(lambda _: self._note_answer(request))
         if request.work is None:
             raise RpcError(VOID, "the write was canceled before it arrived and had no effect")
         return await asyncio.shield(request.work)
 
-    async def settle(self, request_id: bytes, *, age_s: float) -> Body:
+    async def settle(self, request_id: bytes, ticket: Ticket | None) -> Body:
         """Return the result of a write whose sender lost its connection after sending it.
 
-        `age_s` is the time since it was sent. A write that has not arrived is voided, so that it is
-        rejected if it arrives later.
+        A write that has not arrived is voided, so that it is rejected if it arrives later. Without
+        a ticket, that lasts only until the record is evicted, so `VOID` is not reported.
 
         Raises:
-            RpcError: The write failed, was voided (`VOID`), or is so old that its result may have
-                been evicted (`FORGOTTEN`).
+            RpcError: The write failed, will never be applied (`VOID`), or has an outcome that this
+                process cannot know (`FORGOTTEN`).
         """
         self._evict()
-        now = self._loop.time()
-        if request_id not in self._requests:
-            if now - age_s - TRANSIT_S < self._complete_since:
-                raise RpcError(
-                    FORGOTTEN, "outcome unknown: the write predates this server's request history"
-                )
-            self._requests[request_id] = _Request(now, None)
-        request = self._requests[request_id]
-        if request.work is None:
-            raise RpcError(VOID, "the write has not arrived and will not be applied")
-        return await asyncio.shield(request.work)
+        request = self._requests.get(request_id)
+        is_covered = ticket is None or self._remembers_since(ticket)
+        if request is None and is_covered and len(self._requests) < REQUESTS_MAX:
+            request = self._requests[request_id] = _Request(self._loop.time(), None)
+        if request is not None and request.work is not None:
+            return await asyncio.shield(request.work)
+        if request is None or ticket is None or not is_covered:
+            raise RpcError(FORGOTTEN, "outcome unknown: this server has no record of the write")
+        raise RpcError(VOID, "the write has not arrived and will not be applied")
+
+    def _remembers_since(self, ticket: Ticket) -> bool:
+        """Return whether this process issued `ticket`, and still has all records made since."""
+        is_recent = self._complete_since < ticket.issued_at <= self._loop.time()
+        return is_recent and ticket.boot_id == self._boot_id
 
     async def close(self) -> None:
         """Cancel the writes in progress."""

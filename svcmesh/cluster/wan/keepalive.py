@@ -1,18 +1,28 @@
 """Keeps server connections open with pings, and closes those that stop responding.
 
 Servers in use or likely to be used are pinged. Requests blocked on an unresponsive server then
-fail, and new requests avoid it.
+fail, and new requests avoid it. Every timeout here is extended by the server's round-trip time,
+and restarts while a large frame is being transferred.
 """
 
 import asyncio
 import logging
 from collections import Counter
-from collections.abc import Callable, Sequence
+from collections.abc import Awaitable, Callable, Sequence
+from functools import partial
 from itertools import islice
-from typing import Final
+from math import inf
+from typing import Final, TypeVar
 
+from svcmesh.cluster.wan.errors import UnreachableError
+from svcmesh.cluster.wan.messages import PING, SECONDS_MAX, Link, Ticket
+from svcmesh.cluster.wan.routing import Router
 from svcmesh.cluster.wan.server_failures import ServerAddress, ServerFailures
+from svcmesh.cluster.wan.topology import SERVERS_MAX
+from svcmesh.errors import DecodeError
+from svcmesh.lib.loop.bounded_dict import BoundedDict
 from svcmesh.lib.loop.events import is_set_within
+from svcmesh.lib.loop.tasks import SharedTasks, cancel_and_wait
 from svcmesh.lib.loop.ticks import next_tick_at
 from svcmesh.net.rpc import (
     Body,
@@ -22,10 +32,13 @@ from svcmesh.net.rpc import (
     RpcRefusedError,
     RpcTimeoutError,
 )
+from svcmesh.net.rpc.bodies import read_untrusted
+from svcmesh.net.rpc.progress import TRANSFER_S_MAX
 
 logger = logging.getLogger("wan.calls")
 
-PING: Final = "dc.ping"
+T = TypeVar("T")
+
 PING_S: Final = 2.0
 PING_DOWN_S: Final = 0.5
 """The ping interval while any server is unresponsive."""
@@ -34,71 +47,140 @@ PING_IDLE_S: Final = 5.0
 PING_TIMEOUT_S: Final = 3.0
 WATCHED_MAX: Final = 128
 IN_USE_S: Final = 60.0
-"""A server is pinged for this long after its last request."""
+"""A server is pinged for this long after its last request has ended."""
+RETRY_S: Final = 0.25
+"""The delay between attempts while no server is reachable."""
+TICKET_REUSE_S: Final = 5.0
+"""How long the ticket from a ping is used for new writes, which saves them a round trip."""
+
+GRACE_ROUND_TRIPS: Final = 4
+"""The round trips added to a timeout: one for the call, and three for TCP to repair a loss."""
+UNMEASURED_S: Final = 0.5
+"""The round-trip time assumed for a remote server that neither gossip nor TCP has measured."""
+ROUND_TRIP_S_MAX: Final = 3.0
 
 
 class KeepaliveMonitor:
-    """Pings the servers that this agent uses, and tracks which are unresponsive.
+    """Calls and pings the servers that this agent uses, and tracks which are unresponsive."""
 
-    `likely` returns servers to ping before they are first used.
-    """
-
-    def __init__(
-        self, pool: RpcPool, likely: Callable[[], Sequence[ServerAddress]], counters: Counter[str]
-    ) -> None:
-        self._pool, self._likely, self._counters = pool, likely, counters
+    def __init__(self, pool: RpcPool, router: Router, counters: Counter[str]) -> None:
+        self._pool, self._router, self._counters = pool, router, counters
         self._loop = asyncio.get_running_loop()
         self._losses = ServerFailures()
         self._used_at: dict[ServerAddress, float] = {}
+        self._calls_in_progress: Counter[ServerAddress] = Counter()
         self._is_used = asyncio.Event()
+        self._pings: SharedTasks[ServerAddress, None] = SharedTasks()
+        self._measured_s: BoundedDict[ServerAddress, float] = BoundedDict(SERVERS_MAX)
+        """The round-trip time of the latest connection to each server."""
+        self._tickets: BoundedDict[ServerAddress, tuple[float, Ticket | None]] = BoundedDict(
+            SERVERS_MAX
+        )
+        """When each server was last pinged successfully, and the ticket that it returned."""
 
-    def in_order(self, targets: Sequence[ServerAddress]) -> Sequence[ServerAddress]:
-        """Return `targets` with the recently unresponsive servers last.
+    async def try_servers(
+        self,
+        targets: Sequence[ServerAddress],
+        attempt: Callable[[Sequence[ServerAddress]], Awaitable[T]],
+        ends_at: float,
+    ) -> T:
+        """Run `attempt` on `targets`, with the recently unresponsive servers last.
+
+        If it raises UnreachableError, it is repeated while a server may merely be busy.
 
         Raises:
-            UnreachableError: There are no targets, or all are known to be down (see
-                `ServerFailures.in_order`).
+            UnreachableError: There are no targets, or all are down (`server_failures.py`).
         """
-        return self._losses.in_order(targets, now=self._loop.time())
-
-    def may_return(self, targets: Sequence[ServerAddress]) -> bool:
-        """Return whether all targets are unresponsive, but one of them for less than `HOLD_S`.
-
-        Such a server may only be busy, so a retry is worthwhile.
-        """
-        return self._losses.may_return(targets, now=self._loop.time())
+        while True:
+            try:
+                return await attempt(self._losses.in_order(targets, now=self._loop.time()))
+            except UnreachableError:
+                now = self._loop.time()
+                if now + RETRY_S >= ends_at or not self._losses.may_return(targets, now=now):
+                    raise
+            await asyncio.sleep(RETRY_S)
 
     def note_down(self, to: ServerAddress) -> None:
         """Record that a server failed to respond to a request."""
         self._counters["servers_skipped"] += 1
         self._note_loss(to)
 
+    def link(self, to: ServerAddress) -> Link:
+        """Return the measurements of the path to a server."""
+        if measured_s := self._pool.round_trip_s(*to):
+            self._measured_s[to] = measured_s
+        # Gossip's estimate starts too low, and TCP's is too low if a proxy is in between.
+        estimates_s = (self._router.distance_s(to), self._measured_s.get(to, inf))
+        round_trip_s = max((one for one in estimates_s if one < inf), default=UNMEASURED_S)
+        idle_s = self._loop.time() - self._pool.transferred_at(*to)
+        return Link(min(round_trip_s, ROUND_TRIP_S_MAX), min(idle_s, SECONDS_MAX))
+
     async def use(self, to: ServerAddress, method: str, body: Body, *, timeout_s: float) -> Body:
-        """Call an RPC method like `call`, and ping the server for the next `IN_USE_S`."""
-        self._used_at[to] = self._loop.time()
+        """Call an RPC method like `call`, and ping the server meanwhile and for `IN_USE_S` after.
+
+        A local server may take longer than `timeout_s` as long as it responds to pings. It enforces
+        the timeout itself, because only it sees the link to the remote datacenter.
+        """
+        self._calls_in_progress[to] += 1
         self._is_used.set()
-        answer = await self.call(to, method, body, timeout_s=timeout_s)
+        try:
+            grace_s = 0.0 if to.datacenter else TRANSFER_S_MAX
+            answer = await self.call(to, method, body, timeout_s=timeout_s, grace_s=grace_s)
+        finally:
+            self._calls_in_progress[to] -= 1
+            self._used_at[to] = self._loop.time()
         self._losses.end(to)
         return answer
 
-    async def call(self, to: ServerAddress, method: str, body: Body, *, timeout_s: float) -> Body:
-        """Call an RPC method on a server, without starting to ping it; see `RpcPool.call`."""
+    async def call(
+        self, to: ServerAddress, method: str, body: Body, *, timeout_s: float, grace_s: float = 0.0
+    ) -> Body:
+        """Call an RPC method on a server, without starting to ping it; see `RpcPool.call`.
+
+        Connecting and round trips do not count toward `timeout_s`.
+        """
+        await self._connect(to)
+        grace_s += GRACE_ROUND_TRIPS * self.link(to).round_trip_s
         return await self._pool.call(
-            to.address, method, body, timeout_s=timeout_s, datacenter=to.datacenter
+            to.address, method, body, timeout_s=timeout_s, datacenter=to.datacenter, grace_s=grace_s
         )
+
+    async def ticket(self, to: ServerAddress) -> Ticket | None:
+        """Return a recent ticket from a remote server, or None if it does not issue tickets.
+
+        Raises:
+            SvcmeshError: The ping failed; see `RpcPool.call`.
+        """
+        pinged_at, ticket = self._tickets.get(to, (-inf, None))
+        if self._loop.time() - pinged_at < TICKET_REUSE_S:
+            return ticket
+        return await self._fetch_ticket(to)
+
+    def discard_ticket(self, to: ServerAddress) -> None:
+        """Make the next write to a server fetch a new ticket."""
+        self._tickets.pop(to, None)
 
     async def run(self) -> None:
         """Ping servers until canceled."""
-        while True:
-            now = self._loop.time()
-            self._used_at = {to: at for to, at in self._used_at.items() if now - at < IN_USE_S}
-            self._losses.forget(now=now)
-            watched = dict.fromkeys([*self._used_at, *self._likely()])
-            if not watched and not self._losses:
-                await self._next_use()
-                continue
-            await asyncio.gather(*(self._ping(to) for to in islice(watched, WATCHED_MAX)))
-            await asyncio.sleep(PING_DOWN_S if self._losses else PING_S)
+        try:
+            while True:
+                watched = self._watched()
+                if not watched and not self._losses:
+                    await self._next_use()
+                    continue
+                # Each server is pinged on its own, so a busy link does not delay the other pings.
+                for to in islice(watched, WATCHED_MAX):
+                    self._pings.get_or_start(to, partial(self._ping, to))
+                await asyncio.sleep(PING_DOWN_S if self._losses else PING_S)
+        finally:
+            await cancel_and_wait(self._pings.values())
+
+    def _watched(self) -> dict[ServerAddress, None]:
+        now = self._loop.time()
+        self._used_at = {to: at for to, at in self._used_at.items() if now - at < IN_USE_S}
+        self._calls_in_progress = +self._calls_in_progress  # Drops the counts of 0.
+        self._losses.forget(now=now)
+        return dict.fromkeys([*self._calls_in_progress, *self._used_at, *self._router.nearest()])
 
     async def _next_use(self) -> None:
         """Wait until a server is used, or until the next idle check is due."""
@@ -106,17 +188,36 @@ class KeepaliveMonitor:
         now = self._loop.time()
         await is_set_within(self._is_used, next_tick_at(PING_IDLE_S, now=now) - now)
 
-    async def _ping(self, to: ServerAddress) -> None:
+    async def _connect(self, to: ServerAddress) -> None:
+        if not self._pool.is_connected(*to):
+            expected_s = self.link(to).round_trip_s
+            await self._pool.connect(to.address, datacenter=to.datacenter, round_trip_s=expected_s)
+
+    async def _fetch_ticket(self, to: ServerAddress) -> Ticket | None:
+        answer = await self.call(to, PING, None, timeout_s=PING_TIMEOUT_S)
+        ticket: Ticket | None
         try:
-            await self.call(to, PING, None, timeout_s=PING_TIMEOUT_S)
-        except RpcRefusedError:
-            self._note_loss(to)
+            ticket = read_untrusted(answer, Ticket | None, PING)
+        except DecodeError:
+            ticket = None
+        self._tickets[to] = (self._loop.time(), ticket)
+        return ticket
+
+    async def _ping(self, to: ServerAddress) -> None:
+        received_bytes = 0
+        try:
+            await self._connect(to)
+            received_bytes = self._pool.received_bytes(*to)
+            await self._fetch_ticket(to)
         except RpcTimeoutError:
+            if self._pool.received_bytes(*to) > received_bytes:
+                # The response may be queued behind many others. The next ping decides.
+                return
             # Dropping the connection makes its pending requests fail or move to another server.
             logger.warning("server %s did not respond to a ping: closing its connection", to)
             self._note_loss(to)
             self._pool.drop(to.address)
-        except (RpcClosedError, RpcError):
+        except (RpcRefusedError, RpcClosedError, RpcError):
             # The next ping reconnects. An RpcError means that the peer cannot serve these RPCs.
             self._note_loss(to)
         else:
@@ -124,3 +225,4 @@ class KeepaliveMonitor:
 
     def _note_loss(self, to: ServerAddress) -> None:
         self._losses.note(to, now=self._loop.time())
+        self.discard_ticket(to)

@@ -6,27 +6,37 @@ them.
 
 import asyncio
 from collections.abc import Awaitable, Callable, Mapping
-from typing import Annotated, Final
+from typing import Final
 
-from msgspec import Meta
+from msgspec.structs import replace
 
 from svcmesh.acl.rpc_methods import AllowedCallers, RpcMethod, RpcMethods, RpcNotification
-from svcmesh.cluster.wan.errors import NoPathError, UnreachableError
-from svcmesh.cluster.wan.idempotency import VOID, RequestMemory
-from svcmesh.cluster.wan.keepalive import PING
-from svcmesh.cluster.wan.rpc import (
+from svcmesh.cluster.wan.errors import NoPathError, NotDoneError, UnreachableError
+from svcmesh.cluster.wan.idempotency import RequestMemory
+from svcmesh.cluster.wan.messages import (
     CALL,
     CANCEL,
+    FORGOTTEN,
     FORWARD,
+    LINK,
     NO_PATH,
-    REFUSED,
+    OUTCOME,
+    PING,
+    ROUTE,
+    SECONDS_MAX,
     SETTLE,
     UNKNOWN,
     UNREACHABLE,
-    DatacenterRpc,
-    NotDoneError,
+    VOID,
+    WRITE,
+    Outcome,
+    OutcomeQuery,
     Request,
+    RequestId,
+    Ticket,
+    Write,
 )
+from svcmesh.cluster.wan.rpc import DatacenterRpc
 from svcmesh.net.rpc import Body, OutcomeUnknownError, RpcError, seconds_untrusted
 from svcmesh.net.rpc.bodies import read_call_untrusted
 
@@ -34,10 +44,7 @@ RESPONSE_SHARE: Final = 0.05
 """The fraction of a forwarded request's timeout that is reserved for returning the response."""
 RESPONSE_S_MAX: Final = 0.5
 """Upper limit on the reserved time, which would otherwise shorten a long blocking query's wait."""
-SECONDS_MAX: Final = 86_400.0
-ID_BYTES_MAX: Final = 64
-"""Request IDs are limited in size because thousands are cached."""
-_Settle = tuple[str, Annotated[bytes, Meta(max_length=ID_BYTES_MAX)], float]
+_Settle = tuple[str, RequestId, float]
 """Datacenter, request ID, age in seconds."""
 
 Method = Callable[[Body, float], Awaitable[Body]]
@@ -63,7 +70,11 @@ class RemoteServing:
             FORWARD: RpcMethod(self._handle_forward, AllowedCallers.ALL),
             CALL: RpcMethod(self._handle_call, AllowedCallers.ALL),
             SETTLE: RpcMethod(self._handle_settle, AllowedCallers.ALL),
-            PING: RpcMethod(_handle_ping, AllowedCallers.ALL),
+            PING: RpcMethod(self._handle_ping, AllowedCallers.ALL),
+            LINK: RpcMethod(self._handle_link, AllowedCallers.ALL),
+            ROUTE: RpcMethod(self._handle_route, AllowedCallers.ALL),
+            WRITE: RpcMethod(self._handle_write, AllowedCallers.ALL),
+            OUTCOME: RpcMethod(self._handle_outcome, AllowedCallers.ALL),
             CANCEL: RpcNotification(self._handle_cancel, AllowedCallers.ALL),
         }
 
@@ -71,20 +82,44 @@ class RemoteServing:
         """Cancel the writes in progress."""
         await self._memory.close()
 
+    async def _handle_ping(self, _: Body, __: float) -> Body:
+        return self._memory.issue_ticket()
+
+    async def _handle_link(self, body: Body, _: float) -> Body:
+        (datacenter,) = read_call_untrusted(body, tuple[str], LINK)
+        return self._calls.link(datacenter)
+
+    async def _handle_route(self, body: Body, timeout_s: float) -> Body:
+        (datacenter,) = read_call_untrusted(body, tuple[str], ROUTE)
+        if self._is_local(datacenter):
+            return None
+        _, route = await _for_rpc(self._calls.writer.route(datacenter, self._ends_at(timeout_s)))
+        return route
+
     async def _handle_forward(self, body: Body, timeout_s: float) -> Body:
         """Handle `dc.forward`: forward the request, or execute it if it is for this datacenter."""
-        request = self._request_untrusted(body)
-        if request.datacenter.lower() == self._datacenter:
-            return await self._handle_call(body, timeout_s)
+        request = _request_untrusted(body, FORWARD)
+        if self._is_local(request.datacenter):
+            return await self._execute(request, None, timeout_s)
         self._counters["forwarded"] += 1
-        response_s = min(timeout_s * RESPONSE_SHARE, RESPONSE_S_MAX)
-        work = self._calls.send(request, request.began_at + timeout_s - response_s)
-        return await _for_rpc(self._cancellable(request, work))
+        ends_at = self._ends_at(timeout_s)
+        if request.is_write:
+            return await _for_rpc(self._calls.writer.send_without_ticket(request, ends_at))
+        return await _for_rpc(self._cancellable(request, self._calls.read(request, ends_at)))
 
     async def _handle_call(self, body: Body, timeout_s: float) -> Body:
-        """Handle `dc.call`: execute a request for this datacenter."""
-        request = self._request_untrusted(body)
-        if request.datacenter.lower() != self._datacenter:
+        return await self._execute(_request_untrusted(body, CALL), None, timeout_s)
+
+    async def _handle_write(self, body: Body, timeout_s: float) -> Body:
+        write: Write = read_call_untrusted(body, Write, WRITE)
+        if write.forward_to is None:
+            return await self._execute(write.request, write.ticket, timeout_s)
+        self._counters["forwarded"] += 1
+        return await _for_rpc(self._calls.writer.forward(write, self._ends_at(timeout_s)))
+
+    async def _execute(self, request: Request, ticket: Ticket | None, timeout_s: float) -> Body:
+        """Execute a request for this datacenter."""
+        if not self._is_local(request.datacenter):
             raise RpcError(NO_PATH, str(NoPathError()))
         method = self._methods.get(request.method)
         if method is None:
@@ -93,22 +128,45 @@ class RemoteServing:
             )
         self._counters["served"] += 1
         if request.is_write:
-            return await self._memory.run(request.id, lambda: method(request.body, timeout_s))
+            return await self._memory.run(
+                request.id, ticket, lambda: _for_rpc(method(request.body, timeout_s))
+            )
         return await _for_rpc(self._cancellable(request, method(request.body, timeout_s)))
 
+    async def _handle_outcome(self, body: Body, timeout_s: float) -> Body:
+        """Handle `dc.outcome`: return the outcome of a write whose sender got no response."""
+        query: OutcomeQuery = read_call_untrusted(body, OutcomeQuery, OUTCOME)
+        if query.forward_to is not None:
+            return await _for_rpc(self._calls.writer.forward_query(query, timeout_s))
+        try:
+            return Outcome(await self._memory.settle(query.id, query.ticket))
+        except RpcError as error:
+            if error.code == FORGOTTEN:
+                raise
+            return Outcome(None, error.code, error.text)
+
     async def _handle_settle(self, body: Body, timeout_s: float) -> Body:
-        """Handle `dc.settle`: return the result of a write whose sender got no response."""
+        """Handle `dc.settle`: return the result of a write that has no ticket.
+
+        The response is never `VOID`, on which an agent of 1.0.0 would send the write again.
+        """
         datacenter, request_id, age_s = read_call_untrusted(body, _Settle, SETTLE)
+        if self._is_local(datacenter):
+            return await self._memory.settle(request_id, None)
         age_s = seconds_untrusted(age_s, max_s=SECONDS_MAX)
-        if datacenter.lower() == self._datacenter:
-            return await self._memory.settle(request_id, age_s=age_s)
-        return await self._calls.settle(datacenter, request_id, age_s, timeout_s)
+        find = self._calls.writer.find_result(datacenter, request_id, age_s, timeout_s)
+        return await _for_rpc(find)
+
+    def _is_local(self, datacenter: str) -> bool:
+        return datacenter.lower() == self._datacenter
+
+    def _ends_at(self, timeout_s: float) -> float:
+        """Return the deadline for forwarding a request that has `timeout_s` left."""
+        return self._loop.time() + timeout_s - min(timeout_s * RESPONSE_SHARE, RESPONSE_S_MAX)
 
     async def _cancellable(self, request: Request, work: Awaitable[Body]) -> Body:
-        """Await `work`, allowing `dc.cancel` to cancel it if it is a read."""
-        task = asyncio.ensure_future(work)
-        if not request.is_write:
-            self._reads[request.id] = task
+        """Await a read, allowing `dc.cancel` to cancel it."""
+        task = self._reads[request.id] = asyncio.ensure_future(work)
         try:
             return await task
         finally:
@@ -120,22 +178,10 @@ class RemoteServing:
             self._counters["cancelled"] += 1
             task.cancel()
 
-    def _request_untrusted(self, body: Body) -> Request:
-        match body:
-            case [
-                str() as datacenter, str() as method, inner, bytes() as request_id,
-                bool() as is_write, int() | float() as waits_s,
-            ] if len(request_id) <= ID_BYTES_MAX:  # fmt: skip
-                waits_s = seconds_untrusted(waits_s, max_s=SECONDS_MAX)
-                return Request(
-                    datacenter, method, inner, request_id, is_write, waits_s, self._loop.time()
-                )
-            case _:
-                raise RpcError(REFUSED, "expected [datacenter, method, body, id, ...]")
 
-
-async def _handle_ping(_: Body, __: float) -> Body:
-    return None
+def _request_untrusted(body: Body, method: str) -> Request:
+    request: Request = read_call_untrusted(body, Request, method)
+    return replace(request, waits_s=seconds_untrusted(request.waits_s, max_s=SECONDS_MAX))
 
 
 async def _for_rpc(work: Awaitable[Body]) -> Body:

@@ -44,6 +44,10 @@ class DcServer(Struct, frozen=True):
 class Topology(Protocol):
     """An agent's locally available view of the datacenters and their servers."""
 
+    @property
+    def knows_datacenters(self) -> bool:
+        """Whether a datacenter that is not listed can be assumed not to exist."""
+
     def datacenters(self) -> Sequence[str]:
         """Return all known datacenters, the local one first and then by distance."""
 

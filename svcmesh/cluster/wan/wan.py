@@ -92,9 +92,12 @@ class WanPool:
         own = f".{config.datacenter}"
         self._discovery_until = 0.0
         """Until this time, configured or previously known datacenters may not have joined yet."""
-        self._expects_others = bool(config.start_join_wan or config.retry_join_wan) or not all(
-            peer.name.endswith(own) for peer in state.known_peers
+        self._knew_others = not all(peer.name.endswith(own) for peer in state.known_peers)
+        """Whether the previous run knew a server of another datacenter."""
+        self._expects_others = self._knew_others or bool(
+            config.start_join_wan or config.retry_join_wan
         )
+        self._has_seen_others = False
         self.name: Final = wan_name(config.node_name, config.datacenter)
         self.pool = pool = GossipPool(state, keyring)
         missing = MissingMembers(
@@ -196,6 +199,13 @@ class WanPool:
         """Return all members of the WAN pool, including this server."""
         return self.pool.members()
 
+    @property
+    def knows_datacenters(self) -> bool:
+        """False while this server expects other datacenters, but has not reached any yet."""
+        is_starting = asyncio.get_running_loop().time() < self._discovery_until
+        is_waiting = is_starting or self._knew_others or self.joiner.failure is not None
+        return self._has_seen_others or not is_waiting
+
     def datacenters(self) -> list[str]:
         """Return all datacenters: the local one, others by distance, then unreachable ones."""
         return datacenters_by_distance(self._servers(), self._config.datacenter)
@@ -294,6 +304,9 @@ class WanPool:
             self._changed.set()
             self._server_cache = (-inf, [])
             self._summaries.set_members(self.members())
+            own = self._config.datacenter
+            if any(one.tags.get("dc") != own for one in self.members()):
+                self._has_seen_others = True
         elif isinstance(event, UserPayloadReceived):
             self._summaries.receive(event.payload, event.reply)
         # svcmesh sends no user events or queries in this pool.

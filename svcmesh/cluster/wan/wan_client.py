@@ -102,6 +102,8 @@ class WanViaServers(_NonMember):
         super().__init__(datacenter, lan, "Must be a server to join WAN cluster")
         self._calls = calls
         self._places = [DcPlace(datacenter, ())]
+        self.knows_datacenters = False
+        """Whether a server has listed the datacenters."""
 
     def datacenters(self) -> list[str]:
         """Return the datacenters from the latest server response, the local one first."""
@@ -109,7 +111,8 @@ class WanViaServers(_NonMember):
 
     async def places(self) -> list[DcPlace]:
         """Fetch all datacenters' server coordinates. Return cached ones if no server responds."""
-        self._places = await self._query(PLACES, unpack_places_untrusted) or self._places
+        if found := await self._query(PLACES, unpack_places_untrusted):
+            self._places, self.knows_datacenters = found, True
         return self._places
 
     async def services(self) -> list[GlobalService] | None:
@@ -137,6 +140,8 @@ class WanViaServers(_NonMember):
 
 class WanDisabled(_NonMember):
     """The WAN view of a server with `ports.serf_wan` set to -1: only the local datacenter."""
+
+    knows_datacenters = True
 
     def __init__(self, datacenter: str, lan: LanPool, view: CatalogView) -> None:
         # Imported lazily: only servers need it.

@@ -182,12 +182,14 @@ class RpcPool:
         connection = self._open.get(self._peer(to, ""))
         return connection is not None and connection.is_unacknowledged
 
-    def received_bytes(self, to: Address) -> int:
-        """Return the bytes received on the current connection to a server in this datacenter.
+    def is_connected(self, to: Address, datacenter: str = "") -> bool:
+        """Return whether a call to an agent can be sent without dialing."""
+        connection = self._open.get(self._peer(to, datacenter))
+        return connection is not None and connection.is_open
 
-        Return 0 if there is no connection.
-        """
-        connection = self._open.get(self._peer(to, ""))
+    def received_bytes(self, to: Address, datacenter: str = "") -> int:
+        """Return the bytes received on the current connection to an agent, or 0 without one."""
+        connection = self._open.get(self._peer(to, datacenter))
         return 0 if connection is None else connection.received_bytes
 
     def round_trip_s(self, to: Address, datacenter: str = "") -> float:

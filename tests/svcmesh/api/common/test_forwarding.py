@@ -301,6 +301,28 @@ def test_oversized_response_reports_the_limit(monkeypatch: pytest.MonkeyPatch) -
     run_two(scenario)
 
 
+def test_write_with_an_oversized_response_is_not_reported_as_failed(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr(forwarding, "ANSWER_BYTES_MAX", 1)
+
+    async def scenario(client: Client, _: FakeAgent, __: FakeAgent) -> None:
+        answer = await client.put("/v1/kv/a?dc=dc2", data=b"1")
+        assert "did not confirm the write, which may have happened" in answer.text
+
+    run_two(scenario)
+
+
+def test_unknown_outcome_in_the_remote_store_has_the_documented_text() -> None:
+    async def scenario(client: Client, _: FakeAgent, remote: FakeAgent) -> None:
+        remote.store.failure = OutcomeUnknownError("timed out waiting for a quorum")
+        answer = await client.put("/v1/kv/a?dc=dc2", data=b"1")
+        assert answer.status == 500
+        assert "did not confirm the write, which may have happened" in answer.text
+
+    run_two(scenario)
+
+
 def test_forwarded_write_waits_for_a_leader_election() -> None:
     async def scenario(client: Client, _: FakeAgent, remote: FakeAgent) -> None:
         remote.store.failure = NoLeaderError()

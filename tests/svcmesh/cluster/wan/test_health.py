@@ -2,16 +2,21 @@
 
 import asyncio
 from math import inf
+from types import SimpleNamespace
 from typing import Any
 from unittest.mock import MagicMock
 
+import pytest
 from msgspec import msgpack
 
 from svcmesh.cluster.lan.pool import GossipPool
 from svcmesh.cluster.wan.health import METHOD, DcHealth, DcHealthTable
 from svcmesh.cluster.wan.topology import DcServer
 from svcmesh.cluster.wan.wan import WanPool
+from svcmesh.net.rpc import Methods, RpcPool
 from svcmesh.net.rpc.errors import RpcError, RpcRefusedError
+from tests import virtual
+from tests.svcmesh.net.rpc.virtual_network import Host, Network, Wire
 
 
 def server(datacenter: str, number: int, *, is_alive: bool = True) -> DcServer:
@@ -41,6 +46,13 @@ class Calls:
 
     def __init__(self, offered: DcHealthTable | None = None) -> None:
         self._offered = offered
+        self.watchdog = SimpleNamespace(wait=lambda _, call, __: call)
+
+    async def connect(self, *_: object, **__: object) -> None:
+        """Succeed, so that `call` decides."""
+
+    def round_trip_s(self, *_: object) -> float:
+        return 0.0
 
     async def call(self, to: tuple[str, int], method: str, body: Any, **_: object) -> Any:
         if to[0].startswith("dc3"):
@@ -83,3 +95,25 @@ def test_no_failure_time_is_reported_before_the_wan_pool_starts() -> None:
     wan.datacenters.return_value, wan.servers.return_value = ["dc1"], []
     standings = DcHealthTable(wan, Calls(), datacenter="dc1", asked=None)
     assert found(standings) == [DcHealth("dc1", 0, 0)]
+
+
+def test_distant_datacenter_is_reachable_and_a_hung_local_server_is_skipped(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    async def main() -> None:
+        hosts, pools = Network(monkeypatch).hosts, [RpcPool(), RpcPool()]
+        table = DcHealthTable(Wan(), pools[0], datacenter="dc1", asked=None)
+        for name in ("dc2-1", "dc3-1"):
+            hosts[name, 8300] = Host(Methods(), Wire(0.7))
+        asked = [("hung", 8300), ("a", 8300)]
+        for address in asked:
+            hosts[address] = Host(Methods({METHOD: lambda _, __: table.all()}), Wire())
+        await pools[1].connect(asked[0], datacenter="", round_trip_s=0.0)
+        hosts[asked[0]].is_hung = True
+        health = await DcHealthTable(Wan(), pools[1], datacenter="dc1", asked=lambda: asked).all()
+        assert [one.why for one in health] == ["", "", "", ""]
+        assert asyncio.get_running_loop().time() < 6
+        for pool in pools:
+            await pool.close()
+
+    virtual.run(main())

@@ -1,38 +1,26 @@
 """A write is applied at most once per request ID."""
 
 import asyncio
-from collections.abc import Callable, Coroutine
+from collections.abc import Awaitable, Callable
+from math import nan
 
 import pytest
+from msgspec.structs import replace
 
 from svcmesh.cluster.wan import idempotency
-from svcmesh.cluster.wan.idempotency import FORGOTTEN, VOID, RequestMemory
+from svcmesh.cluster.wan.idempotency import REMEMBER_S, RequestMemory
+from svcmesh.cluster.wan.messages import FORGOTTEN, OVERLOADED, VOID, Ticket
 from svcmesh.net.rpc import RpcError
-
-LONG_AGO_S = idempotency.TRANSIT_S + 1.0
-
-
-class Clock:
-    """The loop's clock, set forward by the tests."""
-
-    def __init__(self, loop: asyncio.AbstractEventLoop, patch: pytest.MonkeyPatch) -> None:
-        self.ahead_s = 0.0
-        real = loop.time
-        patch.setattr(loop, "time", lambda: real() + self.ahead_s)
+from tests import virtual
 
 
-Scenario = Callable[[RequestMemory, Clock], Coroutine[None, None, None]]
-
-
-def run(scenario: Scenario, patch: pytest.MonkeyPatch) -> None:
+def run(scenario: Callable[[RequestMemory, Ticket], Awaitable[None]]) -> None:
     async def main() -> None:
-        clock = Clock(asyncio.get_running_loop(), patch)
         memory = RequestMemory()
-        clock.ahead_s += LONG_AGO_S + 1.0
-        await scenario(memory, clock)
+        await scenario(memory, memory.issue_ticket())
         await memory.close()
 
-    asyncio.run(main())
+    virtual.run(main())
 
 
 class Work:
@@ -49,109 +37,125 @@ class Work:
         return ["done", self.times]
 
 
-def test_duplicate_request_is_executed_once(monkeypatch: pytest.MonkeyPatch) -> None:
-    async def scenario(memory: RequestMemory, _: Clock) -> None:
+async def code_of(call: Awaitable[object]) -> str:
+    with pytest.raises(RpcError) as failed:
+        await call
+    return failed.value.code
+
+
+def test_duplicate_request_is_executed_once() -> None:
+    async def scenario(memory: RequestMemory, ticket: Ticket) -> None:
         work = Work()
-        first = await memory.run(b"id", work)
-        assert await memory.run(b"id", work) == first == ["done", 1]
+        first = await memory.run(b"id", ticket, work)
+        assert await memory.run(b"id", ticket, work) == first == ["done", 1]
 
-    run(scenario, monkeypatch)
+    run(scenario)
 
 
-def test_write_continues_after_its_caller_is_canceled(
-    monkeypatch: pytest.MonkeyPatch,
-) -> None:
-    async def scenario(memory: RequestMemory, _: Clock) -> None:
+def test_write_continues_after_its_caller_is_canceled() -> None:
+    async def scenario(memory: RequestMemory, ticket: Ticket) -> None:
         work = Work()
         work.may_end.clear()
-        caller = asyncio.create_task(memory.run(b"id", work))
+        caller = asyncio.create_task(memory.run(b"id", ticket, work))
         await asyncio.sleep(0)
         caller.cancel()
-        settling = asyncio.create_task(memory.settle(b"id", age_s=0.0))
+        await asyncio.sleep(2 * REMEMBER_S)
+        settling = asyncio.create_task(memory.settle(b"id", ticket))
         await asyncio.sleep(0)
         work.may_end.set()
         assert await settling == ["done", 1]
-        assert work.times == 1
 
-    run(scenario, monkeypatch)
-
-
-def test_settling_an_unseen_request_voids_it(
-    monkeypatch: pytest.MonkeyPatch,
-) -> None:
-    async def scenario(memory: RequestMemory, _: Clock) -> None:
-        work = Work()
-        with pytest.raises(RpcError) as settled:
-            await memory.settle(b"id", age_s=0.1)
-        with pytest.raises(RpcError) as late:
-            await memory.run(b"id", work)
-        assert (settled.value.code, late.value.code, work.times) == (VOID, VOID, 0)
-
-    run(scenario, monkeypatch)
+    run(scenario)
 
 
-def test_errors_are_cached_like_results(monkeypatch: pytest.MonkeyPatch) -> None:
-    async def scenario(memory: RequestMemory, _: Clock) -> None:
+def test_settling_an_unseen_request_voids_it() -> None:
+    async def scenario(memory: RequestMemory, ticket: Ticket) -> None:
+        assert await code_of(memory.settle(b"id", ticket)) == VOID
+        assert await code_of(memory.run(b"id", ticket, Work())) == VOID
+
+    run(scenario)
+
+
+def test_request_without_a_ticket_is_voided_without_a_promise() -> None:
+    async def scenario(memory: RequestMemory, _: Ticket) -> None:
+        assert await code_of(memory.settle(b"id", None)) == FORGOTTEN
+        assert await code_of(memory.run(b"id", None, Work())) == VOID
+
+    run(scenario)
+
+
+def test_errors_are_cached_like_results() -> None:
+    async def scenario(memory: RequestMemory, ticket: Ticket) -> None:
         async def refuse() -> object:
             raise RpcError("refused", "no")
 
-        for ask in (memory.run(b"id", refuse), memory.settle(b"id", age_s=0.0)):
-            with pytest.raises(RpcError) as refused:
-                await ask
-            assert refused.value.code == "refused"
+        assert await code_of(memory.run(b"id", ticket, refuse)) == "refused"
+        assert await code_of(memory.settle(b"id", ticket)) == "refused"
 
-    run(scenario, monkeypatch)
+    run(scenario)
 
 
-def test_new_server_cannot_settle_requests_from_before_its_start(
+@pytest.mark.parametrize("change", [{"boot_id": b"other"}, {"issued_at": 1.0}, {"issued_at": nan}])
+def test_ticket_that_this_process_did_not_issue_is_rejected(change: dict[str, object]) -> None:
+    async def scenario(memory: RequestMemory, ticket: Ticket) -> None:
+        assert await code_of(memory.run(b"id", replace(ticket, **change), Work())) == VOID
+        assert await code_of(memory.settle(b"id", replace(ticket, **change))) == FORGOTTEN
+
+    run(scenario)
+
+
+def test_write_that_arrives_a_minute_late_is_rejected() -> None:
+    async def scenario(memory: RequestMemory, ticket: Ticket) -> None:
+        await asyncio.sleep(REMEMBER_S)
+        assert await code_of(memory.run(b"id", ticket, Work())) == VOID
+
+    run(scenario)
+
+
+def test_results_expire_after_a_minute_and_settle_as_forgotten() -> None:
+    async def scenario(memory: RequestMemory, ticket: Ticket) -> None:
+        await memory.run(b"id", ticket, Work())
+        await asyncio.sleep(REMEMBER_S - 1.0)
+        assert await memory.settle(b"id", ticket) == ["done", 1]
+        await asyncio.sleep(2.0)
+        assert await code_of(memory.settle(b"id", ticket)) == FORGOTTEN
+        assert await code_of(memory.settle(b"other", memory.issue_ticket())) == VOID
+
+    run(scenario)
+
+
+@pytest.mark.parametrize(("limit", "value"), [("REQUESTS_MAX", 4), ("ANSWER_BYTES_MAX", 250)])
+def test_evicted_write_is_neither_applied_again_nor_reported_as_void(
+    monkeypatch: pytest.MonkeyPatch, limit: str, value: int
+) -> None:
+    monkeypatch.setattr(idempotency, limit, value)
+
+    async def hundred_bytes() -> object:
+        return b"x" * 100
+
+    async def scenario(memory: RequestMemory, ticket: Ticket) -> None:
+        await memory.run(b"first", ticket, hundred_bytes)
+        for number in range(5):
+            await asyncio.sleep(0.001)
+            await memory.run(b"%d" % number, memory.issue_ticket(), hundred_bytes)
+        assert await code_of(memory.settle(b"first", ticket)) == FORGOTTEN
+        assert await code_of(memory.run(b"first", ticket, hundred_bytes)) == VOID
+
+    run(scenario)
+
+
+def test_memory_full_of_running_writes_accepts_no_more_records(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    async def scenario(memory: RequestMemory, _: Clock) -> None:
-        with pytest.raises(RpcError) as settled:
-            await RequestMemory().settle(b"id", age_s=0.0)
-        assert settled.value.code == FORGOTTEN
+    monkeypatch.setattr(idempotency, "REQUESTS_MAX", 1)
 
-    run(scenario, monkeypatch)
-
-
-def test_results_expire_after_a_minute_and_settle_as_forgotten(
-    monkeypatch: pytest.MonkeyPatch,
-) -> None:
-    async def scenario(memory: RequestMemory, clock: Clock) -> None:
+    async def scenario(memory: RequestMemory, ticket: Ticket) -> None:
         work = Work()
-        await memory.run(b"id", work)
-        clock.ahead_s += idempotency.REMEMBER_S - 1.0
-        assert await memory.settle(b"id", age_s=59.0) == ["done", 1]
-        clock.ahead_s += 2.0
-        with pytest.raises(RpcError) as settled:
-            await memory.settle(b"id", age_s=61.0)
-        assert settled.value.code == FORGOTTEN
-        with pytest.raises(RpcError) as recent:
-            await memory.settle(b"other", age_s=1.0)
-        assert recent.value.code == VOID
+        work.may_end.clear()
+        running = asyncio.create_task(memory.run(b"running", ticket, work))
+        await asyncio.sleep(0)
+        assert await code_of(memory.run(b"id", ticket, Work())) == OVERLOADED
+        assert await code_of(memory.settle(b"id", ticket)) == FORGOTTEN
+        running.cancel()
 
-    run(scenario, monkeypatch)
-
-
-def test_cache_is_limited_in_entries_and_bytes(
-    monkeypatch: pytest.MonkeyPatch,
-) -> None:
-    async def scenario(memory: RequestMemory, clock: Clock) -> None:
-        monkeypatch.setattr(idempotency, "REQUESTS_MAX", 4)
-        monkeypatch.setattr(idempotency, "ANSWER_BYTES_MAX", 250)
-
-        async def hundred_bytes() -> object:
-            return b"x" * 100
-
-        for number in range(3):
-            await memory.run(b"large %d" % number, hundred_bytes)
-        await memory.run(b"next", hundred_bytes)
-        with pytest.raises(RpcError) as forgotten:
-            await memory.settle(b"large 0", age_s=0.0)
-        assert forgotten.value.code == FORGOTTEN
-        for number in range(20):
-            await memory.run(b"%d" % number, Work())
-        with pytest.raises(RpcError):
-            await memory.settle(b"1", age_s=0.0)
-
-    run(scenario, monkeypatch)
+    run(scenario)

@@ -9,14 +9,13 @@ import pytest
 
 from svcmesh.acl.rpc_methods import AllowedCallers, RpcMethod
 from svcmesh.agent.rpc_authorization import authorized_methods
-from svcmesh.cluster.wan import idempotency, keepalive, rpc, server_failures
-from svcmesh.cluster.wan.errors import NoPathError, UnreachableError
-from svcmesh.cluster.wan.rpc import DatacenterRpc, NoServersError
+from svcmesh.cluster.wan import keepalive, messages, rpc, server_failures
+from svcmesh.cluster.wan.errors import NoPathError, NoServersError, UnreachableError
+from svcmesh.cluster.wan.rpc import DatacenterRpc
 from svcmesh.cluster.wan.serving import Method, RemoteServing
 from svcmesh.net.rpc import (
     Address,
     OutcomeUnknownError,
-    RpcClosedError,
     RpcError,
     RpcPool,
     RpcServer,
@@ -25,14 +24,27 @@ from svcmesh.net.rpc.errors import NO_LEADER
 from tests.networks import OWN_ADDRESS
 from tests.patience import until
 
+METHODS_WITH_BODIES = (
+    messages.FORWARD,
+    messages.CALL,
+    messages.SETTLE,
+    messages.LINK,
+    messages.ROUTE,
+    messages.WRITE,
+    messages.OUTCOME,
+)
+
 
 @dataclass(frozen=True)
 class Place:
     address: Address
+    distance_s: float = 0.0
 
 
 class Map:
     """A fake topology shared by all agents."""
+
+    knows_datacenters = True
 
     def __init__(self) -> None:
         self.addresses: dict[str, list[Address]] = {}
@@ -72,7 +84,8 @@ class Server:
         )
         self.serving = RemoteServing(self.remote, self.methods)
         offered = self.serving.methods
-        offered = {**offered, keepalive.PING: RpcMethod(self.ping, AllowedCallers.ALL)}
+        self._handle_ping = offered[messages.PING].handler
+        offered = {**offered, messages.PING: RpcMethod(self.ping, AllowedCallers.ALL)}
         self.rpc = RpcServer(authorized_methods(offered, None))
         self.address: Address = ("", 0)
 
@@ -86,7 +99,7 @@ class Server:
         self.pings += 1
         if self.is_silent:
             await asyncio.Event().wait()
-        return None
+        return await self._handle_ping(None, 1.0)
 
     async def say_name(self, body: object, _: float) -> object:
         self.asked.append(body)
@@ -419,13 +432,6 @@ def test_a_write_whose_server_died_has_an_unknown_outcome() -> None:
     run(scenario)
 
 
-@pytest.fixture
-def long_running(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Make the servers behave as if they had been running since before any request."""
-    monkeypatch.setattr(idempotency, "TRANSIT_S", -60.0)
-
-
-@pytest.mark.usefixtures("long_running")
 def test_write_result_is_queried_after_a_lost_connection() -> None:
     async def scenario(world: World) -> None:
         writing = asyncio.create_task(
@@ -440,7 +446,6 @@ def test_write_result_is_queried_after_a_lost_connection() -> None:
     run(scenario)
 
 
-@pytest.mark.usefixtures("long_running")
 def test_write_survives_the_death_of_the_forwarding_server() -> None:
     async def scenario(world: World) -> None:
         writing = asyncio.create_task(
@@ -455,63 +460,6 @@ def test_write_survives_the_death_of_the_forwarding_server() -> None:
     run(scenario)
 
 
-@pytest.mark.usefixtures("long_running")
-def test_lost_write_is_resent_and_its_late_copy_is_void() -> None:
-    async def scenario(world: World) -> None:
-        world["y"].hold.set()
-        caller = world["a"]
-        lost: list[object] = []
-        real = caller.pool.call
-
-        async def lose_the_first(
-            to: Address, method: str, body: object, *, timeout_s: float, datacenter: str = ""
-        ) -> object:
-            if method == rpc.CALL and not lost:
-                lost.append(body)
-                raise RpcClosedError("cut")
-            return await real(to, method, body, timeout_s=timeout_s)
-
-        caller.pool.call = lose_the_first  # a bad network
-        answer = await caller.remote.call("dc2", "write", 7, timeout_s=5.0, is_write=True)
-        assert answer == ["y", 7]
-        with pytest.raises(RpcError) as late:
-            await real(world["x"].address, rpc.CALL, lost[0], timeout_s=5.0)
-        assert late.value.code == idempotency.VOID
-        assert (world["x"].writes, world["y"].writes) == ([], [7])
-
-    run(scenario)
-
-
-@pytest.mark.usefixtures("long_running")
-def test_only_the_originator_retries_a_write_with_a_new_id() -> None:
-    async def scenario(world: World) -> None:
-        for name in ("x", "y"):
-            world[name].hold.set()
-        ids: list[object] = []
-        for name in ("a", "b"):
-            pool = world[name].pool
-            real = pool.call
-
-            async def lose_the_first(
-                to: Address, method: str, body: object, *, timeout_s: float, datacenter: str = "",
-                real: Callable[..., Coroutine[None, None, object]] = real,
-            ) -> object:  # fmt: skip
-                if method == rpc.CALL:
-                    assert isinstance(body, list)
-                    ids.append(body[3])
-                    if len(ids) == 1:
-                        raise RpcClosedError("cut")
-                return await real(to, method, body, timeout_s=timeout_s, datacenter=datacenter)
-
-            pool.call = lose_the_first  # a bad network
-        await world.client.call("dc2", "write", 7, timeout_s=5.0, is_write=True)
-        assert world["x"].writes + world["y"].writes == [7]
-        assert sum(world[name].remote.counters["forwarded"] for name in ("a", "b")) == 2
-        assert len(set(map(str, ids))) == 2
-
-    run(scenario)
-
-
 @pytest.mark.parametrize(
     "body",
     [
@@ -522,11 +470,11 @@ def test_only_the_originator_retries_a_write_with_a_new_id() -> None:
 )
 def test_malformed_request_is_rejected(body: object) -> None:
     async def scenario(world: World) -> None:
-        for method in (rpc.FORWARD, rpc.CALL, rpc.SETTLE):
+        for method in METHODS_WITH_BODIES:
             with pytest.raises(RpcError) as refused:
                 await world.pool.call(world["x"].address, method, body, timeout_s=5.0)
             assert refused.value.code == "refused"
-        world.pool.notify(world["x"].address, rpc.CANCEL, body)
+        world.pool.notify(world["x"].address, messages.CANCEL, body)
 
     run(scenario)
 

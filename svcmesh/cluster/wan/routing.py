@@ -1,0 +1,76 @@
+"""Chooses the next hop of a cross-datacenter request.
+
+A client agent sends it to a local server, and a server sends it to a remote one.
+"""
+
+from collections.abc import Callable, Sequence
+from math import inf
+from typing import Final
+from zlib import crc32
+
+from svcmesh.cluster.wan.errors import NoPathError, NoServersError, UnreachableError
+from svcmesh.cluster.wan.server_failures import ServerAddress
+from svcmesh.cluster.wan.topology import SERVERS_MAX, Topology
+from svcmesh.lib.loop.bounded_dict import BoundedDict
+from svcmesh.net.rpc import Address
+
+WARM_SERVERS: Final = 2
+"""The number of servers per remote datacenter to connect to in advance."""
+
+
+class Router:
+    """Lists the servers through which this agent reaches a remote datacenter."""
+
+    def __init__(
+        self,
+        *,
+        datacenter: str,
+        node_name: str,
+        own_servers: Callable[[], Sequence[Address]],
+        topology: Topology | None,
+    ) -> None:
+        """See `DatacenterRpc` for the parameters. `datacenter` is in lower case."""
+        self._datacenter, self._node_name = datacenter, node_name
+        self._own_servers, self._topology = own_servers, topology
+        self.is_client: Final = topology is None
+        self._distances_s: BoundedDict[ServerAddress, float] = BoundedDict(SERVERS_MAX)
+
+    def next_hops(self, datacenter: str) -> Sequence[ServerAddress]:
+        """Return the servers to send a request for `datacenter` to, in order of preference.
+
+        Raises:
+            NoPathError: On a server, the datacenter is unknown or is the local one.
+            UnreachableError: No local server is known, or this server has yet to join the others.
+        """
+        if self._topology is None:
+            addresses = sorted(self._own_servers(), key=self._preference)
+            if not addresses:
+                raise NoServersError
+            return [ServerAddress(address, "") for address in addresses]
+        wanted = datacenter.lower()
+        if wanted == self._datacenter:
+            raise NoPathError
+        name = next((each for each in self._topology.datacenters() if each.lower() == wanted), None)
+        if name is None:
+            raise NoPathError if self._topology.knows_datacenters else UnreachableError
+        found = {
+            ServerAddress(server.address, name): server.distance_s
+            for server in self._topology.servers(name)
+        }
+        self._distances_s.update(found)
+        return list(found)
+
+    def nearest(self) -> Sequence[ServerAddress]:
+        """Return the nearest servers of each remote datacenter, or none on a client agent."""
+        if self._topology is None:
+            return ()
+        others = [dc for dc in self._topology.datacenters() if dc.lower() != self._datacenter]
+        return [to for dc in others for to in self.next_hops(dc)[:WARM_SERVERS]]
+
+    def distance_s(self, to: ServerAddress) -> float:
+        """Return gossip's estimate of the round-trip time to a server; infinite if it has none."""
+        return self._distances_s.get(to, inf) if to.datacenter else 0.0
+
+    def _preference(self, address: Address) -> int:
+        """Return a sort key that gives each agent its own stable order of servers."""
+        return crc32(f"{self._node_name} {address[0]}:{address[1]}".encode())

@@ -1,0 +1,312 @@
+"""The sending side of cross-datacenter writes, which are applied at most once.
+
+1. The originating agent gets a route: one remote server, and a ticket from it (`idempotency.py`).
+2. It sends the write with a new ID, through a local server if it is a client agent.
+3. If the response is lost, it asks that remote server for the outcome until the deadline.
+4. It starts over only if that server has confirmed that this attempt will never be applied.
+
+A forwarding server performs steps 2 and 3, but never starts over. If it did so and then hung, the
+originator could not find out about the new attempt.
+
+A write that involves a server of 1.0.0 has no ticket. It is never sent again after its response
+was lost, because nothing would reliably reject a delayed first copy.
+"""
+
+import asyncio
+import secrets
+from collections import Counter
+from collections.abc import Awaitable, Callable, Sequence
+from functools import partial
+from itertools import cycle
+from typing import Final
+
+from msgspec.structs import replace
+
+from svcmesh.cluster.wan.errors import NotDoneError, UnreachableError
+from svcmesh.cluster.wan.keepalive import RETRY_S, KeepaliveMonitor
+from svcmesh.cluster.wan.messages import (
+    CALL,
+    FORGOTTEN,
+    FORWARD,
+    NOT_DONE,
+    OUTCOME,
+    OVERLOADED,
+    ROUTE,
+    SETTLE,
+    UNCONFIRMED,
+    UNKNOWN,
+    VOID,
+    WRITE,
+    Outcome,
+    OutcomeQuery,
+    Request,
+    Route,
+    Write,
+    from_rpc,
+)
+from svcmesh.cluster.wan.routing import Router
+from svcmesh.cluster.wan.server_failures import ServerAddress
+from svcmesh.errors import DecodeError, SvcmeshError
+from svcmesh.net.rpc import (
+    Address,
+    Body,
+    OutcomeUnknownError,
+    RpcClosedError,
+    RpcError,
+    RpcRefusedError,
+    RpcTimeoutError,
+)
+from svcmesh.net.rpc.bodies import read_untrusted
+
+ATTEMPTS_MAX: Final = 8
+"""The maximum number of attempts for a write that is known not to have been applied."""
+STEP_S_MIN: Final = 1.0
+"""The minimum timeout for each step, even after the write's own deadline."""
+
+_FAILED_AFTER_START: Final = frozenset({"internal", "too-large"})
+"""The RPC layer's error codes for a method that crashed, or whose response cannot be sent."""
+
+_AskOutcome = Callable[[ServerAddress, float], Awaitable[Outcome]]
+"""Asks a server for the outcome of a write, with a timeout in seconds."""
+
+
+class Writer:
+    """Sends and forwards writes. Every `ends_at` is a deadline in event loop time."""
+
+    def __init__(self, router: Router, keepalive: KeepaliveMonitor, counters: Counter[str]) -> None:
+        self._router, self._keepalive, self._counters = router, keepalive, counters
+        self._loop = asyncio.get_running_loop()
+
+    async def write(self, request: Request, ends_at: float) -> Body:
+        """Send a write that originates on this agent; see `DatacenterRpc.call`."""
+        for attempt in range(ATTEMPTS_MAX):
+            to, route = await self.route(request.datacenter, ends_at)
+            if route is None:
+                return await self.send_without_ticket(request, ends_at)
+            forward_to = route.server if self._router.is_client else None
+            try:
+                return await self._send(to, Write(request, route.ticket, forward_to), ends_at)
+            except NotDoneError:
+                request = replace(request, id=new_request_id())
+            # The first attempt may have used all the time, so a second one is always made.
+            if attempt:
+                if self._loop.time() + RETRY_S >= ends_at:
+                    break
+                await asyncio.sleep(RETRY_S)
+        raise UnreachableError
+
+    async def route(self, datacenter: str, ends_at: float) -> tuple[ServerAddress, Route | None]:
+        """Return the next hop and the route for a write. The route is None without a ticket.
+
+        Raises:
+            NoPathError, UnreachableError: No server provides a route.
+        """
+        attempt = partial(self._first_route, datacenter, ends_at)
+        targets = self._router.next_hops(datacenter)
+        return await self._keepalive.try_servers(targets, attempt, ends_at)
+
+    async def _first_route(
+        self, datacenter: str, ends_at: float, targets: Sequence[ServerAddress]
+    ) -> tuple[ServerAddress, Route | None]:
+        failure: SvcmeshError = UnreachableError()
+        for to in targets:
+            try:
+                if not self._router.is_client:
+                    ticket = await self._keepalive.ticket(to)
+                    return to, None if ticket is None else Route(to.address, ticket)
+                left_s = self._left_s(ends_at)
+                answer = await self._keepalive.use(to, ROUTE, [datacenter], timeout_s=left_s)
+                return to, read_untrusted(answer, Route | None, ROUTE)
+            except (RpcRefusedError, RpcClosedError, RpcTimeoutError, DecodeError):
+                self._keepalive.note_down(to)
+            except RpcError as error:
+                if error.code == "unknown-method":
+                    return to, None
+                failure = from_rpc(error)
+            if self._loop.time() >= ends_at:
+                break
+        raise failure
+
+    async def forward(self, write: Write, ends_at: float) -> Body:
+        """Forward a client agent's write to the server that issued its ticket.
+
+        Raises:
+            NotDoneError: The write had no effect.
+            SvcmeshError: Any of the errors that `DatacenterRpc.call` raises.
+        """
+        to = self._remote_server(write.request.datacenter, write.forward_to)
+        if to is None:
+            raise NotDoneError
+        return await self._send(to, replace(write, forward_to=None), ends_at)
+
+    async def forward_query(self, query: OutcomeQuery, timeout_s: float) -> Outcome:
+        """Forward a client agent's query to the server that issued its ticket.
+
+        Raises:
+            RpcError: That server does not know the outcome.
+            UnreachableError: That server did not respond.
+        """
+        to = self._remote_server(query.datacenter, query.forward_to)
+        if to is None:
+            raise UnreachableError
+        try:
+            return await self._ask_outcome(replace(query, forward_to=None), to, timeout_s)
+        except (RpcRefusedError, RpcClosedError, RpcTimeoutError, DecodeError) as error:
+            raise UnreachableError from error
+
+    def _remote_server(self, datacenter: str, address: Address | None) -> ServerAddress | None:
+        """Look up an address from a peer, so that only servers of `datacenter` are ever dialed."""
+        return next(
+            (to for to in self._router.next_hops(datacenter) if to.address == address), None
+        )
+
+    async def _send(self, to: ServerAddress, write: Write, ends_at: float) -> Body:
+        """Make one attempt. Raise NotDoneError if it is certain to have no effect."""
+        request = write.request
+        try:
+            return await self._keepalive.use(to, WRITE, write, timeout_s=self._left_s(ends_at))
+        except RpcRefusedError as error:
+            self._keepalive.note_down(to)
+            raise NotDoneError from error
+        except RpcError as error:
+            outcome = Outcome(None, error.code, error.text)
+        except (RpcClosedError, RpcTimeoutError) as error:
+            query = OutcomeQuery(request.datacenter, request.id, write.ticket, write.forward_to)
+            ask = partial(self._ask_outcome, query)
+            outcome = await self._settle(request, to, error, ask, ends_at)
+        if not outcome.error_code:
+            return outcome.result
+        self._keepalive.discard_ticket(to)
+        if outcome.error_code in NOT_DONE and to.datacenter:
+            self._keepalive.note_down(to)
+        if outcome.error_code in {VOID, *NOT_DONE}:
+            raise NotDoneError
+        raise _final_error(to, RpcError(outcome.error_code, outcome.error_text))
+
+    async def _ask_outcome(
+        self, query: OutcomeQuery, to: ServerAddress, timeout_s: float
+    ) -> Outcome:
+        try:
+            answer = await self._keepalive.use(to, OUTCOME, query, timeout_s=timeout_s)
+        except RpcRefusedError as error:
+            if to.datacenter and error.is_listening is False:
+                raise RpcError(FORGOTTEN, "the server has stopped") from error
+            raise
+        outcome: Outcome = read_untrusted(answer, Outcome, OUTCOME)
+        return outcome
+
+    async def _settle(
+        self,
+        request: Request,
+        lost: ServerAddress,
+        error: SvcmeshError,
+        ask: _AskOutcome,
+        ends_at: float,
+    ) -> Outcome:
+        """Ask for the outcome of a write that failed with `error` until it is known or time is up.
+
+        Raises:
+            OutcomeUnknownError: The outcome cannot be determined.
+        """
+        self._counters["settled"] += 1
+        if isinstance(error, RpcClosedError):
+            self._keepalive.note_down(lost)
+        ends_at = self._loop.time() + self._left_s(ends_at)
+        for to in cycle([*self._other_local_servers(request, lost), lost]):
+            try:
+                return await ask(to, self._left_s(ends_at))
+            except (RpcError, RpcRefusedError, RpcClosedError, RpcTimeoutError, DecodeError) as why:
+                is_final = isinstance(why, RpcError) and why.code in (FORGOTTEN, UNKNOWN, VOID)
+                if is_final or self._loop.time() + RETRY_S >= ends_at:
+                    break
+            await asyncio.sleep(RETRY_S)
+        self._counters["not_settled"] += 1
+        raise _unconfirmed(lost, error) from error
+
+    def _other_local_servers(self, request: Request, lost: ServerAddress) -> list[ServerAddress]:
+        try:
+            targets = self._router.next_hops(request.datacenter) if self._router.is_client else ()
+        except UnreachableError:
+            # This error would tell the caller that nothing was written.
+            return []
+        return [to for to in targets if to != lost]
+
+    def _left_s(self, ends_at: float) -> float:
+        return max(STEP_S_MIN, ends_at - self._loop.time())
+
+    # -- writes that involve an agent of 1.0.0 ----------------------------------------------------
+
+    async def send_without_ticket(self, request: Request, ends_at: float) -> Body:
+        """Send a write to the first server that accepts it; see `DatacenterRpc.call`."""
+        attempt = partial(self._send_to_first, request, ends_at)
+        targets = self._router.next_hops(request.datacenter)
+        return await self._keepalive.try_servers(targets, attempt, ends_at)
+
+    async def _send_to_first(
+        self, request: Request, ends_at: float, targets: Sequence[ServerAddress]
+    ) -> Body:
+        method = FORWARD if self._router.is_client else CALL
+        failure: SvcmeshError = UnreachableError()
+        for to in targets:
+            ask = partial(self._ask_result, request, self._loop.time())
+            try:
+                left_s = self._left_s(ends_at)
+                return await self._keepalive.use(to, method, request, timeout_s=left_s)
+            except RpcRefusedError:
+                self._keepalive.note_down(to)
+            except (RpcClosedError, RpcTimeoutError) as error:
+                return (await self._settle(request, to, error, ask, ends_at)).result
+            except RpcError as error:
+                # A forwarding server of 1.0.0 reports `VOID` although a copy may still be applied,
+                # and passes on `OVERLOADED` even if only its query for the outcome was rejected.
+                if error.code == VOID or (error.code == OVERLOADED and method == FORWARD):
+                    raise _unconfirmed(to, "it gave no definite outcome") from error
+                failure = _final_error(to, error)
+                if error.code not in NOT_DONE:
+                    raise failure from error
+            if self._loop.time() >= ends_at:
+                break
+        raise failure
+
+    async def _ask_result(
+        self, request: Request, sent_at: float, to: ServerAddress, timeout_s: float
+    ) -> Outcome:
+        body = [request.datacenter, request.id, self._loop.time() - sent_at]
+        try:
+            return Outcome(await self._keepalive.use(to, SETTLE, body, timeout_s=timeout_s))
+        except RpcError as error:
+            # The error may be the write's or the query's.
+            raise RpcError(UNKNOWN, error.text) from error
+
+    async def find_result(
+        self, datacenter: str, request_id: bytes, age_s: float, timeout_s: float
+    ) -> Body:
+        """Ask every server of a remote datacenter for the result of a write without a ticket.
+
+        Raises:
+            NoPathError, UnreachableError: The datacenter is unknown.
+            OutcomeUnknownError: No server has a result.
+        """
+        body = [datacenter, request_id, age_s]
+        targets = self._router.next_hops(datacenter)
+        answers = await asyncio.gather(
+            *(self._keepalive.call(to, SETTLE, body, timeout_s=timeout_s) for to in targets),
+            return_exceptions=True,
+        )
+        for answer in answers:
+            if not isinstance(answer, BaseException):
+                return answer
+        raise OutcomeUnknownError(f"datacenter {datacenter} {UNCONFIRMED}")
+
+
+def new_request_id() -> bytes:
+    """Return a random request ID."""
+    return secrets.token_bytes(12)
+
+
+def _final_error(to: ServerAddress, error: RpcError) -> SvcmeshError:
+    return _unconfirmed(to, error) if error.code in _FAILED_AFTER_START else from_rpc(error)
+
+
+def _unconfirmed(to: ServerAddress, reason: object) -> OutcomeUnknownError:
+    return OutcomeUnknownError(f"server {to} {UNCONFIRMED}: {reason}")

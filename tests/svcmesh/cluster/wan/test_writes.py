@@ -1,0 +1,294 @@
+"""A cross-datacenter write is applied at most once, and its error says whether it may have been."""
+
+import asyncio
+from collections.abc import Awaitable, Callable
+from typing import Any
+
+import pytest
+
+from svcmesh.cluster.wan import idempotency, messages
+from svcmesh.cluster.wan.errors import NoPathError, UnreachableError
+from svcmesh.cluster.wan.messages import Request, Write
+from svcmesh.cluster.wan.serving import Method
+from svcmesh.net.rpc import OutcomeUnknownError, RpcError
+from tests.svcmesh.cluster.wan.virtual_datacenters import Datacenters, address, now, run
+
+from_both = pytest.mark.parametrize("agent", ["a", "client"])
+
+
+async def assert_unknown(write: Awaitable[object]) -> None:
+    with pytest.raises(OutcomeUnknownError, match="did not confirm the write, which may have happ"):
+        await write
+
+
+def failing(error: Exception) -> Method:
+    async def method(_: object, __: float) -> object:
+        raise error
+
+    return method
+
+
+def hang_after_route(world: Datacenters) -> None:
+    """Make the client agent's first server hang between providing a route and reading the write."""
+    host = world.host(world.relay)
+    assert host.methods is not None
+    calls: Any = host.methods.calls
+    route = calls[messages.ROUTE]
+
+    async def route_and_hang(body: object, timeout_s: float) -> object:
+        answer = await route(body, timeout_s)
+        host.is_hung, calls[messages.ROUTE] = True, route
+        return answer
+
+    calls[messages.ROUTE] = route_and_hang
+
+
+async def wait_briefly(_: Datacenters) -> None:
+    await asyncio.sleep(1)
+
+
+async def let_the_record_expire(world: Datacenters) -> None:
+    await asyncio.sleep(idempotency.REMEMBER_S + 2)
+    await world.write("a", "other")
+
+
+async def fill_the_history(world: Datacenters) -> None:
+    for _ in range(20):
+        await world.write("a", "other")
+
+
+async def restart_the_remote_server(world: Datacenters) -> None:
+    world.start("x")
+
+
+async def stop_the_remote_server(world: Datacenters) -> None:
+    world.host("x").kill()
+
+
+@pytest.mark.parametrize(
+    "meanwhile",
+    [
+        wait_briefly,
+        let_the_record_expire,
+        fill_the_history,
+        restart_the_remote_server,
+        stop_the_remote_server,
+    ],
+)
+def test_copy_in_a_hung_local_server_is_never_applied(
+    meanwhile: Callable[[Datacenters], Awaitable[None]], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(idempotency, "REQUESTS_MAX", 8)
+
+    async def scenario(world: Datacenters) -> None:
+        hang_after_route(world)
+        assert await world.write("client", 1) == "done"
+        assert await world.write("client", 2) == "done"
+        await meanwhile(world)
+        await asyncio.sleep(3)
+        world.host(world.relay).resume()
+        await asyncio.sleep(20)
+        assert world.agents[world.relay].counters["forwarded"] == 1
+        assert [value for value in world.applied if value != "other"] == [1, 2]
+
+    run(scenario)
+
+
+@from_both
+def test_write_to_a_hung_remote_server_is_not_sent_to_another(agent: str) -> None:
+    async def scenario(world: Datacenters) -> None:
+        await asyncio.sleep(1)
+        world.host("x").is_hung = True
+        await assert_unknown(world.write(agent, 1))
+        assert now() < 13
+        assert await world.write(agent, 2) == "done"
+        await asyncio.sleep(idempotency.REMEMBER_S)
+        world.host("x").resume()
+        await asyncio.sleep(1)
+        assert world.applied == [2]
+
+    run(scenario)
+
+
+@from_both
+@pytest.mark.parametrize("cut_after_s", [0.0, 0.005], ids=["request lost", "response lost"])
+def test_write_survives_an_outage_of_six_seconds(agent: str, cut_after_s: float) -> None:
+    async def scenario(world: Datacenters) -> None:
+        await asyncio.sleep(1.9)
+        write = asyncio.create_task(world.write(agent, 1))
+        if cut_after_s:
+            await asyncio.sleep(cut_after_s)
+        world.cut_wan(6)
+        assert await write == "done"
+        await asyncio.sleep(20)
+        assert world.applied == [1]
+        assert sum(one.counters["settled"] for one in world.agents.values()) == 1
+
+    run(scenario)
+
+
+@from_both
+def test_write_is_not_repeated_after_its_server_restarted(agent: str) -> None:
+    async def scenario(world: Datacenters) -> None:
+        async def apply_and_restart(body: object, _: float) -> None:
+            world.applied.append(body)
+            world.start("x")
+
+        world.methods["write"] = apply_and_restart
+        await assert_unknown(world.write(agent, 1))
+        assert world.applied == [1]
+        assert now() < 1
+
+    run(scenario)
+
+
+@from_both
+def test_write_with_a_ticket_from_before_a_restart_is_sent_again(agent: str) -> None:
+    async def scenario(world: Datacenters) -> None:
+        await asyncio.sleep(1)
+        world.start("x")
+        await asyncio.sleep(0.1)
+        assert await world.write(agent, 1) == "done"
+        assert world.applied == [1]
+
+    run(scenario)
+
+
+@from_both
+def test_write_that_no_server_is_ready_for_is_reported_as_unreachable(agent: str) -> None:
+    async def scenario(world: Datacenters) -> None:
+        world.methods["write"] = failing(UnreachableError())
+        with pytest.raises(UnreachableError):
+            await world.write(agent, 1)
+
+    run(scenario)
+
+
+@from_both
+def test_write_to_an_unknown_datacenter_raises_no_path(agent: str) -> None:
+    async def scenario(world: Datacenters) -> None:
+        with pytest.raises(NoPathError):
+            await world.agents[agent].call("dc9", "write", 1, timeout_s=10, is_write=True)
+
+    run(scenario)
+
+
+@from_both
+@pytest.mark.parametrize("is_1_0", [False, True])
+@pytest.mark.parametrize("error", [LookupError("a bug"), RpcError("too-large", "the response")])
+def test_write_that_fails_after_it_started_has_an_unknown_outcome(
+    agent: str, is_1_0: bool, error: Exception
+) -> None:
+    async def scenario(world: Datacenters) -> None:
+        world.start("x", is_1_0=is_1_0)
+        world.methods["write"] = failing(error)
+        await assert_unknown(world.write(agent, 1))
+
+    run(scenario)
+
+
+@pytest.mark.parametrize("is_1_0", [False, True])
+def test_rejected_query_for_the_outcome_is_not_taken_for_the_outcome(is_1_0: bool) -> None:
+    async def scenario(world: Datacenters) -> None:
+        overloaded = failing(RpcError(messages.OVERLOADED, "too many concurrent RPC calls"))
+        world.start("x", is_1_0=is_1_0, outcome=overloaded, settle=overloaded)
+
+        async def apply_and_disconnect(body: object, _: float) -> None:
+            world.applied.append(body)
+            world.pools["a"].drop(address("x"))
+
+        world.methods["write"] = apply_and_disconnect
+        await assert_unknown(world.write("a", 1))
+        assert world.applied == [1]
+
+    run(scenario)
+
+
+def test_error_of_a_write_is_reported_after_a_lost_connection() -> None:
+    async def scenario(world: Datacenters) -> None:
+        async def disconnect_and_refuse(_: object, __: float) -> None:
+            world.pools["a"].drop(address("x"))
+            raise RpcError("refused", "not that")
+
+        world.methods["write"] = disconnect_and_refuse
+        with pytest.raises(RpcError, match="not that"):
+            await world.write("a", 1)
+
+    run(scenario)
+
+
+def test_write_is_forwarded_only_to_a_server_of_its_datacenter() -> None:
+    async def scenario(world: Datacenters) -> None:
+        _, route = await world.client.writer.route("dc2", now() + 5)
+        assert route is not None
+        write = Write(Request("dc2", "write", 1, b"id", True, 0.0), route.ticket, address("b"))
+        with pytest.raises(RpcError) as refused:
+            await world.pools["client"].call(address("a"), messages.WRITE, write, timeout_s=5)
+        assert refused.value.code == messages.VOID
+        assert not world.pools["a"].is_connected(address("b"), "dc2")
+
+    run(scenario)
+
+
+# -- with servers of 1.0.0 ------------------------------------------------------------------------
+
+
+@pytest.mark.parametrize("old", ["ab", "xy", "abxy"])
+def test_write_succeeds_through_servers_of_1_0(old: str) -> None:
+    async def scenario(world: Datacenters) -> None:
+        for name in old:
+            world.start(name, is_1_0=True)
+        assert await world.write("client", 1) == "done"
+        assert world.applied == [1]
+
+    run(scenario)
+
+
+@from_both
+def test_result_of_a_write_without_a_ticket_is_fetched_after_an_outage(agent: str) -> None:
+    async def scenario(world: Datacenters) -> None:
+        world.start("x", is_1_0=True)
+        await asyncio.sleep(1.9)
+        write = asyncio.create_task(world.write(agent, 1))
+        await asyncio.sleep(0.005)
+        world.cut_wan(6)
+        assert await write == "done"
+        assert world.applied == [1]
+
+    run(scenario)
+
+
+def test_write_without_a_ticket_is_not_repeated_when_a_local_server_hangs() -> None:
+    async def scenario(world: Datacenters) -> None:
+        void = failing(RpcError(messages.VOID, "the write has not arrived"))
+        for name in "xy":
+            world.start(name, is_1_0=True, settle=void)
+        world.start(world.other_relay, is_1_0=True, settle=void)
+        hang_after_route(world)
+        await assert_unknown(world.write("client", 1))
+        assert world.applied == []
+
+    run(scenario)
+
+
+@pytest.mark.parametrize("code", [messages.VOID, messages.OVERLOADED])
+def test_unreliable_verdict_of_a_local_server_of_1_0_is_an_unknown_outcome(code: str) -> None:
+    async def scenario(world: Datacenters) -> None:
+        world.start(world.relay, is_1_0=True, forward=failing(RpcError(code, "")))
+        await assert_unknown(world.write("client", 1))
+        assert world.applied == []
+
+    run(scenario)
+
+
+@pytest.mark.parametrize(("server", "code"), [("a", messages.UNKNOWN), ("x", messages.FORGOTTEN)])
+def test_agent_of_1_0_is_never_told_to_repeat_a_write(server: str, code: str) -> None:
+    async def scenario(world: Datacenters) -> None:
+        await asyncio.sleep(30)
+        with pytest.raises(RpcError) as settled:
+            await world.pools["client"].call(
+                address(server), messages.SETTLE, ["dc2", b"id", 0.1], timeout_s=5
+            )
+        assert settled.value.code == code
+
+    run(scenario)

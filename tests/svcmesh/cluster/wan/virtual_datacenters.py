@@ -1,0 +1,126 @@
+"""Two datacenters in virtual time: servers a and b and a client agent in dc1, x and y in dc2."""
+
+import asyncio
+from collections.abc import Awaitable, Callable, Sequence
+from types import SimpleNamespace
+from typing import Any
+
+import pytest
+
+from svcmesh.acl.rpc_methods import AllowedCallers, RpcMethod
+from svcmesh.agent.rpc_authorization import authorized_methods
+from svcmesh.cluster.wan import messages
+from svcmesh.cluster.wan.rpc import DatacenterRpc
+from svcmesh.cluster.wan.serving import Method, RemoteServing
+from svcmesh.lib.loop.tasks import BackgroundTasks
+from svcmesh.net.rpc import Address, RpcPool
+from tests import virtual
+from tests.svcmesh.net.rpc.virtual_network import Host, Network, Wire
+
+SERVERS = {"dc1": "ab", "dc2": "xy"}
+ADDED_AFTER_1_0 = (messages.LINK, messages.ROUTE, messages.WRITE, messages.OUTCOME)
+
+
+def address(name: str) -> Address:
+    return (name, 8300)
+
+
+class Datacenters:
+    """The agents and their network. It is also the servers' topology."""
+
+    knows_datacenters = True
+
+    def __init__(self, patch: pytest.MonkeyPatch, wan: Wire) -> None:
+        self.wan, self.lan = wan, Wire()
+        self.network, self.tasks = Network(patch), BackgroundTasks()
+        self.distance_s = 0.001
+        """Gossip's estimate, which is far too low at first."""
+        self.applied: list[Any] = []
+        self.methods: dict[str, Method] = {"write": self._write, "read": self._read}
+        self.agents: dict[str, DatacenterRpc] = {}
+        self.pools: dict[str, RpcPool] = {}
+        self._servings: list[RemoteServing] = []
+        for name in "abxy":
+            self.start(name)
+        self.client = self._agent("client", "dc1", None)
+        self.relay, self.other_relay = "ab"
+        """The client agent's servers, in its order of preference."""
+
+    def datacenters(self) -> Sequence[str]:
+        return list(SERVERS)
+
+    def servers(self, datacenter: str) -> Sequence[Any]:
+        return [
+            SimpleNamespace(address=address(name), distance_s=self.distance_s)
+            for name in SERVERS[datacenter]
+        ]
+
+    def host(self, name: str) -> Host:
+        return self.network.hosts[address(name)]
+
+    def start(self, name: str, *, is_1_0: bool = False, **replaced: Method) -> None:
+        """Start a server process. `replaced` overrides RPC methods, by their names after `dc.`."""
+        datacenter = "dc1" if name in SERVERS["dc1"] else "dc2"
+        if address(name) in self.network.hosts:
+            self.host(name).kill()
+        serving = RemoteServing(self._agent(name, datacenter, self), self.methods)
+        self._servings.append(serving)
+        offered = dict(serving.methods)
+        if is_1_0:
+            offered = {key: one for key, one in offered.items() if key not in ADDED_AFTER_1_0}
+            replaced["ping"] = lambda _, __: asyncio.sleep(0)
+        for key, handler in replaced.items():
+            offered[f"dc.{key}"] = RpcMethod(handler, AllowedCallers.ALL)
+        wire = self.lan if datacenter == "dc1" else self.wan
+        self.network.hosts[address(name)] = Host(authorized_methods(offered, None), wire)
+
+    async def read(self, agent: str, size: int = 1, *, timeout_s: float = 3.0) -> int:
+        return len(await self.agents[agent].call("dc2", "read", size, timeout_s=timeout_s))
+
+    async def write(self, agent: str, value: object) -> object:
+        return await self.agents[agent].call("dc2", "write", value, timeout_s=10.0, is_write=True)
+
+    def cut_wan(self, seconds: float) -> None:
+        self.wan.down_until = now() + seconds
+
+    async def close(self) -> None:
+        await self.tasks.cancel_all()
+        for one in (*self._servings, *self.pools.values()):
+            await one.close()
+
+    def _agent(self, name: str, datacenter: str, topology: Any) -> DatacenterRpc:
+        pool = self.pools[name] = RpcPool()
+        agent = self.agents[name] = DatacenterRpc(
+            pool,
+            datacenter=datacenter,
+            node_name=name,
+            own_servers=lambda: [address(one) for one in SERVERS["dc1"]],
+            topology=topology,
+        )
+        if datacenter == "dc1":
+            self.tasks.spawn(agent.run())
+        return agent
+
+    async def _write(self, body: object, _: float) -> object:
+        self.applied.append(body)
+        return "done"
+
+    async def _read(self, size: int, _: float) -> bytes:
+        return bytes(size)
+
+
+def now() -> float:
+    return asyncio.get_running_loop().time()
+
+
+def run(scenario: Callable[[Datacenters], Awaitable[None]], wan: Wire | None = None) -> None:
+    async def main() -> None:
+        with pytest.MonkeyPatch.context() as patch:
+            world = Datacenters(patch, wan or Wire(0.02))
+            try:
+                async with asyncio.timeout(1000):
+                    await scenario(world)
+            finally:
+                await world.close()
+
+    virtual.run(main())
