@@ -3,7 +3,7 @@
 This module connects the cutover logic to the agent's gossip pool, data directory and RPC server.
 """
 
-from collections.abc import Awaitable, Callable, Mapping
+from collections.abc import Awaitable, Callable
 from functools import partial
 from typing import Final
 
@@ -13,7 +13,6 @@ from svcmesh.catalog.catalog import Catalog
 from svcmesh.cluster.lan.events import UserEvents
 from svcmesh.cluster.lan.lan import LanPool
 from svcmesh.cluster.lan.tags import CUT_OFF_TAG
-from svcmesh.cluster.wan.serving import Method
 from svcmesh.config import AgentConfig
 from svcmesh.diagnostics.detectors.host import FREE_BYTES_MIN, measure
 from svcmesh.errors import StorageError
@@ -31,7 +30,6 @@ from svcmesh.migration.cutover.survey import AgentReport, SurveyResponder, surve
 from svcmesh.migration.host.preflight import expired_certificates
 from svcmesh.migration.host.protections import ON_SERVERS, protections
 from svcmesh.net.http.messages import Response
-from svcmesh.net.rpc import Body, RpcError
 from svcmesh.net.tls.contexts import TlsMaterial
 from svcmesh.store.cutover.cutover_state import (
     CUTOVER_FILE,
@@ -107,21 +105,6 @@ class Cutover:
                 self.calls.handle_rollback, requires(Resource.ACL, AccessLevel.WRITE)
             ),
         }
-
-    def only_after_cutover(self, methods: Mapping[str, Method]) -> Mapping[str, Method]:
-        """Make a primary datacenter's RPC methods fail while Consul's store is authoritative.
-
-        The svcmesh store is then empty or outdated. A secondary datacenter that replicated it would
-        delete its own tokens and intentions, and replace its CA.
-        """
-
-        async def guarded(method: Method, body: Body, timeout_s: float) -> Body:
-            if not self._active_store.is_svcmesh:
-                text = f"{self._config().datacenter} still uses Consul's store"
-                raise RpcError("refused", f"{text}: run `svcmesh migrate store` there")
-            return await method(body, timeout_s)
-
-        return {name: partial(guarded, method) for name, method in methods.items()}
 
     def start(self) -> None:
         """Start following the cutover state from servers and gossip tags.

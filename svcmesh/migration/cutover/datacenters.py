@@ -33,26 +33,25 @@ def wrong_primary(reports: Mapping[str, AgentReport], primary: str) -> Iterator[
         )
 
 
-async def secondary_warning(consul: Reads, primary: str, *, joined: Collection[str]) -> str | None:
-    """Return a warning if a secondary cannot replicate after its cutover, or None.
+async def secondary_notice(consul: Reads, primary: str, *, not_migrated: Collection[str]) -> str:
+    """Return a progress line about a secondary's replication after its cutover.
 
-    `joined` are the datacenters whose svcmesh servers are in the WAN pool.
+    `not_migrated` are the datacenters in `consul.datacenters`. The primary's svcmesh servers cannot
+    be asked, because servers join the WAN pool only after their own cutover.
     """
-    if await _runs_consul(consul, primary):
+    if primary in not_migrated or await _runs_consul(consul, primary):
         return (
-            f"The primary datacenter {primary} still runs Consul, and should be migrated first. "
-            f"Until it is, {NOT_REPLICATED}, including revoked tokens, do not reach this datacenter"
+            f"Warning: the primary datacenter {primary} still runs Consul, and should be migrated "
+            f"first. Until it is, {NOT_REPLICATED}, including revoked tokens, do not reach this "
+            "datacenter"
         )
-    if primary not in joined:
-        return (
-            f"The primary datacenter {primary} still runs Consul or cannot be reached: migrate it "
-            f"first, and set retry_join_wan on the svcmesh servers. Until then, {NOT_REPLICATED} "
-            "do not reach this datacenter"
-        )
-    return None
+    return (
+        f"No Consul leader responds in {primary}, so it is migrated or unreachable. After the "
+        "cutover, run `svcmesh doctor` to confirm that this datacenter replicates from it"
+    )
 
 
-async def primary_warning(consul: Reads, datacenter: str) -> str | None:
+async def primary_notice(consul: Reads, datacenter: str) -> str | None:
     """Return a warning if other Consul datacenters may replicate from this one, or None.
 
     Raises:
@@ -62,8 +61,8 @@ async def primary_warning(consul: Reads, datacenter: str) -> str | None:
     if not (others := sorted({*listed} - {datacenter})):
         return None
     return (
-        f"Consul is federated with {join_truncated(others, NAMED_MAX)}. Secondary datacenters "
-        f"receive no {NOT_REPLICATED} until they are migrated too. Without "
+        f"Warning: Consul is federated with {join_truncated(others, NAMED_MAX)}. Secondary "
+        f"datacenters receive no {NOT_REPLICATED} until they are migrated too. Without "
         "acl.enable_token_replication, their Consul servers cannot resolve global tokens"
     )
 

@@ -1,7 +1,6 @@
 """The store cutover to svcmesh, from the preflight checks to stopping the Consul servers."""
 
 import asyncio
-import json
 from collections.abc import Sequence
 from contextlib import suppress
 from typing import Final
@@ -11,7 +10,7 @@ from svcmesh.errors import SvcmeshError
 from svcmesh.lib.phrases import join_truncated
 from svcmesh.migration.cutover.consul import ConsulCluster
 from svcmesh.migration.cutover.copying import StoreCopy
-from svcmesh.migration.cutover.datacenters import primary_warning, secondary_warning, wrong_primary
+from svcmesh.migration.cutover.datacenters import primary_notice, secondary_notice, wrong_primary
 from svcmesh.migration.cutover.hosts import ConsulHosts
 from svcmesh.migration.cutover.preflight import (
     NAMED_MAX,
@@ -90,8 +89,8 @@ class StoreCutover:
             return
         await self._consul.discover()
         self._leader = self._consul.leader
-        if warning := await self._replication_warning():
-            self._report.add_line(f"Warning: {warning}")
+        if notice := await self._replication_notice():
+            self._report.add_line(notice)
         if missing := [*await self._missing(), *await self._risks()]:
             raise SvcmeshError("the store cannot move yet\n" + "\n".join(missing))
         try:
@@ -112,13 +111,12 @@ class StoreCutover:
         with suppress(SvcmeshError):
             await SnapshotRestore(self._log.propose).begin()
 
-    async def _replication_warning(self) -> str | None:
+    async def _replication_notice(self) -> str | None:
         config = self._agent.config()
-        if not (primary := consul_primary(self._consul.leader_settings)):
-            return await primary_warning(self._consul, config.datacenter)
-        listed = await self._agent.read("/v1/catalog/datacenters", "")
-        joined = {*json.loads(listed.body)} - config.consul.datacenters.keys()
-        return await secondary_warning(self._consul, primary, joined=joined)
+        if primary := consul_primary(self._consul.leader_settings):
+            not_migrated = config.consul.datacenters
+            return await secondary_notice(self._consul, primary, not_migrated=not_migrated)
+        return await primary_notice(self._consul, config.datacenter)
 
     async def _missing(self) -> list[str]:
         members, request = self._agent.members(), self._request

@@ -15,7 +15,6 @@ from svcmesh.cluster.lan.tags import CUT_OFF_TAG
 from svcmesh.config import load_config
 from svcmesh.lib.disk.data_dir import DataDir
 from svcmesh.migration.cutover.survey import QUERY, AgentReport
-from svcmesh.net.rpc import RpcError
 from svcmesh.net.tls.certificate import Certificate
 from tests.patience import until
 
@@ -88,14 +87,3 @@ async def test_unreachable_servers_are_a_fault() -> None:
     assert await reported_faults(tags={CUT_OFF_TAG: "tls"}) == (
         "cannot reach svcmesh servers (tls): run `svcmesh doctor` on the node",
     )
-
-
-async def test_primary_serves_secondaries_only_from_an_authoritative_store() -> None:
-    active_store, copy = MagicMock(is_svcmesh=False), AsyncMock(return_value="records")
-    config, others = load_config({"dev": True}, []), [MagicMock(server=None)] * 7
-    cutover = Cutover(lambda: config, active_store, DataDir(None), *others)
-    (guarded,) = cutover.only_after_cutover({"copy": copy}).values()
-    with pytest.raises(RpcError, match="dc1 still uses Consul's store"):
-        await guarded([], 1.0)
-    active_store.is_svcmesh = True
-    assert await guarded([], 1.0) == "records"

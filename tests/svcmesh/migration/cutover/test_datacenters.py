@@ -5,7 +5,7 @@ from unittest.mock import AsyncMock
 import pytest
 
 from svcmesh.migration.cutover.consul import ConsulError, ReadResult
-from svcmesh.migration.cutover.datacenters import primary_warning, secondary_warning, wrong_primary
+from svcmesh.migration.cutover.datacenters import primary_notice, secondary_notice, wrong_primary
 from svcmesh.migration.cutover.survey import AgentReport
 
 NO_PATH = ConsulError("No path to datacenter")
@@ -17,23 +17,23 @@ def answering(result: object) -> AsyncMock:
 
 
 @pytest.mark.parametrize(
-    ("leader", "joined", "expected"),
+    ("leader", "not_migrated", "expected"),
     [
-        ("10.0.0.1:8300", ["dc1"], "dc1 still runs Consul, and should be migrated first"),
-        (NO_PATH, [], "dc1 still runs Consul or cannot be reached"),
-        (NO_PATH, ["dc1"], None),
+        ("10.0.0.1:8300", [], "Warning: the primary datacenter dc1 still runs Consul"),
+        (NO_PATH, ["dc1"], "Warning: the primary datacenter dc1 still runs Consul"),
+        (NO_PATH, [], "No Consul leader responds in dc1, so it is migrated or unreachable"),
     ],
 )
-async def test_secondary_warns_unless_its_primary_runs_svcmesh(
-    leader: object, joined: list[str], expected: str | None
+async def test_secondary_warns_if_its_primary_still_runs_consul(
+    leader: object, not_migrated: list[str], expected: str
 ) -> None:
-    warning = await secondary_warning(answering(leader), "dc1", joined=joined)
-    assert warning is None if expected is None else expected in str(warning)
+    notice = await secondary_notice(answering(leader), "dc1", not_migrated=not_migrated)
+    assert notice.startswith(expected)
 
 
 async def test_primary_warns_only_if_it_is_federated() -> None:
-    assert await primary_warning(answering(["dc1"]), "dc1") is None
-    assert "federated with dc2." in str(await primary_warning(answering(["dc1", "dc2"]), "dc1"))
+    assert await primary_notice(answering(["dc1"]), "dc1") is None
+    assert "federated with dc2." in str(await primary_notice(answering(["dc1", "dc2"]), "dc1"))
 
 
 def test_servers_need_the_primary_datacenter_of_the_consul_servers() -> None:
