@@ -120,7 +120,7 @@ class WanPool:
         self._summaries = SummaryRuntime(
             Peer(self.name, config.datacenter, lan.node_id),
             catalog.view,
-            is_ready=lambda: catalog.is_ready,
+            is_ready=lambda: catalog.is_ready and not catalog.readiness.is_partial,
             send=lambda to, payload, by_stream: pool.send_payload(
                 MemberName(to), payload, by_stream
             ),
