@@ -1,6 +1,7 @@
 """Catalog writes wait for the live servers, but not repeatedly for an unresponsive one."""
 
 import asyncio
+from itertools import count
 from typing import Any, cast
 
 import pytest
@@ -25,6 +26,7 @@ class Pair:
         self.writer, self.server = self._catalog("writer"), self._catalog("server")
         calls = cast("RpcPool", self)
         self.waiting = WriteConfirmation(self.writer, calls, lambda: [("server", ("host", 1))])
+        self.writer.wait_for_servers = self.waiting.wait
         self._serving = WriteConfirmation(self.server, calls, list)
 
     def _catalog(self, name: str) -> Catalog:
@@ -48,7 +50,7 @@ class Pair:
 
     async def write(self, node: str) -> None:
         self.writer.put_external(node, NodeRecord(node, "10.0.0.9", "dc1"))
-        await self.waiting.wait()
+        await self.writer.saved()
 
     async def close(self) -> None:
         for part in (self.waiting, self.writer, self.server):
@@ -97,6 +99,22 @@ async def test_unresponsive_server_delays_only_one_write(monkeypatch: pytest.Mon
     monkeypatch.setattr(confirmation, "CONFIRM_S", 3600.0)
     await asyncio.wait_for(pair.write("second"), 30)
     assert pair.server.view.node("second") is None
+    await pair.close()
+
+
+async def test_server_that_has_caught_up_is_awaited_again(monkeypatch: pytest.MonkeyPatch) -> None:
+    pair = Pair()
+    monkeypatch.setattr(confirmation, "CONFIRM_S", 0.01)
+    await pair.write("first")
+    monkeypatch.setattr(confirmation, "CONFIRM_S", 3600.0)
+    pair.is_responsive.set()
+    async with asyncio.timeout(30):
+        for number in count():
+            await pair.write(f"n{number}")
+            # A write that is not awaited returns before its broadcast is even sent.
+            if pair.server.view.node(f"n{number}") is not None:
+                break
+            await asyncio.sleep(0.1)
     await pair.close()
 
 

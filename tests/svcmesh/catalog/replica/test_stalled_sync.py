@@ -4,7 +4,6 @@ from random import Random
 
 import pytest
 
-from svcmesh.catalog.records import NodeId
 from svcmesh.catalog.replica.changes import CatalogEffect, SendCatalog
 from svcmesh.catalog.replica.config import ReplicaConfig
 from svcmesh.catalog.replica.messages import Pages, SyncPhase
@@ -123,15 +122,12 @@ def test_agent_that_served_alone_is_unready_while_its_first_sync_stalls(
     assert not new.is_ready
 
 
-def test_sync_prefers_a_ready_peer_that_made_contact_to_peers_that_do_not_reply() -> None:
-    cluster, _ = established()
-    new = cluster.start("new")
-    cluster.run_until(lambda: bool(new.replica.peers), limit_s=1.0)
-    for n in range(500):
-        new.replica.member_alive(
-            f"mute{n}", NodeId(f"mute{n}"), is_peer=True, now=cluster.clock.now
-        )
-    run_until_synced(cluster, new, limit_s=10.0)
+@pytest.mark.parametrize("known", [[], ["former"]])
+def test_agent_that_reaches_no_peer_is_partial_only_if_it_had_peers(known: list[str]) -> None:
+    cluster = Cluster(1)
+    agent = cluster.start("new", expects_peers=True, known=known)
+    cluster.run(10.5)
+    assert (agent.is_ready, agent.is_alone, agent.is_partial) == (True, True, bool(known))
 
 
 def test_sync_with_slow_replies_completes_without_repeating_work() -> None:
