@@ -92,7 +92,8 @@ async def force_leave(call: Call) -> Response:
     components, name, prunes = call.components, call.rest, "prune" in call.params
     wan = components.wan.pool
     attempts = [] if "wan" in call.params else [(components.lan.pool, name)]
-    if wan is not None:
+    # During a migration from Consul, a server has not joined the WAN pool yet.
+    if wan is not None and wan.is_started:
         attempts += [(wan, name), (wan, wan_name(name, components.view.datacenter))]
     known = 0
     for pool, wanted in attempts:

@@ -217,6 +217,8 @@ class FakeWan:
 class FakeLan:
     """The LAN member list of a fake agent. Records join requests."""
 
+    is_started = True
+
     def __init__(self, agent: "FakeAgent") -> None:
         self._agent, self.pool, self.joiner = agent, agent.pool, self
         agent.pool.gossip = self

@@ -130,6 +130,15 @@ async def test_a_server_is_forced_to_leave_both_pools(client: Client, agent: Fak
     assert (await client.put("/v1/agent/force-leave/n2")).status == 500
 
 
+async def test_force_leave_skips_a_wan_pool_that_has_not_started(
+    client: Client, agent: FakeAgent
+) -> None:
+    agent.wan.pool = FakePool("n1.dc1")
+    agent.wan.pool.is_started = False
+    assert (await client.put("/v1/agent/force-leave/n1")).status == 200
+    assert (agent.pool.left, agent.wan.pool.left) == ([("n1", False)], [])
+
+
 async def test_keyring_list_has_wan_pool_before_lan_pool(client: Client, agent: FakeAgent) -> None:
     agent.wan.pool = FakePool(report=KeyReport(3, answers=3, keys_of={N1: ("a",)}))
     rings = (await client.get("/v1/operator/keyring")).json
