@@ -8,7 +8,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
-from cli.client import HTTP_FLAGS, Client, Json, access_from_flags
+from cli.client import HTTP_FLAGS, Client, Json, NotFoundError, access_from_flags
 from cli.errors import ApiError, CommandError
 from cli.flags import command, flag
 from cli.migrate.host_context import (
@@ -45,6 +45,7 @@ from svcmesh.net.tls.contexts import TlsMaterial
 from svcmesh.services.definitions.config_entries import UNSUPPORTED_KINDS
 from svcmesh.services.definitions.services import definition_to_json
 
+_NO_FEATURE: Final = re.compile("ACL support disabled|invalid config entry kind")
 _IGNORED: Final = re.compile("is ignored|has no effect")
 
 DEFAULT_FILES: Final = "/etc/consul.d"
@@ -73,7 +74,7 @@ def check(
     paths = [Path(item) for item in config_dir or (DEFAULT_FILES,)]
     files = _examine(paths, DEFAULT_DATA_DIR, ())
     debug: Json = {}
-    agent, agent_errors = None, []
+    agent, agent_errors = None, list[str]()
     try:
         agent, debug = _agent(files.config, http)
     except (ApiError, CommandError) as error:
@@ -87,7 +88,7 @@ def check(
         persisted = read_consul_dir(consul_dir)
     except StorageError as error:
         read_error = str(storage_failure(error))
-    servers = {} if agent is None else _servers(agent, tls_files(config))
+    servers = {} if agent is None else _servers(agent, tls_files(config), agent_errors)
     notes = [warning for warning in report.warnings if _IGNORED.search(warning)]
     changes = [*report.problems, *(warning for warning in report.warnings if warning not in notes)]
     to_do = [
@@ -105,7 +106,7 @@ def check(
         changes += differences(config)
     notes += _overridden(services)
     if agent is not None:
-        notes += [*_mesh(agent), *_auth_methods(agent)]
+        notes += [*_mesh(agent, agent_errors), *_auth_methods(agent, agent_errors)]
     _print_section(
         "Could not query the Consul agent: check -http-addr and CONSUL_HTTP_TOKEN", agent_errors
     )
@@ -201,18 +202,29 @@ def _agent(config: AgentConfig | None, http: Mapping[str, object]) -> tuple[Clie
     return agent, agent_self.get("DebugConfig") or {}
 
 
-def _servers(agent: Client, tls: TlsFiles) -> dict[str, str]:
+def _list(agent: Client, path: str, errors: list[str]) -> list[Json]:
+    """Read a list from the Consul agent. If that fails, add to `errors` and return an empty list.
+
+    It is no error if Consul lacks the feature, because it is too old or has ACLs disabled.
+    """
+    try:
+        return [*(agent.get(path) or ())]
+    except NotFoundError:
+        pass
+    except ApiError as error:
+        if not _NO_FEATURE.search(str(error)):
+            errors.append(f"{path} was not checked: {error}")
+    return []
+
+
+def _servers(agent: Client, tls: TlsFiles, errors: list[str]) -> dict[str, str]:
     """Probe the HTTP API of each Consul server, trying HTTPS first.
 
     Return {address: error message}, with an empty message for a reachable server. The result is
     empty if the local agent cannot list the servers.
     """
     found = {}
-    try:
-        servers = agent.get("/v1/catalog/service/consul")
-    except ApiError:
-        return {}
-    for server in servers:
+    for server in _list(agent, "/v1/catalog/service/consul", errors):
         secure = f"https://{join_host_port(server['Address'], HTTPS_PORT)}"
         plain = join_host_port(server["Address"], HTTP_PORT)
         if probe_server(secure, tls) is None:
@@ -234,26 +246,24 @@ def _overridden(services: Mapping[str, Json]) -> Iterator[str]:
             )
 
 
-def _auth_methods(agent: Client) -> Iterator[str]:
-    """Yield a warning for each readable auth method that svcmesh does not fully support."""
-    with suppress(ApiError):
-        for method in agent.get("/v1/acl/auth-methods"):
-            subject = f'auth method "{method["Name"]}"'
-            if method["Type"] == OIDC:
-                yield (
-                    f"{subject}: browser login. After the store cutover, `svcmesh login` "
-                    "accepts an ID token from the same provider for the same client"
-                )
-            elif method["Type"] != JWT:
-                yield (
-                    f"{subject}: type {method['Type']} is not supported. The store cutover "
-                    "requires `migrate store -skip=auth-methods`, and invalidates its tokens"
-                )
+def _auth_methods(agent: Client, errors: list[str]) -> Iterator[str]:
+    """Yield a warning for each auth method that svcmesh does not fully support."""
+    for method in _list(agent, "/v1/acl/auth-methods", errors):
+        subject = f'auth method "{method["Name"]}"'
+        if method["Type"] == OIDC:
+            yield (
+                f"{subject}: browser login. After the store cutover, `svcmesh login` "
+                "accepts an ID token from the same provider for the same client"
+            )
+        elif method["Type"] != JWT:
+            yield (
+                f"{subject}: type {method['Type']} is not supported. The store cutover "
+                "requires `migrate store -skip=auth-methods`, and invalidates its tokens"
+            )
 
 
-def _mesh(agent: Client) -> Iterator[str]:
+def _mesh(agent: Client, errors: list[str]) -> Iterator[str]:
     """Yield a warning for each unsupported kind of config entry that the cluster uses."""
     for kind in UNSUPPORTED_KINDS:
-        with suppress(ApiError):
-            if count := len(agent.get(f"/v1/config/{kind}") or ()):
-                yield f"config entries {kind}: {count} in this cluster will not be migrated"
+        if count := len(_list(agent, f"/v1/config/{kind}", errors)):
+            yield f"config entries {kind}: {count} in this cluster will not be migrated"

@@ -140,3 +140,14 @@ def test_check_lists_sandbox_risks_and_security_settings(
     result = run("migrate", "check", f"-http-addr={api.address}", f"-config-dir={files}")
     assert 'systemd sandbox:\n  check "shop": ' in result.out
     assert 'carry over:\n  acl { default_policy = "deny" }: ' in result.out
+
+
+def test_list_that_cannot_be_read_is_reported_as_unchecked(
+    run: Run, api: StubApi, files: Path
+) -> None:
+    api.answer("/v1/agent/self", {})
+    api.answer("/v1/acl/auth-methods", "Permission denied", status=403)
+    api.answer("/v1/config/service-router", "invalid config entry kind: x", status=500)
+    result = run("migrate", "check", f"-http-addr={api.address}", f"-config-dir={files}")
+    assert "/v1/acl/auth-methods was not checked" in result.out
+    assert result.out.count("was not checked") == 1
