@@ -9,7 +9,7 @@ A frame is a length (u32, big-endian) followed by a msgpack array:
 | 2 | id, code, text | an error response |
 | 3 | method, body | a notification, which has no response and may be lost |
 | 4 | name, text | a control message |
-| 5 | id, bytes, is last | a part of a large response frame (`parts.py`) |
+| 5 | frame id, bytes, is last | a part of a large call or response frame (`parts.py`) |
 
 Control messages manage the connection. Unknown ones are ignored.
 
@@ -18,7 +18,8 @@ Control messages manage the connection. Unknown ones are ignored.
 - `ready` or `refused`: the server accepts the connection, or rejects it with a reason. No call is
   sent before `ready`, so a call that fails on a rejection, even by TLS, was certainly not executed.
 - `leaving`: send no new calls on this connection. Calls in progress still get responses.
-- `parts`: the dialer accepts responses in parts. It is sent only between datacenters.
+- `parts`: the sender accepts frames in parts. A dialer sends it only to another datacenter, whose
+  server responds in kind.
 - `token`: the ACL token on whose behalf the following calls are made.
 - `server`: the response to the challenge in `ready`, which proves that the peer has the gossip
   key. A server certificate can be used instead. If ACLs require it, peers without either proof

@@ -41,6 +41,7 @@ from svcmesh.net.rpc.frames import (
     FrameError,
     FrameType,
     has_long_list,
+    is_call,
     is_response,
     pack_control,
     pack_incrementally,
@@ -145,8 +146,8 @@ class Connection(asyncio.Protocol):
         """`_transport`, or its underlying transport with TLS. See `lib/loop/transports.py`."""
         self._is_dialer = is_dialer
         sizes = limits.call_bytes_max, limits.frame_bytes_max
-        self._bytes_out_max, bytes_in_max = sizes if is_dialer else reversed(sizes)
-        self._incoming = FrameBuffer(bytes_in_max)
+        self._bytes_out_max, self._bytes_in_max = sizes if is_dialer else reversed(sizes)
+        self._incoming = FrameBuffer(self._bytes_in_max)
         # The dialer does not limit the containers in responses, which can be large.
         self._containers_max = None if is_dialer else limits.call_containers_max
         self.received_bytes = 0
@@ -155,9 +156,9 @@ class Connection(asyncio.Protocol):
         self._unwritten_bytes = self._written_bytes = 0
         self.progress: Final = TransferProgress()
         self._outgoing_parts: PartSender | None = None
-        """None unless the peer accepts responses in parts."""
+        """None unless the peer accepts frames in parts."""
         self._incoming_parts: PartAssembler | None = None
-        """None unless this side has asked for responses in parts."""
+        """None unless this side has asked for frames in parts."""
         self._waiting = PendingCalls(
             limits.waiting_max, self._counters, self.progress, on_ended=self._close_when_idle
         )
@@ -215,7 +216,12 @@ class Connection(asyncio.Protocol):
         """Bytes buffered for this peer: an incomplete incoming frame plus unsent output."""
         transport = self._transport
         unsent = 0 if transport is None else transport.get_write_buffer_size()
-        return len(self._incoming.unfinished) + self._unwritten_bytes + self._parts_bytes + unsent
+        return self._unfinished_bytes + self._unwritten_bytes + self._parts_bytes + unsent
+
+    @property
+    def _unfinished_bytes(self) -> int:
+        parts = self._incoming_parts
+        return len(self._incoming.unfinished) + (0 if parts is None else parts.held_bytes)
 
     def set_caller_address(self, address: str) -> None:
         """Record the peer's address, which method handlers can read from `CALLER`."""
@@ -243,9 +249,9 @@ class Connection(asyncio.Protocol):
         self._sends_tokens = False
 
     def accept_parts(self) -> None:
-        """Ask the peer to send large responses in parts. Older agents ignore the request."""
+        """Ask the peer to send large frames in parts. Older agents ignore the request."""
         self._incoming_parts = PartAssembler(
-            frame_bytes_max=self._limits.frame_bytes_max,
+            frame_bytes_max=self._bytes_in_max,
             held_bytes_max=self._limits.unsent_bytes_max,
         )
         self._send_control(ControlMessage.PARTS)
@@ -302,12 +308,9 @@ class Connection(asyncio.Protocol):
             RpcRefusedError: The call was not sent, and `done` will not be called.
         """
         call_id = self._waiting.add(done, method, timeout_s + grace_s)
-        token = TOKEN.get() or ""
-        if token != self._sent_token and self._sends_tokens:
-            self._send_control(ControlMessage.TOKEN, token)
-            self._sent_token = token
+        frame = [FrameType.CALL, call_id, method, body, int(timeout_s * 1000)]
         try:
-            self._send([FrameType.CALL, call_id, method, body, int(timeout_s * 1000)])
+            self._send(frame, TOKEN.get() or "")
         except RpcRefusedError:
             self._waiting.discard(call_id)
             raise
@@ -404,6 +407,7 @@ class Connection(asyncio.Protocol):
         """Abort the connection and increment the `dropped.REASON` counter."""
         self._counters[f"dropped.{reason}"] += 1
         self._incoming.clear()
+        self._incoming_parts = None
         self.abort()
 
     # -- writing ----------------------------------------------------------------------------------
@@ -416,17 +420,31 @@ class Connection(asyncio.Protocol):
     def _parts_bytes(self) -> int:
         return 0 if self._outgoing_parts is None else self._outgoing_parts.held_bytes
 
-    def _send(self, frame: list[Body]) -> None:
-        """Queue a call or notification frame, or raise `RpcRefusedError` if it cannot be sent."""
+    def _send(self, frame: list[Body], token: str | None = None) -> None:
+        """Queue a call or notification frame, or raise `RpcRefusedError` if it cannot be sent.
+
+        `token` is a call's ACL token. It is None for notifications, which must stay in order.
+        """
         if not self.is_open:
             raise RpcRefusedError("not connected")
         packed = pack(frame)
         if len(packed) > self._bytes_out_max:
             raise RpcRefusedError(f"RPC request is too large: {len(packed)} bytes")
-        if not self._has_room(len(packed)):
+        parts = self._outgoing_parts if token is not None and len(packed) > PART_BYTES else None
+        if not self._has_room(len(packed) + (0 if parts is None else parts.held_bytes)):
             self._counters["dropped.unsent"] += 1
             raise RpcRefusedError("RPC send buffer is full: the peer is not reading")
-        self._write(packed)
+        if parts is None:
+            self._send_token(token)
+            self._write(packed)
+        else:
+            # The peer uses the token that is current when the call is complete.
+            parts.add(packed, before_last=partial(self._send_token, token))
+
+    def _send_token(self, token: str | None) -> None:
+        if token is not None and token != self._sent_token and self._sends_tokens:
+            self._send_control(ControlMessage.TOKEN, token)
+            self._sent_token = token
 
     def _respond(self, frame: list[Body], *, flush: bool = False) -> None:
         """Send a response frame.
@@ -455,7 +473,7 @@ class Connection(asyncio.Protocol):
             packed = pack([FrameType.ERROR, frame[1], "too-large", text])
         if self._outgoing_parts is not None and len(packed) > PART_BYTES and is_response(packed):
             if self._has_room(self._parts_bytes + len(packed)):
-                self._outgoing_parts.add(frame[1], packed)
+                self._outgoing_parts.add(packed)
                 if self._parts_bytes > LARGE_BYTES:
                     self._on_large(self)
                 return
@@ -569,7 +587,7 @@ class Connection(asyncio.Protocol):
     def data_received(self, data: bytes) -> None:
         """Buffer received bytes and handle every complete frame."""
         self.received_bytes += len(data)
-        if self._incoming.unfinished:
+        if self._timers:
             self._cancel_timeout("frame-unfinished")
         try:
             for frame in self._incoming.feed_untrusted(data):
@@ -577,9 +595,8 @@ class Connection(asyncio.Protocol):
         except FrameError as error:
             self.drop(error.reason)
             return
-        unfinished_bytes = len(self._incoming.unfinished)
-        has_parts = self._incoming_parts is not None and self._incoming_parts.held_bytes > 0
-        self.progress.note_received(is_incomplete=unfinished_bytes > 0 or has_parts)
+        unfinished_bytes = self._unfinished_bytes
+        self.progress.note_received(is_incomplete=unfinished_bytes > 0)
         if unfinished_bytes:
             reason = "frame-unfinished"
             self._start_timeout(reason, self._limits.stall_s, partial(self.drop, reason))
@@ -592,13 +609,14 @@ class Connection(asyncio.Protocol):
         else:
             self._handle_frame(unpack_untrusted(frame, containers_max=self._containers_max))
 
-    def _receive_part(self, call_id: int, part: bytes, *, is_last: bool) -> None:
+    def _receive_part(self, frame_id: int, part: bytes, *, is_last: bool) -> None:
         if self._incoming_parts is None:
             raise FrameError("frame-unreadable")
-        frame = self._incoming_parts.add_untrusted(call_id, part, is_last=is_last)
+        frame = self._incoming_parts.add_untrusted(frame_id, part, is_last=is_last)
         if frame is None:
             return
-        if not is_response(frame):
+        if not (is_call(frame) or is_response(frame)):
+            # In particular, parts must not contain parts, whose depth would be unlimited.
             raise FrameError("frame-unreadable")
         self._receive(frame)
 
@@ -620,8 +638,8 @@ class Connection(asyncio.Protocol):
                 self._served.handle_notification(method, body)
             case [FrameType.CONTROL, str() as word, str() as text]:
                 self._handle_control(word, text)
-            case [FrameType.PART, int() as call_id, bytes() as part, bool() as is_last]:
-                self._receive_part(call_id, part, is_last=is_last)
+            case [FrameType.PART, int() as frame_id, bytes() as part, bool() as is_last]:
+                self._receive_part(frame_id, part, is_last=is_last)
             case _:
                 raise FrameError("frame-unreadable")
 
@@ -646,7 +664,9 @@ class Connection(asyncio.Protocol):
                 self._fail_greeting(RpcRefusedError(f'the peer refused the connection: "{reason}"'))
                 self._transition(State.ENDING)
                 self.close()
-            case ControlMessage.PARTS if not self._is_dialer and self._outgoing_parts is None:
+            case ControlMessage.PARTS if self._outgoing_parts is None:
+                if not self._is_dialer:
+                    self.accept_parts()
                 self._outgoing_parts = PartSender(
                     write=self._write_part,
                     unsent_bytes=self._unsent_bytes,

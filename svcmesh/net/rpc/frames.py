@@ -54,6 +54,7 @@ class ControlMessage:
 _FIXARRAY_SIZES: Final = 16
 _FIXARRAY, _LONG_ARRAYS = 0x90, (0xDC, 0xDD)
 """msgpack array markers: fixarray, to which the length is added, and array 16 and array 32."""
+_CALL_PREFIX: Final = bytes((_FIXARRAY + 5, FrameType.CALL))
 _RESPONSE_PREFIX: Final = bytes((_FIXARRAY + 3, FrameType.RESPONSE))
 
 
@@ -144,6 +145,11 @@ def unpack_untrusted(frame: bytes | bytearray, *, containers_max: int | None) ->
     except (ValueError, TypeError, msgpack.UnpackException):
         # TypeError: a list as the key of a map.
         raise FrameError("frame-unreadable") from None
+
+
+def is_call(frame: bytes | bytearray) -> bool:
+    """Return whether a packed frame is a call, without unpacking it."""
+    return frame.startswith(_CALL_PREFIX)
 
 
 def is_response(frame: bytes | bytearray) -> bool:

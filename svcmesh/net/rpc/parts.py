@@ -1,13 +1,14 @@
-"""Sends large responses in parts, so that other frames on the connection can overtake them.
+"""Sends large calls and responses in parts, so that other frames can overtake them.
 
-On a slow link, a whole response would delay every other response until it has arrived. The sender
-keeps the socket's queue short instead, and takes one part from each large response in turn.
+On a slow link, a whole frame would delay every other frame until it has arrived. The sender keeps
+the socket's queue short instead, and always continues the frame that has the least left to send.
 """
 
 import asyncio
-from collections import deque
 from collections.abc import Callable
-from typing import Final
+from heapq import heappop, heappush
+from itertools import count
+from typing import Final, NamedTuple
 
 from svcmesh.net.rpc.frames import FrameError, FrameType
 from svcmesh.net.rpc.packing import pack
@@ -21,8 +22,17 @@ POLL_S_MAX: Final = 0.032
 """The socket's queue is polled, because asyncio does not report when it drains."""
 
 
+class _Waiting(NamedTuple):
+    """A frame that is not completely sent. It sorts by the bytes left, then by age."""
+
+    left_bytes: int
+    frame_id: int
+    packed: bytes
+    before_last: Callable[[], None]
+
+
 class PartSender:
-    """The large responses that wait to be sent on one connection."""
+    """The large frames that wait to be sent on one connection."""
 
     def __init__(
         self,
@@ -45,23 +55,24 @@ class PartSender:
         self._write, self._unsent_bytes = write, unsent_bytes
         self._on_idle, self._on_stalled, self._stall_s = on_idle, on_stalled, stall_s
         self._loop = asyncio.get_running_loop()
-        self._waiting: deque[tuple[int, bytes, int]] = deque()
-        """Each response's call ID, its packed frame, and the offset of its next part."""
+        self._waiting: list[_Waiting] = []
+        """A heap."""
+        self._frame_ids = count()
         self.held_bytes = 0
-        """The total size of the waiting responses. Read-only outside this class."""
+        """The total size of the waiting frames. Read-only outside this class."""
         self._timer: asyncio.Handle | None = None
         self._written_at = 0.0
 
-    def add(self, call_id: int, packed: bytes) -> None:
-        """Queue the packed response frame of a call."""
-        self._waiting.append((call_id, packed, 0))
+    def add(self, packed: bytes, before_last: Callable[[], None] = lambda: None) -> None:
+        """Queue a packed frame. `before_last` is called just before its last part is written."""
+        heappush(self._waiting, _Waiting(len(packed), next(self._frame_ids), packed, before_last))
         self.held_bytes += len(packed)
         if self._timer is None:
             self._written_at = self._loop.time()
             self._timer = self._loop.call_soon(self._send, POLL_S_MIN)
 
     def close(self) -> None:
-        """Discard the waiting responses."""
+        """Discard the waiting frames."""
         if self._timer is not None:
             self._timer.cancel()
         self._waiting.clear()
@@ -70,13 +81,16 @@ class PartSender:
     def _send(self, poll_s: float) -> None:
         now = self._loop.time()
         while self._waiting and self._unsent_bytes() < UNSENT_BYTES_MAX:
-            call_id, packed, start = self._waiting.popleft()
-            end = start + PART_BYTES
-            if end < len(packed):
-                self._waiting.append((call_id, packed, end))
+            frame = heappop(self._waiting)
+            start = len(frame.packed) - frame.left_bytes
+            is_last = frame.left_bytes <= PART_BYTES
+            if is_last:
+                self.held_bytes -= len(frame.packed)
+                frame.before_last()
             else:
-                self.held_bytes -= len(packed)
-            self._write(pack([FrameType.PART, call_id, packed[start:end], end >= len(packed)]))
+                heappush(self._waiting, frame._replace(left_bytes=frame.left_bytes - PART_BYTES))
+            part = frame.packed[start : start + PART_BYTES]
+            self._write(pack([FrameType.PART, frame.frame_id, part, is_last]))
             self._written_at, poll_s = now, POLL_S_MIN
         if not self._waiting:
             self._timer = None
@@ -96,7 +110,7 @@ class PartAssembler:
         self.held_bytes = 0
         """The total size of the incomplete frames. Read-only outside this class."""
 
-    def add_untrusted(self, call_id: int, part: bytes, *, is_last: bool) -> bytearray | None:
+    def add_untrusted(self, frame_id: int, part: bytes, *, is_last: bool) -> bytearray | None:
         """Add a part, and return the frame if it is complete.
 
         Raises:
@@ -104,7 +118,7 @@ class PartAssembler:
         """
         if not is_last and len(part) < PART_BYTES:
             raise FrameError("frame-unreadable")
-        frame = self._frames.setdefault(call_id, bytearray())
+        frame = self._frames.setdefault(frame_id, bytearray())
         frame += part
         self.held_bytes += len(part)
         if len(frame) > self._frame_bytes_max or self.held_bytes > self._held_bytes_max:
@@ -112,4 +126,4 @@ class PartAssembler:
         if not is_last:
             return None
         self.held_bytes -= len(frame)
-        return self._frames.pop(call_id)
+        return self._frames.pop(frame_id)

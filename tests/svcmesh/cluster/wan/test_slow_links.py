@@ -73,7 +73,7 @@ def test_largest_response_is_sent_once_and_does_not_delay_others(agent: str) -> 
 
 
 @from_both
-def test_requests_wait_behind_a_response_that_is_sent_whole(
+def test_requests_wait_behind_frames_that_are_sent_whole(
     agent: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     # Servers of 1.0.0 ignore the request for parts.
@@ -84,6 +84,9 @@ def test_requests_wait_behind_a_response_that_is_sent_whole(
         await asyncio.sleep(1)
         assert await world.read(agent) == 1
         assert await large == 6 * MIB
+        writes = [world.write(agent, bytes(3 * MIB)) for _ in range(2)]
+        assert await asyncio.gather(*writes) == ["done", "done"]
+        assert not any(one.counters["settled"] for one in world.agents.values())
 
     run(scenario, Wire(0.1, FOUR_MBIT))
 
@@ -94,6 +97,7 @@ def test_large_write_does_not_take_other_requests_down(agent: str) -> None:
         large = asyncio.create_task(world.write(agent, bytes(3 * MIB)))
         await asyncio.sleep(1)
         assert await world.read(agent) == 1
+        assert now() < 3
         assert await large == "done"
         assert not any(one.counters["settled"] for one in world.agents.values())
 
