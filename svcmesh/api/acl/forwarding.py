@@ -22,6 +22,8 @@ GLOBAL_INDEX: Final = "X-Svcmesh-Acl-Global-Index"
 """Header between agents: the index of the last change that other datacenters replicate."""
 CATCH_UP_S: Final = 3.0
 """How long the response to a write waits for the write to reach this agent."""
+REPLICATION_ROUND_TRIPS: Final = 4
+"""The round trips to the primary datacenter that a secondary one adds to `CATCH_UP_S`."""
 REPLICATION_POLL_S: Final = 0.02
 
 _NEW_PARAMETERS: Final = ("servicename", "expanded")
@@ -32,7 +34,7 @@ _NEW_FIELDS: Final = ("BootstrapSecret", "TemplatedPolicies", "BindVars")
 def at_acl_leader(handler: Handler, *, is_write: bool) -> Handler:
     """Wrap an ACL `handler` to run on the Raft leader.
 
-    With `is_write`, a successful response is delayed, by at most `CATCH_UP_S`, until the change is
+    With `is_write`, a successful response is delayed, for a limited time, until the change is
     in effect on this agent.
     """
 
@@ -70,15 +72,19 @@ async def _check_servers(call: Call) -> None:
 
 
 async def _catch_up(call: Call, response: Response) -> None:
-    """Wait up to `CATCH_UP_S` for the ACL write in `response` to take effect on this agent.
+    """Wait a limited time for the ACL write in `response` to take effect on this agent.
 
     The ACL index headers of `response` are removed, or updated if it goes to another agent.
     """
     components, headers = call.components, dict(response.headers)
     urgent_index, global_index = (_pop_index(headers, key) for key in (URGENT_INDEX, GLOBAL_INDEX))
+    wait_s = CATCH_UP_S
+    if components.config.replicates_acls:
+        round_trip_s = components.remote.round_trip_s(components.config.primary_datacenter)
+        wait_s += REPLICATION_ROUND_TRIPS * round_trip_s
     # The write has succeeded, so a failure here must not change the response.
     with suppress(TimeoutError, SvcmeshError):
-        async with asyncio.timeout(CATCH_UP_S):
+        async with asyncio.timeout(wait_s):
             if components.store.access.is_leader:
                 # An index in the leader's own response is from the primary datacenter.
                 await _wait_for_replication(call, global_index)
