@@ -15,6 +15,7 @@ from svcmesh.acl.authorizer import AccessLevel, Resource
 from svcmesh.acl.rpc_methods import AllowedCallers, Caller, RpcMethod, RpcMethods, SelfAuthorizing
 from svcmesh.catalog.view.view import CatalogView
 from svcmesh.cluster.lan.lan import LanPool
+from svcmesh.cluster.wan.messages import UNREACHABLE
 from svcmesh.cluster.wan.summaries.listing import (
     GlobalService,
     global_services,
@@ -172,6 +173,9 @@ class WanDisabled(_NonMember):
 class DatacenterSource(Protocol):
     """A server's source of datacenter information, with or without WAN gossip."""
 
+    @property
+    def knows_datacenters(self) -> bool: ...
+
     async def places(self) -> list[DcPlace]: ...
 
     async def services(self) -> list[GlobalService]: ...
@@ -184,7 +188,11 @@ def offered(server: DatacenterSource) -> RpcMethods:
     """Return the RPC methods that a server offers to agents outside the WAN pool."""
 
     async def handle_places(_: Body, __: float) -> Body:
-        return await server.places()
+        found = await server.places()
+        if not server.knows_datacenters:
+            # The client agent keeps its earlier list, instead of concluding that there are none.
+            raise RpcError(UNREACHABLE, "this server has not reached the other datacenters yet")
+        return found
 
     async def handle_services(_: Body, __: float) -> Body:
         return await server.services()

@@ -1,0 +1,28 @@
+"""A client agent's list of datacenters, which it fetches from a server."""
+
+from types import SimpleNamespace
+from typing import Any
+from unittest.mock import AsyncMock, MagicMock
+
+import msgspec
+
+from svcmesh.acl.rpc_methods import RpcMethod
+from svcmesh.cluster.wan.topology import DcPlace
+from svcmesh.cluster.wan.wan_client import PLACES, WanViaServers, offered
+
+
+async def test_list_is_not_taken_from_a_server_that_has_not_reached_the_others() -> None:
+    server = MagicMock(knows_datacenters=False, places=AsyncMock(return_value=[DcPlace("dc1", ())]))
+    method = offered(server)[PLACES]
+    assert isinstance(method, RpcMethod)
+
+    async def call(*_: object, timeout_s: float) -> object:
+        return msgspec.to_builtins(await method.handler(None, timeout_s))
+
+    wan: Any = WanViaServers("dc1", MagicMock(), MagicMock(call=call))
+    wan.servers = lambda _: [SimpleNamespace(address=("server", 8300))]
+    await wan.places()
+    is_known_at_first = wan.knows_datacenters
+    server.knows_datacenters = True
+    await wan.places()
+    assert (is_known_at_first, wan.knows_datacenters) == (False, True)
