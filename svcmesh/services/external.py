@@ -79,8 +79,7 @@ def plan_deregistration(deregistration: Deregistration, view: CatalogView) -> tu
         key = (Kind.SERVICE, deregistration.service_id)
     elif deregistration.check_id:
         key = (Kind.CHECK, deregistration.check_id)
-    found = NodeDraft(view.external_node(deregistration.node)).withdraw(key)
-    return found if key in found else (*found, key)
+    return NodeDraft(view.external_node(deregistration.node)).withdraw(key)
 
 
 def _with_service(check: CheckRecord, node: NodeDraft, name: str) -> CheckRecord:

@@ -47,7 +47,8 @@ class NodeDraft:
     def withdraw(self, key: ItemKey) -> tuple[ItemKey, ...]:
         """Delete a record from the draft, with a service's checks or all records of a node.
 
-        Return the keys of the deleted records that existed.
+        Return the keys of the deleted records. `key` is included even if the record is missing,
+        because another agent may have written it.
         """
         kind, id_ = key
         keys = [key]
@@ -57,7 +58,7 @@ class NodeDraft:
             keys = [*(item_key for item_key in checks if self._is_of(item_key, id_)), key]
         elif kind is Kind.NODE:
             keys = [*self._keys(Kind.CHECK), *self._keys(Kind.SERVICE), key]
-        deleted = tuple(each for each in keys if self.find(each)[0] is not None)
+        deleted = tuple(each for each in keys if each == key or self.find(each)[0] is not None)
         self._drafted |= dict.fromkeys(deleted)
         return deleted
 

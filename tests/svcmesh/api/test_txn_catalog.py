@@ -83,6 +83,17 @@ async def test_operations_see_the_effects_of_earlier_operations(client: Client) 
     assert len((await client.get("/v1/health/service/w")).json) == 1
 
 
+async def test_records_that_have_not_arrived_are_deleted_too(
+    client: Client, agent: FakeAgent, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    deleted: list[tuple[str, str, str]] = []
+    monkeypatch.setattr(agent.catalog, "delete_external", lambda *key: deleted.append(key))
+    await commit(
+        client, check("delete", CheckID="c"), service("delete", ID="s", Service="s"), node("delete")
+    )
+    assert deleted == [("out", "c", "c"), ("out", "s", "s"), ("out", "n", "")]
+
+
 async def test_deleting_a_node_removes_its_services_and_checks(client: Client) -> None:
     await commit(client, *SET_ALL)
     assert await commit(client, node("delete")) == []
