@@ -58,6 +58,7 @@ IDLE_S: Final = 60.0
 """An open snapshot that is not read for this long is closed."""
 MAKING_S_MAX: Final = 300.0
 PIECE_S_MAX: Final = 30.0
+CATALOG_WAIT_S: Final = 10.0
 TRANSFERS_MAX: Final = 5
 """Maximum upload attempts. An upload restarts if the leader changes."""
 
@@ -138,6 +139,7 @@ class SnapshotService:
         """
         from svcmesh.store.forwarding.archive import read_archive_untrusted  # rarely needed
 
+        await self._wait_for_catalog()
         with ExitStack() as closing:
             read = partial(read_archive_untrusted, file, convert)
             archive = closing.enter_context(await in_thread(read))
@@ -156,6 +158,18 @@ class SnapshotService:
         self._committing.add(committing)
         committing.add_done_callback(self._committing.discard)
         await asyncio.shield(committing)
+
+    async def _wait_for_catalog(self) -> None:
+        """Wait until this agent has the external records, which a snapshot contains or replaces.
+
+        Raises:
+            StoreError: The catalog has not synced within `CATALOG_WAIT_S`.
+        """
+        if not await self._catalog.readiness.wait(CATALOG_WAIT_S):
+            raise StoreError(
+                "cannot save or restore a snapshot on an agent that is still syncing the catalog: "
+                "try again later"
+            )
 
     async def _commit_command(self, index: int) -> CommandKind:
         """Choose the command that activates an uploaded snapshot, whose last index is `index`.
@@ -211,6 +225,7 @@ class SnapshotService:
         if server is None or (mode is not ConsistencyMode.STALE and not server.consensus.is_leader):
             raise NoLeaderError
         consensus, state = server.consensus, server.state
+        await self._wait_for_catalog()
         external = await external_records.pack(self._catalog.external_records())
         if mode is not ConsistencyMode.STALE or not server.is_loaded:
             await consensus.barrier()

@@ -29,11 +29,13 @@ class Cluster:
 
         Virtual time stands still meanwhile, so wait with `spin_until`.
         """
+        self.catalogs: list[Catalog] = []
         self.stores = self.leader, self.follower, self.other = tuple(map(self._start, IDS))
 
     def _start(self, server_id: ServerId) -> Any:
         node = LocalNode(server_id, server_id, "dc1", epoch=1, index_start=1, expects_peers=False)
         catalog = Catalog(node, send=lambda *_: None, raise_epoch=lambda _: None)
+        self.catalogs.append(catalog)
         settings = ServerSettings(expects=0, data_dir=None, autopilot=AutopilotSettings())
         link = self.network.link(server_id)
         with patch("svcmesh.store.server.server.PeerTransport", lambda *_: link):
@@ -57,6 +59,10 @@ class Cluster:
         await put(self.leader, b"old")
         await asyncio.sleep(0.3)
 
+    async def close(self) -> None:
+        for store in self.stores:
+            await store.close()
+
     def isolate(self, store: Any) -> None:
         self.network.cut.add(store.server.consensus.id)
 
@@ -72,8 +78,7 @@ async def cluster() -> AsyncIterator[Cluster]:
             await servers.form()
             yield servers
         finally:
-            for store in servers.stores:
-                await store.close()
+            await servers.close()
 
 
 async def put(store: Any, value: bytes) -> None:

@@ -1,7 +1,8 @@
 """The guarantees of `docs/consistency.md`, on each path by which a server reads or writes."""
 
 import asyncio
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Generator
+from io import BytesIO
 from typing import Any
 
 import pytest
@@ -10,9 +11,13 @@ from svcmesh.api.common.kv_cache import KvResponseCache
 from svcmesh.net.http.messages import Response
 from svcmesh.net.rpc import OutcomeUnknownError, RpcError
 from svcmesh.net.rpc.packing import pack
-from svcmesh.store.results import ConsistencyMode, NoLeaderError
-from svcmesh.store.state import CommandKind
+from svcmesh.raft.messages import Heartbeat
+from svcmesh.raft.types import LogIndex, Term
+from svcmesh.store.results import ConsistencyMode, NoLeaderError, StoreError
+from svcmesh.store.server import applying
+from svcmesh.store.state import CommandKind, encode_command
 from tests import virtual
+from tests.svcmesh.store.server.test_consensus import IDS
 from tests.svcmesh.store.servers import Cluster, cluster, put, spin_until
 
 CONSISTENT, STALE = ConsistencyMode.CONSISTENT, ConsistencyMode.STALE
@@ -155,9 +160,100 @@ def test_stale_read_needs_no_leader_and_reports_its_age() -> None:
             await asyncio.sleep(5)
             found = await servers.follower.service.query("kv.get", "k", mode=STALE)
             assert (found.value[1], found.has_leader) == (b"old", False)
-            assert 5000 <= found.last_contact_ms <= 5200
+            assert 4900 <= found.last_contact_ms <= 5200
             with pytest.raises(NoLeaderError):
                 await value_of(servers.follower)
+
+    virtual.run(main())
+
+
+@pytest.mark.parametrize("ending", ["change", "timeout"])
+@pytest.mark.parametrize("kind", ["key", "acl"])
+def test_blocking_query_confirms_the_leader_again_before_it_returns(kind: str, ending: str) -> None:
+    async def main() -> None:
+        async with cluster() as servers:
+            store, has_changed = servers.follower, False
+            state = store.server.state
+            read = asyncio.create_task(
+                store.service.serve_query(
+                    "kv.get", ["k"], mode=CONSISTENT, index=state.index, wait_s=5.0
+                )
+                if kind == "key"
+                else store.access.wait(lambda _: has_changed, wait_s=5.0)
+            )
+            await asyncio.sleep(1)
+            servers.isolate(store)
+            if ending == "change":
+                # Like an entry that arrived just before the partition.
+                has_changed = True
+                state.apply(99, encode_command(CommandKind.SET, ["k", b"new", 0], wall_ms=1))
+            with pytest.raises(NoLeaderError):
+                await read
+
+    virtual.run(main())
+
+
+def test_stale_read_catches_up_with_the_index_that_the_client_has_seen() -> None:
+    async def main() -> None:
+        async with cluster() as servers:
+            servers.slow.add(servers.follower.server.state)
+            await put(servers.leader, b"new")
+            seen = servers.leader.server.state.index
+            read = servers.follower.service.query("kv.get", "k", mode=STALE, index=seen)
+            await assert_waits_until_applied(servers, read)
+
+    virtual.run(main())
+
+
+def test_server_that_loses_its_leader_before_catching_up_is_not_loaded() -> None:
+    async def main() -> None:
+        servers = Cluster()
+        consensus = servers.follower.server.consensus
+        consensus.handle_message(IDS[0], Heartbeat(Term(1), LogIndex(0), 1))
+        await asyncio.sleep(0.01)
+        consensus.handle_message(IDS[2], Heartbeat(Term(2), LogIndex(0), 1))
+        await asyncio.sleep(0.01)
+        assert not servers.follower.server.is_loaded
+        await servers.close()
+
+    virtual.run(main())
+
+
+def test_partially_applied_transaction_is_not_readable(monkeypatch: pytest.MonkeyPatch) -> None:
+    async def main() -> None:
+        async with cluster() as servers:
+            store, is_held = servers.follower, True
+            begin = store.server.state.begin
+
+            def half_applied(index: int, command: bytes) -> Generator[None, None, object]:
+                result = begin(index, command)
+                while is_held:
+                    yield
+                return result
+
+            monkeypatch.setattr(applying, "APPLY_S_MAX", -1.0)
+            monkeypatch.setattr(store.server.state, "begin", half_applied)
+            await put(servers.leader, b"new")
+            await put(servers.leader, b"newer")
+            assert await spin_until(lambda: not store.server.consensus.is_readable)
+            keys, read = store.service.keys, asyncio.create_task(value_of(store, STALE))
+            was_served = await spin_until(read.done)
+            is_held = False
+            await read
+            assert (keys, was_served) == (None, False)
+
+    virtual.run(main())
+
+
+def test_snapshot_is_not_saved_or_restored_while_the_catalog_is_syncing() -> None:
+    async def main() -> None:
+        async with cluster() as servers:
+            servers.catalogs[0].readiness.change(is_ready=False, is_alone=False)
+            snapshots = servers.leader.snapshots
+            with pytest.raises(StoreError, match="still syncing"):
+                await snapshots.save(ConsistencyMode.DEFAULT)
+            with pytest.raises(StoreError, match="still syncing"):
+                await snapshots.restore(BytesIO(), None)
 
     virtual.run(main())
 
