@@ -37,7 +37,7 @@ async def secondary_notice(consul: Reads, primary: str, *, not_migrated: Collect
     """Return a progress line about a secondary's replication after its cutover.
 
     `not_migrated` are the datacenters in `consul.datacenters`. The primary's svcmesh servers cannot
-    be asked, because servers join the WAN pool only after their own cutover.
+    be queried, because servers join the WAN pool only after their own cutover.
     """
     if primary in not_migrated or await _runs_consul(consul, primary):
         return (

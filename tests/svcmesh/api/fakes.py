@@ -144,6 +144,7 @@ class FakePool:
     left: list[tuple[str, bool]] = field(default_factory=list)
     keys: None = None
     gossip: "FakeLan | None" = None
+    is_started: bool = True
 
     async def change_keys(
         self, operation: KeyOperation, key: bytes = b"", *, relay_factor: int = 0
@@ -216,8 +217,6 @@ class FakeWan:
 
 class FakeLan:
     """The LAN member list of a fake agent. Records join requests."""
-
-    is_started = True
 
     def __init__(self, agent: "FakeAgent") -> None:
         self._agent, self.pool, self.joiner = agent, agent.pool, self
