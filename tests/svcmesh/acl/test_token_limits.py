@@ -1,0 +1,84 @@
+"""A token grants nothing after it expires or if its rules are unreadable, and no secrets."""
+
+import asyncio
+import time
+from types import SimpleNamespace
+
+import pytest
+
+from svcmesh.acl import token_replica
+from svcmesh.acl.agent_tokens import TokenKind
+from svcmesh.acl.authorizer import AccessLevel, Authorizer, Resource, Rule
+from svcmesh.acl.records import GLOBAL_MANAGEMENT, Policy, Token, encode_record
+from svcmesh.acl.token_cache import SECRETS
+from svcmesh.agent.acl_replication import RECORDS, AclReplicationEndpoint
+from svcmesh.lib.disk.data_dir import DataDir
+from svcmesh.lib.disk.group_commit import GroupCommitter
+from svcmesh.net.rpc import RpcError
+from svcmesh.store.forwarding import tokens as stored_tokens
+from svcmesh.store.state import CommandKind
+from tests.svcmesh.acl.test_token_replica import SECRET, Server, may_read, new_replica, own_tokens
+from tests.svcmesh.agent.test_acl_replication import Datacenter
+from tests.svcmesh.api.test_permissions import Tokens, agent_with_acls
+from tests.svcmesh.store.forwarding.test_tokens import Restarted, command
+from tests.svcmesh.store.state.test_acl_component import World
+
+HOUR_S = 3600
+
+
+def test_replicated_token_expires_without_a_server(monkeypatch: pytest.MonkeyPatch) -> None:
+    async def scenario() -> None:
+        monkeypatch.setattr(token_replica, "boot_time", lambda: 0.0)
+        server, replica = Server(), new_replica(GroupCommitter(DataDir(None)))
+        expires_ns = time.time_ns() + HOUR_S * 10**9
+        server.write(Token("a", SECRET, policies=("p",), expires_ns_utc=expires_ns))
+        await server.sync(replica)
+        assert may_read(replica, SECRET)
+        monkeypatch.setattr(token_replica, "boot_time", lambda: HOUR_S + 1.0)
+        assert replica.known(SECRET) is None
+
+    asyncio.run(scenario())
+
+
+def test_token_that_a_server_has_cached_expires(monkeypatch: pytest.MonkeyPatch) -> None:
+    server, expires_ns = Restarted(), time.time_ns() + HOUR_S * 10**9
+    server.consensus.has_caught_up = True
+    token = Token("a", SECRET, expires_ns_utc=expires_ns)
+    server.state.apply(2, command(CommandKind.ACCESS_SET, [encode_record(token), 0]))
+    tokens = server.tokens()
+    assert tokens.known(SECRET) is not None
+    monkeypatch.setattr(stored_tokens, "time", SimpleNamespace(time_ns=lambda: expires_ns + 10**9))
+    assert tokens.known(SECRET) is None
+
+
+def test_policy_that_cannot_be_parsed_denies_everything() -> None:
+    world = World()
+    world.put(Policy("p", "broken", text="key {"))
+    world.put(Token("a", SECRET, policies=(GLOBAL_MANAGEMENT, "p")))
+    assert world.may(SECRET, Resource.KEY, AccessLevel.READ, "k") is False
+
+
+def test_servers_reveal_secret_ids_only_with_acl_write() -> None:
+    missing = Restarted().tokens().methods[SECRETS].requires
+    for access, is_allowed in (AccessLevel.READ, False), (AccessLevel.WRITE, True):
+        authorizer = Authorizer([Rule(Resource.ACL, "", False, access)])
+        assert (missing(authorizer, []) is None) is is_allowed
+
+
+async def test_replication_requires_acl_write_and_omits_local_tokens() -> None:
+    primary = Datacenter()
+    await primary.put(Token("global", "s1"), Token("local", "s2", is_local=True))
+    resolver = agent_with_acls(Tokens({"reader": "acl:r", "writer": "acl:w"})).acl_resolver
+    records = AclReplicationEndpoint(primary, resolver).methods[RECORDS]
+    keys = [["token", "global"], ["token", "local"]]
+    with pytest.raises(RpcError, match="acl:write"):
+        await records(["reader", keys], 1.0)
+    assert len(await records(["writer", keys], 1.0)) == 1
+
+
+async def test_dns_falls_back_to_the_default_token_and_never_to_the_agent_token() -> None:
+    tokens = own_tokens()
+    await tokens.put(TokenKind.AGENT, "agent")
+    assert tokens.dns == ""
+    await tokens.put(TokenKind.DEFAULT, "default")
+    assert tokens.dns == "default"

@@ -1,0 +1,143 @@
+"""Which peers an agent's RPC server treats as servers, for each security setting."""
+
+import time
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
+from pathlib import Path
+from types import SimpleNamespace
+from typing import Any
+
+import pytest
+from cryptography import x509
+from cryptography.x509.oid import ExtendedKeyUsageOID
+from msgspec import structs
+
+from svcmesh.acl.authorizer import Authorizer
+from svcmesh.acl.rpc_methods import AllowedCallers, RpcMethod
+from svcmesh.acl.rules import parse_policy
+from svcmesh.agent import auto_encrypt
+from svcmesh.agent.rpc import AgentRpc
+from svcmesh.config import load_config
+from svcmesh.config.net_settings import tls_settings
+from svcmesh.net.rpc import RpcError, RpcPool
+from svcmesh.net.rpc.token_context import ANONYMOUS, TOKEN
+from svcmesh.net.tls.client_ca import ClientCa, generate_key
+from svcmesh.net.tls.contexts import TlsMaterial
+from tests.svcmesh.net.tls.certificates import make_certificate
+
+KEY = b"k" * 16
+SERVER = "server = true "
+ACLS = "acl { enabled = true } "
+TRANSITION = "encrypt_verify_incoming = false "
+
+
+def agent_rpc(hcl: str, *keys: bytes) -> AgentRpc:
+    config = load_config({"data-dir": "/data", "bind": "127.0.0.1", "hcl": (hcl,)}, [])
+    current: Any = SimpleNamespace(config=config)
+    pool: Any = SimpleNamespace(keys=SimpleNamespace(keys=keys) if keys else None)
+    return AgentRpc(current, TlsMaterial(tls_settings(config)), pool, list)
+
+
+async def token_of_caller(_: object, __: float) -> object:
+    return TOKEN.get()
+
+
+@asynccontextmanager
+async def listening(server: AgentRpc, *callers: RpcPool) -> AsyncIterator[tuple[str, int]]:
+    method = RpcMethod(token_of_caller, AllowedCallers.ALL)
+    server.create_server({"token": method}, {"enroll": method}, None)
+    try:
+        yield await server.server.start("127.0.0.1", 0)
+    finally:
+        for pool in callers:
+            await pool.close()
+        await server.server.close()
+
+
+async def counts_as_server(server: AgentRpc, caller: AgentRpc) -> bool:
+    async with listening(server, caller.pool) as address:
+        return await caller.pool.call(address, "token", None, timeout_s=30) is None
+
+
+@pytest.mark.parametrize("settings", [ACLS, ACLS + TRANSITION, ""])
+@pytest.mark.parametrize("keys", [(), (KEY,)])
+async def test_client_agent_never_counts_as_a_server(settings: str, keys: tuple[bytes]) -> None:
+    assert not await counts_as_server(agent_rpc(SERVER + settings, *keys), agent_rpc("", *keys))
+    assert await counts_as_server(agent_rpc(SERVER + settings, *keys), agent_rpc(SERVER, *keys))
+
+
+@pytest.mark.parametrize(("settings", "is_accepted"), [(ACLS, False), (ACLS + TRANSITION, True)])
+async def test_server_without_the_key_is_accepted_only_during_the_transition(
+    settings: str, is_accepted: bool
+) -> None:
+    server = agent_rpc(SERVER + settings, KEY)
+    assert await counts_as_server(server, agent_rpc(SERVER)) is is_accepted
+
+
+async def test_token_is_not_sent_to_another_datacenter_in_plaintext() -> None:
+    caller = agent_rpc(SERVER)
+    async with listening(agent_rpc(SERVER), caller.pool) as address:
+        TOKEN.set("secret")
+        for datacenter, is_sent in ("dc1", True), ("dc2", False):
+            seen = await caller.pool.call(
+                address, "token", None, timeout_s=30, datacenter=datacenter
+            )
+            assert (seen == "secret") is is_sent
+
+
+# -- auto_encrypt ---------------------------------------------------------------------------------
+
+
+def issuing_server_and_client(folder: Path) -> tuple[AgentRpc, AgentRpc]:
+    """Return a server that accepts any claim to be a server, and a client agent that trusts it."""
+    make_certificate(folder, "ca")
+    make_certificate(folder, "server", issuer="ca", names=("server.dc1.consul",))
+    trust = f'ca_file = "{folder}/ca.pem" verify_outgoing = true '
+    files = f'cert_file = "{folder}/server.pem" key_file = "{folder}/server.key" '
+    issuing = "verify_incoming = true auto_encrypt { allow_tls = true }"
+    return agent_rpc(SERVER + trust + files + issuing), agent_rpc(trust)
+
+
+def issue(ca: ClientCa) -> tuple[bytes, bytes]:
+    key, public = generate_key()
+    return ca.issue(public, node="n1", datacenter="dc1", life_s=600, now_utc=time.time()), key
+
+
+async def test_enrollment_connection_is_anonymous_and_limited_to_enrollment(tmp_path: Path) -> None:
+    server, client = issuing_server_and_client(tmp_path)
+    pool = RpcPool(policy=structs.replace(client.enrollment_policy(), prove=str))
+    async with listening(server, pool) as address:
+        assert await pool.call(address, "enroll", None, timeout_s=30) == ANONYMOUS
+        with pytest.raises(RpcError) as caught:
+            await pool.call(address, "token", None, timeout_s=30)
+        assert caught.value.code == "unknown-method"
+
+
+async def test_issued_certificate_never_counts_as_a_server(tmp_path: Path) -> None:
+    server, client = issuing_server_and_client(tmp_path)
+    ca, file = ClientCa("secret"), tmp_path / "issued.pem"
+    file.write_bytes(b"".join(issue(ca)))
+    policy = structs.replace(client.enrollment_policy(), is_enrollment=False, prove=str)
+    policy.tls.load_cert_chain(file)
+    pool = RpcPool(policy=policy)
+    async with listening(server, pool) as address:
+        server.trust_client_ca(ca.pem)
+        assert await pool.call(address, "token", None, timeout_s=30) == ANONYMOUS
+
+
+def test_issued_certificate_is_valid_only_for_clients() -> None:
+    certificate = x509.load_pem_x509_certificate(issue(ClientCa("secret"))[0])
+    usages = certificate.extensions.get_extension_for_class(x509.ExtendedKeyUsage).value
+    assert [*usages] == [ExtendedKeyUsageOID.CLIENT_AUTH]
+
+
+def test_certificate_requires_write_access_to_the_node() -> None:
+    unused: Any = None
+    issuer = auto_encrypt.CertificateIssuer(
+        unused, unused, unused, datacenter="dc1", requires_gossip_key=True
+    )
+    missing = issuer.methods[auto_encrypt.METHOD].requires
+    policy = 'node "n1" { policy = "write" } node "n2" { policy = "read" }'
+    authorizer = Authorizer(parse_policy(policy).rules)
+    assert missing(authorizer, ["n1", b"", b""]) is None
+    assert missing(authorizer, ["n2", b"", b""]) is not None
