@@ -48,10 +48,12 @@ def mesh_problems(
             f"has a service mesh CA that cannot sign certificates: {facts.signing_problem}",
             NEW_SIGNER,
         )
-    if (ends := facts.intermediate_expires_s_utc) and ends - now_utc < ROOT_DAYS * 86400:
+    # Replication replaces such an intermediate at once, so it shows that replication has not run.
+    if ends := facts.intermediate_expires_s_utc:
         yield store.problem(
             Severity.DEGRADED if ends <= now_utc else Severity.WARNING,
-            "has a service mesh intermediate CA from Consul that expires on "
+            "has not replicated the service mesh from a primary datacenter, and signs with an "
+            "intermediate CA from Consul that expires on "
             f"{datetime.fromtimestamp(ends, UTC):%Y-%m-%d}",
             NEW_SIGNER,
         )

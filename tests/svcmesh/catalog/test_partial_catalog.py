@@ -1,6 +1,5 @@
 """An agent that could not finish its sync returns an error instead of an empty result."""
 
-
 import pytest
 
 from svcmesh.catalog import catalog as catalog_module

@@ -16,7 +16,7 @@ NOW = 1_800_000_000.0
         ),
         (MeshFacts(root_expires_s_utc=int(NOW) + 86400), "root certificate that expires on"),
         (MeshFacts(signing_problem="wrong key"), "cannot sign certificates: wrong key"),
-        (MeshFacts(intermediate_expires_s_utc=int(NOW) + 86400), "intermediate CA from Consul"),
+        (MeshFacts(intermediate_expires_s_utc=int(NOW) + 10**7), "intermediate CA from Consul"),
         (MeshFacts(age_s=61), "stale intentions"),
         (MeshFacts(is_open=True), "certificate for any service"),
     ],
