@@ -31,7 +31,7 @@ from svcmesh.net.http.lists import Rows
 from svcmesh.net.http.messages import ApiError, DeferredResponse, HandlerResult, Response
 from svcmesh.net.http.responses import encode_json_body, json_response
 from svcmesh.net.http.singleflight import SingleFlight
-from svcmesh.store.results import NoLeaderError
+from svcmesh.store.results import NoLeaderError, StoreError
 from svcmesh.store.state import CommandAnswer, CommandKind, KvEntry, folded
 
 RAW_HEADERS: Final = {
@@ -294,7 +294,7 @@ def _put_done(
             # The write was not applied, so retry. A leader may have been elected by now.
             pending.resolve_in_task(partial(_put, call))
         case ["error", str() as problem]:
-            pending.resolve(ApiError(500, problem))
+            pending.resolve(ApiError(StoreError(problem).http_status, problem))
         case Exception() as error:
             pending.resolve(error)
         case other:

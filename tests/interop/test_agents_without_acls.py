@@ -32,6 +32,7 @@ def assert_write_is_denied(through: Svcmesh) -> None:
         pytest.fail(f"{through.name} wrote a key without a token")
 
     wait_until(is_denied, what=f"{through.name} reaches the leader")
+    assert is_denied(), "on the fast path, which needs a connection to the leader"
 
 
 @pytest.mark.parametrize(
