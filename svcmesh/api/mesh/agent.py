@@ -98,12 +98,14 @@ async def leaf(call: Call) -> Response:
     if not call.components.mesh.is_enabled:
         raise ApiError(500, str(NotEnabledError()))
     leaves, service = call.components.mesh.leaves, call.rest
+    # The servers authorize the request again, so send the default token if that allowed it here.
+    secret = given_secret(call) if call.identity is None else call.identity.secret
     try:
-        found = await leaves.find(service, given_secret(call))
+        found = await leaves.find(service, secret)
         if index and found.index == index:
             await leaves.wait(service, index, wait_s=wait_s)
             await reauthorize(call)
-            found = await leaves.find(service, given_secret(call))
+            found = await leaves.find(service, secret)
     except SvcmeshError as error:
         raise ApiError(500, f"cannot get a leaf certificate for {service}: {error}") from error
     return await json_response(call, _leaf_json(found), {"X-Consul-Index": str(found.index)})

@@ -5,6 +5,7 @@ import time
 import pytest
 
 from svcmesh.acl.logins import LoginConfig, LoginError, identify
+from svcmesh.errors import SvcmeshError
 from svcmesh.net.rpc.token_context import ANONYMOUS, TOKEN
 from tests.svcmesh.api import test_acl
 from tests.svcmesh.api.client import http_api, serving
@@ -59,6 +60,19 @@ async def test_default_token_does_not_apply_to_a_forwarded_request() -> None:
         assert status == expected
     await api.close()
     await agent.close()
+
+
+async def test_leaf_certificate_is_requested_with_the_token_that_allowed_it(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    async def find(service: str, token: str) -> None:
+        raise SvcmeshError(f"requested with {token!r}")
+
+    agent = agent_with_acls(Tokens({"own": "service:w:web"}), 'tokens { default = "own" }')
+    async with serving(agent) as client:
+        monkeypatch.setattr(agent.mesh.leaves, "find", find)
+        answer = await client.call("GET", "/v1/agent/connect/ca/leaf/web")
+        assert "requested with 'own'" in answer.text
 
 
 def test_login_token_is_local_by_default() -> None:
