@@ -1,6 +1,6 @@
 """Voting rules that random fault simulations rarely exercise."""
 
-from svcmesh.raft.effects import Save
+from svcmesh.raft.effects import ReadFailed, Role, Save
 from svcmesh.raft.messages import Heartbeat, VoteReply, VoteRequest
 from svcmesh.raft.types import HardState, LogIndex, Term
 from tests.svcmesh.raft.scripted import CONFIG, B, C, ScriptedServer
@@ -44,3 +44,12 @@ def test_restarted_server_grants_no_vote_for_an_election_timeout() -> None:
     server.now += 0.02 * CONFIG.election_timeout_s
     server.receive(B, REQUEST)
     assert server.raft.hard_state == HardState(Term(2), B)
+
+
+def test_follower_forgets_a_silent_leader_when_it_starts_a_pre_vote() -> None:
+    server = ScriptedServer()
+    server.receive(B, Heartbeat(Term(1), LogIndex(0), 1))
+    read = server.record(server.raft.read(now=server.now))
+    server.wait(2 * CONFIG.election_timeout_s)
+    assert (server.raft.role, server.raft.leader, server.raft.term) == (Role.PRE_CANDIDATE, None, 1)
+    assert server.emitted(ReadFailed) == [ReadFailed(read)]
