@@ -1,4 +1,4 @@
-"""Which rule applies if several policies of a token have a rule for the same name."""
+"""The precedence among a token's rules for the same name."""
 
 from itertools import combinations
 
@@ -16,3 +16,18 @@ def test_precedence_is_deny_write_list_read_in_any_order_of_policies(winner, los
     for authorizer in (Authorizer(rules), Authorizer(reversed(rules))):
         granted = [level for level in AccessLevel if authorizer.allows(Resource.KEY, level, "k")]
         assert max(granted) is winner
+
+
+def test_service_rule_implies_an_intention_rule_unless_one_is_given_for_that_name():
+    authorizer = Authorizer(
+        [
+            Rule(Resource.SERVICE, "", True, AccessLevel.WRITE),
+            Rule(Resource.INTENTION, "", True, AccessLevel.WRITE),
+            Rule(Resource.SERVICE, "db", False, AccessLevel.WRITE),
+            Rule(Resource.SERVICE, "vault", False, AccessLevel.DENY),
+        ]
+    )
+    assert authorizer.allows(Resource.INTENTION, AccessLevel.WRITE, "web")
+    assert authorizer.allows(Resource.INTENTION, AccessLevel.READ, "db")
+    assert not authorizer.allows(Resource.INTENTION, AccessLevel.WRITE, "db")
+    assert not authorizer.allows(Resource.INTENTION, AccessLevel.READ, "vault")
