@@ -1,0 +1,25 @@
+"""The fast path for forwarded writes is used only if it can keep the regular path's guarantees."""
+
+import msgpack
+
+from svcmesh.store.forwarding.forwarder import WRITES
+from tests.patience import until
+from tests.svcmesh.store.test_store import server_store
+
+BODY = [[msgpack.packb(["kv.set", ["k", b"v", 0]])], 1]
+
+
+async def test_fast_path_requires_a_leader_that_has_invalidated_unhealthy_sessions() -> None:
+    store, replies = server_store(), list[object]()
+    server, begin = store.server, store.methods[WRITES].direct
+    try:
+        assert not begin(BODY, replies.append)
+        await server.consensus.bootstrap()
+        await until(lambda: server.consensus.is_leader)
+        assert not begin(BODY, replies.append)
+        await server.session_invalidator.settle()
+        assert begin(BODY, replies.append)
+        await until(lambda: replies)
+        assert replies == [[["ok", True]]]
+    finally:
+        await store.close()

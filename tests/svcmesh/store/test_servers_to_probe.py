@@ -1,0 +1,17 @@
+"""The servers with which an agent tests its connectivity."""
+
+from svcmesh.catalog.catalog import Catalog, LocalNode
+from svcmesh.cluster.lan.servers import Servers
+from svcmesh.net.rpc import RpcPool
+from svcmesh.store.store import ConsistentStore
+from tests.svcmesh.api.fakes import member
+
+
+async def test_agent_without_a_leader_probes_every_live_server_but_itself() -> None:
+    node = LocalNode("s1", "s1", "dc1", epoch=1, index_start=1, expects_peers=False)
+    catalog = Catalog(node, send=lambda *_: None, raise_epoch=lambda _: None)
+    tags = {"role": "consul", "svcmesh": "1.0.0", "store": "3:g"}
+    members = [member(name, id=name, **tags) for name in ("s1", "s2", "s3")]
+    store = ConsistentStore("s1", catalog, Servers(lambda: members), RpcPool(), None)
+    assert sorted(server.name for server in store.servers_to_probe()) == ["s2", "s3"]
+    await store.close()
