@@ -50,7 +50,7 @@ class TokenAccessorRewriter:
                 # The token does not exist, or cannot be resolved yet.
                 continue
             if rewritten != row.record and self._catalog.view.queries.get(row.record.id) is row:
-                self._catalog.put_external("", rewritten)
+                self._catalog.amend_external("", rewritten)
 
     def _with_secret(self) -> list[QueryRow]:
         """Return the queries whose token is stored as a secret ID."""

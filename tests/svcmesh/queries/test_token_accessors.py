@@ -27,7 +27,7 @@ def test_secret_id_in_a_query_is_replaced_by_the_accessor_id(is_lenient: bool) -
         acl = AclResolver(
             agent_tokens, Tokens({"known": ""}), node_name="n1", is_lenient=lambda: is_lenient
         )
-        catalog = SimpleNamespace(view=agent.view, put_external=records.put_external)
+        catalog = SimpleNamespace(view=agent.view, amend_external=records.put_external)
         await TokenAccessorRewriter(catalog, acl, lambda: True).rewrite_all()
         return sorted(row.record.token for row in agent.view.queries)
 
