@@ -236,7 +236,8 @@ class Lookup:
             # The name exists if the datacenter does. Every datacenter has the server service.
             exists = self._pool(request, datacenter, SERVER_SERVICE, None) is not None
         except _UnavailableError:
-            exists = False
+            # NXDOMAIN would tell resolvers that no name in the datacenter exists (RFC 8020).
+            exists = True
         if not exists:
             return self._absent(request, zone)
         return _negative(request, zone, records.NOERROR, None)

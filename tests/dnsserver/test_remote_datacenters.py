@@ -156,6 +156,13 @@ def test_known_remote_datacenter_is_an_empty_non_terminal(is_at_hand: bool) -> N
     assert [rcode(name) for name in ("dc9.consul", "service.dc9.consul")] == ["NXDOMAIN"] * 2
 
 
+@pytest.mark.parametrize("name", ["dc2.consul", "service.dc2.consul"])
+def test_unreachable_datacenter_remains_an_empty_non_terminal(name: str) -> None:
+    others = FakeRemoteDirectory(is_cached=True)
+    others.is_reachable = False
+    assert client_of(others).ask(name).rcode == "NOERROR"
+
+
 @pytest.mark.parametrize("name", ["web.service.dc2.consul", "s2.node.dc2.consul"])
 @pytest.mark.parametrize("is_at_hand", [True, False])
 def test_unreachable_datacenter_is_servfail(name: str, is_at_hand: bool) -> None:
