@@ -238,6 +238,8 @@ async def global_services(call: Call) -> Response:
     found = await call.components.wan.services()
     if found is None:
         raise ApiError(500, "No known Consul servers")
+    if call.components.config.server and not call.components.wan.knows_datacenters:
+        raise ApiError(500, "cannot list global services: the other datacenters are not known yet")
     keep = result_filter_of(call).named(Resource.SERVICE, lambda service: service.name)
     return await json_response(call, Rows(found, _service_json, keep=keep))
 

@@ -176,6 +176,7 @@ class FakeWan:
     """Reports the datacenters that a test has set. It has a WAN pool only if `pool` is set."""
 
     pool: FakePool | None = None
+    knows_datacenters: bool = True
     has_own_key: bool = False
     table: list[Member] = field(default_factory=list)
     found: list[DcPlace] = field(default_factory=lambda: [DcPlace("dc1", ())])
@@ -438,6 +439,9 @@ class FakeRemote:
     failure: Exception | None = None
     calls: list[tuple[str, bool, float, float]] = field(default_factory=list)
     """Each call's datacenter, write flag, timeout and blocking query wait time."""
+
+    def round_trip_s(self, datacenter: str) -> float:
+        return 0.0
 
     async def call(
         self,
