@@ -10,15 +10,15 @@ its server, and a blocking query with a different server's index returns immedia
 from collections.abc import Mapping
 from contextlib import suppress
 from enum import Enum, auto
+from functools import partial
 from typing import Any, Final
 
 from msgspec import Struct
 
-from svcmesh.acl.authorizer import Resource
 from svcmesh.api.common.authorization import FILTERED_HEADER, given_secret
 from svcmesh.api.common.parameters import agent_name, wait_options
 from svcmesh.api.common.readiness import contact_headers
-from svcmesh.api.common.remote_cache import RemoteResponseCache, cache_policy
+from svcmesh.api.common.remote_cache import RemoteResponseCache
 from svcmesh.api.common.wan_addresses import translated_answer
 from svcmesh.api.components import Call
 from svcmesh.cluster.wan.errors import NoPathError, UnreachableError
@@ -70,8 +70,6 @@ class DcForwarding(Enum):
     """The handler forwards the request itself, because the body can also name the datacenter."""
 
 
-_CATALOG_RESOURCES: Final = (Resource.NODE, Resource.SERVICE, Resource.QUERY)
-"""The ACL resource types that appear in catalog responses."""
 _FAILED_READ_HEADERS: Final = {"X-Consul-Index": "1", **contact_headers(False, 0)}
 """Headers of an indexed read that failed because no server was reachable, as in Consul."""
 
@@ -114,29 +112,10 @@ class DatacenterForwarder:
         if call.request.method != "GET":
             return await forward_write(call, datacenter)
         secret = _set_rpc_token(call)
-        if dc is not DcForwarding.CATALOG or call.param("index"):
-            return await self._read(call, datacenter, dc)
-        policy, visibility = cache_policy(call), None
-        if (resolver := call.components.acl_resolver) is not None:
-            token = resolver.known(secret)
-            if token is None:
-                # The token may be revoked or local to that datacenter, so bypass the cache.
-                return await self._read(call, datacenter, dc)
-            visibility = tuple(map(token.authorizer.readable, _CATALOG_RESOURCES))
-        target = without_token(call.request.target)
-        key = (datacenter.lower(), target, call.request.accepts_gzip, (secret, visibility))
-        if (response := self._cache.fresh(key, policy)) is not None:
-            return response
-        requested_at = self._cache.clock()
-        try:
-            response = await self._read(call, datacenter, dc)
-        except ApiError as error:
-            is_unreachable = isinstance(error.__cause__, UnreachableError)
-            cached = self._cache.stale(key, policy) if is_unreachable else None
-            if cached is None:
-                raise
-            return cached
-        return self._cache.keep(key, response, policy, requested_at=requested_at)
+        read = partial(self._read, call, datacenter, dc)
+        if dc is not DcForwarding.CATALOG:
+            return await read()
+        return await self._cache.read(call, datacenter, secret, read)
 
     async def _read(self, call: Call, datacenter: str, dc: DcForwarding) -> Response:
         index, wait_s = wait_options(call)

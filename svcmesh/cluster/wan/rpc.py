@@ -82,6 +82,9 @@ class Calls(Protocol):
     ) -> Body:
         """Call a method in a remote datacenter; see `DatacenterRpc.call`."""
 
+    def round_trip_s(self, datacenter: str) -> float:
+        """Return the round-trip time to a datacenter, or 0 if it is not known."""
+
 
 class DatacenterRpc:
     """The client for RPCs to remote datacenters. Every agent has one.

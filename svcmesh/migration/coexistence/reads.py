@@ -149,3 +149,8 @@ class CoexistenceCalls:
         return await self._remote.call(
             datacenter, method, body, timeout_s=timeout_s, is_write=is_write, waits_s=waits_s
         )
+
+    def round_trip_s(self, datacenter: str) -> float:
+        """Return the round-trip time to a datacenter, or 0 if it is unknown or Consul serves it."""
+        is_consul = self._reads.uses_consul(datacenter.lower())
+        return 0.0 if is_consul else self._remote.round_trip_s(datacenter)
